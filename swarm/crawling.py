@@ -43,12 +43,14 @@ def crawl(
     resumable: bool = False,
     site_ca_file: str | Path | None = None,
     extract_from: str | Sequence[str] = (),
+    concurrency: int | None = None,
+    host_concurrency: int | None = None,
     **fields: str | bool,
 ) -> Rows:
     """Crawl a site and yield the extracted rows as pages finish.
 
     Without ``client``, a local swarm runs until the iterator is exhausted, closed or discarded. ``rate_per_s``,
-    ``allow_private``, ``contact`` and ``site_ca_file`` apply only to that local swarm.
+    ``allow_private``, ``contact``, ``site_ca_file`` and the concurrency limits apply only to that local swarm.
 
     Args:
         urls: The start URLs.
@@ -69,6 +71,8 @@ def crawl(
             yields the stored rows again, then the rest. By default, stopping early cancels the crawl.
         site_ca_file: A PEM file with additional CA certificates to trust for sites.
         extract_from: Globs for the pages to extract rows from. Other pages are only crawled for links.
+        concurrency: The maximum number of requests in flight across all sites: 256 by default, and at most.
+        host_concurrency: The same for one site, 16 by default. It is lowered while the site slows down.
         fields: Field names and their selectors. ``markdown=True``, ``jsonld=True`` and ``links=True`` need none.
 
     Returns:
@@ -91,8 +95,14 @@ def crawl(
     from swarm.extract.row_schema import read_schema
     from swarm.local import LocalSettings, open_local
     from swarm.web.own_request import read_options
-    from swarm.wire import CrawlRules
+    from swarm.wire import MAX_SLOTS, CrawlRules
 
+    limits: dict[str, Any] = {"concurrency": concurrency, "host_concurrency": host_concurrency}
+    for name, limit in list(limits.items()):
+        if isinstance(limit, str):  # a field with this name
+            fields[name] = limits.pop(name)
+        elif limit is not None and (type(limit) is not int or not 1 <= limit <= MAX_SLOTS):
+            raise MalformedInput(f"{name}={limit!r} is not an integer from 1 to {MAX_SLOTS}")
     selectors = dict(extract or {})
     rule_names = [name for name in CrawlRules.__struct_fields__ if name != "start"]
     for name, text in fields.items():
@@ -125,6 +135,7 @@ def crawl(
         allow_private=allow_private,
         contact=contact,
         site_ca_file=Path(site_ca_file) if site_ca_file else None,
+        **limits,
     )
 
     def open_swarm() -> AbstractContextManager[Client]:

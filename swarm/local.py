@@ -52,6 +52,8 @@ class LocalSettings:
         contact: Contact details for site owners.
         share: Let other machines join.
         site_ca_file: A PEM file with additional CA certificates to trust for sites.
+        concurrency: The maximum number of requests in flight across all sites. The default is the worker's.
+        host_concurrency: The same for one site.
     """
 
     workers: int = 0
@@ -60,6 +62,8 @@ class LocalSettings:
     contact: str | None = None
     share: bool = False
     site_ca_file: Path | None = None
+    concurrency: int | None = None
+    host_concurrency: int | None = None
 
 
 class LocalClient(Client):
@@ -193,13 +197,15 @@ def _root_command(settings: LocalSettings, directory: Path, ready: Path) -> list
         port = _free_port()
         command += ["--bind", f"0.0.0.0:{port}", "--public-url", f"http://{_lan_address()}:{port}"]
     else:
-        command += ["--bind", "127.0.0.1:0", "--p2p", "off"]
+        command += ["--bind", "127.0.0.1:0", "--p2p", "off", "--newcomer-budget", "0"]
     return command + _site_options(settings)
 
 
 def _worker_command(settings: LocalSettings, directory: Path) -> list[str]:
     command = ["swarm-worker", "-", "--data", str(directory), "--allow-private", _on(settings.allow_private)]
     command += ["--p2p", "off"]  # the root is on this machine
+    limits = {"--concurrency": settings.concurrency, "--host-concurrency": settings.host_concurrency}
+    command += [f"{name}={value}" for name, value in limits.items() if value is not None]
     return command + _site_options(settings)
 
 

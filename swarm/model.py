@@ -379,6 +379,8 @@ class RefusalCode(enum.StrEnum):
     HOST_BUSY = "host_busy"
     #: The host responds slowly, and the worker's remaining slots are reserved for faster hosts.
     HOST_SLOW = "host_slow"
+    #: The worker holds as many tasks as it accepts for this host, or for plugin executors.
+    CONCURRENCY_LIMIT = "concurrency_limit"
     #: The swarm-wide rate limit has been reached.
     SWARM_PACED = "swarm_paced"
     #: The swarm, host or job is paused. The message says by whom and why.

@@ -13,6 +13,7 @@ import msgspec
 
 from rendezvous.policy.affinity import Context, check_profile, check_session, session_of
 from rendezvous.policy.budget import check_budget
+from rendezvous.policy.claim_limits import check_claim_limits
 from rendezvous.policy.egress import Flag, check_anti_affinity, check_egress
 from rendezvous.policy.hours import Hours, check_hours
 from rendezvous.policy.pauses import Pauses, check_paused
@@ -22,6 +23,7 @@ from rendezvous.policy.retry import PASSED_OVER_S
 from rendezvous.policy.slow_hosts import check_slow
 from rendezvous.policy.versions import check_approved
 from swarm.model import JobId, Refusal, RefusalCode
+from swarm.protocol.poll import ClaimLimits
 from swarm.wire import Requires
 
 
@@ -36,6 +38,8 @@ class WorkerFacts(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     prefix: str | None = None
     #: The number of tasks that it runs concurrently, or 0 if unknown.
     slots: int = 0
+    #: The limits in its latest poll.
+    limits: ClaimLimits | None = None
 
 
 @attrs.frozen(kw_only=True)
@@ -97,6 +101,8 @@ class Candidate(msgspec.Struct, frozen=True, kw_only=True, gc=False):  # built p
         holds_suspect: see ``check_suspect``.
         slow_held: the number of tasks that it holds for slow hosts.
         others: work for a host that is not slow is available to it now or soon.
+        host_held: the number of tasks that it holds for the host.
+        plugins_held: the number of tasks that it holds for plugin executors.
     """
 
     number: int
@@ -111,6 +117,8 @@ class Candidate(msgspec.Struct, frozen=True, kw_only=True, gc=False):  # built p
     holds_suspect: bool = False
     slow_held: int = 0
     others: bool = False
+    host_held: int = 0
+    plugins_held: int = 0
 
 
 @attrs.frozen(kw_only=True)
@@ -249,6 +257,9 @@ def decide(
             )
             if slow
             else None
+        )
+        or check_claim_limits(
+            facts.limits, host, requirements.kind, host_held=candidate.host_held, plugins_held=candidate.plugins_held
         )
         or (None if swarm is None else check_swarm(swarm, now=now))
         or check_host(host, bucket, now=now)

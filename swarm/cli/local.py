@@ -45,6 +45,18 @@ OPTIONS: Final = (
         "--share", is_flag=True, default=None, help="Let other machines join as workers, and print the command to run."
     ),
     site_ca_option,
+    click.option(
+        "--concurrency",
+        type=click.IntRange(1, 256),
+        metavar="N",
+        help="Maximum requests in flight across all sites.  [default: 256]",
+    ),
+    click.option(
+        "--host-concurrency",
+        type=click.IntRange(1, 256),
+        metavar="N",
+        help="Maximum requests in flight per site, lowered while the site slows down.  [default: 16]",
+    ),
 )
 
 
@@ -53,7 +65,7 @@ def local_options(command: Decorated) -> Callable[..., Any]:
 
     @functools.wraps(command)
     def wrapper(**options: Any) -> Any:
-        names = ("rate_per_s", "allow_private", "contact", "share", "site_ca_file")
+        names = ("rate_per_s", "allow_private", "contact", "share", "site_ca_file", "concurrency", "host_concurrency")
         settings = {name: value for name in names if (value := options.pop(name)) is not None}
         return command(local_settings=settings, **options)
 

@@ -45,7 +45,19 @@ MONEY_COMMANDS: Final = {
 
 #: Options are identified by their ``WorkerSettings`` field names.
 OPTION_SECTIONS: Final[HelpSections] = {
-    "Worker": ("discover", "data", "slots", "max_disk_bytes", "labels", "region", "ca_file", "grace_s"),
+    "Worker": (
+        "discover",
+        "data",
+        "concurrency",
+        "host_concurrency",
+        "slots",
+        "max_disk_bytes",
+        "keep_results",
+        "labels",
+        "region",
+        "ca_file",
+        "grace_s",
+    ),
     "Crawling": ("contact", "allow_private", "max_body_bytes", "fetch_timeout_s", "site_ca_file"),
     "Peer-to-peer network": ("p2p", "listen", "dht", "mdns", "psk", "serve_to"),
     "Payments": ("payout", "rpc", "max_unpaid"),
@@ -69,7 +81,7 @@ def _with_settings(command: Callable[..., None]) -> Callable[..., None]:
         ("choose a swarm on the local network", "swarm-worker --discover"),
         (
             "limit resource use and identify yourself to sites",
-            "swarm-worker LINK --slots 2 --max-disk 2GB --contact mailto:me@example.org",
+            "swarm-worker LINK --concurrency 32 --max-disk 2GB --contact mailto:me@example.org",
         ),
         ("send rewards to your own wallet", "swarm-worker LINK --payout 0x71C7656EC7ab88b098defB751B7401B5f6d8976F"),
         ("run a second worker on this machine", "swarm-worker LINK --data ~/second-worker"),

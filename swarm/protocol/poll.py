@@ -21,6 +21,7 @@ from swarm.wire import (
     ErrorBody,
     Fence,
     Hello,
+    KindText,
     ReasonText,
     Request,
     Response,
@@ -33,6 +34,8 @@ from swarm.wire import (
 
 #: The WebSocket close code for a revoked API key. The worker must not reconnect.
 CLOSE_REVOKED: Final = 4001
+#: One for each lease that a poll can list.
+MAX_LIMITED_HOSTS: Final = 2 * MAX_SLOTS
 
 
 class CompletionProof(Request, frozen=True):
@@ -125,6 +128,23 @@ class SignedVoucher(Response, frozen=True, kw_only=True):
     tasks: Annotated[tuple[VoucherTask, ...], Meta(max_length=MAX_VOUCHER_TASKS)] = ()
 
 
+_TaskLimit = Annotated[int, Meta(ge=1, le=MAX_INT)]
+
+
+class ClaimLimits(Request, frozen=True):
+    """Limits on the tasks that a worker holds at once, in addition to its slots."""
+
+    #: The limit for a host that is not in ``hosts``.
+    per_host: _TaskLimit
+    #: The limits for the hosts that the worker is connected to. The root prefers to give it tasks for these.
+    hosts: Annotated[dict[Annotated[str, Meta(max_length=300)], _TaskLimit], Meta(max_length=MAX_LIMITED_HOSTS)] = (
+        field(default_factory=dict)
+    )
+    #: The task kinds that share ``plugin_slots``.
+    plugin_kinds: Annotated[tuple[KindText, ...], Meta(max_length=64)] = ()
+    plugin_slots: _TaskLimit = MAX_SLOTS
+
+
 class PollRequest(Request, frozen=True):
     """A worker's poll, which reports results, renews leases and requests tasks."""
 
@@ -147,6 +167,8 @@ class PollRequest(Request, frozen=True):
     vouchers_seen: Annotated[dict[AddressText, WeiText], Meta(max_length=64)] = field(default_factory=dict)
     #: The latest voucher, sent with ``hello`` so that a root restored from a backup learns that it signed it.
     voucher: SignedVoucher | None = None
+    #: Sent only after a response with ``accepts_limits``, because older roots reject the field.
+    limits: ClaimLimits | None = None
 
 
 class Outcome(Response, frozen=True):
@@ -158,6 +180,17 @@ class Outcome(Response, frozen=True):
     error: ErrorBody | None = None
 
 
+class HostTerms(Response, frozen=True):
+    """A task's host, and the rate limit under which the task was granted."""
+
+    name: str
+    #: 0 means no limit.
+    rate_per_s: Annotated[float, Meta(ge=0)] = 0.0
+    burst: Annotated[float, Meta(ge=1)] = 1.0
+    #: True if the host has a crawl delay, so that no other task is granted until this one ends.
+    exclusive: bool = False
+
+
 class Grant(Response, frozen=True):
     """A task and its lease. ``lease_s`` counts from the time the worker sent its poll."""
 
@@ -167,6 +200,8 @@ class Grant(Response, frozen=True):
     via: str
     #: The robots.txt rules, if the root has them cached. Otherwise the worker requests them.
     robots: str | None = None
+    #: Older roots omit it.
+    host: HostTerms | None = None
 
 
 class Renewed(Response, frozen=True):
@@ -197,6 +232,8 @@ class PollResponse(Response, frozen=True, tag="turn", tag_field="frame"):
     vouchers: tuple[SignedVoucher, ...] = ()
     #: A newer boot of this worker now receives the grants. The worker must start a new boot to continue.
     outdated: bool = False
+    #: True if polls may include ``limits``.
+    accepts_limits: bool = False
 
 
 class PollRejected(Response, frozen=True, tag="refused", tag_field="frame"):

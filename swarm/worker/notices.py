@@ -11,6 +11,7 @@ import trio
 from swarm.api.client import ApiClient
 from swarm.protocol.identity import Identity
 from swarm.wire import Settings
+from swarm.worker.leasing.concurrency import resolve_concurrency
 from swarm.worker.leasing.state_machine import StateMachine
 from swarm.worker.settings import WorkerSettings
 
@@ -36,7 +37,12 @@ def start_lines(
     yield f"Joined {swarm.swarm.name} at {url} as {identity.address}."
     if url != link_url:
         yield f"  root       using a URL published by the swarm; {link_url} is unavailable or not listed"
-    yield f"  slots      {settings.slots}"
+    if settings.slots:
+        yield f"  slots      {settings.slots}"
+    else:
+        concurrency = resolve_concurrency(settings, {})
+        cause = "; raise ulimit -n for more" if concurrency.requests < settings.concurrency else ""
+        yield f"  requests   at most {concurrency.requests} at once, {concurrency.per_host} per site{cause}"
     yield f"  disk       at most {_size(settings.max_disk_bytes)}, in {identity.directory}"
     yield f"  bandwidth  unlimited; at most {_size(settings.max_body_bytes)} per page"
     if settings.p2p and swarm.peer is not None:

@@ -40,8 +40,10 @@ from swarm.wire import CRAWL_OPTIONS_LABEL, MAX_LABELS, REQUESTS_LABEL, Announce
 from swarm.worker.cookies import SaveCookies
 from swarm.worker.dispatch import Counters, Dispatch
 from swarm.worker.execute import execute
+from swarm.worker.leasing.concurrency import resolve_concurrency
 from swarm.worker.leasing.effects import Effect
 from swarm.worker.leasing.executions import Executions, boottime
+from swarm.worker.leasing.limiter import RequestLimiter
 from swarm.worker.leasing.poll import PollClient, expire_leases, handle_pushes, poll_loop
 from swarm.worker.leasing.shutdown import drain_on_stop
 from swarm.worker.leasing.state_machine import StateMachine
@@ -211,7 +213,7 @@ def hello_of(settings: WorkerSettings, identity: Identity, executors: Executors)
     return Hello(
         version=swarm.__version__,
         kinds=executors.kinds(),
-        slots=settings.slots,
+        slots=settings.slots or resolve_concurrency(settings, executors).requests,
         labels=(
             *settings.labels,
             FIELDS,
@@ -246,10 +248,11 @@ async def work(
         instance=identity.instance,
         now=clock(),
         want_limit=None if settings.want else 0,
+        concurrency=resolve_concurrency(settings, means.executors),
     )
-    log.info("worker_started", worker=identity.address, instance=identity.instance, slots=settings.slots)
+    log.info("worker_started", worker=identity.address, instance=identity.instance, slots=hello.slots)
 
-    send_grant, grants = trio.open_memory_channel[Grant](GRANTS_PER_SLOT * settings.slots)
+    send_grant, grants = trio.open_memory_channel[Grant](GRANTS_PER_SLOT * machine.max_running)
 
     def trust(is_paying: bool, *, why: str = HOLD_UNPAID) -> None:
         """Stop or resume requesting tasks, depending on whether payments are in order."""
@@ -370,6 +373,8 @@ async def work(
                     config, storage, root=lambda: api.settings.peer, on_announcement=on_announcement, opened=opened
                 )
 
+        limiter = RequestLimiter(machine, executions, apply, clock=clock)
+        nursery.start_soon(limiter.run)
         slot = partial(
             execute,
             executors=means.executors,
@@ -384,6 +389,7 @@ async def work(
                 check_lease=check_lease,
                 sitemaps=means.sitemaps,
                 save_cookies=means.save_cookies,
+                gate_for=limiter.gate,
             ),
             versions={"swarm": swarm.__version__},
             executions=executions,
@@ -391,7 +397,7 @@ async def work(
             clock=clock,
         )
         triage = Triage(machine, dispatch, means.network, SiteCheck(means.fetch), nursery)
-        for _ in range(settings.slots):
+        for _ in range(machine.max_running):
             nursery.start_soon(slot, grants.clone(), triage.take)
         nursery.start_soon(uploads.run)
         nursery.start_soon(partial(handle_pushes, api.pushes, machine, apply, wake=wake, clock=clock))

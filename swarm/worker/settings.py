@@ -27,7 +27,12 @@ def _label(value: str) -> str:
 class WorkerSettings:
     """The settings of ``swarm-worker`` and of an embedded ``Worker``."""
 
-    slots: int = setting("number of concurrent tasks", default=8, parse=count(1, MAX_SLOTS), unit="tasks")
+    slots: int | None = setting(
+        "fixed number of concurrent tasks; by default, as many as --concurrency needs, and 8 for plugins",
+        default=None,
+        parse=count(1, MAX_SLOTS),
+        unit="tasks",
+    )
     data: Path = setting(
         "directory for keys, results and the journal, one per worker; the default follows XDG_DATA_HOME",
         default=DEFAULT_DATA,
@@ -108,3 +113,18 @@ class WorkerSettings:
         "address to serve Prometheus metrics on, such as 127.0.0.1:9465", default=None, parse=parse_bind
     )
     log_level: str = setting("minimum log level", default="info", parse=choice("debug", "info", "warning", "error"))
+    concurrency: int = setting(
+        "maximum number of requests in flight across all sites",
+        default=MAX_SLOTS,
+        parse=count(1, MAX_SLOTS),
+        unit="requests",
+    )
+    host_concurrency: int | None = setting(
+        "maximum number of requests in flight per site, lowered while the site slows down; 16 unless --slots is set",
+        default=None,
+        parse=count(1, MAX_SLOTS),
+        unit="requests",
+    )
+    keep_results: bool = setting(
+        "keep a copy of accepted results, from which the root can recover lost ones", default=True, parse=switch
+    )

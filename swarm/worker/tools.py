@@ -17,6 +17,7 @@ from swarm.model import Address, Reason
 from swarm.protocol.identity import Identity
 from swarm.protocol.poll import Grant
 from swarm.web.fetcher import Fetcher, FetchSettings, open_fetcher
+from swarm.web.gate import Gate
 from swarm.wire import REQUEST_DIGEST_KEY
 from swarm.worker.cookies import SaveCookies, share_cookies
 from swarm.worker.dispatch import Counters
@@ -70,6 +71,7 @@ def tools_for(
     sitemaps: Callable[..., Awaitable[tuple[str, ...]]] | None = None,
     save_cookies: SaveCookies | None = None,
     stop_overdue: Callable[[], None] = lambda: None,
+    gate_for: Callable[[Grant], Gate] | None = None,
 ) -> Callable[[Grant], Tools]:
     """Return a factory that builds the tools for a grant.
 
@@ -86,6 +88,7 @@ def tools_for(
         stop_overdue: the older form of ``check_lease``, called without a fence.
         sitemaps: returns the sitemaps listed in the robots.txt of a URL's site.
         save_cookies: updates the cookie jar of a task's job.
+        gate_for: returns the gate that limits a grant's requests.
     """
 
     async def fetch(fence: int, url: str, *conditions: Conditions, **kwargs: object) -> Capture:
@@ -118,6 +121,8 @@ def tools_for(
             raise TaskFailed(REQUEST_GONE, detail, retryable=False)
         options: dict[str, Any] = {} if grant.task.request is None else {"options": grant.task.request}
         grant_fetch: Callable[..., Awaitable[Capture]] = partial(fetch, grant.fence, **options)
+        if gate_for is not None:
+            grant_fetch = partial(grant_fetch, gate=gate_for(grant))
         if save_cookies is not None and grant.task.cookies is not None:
             grant_fetch = share_cookies(grant_fetch, grant, save_cookies)
         return Tools(

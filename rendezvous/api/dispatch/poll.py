@@ -136,6 +136,7 @@ class PollHandler:
             worker = await self._fleet.get_or_load(ref, payout)
             if poll.hello is not None:
                 self._fleet.record_hello(worker, poll.hello)
+            worker.facts = msgspec.structs.replace(worker.facts, limits=poll.limits)
             if poll.stats is not None:
                 worker.stats = poll.stats
             worker.boot, worker.poll_n, worker.takes_unoffered = poll.boot, poll.n, poll.want > 0
@@ -254,6 +255,7 @@ class PollHandler:
             spread_s=self._fleet.spread_s(),
             roots=self._roots(),
             vouchers=vouchers,
+            accepts_limits=True,
         )
 
 
@@ -270,7 +272,9 @@ def grant_of(granted: Granted, rules: str | None = None) -> Grant:
         task = msgspec.structs.replace(
             task, spec={name: value for name, value in task.spec.items() if name != REQUEST_DIGEST_KEY}
         )
-    return Grant(task=task, fence=granted.fence, lease_s=granted.lease_s, via=granted.via.value, robots=rules)
+    return Grant(
+        task=task, fence=granted.fence, lease_s=granted.lease_s, via=granted.via.value, robots=rules, host=granted.terms
+    )
 
 
 def _build_outcome(key: tuple[TaskId, int], ended: TaskOutcome | None) -> Outcome:

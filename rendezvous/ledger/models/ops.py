@@ -17,6 +17,7 @@ from rendezvous.ledger.models.base import Operation, Value, WorkerFacts, WorkerR
 from swarm.content.manifest import ContentRef
 from swarm.content.outlinks import Fingerprint
 from swarm.model import Actor, Address, Cid, JobId, Refusal, Settle, Status, TaskId, Transition, Via, Wei
+from swarm.protocol.poll import HostTerms
 from swarm.wire import CrawlRules, Requires, SigningKey, TaskBody
 
 # ── submit ────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -246,6 +247,7 @@ class Granted(Value, frozen=True, kw_only=True):
     lease_s: float
     via: Via
     again: bool = False
+    terms: HostTerms | None = None
 
 
 class RenewedLease(Value, frozen=True, kw_only=True):

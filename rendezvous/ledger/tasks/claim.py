@@ -23,7 +23,9 @@ from rendezvous.ledger.tasks.failures import expire
 from rendezvous.ledger.tasks.report import PollState, renew_lease
 from rendezvous.ledger.tasks.scheduler import HELD_COUNTS, ReadyTasks
 from rendezvous.policy.pauses import check_paused
+from rendezvous.policy.rate_limit import effective_rate
 from swarm.model import Actor, Refusal, RefusalCode, Status, TaskId, Transition, Via
+from swarm.protocol.poll import HostTerms
 from swarm.wire import TaskBody
 
 __all__ = ["assign", "build_poll_result", "grant"]
@@ -181,9 +183,18 @@ def _build_grants(tx: Transaction, poll: PollState) -> tuple[Granted, ...]:
             lease_s=lease_s,
             via=_VIA[row.via or Via.WANT.value],
             again=again,
+            terms=_build_terms(tx, row),
         )
         for row, body, lease_s, again in poll.granted
     )
+
+
+def _build_terms(tx: Transaction, row: TaskRow) -> HostTerms:
+    bucket = tx.hosts.host(row.host).bucket
+    if bucket.unlimited:
+        return HostTerms(row.host_name)
+    rate_per_s = effective_rate(bucket, now=tx.now)
+    return HostTerms(row.host_name, rate_per_s, max(1.0, bucket.burst), exclusive=bucket.unfinished is not None)
 
 
 def _build_task_body(tx: Transaction, row: TaskRow, body: str) -> TaskBody:

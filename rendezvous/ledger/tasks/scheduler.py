@@ -10,6 +10,7 @@ All eligibility decisions come from ``policy.eligibility.decide``, whether for c
 from __future__ import annotations
 
 import heapq
+from collections import Counter
 from collections.abc import Iterable, Sequence
 from functools import cached_property
 from typing import Any, Final
@@ -23,6 +24,7 @@ from rendezvous.ledger.state.rules import budget_of
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.report import PollState
 from rendezvous.ledger.tasks.slow_hosts import other_work
+from rendezvous.policy.claim_limits import is_host_full
 from rendezvous.policy.egress import check_egress
 from rendezvous.policy.eligibility import Candidate, Requirements, decide
 from rendezvous.policy.quarantine import check_record
@@ -65,6 +67,13 @@ HELD_COUNTS: Final = Sql("""
     SELECT tasks.worker, count(*) FROM json_each(:workers) AS j
     JOIN tasks ON tasks.worker = j.value AND tasks.status = 'active' GROUP BY tasks.worker
 """)
+HELD_BY_QUEUE: Final = Sql("""
+    SELECT held.worker, lanes.host, hosts.host, demands.key, held.tasks FROM (
+        SELECT tasks.worker, tasks.lane, count(*) AS tasks FROM json_each(:workers) AS j
+        JOIN tasks ON tasks.worker = j.value AND tasks.status = 'active' GROUP BY tasks.worker, tasks.lane
+    ) AS held
+    JOIN lanes ON lanes.n = held.lane JOIN hosts ON hosts.n = lanes.host JOIN demands ON demands.n = lanes.demand
+""")
 HOLDERS: Final = Sql("""
     SELECT DISTINCT lanes.host, workers.prefix, workers.n FROM json_each(:hosts) AS j
     JOIN lanes ON lanes.host = j.value JOIN tasks ON tasks.lane = lanes.n AND tasks.status = 'active'
@@ -99,8 +108,25 @@ class _Claimant:
 
     tx: Transaction
     poll: PollState
-    held: int
     budget: int | None
+    held: int = 0
+    held_by_host: Counter[int] = attrs.field(factory=Counter)
+    full_hosts: set[int] = attrs.field(factory=set)
+    slow_held: int = 0
+    plugins_held: int = 0
+    holds_suspect: bool = False
+
+    def add_held(self, host: int, name: str, requirements: Requirements, count: int, *, slow: bool) -> None:
+        limits = self.poll.op.facts.limits
+        self.held += count
+        self.held_by_host[host] += count
+        if is_host_full(limits, name, self.held_by_host[host]):
+            self.full_hosts.add(host)
+        if slow:
+            self.slow_held += count
+        if limits is not None and requirements.kind in limits.plugin_kinds:
+            self.plugins_held += count
+        self.holds_suspect |= requirements.suspect
 
     @cached_property
     def excluded_hosts(self) -> frozenset[int]:
@@ -119,11 +145,6 @@ class _Claimant:
         """
         return len(self.excluded_hosts) if 2 * len(self.excluded_hosts) > self.tx.counter("host") else 0
 
-    @cached_property
-    def held_tasks(self) -> list[tuple[int, Requirements]]:
-        """The host number and requirements of each task that the worker holds."""
-        return [(row.host, row.requirements) for row in self.tx.held(self.poll.worker.n)]
-
 
 class ReadyTasks:
     """The tasks that can be granted in one transaction, best first.
@@ -138,12 +159,14 @@ class ReadyTasks:
         self.retry_after_s: float | None = None
         self._tx: Final = tx
         tx.hosts.open_due()
-        self._claimants: Final = self._load_claimants(polls)
         self._swarm: Final = tx.hosts.swarm()
         self._slow_hosts: Final = frozenset(host for host, until in tx.rule_cache.slow.items() if until > tx.now)
+        self._fetch_requirements: Final = tx.db.send_query(READY_REQUIREMENTS)
+        self._claimants: Final = self._load_claimants(polls)
+        max_full = max(len(claimant.full_hosts) for claimant in self._claimants.values())
         max_excluded = max(len(claimant.excluded_hosts) for claimant in self._claimants.values())
         #: The number of queues to read per set of requirements, allowing for those that are closed to a claimant.
-        self._read_limit: Final = wanted + max_excluded + len(self._slow_hosts)
+        self._read_limit: Final = wanted + max_excluded + max_full + len(self._slow_hosts)
         #: The workers that hold tasks, per (host, prefix), for hosts with an anti-affinity rule.
         self._holders: Final[dict[tuple[int, str], set[int]]] = {}
         for host, prefix, worker in (
@@ -171,13 +194,12 @@ class ReadyTasks:
 
     def _load_claimants(self, polls: Sequence[PollState]) -> dict[int, _Claimant]:
         newcomer = self._tx.settings.newcomer_budget
-        budgets = {poll.worker.n: budget_of(poll.worker.budget, newcomer=newcomer) for poll in polls}
-        limited = [number for number, budget in budgets.items() if budget is not None]
-        held = dict(map(tuple, self._tx.db.rows(HELD_COUNTS, workers=limited))) if limited else {}
-        return {
-            poll.worker.n: _Claimant(self._tx, poll, held.get(poll.worker.n, 0), budgets[poll.worker.n])
-            for poll in polls
+        claimants = {
+            poll.worker.n: _Claimant(self._tx, poll, budget_of(poll.worker.budget, newcomer=newcomer)) for poll in polls
         }
+        for worker, host, name, key, count in self._tx.db.rows(HELD_BY_QUEUE, workers=list(claimants)):
+            claimants[worker].add_held(host, name, decode_requirements(key), count, slow=host in self._slow_hosts)
+        return claimants
 
     # Eligibility
 
@@ -228,8 +250,10 @@ class ReadyTasks:
                 proven=bool(poll.worker.accepted),
                 held=claimant.held,
                 budget=claimant.budget,
-                holds_suspect=requirements.suspect and any(held.suspect for _, held in claimant.held_tasks),
-                slow_held=sum(held in self._slow_hosts for held, _ in claimant.held_tasks) if slow else 0,
+                holds_suspect=claimant.holds_suspect,
+                slow_held=claimant.slow_held,
+                host_held=claimant.held_by_host[number],
+                plugins_held=claimant.plugins_held,
                 others=slow and self._has_other_work(poll),
             ),
             rules=tx.rule_cache.rules,
@@ -283,13 +307,12 @@ class ReadyTasks:
         self.taken.add(seq)
         host.take()
         tx.fleet.shares.served(requirements.tier)
-        claimant.held += 1
+        claimant.add_held(host.n, host.host, requirements, 1, slow=host.n in self._slow_hosts)
         if self._swarm is not None:
             self._swarm.take()
-        if not (self._needs_host_checks or requirements.suspect or requirements.has_context):
+        if not (self._needs_host_checks or claimant.plugins_held or requirements.suspect or requirements.has_context):
             return
         self._eligibility.clear()
-        claimant.held_tasks.append((host.n, requirements))
         if host.n in tx.rule_cache.anti_affinity_hosts and poll.op.facts.prefix is not None:
             self._holders.setdefault((host.n, poll.op.facts.prefix), set()).add(poll.worker.n)
         if requirements.has_context:
@@ -326,8 +349,9 @@ class ReadyTasks:
             queue = self._queues[queue_n]
             if queue.host.left < 1:
                 continue  # the host is out of tokens, so drop its queue from this transaction
-            if (self._needs_host_checks or requirements.from_quarantine) and not self._is_eligible(
-                poll, queue.requirements_n, requirements, queue.host
+            if queue.host.n in claimant.full_hosts or (
+                (self._needs_host_checks or requirements.from_quarantine)
+                and not self._is_eligible(poll, queue.requirements_n, requirements, queue.host)
             ):
                 self._skipped.append((heap, entry))
                 continue
@@ -361,7 +385,7 @@ class ReadyTasks:
 
     def _ready_requirements(self) -> Iterable[tuple[int, Requirements]]:
         if self._requirements is None:
-            ready = [(number, decode_requirements(key)) for number, key in self._tx.db.rows(READY_REQUIREMENTS)]
+            ready = [(number, decode_requirements(key)) for number, key in self._fetch_requirements()]
             self._requirements = [(number, requirements) for number, requirements in ready if not requirements.parked]
             claimable = [
                 item

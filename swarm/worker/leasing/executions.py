@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import math
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 import attrs
 import trio
@@ -29,10 +29,12 @@ class Execution:
     Args:
         scope: cancelled to stop the execution.
         stopped: the reason, once it has been stopped.
+        at_exit: called when it ends.
     """
 
     scope: trio.CancelScope
     stopped: StopReason | None = None
+    at_exit: Callable[[], None] | None = None
 
 
 class Executions:
@@ -50,8 +52,30 @@ class Executions:
             with execution.scope:
                 yield execution
         finally:
+            if execution.at_exit is not None:
+                execution.at_exit()
             if self._running.get(fence) is execution:  # a root may have issued the same fence twice
                 del self._running[fence]
+
+    def call_at_exit(self, fence: int, callback: Callable[[], None]) -> None:
+        """Set the function to call when an execution ends, or call it now if it has ended."""
+        if fence in self._running:
+            self._running[fence].at_exit = callback
+        else:
+            callback()
+
+    @contextlib.contextmanager
+    def pause_limit(self, fence: int) -> Iterator[None]:
+        """Exclude a wait for the worker's own limits from an execution's time limit."""
+        execution = self._running.get(fence)
+        if execution is None or execution.scope.deadline == math.inf:
+            yield
+            return
+        remaining_s, execution.scope.deadline = execution.scope.deadline - trio.current_time(), math.inf
+        try:
+            yield
+        finally:
+            execution.scope.deadline = trio.current_time() + remaining_s
 
     def stop(self, fence: int, why: StopReason) -> None:
         """Cancel the execution with this fence, if there is one."""

@@ -27,8 +27,7 @@ MAX_HELD: Final = 2 * MAX_SLOTS
 RENEW_AFTER_SHARE: Final = 1 / 3
 #: A renewal that the root ignored is retried after this fraction of the lease, to avoid a busy loop.
 RENEW_RETRY_SHARE: Final = 1 / 12
-#: A grant that has not started within this time is released. The root applies a site's rate limit when it grants a
-#: task, so several late starts could exceed it.
+#: A grant that has not started within this time is released, so that another worker can have it.
 START_WITHIN_S: Final = 5.0
 #: The nominal duration of a recovered lease. It only determines how soon a renewal is retried.
 RECOVERED_LEASE_S: Final = 10.0
@@ -37,7 +36,7 @@ RECOVERED_LEASE_S: Final = 10.0
 class Stage(enum.Enum):
     """The progress of a leased task."""
 
-    #: Granted, and waiting for a slot.
+    #: Granted, and waiting for a slot or for permission to send its first request.
     WAITING = enum.auto()
     RUNNING = enum.auto()
     #: The result is being stored.
@@ -66,6 +65,7 @@ class Lease:
     #: The executor has used the worker's HTTP client. That client blocks requests once the lease has expired, so the
     #: execution can safely run to completion.
     has_fetched: bool = False
+    host: str | None = None
     renew_at: float = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -75,6 +75,11 @@ class Lease:
     def ends_at(self) -> float:
         """The expiry time, unless the root acknowledges a renewal first."""
         return self.acknowledged_at + self.lease_s
+
+    @property
+    def is_working(self) -> bool:
+        """True if the task occupies or waits for a slot."""
+        return self.stage not in (Stage.UPLOADING, Stage.REPORTING)
 
     @property
     def survives_expiry(self) -> bool:
@@ -108,6 +113,9 @@ class LeaseTable:
     def __init__(self) -> None:
         self._leases: dict[int, Lease] = {}
         self._reports = ReportQueue()
+        self._working = 0
+        #: None if it must be recomputed, which happens about once per poll.
+        self._first_renewal_at: float | None = None
 
     @property
     def leases(self) -> tuple[Lease, ...]:
@@ -116,7 +124,18 @@ class LeaseTable:
     @property
     def working(self) -> int:
         """The number of leases that occupy or wait for a slot."""
-        return sum(lease.stage not in (Stage.UPLOADING, Stage.REPORTING) for lease in self._leases.values())
+        return self._working
+
+    @property
+    def _next_renewal_at(self) -> float:
+        if self._first_renewal_at is None:
+            self._first_renewal_at = min((lease.renew_at for lease in self._leases.values()), default=math.inf)
+        return self._first_renewal_at
+
+    def held_s(self, fence: int, now: float) -> float:
+        """Return the time since a lease was received, or 0 if it has ended."""
+        lease = self._leases.get(fence)
+        return 0.0 if lease is None else now - lease.granted_at
 
     def has_fetched(self, fence: int) -> bool:
         """Check whether a lease is still held and its execution has used the worker's HTTP client."""
@@ -126,6 +145,21 @@ class LeaseTable:
     def _held_tasks(self) -> set[TaskId]:
         return {lease.task for lease in self._leases.values()}
 
+    def _add(self, lease: Lease) -> None:
+        self._remove(lease.fence)
+        self._leases[lease.fence] = lease
+        self._working += lease.is_working
+
+    def _remove(self, fence: int) -> None:
+        self._first_renewal_at = None
+        if (lease := self._leases.pop(fence, None)) is not None:
+            self._working -= lease.is_working
+
+    def _set_stage(self, lease: Lease, stage: Stage) -> None:
+        self._working -= lease.is_working
+        lease.stage = stage
+        self._working += lease.is_working
+
     # Transitions
 
     def started(self, fence: int, task: TaskId | None = None) -> bool:
@@ -134,6 +168,10 @@ class LeaseTable:
         if task is not None and lease is not None and lease.task != task:
             return False
         return self._advance(fence, Stage.WAITING, Stage.RUNNING)
+
+    def queued(self, fence: int) -> bool:
+        """Record that a task waits to send its first request. It can be released until it is ``started`` again."""
+        return self._advance(fence, Stage.RUNNING, Stage.WAITING)
 
     def executed(self, fence: int) -> bool:
         """Record that the execution has finished and its result is being stored."""
@@ -151,7 +189,7 @@ class LeaseTable:
         lease = self._leases.get(fence)
         if lease is None or lease.stage is not source:
             return False
-        lease.stage = target
+        self._set_stage(lease, target)
         return True
 
     def report(self, entry: Entry, now: float) -> bool:
@@ -159,7 +197,7 @@ class LeaseTable:
         lease = self._leases.get(entry.fence)
         if lease is None or lease.task != entry.task:
             return False
-        lease.stage = Stage.REPORTING
+        self._set_stage(lease, Stage.REPORTING)
         self._reports.add(entry, now)
         return True
 
@@ -176,7 +214,7 @@ class LeaseTable:
         The lease counts as expired until it is renewed. The root does not renew it if it already has the result.
         """
         if len(self._leases) < MAX_HELD:
-            self._leases[fence] = Lease(
+            lease = Lease(
                 task=task,
                 fence=fence,
                 acknowledged_at=now - RECOVERED_LEASE_S,
@@ -184,6 +222,7 @@ class LeaseTable:
                 granted_at=now,
                 stage=Stage.UPLOADING,
             )
+            self._add(lease)
 
     # Release
 
@@ -210,7 +249,7 @@ class LeaseTable:
         return self._stop(lease, reason)
 
     def _stop(self, lease: Lease, reason: StopReason) -> Stop:
-        self._leases.pop(lease.fence, None)
+        self._remove(lease.fence)
         return Stop(task=lease.task, fence=lease.fence, why=reason)
 
     # Expiry
@@ -251,6 +290,7 @@ class LeaseTable:
 
     def _held_entries(self, now: float, *, exclude: Container[int]) -> Iterator[Held]:
         """List the leases for a poll, requesting the renewals that are due."""
+        self._first_renewal_at = None
         for lease in self._leases.values():
             if lease.fence in exclude:
                 continue
@@ -260,6 +300,7 @@ class LeaseTable:
             yield Held(task=lease.task, fence=lease.fence, renew=renew)
 
     def _apply_renewals(self, renewals: Iterable[Renewed], *, sent_at: float) -> None:
+        self._first_renewal_at = None
         for renewal in renewals:
             if (lease := self._leases.get(renewal.fence)) is not None:
                 lease.renew(sent_at=sent_at, lease_s=renewal.lease_s)
@@ -268,9 +309,9 @@ class LeaseTable:
         """End the leases of settled reports. An unreadable result keeps its lease for another upload."""
         for settled in verdicts:
             if settled.verdict is not Verdict.UNREADABLE:
-                self._leases.pop(settled.entry.fence, None)
+                self._remove(settled.entry.fence)
             elif (lease := self._leases.get(settled.entry.fence)) is not None:
-                lease.stage = Stage.STORING
+                self._set_stage(lease, Stage.STORING)
             yield settled
 
     def _revoke(self, lease: Lease, reason: StopReason) -> Iterator[Effect]:

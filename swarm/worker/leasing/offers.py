@@ -68,6 +68,8 @@ class OfferQueue:
         self._instance = instance
         self._offers: dict[TaskId, _PendingOffer] = {}
         self._positions: dict[str, _Position] = {}
+        #: None if it must be recomputed.
+        self._first_due_at: float | None = None
 
     def __len__(self) -> int:
         return len(self._offers)
@@ -91,19 +93,25 @@ class OfferQueue:
             wait_s = announcement.spread_s and announcement.spread_s * spread_share(self._instance, offer.id)
             self._offers[offer.id] = _PendingOffer(at=now, due_at=now + wait_s, priority=offer.priority)
         self.close(announcement.closed)
-        while len(self._offers) > MAX_OFFERS:
-            del self._offers[next(iter(self._offers))]
+        self._evict()
         if last is None:
             return False
         return announcement.epoch != last.epoch or announcement.seq != last.seq + 1
 
     def add(self, tasks: Iterable[TaskId], now: float) -> None:
         """Add tasks that the root has picked for this worker. They are due immediately, with top priority."""
+        self._first_due_at = None
         for task in tasks:
             self._offers[task] = _PendingOffer(at=now, due_at=now, priority=MAX_PRIORITY)
+        self._evict()
+
+    def _evict(self) -> None:
+        while len(self._offers) > MAX_OFFERS:
+            del self._offers[next(iter(self._offers))]
 
     def close(self, tasks: Iterable[TaskId]) -> None:
         """Remove offers that have been claimed, by this worker or another."""
+        self._first_due_at = None
         for task in tasks:
             self._offers.pop(task, None)
 
@@ -120,7 +128,9 @@ class OfferQueue:
         """Return the time until the first offer is due, or None if the queue is empty."""
         if not self._offers:
             return None
-        return max(0.0, min(offer.due_at for offer in self._offers.values()) - now)
+        if self._first_due_at is None:
+            self._first_due_at = min(offer.due_at for offer in self._offers.values())
+        return max(0.0, self._first_due_at - now)
 
     def discard_until(self, moment: float) -> None:
         """Discard the offers received up to the given time.
@@ -128,4 +138,4 @@ class OfferQueue:
         If a poll yields fewer grants than requested, other workers have claimed all older offers. Without this rule,
         ten workers sent 11,000 useless claims after one burst.
         """
-        self._offers = {task: offer for task, offer in self._offers.items() if offer.at > moment}
+        self.close([task for task, offer in self._offers.items() if offer.at <= moment])

@@ -56,6 +56,9 @@ class ReportQueue:
 
     def __init__(self) -> None:
         self._reports: dict[tuple[TaskId, int], Report] = {}
+        self._retrying: set[tuple[TaskId, int]] = set()
+        #: None if it must be recomputed, which happens once per poll.
+        self._next_due_at: float | None = None
 
     def __len__(self) -> int:
         return len(self._reports)
@@ -66,18 +69,24 @@ class ReportQueue:
     @property
     def retrying(self) -> int:
         """The number of reports that have failed at least once."""
-        return sum(report.tries > 0 for report in self._reports.values())
+        return len(self._retrying)
 
     @property
     def next_due_at(self) -> float:
-        return min((report.not_before for report in self._reports.values()), default=math.inf)
+        if self._next_due_at is None:
+            self._next_due_at = min((report.not_before for report in self._reports.values()), default=math.inf)
+        return self._next_due_at
 
     def add(self, entry: Entry, now: float) -> None:
         self._reports[entry.task, entry.fence] = Report(entry=entry, not_before=now)
+        self._retrying.discard((entry.task, entry.fence))
+        self._next_due_at = min(self.next_due_at, now)
 
     def discard(self, task: TaskId, fence: int) -> Entry | None:
         """Remove a report, if there is one, and return its entry."""
         report = self._reports.pop((task, fence), None)
+        self._retrying.discard((task, fence))
+        self._next_due_at = None
         return None if report is None else report.entry
 
     def next_batch(self, now: float) -> tuple[Report, ...]:
@@ -90,7 +99,7 @@ class ReportQueue:
         """Settle or reschedule each report of a batch, according to the root's response."""
         by_lease = {(outcome.task, outcome.fence): outcome for outcome in outcomes}
         for report in batch:
-            entry = report.entry
+            entry, self._next_due_at = report.entry, None
             outcome = by_lease.get((entry.task, entry.fence))
             error = outcome.error if outcome is not None else None
             if outcome is not None and error is None:
@@ -100,6 +109,8 @@ class ReportQueue:
                 retry_after_s = (error.retry_after_s if error else None) or 0.0
                 report.not_before = now + max(delay_s, min(retry_after_s, MAX_RETRY_AFTER_S))
                 report.tries += 1
+                if self._reports.get((entry.task, entry.fence)) is report:
+                    self._retrying.add((entry.task, entry.fence))
             elif error.code == RefusalCode.RESULT_UNREADABLE and isinstance(entry, Done):
                 yield self._settle(entry, Verdict.UNREADABLE, error=error)
             elif error.code == RefusalCode.SIGNATURE_INVALID and isinstance(entry, Done) and entry.proof:

@@ -2,7 +2,8 @@
 
 Events and the current time go in, and poll requests and effects come out, so the simulation runs the production code.
 This module decides when to poll and how many tasks to request. It builds on ``lease_table`` (the life of a lease),
-``reports`` (outcomes and their retries), ``offers`` (announced tasks) and ``throttle`` (reasons to request nothing).
+``reports`` (outcomes and their retries), ``offers`` (announced tasks), ``demand`` (tasks to hold per host) and
+``throttle`` (reasons to request nothing).
 
 Only one poll is in flight at a time. It is resent with the same number and content until the root responds.
 """
@@ -28,7 +29,9 @@ from swarm.protocol.poll import (
     Stats,
 )
 from swarm.wire import MAX_INT, MAX_SLOTS, Announcement, ErrorBody, Hello
-from swarm.worker.leasing.effects import Effect, Start, Stop, StopReason, VouchersReceived
+from swarm.worker.leasing.concurrency import SAFE_SLOTS, Concurrency
+from swarm.worker.leasing.demand import Demand
+from swarm.worker.leasing.effects import Effect, Entry, Start, Stop, StopReason, VouchersReceived
 from swarm.worker.leasing.lease_table import MAX_HELD, Lease, LeaseTable, Stage
 from swarm.worker.leasing.offers import OfferQueue, spread_share
 from swarm.worker.leasing.reports import MALFORMED, MAX_RETRY_DELAY_S, RETRY_DELAY_S, Report
@@ -48,6 +51,13 @@ SEND_TIME_HISTORY: Final = 4
 BOOT_CHANGE_INTERVAL_S: Final = 60.0
 #: With this many reports queued, surplus grants are left to expire instead of being released.
 MAX_QUEUED_REPORTS: Final = 2 * MAX_SLOTS
+#: A poll costs as much as several pages, so a worker with enough tasks waits between polls: this long per task that
+#: it finished in the last second, up to a maximum that is well within ``demand.LOOKAHEAD_S``.
+BATCH_WAIT_PER_TASK_S: Final = 0.004
+MAX_BATCH_WAIT_S: Final = 0.3
+#: A worker without fixed slots at most doubles its tasks per poll. It then waits this long if there are other workers,
+#: so that they get their share of a small job.
+RAMP_WAIT_S: Final = 0.05
 
 
 @attrs.frozen(kw_only=True)
@@ -66,13 +76,27 @@ class StateMachine(LeaseTable):
         instance: the ID of the data directory.
         now: the current time in seconds, on a clock that also advances during system suspend.
         want_limit: the most tasks to request per poll other than announced offers, or None for no limit.
+        concurrency: the worker's limits. By default, it has the fixed slots of ``hello``.
     """
 
-    def __init__(self, *, boot: str, hello: Hello, instance: str, now: float, want_limit: int | None = None) -> None:
+    def __init__(
+        self,
+        *,
+        boot: str,
+        hello: Hello,
+        instance: str,
+        now: float,
+        want_limit: int | None = None,
+        concurrency: Concurrency | None = None,
+    ) -> None:
         super().__init__()
         self.boot = boot
         self.hello = hello
         self.slots = hello.slots
+        self.concurrency: Final = concurrency or Concurrency(requests=MAX_SLOTS, slots=hello.slots)
+        #: The number of executions that may run at once.
+        self.max_running: Final = self.concurrency.slots or MAX_SLOTS
+        self.demand: Final = Demand(self.concurrency)
         self.offers = OfferQueue(hello, instance=instance)
         self.want_limit = want_limit
         #: An additional limit on concurrent tasks, set while the worker suspects its own network.
@@ -91,6 +115,10 @@ class StateMachine(LeaseTable):
         self._throttle = Throttle()
         #: The number of tasks to hold in addition to the slots, which would otherwise idle during a poll.
         self._prefetch = 0
+        self._root_accepts_limits = False
+        #: Polls are delayed until this time, while more than ``_low_water`` tasks are unfinished.
+        self._batch_until = -math.inf
+        self._low_water = 0
         self._in_flight: _InFlightPoll | None = None
         self._poll_number = 0
         self._sent_at = now - HEARTBEAT_S
@@ -110,6 +138,12 @@ class StateMachine(LeaseTable):
         return not self._leases and not self._reports and self._in_flight is None
 
     # Events
+
+    def report(self, entry: Entry, now: float) -> bool:
+        """Queue an outcome for the next poll, if its lease is still held."""
+        if queued := super().report(entry, now):
+            self.demand.record_finished(self._leases[entry.fence].host, now)
+        return queued
 
     def announced(self, announcement: Announcement, now: float) -> None:
         """Process an announcement, and schedule a poll after a sequence gap or a new epoch.
@@ -133,9 +167,13 @@ class StateMachine(LeaseTable):
 
     def wake_up(self, tasks: Sequence[TaskId] = (), now: float = 0.0) -> None:
         """Poll soon for any work, or for ``tasks`` unless they are granted in the meantime."""
-        held = self._held_tasks()
-        self.offers.add([task for task in tasks if task not in held], now)
-        self._poll_soon = self._poll_soon or not tasks
+        if tasks:
+            held = self._held_tasks()
+            self.offers.add([task for task in tasks if task not in held], now)
+            return
+        self._poll_soon = True
+        if 2 * self.working < self.slots:  # a rate-limited host has reopened, and its bucket could overflow
+            self._batch_until = -math.inf
 
     def reconnected(self) -> None:
         """Resend ``hello`` in the next poll, because the root may have lost it."""
@@ -198,7 +236,12 @@ class StateMachine(LeaseTable):
         """Return the number of grants that the worker can accept."""
         if self._throttle.local_reason(now) is not None:
             return 0
-        limit = min(self.slots + self._prefetch, MAX_SLOTS)
+        if self.concurrency.slots:
+            limit = min(self.slots + self._prefetch, MAX_SLOTS)
+        elif self._root_accepts_limits:
+            limit = min(self.slots + self.demand.count_recent(now), MAX_SLOTS)
+        else:
+            limit = min(self.slots, SAFE_SLOTS)
         limit = limit if self.task_limit is None else min(limit, self.task_limit)
         return max(0, min(limit - self.working, MAX_HELD - len(self._leases)))
 
@@ -207,7 +250,22 @@ class StateMachine(LeaseTable):
         return max(0, self._capacity(now) - self._reports.retrying)
 
     def _tasks_to_request(self, now: float) -> int:
-        return self._advertised_capacity(now) if self.throttle_reason(now) is None else 0
+        if self.throttle_reason(now) is not None:
+            return 0
+        capacity = self._advertised_capacity(now)
+        return (
+            capacity
+            if self.concurrency.slots
+            else min(capacity, max(SAFE_SLOTS, self.working + 2 * len(self._reports)))
+        )
+
+    def _schedule_next_claim(self, request: PollRequest, granted: int, now: float) -> None:
+        """Decide how long a worker without fixed slots collects reports before it polls again."""
+        wait_s = min(MAX_BATCH_WAIT_S, BATCH_WAIT_PER_TASK_S * self.demand.count_recent(now))
+        if 0 < request.want <= granted and (request.want < request.free or request.limits is None):
+            self._poll_soon = True
+            wait_s = max(wait_s, RAMP_WAIT_S if self.live_workers > 1 else 0.0)
+        self._batch_until, self._low_water = now + wait_s, self.working // 2
 
     def _update_prefetch(self, poll: _InFlightPoll, now: float) -> None:
         """Prefetch as many tasks as the slots finish during one poll, judging by the slowest task just reported.
@@ -242,14 +300,19 @@ class StateMachine(LeaseTable):
         reports = self._reports.next_batch(now)
         send_hello = self._send_hello and not any(report.alone for report in reports)
         wanted = self._tasks_to_request(now)
+        want = wanted if self.want_limit is None else min(wanted, self.want_limit)
+        # Offers cost the root a lookup each, and most of a large batch would exceed the per-host limits.
+        max_offers = min(wanted, SAFE_SLOTS) if want and not self.concurrency.slots else wanted
+        reported = {report.entry.fence for report in reports}
+        held = (lease for lease in self._leases.values() if lease.fence not in reported)
         self._poll_number += 1
         request = PollRequest(
             boot=self.boot,
             n=self._poll_number,
             free=self._advertised_capacity(now),
-            want=wanted if self.want_limit is None else min(wanted, self.want_limit),
-            offers=self.offers.take(now, limit=wanted),
-            held=tuple(self._held_entries(now, exclude={report.entry.fence for report in reports})),
+            want=want,
+            offers=self.offers.take(now, limit=max_offers),
+            held=tuple(self._held_entries(now, exclude=reported)),
             done=tuple(report.entry for report in reports if isinstance(report.entry, Done)),
             failed=tuple(report.entry for report in reports if isinstance(report.entry, Failed)),
             released=tuple(report.entry for report in reports if isinstance(report.entry, Released)),
@@ -258,6 +321,7 @@ class StateMachine(LeaseTable):
             vouchers_seen=self.vouchers_seen,
             voucher=self._voucher if send_hello else None,
             stats=stats() if stats is not None and (self.draining or now - self._stats_at >= HEARTBEAT_S) else None,
+            limits=self.demand.build_limits(held, now) if self._root_accepts_limits else None,
         )
         if request.stats is not None:
             self._stats_at = now
@@ -276,8 +340,9 @@ class StateMachine(LeaseTable):
         """Return the time until the next poll is due, assuming no further events."""
         if self._in_flight is not None:
             return max(0.0, self._resend_at - now)
-        due_times = [self._sent_at + HEARTBEAT_S, self._reports.next_due_at]
-        due_times += [lease.renew_at for lease in self._leases.values()]
+        if now < self._batch_until and self.working > self._low_water and not self.draining:
+            return self._batch_until - now
+        due_times = [self._sent_at + HEARTBEAT_S, self._reports.next_due_at, self._next_renewal_at]
         throttled_until = self._throttle.expires_at
         if self._tasks_to_request(now):
             due_times.append(self._catch_up_at)
@@ -314,6 +379,9 @@ class StateMachine(LeaseTable):
             self.schedule_resend(now, wait_s=min(wait_s, MAX_RETRY_AFTER_S))
             return []
         self._abandon(poll)
+        if poll.request.limits is not None:  # the root may have been replaced by an older release
+            self._root_accepts_limits, self._sent_at = False, -math.inf
+            return []
         if not poll.reports:
             self.hold("malformed", until=now + MAX_RETRY_DELAY_S)
         return list(self._apply_verdicts(self._reports.isolate(poll.reports, error)))
@@ -347,6 +415,9 @@ class StateMachine(LeaseTable):
         self._in_flight = None
         self.answered_at = now
         self.live_workers, self.spread_s, self.roots = response.live_workers, response.spread_s, response.roots
+        if response.accepts_limits and self._poll_number == 1 and not self.concurrency.slots:
+            self._poll_soon = True  # a root that pushes tasks needs to know the full capacity
+        self._root_accepts_limits = response.accepts_limits
         self.pause(response.paused)
         self._update_prefetch(poll, now)
         effects = list(self._apply_verdicts(self._reports.apply_outcomes(poll.reports, response.outcomes, now)))
@@ -358,6 +429,8 @@ class StateMachine(LeaseTable):
         effects += self._accept_grants(response.grants, poll.sent_at, now)
         if len(response.grants) < min(poll.request.free, len(poll.request.offers) + poll.request.want):
             self.offers.discard_until(poll.sent_at)
+        if not self.concurrency.slots:
+            self._schedule_next_claim(poll.request, len(response.grants), now)
         if response.vouchers:
             effects.append(VouchersReceived(vouchers=response.vouchers))
         if response.retry_after_s is not None:
@@ -396,7 +469,8 @@ class StateMachine(LeaseTable):
             self.offers.close((task,))
             lease = Lease(task=task, fence=grant.fence, acknowledged_at=since, lease_s=grant.lease_s, granted_at=now)
             if capacity and now < lease.ends_at:
-                self._leases[grant.fence] = lease
+                lease.host = None if grant.host is None else grant.host.name
+                self._add(lease)
                 held.add(task)
                 capacity -= 1
                 effects.append(Start(grant=grant))

@@ -40,6 +40,7 @@ class FakeFacts:
     versions: dict[str, str] = attrs.field(factory=dict)
     prefix: str | None = None
     slots: int = 8
+    limits: None = None
 
 
 def requiring(**requires: Any) -> Requirements:

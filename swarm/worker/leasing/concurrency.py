@@ -1,0 +1,64 @@
+"""A worker's concurrency limits, derived from its settings and its file descriptor limit."""
+
+from __future__ import annotations
+
+import contextlib
+import resource
+from collections.abc import Mapping
+from typing import Final
+
+import attrs
+
+from swarm.wire import MAX_SLOTS
+from swarm.worker.settings import WorkerSettings
+
+HOST_CONCURRENCY: Final = 16
+#: The number of concurrent tasks where more may be unsafe: for plugins, and with a root that has no per-host limits.
+SAFE_SLOTS: Final = 8
+#: Two connection attempts, and two idle connections to other hosts.
+DESCRIPTORS_PER_REQUEST: Final = 4
+#: For the journal, the parsers, the root and peers.
+RESERVED_DESCRIPTORS: Final = 128
+
+
+@attrs.frozen(kw_only=True)
+class Concurrency:
+    """The limits on a worker's requests and tasks.
+
+    Args:
+        requests: the number of requests in flight.
+        per_host: the same for one host, or None for no separate limit.
+        slots: a fixed number of concurrent tasks, or None to run as many as the requests need.
+        plugin_kinds: the task kinds whose executors are not built in.
+    """
+
+    requests: int
+    per_host: int | None = None
+    slots: int | None = None
+    plugin_kinds: tuple[str, ...] = ()
+
+
+def resolve_concurrency(settings: WorkerSettings, executors: Mapping[str, object]) -> Concurrency:
+    """Fill in the defaults, raising the process's soft limit on file descriptors if they need it."""
+    wanted = settings.concurrency
+    descriptors = _raise_descriptor_limit(2 * (RESERVED_DESCRIPTORS + DESCRIPTORS_PER_REQUEST * MAX_SLOTS))
+    affordable = max(settings.slots or SAFE_SLOTS, (descriptors - RESERVED_DESCRIPTORS) // DESCRIPTORS_PER_REQUEST)
+    return Concurrency(
+        requests=min(wanted, affordable),
+        per_host=settings.host_concurrency or (None if settings.slots else min(wanted, HOST_CONCURRENCY)),
+        slots=settings.slots,
+        plugin_kinds=tuple(
+            kind for kind in executors if not type(executors.get(kind)).__module__.startswith("swarm.executors.")
+        ),
+    )
+
+
+def _raise_descriptor_limit(wanted: int) -> int:
+    """Raise the soft limit towards ``wanted``, and return how many of those descriptors are available."""
+    limits = resource.getrlimit(resource.RLIMIT_NOFILE)
+    soft, hard = (wanted if limit == resource.RLIM_INFINITY else min(limit, wanted) for limit in limits)
+    if soft < hard:
+        with contextlib.suppress(OSError, ValueError):  # a sandbox may forbid it
+            resource.setrlimit(resource.RLIMIT_NOFILE, (hard, limits[1]))
+            return hard
+    return soft

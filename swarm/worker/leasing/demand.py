@@ -1,0 +1,69 @@
+"""The number of tasks that a worker should hold, in total and per host.
+
+To keep its requests in flight while it parses, reports and polls, a worker holds extra tasks: as many as it finished in
+the last second. A fast host therefore gets large batches, and a slow one leaves its tasks to other workers.
+"""
+
+from __future__ import annotations
+
+import bisect
+from collections import Counter, deque
+from collections.abc import Iterable
+from itertools import islice
+from operator import itemgetter
+from typing import Final
+
+from swarm.protocol.poll import MAX_LIMITED_HOSTS, ClaimLimits
+from swarm.wire import MAX_SLOTS
+from swarm.worker.leasing.concurrency import SAFE_SLOTS, Concurrency
+from swarm.worker.leasing.lease_table import Lease
+
+LOOKAHEAD_S: Final = 1.0
+#: One host's extra tasks leave room for other hosts.
+MAX_EXTRA_PER_HOST: Final = MAX_SLOTS // 2
+#: A connection is assumed to stay open for this long after its last request. Apache closes it after 5 s.
+CONNECTED_S: Final = 5.0
+
+
+class Demand:
+    """A worker's recent throughput, and the claim limits that follow from it.
+
+    Attributes:
+        lowered: the concurrency limits of the hosts that have slowed down.
+    """
+
+    def __init__(self, concurrency: Concurrency) -> None:
+        self.lowered: Final[dict[str, int]] = {}
+        self._concurrency = concurrency
+        self._finished: deque[tuple[float, str | None]] = deque(maxlen=MAX_SLOTS)
+
+    def record_finished(self, host: str | None, now: float) -> None:
+        self._finished.append((now, host))
+
+    def count_recent(self, now: float) -> int:
+        """Return the number of tasks that finished within ``LOOKAHEAD_S``."""
+        return len(self._finished) - bisect.bisect_left(self._finished, now - LOOKAHEAD_S, key=itemgetter(0))
+
+    def build_limits(self, leases: Iterable[Lease], now: float) -> ClaimLimits:
+        """Build the limits for a poll that lists these leases as held."""
+        per_host = self._concurrency.per_host or MAX_SLOTS
+        recent = Counter(host for at, host in self._finished if now - at <= LOOKAHEAD_S)
+        # The root also counts the leases that only wait for their upload.
+        uploading: Counter[str | None] = Counter()
+        stalled = set()
+        for lease in leases:
+            uploading[lease.host] += not lease.is_working
+            if now - lease.granted_at > LOOKAHEAD_S:
+                stalled.add(lease.host)
+        connected = [host for at, host in self._finished if now - at <= CONNECTED_S]
+        hosts = {}
+        for host in islice(filter(None, dict.fromkeys([*uploading, *connected])), MAX_LIMITED_HOSTS):
+            limit = self.lowered.get(host, per_host)
+            extra = max(min(recent[host], MAX_EXTRA_PER_HOST), 0 if host in stalled else limit)
+            hosts[host] = limit + extra + uploading[host]
+        return ClaimLimits(
+            per_host=2 * per_host,
+            hosts=hosts,
+            plugin_kinds=() if self._concurrency.slots else self._concurrency.plugin_kinds,
+            plugin_slots=min(SAFE_SLOTS, self._concurrency.requests),
+        )
