@@ -9,6 +9,7 @@ services:
 
   kubo:
     image: ipfs/kubo:v0.40.1
+    command: [daemon, --migrate=true, --enable-gc]
     ports: ["127.0.0.1:8080:8080"]
     volumes: ["kubo:/data/ipfs"]
     healthcheck: {test: [CMD, ipfs, --api, /ip4/127.0.0.1/tcp/5001, id], interval: 5s}

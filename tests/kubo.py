@@ -5,6 +5,7 @@ A missing binary fails the test instead of skipping it.
 
 from __future__ import annotations
 
+import base64
 import contextlib
 import json
 import os
@@ -17,6 +18,7 @@ from typing import Final
 import attrs
 import httpx
 
+from swarm.content.cid import SHA2_256, parse_cid
 from tests.patience import TEST_TIMEOUT_S
 from tests.tied import tied
 
@@ -74,6 +76,19 @@ class Kubo:
         )
         assert result.returncode == 0, f"ipfs {' '.join(arguments)}: {result.stderr}"
         return result.stdout
+
+    def call(self, command: str, file: bytes | None = None, **options: str) -> httpx.Response:
+        """Run a command through the RPC, which is faster than ``command``."""
+        files = None if file is None else {"file": file}
+        # Loading CA certificates would take longer than this plain HTTP request.
+        response = httpx.post(f"{self.url}/api/v0/{command}", params=options, files=files, verify=False)  # noqa: S501
+        assert response.is_success, f"{command}: {response.text}"
+        return response
+
+    def block_file(self, cid: str) -> Path:
+        """Return the path of a block in the default datastore."""
+        key = base64.b32encode(SHA2_256 + parse_cid(cid).digest).decode().rstrip("=")
+        return self.repository / "blocks" / key[-3:-1] / f"{key}.data"
 
     def start(self) -> None:
         """Start the daemon and wait until its RPC responds."""

@@ -22,7 +22,7 @@ from rendezvous.store import RootStore
 from swarm.backoff import backoff
 from swarm.content.cid import verify_block
 from swarm.errors import ConfigurationError, ContentMismatch, MalformedInput, SwarmError
-from swarm.model import Cid, Transition
+from swarm.model import Transition
 from swarm.protocol.identity import read_private, write_private
 
 __all__ = ["copy_manifests", "wake_on_completion"]
@@ -31,9 +31,8 @@ log = structlog.get_logger()
 
 #: Events per window. Each has at most one manifest of up to 4 KiB.
 WINDOW_EVENTS: Final = 500
-#: Manifests per batch, and the pause after each. Throttling keeps the event loop free for polls.
-BATCH_SIZE: Final = 32
-PAUSE_S: Final = 0.2
+#: The pause after catching up, which lets the next batch grow. Each batch costs Kubo a pin.
+PAUSE_S: Final = 1.0
 #: Polling interval, to catch tasks completed by other roots.
 POLL_INTERVAL_S: Final = 30.0
 FIRST_RETRY_S: Final = 1.0
@@ -97,6 +96,7 @@ async def copy_manifests(
             await retry.wait(exc)
             continue
         retry.reset()
+        await asyncio.sleep(PAUSE_S)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(poll_interval_s):
                 await woken.wait()
@@ -124,14 +124,6 @@ class _Retry:
 async def _copy_window(ledger: Ledger, store: RootStore, after: int, up_to: int) -> int:
     """Copy the manifests of events in the range (after, up_to], and return ``up_to``."""
     manifests = await ledger.read(lambda reader: reader.inline_manifests(after, up_to))
-    for start in range(0, len(manifests), BATCH_SIZE):
-        await _copy(store, manifests[start : start + BATCH_SIZE])
-        await asyncio.sleep(PAUSE_S)
-    return up_to
-
-
-async def _copy(store: RootStore, manifests: Sequence[tuple[Cid, bytes]]) -> None:
-    """Store the manifests that match their CIDs. Store errors propagate."""
     valid = []
     for cid, body in manifests:
         try:
@@ -141,6 +133,7 @@ async def _copy(store: RootStore, manifests: Sequence[tuple[Cid, bytes]]) -> Non
         else:
             valid.append((cid, body))
     await store.put_many(valid)
+    return up_to
 
 
 def _read_checkpoint(file: Path, kubo: str) -> int:

@@ -126,7 +126,7 @@ def _small_results(api: RootApi, number: int) -> set[str]:
 
 
 def _pinned(kubo: Kubo) -> set[str]:
-    return set(kubo.command("pin", "ls", "--type=direct", "--quiet").split())
+    return set(kubo.command("pin", "ls", "--type=indirect", "--quiet").split())
 
 
 def assert_result_stored(api: RootApi, task: dict[str, Any]) -> Manifest:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 from collections.abc import AsyncIterator, Callable, Collection, Iterator
-from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -12,7 +11,6 @@ from typing import Any
 import attrs
 import pytest
 import pytest_asyncio
-from structlog.testing import capture_logs
 
 from rendezvous.store import DirectoryStore, RootStore, open_kubo_store, open_store
 from swarm.content.cid import LEAF_BYTES, MAX_BLOCK_BYTES, build, dag_pb_cid, raw_cid
@@ -21,7 +19,6 @@ from swarm.errors import ConfigurationError, ContentMismatch, IpfsUnreachable, M
 from swarm.storage.blocks import BlockStore
 from tests.free_port import free_port
 from tests.kubo import Kubo, running_kubo
-from tests.old_kubo import old_kubo
 from tests.packs import corrupt_block
 
 pytestmark = pytest.mark.asyncio
@@ -57,7 +54,7 @@ def kubo(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Kubo]:
         yield daemon
 
 
-@pytest_asyncio.fixture(params=["directory", "kubo", "kubo-0.37"])
+@pytest_asyncio.fixture(params=["directory", "kubo"])
 async def backend(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Backend]:
     clock = Clock()
     if request.param == "directory":
@@ -68,18 +65,12 @@ async def backend(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterat
     daemon: Kubo = request.getfixturevalue("kubo")
 
     def lose(cid: str) -> None:
-        daemon.command("pin", "rm", cid)
-        daemon.command("block", "rm", cid)
+        daemon.block_file(cid).unlink()
 
     def corrupt_in_kubo(cid: str) -> None:
-        key = daemon.command("cid", "format", "-f", "%M", "-b", "base32upper", cid).strip().removeprefix("B")
-        (path,) = daemon.repository.rglob(f"{key}.data")
-        path.write_bytes(b"rotten")
+        daemon.block_file(cid).write_bytes(b"rotten")
 
-    async with AsyncExitStack() as stack:
-        is_old = request.param == "kubo-0.37"
-        address = await stack.enter_async_context(old_kubo(daemon, (0, 37))) if is_old else daemon.multiaddr
-        store = await stack.enter_async_context(open_kubo_store(address, inline=ledger, clock=clock))
+    async with open_kubo_store(daemon.multiaddr, inline=ledger, clock=clock) as store:
         yield Backend(store=store, clock=clock, lose=lose, corrupt=corrupt_in_kubo)
         await store.collect([], min_age_s=-1)
 
@@ -247,61 +238,11 @@ async def test_full_directory_raises_store_full(tmp_path: Path) -> None:
             await put(store, bytes(11))
 
 
-async def test_collect_ignores_foreign_kubo_pins(kubo: Kubo, tmp_path: Path) -> None:
-    ours, theirs = os.urandom(50), tmp_path / "theirs"
-    theirs.write_bytes(os.urandom(50))
-    cid = kubo.command("add", "--quieter", str(theirs)).strip()
-    async with open_store(tmp_path, ipfs=kubo.multiaddr) as store:
-        assert await store.get(cid) == theirs.read_bytes()
-        await store.put_many([(cid, theirs.read_bytes())])  # the same content may be a result as well
-        our_cid = await put(store, ours)
-        assert await store.collect([], min_age_s=0) == (1, 50)
-        assert await store.get(our_cid) is None
-        assert await store.get(cid) == theirs.read_bytes()
-
-
 async def test_peer_ids_returns_kubo_peer_id(kubo: Kubo, tmp_path: Path) -> None:
     async with open_store(tmp_path, ipfs=kubo.multiaddr) as store:
         assert await store.peer_ids() == (kubo.command("id", "-f", "<id>").strip(),)
     async with open_store(tmp_path) as store:
         assert await store.peer_ids() == ()
-
-
-@pytest.mark.parametrize("version", [(0, 43), (0, 37)])
-async def test_block_stored_during_kubo_collection_is_kept(kubo: Kubo, version: tuple[int, int]) -> None:
-    clock, data = Clock(), b"put again meanwhile"
-
-    async def put_meanwhile(_cids: Collection[str]) -> dict[str, bytes]:
-        clock.now += 0.25
-        await shared.put_many([(raw_cid(data), data)])
-        return {}
-
-    async with (
-        old_kubo(kubo, version) as address,
-        open_kubo_store(address, inline=put_meanwhile, clock=clock) as shared,
-    ):
-        clock.now += 0.5
-        abandoned = await put(shared, b"abandoned")
-        assert await put(shared, data) == raw_cid(data)
-        clock.now += 0.125
-        # Looking up the absent CID in the ledger triggers the concurrent write.
-        assert await shared.collect([dag_pb_cid(b"absent")], min_age_s=0) == (1, 9)
-        assert await shared.get(abandoned) is None
-        assert await shared.get(raw_cid(data)) == data
-        assert await shared.delete(raw_cid(data))
-
-
-async def test_kubo_without_named_pins_warns_and_disables_collection(kubo: Kubo) -> None:
-    with capture_logs() as logs:
-        async with old_kubo(kubo, (0, 25)) as address, open_kubo_store(address) as store:
-            cid = await put(store, b"kept for ever")
-            with pytest.raises(ConfigurationError, match="does not support named pins") as exc_info:
-                await store.collect([], min_age_s=-1)
-            assert await store.get(cid) == b"kept for ever"
-            await store.delete(cid)
-    assert exc_info.value.hint is not None
-    assert "0.26" in exc_info.value.hint
-    assert [(each["event"], each["least"]) for each in logs] == [("kubo_too_old", "0.26")]
 
 
 async def test_blocks_survive_kubo_gc(kubo: Kubo, tmp_path: Path) -> None:

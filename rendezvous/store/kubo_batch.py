@@ -1,0 +1,74 @@
+"""The dag-pb node through which one recursive pin protects a batch of blocks in Kubo.
+
+A pin costs Kubo several fsyncs, and five times as much CPU as storing a block. The node's data marks it as ours and
+records the time of the write, because ``dag/import`` cannot name a pin.
+
+Each link is named after a block's CID, but points to the raw CID with the same hash. Kubo stores and collects blocks by
+hash, so this protects a file's inner node even if its children have not been uploaded yet.
+"""
+
+from __future__ import annotations
+
+import re
+import secrets
+from collections.abc import Mapping
+from typing import Final, NamedTuple
+
+from swarm.content.cid import (
+    LINK_HASH,
+    LINK_NAME,
+    LINK_TOTAL,
+    NODE_DATA,
+    NODE_LINK,
+    Codec,
+    cid_bytes,
+    format_cid,
+    parse_cid,
+)
+from swarm.content.protobuf import encode_field, read_fields
+from swarm.errors import MalformedInput
+from swarm.model import Cid
+
+LABEL: Final = re.compile(rb"task-swarm/batch/([0-9]+\.[0-9]+)/[0-9a-f]{32}")
+
+
+class Batch(NamedTuple):
+    """The sizes of some blocks in bytes, and the Unix time at which they were stored."""
+
+    sizes: Mapping[Cid, int]
+    put_at: float
+
+
+def with_codec(cid: Cid, codec: Codec) -> Cid:
+    """Return the CID with the same hash and the given codec."""
+    return format_cid(codec, parse_cid(cid).digest)
+
+
+def encode_batch(batch: Batch) -> bytes:
+    """Encode a batch with a random suffix, so that a write never shares a pin that a sweep is about to remove."""
+    links = (
+        encode_field(LINK_HASH, cid_bytes(with_codec(cid, Codec.RAW)))
+        + encode_field(LINK_NAME, cid.encode())
+        + encode_field(LINK_TOTAL, size_bytes)
+        for cid, size_bytes in sorted(batch.sizes.items())
+    )
+    label = f"task-swarm/batch/{batch.put_at:.6f}/{secrets.token_hex(16)}"
+    return b"".join(encode_field(NODE_LINK, link) for link in links) + encode_field(NODE_DATA, label.encode())
+
+
+def decode_batch(node: bytes) -> Batch | None:
+    """Decode a batch. Return None for any other block."""
+    sizes: dict[Cid, int] = {}
+    try:
+        *links, data = (value for _, value in read_fields(node) if isinstance(value, bytes))
+        if (label := LABEL.fullmatch(data)) is None:
+            return None
+        for link in links:
+            match [value for _, value in read_fields(link)]:
+                case [_, bytes(name), int(size_bytes)]:
+                    sizes[name.decode()] = size_bytes
+                case _:
+                    return None
+    except (MalformedInput, ValueError):
+        return None
+    return Batch(sizes, float(label[1]))
