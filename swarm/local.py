@@ -203,7 +203,8 @@ def _root_command(settings: LocalSettings, directory: Path, ready: Path) -> list
 
 def _worker_command(settings: LocalSettings, directory: Path) -> list[str]:
     command = ["swarm-worker", "-", "--data", str(directory), "--allow-private", _on(settings.allow_private)]
-    command += ["--p2p", "off"]  # the root is on this machine
+    command += ["--p2p", "off", "--keep-results", "off"]  # the root is on this machine
+    command += ["--log-level", "warning"]  # the ledger already has the history of each task
     limits = {"--concurrency": settings.concurrency, "--host-concurrency": settings.host_concurrency}
     command += [f"{name}={value}" for name, value in limits.items() if value is not None]
     return command + _site_options(settings)

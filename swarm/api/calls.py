@@ -32,16 +32,17 @@ async def call(
     params: dict[str, str] | None = None,
     body: bytes | None = None,
     timeout_s: float = REQUEST_TIMEOUT_S,
+    content_type: str = "application/json",
 ) -> bytes:
     """Send a request and return the body of a successful response.
 
-    ``body`` is JSON. ``timeout_s`` covers the whole exchange, so ``http`` should have no timeout of its own.
+    ``timeout_s`` covers the whole exchange, so ``http`` should have no timeout of its own.
 
     Raises:
         ApiError: The root returned an error response.
         ApiUnreachable: The request failed or timed out, or the response did not come from a root.
     """
-    headers = {"Content-Type": "application/json"} if body is not None else {}
+    headers = {"Content-Type": content_type} if body is not None else {}
     if api_key is not None:
         headers["Authorization"] = f"Bearer {api_key}"
     try:

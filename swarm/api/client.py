@@ -23,6 +23,7 @@ from swarm.api.calls import REQUEST_TIMEOUT_S, call
 from swarm.api.enrolment import ApiMember, FindRootUrls, find_nowhere
 from swarm.api.proxy import ProxyTransport
 from swarm.api.session import NoWebSocket, Push, Session, run_session
+from swarm.content.bundle import BUNDLE_TYPE
 from swarm.errors import ApiError, ApiUnreachable, UntrustedSettings
 from swarm.model import FATAL_REFUSALS, Address, Cid
 from swarm.net.certificates import trust_certificates
@@ -48,6 +49,7 @@ log = structlog.get_logger()
 
 #: The root may have to fetch robots.txt first.
 ROBOTS_TIMEOUT_S: Final = 30.0
+BUNDLE_TIMEOUT_S: Final = 30.0
 #: The backoff is reset after a session that lasted this long or completed a poll, so that workers reconnect quickly to
 #: a root that restarts repeatedly.
 STABLE_SESSION_S: Final = 5.0
@@ -146,12 +148,39 @@ class ApiClient(ApiMember):
             False if the caller must upload the blocks instead.
         """
         session = self._session
-        if session is None or not session.accepts_blocks or trio.current_time() < self._send_blocks_after:
-            return False
-        if size_bytes > MAX_SENT_BYTES:
+        if session is None or not session.accepts_blocks or not self._fits_session(size_bytes):
             return False
         blocks = await trio.to_thread.run_sync(read)
         return not blocks or await session.send_blocks(blocks)
+
+    async def send_bundle(self, bundle: bytes, *, via_session: bool) -> bool:
+        """Upload compressed blocks, over the session if that is requested and possible, or else over HTTP.
+
+        Returns:
+            False if the root does not accept bundles, or the upload failed.
+        """
+        session = self._session
+        if session is None or not session.accepts_bundles:
+            return False
+        if via_session and self._fits_session(len(bundle)):
+            return await session.upload(bundle)
+        try:
+            await call(
+                self._http,
+                "POST",
+                f"{self.url}/api/v0/dag/import",
+                api_key=self.api_key,
+                body=bundle,
+                content_type=BUNDLE_TYPE,
+                timeout_s=BUNDLE_TIMEOUT_S,
+            )
+        except (ApiError, ApiUnreachable) as exc:
+            log.debug("bundle_upload_failed", reason=str(exc))
+            return False
+        return True
+
+    def _fits_session(self, size_bytes: int) -> bool:
+        return size_bytes <= MAX_SENT_BYTES and trio.current_time() >= self._send_blocks_after
 
     async def _poll_over_http(self, request: PollRequest) -> PollResponse | PollRejected:
         try:

@@ -23,6 +23,7 @@ from trio_websocket import ConnectionClosed, ConnectionRejected, WebSocketConnec
 
 from swarm.api.http import parse_error_response
 from swarm.api.proxy import request_tunnel
+from swarm.content.bundle import BUNDLE_HEADER, BUNDLE_TYPE
 from swarm.content.car import CAR_TYPE, encode_car
 from swarm.errors import ApiError, ApiUnreachable, MalformedInput
 from swarm.model import Cid, RefusalCode
@@ -75,6 +76,8 @@ class Session:
         self._push = push
         #: True if the root accepts blocks over this session.
         self.accepts_blocks = (b"accept", CAR_TYPE.encode()) in socket.handshake_headers
+        #: True if the root accepts compressed bundles, both over this session and over HTTP.
+        self.accepts_bundles = (BUNDLE_HEADER.lower().encode(), BUNDLE_TYPE.encode()) in socket.handshake_headers
         #: True if blocks were sent since the last poll response.
         self.has_unconfirmed_blocks = False
         #: Held while a poll is in flight or blocks are being sent.
@@ -106,7 +109,11 @@ class Session:
                 raise self.close_error() from exc
 
     async def send_blocks(self, blocks: Sequence[tuple[Cid, bytes]]) -> bool:
-        """Send the blocks of the next poll's results. The root stores them before it reads that poll.
+        """Send uncompressed blocks. See ``upload``."""
+        return await self.upload(b"".join(encode_car(blocks)))
+
+    async def upload(self, message: bytes) -> bool:
+        """Send a bundle or CAR with the next poll's results. The root stores it before it reads that poll.
 
         This waits for any poll in flight, so results that finish in the meantime are batched.
 
@@ -117,7 +124,7 @@ class Session:
             self.has_unconfirmed_blocks = True
             try:
                 with trio.fail_after(RESPONSE_TIMEOUT_S):
-                    await self._socket.send_message(b"".join(encode_car(blocks)))
+                    await self._socket.send_message(message)
             except (trio.TooSlowError, ConnectionClosed):
                 self.ending.set()
                 return False

@@ -112,7 +112,12 @@ def worker(link: str | None, discover: bool, **options: Any) -> None:
     from swarm.worker.start import start
 
     configure(level=settings.log_level)
+    parser = None
     if link == "-":
+        from swarm.process.parser_client import ParserProcess
+
+        parser = ParserProcess()
+        click.get_current_context().call_on_close(parser.close)
         import_lean("httpcore", "swarm.executors.crawl")  # preload while waiting for the link
         link = sys.stdin.readline()
     elif discover:
@@ -125,7 +130,7 @@ def worker(link: str | None, discover: bool, **options: Any) -> None:
         from swarm.cli.worker_link import last_swarm
 
         settings, link = last_swarm(settings, echo=click.echo)
-    start(settings, link, say=click.echo)
+    start(settings, link, say=click.echo, parser_process=parser)
 
 
 def exit_code(error: SwarmError) -> int:

@@ -59,16 +59,29 @@ def compress(data: bytes) -> bytes:
     return _thread.compressor.compress(data, zstd.ZstdCompressor.FLUSH_FRAME)
 
 
+def declared_size(frame: bytes) -> int:
+    """Return the uncompressed size in a frame's header.
+
+    Raises:
+        MalformedInput: The header is invalid, or exceeds the block size limit.
+    """
+    try:
+        size_bytes = zstd.get_frame_info(frame).decompressed_size if frame.startswith(_MAGIC) else None
+    except zstd.ZstdError as exc:
+        raise MalformedInput(f"invalid zstd frame: {exc}") from exc
+    if size_bytes is None or size_bytes > MAX_BLOCK_BYTES:
+        raise MalformedInput(f"expected a zstd frame that declares a size of at most {MAX_BLOCK_BYTES} bytes")
+    return size_bytes
+
+
 def decompress(frame: bytes) -> bytes:
     """Decompress one frame, without checking its content against a CID.
 
     Raises:
         MalformedInput: The input is not exactly one frame, or exceeds the block size limit.
     """
+    size_bytes = declared_size(frame)
     try:
-        size_bytes = zstd.get_frame_info(frame).decompressed_size if frame.startswith(_MAGIC) else None
-        if size_bytes is None or size_bytes > MAX_BLOCK_BYTES:
-            raise MalformedInput(f"expected a zstd frame that declares a size of at most {MAX_BLOCK_BYTES} bytes")
         decompressor = zstd.ZstdDecompressor()
         data = decompressor.decompress(frame, size_bytes + 1)
     except zstd.ZstdError as exc:

@@ -57,10 +57,10 @@ class Parsed:
 
 @contextlib.asynccontextmanager
 async def open_parser(
-    *, max_processes: int = MAX_PROCESSES, deadline_s: float = PARSE_TIMEOUT_S
+    *, max_processes: int = MAX_PROCESSES, deadline_s: float = PARSE_TIMEOUT_S, first: ParserProcess | None = None
 ) -> AsyncIterator[Parser]:
-    """Open a parser pool. Processes are started on demand and killed on exit."""
-    parser = Parser(max_processes=max_processes, deadline_s=deadline_s)
+    """Open a parser pool. Processes other than ``first`` are started on demand. All are killed on exit."""
+    parser = Parser(max_processes=max_processes, deadline_s=deadline_s, first=first)
     try:
         yield parser
     finally:
@@ -75,12 +75,12 @@ class Parser:
         backlog_bytes: Their total size.
     """
 
-    def __init__(self, *, max_processes: int, deadline_s: float) -> None:
+    def __init__(self, *, max_processes: int, deadline_s: float, first: ParserProcess | None = None) -> None:
         self.backlog = 0
         self.backlog_bytes = 0
         self._max_processes = max_processes
         self._deadline_s = deadline_s
-        self._processes: list[ParserProcess] = []
+        self._processes = [] if first is None else [first]
         #: Held by the page that has waited longest for a process, and for the whole of a retry, so that it runs alone.
         self._admission = trio.Lock()
         self._page_finished = trio.lowlevel.ParkingLot()

@@ -202,9 +202,15 @@ class ParserProcess:
         if self.is_closed or self._queue:
             return
         self.is_closed = True
+        with anyio.CancelScope(shield=True):
+            await anyio.to_thread.run_sync(self.close)
+
+    def close(self) -> None:
+        """Kill a process that has no pending request, and block until it exits."""
+        self._process.kill()
         self._socket.close()
-        with anyio.CancelScope(shield=True), contextlib.suppress(TimeoutExpired):
-            await anyio.to_thread.run_sync(self._process.wait, KILL_TIMEOUT_S)
+        with contextlib.suppress(TimeoutExpired):
+            self._process.wait(KILL_TIMEOUT_S)
 
 
 async def diagnose_startup(timeout_s: float) -> str | None:

@@ -35,9 +35,12 @@ DEFERRED_WAIT_MAX_S: Final = 10.0
 #: The backoff is reset after this long without a deferral.
 DEFERRED_RESET_S: Final = 60.0
 
-#: While more than this many slots, or more than half, are busy, free slots wait for the next report instead of
-#: triggering a poll. One poll costs the root as much as several pages.
-BUSY_SLOTS: Final = 8
+#: A result waits for others to join its batch for at least this fraction of its run time, which bounds the throughput
+#: that fixed slots lose.
+LINGER_SHARE: Final = 0.05
+MAX_LINGER_S: Final = 0.1
+#: A batch is uploaded this long before a delayed poll is due, so that the poll can report it.
+UPLOAD_LEAD_S: Final = 0.02
 
 HOLD_NO_SPACE: Final = "there is no disk space for more results"
 HOLD_DEFERRED: Final = "a task was deferred"
@@ -214,6 +217,8 @@ class Dispatch:
             resume=self._resume,
             handle_local_failure=self._handle_network_failure,
             succeeded=self._succeeded,
+            batch_wait_s=self._batch_wait_s,
+            uploaded=self._machine.end_batch,
         )
 
     def free_slot(self, fence: int) -> None:
@@ -224,9 +229,13 @@ class Dispatch:
 
     def _uploading(self, fence: int) -> None:
         """Free a slot. The poll that reports the result refills it, and is sent early if few slots are busy."""
-        if self._machine.uploading(fence) and self._machine.working <= min(self._machine.slots // 2, BUSY_SLOTS):
+        if self._machine.uploading(fence) and self._machine.is_running_low:
             self.uploads.flush()
-            self._wake.notify()
+
+    def _batch_wait_s(self, ran_s: float) -> float:
+        if self._machine.is_running_low:
+            return 0.0
+        return max(self._machine.batch_wait_s(self._clock()) - UPLOAD_LEAD_S, min(ran_s * LINGER_SHARE, MAX_LINGER_S))
 
     def _report(self, report: Done | Failed) -> bool:
         queued = self._machine.report(report, self._clock())

@@ -10,6 +10,7 @@ import re
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import nullcontext
 
+import msgspec
 import structlog
 import trio
 
@@ -40,6 +41,7 @@ async def execute(
     executions: Executions,
     begin: Callable[[int, TaskId], bool],
     clock: Callable[[], float],
+    discard: Callable[[int], None] = lambda _: None,
 ) -> None:
     """Run one slot, executing grants one at a time until the channel closes.
 
@@ -52,6 +54,7 @@ async def execute(
         executions: the registry of cancel scopes.
         begin: called with the fence and task ID. Returns False if the lease has already ended.
         clock: the lease clock.
+        discard: called with the fence of a stopped execution, to free its content.
     """
     async with grants, nullcontext() if callable(take) else take:
         deliver = take if callable(take) else take.send
@@ -60,7 +63,9 @@ async def execute(
                 continue
             with working_on(grant.task.id, grant.fence):
                 result = await run_grant(grant, executors, tools, versions=versions, executions=executions, clock=clock)
-                if result is not None:
+                if result is None:
+                    discard(grant.fence)
+                else:
                     await deliver(result)
 
 
@@ -133,8 +138,6 @@ def manifest_of(grant: Grant, execution: Execution, *, worker: Address, versions
 
 
 def _sanitize_outcome(outcome: UrlOutcome) -> UrlOutcome:
-    import msgspec
-
     return msgspec.structs.replace(outcome, detail=clean(outcome.detail)) if outcome.detail else outcome
 
 

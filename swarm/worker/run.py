@@ -31,6 +31,7 @@ from swarm.executors.registry import Executors, load_executors
 from swarm.extract.fields import FIELDS, MARKDOWN, SELECTORS, VALUES, has_markdown
 from swarm.model import Cid
 from swarm.net.certificates import trust_certificates
+from swarm.process.parser_client import ParserProcess
 from swarm.protocol.identity import Identity
 from swarm.protocol.poll import CancelPush, CompletionProof, Grant, GrantPush, PausePush, Stats, WakeUpPush
 from swarm.protocol.signing import JoinLink
@@ -50,7 +51,7 @@ from swarm.worker.leasing.state_machine import StateMachine
 from swarm.worker.metrics import GossipStats, serve_metrics
 from swarm.worker.network_check import NetworkCheck, probe_host
 from swarm.worker.notices import log_idle, print_joined
-from swarm.worker.outbox.block_sender import PutBlocks, SendBlocks, upload_all
+from swarm.worker.outbox.block_sender import PutBlocks, SendBlocks, SendBundle, upload_all
 from swarm.worker.outbox.ipfs_address import ipfs_address
 from swarm.worker.outbox.journal import Journal, open_journal
 from swarm.worker.outbox.storage import Storage
@@ -77,6 +78,8 @@ UPLOAD_TIMEOUT_S: Final = 30.0
 GRANTS_PER_SLOT: Final = 4
 #: The fraction of the disk limit that unacknowledged results may use.
 BACKLOG_SHARE: Final = 0.5
+#: The memory for the compressed content of unacknowledged results. Any more goes to the block store.
+MAX_BUFFERED_BYTES: Final = 32 * 1024 * 1024
 MAX_ADDRS: Final = 16
 #: The time allowed for pending writes at shutdown.
 FLUSH_TIMEOUT_S: Final = 1.0
@@ -117,6 +120,7 @@ class Resources:
         on_announcement: called with each announcement, which includes the roots' URLs.
         save_cookies: updates the cookie jar of a task's job.
         network: checks the worker's own network after a connection failure.
+        send_bundle: sends compressed results to the root.
     """
 
     identity: Identity
@@ -134,6 +138,7 @@ class Resources:
     on_announcement: Callable[[Announcement], None] = lambda _: None
     network: NetworkCheck = attrs.field(factory=lambda: NetworkCheck(partial(probe_host, Guard())))
     save_cookies: SaveCookies | None = None
+    send_bundle: SendBundle | None = None
 
 
 async def run(
@@ -145,6 +150,7 @@ async def run(
     executors: Mapping[str, Executor] | None = None,
     say: Callable[[str], None] = lambda _: None,
     started: Callable[[], None] = lambda: None,
+    parser_process: ParserProcess | None = None,
 ) -> None:
     """Join a swarm and process tasks until stopped.
 
@@ -156,6 +162,7 @@ async def run(
         executors: executors that take precedence over the installed ones.
         say: prints a status line.
         started: called once the worker is running and handles stop requests.
+        parser_process: a parser that the caller has already started.
 
     Raises:
         ApiUnreachable: no root responded on the first start.
@@ -182,7 +189,7 @@ async def run(
             find=partial(find_root_urls, settings, identity, root_url=link.url),
         ) as api,
         fetcher_for(settings, identity, api) as fetcher,
-        open_parser() as parser,
+        open_parser(first=parser_process) as parser,
         trio.open_nursery() as notices,
     ):
         notices.start_soon(partial(print_joined, api, settings, identity, link_url=link.url, say=say))
@@ -199,6 +206,7 @@ async def run(
             parser=parser,
             open_uploader=lambda: _open_uploader(api),
             send_blocks=partial(_send_blocks, api),
+            send_bundle=partial(_send_bundle, api),
             rng=rng,
             on_announcement=api.on_announcement,
             save_cookies=api.save_cookies,
@@ -206,6 +214,7 @@ async def run(
         )
         await work(settings, means, stops=stops, say=say, started=started)
         notices.cancel_scope.cancel()  # these may still be waiting for a root
+    blocks.close()
 
 
 def hello_of(settings: WorkerSettings, identity: Identity, executors: Executors) -> Hello:
@@ -239,7 +248,13 @@ async def work(
 ) -> None:
     """Process tasks until stopped. ``clock`` is the lease clock; see ``run`` for the other arguments."""
     identity, api, journal = means.identity, means.api, means.journal
-    storage = Storage(means.blocks, owed=lambda: referenced_cids(journal))
+    max_owed_bytes = int(settings.max_disk_bytes * BACKLOG_SHARE)
+    storage = Storage(
+        means.blocks,
+        owed=lambda: referenced_cids(journal),
+        buffer_limit=lambda: min(MAX_BUFFERED_BYTES, max_owed_bytes) - journal.frame_bytes,
+        keeps_copies=settings.keep_results,
+    )
     counters, wake, leased, p2p, executions = Counters(clock), Wake(), Wake(), PeerHandle(), Executions()
     hello = hello_of(settings, identity, means.executors)
     machine = StateMachine(
@@ -319,7 +334,8 @@ async def work(
             dispatch.hooks(),
             open_uploader=means.open_uploader,
             send_blocks=means.send_blocks,
-            max_owed_bytes=int(settings.max_disk_bytes * BACKLOG_SHARE),
+            send_bundle=means.send_bundle,
+            max_owed_bytes=max_owed_bytes,
             rng=means.rng,
             prove=sign_for,
             provide=p2p.provide,
@@ -327,6 +343,8 @@ async def work(
             awaits_pay=lambda done: dispatch.earnings is not None and dispatch.earnings.awaits(done),
         )
         journal.bind_to_swarm(api.key_id)
+        if not settings.keep_results:
+            journal.clear_accepted()
         uploads.recover()
         dispatch.resubmit_if_restored()
 
@@ -394,6 +412,7 @@ async def work(
             versions={"swarm": swarm.__version__},
             executions=executions,
             begin=machine.started,
+            discard=storage.release,
             clock=clock,
         )
         triage = Triage(machine, dispatch, means.network, SiteCheck(means.fetch), nursery)
@@ -416,6 +435,8 @@ async def work(
         nursery.cancel_scope.cancel()
         disk.cancel_scope.deadline = trio.current_time() + FLUSH_TIMEOUT_S
     uploads.close()
+    if not settings.keep_results and storage.total_bytes:
+        await storage.evict()
 
 
 def _tls_context(ca_file: Path | None) -> ssl.SSLContext:
@@ -428,6 +449,11 @@ def _tls_context(ca_file: Path | None) -> ssl.SSLContext:
 async def _send_blocks(api: ApiClient, read: Callable[[], Sequence[tuple[Cid, bytes]]], *, size_bytes: int) -> bool:
     _, is_root = ipfs_address(api.settings, api.url)
     return is_root and await api.send_blocks(read, size_bytes=size_bytes)
+
+
+async def _send_bundle(api: ApiClient, bundle: bytes, *, via_session: bool) -> bool:
+    _, is_root = ipfs_address(api.settings, api.url)
+    return is_root and await api.send_bundle(bundle, via_session=via_session)
 
 
 def _open_uploader(api: ApiClient) -> PutBlocks:

@@ -15,6 +15,7 @@ from swarm.errors import ConfigurationError, MalformedInput
 from swarm.executors.base import Executor
 from swarm.net.certificates import write_ca_bundle
 from swarm.process.exception_groups import single_exception
+from swarm.process.parser_client import ParserProcess
 from swarm.process.sd_notify import notify_ready
 from swarm.protocol.identity import Identity, open_identity
 from swarm.protocol.signing import JoinLink, is_address, parse_join_link
@@ -34,6 +35,7 @@ def start(
     *,
     say: Callable[[str], None],
     executors: Mapping[str, Executor] | None = None,
+    parser_process: ParserProcess | None = None,
 ) -> None:
     """Run a worker in this process until it has drained after SIGINT or SIGTERM.
 
@@ -48,7 +50,9 @@ def start(
     with open_identity(settings.data.expanduser()) as identity:
         if settings.ca_file is not None:
             _trust_in_uploads(settings.ca_file, identity.directory / CA_BUNDLE_FILE)
-        trio.run(_run, settings, join_link, identity, say, executors)
+        trio.run(
+            lambda: _run(settings, join_link, identity, say=say, executors=executors, parser_process=parser_process)
+        )
 
 
 def _validate_settings(settings: WorkerSettings) -> None:
@@ -78,8 +82,10 @@ async def _run(
     settings: WorkerSettings,
     link: JoinLink,
     identity: Identity,
+    *,
     say: Callable[[str], None],
     executors: Mapping[str, Executor] | None,
+    parser_process: ParserProcess | None,
 ) -> None:
     stop, stops = trio.open_memory_channel[None](MAX_STOPS)
     working = trio.Event()
@@ -92,7 +98,16 @@ async def _run(
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(_forward_signals, signals, stop, working, nursery.cancel_scope)
-                await run(settings, link, identity, stops=stops, executors=executors, say=say, started=started)
+                await run(
+                    settings,
+                    link,
+                    identity,
+                    stops=stops,
+                    executors=executors,
+                    say=say,
+                    started=started,
+                    parser_process=parser_process,
+                )
                 nursery.cancel_scope.cancel()
         except BaseExceptionGroup as group:
             error = single_exception(group)

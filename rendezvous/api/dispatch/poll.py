@@ -18,6 +18,7 @@ import msgspec
 
 import swarm
 from rendezvous.api.dispatch.links import follow_all
+from rendezvous.api.dispatch.received import NOTHING_RECEIVED, Received
 from rendezvous.api.dispatch.since import attach_baseline
 from rendezvous.api.dispatch.spot_checks import SpotChecks
 from rendezvous.api.dispatch.verify import verify_all
@@ -103,7 +104,14 @@ class PollHandler:
         self._states: dict[WorkerRef, _PollState] = {}
 
     async def handle(
-        self, ref: WorkerRef, payout: Address, poll: PollRequest, *, seen_at: float, transport: str
+        self,
+        ref: WorkerRef,
+        payout: Address,
+        poll: PollRequest,
+        *,
+        seen_at: float,
+        transport: str,
+        received: Received = NOTHING_RECEIVED,
     ) -> PollResponse | Refusal:
         """Handle a poll, or return the cached response if it is a retry.
 
@@ -113,6 +121,7 @@ class PollHandler:
             poll: the request.
             seen_at: the current Unix time, shown in the worker list.
             transport: the metric label, ``session`` or ``http``.
+            received: the blocks that were sent ahead of the poll.
 
         Raises:
             LedgerUnavailable: nothing was changed, and the worker should retry.
@@ -150,7 +159,7 @@ class PollHandler:
                 worker.wants_work = True
                 response = self._build_response(poll, PollResult(), [], ())
             else:
-                response = await self._process(worker, poll)
+                response = await self._process(worker, poll, received)
             if poll.boot not in state.responses and len(state.responses) >= MAX_CACHED_BOOTS:
                 del state.responses[next(iter(state.responses))]
             state.responses[poll.boot] = (poll.n, response)
@@ -167,7 +176,7 @@ class PollHandler:
         for ref in [ref for ref, state in self._states.items() if ref not in self._fleet and not state.lock.locked()]:
             del self._states[ref]
 
-    async def _process(self, worker: Worker, poll: PollRequest) -> PollResponse:
+    async def _process(self, worker: Worker, poll: PollRequest, received: Received) -> PollResponse:
         checked = await verify_all(
             poll.done,
             worker=worker.ref,
@@ -175,9 +184,12 @@ class PollHandler:
             network_id=self._network_id,
             store=self._store,
             ledger=self._ledger,
+            received=received,
         )
         checked = await self._checks.check(checked, worker=worker.ref)
-        checked = await follow_all(checked, worker=worker.ref, store=self._store, ledger=self._ledger)
+        checked = await follow_all(
+            checked, worker=worker.ref, store=self._store, ledger=self._ledger, received=received
+        )
         verified = tuple(item for item in checked if isinstance(item, DoneItem))
         rejected = [
             TaskOutcome(task=done.task, fence=done.fence, outcome=item)

@@ -7,11 +7,13 @@ closed, because a worker that cannot receive cancellations must not continue.
 from __future__ import annotations
 
 import asyncio
+import time
 from typing import Final
 
 import structlog
 from aiohttp import web
 
+from rendezvous.api.dispatch.received import NOTHING_RECEIVED, Received
 from rendezvous.api.http.auth import Keys
 from rendezvous.api.http.request import Caller
 from swarm.errors import SwarmError
@@ -31,6 +33,8 @@ SEND_TIMEOUT_S: Final = 20.0
 CLOSE_TIMEOUT_S: Final = 2.0
 #: Interval between checks for revoked API keys.
 RECHECK_S: Final = 5.0
+#: Blocks that arrived longer ago than this are looked up in the store, in case they have been garbage-collected.
+RECEIVED_FRESH_S: Final = 5.0
 #: Invalid messages tolerated per session.
 MAX_INVALID_MESSAGES: Final = 5
 MAX_QUEUED: Final = 64
@@ -48,6 +52,17 @@ class Session:
         #: None is the sentinel that closes the session.
         self._queue: asyncio.Queue[Frame | None] = asyncio.Queue()
         self._close_status: tuple[int, str] | None = None
+        self._received = NOTHING_RECEIVED
+        self._received_at = 0.0
+
+    def set_received(self, received: Received) -> None:
+        """Hold the blocks of a bundle for the poll that reports them."""
+        self._received, self._received_at = received, time.monotonic()
+
+    def take_received(self) -> Received:
+        """Remove and return the blocks of the last bundle, if it has only just arrived."""
+        received, self._received = self._received, NOTHING_RECEIVED
+        return received if time.monotonic() - self._received_at < RECEIVED_FRESH_S else NOTHING_RECEIVED
 
     def nudge(self, tasks: tuple[TaskId, ...] = ()) -> None:
         """Wake the worker so that it polls, optionally offering it specific tasks."""

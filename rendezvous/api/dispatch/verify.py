@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Mapping, Sequence
 
+from rendezvous.api.dispatch.received import NOTHING_RECEIVED, Received
 from rendezvous.api.http.envelope import refusal_of
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.base import WorkerRef
@@ -30,13 +31,22 @@ _ParsedManifest = tuple[Manifest, int]
 
 
 async def verify_all(
-    reported: Sequence[Done], *, worker: WorkerRef, payout: Address, network_id: str, store: RootStore, ledger: Ledger
+    reported: Sequence[Done],
+    *,
+    worker: WorkerRef,
+    payout: Address,
+    network_id: str,
+    store: RootStore,
+    ledger: Ledger,
+    received: Received = NOTHING_RECEIVED,
 ) -> list[DoneItem | Refusal]:
     """Verify reported results, preserving their order. Each lease is verified at most once.
 
     Nearly all pages fit in a single block, and these are looked up in one batch. Other content may require walking many
     blocks, so it is checked only if the worker holds the lease. Otherwise the result is passed on unverified, and the
     ledger either rejects it or recognizes it as a retry.
+
+    The blocks in ``received`` are not looked up, because the store has just verified them.
 
     Raises:
         SwarmError: the ledger or the store is unavailable.
@@ -45,7 +55,9 @@ async def verify_all(
         return []
     leases = [LeaseRef(done.task, done.fence) for done in reported]
     inline = [None if done.manifest is None else _parse_inline(done.cid, done.manifest) for done in reported]
-    resolved = await _check_fast_path(inline, store)
+    if received.has_failed:  # the worker retries over HTTP, where it sees the error and stops claiming tasks
+        inline = [_reject_unstored(parsed, received) if isinstance(parsed, tuple) else parsed for parsed in inline]
+    resolved = await _check_fast_path(inline, store, received)
     costly = [lease for lease, is_resolved in zip(leases, resolved, strict=True) if not is_resolved]
     held = (
         await ledger.read(lambda reader: reader.completable_leases(worker, costly), brief=True)
@@ -139,7 +151,9 @@ def _cid_mismatch(exc: SwarmError) -> Refusal:
     return Refusal(RefusalCode.RESULT_UNREADABLE, f"the manifest does not match its CID: {exc}")
 
 
-async def _check_fast_path(inline: Sequence[_ParsedManifest | Refusal | None], store: RootStore) -> list[bool]:
+async def _check_fast_path(
+    inline: Sequence[_ParsedManifest | Refusal | None], store: RootStore, received: Received = NOTHING_RECEIVED
+) -> list[bool]:
     """Flag the results that need no further reads: those already rejected or fully stored as single blocks.
 
     Raises:
@@ -150,6 +164,7 @@ async def _check_fast_path(inline: Sequence[_ParsedManifest | Refusal | None], s
         for parsed in inline
     ]
     contents = {content for blocks in referenced for content in blocks or ()}
+    contents -= set(received.sizes.items())
     try:
         missing = {*(await store.missing(contents) if contents else ())}
     except (ContentMismatch, MalformedInput):  # checking the results one by one will find the corrupt one
@@ -177,8 +192,15 @@ async def _check_missing(manifest: Manifest, store: RootStore) -> Refusal | None
         missing = await store.missing(_list_contents(manifest))
     except (ContentMismatch, MalformedInput) as exc:
         return Refusal(RefusalCode.RESULT_UNREADABLE, f"the manifest references corrupt content: {exc}")
-    if not missing:
-        return None
+    return _missing_error(missing) if missing else None
+
+
+def _reject_unstored(parsed: _ParsedManifest, received: Received) -> _ParsedManifest | Refusal:
+    missing = [ref.cid for ref in parsed[0].content_refs() if ref.cid in received.frames]
+    return _missing_error(missing) if missing else parsed
+
+
+def _missing_error(missing: list[Cid]) -> Refusal:
     return Refusal(
         RefusalCode.RESULT_UNREADABLE,
         f"{len(missing)} blocks referenced by the manifest are missing; upload them before completing the task",

@@ -1,8 +1,8 @@
 """The two transports for polls: a WebSocket session (``GET /v1/session``) and plain HTTP (``POST /v1/turns``).
 
-A session handles its messages in order. A worker may send a CAR with result blocks before the poll that reports them.
-The CAR gets no response: any block that could not be stored is reported as missing in the poll response. Messages
-initiated by the root are in ``dispatch.sessions``.
+A session handles its messages in order. A worker may send result blocks, as a compressed bundle or a CAR, before the
+poll that reports them. They get no response: any block that could not be stored is reported as missing in the poll
+response. Messages initiated by the root are in ``dispatch.sessions``.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from typing import Final
 import structlog
 from aiohttp import WSCloseCode, WSMessage, WSMsgType, web
 
+from rendezvous.api.dispatch.received import NOTHING_RECEIVED, Received
 from rendezvous.api.dispatch.sessions import (
     CLOSE_GOING_AWAY,
     CLOSE_POLICY,
@@ -28,9 +29,10 @@ from rendezvous.api.http.storable import find_unstorable
 from rendezvous.api.operator.workers import get_calling_worker
 from rendezvous.api.resources import ApiServer
 from rendezvous.fleet import Worker
+from swarm.content.bundle import BUNDLE_HEADER, BUNDLE_PREFIX, BUNDLE_TYPE, read_bundle
 from swarm.content.car import CAR_TYPE, is_car, read_car
 from swarm.errors import MalformedInput, SwarmError
-from swarm.model import Refusal, RefusalCode
+from swarm.model import Cid, Refusal, RefusalCode
 from swarm.protocol.poll import Frame, PollRejected, PollRequest, PollResponse
 from swarm.wire import MAX_POLL_BYTES, decode
 
@@ -45,7 +47,7 @@ _MARGIN_BYTES: Final = 64
 async def session(server: ApiServer, call: Call) -> web.StreamResponse | Refusal:
     """Open a WebSocket session for polling.
 
-    The worker sends polls, optionally preceded by CAR files with result blocks. The root responds to each poll, and
+    The worker sends polls, optionally preceded by the blocks of its results. The root responds to each poll, and
     also pushes wake-ups, grants, cancellations and pauses.
     """
     worker = await get_calling_worker(server, call)
@@ -56,8 +58,9 @@ async def session(server: ApiServer, call: Call) -> web.StreamResponse | Refusal
             RefusalCode.BAD_REQUEST, "this endpoint requires a WebSocket upgrade; otherwise use POST /v1/turns"
         )
     socket = web.WebSocketResponse(heartbeat=HEARTBEAT_S, compress=False, max_msg_size=MAX_POLL_BYTES + _MARGIN_BYTES)
-    if server.store.is_local:  # with Kubo, workers upload over HTTP so that they notice outages and stop claiming
+    if server.store.is_local:  # with Kubo, CARs go over HTTP so that workers notice outages and stop claiming
         socket.headers["Accept"] = CAR_TYPE
+    socket.headers[BUNDLE_HEADER] = BUNDLE_TYPE
     await socket.prepare(call.request)
     session = Session(socket, call.identity, call.request.transport)
     if worker.session is not None:
@@ -86,8 +89,8 @@ async def _serve_session(server: ApiServer, session: Session, worker: Worker) ->
     with structlog.contextvars.bound_contextvars(worker=worker.ref.address):
         async for message in session.socket:
             try:
-                if isinstance(message.data, bytes) and is_car(message.data):
-                    await _store_car(server, session, message.data)
+                if isinstance(message.data, bytes) and (message.data.startswith(BUNDLE_PREFIX) or is_car(message.data)):
+                    await _store_blocks(server, session, message.data)
                     continue
                 poll = _parse_poll(message)
             except MalformedInput as exc:
@@ -105,19 +108,26 @@ async def _serve_session(server: ApiServer, session: Session, worker: Worker) ->
                 return
 
 
-async def _store_car(server: ApiServer, session: Session, car: bytes) -> None:
-    """Store the blocks of a CAR.
+async def _store_blocks(server: ApiServer, session: Session, message: bytes) -> None:
+    """Verify and store the blocks of a bundle or CAR.
 
     Raises:
-        MalformedInput: the data is not a valid CAR.
+        MalformedInput: the message is invalid.
     """
-    blocks = read_car(car)
+    is_bundle = message.startswith(BUNDLE_PREFIX)
+    blocks = read_bundle(message) if is_bundle else read_car(message)
     if server.limiter.charge_key(session.caller.digest) is not None:
         return
+    sizes: dict[Cid, int] = {}
     try:
-        await server.store.put_many(blocks)
+        if is_bundle:
+            sizes = await server.store.put_frames(blocks)
+        else:
+            await server.store.put_many(blocks)
     except SwarmError as exc:
         log.warning("blocks_not_kept", blocks=len(blocks), reason=str(exc))
+    if is_bundle:
+        session.set_received(Received(dict(blocks), sizes))
 
 
 def _parse_poll(message: WSMessage) -> PollRequest:
@@ -138,9 +148,12 @@ async def _handle_poll(server: ApiServer, session: Session, worker: Worker, poll
     refusal = server.limiter.charge_key(session.caller.digest)
     if refusal is not None:
         return PollRejected(n=poll.n, error=error_body(refusal))
+    received = session.take_received() if poll.done else NOTHING_RECEIVED
     try:
         response = await or_refusal(
-            server.polls.handle(worker.ref, worker.payout, poll, seen_at=server.wall(), transport="session")
+            server.polls.handle(
+                worker.ref, worker.payout, poll, seen_at=server.wall(), transport="session", received=received
+            )
         )
     except Exception:
         # Supervision boundary: a bug in one poll must not close the session.

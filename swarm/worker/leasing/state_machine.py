@@ -267,6 +267,19 @@ class StateMachine(LeaseTable):
             wait_s = max(wait_s, RAMP_WAIT_S if self.live_workers > 1 else 0.0)
         self._batch_until, self._low_water = now + wait_s, self.working // 2
 
+    @property
+    def is_running_low(self) -> bool:
+        """True if too few tasks are left to wait for a larger batch."""
+        return self.working <= self._low_water or self.draining
+
+    def batch_wait_s(self, now: float) -> float:
+        """Return the remaining time for which polls are delayed to collect reports."""
+        return 0.0 if self.is_running_low else max(0.0, self._batch_until - now)
+
+    def end_batch(self) -> None:
+        """Stop delaying the next poll."""
+        self._batch_until = -math.inf
+
     def _update_prefetch(self, poll: _InFlightPoll, now: float) -> None:
         """Prefetch as many tasks as the slots finish during one poll, judging by the slowest task just reported.
 
@@ -340,8 +353,8 @@ class StateMachine(LeaseTable):
         """Return the time until the next poll is due, assuming no further events."""
         if self._in_flight is not None:
             return max(0.0, self._resend_at - now)
-        if now < self._batch_until and self.working > self._low_water and not self.draining:
-            return self._batch_until - now
+        if batch_wait_s := self.batch_wait_s(now):
+            return batch_wait_s
         due_times = [self._sent_at + HEARTBEAT_S, self._reports.next_due_at, self._next_renewal_at]
         throttled_until = self._throttle.expires_at
         if self._tasks_to_request(now):

@@ -1,4 +1,7 @@
-"""Transfer of result blocks: over the root's session if they are small, otherwise to the IPFS API.
+"""Transfer of result blocks to the root or its IPFS API.
+
+Blocks travel in compressed bundles. If the receiver does not accept a bundle, they are sent uncompressed: over the
+root's session if they are small, otherwise to the IPFS API.
 
 Failed uploads are retried with backoff, and the worker requests no tasks in the meantime.
 """
@@ -7,20 +10,21 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from functools import partial
+from contextlib import contextmanager
 from typing import Final, Protocol
 
 import structlog
 import trio
 
 from swarm.backoff import backoff
-from swarm.content.cid import build
+from swarm.content.bundle import encode_bundles
+from swarm.content.frames import CompressedBlock, decompress
 from swarm.content.manifest import decode_manifest
 from swarm.errors import ConfigurationError, ContentMismatch, IpfsUnreachable
 from swarm.model import Cid, TaskId
 from swarm.wire import MAX_INLINE_MANIFEST_BYTES
 from swarm.worker.outbox.records import JournalRecord
-from swarm.worker.outbox.storage import ContentLostError, Storage
+from swarm.worker.outbox.storage import ContentLostError, Storage, compress_file
 
 log = structlog.get_logger()
 
@@ -53,6 +57,14 @@ class SendBlocks(Protocol):
         ...
 
 
+class SendBundle(Protocol):
+    """A function that sends compressed blocks to the root, such as ``ApiClient.send_bundle``."""
+
+    async def __call__(self, bundle: bytes, *, via_session: bool) -> bool:
+        """Send a bundle. Return False if its blocks must be sent uncompressed instead."""
+        ...
+
+
 async def upload_all(read: Callable[[], Sequence[tuple[Cid, bytes]]], *, size_bytes: int) -> bool:
     """Decline all blocks, so that they go through the IPFS API. This is the default ``SendBlocks``."""
     del read, size_bytes
@@ -70,10 +82,11 @@ class BlockSender:
     Args:
         storage: the source of the blocks.
         open_uploader: creates an uploader. Each concurrent upload has its own.
-        send_blocks: tried first, for small results.
+        send_blocks: sends small results uncompressed.
         hold: stops the worker from requesting tasks, given a reason.
         resume: lifts that hold.
         rng: the source of jitter.
+        send_bundle: tried first, if given.
     """
 
     def __init__(
@@ -85,7 +98,9 @@ class BlockSender:
         hold: Callable[[str], None],
         resume: Callable[[str], None],
         rng: random.Random,
+        send_bundle: SendBundle | None = None,
     ) -> None:
+        self._send_bundle = send_bundle
         self._storage = storage
         self._open_uploader = open_uploader
         self._send_blocks = send_blocks
@@ -106,16 +121,18 @@ class BlockSender:
         Returns:
             An error message for each result whose blocks are missing locally.
         """
+        lost: dict[Key, str] = {}
         if via_session:
-            lost: dict[Key, str] = {}
+            with self._restartable():
+                if await self._send_compressed(records, lost):
+                    return lost
             size_bytes = sum(record.size_bytes for record in records)
-            if await self._send_blocks(partial(self._read, records, lost), size_bytes=size_bytes):
+            if await self._send_blocks(lambda: [*self._decompress(records, lost)], size_bytes=size_bytes):
                 return lost
         delays, restarted = retry_delays(self._rng), False
         while True:
-            with trio.CancelScope() as attempt:
-                if not restarted:  # restart only once, because the upload may just be slow
-                    self._attempts.add(attempt)
+            # Restart only once, because the upload may just be slow.
+            with trio.CancelScope() if restarted else self._restartable() as attempt:
                 try:
                     # Safe to abandon: the upload has its own timeout and is idempotent.
                     lost = await trio.to_thread.run_sync(
@@ -126,15 +143,34 @@ class BlockSender:
                 except (IpfsUnreachable, ContentMismatch, ConfigurationError) as exc:
                     log.warning("upload_waits", reason=str(exc), results=len(records))
                     self._hold(HOLD_IPFS)
-                    for record in records:  # the outage may last hours, so drop the in-memory copies
-                        self._storage.release(record.fence)
                     await trio.sleep(next(delays))
                 else:
                     self._resume(HOLD_IPFS)
                     return lost
-                finally:
-                    self._attempts.discard(attempt)
             restarted = attempt.cancelled_caught
+
+    async def _send_compressed(self, records: Sequence[JournalRecord], lost: dict[Key, str]) -> bool:
+        if self._send_bundle is None:
+            return False
+        bundles = encode_bundles(block for record in records for block in self._read(record, lost))
+        if all(record.is_self_contained for record in records):
+            encoded = [*bundles]
+            if len(encoded) == 1:
+                return await self._send_bundle(encoded[0], via_session=True)
+            bundles = iter(encoded)
+        while bundle := await trio.to_thread.run_sync(lambda: next(bundles, None)):
+            if not await self._send_bundle(bundle, via_session=False):
+                return False
+        return True
+
+    @contextmanager
+    def _restartable(self) -> Iterator[trio.CancelScope]:
+        with trio.CancelScope() as attempt:
+            self._attempts.add(attempt)
+            try:
+                yield attempt
+            finally:
+                self._attempts.discard(attempt)
 
     def restart_uploads(self) -> None:
         """Retry in-flight uploads after a reconnect instead of waiting for their 30 s timeout."""
@@ -144,36 +180,34 @@ class BlockSender:
     def _put_blocks(self, records: Sequence[JournalRecord]) -> dict[Key, str]:
         """Upload blocks, in a thread. An uploader that fails is discarded."""
         lost: dict[Key, str] = {}
-        self._store_manifests(records)
         uploader = self._idle_uploaders.pop() if self._idle_uploaders else self._open_uploader()
         try:
-            uploader.put_blocks(block for record in records for block in self._blocks_of(record, lost))
+            uploader.put_blocks(self._decompress(records, lost))
         except BaseException:
             uploader.close()
             raise
         self._idle_uploaders.append(uploader)
         return lost
 
-    def _read(self, records: Sequence[JournalRecord], lost: dict[Key, str]) -> list[tuple[Cid, bytes]]:
-        """Read the blocks of small results, in a thread."""
-        self._store_manifests(records)
-        return [block for record in records for block in self._blocks_of(record, lost)]
+    def _decompress(self, records: Sequence[JournalRecord], lost: dict[Key, str]) -> Iterator[tuple[Cid, bytes]]:
+        return ((block.cid, decompress(block.frame)) for record in records for block in self._read(record, lost))
 
-    def _store_manifests(self, records: Iterable[JournalRecord]) -> None:
-        # The root receives small manifests inline, but peers fetch them from this worker like any other block.
-        self._storage.keep([block for record in records for block in build(record.manifest or b"").blocks.items()])
+    def _read(self, record: JournalRecord, lost: dict[Key, str]) -> Iterator[CompressedBlock]:
+        """Yield a result's blocks. If one is missing, record the error in ``lost`` and stop.
 
-    def _blocks_of(self, record: JournalRecord, lost: dict[Key, str]) -> Iterator[tuple[Cid, bytes]]:
-        """Yield a result's blocks. If one is missing, record the error in ``lost`` and stop."""
+        This reads from disk unless the record is self-contained.
+        """
+        yield from record.blocks
         body = record.manifest or b""
         try:
-            for ref in decode_manifest(body).new_content_refs():
-                yield from self._storage.blocks_of(ref.cid)
+            for ref in () if record.is_self_contained else decode_manifest(body).new_content_refs():
+                if not any(block.cid == ref.cid for block in record.blocks):
+                    yield from self._storage.read_compressed(ref.cid)
         except ContentLostError as exc:
             lost[record.key] = str(exc)
         else:
             if len(body) > MAX_INLINE_MANIFEST_BYTES:
-                yield from build(body).blocks.items()
+                yield from compress_file(body)
 
     def close(self) -> None:
         """Close the uploaders' connections."""

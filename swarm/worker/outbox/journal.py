@@ -1,7 +1,7 @@
 """A SQLite journal of outcomes that the root has not acknowledged yet.
 
-Concurrent writes share one commit to the write-ahead log, without fsync. A commit takes 35 µs and a thread round trip
-takes 80 µs, so commits run on the event loop. Checkpoints, which do sync, run in a thread. The journal therefore
+An outcome and its compressed content take one commit to the write-ahead log, without fsync. That costs less than a
+thread round trip, so commits run on the event loop. Checkpoints, which do sync, run in a thread. The journal therefore
 survives a killed process. Outcomes lost in a power failure are simply executed again.
 
 Results whose lease has ended are retained within the limits ``RETENTION_S`` and ``MAX_RETAINED``. Recently accepted
@@ -13,20 +13,21 @@ from __future__ import annotations
 import contextlib
 import sqlite3
 from collections import OrderedDict
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 from typing import Final
 
 import attrs
+import msgspec
 import structlog
 import trio
 
-from swarm.errors import ConfigurationError, MalformedInput, StoreFull
-from swarm.model import TaskId
+from swarm.content.frames import CompressedBlock
+from swarm.errors import ConfigurationError, ContentMismatch, MalformedInput, StoreFull
+from swarm.model import Cid, TaskId
 from swarm.protocol.poll import Done, Failed
 from swarm.storage import sqlite_file
 from swarm.wire import decode, encode
-from swarm.worker.outbox.batches import Batches
 from swarm.worker.outbox.records import JournalRecord, State
 
 __all__ = ["Journal", "open_journal"]
@@ -40,8 +41,9 @@ RETENTION_S: Final = 3600.0
 MAX_RETAINED: Final = 1_000
 #: The number of accepted results to retain.
 MAX_ACCEPTED: Final = 1_000
-#: Outcomes per checkpoint: about 4 MB of log, like SQLite's default.
+#: The log is checkpointed after this many outcomes, or this much content.
 CHECKPOINT_AFTER: Final = 500
+CHECKPOINT_AFTER_BYTES: Final = 16 * 1024 * 1024
 
 _SCHEMA: Final = """
 CREATE TABLE IF NOT EXISTS outcomes (
@@ -69,6 +71,15 @@ CREATE TABLE IF NOT EXISTS taken (
     PRIMARY KEY (task, fence)
 ) WITHOUT ROWID
 """
+#: ``JournalRecord.blocks``, as a MessagePack map from CID to zstd frame. Large rows are faster in a table with row IDs.
+_CONTENT_SCHEMA: Final = """
+CREATE TABLE IF NOT EXISTS content (
+    task TEXT NOT NULL,
+    fence INTEGER NOT NULL,
+    frames BLOB NOT NULL,
+    PRIMARY KEY (task, fence)
+)
+"""
 #: The key ID of the swarm that the journal belongs to.
 _SWARM_SCHEMA: Final = "CREATE TABLE IF NOT EXISTS swarm (key_id TEXT NOT NULL)"
 _INSERT_ACCEPTED: Final = """
@@ -78,6 +89,8 @@ SELECT task, fence, ?, report, size_bytes, written_at FROM outcomes WHERE task =
 _DELETE_ACCEPTED: Final = "DELETE FROM taken WHERE task = ? AND fence = ?"
 _PUT: Final = "INSERT OR REPLACE INTO outcomes VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)"
 _DELETE: Final = "DELETE FROM outcomes WHERE task = ? AND fence = ?"
+_PUT_CONTENT: Final = "INSERT OR REPLACE INTO content VALUES (?, ?, ?)"
+_DELETE_CONTENT: Final = "DELETE FROM content WHERE task = ? AND fence = ?"
 _CORRUPT_HINT: Final = "deleting it loses any unreported results, and the root will grant their tasks again"
 
 
@@ -95,9 +108,12 @@ class Journal:
         self._accepted: OrderedDict[tuple[TaskId, int], int] = OrderedDict()
         self._pending_accepts: list[tuple[int, TaskId, int]] = []
         self._pending_evictions: list[tuple[TaskId, int]] = []
-        self._puts = Batches[JournalRecord](self._put_batch)
+        self._checkpoint_done: trio.Event | None = None
+        self._bytes_since_checkpoint = 0
         self._writes_since_checkpoint = 0
         self.owed_bytes = 0
+        #: The memory used by the records' content.
+        self.frame_bytes = 0
 
     # Reading
 
@@ -127,15 +143,26 @@ class Journal:
         Raises:
             StoreFull: the disk is full, and nothing was written.
         """
+        while self._checkpoint_done is not None:
+            await self._checkpoint_done.wait()
         record = attrs.evolve(record, written_at=self._clock())
         self._index(record)
-        await self._puts.add(record)
-        if self._writes_since_checkpoint >= CHECKPOINT_AFTER:  # only this caller waits
-            self._writes_since_checkpoint = 0
-            await trio.to_thread.run_sync(_checkpoint, self._path)
+        frames = msgspec.msgpack.encode({block.cid: block.frame for block in record.blocks})
+        self._commit((_PUT, [_row(record)]), (_PUT_CONTENT, [(*record.key, frames)] if record.blocks else []))
+        self._writes_since_checkpoint += 1
+        self._bytes_since_checkpoint += len(frames)
+        if self._writes_since_checkpoint >= CHECKPOINT_AFTER or self._bytes_since_checkpoint >= CHECKPOINT_AFTER_BYTES:
+            await self._run_checkpoint()
 
-    async def _put_batch(self, records: Sequence[JournalRecord]) -> None:
-        self._commit([_row(record) for record in records])
+    async def _run_checkpoint(self) -> None:
+        """Checkpoint the log while other writers wait. If they continued, SQLite could never reuse the log."""
+        self._writes_since_checkpoint = self._bytes_since_checkpoint = 0
+        done = self._checkpoint_done = trio.Event()
+        try:
+            await trio.to_thread.run_sync(_checkpoint, self._path)
+        finally:
+            self._checkpoint_done = None
+            done.set()
 
     def mark_accepted(self, task: TaskId, fence: int, *, term: int) -> None:
         """Remove an accepted result. If its manifest is inline, it stays available to ``accepted_before``."""
@@ -147,6 +174,11 @@ class Journal:
         self._pending_accepts.append((term, task, fence))
         if len(self._accepted) > MAX_ACCEPTED:
             self._pending_evictions.append(self._accepted.popitem(last=False)[0])
+
+    def clear_accepted(self) -> None:
+        """Delete the retained accepted results."""
+        self._pending_evictions += self._accepted
+        self._accepted.clear()
 
     def accepted_before(self, term: int) -> list[JournalRecord]:
         """Return the results accepted in earlier terms, oldest first, except those that are pending again.
@@ -188,6 +220,7 @@ class Journal:
         if self._accepted.pop((task, fence), None) is not None:
             self._pending_evictions.append((task, fence))
         self.owed_bytes -= record.size_bytes
+        self.frame_bytes -= record.frame_bytes
         self._fences[task].discard(fence)
         if not self._fences[task]:
             del self._fences[task]
@@ -197,6 +230,7 @@ class Journal:
         key = (record.task, record.fence)
         previous = self._records.get(key)
         self.owed_bytes += record.size_bytes - (previous.size_bytes if previous is not None else 0)
+        self.frame_bytes += record.frame_bytes - (previous.frame_bytes if previous is not None else 0)
         self._records[key] = record
         self._fences.setdefault(record.task, set()).add(record.fence)
 
@@ -224,32 +258,33 @@ class Journal:
             StoreFull: the disk is full.
         """
         if self._pending_deletes or self._pending_evictions:
-            self._commit([])
+            self._commit()
 
-    def _commit(self, put: Sequence[tuple[object, ...]], *, extra: Sequence[sqlite_file.Statement] = ()) -> None:
-        """Commit records and pending deletions. This blocks the event loop; see the module docstring."""
+    def _commit(self, *statements: sqlite_file.Statement) -> None:
+        """Commit statements and pending deletions. This blocks the event loop; see the module docstring."""
         # Deletions go first, so that a record that was deleted and then written again survives.
         batch: list[sqlite_file.Statement] = [
             (_DELETE_ACCEPTED, self._pending_evictions),
             (_INSERT_ACCEPTED, self._pending_accepts),
             (_DELETE, self._pending_deletes),
-            (_PUT, put),
-            *extra,
+            (_DELETE_CONTENT, self._pending_deletes),
+            *statements,
         ]
         sqlite_file.write(self._connection, self._path, [(sql, rows) for sql, rows in batch if rows])
         for pending in (self._pending_evictions, self._pending_accepts, self._pending_deletes):
             pending.clear()
-        self._writes_since_checkpoint += max(1, len(put))
 
     def load(self) -> None:
         """Read all records. This blocks, and runs once at startup."""
         rows = self._connection.execute(
-            "SELECT task, fence, state, manifest, report, failed, ran_s, size_bytes, written_at FROM outcomes"
+            "SELECT task, fence, state, manifest, report, failed, ran_s, size_bytes, written_at, frames"
+            " FROM outcomes LEFT JOIN content USING (task, fence)"
         )
-        for task, fence, state, manifest, report, failed, ran_s, size_bytes, written_at in rows:
+        for task, fence, state, manifest, report, failed, ran_s, size_bytes, written_at, frames in rows:
             try:
                 decoded = None if report is None else _read_report(report, failed=bool(failed))
-            except MalformedInput as exc:
+                blocks = () if frames is None else _read_blocks(frames)
+            except (MalformedInput, ContentMismatch, msgspec.DecodeError) as exc:
                 log.warning("journal_record_dropped", task_id=task, fence=fence, error=str(exc))
                 continue
             record = JournalRecord(
@@ -261,6 +296,7 @@ class Journal:
                 ran_s=ran_s,
                 size_bytes=size_bytes,
                 written_at=written_at,
+                blocks=blocks,
             )
             self._index(record)
         self._prune()
@@ -276,14 +312,18 @@ class Journal:
             log.info("joined_another_swarm", results_dropped=len(self) + len(self._accepted))
             for key in [*self._records]:
                 self.delete(*key)
-            self._pending_evictions += self._accepted
-            self._accepted.clear()
+            self.clear_accepted()
         with contextlib.suppress(StoreFull):  # retried at the next start
-            self._commit([], extra=[("DELETE FROM swarm", [()]), ("INSERT INTO swarm VALUES (?)", [(key_id,)])])
+            self._commit(("DELETE FROM swarm", [()]), ("INSERT INTO swarm VALUES (?)", [(key_id,)]))
 
 
 def _read_report(body: bytes, *, failed: bool) -> Done | Failed:
     return decode(body, Failed) if failed else decode(body, Done)
+
+
+def _read_blocks(body: bytes) -> tuple[CompressedBlock, ...]:
+    frames = msgspec.msgpack.decode(body, type=dict[Cid, bytes])
+    return tuple(CompressedBlock.from_frame(cid, frame) for cid, frame in frames.items())
 
 
 def _row(record: JournalRecord) -> tuple[object, ...]:
@@ -327,6 +367,9 @@ async def open_journal(path: Path, *, clock: Callable[[], float]) -> AsyncIterat
         yield journal
         with contextlib.suppress(StoreFull):  # a lost deletion only causes a duplicate report
             journal.flush()
+        if not len(journal):
+            with contextlib.suppress(sqlite3.DatabaseError):  # this only returns unused space
+                connection.execute("VACUUM")
     finally:
         connection.close()
 
@@ -337,6 +380,7 @@ def _connect(path: Path) -> sqlite3.Connection:
         path, schema=_SCHEMA, version=SCHEMA_VERSION, synchronous="NORMAL", autocheckpoint=False
     )
     connection.execute(_ACCEPTED_SCHEMA)
+    connection.execute(_CONTENT_SCHEMA)
     connection.execute(_SWARM_SCHEMA)
     return connection
 

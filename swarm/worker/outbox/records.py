@@ -6,6 +6,7 @@ import enum
 
 import attrs
 
+from swarm.content.frames import CompressedBlock
 from swarm.model import TaskId
 from swarm.protocol.poll import Done, Failed
 
@@ -31,6 +32,7 @@ class JournalRecord:
         ran_s: the execution time.
         size_bytes: the total size of the manifest and its content.
         written_at: a Unix timestamp.
+        blocks: the content that is saved with the record. Any other content is in the block store.
     """
 
     task: TaskId
@@ -41,6 +43,17 @@ class JournalRecord:
     ran_s: float = 0.0
     size_bytes: int = 0
     written_at: float = 0.0
+    blocks: tuple[CompressedBlock, ...] = ()
+
+    @property
+    def frame_bytes(self) -> int:
+        """The compressed size of ``blocks``."""
+        return sum(len(block.frame) for block in self.blocks)
+
+    @property
+    def is_self_contained(self) -> bool:
+        """True if none of the content is in the block store."""
+        return self.size_bytes == len(self.manifest or b"") + sum(block.size_bytes for block in self.blocks)
 
     @property
     def key(self) -> tuple[TaskId, int]:

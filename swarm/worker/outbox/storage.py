@@ -1,19 +1,21 @@
-"""The worker's block store, with pinning and eviction.
+"""The content that executions produce, compressed once and pinned by fence until its outcome is in the journal.
 
-Blocks stay until the size limit is reached, and then all unneeded ones are evicted. An execution's content is pinned by
-fence until its outcome is in the journal or abandoned. Small pinned content is also cached in memory for the upload.
+Content that fits in one block is buffered in memory, and then saved in the journal with its outcome. Larger content
+goes to the block store, as does everything while the buffer is full. The block store also holds copies of uploaded
+results. When it is full, all unneeded blocks are evicted.
 """
 
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final
 
 import structlog
 import trio
 
-from swarm.content.cid import build
+from swarm.content.cid import LEAF_BYTES, build
+from swarm.content.frames import CompressedBlock, compress, decompress
 from swarm.content.manifest import ContentRef
 from swarm.content.walk import MissingWalk
 from swarm.errors import StoreFull, SwarmError
@@ -23,14 +25,19 @@ from swarm.worker.outbox.batches import Batches
 
 log = structlog.get_logger()
 
-#: Content up to this size is hashed on the event loop, which costs no more than a thread round trip.
-MAX_INLINE_HASH_BYTES: Final = 32 * 1024
-#: Content up to this size is cached until it is uploaded. Each slot handles one page at a time.
-MAX_CACHED_BYTES: Final = 256 * 1024
+#: Content up to this size is hashed and compressed on the event loop, in about a millisecond.
+MAX_INLINE_BYTES: Final = 128 * 1024
+#: A worker that keeps no copies evicts blocks each time it has written this much.
+EVICT_AFTER_BYTES: Final = 64 * 1024 * 1024
 
 
 class ContentLostError(SwarmError):
     """A required block is no longer in the store."""
+
+
+def compress_file(data: bytes) -> list[CompressedBlock]:
+    """Split content into compressed blocks. The last one is the root."""
+    return [CompressedBlock(cid, len(block), compress(block)) for cid, block in build(data).blocks.items()]
 
 
 class Storage:
@@ -39,14 +46,28 @@ class Storage:
     Args:
         blocks: the underlying block store.
         owed: returns the root CIDs of all content that the journal refers to.
+        buffer_limit: returns the number of bytes that may be buffered in memory.
+        keeps_copies: whether results stay on disk after the root has accepted them.
     """
 
-    def __init__(self, blocks: BlockStore, *, owed: Callable[[], Iterable[Cid]]) -> None:
+    def __init__(
+        self,
+        blocks: BlockStore,
+        *,
+        owed: Callable[[], Iterable[Cid]],
+        buffer_limit: Callable[[], int] = lambda: 0,
+        keeps_copies: bool = True,
+    ) -> None:
+        self.keeps_copies = keeps_copies
         self._blocks = blocks
         self._unreported = owed
-        #: The root CIDs pinned by each fence, with the cached bytes of small content.
-        self._pins: dict[int, dict[Cid, bytes | None]] = {}
-        self._puts = Batches[Mapping[Cid, bytes]](self._put_batch)
+        self._buffer_limit = buffer_limit
+        self._buffered: dict[int, list[CompressedBlock]] = {}
+        self._buffered_bytes = 0
+        self._written_bytes = 0
+        #: The root CIDs that each fence has in the block store.
+        self._pins: dict[int, set[Cid]] = {}
+        self._puts = Batches[Sequence[CompressedBlock]](self._put_batch)
 
     async def store(self, fence: int, data: bytes) -> ContentRef:
         """Store a single item. See ``store_all``."""
@@ -54,28 +75,53 @@ class Storage:
         return ref
 
     async def store_all(self, fence: int, *contents: bytes) -> list[ContentRef]:
-        """Store and pin an execution's content in one write, evicting other blocks if necessary.
+        """Store and pin an execution's content, evicting other blocks if necessary.
 
         Raises:
             StoreFull: there is not enough space even after eviction.
         """
-        blocks: dict[Cid, bytes] = {}
+        unbuffered: list[CompressedBlock] = []
         refs = []
         for data in contents:
-            dag = build(data) if len(data) <= MAX_INLINE_HASH_BYTES else await trio.to_thread.run_sync(build, data)
-            self._pins.setdefault(fence, {})[dag.root] = data if len(data) <= MAX_CACHED_BYTES else None
-            blocks |= dag.blocks
-            refs.append(ContentRef(cid=dag.root, size_bytes=len(data)))
-        is_small = sum(map(len, contents)) <= MAX_CACHED_BYTES
+            is_small = len(data) <= MAX_INLINE_BYTES
+            blocks = compress_file(data) if is_small else await trio.to_thread.run_sync(compress_file, data)
+            root = blocks[-1]
+            if len(data) <= LEAF_BYTES and self._buffered_bytes + len(root.frame) <= self._buffer_limit():
+                self._buffered.setdefault(fence, []).append(root)
+                self._buffered_bytes += len(root.frame)
+            else:
+                self._pins.setdefault(fence, set()).add(root.cid)
+                unbuffered += blocks
+            refs.append(ContentRef(cid=root.cid, size_bytes=len(data)))
+        if unbuffered:
+            await self._write(unbuffered)
+        return refs
+
+    def take_buffered(self, fence: int) -> list[CompressedBlock]:
+        """Remove and return an execution's buffered content."""
+        blocks = self._buffered.pop(fence, [])
+        self._buffered_bytes -= sum(len(block.frame) for block in blocks)
+        return blocks
+
+    async def _write(self, blocks: Sequence[CompressedBlock]) -> None:
+        if not self.keeps_copies and self._written_bytes >= EVICT_AFTER_BYTES:
+            await self.evict()
+        self._written_bytes += sum(len(block.frame) for block in blocks)
         try:
-            await (self._puts.add(blocks) if is_small else self._put_batch([blocks]))
+            await self._puts.add(blocks)
         except StoreFull:
             await self.evict()
             await self._put_batch([blocks])
-        return refs
 
-    async def _put_batch(self, batch: Sequence[Mapping[Cid, bytes]]) -> None:
-        await trio.to_thread.run_sync(self._blocks.put_many, [block for blocks in batch for block in blocks.items()])
+    async def _put_batch(self, batch: Sequence[Sequence[CompressedBlock]]) -> None:
+        await trio.to_thread.run_sync(self._blocks.put_compressed, [block for blocks in batch for block in blocks])
+
+    async def save_copies(self, blocks: Sequence[CompressedBlock]) -> None:
+        """Store unpinned blocks for peers to fetch, evicting older copies if necessary."""
+        try:
+            await self._write(blocks)
+        except StoreFull as exc:
+            log.warning("blocks_not_kept", blocks=len(blocks), reason=str(exc))
 
     def keep(self, blocks: Sequence[tuple[Cid, bytes]]) -> None:
         """Store unpinned blocks for peers to fetch, if there is space. Call this from a thread."""
@@ -85,9 +131,11 @@ class Storage:
     def release(self, fence: int) -> None:
         """Unpin an execution's content, once its outcome is in the journal or abandoned."""
         self._pins.pop(fence, None)
+        self.take_buffered(fence)
 
     async def evict(self) -> None:
         """Remove every block that no running execution or journal record needs."""
+        self._written_bytes = 0
         removed, freed_bytes = await trio.to_thread.run_sync(
             lambda: self._blocks.collect(self._needed_from_thread(), min_age_s=0.0)
         )
@@ -105,25 +153,25 @@ class Storage:
         return await trio.to_thread.run_sync(self._blocks.get, cid)
 
     def blocks_of(self, root: Cid) -> Iterator[tuple[Cid, bytes]]:
-        """Yield all blocks under a CID, starting with the root block. Call this from a thread.
+        """Yield the blocks of ``read_compressed``, decompressed."""
+        return ((block.cid, decompress(block.frame)) for block in self.read_compressed(root))
+
+    def read_compressed(self, root: Cid) -> Iterator[CompressedBlock]:
+        """Yield all stored blocks under a CID, starting with the root block. Call this from a thread.
 
         Raises:
             ContentLostError: a block is missing.
         """
-        cached = next((data for pinned in [*self._pins.values()] if (data := pinned.get(root)) is not None), None)
-        if cached is not None:
-            yield root, cached
-            return
         walk = MissingWalk(root)
         while (wanted := walk.wanted) is not None:
-            block = self._blocks.get(wanted)
+            block = self._blocks.get_compressed([wanted]).get(wanted)
             if block is None:
                 raise ContentLostError(f"block {wanted} of {root} is no longer in the store")
-            yield wanted, block
+            yield block
             if walk.needs_bytes:
-                walk.feed(block)
+                walk.feed(decompress(block.frame))
             else:
-                walk.feed_size(len(block))
+                walk.feed_size(block.size_bytes)
 
     @property
     def total_bytes(self) -> int:

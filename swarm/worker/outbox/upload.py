@@ -19,6 +19,7 @@ import structlog
 import trio
 
 from swarm.content.cid import build
+from swarm.content.frames import CompressedBlock
 from swarm.content.manifest import Manifest, decode_manifest, encode_manifest
 from swarm.errors import MalformedInput, StoreFull
 from swarm.logs import working_on
@@ -33,11 +34,12 @@ from swarm.worker.outbox.block_sender import (
     Key,
     PutBlocks,
     SendBlocks,
+    SendBundle,
     retry_delays,
     upload_all,
 )
 from swarm.worker.outbox.records import JournalRecord, State
-from swarm.worker.outbox.storage import Storage
+from swarm.worker.outbox.storage import Storage, compress_file
 from swarm.worker.results import Deferred, Executed, Failure, Result
 from swarm.worker.wake import Wake
 
@@ -47,10 +49,7 @@ log = structlog.get_logger()
 
 #: Results below this size share a single upload loop, so that batching spreads the root's cost per request.
 SMALL_RESULT_BYTES: Final = 1024 * 1024
-#: The minimum interval between the starts of two such uploads. Batches build up under load, while an idle worker's
-#: first result is sent immediately.
-UPLOAD_INTERVAL_S: Final = 0.1
-#: A longer pause gives a slow machine larger batches. The cap limits the delay added for a distant root.
+#: The next batch waits at most this long for the root to acknowledge the previous one.
 MAX_PAUSE_S: Final = 0.5
 #: A batch is closed once it reaches this size.
 BATCH_BYTES: Final = 4 * 1024 * 1024
@@ -108,6 +107,8 @@ class Hooks:
         resume: lifts that hold.
         handle_local_failure: releases a failed task and returns True if the worker itself caused the failure.
         succeeded: records a successful execution.
+        batch_wait_s: returns how long a result should wait for others to join its batch, given its run time.
+        uploaded: signals that a batch has been uploaded and its reports are queued.
     """
 
     executed: Callable[[int], bool]
@@ -121,6 +122,8 @@ class Hooks:
     resume: Callable[[str], None]
     handle_local_failure: Callable[[Failure], bool]
     succeeded: Callable[[Executed], None]
+    batch_wait_s: Callable[[float], float] = lambda _ran_s: 0.0
+    uploaded: Callable[[], None] = lambda: None
 
 
 class Uploads:
@@ -130,7 +133,7 @@ class Uploads:
         journal: persists the outcomes.
         storage: holds their blocks.
         open_uploader: creates an uploader. Each concurrent upload has its own.
-        send_blocks: tried first, for small results.
+        send_blocks, send_bundle: see ``BlockSender``.
         max_owed_bytes: the backlog above which the worker stops requesting tasks.
         rng: the source of jitter.
         prove: signs completions, if given.
@@ -153,6 +156,7 @@ class Uploads:
         provide: Callable[[Iterable[Cid]], None] = lambda _: None,
         term: Callable[[], int] = lambda: 0,
         awaits_pay: Callable[[Done], bool] = lambda _: False,
+        send_bundle: SendBundle | None = None,
     ) -> None:
         self._term = term
         self._awaits_pay = awaits_pay
@@ -165,6 +169,7 @@ class Uploads:
             storage,
             open_uploader=open_uploader,
             send_blocks=send_blocks,
+            send_bundle=send_bundle,
             hold=hooks.hold,
             resume=hooks.resume,
             rng=rng,
@@ -220,7 +225,8 @@ class Uploads:
                 Failure(grant=result.grant, reason=Reason.TOO_LARGE, detail=str(exc), ran_s=result.ran_s)
             )
             return
-        await self._add_manifest(result.grant, result.manifest, body, ran_s=result.ran_s)
+        blocks = self._storage.take_buffered(result.grant.fence)
+        await self._add_manifest(result.grant, result.manifest, body, blocks, ran_s=result.ran_s)
 
     async def reuse(self, grant: Grant, kept: JournalRecord) -> None:
         """Reuse a retained result for a new grant of the same task."""
@@ -228,17 +234,27 @@ class Uploads:
             log.info("kept_result_used", kept_fence=kept.fence)
             body = kept.manifest or b""
             accepted = isinstance(kept.report, Done) and kept.report.accepted
-            await self._add_manifest(grant, decode_manifest(body), body, ran_s=kept.ran_s, accepted=accepted)
+            await self._add_manifest(
+                grant, decode_manifest(body), body, kept.blocks, ran_s=kept.ran_s, accepted=accepted
+            )
             if kept.fence != grant.fence:  # with the same fence, the new record has replaced it
                 self._journal.delete(kept.task, kept.fence)
 
     async def _add_manifest(
-        self, grant: Grant, manifest: Manifest, body: bytes, *, ran_s: float, accepted: bool = False
+        self,
+        grant: Grant,
+        manifest: Manifest,
+        body: bytes,
+        blocks: Iterable[CompressedBlock],
+        *,
+        ran_s: float,
+        accepted: bool = False,
     ) -> None:
         done = msgspec.structs.replace(_build_report(grant.task.id, grant.fence, body, ran_s=ran_s), accepted=accepted)
         if self._prove is not None and manifest.is_payable and not accepted:  # otherwise no voucher is due
             done = msgspec.structs.replace(done, proof=await self._prove(grant, done.cid))
-        is_inline = not manifest.new_content_refs() and done.manifest is not None
+        refs, by_cid = manifest.new_content_refs(), {block.cid: block for block in blocks}
+        is_inline = not refs and done.manifest is not None
         record = JournalRecord(
             task=grant.task.id,
             fence=grant.fence,
@@ -246,7 +262,8 @@ class Uploads:
             manifest=body,
             report=done,
             ran_s=ran_s,
-            size_bytes=len(body) + sum(ref.size_bytes for ref in manifest.new_content_refs()),
+            size_bytes=len(body) + sum(ref.size_bytes for ref in refs),
+            blocks=tuple(by_cid[ref.cid] for ref in refs if ref.cid in by_cid),
         )
         await self._persist(record)
         if is_inline:
@@ -267,42 +284,57 @@ class Uploads:
     async def run(self) -> None:
         """Upload and report queued results until cancelled."""
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._upload_loop, self._small, UPLOAD_INTERVAL_S)
+            nursery.start_soon(self._upload_small)
             for _ in range(MAX_CONCURRENT_UPLOADS):
-                nursery.start_soon(self._upload_loop, self._large, 0.0)
+                nursery.start_soon(self._upload_large)
 
-    async def _upload_loop(self, pending: trio.MemoryReceiveChannel[JournalRecord], interval_s: float) -> None:
-        """Upload and report results in batches.
+    async def _upload_large(self) -> None:
+        async for record in self._large:
+            await self._upload([record])
 
-        Args:
-            pending: the queued results.
-            interval_s: the minimum time between the starts of two uploads. The loop also pauses for twice the duration
-                of the last upload, up to ``MAX_PAUSE_S``. Zero disables both delays.
-        """
-        async for first in pending:
-            records = [first]
+    async def _upload_small(self) -> None:
+        """Upload one batch at a time. The next one fills until the root responds, so a busy root gets larger ones."""
+        is_full = False
+        async for first in self._small:
+            if not is_full:
+                await self._flush_requested.wait(self._hooks.batch_wait_s(first.ran_s))
+            records, size_bytes = [first], first.size_bytes
             with contextlib.suppress(trio.WouldBlock):
-                while sum(record.size_bytes for record in records) < BATCH_BYTES:
-                    records.append(pending.receive_nowait())
-            started_at = trio.current_time()
-            is_readable = not any(record.key in self._unreadable for record in records)
-            lost = await self._sender.send(records, via_session=is_readable)
-            for record in records:
-                with working_on(record.task, record.fence):
-                    if record.key in lost:
-                        log.error("result_lost", reason=lost[record.key])
-                        await self._fail(record, lost[record.key])
-                    else:
-                        self._provide(_root_cids(record.manifest or b""))
-                        await self._report(record)
-            if interval_s:
-                with trio.move_on_after(MAX_PAUSE_S):  # the poll response acknowledges blocks sent ahead of it
-                    while any(self._journal.get(*record.key) is not None for record in records):
-                        await self._settled.wait()
-                ended_at = trio.current_time()
-                pause_s = min(2 * (ended_at - started_at), MAX_PAUSE_S)
-                until = max(started_at + interval_s, ended_at + pause_s)
-                await self._flush_requested.wait(max(0.0, until - trio.current_time()))
+                while size_bytes < BATCH_BYTES:
+                    records.append(self._small.receive_nowait())
+                    size_bytes += records[-1].size_bytes
+            is_full = size_bytes >= BATCH_BYTES
+            await self._upload(records)
+            with trio.move_on_after(MAX_PAUSE_S):
+                while self._journal.get(*first.key) is not None:
+                    await self._settled.wait()
+
+    async def _upload(self, records: Sequence[JournalRecord]) -> None:
+        is_readable = not any(record.key in self._unreadable for record in records)
+        lost = await self._sender.send(records, via_session=is_readable)
+        for record in records:
+            with working_on(record.task, record.fence):
+                if record.key in lost:
+                    log.error("result_lost", reason=lost[record.key])
+                    await self._fail(record, lost[record.key])
+                else:
+                    await self._report(record)
+        self._hooks.uploaded()
+        if self._storage.keeps_copies:
+            await self._save_copies([record for record in records if record.key not in lost])
+
+    async def _save_copies(self, records: Sequence[JournalRecord]) -> None:
+        """Store and advertise results, including their manifests, so that peers can fetch them."""
+        blocks: list[CompressedBlock] = []
+        roots: list[Cid] = []
+        for record in records:
+            body = record.manifest or b""
+            blocks += (*record.blocks, *compress_file(body))
+            contents = record.blocks if record.is_self_contained else decode_manifest(body).new_content_refs()
+            roots += (*(content.cid for content in contents), blocks[-1].cid)  # the last CID is advertised first
+        with trio.CancelScope(shield=True):  # the root may acknowledge the results, and the worker exit, meanwhile
+            await self._storage.save_copies(blocks)
+        self._provide(roots)
 
     def flush(self) -> None:
         """Upload the current batch now, because the poll that reports it also requests more tasks."""
@@ -377,7 +409,7 @@ class Uploads:
         self._recovered.discard(key)
         self._unreadable.pop(key, None)
         self._resubmitted.discard(report.task)
-        if taken:
+        if taken and self._storage.keeps_copies:
             self._journal.mark_accepted(*key, term=self._term())
         else:
             self._journal.delete(*key)
@@ -466,11 +498,6 @@ class Uploads:
 def _build_report(task: TaskId, fence: int, body: bytes, *, ran_s: float) -> Done:
     inline = body if len(body) <= MAX_INLINE_MANIFEST_BYTES else None
     return Done(task=task, fence=fence, cid=build(body).root, manifest=inline, ran_s=ran_s)
-
-
-def _root_cids(body: bytes) -> list[Cid]:
-    """Return the CIDs of a result's content, and then of its manifest, which is thus advertised first."""
-    return [*(ref.cid for ref in decode_manifest(body).new_content_refs()), build(body).root]
 
 
 def referenced_cids(journal: JournalProtocol) -> set[Cid]:

@@ -17,8 +17,10 @@ from rendezvous.api.dispatch import sessions as session_module
 from rendezvous.api.http.rate_limit import Limits, RateLimiter
 from rendezvous.fleet import Worker as FleetWorker
 from rendezvous.ledger.models.admin_ops import Revoke
+from swarm.content.bundle import encode_bundles
 from swarm.content.car import encode_car
 from swarm.content.cid import raw_cid
+from swarm.content.frames import CompressedBlock, compress
 from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.wire import encode
 from tests.patience import TEST_TIMEOUT_S
@@ -101,6 +103,27 @@ async def test_blocks_can_be_sent_over_session_before_poll(tmp_path: Path) -> No
             (outcome,) = (await session.poll(done=[page(alice, grant, body)]))["outcomes"]
         assert outcome["status"] == "completed"
         assert (await carol.get(f"/v1/content/{raw_cid(body)}")).body == body
+
+
+async def test_bundles_are_verified_and_stored(tmp_path: Path) -> None:
+    def bundle(body: bytes, sent: bytes) -> bytes:
+        return next(encode_bundles([CompressedBlock(raw_cid(body), len(body), compress(sent))]))
+
+    async with running_api(tmp_path) as api:
+        alice, carol = await api.worker("alice"), await api.requester("carol")
+        await api.submit(carol, 1)
+        async with open_session(api, alice) as session:
+            (grant,) = (await session.poll(want=1))["grants"]
+            wrong_size = UrlOutcome(url="http://h0.example/", body=ContentRef(cid=raw_cid(b"tea"), size_bytes=4))
+            for sent, done, expected in (
+                (b"rum", page(alice, grant, b"tea"), "result_unreadable"),
+                (b"tea", alice.done(grant, outcomes=(wrong_size,)), "result_unreadable"),
+                (b"tea", page(alice, grant, b"tea"), "completed"),
+            ):
+                await session.socket.send_bytes(bundle(b"tea", sent))
+                (outcome,) = (await session.poll(done=[done]))["outcomes"]
+                assert (outcome.get("status") or outcome["error"]["code"]) == expected
+        assert (await carol.get(f"/v1/content/{raw_cid(b'tea')}")).body == b"tea"
 
 
 @pytest.mark.parametrize("broken", ["truncated", "corrupt"])

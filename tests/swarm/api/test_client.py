@@ -376,6 +376,7 @@ async def test_blocks_are_sent_over_session(server: StubServer, alice: Identity,
         await api.poll(poll_request(2))
         assert server.blocks == blocks
         assert not await api.send_blocks(lambda: blocks, size_bytes=MAX_SENT_BYTES + 1)
+        assert not await api.send_bundle(b"unknown to older roots", via_session=True)
 
 
 async def test_blocks_are_not_sent_to_older_root(server: StubServer, alice: Identity, tmp_path: Path) -> None:

@@ -17,6 +17,7 @@ from swarm.protocol.poll import Done, Failed
 from swarm.worker.outbox import journal as journal_module
 from swarm.worker.outbox.journal import CHECKPOINT_AFTER, MAX_RETAINED, RETENTION_S, open_journal
 from swarm.worker.outbox.records import JournalRecord, State
+from swarm.worker.outbox.storage import compress_file
 
 TASK = "0192a000-0000-7000-8000-000000000001"
 CID = "bafkreigh2akiscaildcqabsyg3dfr6chu3fgpregiymsck7e7aqa4s52zy"
@@ -148,11 +149,28 @@ trio.run(main)
     assert (record.task, record.fence) == (TASK, 7)
 
 
-async def test_write_ahead_log_is_bounded(tmp_path: Path, clock: Clock) -> None:
+async def test_content_is_recovered_unless_it_is_corrupt(tmp_path: Path, clock: Clock) -> None:
+    (block,), (other,) = compress_file(b"tea"), compress_file(b"coffee")
     async with open_journal(tmp_path / "journal.db", clock=clock) as journal:
-        for number in range(4 * CHECKPOINT_AFTER):
-            await journal.put(ready(number + 1))
-            journal.delete(ready(number + 1).task, number + 1)
+        await journal.put(attrs.evolve(ready(1), blocks=(block,)))
+        await journal.put(attrs.evolve(ready(2), blocks=(attrs.evolve(block, frame=other.frame),)))
+
+    async with open_journal(tmp_path / "journal.db", clock=clock) as journal:
+        assert [record.blocks for record in journal.records(State.READY)] == [(block,)]
+        assert journal.frame_bytes == len(block.frame)
+
+
+async def test_write_ahead_log_is_bounded(tmp_path: Path, clock: Clock) -> None:
+    async def write(first: int) -> None:
+        for number in range(first, first + CHECKPOINT_AFTER):
+            await journal.put(ready(number))
+            journal.delete(ready(number).task, number)
+            await trio.lowlevel.checkpoint()
+
+    async with open_journal(tmp_path / "journal.db", clock=clock) as journal:
+        async with trio.open_nursery() as nursery:
+            for writer in range(4):
+                nursery.start_soon(write, 1 + writer * CHECKPOINT_AFTER)
         assert (tmp_path / "journal.db-wal").stat().st_size < 3 * CHECKPOINT_AFTER * 4096
         assert journal.owed_bytes == 0
 

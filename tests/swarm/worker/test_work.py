@@ -17,6 +17,8 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from swarm.content.bundle import read_bundle
+from swarm.content.frames import decompress
 from swarm.content.manifest import UrlOutcome
 from swarm.errors import ApiError
 from swarm.executors.base import Capture, Execution, TaskDeferred, TaskFailed, Tools
@@ -28,13 +30,12 @@ from swarm.protocol.identity import Identity
 from swarm.storage.blocks import BlockStore
 from swarm.testing import MemoryApi, MemoryIpfs
 from swarm.wire import ErrorBody, TaskBody
-from swarm.worker.dispatch import DEFERRED_WAIT_S
+from swarm.worker.dispatch import DEFERRED_WAIT_S, MAX_LINGER_S
 from swarm.worker.leasing.executions import boottime
 from swarm.worker.network_check import NetworkCheck
-from swarm.worker.outbox.block_sender import SendBlocks, upload_all
+from swarm.worker.outbox.block_sender import SendBlocks, SendBundle, upload_all
 from swarm.worker.outbox.journal import Journal, open_journal
 from swarm.worker.outbox.records import JournalRecord
-from swarm.worker.outbox.upload import UPLOAD_INTERVAL_S
 from swarm.worker.run import Resources, work
 from swarm.worker.settings import WorkerSettings
 from swarm.worker.site_check import CHECK_EVERY
@@ -116,6 +117,7 @@ async def running_worker(
     clock: Callable[[], float] = trio.current_time,
     fetched: Callable[[str], None] = lambda _: None,
     send_blocks: SendBlocks = upload_all,
+    send_bundle: SendBundle | None = None,
     is_online: Callable[[], bool] = lambda: True,
     **settings: Any,
 ) -> AsyncIterator[RunningWorker]:
@@ -145,6 +147,7 @@ async def running_worker(
                 parser=parser,
                 open_uploader=lambda: ipfs,
                 send_blocks=send_blocks,
+                send_bundle=send_bundle,
                 rng=random.Random(1),
                 network=NetworkCheck(probe),
             )
@@ -230,6 +233,28 @@ async def test_blocks_lost_in_session_are_uploaded_through_ipfs(
     assert ref.cid in ipfs.blocks
 
 
+@pytest.mark.parametrize("keep_results", [True, False])
+async def test_results_of_any_size_are_sent_compressed_and_kept_only_on_request(
+    tmp_path: Path, api: MemoryApi, ipfs: MemoryIpfs, *, keep_results: bool
+) -> None:
+    async def send(bundle: bytes, *, via_session: bool) -> bool:
+        ipfs.put_blocks((cid, decompress(frame)) for cid, frame in read_bundle(bundle))
+        return True
+
+    uncompressed = MemoryIpfs()
+    async with running_worker(tmp_path, api, uncompressed, send_bundle=send, keep_results=keep_results) as alice:
+        for task in [api.submit(spec={"size": size}) for size in (1, 500_000, 1024 * 1024, 3_000_000)]:
+            await api.until_status(task, Status.COMPLETED)
+        await alice.stop.send(None)
+        await alice.exited.wait()
+
+    assert not uncompressed.blocks
+    manifests = {done.cid for poll in api.polls for done in poll.done}
+    kept = set(BlockStore(tmp_path / "blocks", max_bytes=None).cids())
+    assert kept == ({*ipfs.blocks, *manifests} if keep_results else set())
+    assert (tmp_path / "journal.db").stat().st_size < 64 * 1024
+
+
 async def test_upload_batching_does_not_leave_slots_idle(
     tmp_path: Path, api: MemoryApi, ipfs: MemoryIpfs, jumping_clock: MockClock
 ) -> None:
@@ -238,7 +263,7 @@ async def test_upload_batching_does_not_leave_slots_idle(
         started_at = trio.current_time()
         for task in tasks:
             await api.until_status(task, Status.COMPLETED)
-        assert trio.current_time() - started_at < len(tasks) / 2 * UPLOAD_INTERVAL_S / 2
+        assert trio.current_time() - started_at < MAX_LINGER_S
 
 
 async def test_content_is_uploaded_before_report(tmp_path: Path, api: MemoryApi, ipfs: MemoryIpfs) -> None:

@@ -1,0 +1,64 @@
+"""Bundles: the format in which workers upload compressed blocks.
+
+A bundle is a fixed prefix followed by a MessagePack array of (CID, zstd frame) pairs. The root stores the frames
+without compressing them again. The receiver must verify each frame against its CID.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Annotated, Final
+
+import msgspec
+
+from swarm.content.frames import CompressedBlock, declared_size
+from swarm.errors import MalformedInput
+from swarm.model import Cid
+
+__all__: list[str] = []
+
+BUNDLE_TYPE: Final = "application/vnd.task-swarm.bundle"
+#: A root that accepts bundles sends this header, with the value ``BUNDLE_TYPE``, when a session opens.
+BUNDLE_HEADER: Final = "Accept-Post"
+#: Neither JSON nor a CAR starts with a NUL.
+BUNDLE_PREFIX: Final = b"\0ZB1"
+
+#: Senders split bundles at this compressed size, so that one fits in a timeout even on a slow link.
+SPLIT_BYTES: Final = 1024 * 1024
+MAX_BUNDLE_BYTES: Final = 4 * 1024 * 1024
+MAX_DECOMPRESSED_BYTES: Final = 16 * 1024 * 1024
+MAX_BLOCKS: Final = 4_096
+
+_DECODER: Final = msgspec.msgpack.Decoder(Annotated[list[tuple[Cid, bytes]], msgspec.Meta(max_length=MAX_BLOCKS)])
+
+
+def encode_bundles(blocks: Iterable[CompressedBlock]) -> Iterator[bytes]:
+    """Encode blocks in as many bundles as the limits require."""
+    frames: list[tuple[Cid, bytes]] = []
+    frame_bytes = size_bytes = 0
+    for block in blocks:
+        frame_bytes += len(block.frame)
+        size_bytes += block.size_bytes
+        if frames and (frame_bytes > SPLIT_BYTES or size_bytes > MAX_DECOMPRESSED_BYTES or len(frames) == MAX_BLOCKS):
+            yield BUNDLE_PREFIX + msgspec.msgpack.encode(frames)
+            frames, frame_bytes, size_bytes = [], len(block.frame), block.size_bytes
+        frames.append((block.cid, block.frame))
+    if frames:
+        yield BUNDLE_PREFIX + msgspec.msgpack.encode(frames)
+
+
+def read_bundle(data: bytes) -> list[tuple[Cid, bytes]]:
+    """Return a bundle's (CID, frame) pairs without decompressing them.
+
+    Raises:
+        MalformedInput: The bundle is invalid or exceeds a limit.
+    """
+    if not data.startswith(BUNDLE_PREFIX):
+        raise MalformedInput("invalid bundle: unknown format")
+    try:
+        frames: list[tuple[Cid, bytes]] = _DECODER.decode(memoryview(data)[len(BUNDLE_PREFIX) :])
+    except (msgspec.DecodeError, UnicodeDecodeError) as exc:
+        raise MalformedInput(f"invalid bundle: {exc}") from exc
+    if sum(declared_size(frame) for _, frame in frames) > MAX_DECOMPRESSED_BYTES:
+        raise MalformedInput(f"the bundle decompresses to more than {MAX_DECOMPRESSED_BYTES} bytes")
+    return frames
