@@ -31,7 +31,7 @@ from rendezvous.ledger.state.shared_rate_limit import SharedRateLimiter, Tokens,
 from rendezvous.ledger.state.transaction import Transaction, load_money
 from rendezvous.ledger.tasks import archive
 from rendezvous.ledger.tasks.claim import assign, build_poll_result, grant
-from rendezvous.ledger.tasks.cookies import SaveCookies, save_cookies
+from rendezvous.ledger.tasks.cookies import SaveCookies, prefetch_cookies, save_cookies
 from rendezvous.ledger.tasks.report import process_reports
 from rendezvous.ledger.tasks.request_options import HoldsProxy, holds_proxy
 from rendezvous.ledger.tasks.submit import SPOT_CHECKED, submit
@@ -61,6 +61,7 @@ def _process_polls(tx: Transaction, requests: Sequence[ops.TakeTurn]) -> list[op
     tx.write()
     grant(tx, polls)
     tx.write()
+    prefetch_cookies(tx, (granted[:2] for poll in polls for granted in poll.granted))
     return [build_poll_result(tx, poll) for poll in polls]
 
 

@@ -228,6 +228,7 @@ class Ledger:
     def _run_writer(self) -> None:
         while (first := self._queue.get()) is not None:
             self._blocked_since = started_at = time.monotonic()
+            self._delivery.defer_remote()
             batch = [first]
             ops = self._fill_batch(batch)
             if not self._aborted:

@@ -42,6 +42,15 @@ class EventDelivery:
         self._read: Final = read
         self._deliver: Final = deliver
         self._lock: Final = threading.Lock()
+        self._announced = delivered
+        self._is_deferred = False
+
+    def defer_remote(self) -> None:
+        """Leave other roots' events to the next ``committed`` call.
+
+        They are announced just as this root gets the write lock. Reading them then would take the GIL from the writer.
+        """
+        self._is_deferred = True
 
     def committed(self, events: Sequence[LedgerEvent], deliver: Deliver) -> None:
         """Deliver a locally committed group's events, after any earlier events from other roots.
@@ -57,10 +66,13 @@ class EventDelivery:
             if new:
                 self._delivered = new[-1].id
             deliver(new)
+            self._is_deferred = False
+            self._catch_up(self._announced)
 
     def deliver_remote(self, last: int) -> None:
         """Deliver other roots' events up to and including the ID ``last``."""
-        if last <= self._delivered:
+        self._announced = max(self._announced, last)
+        if self._is_deferred or last <= self._delivered:
             return
         with self._lock:
             self._catch_up(last)

@@ -78,7 +78,7 @@ def open_reading_engine(location: str) -> Engine:
 
 
 def _open_sqlite(url: sa.URL, pragmas: Sequence[str], *, begin: str) -> Engine:
-    engine = sa.create_engine(url, connect_args={"check_same_thread": False})
+    engine = sa.create_engine(url, connect_args={"check_same_thread": False, "cached_statements": 256})
 
     @event.listens_for(engine, "connect")
     def configure(connection: Any, _record: Any) -> None:

@@ -15,6 +15,7 @@ import re
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cached_property
+from itertools import chain
 from operator import itemgetter
 from typing import Any, Final
 
@@ -38,6 +39,8 @@ _INSERT: Final = re.compile(r"(INSERT INTO (\w+) \([^)]*\))\s+VALUES \((.*?)\)(\
 _UPDATE: Final = re.compile(r"(UPDATE (\w+) SET .*)(WHERE \2\..*)", re.DOTALL)
 #: The prefix of a parameter that holds a column's expected previous value.
 _GUARD_PREFIX: Final = "was_"
+#: Rows per INSERT on SQLite. Each step releases the GIL and then waits for the event loop to give it back.
+_INSERT_SIZES: Final = (16, 4)
 _POSTGRES: Final = postgresql.dialect()  # type: ignore[no-untyped-call]
 _CONFLICT: Final = "rows were changed concurrently by another writer"
 
@@ -80,6 +83,23 @@ class Sql:
             update = f"{change} {rows} {where} RETURNING 1"
             return f"WITH updated AS ({update}) SELECT 1 / (count(*) = %(expected)s)::int FROM updated"  # noqa: S608 -- only constants are interpolated
         return None
+
+    def split(self, rows: Sequence[Sequence[Any]]) -> Iterator[tuple[str, Sequence[Sequence[Any]]]]:
+        """Yield the SQLite statements and parameters that write these rows in order, in as few steps as possible."""
+        for size, text in self._bulk_inserts.items():
+            if end := len(rows) - len(rows) % size:
+                yield text, [list(chain.from_iterable(rows[start : start + size])) for start in range(0, end, size)]
+                rows = rows[end:]
+        if rows:
+            yield self.sqlite, rows
+
+    @cached_property
+    def _bulk_inserts(self) -> dict[int, str]:
+        match = _INSERT.fullmatch(self.sqlite.strip())
+        if match is None or match[3].count("?") != len(self.names):
+            return {}
+        into, _, values, conflict = match.groups("")
+        return {size: f"{into} VALUES {', '.join([f'({values})'] * size)}{conflict}" for size in _INSERT_SIZES}
 
     def _recordset(self, table: str) -> str | None:
         """Return a FROM clause that expands a JSON array, or None if a parameter is not a column of the table."""
@@ -281,10 +301,9 @@ class _SqliteWriter(Writer):
         if len(rows) == 1:
             return int(self._execute(statement, rows[0]).rowcount)
         try:
-            self._cursor.executemany(statement.sqlite, rows)
+            return sum(self._cursor.executemany(*part).rowcount for part in statement.split(rows))
         except self._errors as exc:
             raise self._translate_error(exc) from exc
-        return int(self._cursor.rowcount)
 
     def commit(self, last_event: int | None) -> None:
         del last_event  # there are no other roots to notify

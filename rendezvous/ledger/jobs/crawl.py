@@ -36,6 +36,8 @@ __all__ = ["KIND", "MODIFIED", "SINCE", "change_rules", "enqueue_links", "key_of
 KIND: Final = "crawl-page"
 #: The lifetime of tasks that are queued because the rules changed.
 WEEK_S: Final = 604_800.0
+#: A database server stores the names of this many pages while the next ones are processed. No round trip is added.
+PAGES_PER_WRITE: Final = 16
 
 BODY: Final = Sql("SELECT body FROM task_bodies WHERE seq = :seq")
 RULES: Final = Sql("SELECT rules, reached FROM crawls WHERE job = :job")
@@ -91,7 +93,11 @@ def visit_pages(tx: Transaction, pages: Sequence[Page | None]) -> list[TaskId | 
     batch.names.load_tasks(batch.names.look_up(digest for page in known for digest in page.identity.lookups))
     for job, crawl in batch.crawls.items():
         crawl.quotas.load(key for page in known if page.origin.job == job for key in page.expected_quotas)
-    originals = [_visit(batch, page, tasks.get(page.report.task)) if page else None for page in pages]
+    originals = []
+    for count, page in enumerate(pages, 1):
+        originals.append(_visit(batch, page, tasks.get(page.report.task)) if page else None)
+        if tx.db.has_server and count % PAGES_PER_WRITE == 0:
+            batch.save_links()
     batch.save()
     return originals
 

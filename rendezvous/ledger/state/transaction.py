@@ -179,6 +179,7 @@ class Transaction:
         outcomes: the task kind, worker versions and success of each reported execution.
         losers: the numbers of the workers whose leases expired in this transaction.
         requests: cached request options, by job and digest.
+        cookie_jars: cached rows of ``job_cookies``, by primary key, or None for missing ones.
         events: the events to deliver to listeners, in order.
     """
 
@@ -203,6 +204,7 @@ class Transaction:
         self.events: Final[list[LedgerEvent]] = []
         self.losers: Final[set[int]] = set()
         self.requests: Final[dict[tuple[int, str], RequestOptions]] = {}
+        self.cookie_jars: Final[dict[tuple[int, str, str], Any]] = {}
         self.outcomes: Final[list[tuple[str, Mapping[str, str], bool]]] = []
         self._tasks: Final[dict[int, TaskRow]] = {}
         self._tasks_by_id: Final[dict[TaskId, TaskRow]] = {}

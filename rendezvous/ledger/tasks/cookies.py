@@ -36,7 +36,7 @@ MIN_COOKIES: Final = 8
 
 _BODY: Final = Sql("SELECT body FROM task_bodies WHERE seq = :seq")
 _LOAD: Final = Sql("""
-    SELECT cookies, saved_at FROM json_each(:domains) AS j
+    SELECT domain, cookies, saved_at FROM json_each(:domains) AS j
     JOIN job_cookies ON job = :job AND digest = :digest AND domain = j.value
 """)
 _HAS_CAPACITY: Final = Sql("""
@@ -57,6 +57,16 @@ class SaveCookies(Operation[Refusal | None], frozen=True, kw_only=True):
     task: TaskId
     fence: int
     cookies: tuple[Cookie, ...]
+
+
+def prefetch_cookies(tx: Transaction, grants: Iterable[tuple[TaskRow, str]]) -> None:
+    """Read the cookies for these tasks and their bodies with one query per jar."""
+    wanted: dict[tuple[int, str], set[str]] = {}
+    for row, body in grants if tx.counter(COOKIE_WRITES) else ():
+        digest = _get_digest(task_body(row, body, signed=False))
+        wanted.setdefault((row.job, digest), set()).update(_list_domains(_get_host(row)))
+    for (job, digest), domains in wanted.items():
+        _read_rows(tx, job, digest, sorted(domains))
 
 
 def attach_secrets(tx: Transaction, row: TaskRow, task: TaskBody) -> TaskBody:
@@ -96,7 +106,15 @@ def _merge(tx: Transaction, job: int, digest: str, domain: str, changes: Iterabl
     }
     cookies = encrypt(tx, msgspec.json.encode(_trim(merged.values())).decode())
     tx.db.write(_SAVE, [{**key, "cookies": cookies, "saved_at": tx.now}])
+    tx.cookie_jars[job, digest, domain] = (cookies, tx.now)
     tx.next(COOKIE_WRITES)
+
+
+def _read_rows(tx: Transaction, job: int, digest: str, domains: list[str]) -> list[tuple[str, float]]:
+    if missing := [domain for domain in domains if (job, digest, domain) not in tx.cookie_jars]:
+        stored = {domain: row for domain, *row in tx.db.rows(_LOAD, job=job, digest=digest, domains=missing)}
+        tx.cookie_jars.update({(job, digest, domain): stored.get(domain) for domain in missing})
+    return [row for domain in domains if (row := tx.cookie_jars[job, digest, domain])]
 
 
 def _load(tx: Transaction, job: int, digest: str, domains: list[str]) -> tuple[Cookie, ...]:
@@ -105,7 +123,7 @@ def _load(tx: Transaction, job: int, digest: str, domains: list[str]) -> tuple[C
     try:
         return _trim(
             msgspec.structs.replace(cookie, max_age_s=cookie.max_age_s - max(tx.now - saved_at, 0.0))
-            for cookies, saved_at in tx.db.rows(_LOAD, job=job, digest=digest, domains=domains)
+            for cookies, saved_at in _read_rows(tx, job, digest, domains)
             for cookie in msgspec.json.decode(decrypt(tx, cookies), type=list[Cookie])
         )
     except InvalidToken:  # the ledger was copied to a root with another key

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import functools
 import hashlib
-from base64 import urlsafe_b64encode
+from binascii import b2a_base64
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from operator import attrgetter
@@ -69,6 +69,7 @@ INSERT_BODIES: Final = Sql("""
 """)
 #: Reads all parameters of ``INSERT_TASKS`` except the rank from a ``TaskRow``.
 _first_columns: Final = attrgetter(*INSERT_TASKS.names[:-1])
+_URL_SAFE: Final = bytes.maketrans(b"+/", b"-_")
 #: Pending rows per statement, with values in parameter order.
 _Rows = defaultdict[Sql, list[tuple[Any, ...]]]
 
@@ -104,7 +105,7 @@ def jobs_by_id(tx: Transaction, ids: Iterable[JobId]) -> dict[JobId, Job]:
 def dedupe_digest(owner: str, key: str) -> str:
     """Return the stored form of an owner's dedupe key. At 128 bits, finding a second preimage is infeasible."""
     digest = hashlib.blake2b(f"{owner}\0{key}".encode(), digest_size=16).digest()
-    return urlsafe_b64encode(digest)[:22].decode()
+    return b2a_base64(digest)[:22].translate(_URL_SAFE).decode()
 
 
 def _digest_of(owner: str, task: PreparedTask) -> str:

@@ -8,8 +8,11 @@ such as its final URL or a content hash. URLs and names are stored as digests th
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
+from itertools import starmap
 from typing import Any, Final, NamedTuple
+
+import msgspec
 
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.rows import TaskRow
@@ -32,7 +35,7 @@ _PUT_NAME: Final = Sql("""
 _DELETE_NAME: Final = Sql("DELETE FROM crawl_names WHERE digest = :digest")
 
 
-class SeenEntry(NamedTuple):
+class SeenEntry(msgspec.Struct, frozen=True, gc=False):
     """A digest that the crawl has seen: a task's URL, a name of a fetched page, or a skipped link."""
 
     digest: str
@@ -89,13 +92,14 @@ class NameStore:
         """Read the digests that have not been read yet, in one query."""
         if missing := set(digests) - self._loaded:
             self._loaded |= missing
-            for entry in map(SeenEntry._make, self._tx.db.rows(_SEEN, digests=list(missing))):
+            for entry in starmap(SeenEntry, self._tx.db.rows(_SEEN, digests=list(missing))):
                 (self._tasks if entry.is_task else self._names).setdefault(entry.digest, entry)
 
     def look_up(self, digests: Iterable[str]) -> list[SeenEntry]:
         """Return the entries for the digests that have been seen, tasks first."""
         wanted = list(digests)
-        self.load(wanted)
+        if not self._loaded.issuperset(wanted):
+            self.load(wanted)
         return [entry for entries in (self._tasks, self._names) for entry in map(entries.get, wanted) if entry]
 
     def load_tasks(self, entries: Iterable[SeenEntry]) -> list[TaskRow]:
@@ -138,21 +142,18 @@ class DuplicateFilter:
         self._task = task
         self._skip_counts = skip_counts
 
-    def filter_links(
-        self, links: Mapping[str, str], *, reconsider: Callable[[str, str], bool]
-    ) -> list[tuple[str, str, str | None]]:
-        """Drop duplicates from a mapping of digests to URLs. Return each remaining digest, URL and skip reason.
+    def filter_links(self, digests: Iterable[str], *, reconsider: Callable[[str, str], bool]) -> dict[str, str | None]:
+        """Drop duplicate links, and return the previous skip reason of each remaining digest.
 
-        A link that was skipped before remains only if ``reconsider(url, reason)`` is true.
+        A link that was skipped before remains only if ``reconsider(digest, reason)`` is true.
         """
-        candidates = dict(links)
-        reasons = {}
-        for entry in self._names.look_up(candidates):
-            if entry.skipped and entry.digest in candidates and reconsider(candidates[entry.digest], entry.skipped):
+        reasons: dict[str, str | None] = dict.fromkeys(digests)
+        for entry in self._names.look_up(reasons):
+            if entry.skipped and entry.digest in reasons and reconsider(entry.digest, entry.skipped):
                 reasons[entry.digest] = entry.skipped
             else:
-                candidates.pop(entry.digest, None)
-        return [(digest, url, reasons.get(digest)) for digest, url in candidates.items()]
+                reasons.pop(entry.digest, None)
+        return reasons
 
     def find_original(self, identity: Identity) -> TaskRow | None:
         """Return the task that already fetched this page, or register the page's names."""

@@ -14,7 +14,7 @@ from typing import Final
 
 import msgspec
 
-from rendezvous.ledger.jobs.frontier.quotas import Quota, kind_of, shorten
+from rendezvous.ledger.jobs.frontier.quotas import Quota, kind_of, shorten, terms_of
 from swarm.urls.scope import extension_of, is_variant, pattern_of, strip_visitor_parameters
 
 #: This many consecutive unproductive pages count as a loop even if they do not resemble each other.
@@ -51,7 +51,7 @@ class Trail(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     @property
     def trap_quotas(self) -> tuple[str, ...]:
         """The quotas that are renewed if this page, or a page that it leads to, has a new row."""
-        keys = (*self.sponsors, *(key for key in self.quotas if kind_of(key).value.guard == "traps"))
+        keys = (*self.sponsors, *(key for key in self.quotas if terms_of(key).guard == "traps"))
         return tuple(dict.fromkeys(keys))
 
     def keys(self, *kinds: Quota) -> list[str]:

@@ -43,17 +43,27 @@ class Origin(msgspec.Struct, frozen=True):
     trail: Trail
 
 
+class Candidate(msgspec.Struct, frozen=True):
+    """A valid link that may be new."""
+
+    url: str
+    #: The URL without session and tracking parameters.
+    stripped: str
+    #: Its file type quota, unless it is a media link.
+    type_quota: str
+
+
 class Page:
     """A worker's report of a page, and the values that follow from it without the crawl's mutable state.
 
     Attributes:
-        links: the valid links that may be new, by digest.
+        links: the candidates, by digest.
         content_names: the names of the page's text, outline and rows.
         expected_digests: the digests that a visit is likely to look up. Any other costs a query.
-        expected_quotas: likewise for quotas.
+        expected_quotas: the quotas that must be loaded before a visit.
     """
 
-    def __init__(self, report: Follow, origin: Origin, links: Mapping[str, str]) -> None:
+    def __init__(self, report: Follow, origin: Origin, links: Mapping[str, Candidate]) -> None:
         self.report = report
         self.origin = origin
         self.links = links
@@ -71,7 +81,11 @@ class Page:
         )
         self.expected_digests = {*links, *self.identity.lookups, *self.identity.names}
         self.expected_digests.update(origin.digests[name] for name in self._iter_other_names())
-        self.expected_quotas = {*origin.trail.quotas, *origin.trail.sponsors}
+        self.expected_quotas = {
+            *origin.trail.quotas,
+            *origin.trail.sponsors,
+            *(link.type_quota for link in links.values()),
+        }
 
     def _identify(self) -> Identity:
         """Compute the digests that identify the page.
@@ -96,7 +110,7 @@ class Page:
         yield from self.content_names
         yield from (f"problem {url}" for url in self.report.problems)
         yield from map(strip_visitor_parameters, self.report.originals)
-        yield from guards.name_parameters(self.final_url, self.links.values())
+        yield from guards.name_parameters(self.final_url, (link.url for link in self.links.values()))
 
 
 def read_origins(db: Writer, tasks: Sequence[TaskId]) -> dict[TaskId, Origin]:
@@ -118,16 +132,19 @@ def prepare_pages(db: Writer, reports: Sequence[Follow]) -> list[Page | None]:
         origin.digests[url] for report in reports if (origin := origins.get(report.task)) for url in _list_urls(report)
     }
     candidates = {digest for (digest,) in db.rows(_NOT_QUEUED, digests=list(linked))} if linked else set()
-    is_valid, type_quota = functools.cache(is_canonical), functools.cache(guards.type_quota)
+
+    @functools.cache
+    def check_link(url: str) -> Candidate | None:
+        if not is_canonical(url):
+            return None
+        return Candidate(url, strip_visitor_parameters(url), guards.type_quota(url, is_media=False))
 
     def prepare(report: Follow, origin: Origin) -> Page:
-        links: dict[str, str] = {}
+        links: dict[str, Candidate] = {}
         for url in _list_urls(report):
-            if (digest := origin.digests[url]) in candidates and is_valid(url):
-                links.setdefault(digest, url)
-        page = Page(report, origin, links)
-        page.expected_quotas.update(type_quota(url, is_media=False) for url in links.values())
-        return page
+            if (digest := origin.digests[url]) in candidates and (link := check_link(url)):
+                links.setdefault(digest, link)
+        return Page(report, origin, links)
 
     return [prepare(report, origins[report.task]) if report.task in origins else None for report in reports]
 

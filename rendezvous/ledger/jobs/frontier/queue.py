@@ -15,7 +15,7 @@ from rendezvous.ledger.jobs.frontier.batch import Batch
 from rendezvous.ledger.jobs.frontier.deduplication import DuplicateFilter
 from rendezvous.ledger.jobs.frontier.guards import Trail, type_quota
 from rendezvous.ledger.jobs.frontier.pages import Origin
-from rendezvous.ledger.jobs.frontier.quotas import kind_of
+from rendezvous.ledger.jobs.frontier.quotas import terms_of
 from rendezvous.ledger.models.ops import PreparedTask
 from rendezvous.ledger.models.rows import TaskRow
 from rendezvous.ledger.tasks.request_options import request_of
@@ -52,6 +52,8 @@ class Link(msgspec.Struct, frozen=True, kw_only=True):
     awaits: str | None = None
     #: The reason for which it is currently stored as skipped.
     skipped: str | None = None
+    #: ``Candidate.type_quota``, if it has been computed.
+    type_quota: str = ""
 
 
 class Frontier:
@@ -97,7 +99,7 @@ class Frontier:
             if reason is not None:
                 skips.append((link, reason, None))
             elif exhausted := next((key for key in link.trail.quotas if self.quotas.remaining(key) <= 0), None):
-                skips.append((link, kind_of(exhausted).value.reason, exhausted))
+                skips.append((link, terms_of(exhausted).reason, exhausted))
             elif link.awaits and self.is_enabled("parameters"):
                 skips.append((link, Skip.REWRITTEN, link.awaits))
             elif self.crawl.pages >= self.crawl.rules.max_pages and not link.is_sitemap:
@@ -143,8 +145,10 @@ class Frontier:
         if is_media and (has_fields or not self.is_enabled("file-types")):
             reason = None
         reason = reason or self._check_context(link)
-        keys = (*link.trail.quotas, type_quota(link.url, is_media=is_media)) if has_fields else link.trail.quotas
-        quotas = tuple(key for key in dict.fromkeys(keys) if self.is_enabled(kind_of(key).value.guard))
+        keys = link.trail.quotas
+        if has_fields:
+            keys += (link.type_quota if link.type_quota and not is_media else type_quota(link.url, is_media=is_media),)
+        quotas = tuple(key for key in dict.fromkeys(keys) if self.is_enabled(terms_of(key).guard))
         return replace(link, trail=replace(link.trail, quotas=quotas)), reason
 
     def _check_context(self, link: Link) -> Skip | None:
@@ -163,7 +167,7 @@ class Frontier:
 
     def _charge(self, link: Link) -> Link:
         """Use the link's quotas, and lower its priority if one of its patterns has yet to prove useful."""
-        prepaid = [key for key in link.trail.quotas if kind_of(key).value.is_prepaid]
+        prepaid = [key for key in link.trail.quotas if terms_of(key).is_prepaid]
         for key in prepaid:
             self.quotas.use(key)
         if self._priority > 0 and any(map(self.quotas.is_unproven, prepaid)):

@@ -65,9 +65,17 @@ class Quota(Enum):
         return f"{self.name}:{shorten(pattern)}"
 
 
+_TERMS: Final = {quota.name: quota.value for quota in Quota}
+
+
 def shorten(text: str) -> str:
     """Hash a text to 60 bits, enough to be unique within a crawl."""
     return dedupe_digest("", text)[:10]
+
+
+def terms_of(key: str) -> Terms:
+    """Return the terms of a quota by its stored name."""
+    return _TERMS[key.partition(":")[0]]
 
 
 def kind_of(key: str) -> Quota:
@@ -95,7 +103,7 @@ class QuotaStore:
 
     def remaining(self, key: str) -> float:
         """Return the number of requests left."""
-        terms, (used, hits) = kind_of(key).value, self._usage[key]
+        terms, (used, hits) = terms_of(key), self._usage[key]
         return terms.requests + (terms.growth * hits if hits else 0) - used
 
     def is_unproven(self, key: str) -> bool:

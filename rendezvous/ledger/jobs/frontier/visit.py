@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from rendezvous.ledger.jobs.frontier import guards
 from rendezvous.ledger.jobs.frontier.guards import Trail
-from rendezvous.ledger.jobs.frontier.pages import Page
+from rendezvous.ledger.jobs.frontier.pages import Candidate, Page
 from rendezvous.ledger.jobs.frontier.queue import Frontier, Link
 from rendezvous.ledger.jobs.frontier.quotas import Quota, kind_of
 from swarm.model import TERMINAL, TaskId
@@ -61,12 +61,13 @@ class Visit:
         digest = self._frontier.digests[self._final_url]
         reasons = [entry.skipped for entry in self._frontier.names.look_up([digest])]
         if all(reasons):
-            self._frontier.admit([self._link(digest, self._final_url, next(iter(reasons), None))])
+            self._frontier.admit(
+                [self._link(digest, Candidate(self._final_url, self._final_url, ""), next(iter(reasons), None))]
+            )
 
     def _verify_guesses(self, *, is_duplicate: bool) -> None:
         """Compare the response with what its URL suggested about its type and its parameters."""
         frontier, trail = self._frontier, self._frontier.trail
-        frontier.quotas.load((*trail.quotas, *trail.sponsors))
         if self._report.fingerprint.is_file:
             for key in trail.keys(Quota.DOWNLOAD):
                 frontier.quotas.use(key)
@@ -104,9 +105,8 @@ class Visit:
         unseen = self._unseen_links()
         if not unseen:
             return []
-        urls = [link.url for link in unseen if not link.skipped and not frontier.crawl.scope.refuses_redirect(link.url)]
         template = report.fingerprint.template or report.text
-        loop = [] if is_productive or not template else self._loop_quotas(template, urls, is_repetition=is_repetition)
+        loop = [] if is_productive or not template else self._loop_quotas(template, unseen, is_repetition=is_repetition)
         trail = Trail() if is_productive else frontier.trail.extend(page, template, loop)
         # In a loop of URL patterns, links to other patterns lead out of it.
         has_exits = frontier.trail.has_pattern(page)
@@ -141,7 +141,9 @@ class Visit:
 
     def _find_revisits(self, links: Sequence[str]) -> set[str]:
         """Select the links by which this view of a list passes its state to items that another view linked first."""
-        carriers = guards.find_carriers(links) if self._frontier.trail.is_view else {}
+        if not self._frontier.trail.is_view:
+            return set()
+        carriers = guards.find_carriers(links)
         known = self._duplicates.register(f"path {path}" for path in carriers.values())
         return {link for link, path in carriers.items() if f"path {path}" in known}
 
@@ -158,7 +160,7 @@ class Visit:
         settled = {entry.digest for entry in seen if not entry.is_task or entry.seq in finished}
         return {url: digest for url, digest in digests.items() if digest not in settled}
 
-    def _loop_quotas(self, template: str, links: Sequence[str], *, is_repetition: bool) -> list[str]:
+    def _loop_quotas(self, template: str, links: Sequence[Link], *, is_repetition: bool) -> list[str]:
         """Return the quotas for the onward links of an unproductive page; none unless it closes a loop."""
         loop = self._frontier.trail.find_loop(self._final_url, template)
         if loop is None:
@@ -166,7 +168,9 @@ class Visit:
         chain = Quota.CHAIN.key(loop)
         self._frontier.quotas.load([chain])
         self._frontier.quotas.use(chain)
-        words, distances = guards.describe_steps(self._final_url, links)
+        scope = self._frontier.crawl.scope
+        urls = [link.url for link in links if not link.skipped and not scope.refuses_redirect(link.url)]
+        words, distances = guards.describe_steps(self._final_url, urls)
         if is_repetition and self._duplicates.register({f"steps {template} {words} {distances}"}):
             # Generated series take the same step every time, while hand-made links spread over many quotas.
             return [chain, Quota.ECHO.key(f"{loop} {sorted(set(map(abs, distances)))}")]
@@ -179,16 +183,16 @@ class Visit:
 
     def _unseen_links(self) -> list[Link]:
         unseen = self._duplicates.filter_links(self._page.links, reconsider=self._should_reconsider)
-        return [self._link(digest, url, skipped) for digest, url, skipped in unseen]
+        return [self._link(digest, self._page.links[digest], skipped) for digest, skipped in unseen.items()]
 
-    def _should_reconsider(self, url: str, reason: str) -> bool:
+    def _should_reconsider(self, digest: str, reason: str) -> bool:
         """Check whether a link was skipped for a reason that may not apply to this page."""
         rules = self._frontier.crawl.rules
-        is_nofollow = url in self._nofollow and not rules.follow_nofollow
+        is_nofollow = self._page.links[digest].url in self._nofollow and not rules.follow_nofollow
         return reason in _RECONSIDERED and not is_nofollow and (rules.depth is None or self._depth < rules.depth)
 
-    def _link(self, digest: str, url: str, skipped: str | None) -> Link:
-        stripped = strip_visitor_parameters(url)
+    def _link(self, digest: str, candidate: Candidate, skipped: str | None) -> Link:
+        url, stripped = candidate.url, candidate.stripped
         return Link(
             url=url,
             digest=digest,
@@ -198,4 +202,5 @@ class Visit:
             is_sitemap=url in self._report.sitemaps,
             modified=self._modified.get(stripped, 0),
             skipped=skipped,
+            type_quota=candidate.type_quota,
         )
