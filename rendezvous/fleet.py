@@ -122,6 +122,8 @@ class Worker:
     takes_unoffered: bool = False
     #: True if its last poll requested more tasks than it got. False during a poll.
     wants_work: bool = False
+    #: True if its last poll left ready tasks that another worker could take.
+    at_limit: bool = False
     unsaved: bool = False
     removed: bool = False
 
@@ -164,6 +166,8 @@ class Fleet:
         self._counted_at = -1.0
         self._live = 0
         self._with_free_slots = 0
+        #: Set when a worker leaves ready tasks, and cleared when others are woken for them.
+        self.has_leftovers = False
 
     # ── updates ───────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -261,6 +265,10 @@ class Fleet:
 
     def set_free(self, worker: Worker, free: int) -> None:
         worker.free = max(0, free)
+
+    def set_at_limit(self, worker: Worker, at_limit: bool) -> None:
+        worker.at_limit = at_limit
+        self.has_leftovers |= at_limit
 
     def reserve(self, worker: Worker, tasks: Iterable[TaskId]) -> None:
         """Briefly reserve offered tasks for a worker, unless at least half of its slots are busy."""

@@ -103,6 +103,14 @@ class LedgerReader(TaskReader, ScheduleReader, WorkerReader, RuleReader, ResultR
         row = self._database.row(sql, now=now, forever=FOREVER)
         return row.next, row.open
 
+    def reopened_hosts(self, now: float, limit: int) -> list[str]:
+        """Return some hosts whose closed queues are due by ``now``."""
+        sql = """
+            SELECT hosts.host FROM lanes JOIN hosts ON hosts.n = lanes.host
+            WHERE opens_at <= :now AND head_seq IS NOT NULL ORDER BY opens_at LIMIT :limit
+        """
+        return [row.host for row in self._database.rows(sql, now=now, limit=limit)]
+
     def oldest_ready_since(self) -> float | None:
         """Return the time at which the oldest task at the head of a queue became ready, or None if none is ready."""
         # Use the queue heads, because min(seq) over ready tasks would scan past every finished task.

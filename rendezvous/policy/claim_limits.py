@@ -2,8 +2,24 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from swarm.model import Refusal, RefusalCode
 from swarm.protocol.poll import ClaimLimits
+
+#: A task for a host that the worker is connected to ranks as if it were this much older. This is far less than one
+#: priority level.
+CONNECTED_BONUS_S: Final = 5.0
+
+
+def is_connected(limits: ClaimLimits | None, host: str) -> bool:
+    """Return whether a worker probably has an open connection to a host."""
+    return limits is not None and host in limits.hosts
+
+
+def are_plugins_full(limits: ClaimLimits | None, kind: str, held: int) -> bool:
+    """Return whether a worker that holds this many plugin tasks accepts no more of this kind."""
+    return limits is not None and kind in limits.plugin_kinds and held >= limits.plugin_slots
 
 
 def is_host_full(limits: ClaimLimits | None, host: str, held: int) -> bool:
@@ -15,10 +31,10 @@ def check_claim_limits(
     limits: ClaimLimits | None, host: str, kind: str, *, host_held: int, plugins_held: int
 ) -> Refusal | None:
     """Reject a task that the worker could not start soon."""
-    if limits is not None and kind in limits.plugin_kinds and plugins_held >= limits.plugin_slots:
+    if are_plugins_full(limits, kind, plugins_held):
         return Refusal(
             RefusalCode.CONCURRENCY_LIMIT,
-            f"this worker runs at most {limits.plugin_slots} plugin tasks at once; --slots changes that",
+            f"this worker already holds {plugins_held} tasks for plugin executors; --slots sets its limit",
         )
     if is_host_full(limits, host, host_held):
         return Refusal(

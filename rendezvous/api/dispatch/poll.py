@@ -224,6 +224,7 @@ class PollHandler:
         granted = await attach_baseline(result.granted, store=self._store, ledger=self._ledger)
         result = msgspec.structs.replace(result, granted=granted)
         self._fleet.set_free(worker, poll.free - len(result.granted))
+        self._fleet.set_at_limit(worker, result.at_limit)
         self._fleet.release(grant.task.id for grant in result.granted)
         if result.granted:  # these may be the tasks of a pending wake-up, in which case it will not poll again
             worker.woken = False

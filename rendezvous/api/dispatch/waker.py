@@ -25,6 +25,7 @@ from rendezvous.api.metrics import Metrics
 from rendezvous.fleet import MAX_SIMULTANEOUS_CLAIMANTS, Fleet, Worker
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.ops import Assign, Assignable, Granted, LedgerEvent
+from rendezvous.policy.claim_limits import is_connected
 from rendezvous.store import RootStore
 from swarm.errors import SwarmError
 from swarm.model import Status, TaskId
@@ -69,12 +70,25 @@ class Waker:
             groups[event.kind, encode(event.requires)].append(event)
         for group in groups.values():
             idle = self._fleet.idle(group[0].kind, group[0].requires)
-            woken = idle if len(idle) <= len(group) else self._rng.sample(idle, len(group))
+            woken = idle if len(idle) <= len(group) else self._choose(idle, [event.host for event in group])
             for index, worker in enumerate(woken):
                 tasks = tuple(event.task for event in group[index :: len(woken)][: worker.free])
                 if len(idle) >= max(len(group), MAX_SIMULTANEOUS_CLAIMANTS):  # otherwise any free worker may take them
                     self._fleet.reserve(worker, tasks)
                 self._wake(worker, tasks)
+
+    def _choose(self, workers: Sequence[Worker], hosts: Sequence[str]) -> list[Worker]:
+        """Choose a different worker for each host. The first few hosts get a connected worker if there is one."""
+        chosen: dict[Worker, None] = {}
+        at_random = (worker for worker in self._rng.sample(workers, len(hosts)) if worker not in chosen)
+        for index, host in enumerate(hosts):
+            connected = [
+                worker
+                for worker in (workers if index < MAX_WAKEUPS_PER_ROUND else ())
+                if is_connected(worker.facts.limits, host) and not worker.at_limit and worker not in chosen
+            ]
+            chosen[self._rng.choice(connected) if connected else next(at_random)] = None
+        return list(chosen)
 
     def wake_all(self) -> None:
         """Wake every idle worker, after a change that produces no task event."""
@@ -101,7 +115,7 @@ class Waker:
             await asyncio.sleep(ROUND_S)
 
     async def round(self) -> float | None:
-        """Wake waiting workers if any host queues have reopened.
+        """Wake waiting workers if any host queues have reopened, or if a worker at its limits has left tasks.
 
         Returns:
             The delay until the next round in seconds, or None to wait until one is requested.
@@ -109,12 +123,18 @@ class Waker:
         if not self._fleet.any_wants_work():
             return None
         started_at = self._fleet.last_poll_at
+        if self._fleet.has_leftovers:
+            self._fleet.has_leftovers = False
+            others = [worker for worker in self._fleet.wanting_work(since=started_at) if not worker.at_limit]
+            for worker in self._rng.sample(others, min(len(others), MAX_WAKEUPS_PER_ROUND)):
+                self._wake(worker)
         opens_in_s, opened = await self._read_openings()
         if not opened:
             return opens_in_s
+        hosts = await self._ledger.read(lambda reader: reader.reopened_hosts(self._ledger.now(), MAX_WAKEUPS_PER_ROUND))
         # Skip workers that polled during the read. They may have taken the tasks, and a poll triggers its own round.
         waiting = self._fleet.wanting_work(since=started_at)
-        for worker in self._rng.sample(waiting, min(opened, len(waiting), MAX_WAKEUPS_PER_ROUND)):
+        for worker in self._choose(waiting, hosts[: len(waiting)]):
             self._wake(worker)
         return ROUND_S
 

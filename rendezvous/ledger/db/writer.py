@@ -56,15 +56,17 @@ class Sql:
     On PostgreSQL, ``INSERT … VALUES`` and ``UPDATE table SET … WHERE table.…`` write a whole batch at once if their
     parameters are named after the table's columns. A parameter such as ``:was_name`` is a guard that holds the column's
     expected value. If any row no longer matches, the statement divides by zero to abort the transaction.
+
+    ``postgres`` replaces the text of a query that no single form makes efficient on both databases.
     """
 
-    def __init__(self, text: str) -> None:
+    def __init__(self, text: str, *, postgres: str | None = None) -> None:
         self.sqlite: Final = _PARAMETER.sub("?", text)
         #: The parameter names, in order of appearance.
         self.names: Final = tuple(_PARAMETER.findall(text))
         #: SQLite binds positional parameters twice as fast as named ones.
         self.bind: Final[Callable[[Values], Sequence[Any]]] = _positional_getter(self.names)
-        self.postgres: Final = _to_postgres(text)
+        self.postgres: Final = _to_postgres(postgres or text)
         self._text: Final = text.strip()
 
     @cached_property

@@ -277,6 +277,8 @@ class PollResult(Value, frozen=True, kw_only=True):
     retry_after_s: float | None = None
     #: True if a newer boot of this worker has polled and now owns the leases.
     outdated: bool = False
+    #: True if ready tasks were left that another worker could take.
+    at_limit: bool = False
 
 
 # ── push assignment ───────────────────────────────────────────────────────────────────────────────────────────────

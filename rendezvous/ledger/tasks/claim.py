@@ -171,6 +171,7 @@ def build_poll_result(tx: Transaction, poll: PollState) -> PollResult:
         earned=poll.earned,
         retry_after_s=poll.retry_after_s,
         outdated=poll.outdated,
+        at_limit=poll.at_limit,
     )
 
 

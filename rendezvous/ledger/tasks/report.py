@@ -92,6 +92,7 @@ class PollState(msgspec.Struct, eq=False):
     earned: bool = False
     paused: str | None = None
     retry_after_s: float | None = None
+    at_limit: bool = False
 
 
 def process_reports(tx: Transaction, ops: Sequence[TakeTurn]) -> list[PollState]:

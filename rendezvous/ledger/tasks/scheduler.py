@@ -10,7 +10,7 @@ All eligibility decisions come from ``policy.eligibility.decide``, whether for c
 from __future__ import annotations
 
 import heapq
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 from functools import cached_property
 from typing import Any, Final
@@ -24,7 +24,7 @@ from rendezvous.ledger.state.rules import budget_of
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.report import PollState
 from rendezvous.ledger.tasks.slow_hosts import other_work
-from rendezvous.policy.claim_limits import is_host_full
+from rendezvous.policy.claim_limits import CONNECTED_BONUS_S, are_plugins_full, is_host_full
 from rendezvous.policy.egress import check_egress
 from rendezvous.policy.eligibility import Candidate, Requirements, decide
 from rendezvous.policy.quarantine import check_record
@@ -33,11 +33,8 @@ from swarm.model import JobId, Refusal, RefusalCode
 
 __all__ = ["HELD_COUNTS", "ReadyTasks"]
 
-#: The maximum number of tasks to read ahead from one queue.
-MAX_READ_AHEAD: Final = 1_024
-#: With a database server, this many queues are read per round trip. An unneeded queue costs about 10 µs, whereas
-#: another round trip costs 100 to 1,000 µs while other roots wait.
-QUEUES_PER_ROUND_TRIP: Final = 32
+#: Each read of a queue goes this many times deeper than the last, so a claim needs only a few reads.
+READ_AHEAD_FACTOR: Final = 4
 #: The number of tasks of paused jobs that one transaction may set aside. This takes the writer tens of milliseconds.
 MAX_PARKED: Final = 1_000
 _UNLIMITED: Final = Bucket(tokens=0.0, refilled_at=0.0, rate_per_s=0.0, burst=1.0)
@@ -60,19 +57,28 @@ READY_QUEUES: Final = Sql("""
     WHERE demand = :demand AND head_seq IS NOT NULL AND opens_at IS NULL
     ORDER BY head_rank, head_seq LIMIT :limit
 """)
-READY_TASKS: Final = Sql("""
-    SELECT rank, seq FROM tasks WHERE lane = :lane AND status = 'pending' ORDER BY rank, seq LIMIT :limit
-""")
+#: The first tasks of each queue.
+READY_TASKS: Final = Sql(
+    """
+    SELECT j.value, tasks.rank, tasks.seq FROM json_each(:lanes) AS j CROSS JOIN tasks WHERE tasks.seq IN (
+        SELECT seq FROM tasks WHERE lane = j.value AND status = 'pending' ORDER BY rank, seq LIMIT :limit
+    )
+    """,
+    postgres="""
+    SELECT j.value, ready.rank, ready.seq FROM json_each(:lanes) AS j CROSS JOIN LATERAL (
+        SELECT rank, seq FROM tasks WHERE lane = j.value AND status = 'pending' ORDER BY rank, seq LIMIT :limit
+    ) AS ready
+    """,
+)
 HELD_COUNTS: Final = Sql("""
     SELECT tasks.worker, count(*) FROM json_each(:workers) AS j
     JOIN tasks ON tasks.worker = j.value AND tasks.status = 'active' GROUP BY tasks.worker
 """)
 HELD_BY_QUEUE: Final = Sql("""
-    SELECT held.worker, lanes.host, hosts.host, demands.key, held.tasks FROM (
-        SELECT tasks.worker, tasks.lane, count(*) AS tasks FROM json_each(:workers) AS j
-        JOIN tasks ON tasks.worker = j.value AND tasks.status = 'active' GROUP BY tasks.worker, tasks.lane
-    ) AS held
-    JOIN lanes ON lanes.n = held.lane JOIN hosts ON hosts.n = lanes.host JOIN demands ON demands.n = lanes.demand
+    SELECT tasks.worker, hosts.n, hosts.host, demands.key, count(*) FROM json_each(:workers) AS j
+    JOIN tasks ON tasks.worker = j.value AND tasks.status = 'active'
+    JOIN lanes ON lanes.n = tasks.lane JOIN hosts ON hosts.n = lanes.host JOIN demands ON demands.n = lanes.demand
+    GROUP BY tasks.worker, hosts.n, demands.n
 """)
 HOLDERS: Final = Sql("""
     SELECT DISTINCT lanes.host, workers.prefix, workers.n FROM json_each(:hosts) AS j
@@ -89,13 +95,15 @@ class _QueueCursor:
     host: HostState
     requirements_n: int
     loaded: list[tuple[float, int]]
+    #: Subtracted from the ranks in the heap.
+    bonus_s: float
     consumed: int = 1
     exhausted: bool = False
 
     @property
-    def needs_more(self) -> bool:
-        """True if all loaded tasks are consumed and the queue may have more."""
-        return self.consumed == len(self.loaded) and not self.exhausted
+    def can_use_more(self) -> bool:
+        """True if the queue may have more tasks, and its host has tokens for more than those loaded."""
+        return not self.exhausted and self.host.left >= 1 + len(self.loaded) - self.consumed
 
 
 #: The next task of a queue, as (rank, seq, queue number).
@@ -165,8 +173,13 @@ class ReadyTasks:
         self._claimants: Final = self._load_claimants(polls)
         max_full = max(len(claimant.full_hosts) for claimant in self._claimants.values())
         max_excluded = max(len(claimant.excluded_hosts) for claimant in self._claimants.values())
+        self._wanted: Final = wanted
+        #: The hosts that a claimant is connected to. A batch has few polls, so they share one order of queues.
+        self._connected: Final = {host for poll in polls if (limits := poll.op.facts.limits) for host in limits.hosts}
         #: The number of queues to read per set of requirements, allowing for those that are closed to a claimant.
-        self._read_limit: Final = wanted + max_excluded + max_full + len(self._slow_hosts)
+        self._read_limit: Final = (
+            wanted + min(wanted, len(self._connected)) + max_excluded + max_full + len(self._slow_hosts)
+        )
         #: The workers that hold tasks, per (host, prefix), for hosts with an anti-affinity rule.
         self._holders: Final[dict[tuple[int, str], set[int]]] = {}
         for host, prefix, worker in (
@@ -342,6 +355,7 @@ class ReadyTasks:
                 self._push_next(*to_advance)
             heads = [(heap, requirements) for number, requirements in eligible if (heap := self._heap(number))]
             if not heads or self._parked >= MAX_PARKED:  # the next transaction sets more aside
+                poll.at_limit = self._is_at_limit(claimant)
                 return None
             heap, requirements = heads[0] if len(heads) == 1 else self._choose_heap(heads)
             entry = heapq.heappop(heap)
@@ -359,6 +373,14 @@ class ReadyTasks:
             if seq not in self.taken and not self._park(seq):
                 self.take(poll, seq, queue.host, requirements)
                 return seq
+
+    def _is_at_limit(self, claimant: _Claimant) -> bool:
+        """Return whether limits on this claimant made it leave tasks that another worker could take."""
+        limits = claimant.poll.op.facts.limits
+        return bool(self._skipped) or any(
+            are_plugins_full(limits, requirements.kind, claimant.plugins_held)
+            for _, requirements in self._ready_requirements()
+        )
 
     def _choose_heap(
         self, heads: Sequence[tuple[list[_HeapEntry], Requirements]]
@@ -405,37 +427,36 @@ class ReadyTasks:
 
     def _build_heap(self, requirements: int, rows: Iterable[Sequence[Any]]) -> None:
         heap = self._heaps[requirements] = []
-        for queue_n, rank, seq, *host in rows:
-            self._queues[queue_n] = _QueueCursor(queue_n, self._tx.hosts.cache_row(host), requirements, [(rank, seq)])
-            heap.append((rank, seq, queue_n))  # the rows are sorted, so the list is a valid heap
+        for queue_n, rank, seq, *columns in rows:
+            host = self._tx.hosts.cache_row(columns)
+            bonus_s = CONNECTED_BONUS_S if host.host in self._connected else 0.0
+            self._queues[queue_n] = _QueueCursor(queue_n, host, requirements, [(rank, seq)], bonus_s)
+            heap.append((rank - bonus_s, seq, queue_n))
+        heapq.heapify(heap)
+        self._prefetch_for_parking(seq for _, seq, _ in heap)
 
     def _push_next(self, heap: list[_HeapEntry], queue: _QueueCursor) -> None:
         """Push a queue's next task onto the heap."""
-        if queue.needs_more and self._read_ahead_size(queue):
-            self._load_more([queue, *self._queues_to_prefetch(heap)])
+        if queue.consumed == len(queue.loaded) and queue.can_use_more:
+            self._load_more(heap, queue)
         if queue.consumed < len(queue.loaded):
             rank, seq = queue.loaded[queue.consumed]
             queue.consumed += 1
-            heapq.heappush(heap, (rank, seq, queue.n))
+            heapq.heappush(heap, (rank - queue.bonus_s, seq, queue.n))
 
-    def _read_ahead_size(self, queue: _QueueCursor) -> int:
-        """Return the number of further tasks from a queue that could be used."""
-        if queue.host.left < 1:
-            return 0
-        may_park = bool(self._tx.rule_cache.rules.pauses.jobs)
-        return MAX_READ_AHEAD if may_park else int(min(self._read_limit, MAX_READ_AHEAD, queue.host.left))
+    def _load_more(self, heap: list[_HeapEntry], first: _QueueCursor) -> None:
+        """Read further into a queue, and in the same statement into those that may need it next."""
+        others = (self._queues[queue_n] for _, _, queue_n in heapq.nsmallest(self._wanted // first.consumed, heap))
+        queues = [first, *(queue for queue in others if len(queue.loaded) <= first.consumed and queue.can_use_more)]
+        limit = 1 + max(READ_AHEAD_FACTOR * first.consumed, self._wanted // len(queues))
+        found: dict[int, list[tuple[float, int]]] = defaultdict(list)
+        for queue_n, rank, seq in self._tx.db.rows(READY_TASKS, lanes=[queue.n for queue in queues], limit=limit):
+            found[queue_n].append((rank, seq))
+        for queue in queues:
+            queue.loaded += sorted(task for task in found[queue.n] if task > queue.loaded[-1])
+            queue.exhausted = len(found[queue.n]) < limit
+        self._prefetch_for_parking(seq for tasks in found.values() for _, seq in tasks)
 
-    def _queues_to_prefetch(self, heap: list[_HeapEntry]) -> list[_QueueCursor]:
-        """Return other queues that are worth loading in the same round trip."""
-        if not self._tx.db.has_server or self._tx.rule_cache.rules.pauses.jobs:
-            return []
-        queues = [self._queues[queue_n] for _, _, queue_n in heapq.nsmallest(QUEUES_PER_ROUND_TRIP, heap)]
-        return [queue for queue in queues if queue.needs_more and self._read_ahead_size(queue)]
-
-    def _load_more(self, queues: Sequence[_QueueCursor]) -> None:
-        """Load more tasks for each queue: its share of the tasks wanted, or as many again as it has consumed."""
-        share = MAX_READ_AHEAD if len(queues) == 1 else 2 * self._read_limit // len(queues)
-        limits = [queue.consumed + min(self._read_ahead_size(queue), max(share, queue.consumed)) for queue in queues]
-        batch = [{"lane": queue.n, "limit": limit} for queue, limit in zip(queues, limits, strict=True)]
-        for queue, limit, loaded in zip(queues, limits, self._tx.db.each(READY_TASKS, batch), strict=True):
-            queue.loaded, queue.exhausted = loaded, len(loaded) < limit
+    def _prefetch_for_parking(self, seqs: Iterable[int]) -> None:
+        if self._tx.rule_cache.rules.pauses.jobs:
+            self._tx.tasks(list(seqs))

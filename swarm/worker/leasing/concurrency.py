@@ -15,7 +15,7 @@ from swarm.worker.settings import WorkerSettings
 HOST_CONCURRENCY: Final = 16
 #: The number of concurrent tasks where more may be unsafe: for plugins, and with a root that has no per-host limits.
 SAFE_SLOTS: Final = 8
-#: Two connection attempts, and two idle connections to other hosts.
+#: Up to three connection attempts, and an idle connection to another host.
 DESCRIPTORS_PER_REQUEST: Final = 4
 #: For the journal, the parsers, the root and peers.
 RESERVED_DESCRIPTORS: Final = 128
@@ -30,12 +30,14 @@ class Concurrency:
         per_host: the same for one host, or None for no separate limit.
         slots: a fixed number of concurrent tasks, or None to run as many as the requests need.
         plugin_kinds: the task kinds whose executors are not built in.
+        paid_slots: the number of concurrent tasks if they are paid by voucher, which limits the work done on credit.
     """
 
     requests: int
     per_host: int | None = None
     slots: int | None = None
     plugin_kinds: tuple[str, ...] = ()
+    paid_slots: int = MAX_SLOTS
 
 
 def resolve_concurrency(settings: WorkerSettings, executors: Mapping[str, object]) -> Concurrency:
@@ -47,6 +49,7 @@ def resolve_concurrency(settings: WorkerSettings, executors: Mapping[str, object
         requests=min(wanted, affordable),
         per_host=settings.host_concurrency or (None if settings.slots else min(wanted, HOST_CONCURRENCY)),
         slots=settings.slots,
+        paid_slots=max(SAFE_SLOTS, settings.max_unpaid),
         plugin_kinds=tuple(
             kind for kind in executors if not type(executors.get(kind)).__module__.startswith("swarm.executors.")
         ),

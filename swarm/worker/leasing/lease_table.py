@@ -66,6 +66,7 @@ class Lease:
     #: execution can safely run to completion.
     has_fetched: bool = False
     host: str | None = None
+    is_paid: bool = False
     renew_at: float = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:

@@ -116,6 +116,7 @@ class StateMachine(LeaseTable):
         #: The number of tasks to hold in addition to the slots, which would otherwise idle during a poll.
         self._prefetch = 0
         self._root_accepts_limits = False
+        self._has_paid_tasks = False
         #: Polls are delayed until this time, while more than ``_low_water`` tasks are unfinished.
         self._batch_until = -math.inf
         self._low_water = 0
@@ -240,6 +241,8 @@ class StateMachine(LeaseTable):
             limit = min(self.slots + self._prefetch, MAX_SLOTS)
         elif self._root_accepts_limits:
             limit = min(self.slots + self.demand.count_recent(now), MAX_SLOTS)
+            if self._has_paid_tasks:
+                limit = min(limit, self.concurrency.paid_slots)
         else:
             limit = min(self.slots, SAFE_SLOTS)
         limit = limit if self.task_limit is None else min(limit, self.task_limit)
@@ -483,10 +486,12 @@ class StateMachine(LeaseTable):
             lease = Lease(task=task, fence=grant.fence, acknowledged_at=since, lease_s=grant.lease_s, granted_at=now)
             if capacity and now < lease.ends_at:
                 lease.host = None if grant.host is None else grant.host.name
+                lease.is_paid = grant.task.voucher_wei is not None
                 self._add(lease)
                 held.add(task)
                 capacity -= 1
                 effects.append(Start(grant=grant))
             elif len(self._reports) < MAX_QUEUED_REPORTS:
                 self._reports.add(Released(task=task, fence=grant.fence), now)
+        self._has_paid_tasks = any(lease.is_paid for lease in self._leases.values())
         return effects

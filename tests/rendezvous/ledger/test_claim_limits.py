@@ -1,0 +1,59 @@
+"""Tests of the limits and host preferences that workers send with their polls."""
+
+from __future__ import annotations
+
+import random
+from collections import Counter
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from rendezvous.ledger.models.base import WorkerFacts
+from swarm.model import RefusalCode
+from swarm.protocol.poll import ClaimLimits
+from tests.rendezvous.ledger_harness import ALICE, BOB, World, check_consistency, new_task
+
+
+@pytest.fixture
+def world(database: str) -> Iterator[World]:
+    world = World(database)
+    yield world
+    check_consistency(world)
+    world.close()
+
+
+def limited(per_host: int = 100, **limits: Any) -> WorkerFacts:
+    return WorkerFacts(kinds=frozenset({"noop", "render"}), limits=ClaimLimits(per_host=per_host, **limits))
+
+
+def test_full_hosts_are_skipped_and_explained(world: World) -> None:
+    tasks = world.submit(*(new_task(host=host) for host in "aaaaabbbbb"))
+    facts = limited(3, hosts={"a": 1})
+    result = world.poll(ALICE, facts=facts, want=50)
+    assert Counter(grant.host for grant in result.granted) == {"a": 1, "b": 3}
+    assert result.at_limit
+    other = world.submit_one(host="c")
+    assert [lease.task for lease in world.claim(ALICE, facts=facts)] == [other]
+    refusals = dict(world.reader.refusals(tasks[-1], [(ALICE, facts), (BOB, facts)], now=world.now))
+    assert [refusal and refusal.code for refusal in refusals.values()] == [RefusalCode.CONCURRENCY_LIMIT, None]
+
+
+def test_plugin_tasks_have_their_own_limit(world: World) -> None:
+    world.submit(*(new_task(kind=kind) for kind in ["render", "noop"] * 5))
+    result = world.poll(ALICE, facts=limited(plugin_kinds=("render",), plugin_slots=2), want=50)
+    assert Counter(grant.task.kind for grant in result.granted) == {"render": 2, "noop": 5}
+    assert result.at_limit
+
+
+def test_connected_host_is_preferred_within_a_priority(world: World) -> None:
+    world.submit(new_task(host="new"), new_task(host="connected"), new_task(host="urgent", priority=6))
+    result = world.poll(ALICE, facts=limited(hosts={"connected": 9}), want=9)
+    assert [grant.host for grant in result.granted] == ["urgent", "connected", "new"]
+    assert not result.at_limit
+
+
+def test_large_claim_keeps_the_order_across_uneven_hosts(world: World) -> None:
+    rng = random.Random(1)
+    tasks = world.submit(*(new_task(host=f"host-{int(rng.paretovariate(0.5))}") for _ in range(300)))
+    assert [lease.task for lease in world.claim(ALICE, 256)] == tasks[:256]
