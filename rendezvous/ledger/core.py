@@ -21,7 +21,7 @@ from sqlalchemy.engine import Engine
 
 from rendezvous.ledger import accounts, admin, progress, sweep
 from rendezvous.ledger.db.writer import open_writer
-from rendezvous.ledger.jobs import crawl, field_stats, reviews, schedules
+from rendezvous.ledger.jobs import crawl, deletion, field_stats, reviews, schedules
 from rendezvous.ledger.jobs.frontier.pages import Page, prepare_pages
 from rendezvous.ledger.models import admin_ops, ops
 from rendezvous.ledger.models.ops import LedgerEvent, Op
@@ -76,6 +76,9 @@ def _probe(tx: Transaction, _op: ops.Probe) -> None:
 #: The handler for each operation type, in execution order. Handlers of ``_BATCHED`` types take a list of operations.
 #: They run after all links have been queued, and after payment operations, which are not listed here.
 HANDLERS: Final[Mapping[type, Callable[[Transaction, Any], Any]]] = {
+    deletion.DeleteJob: deletion.delete_job,
+    deletion.PurgeJob: deletion.purge_job,
+    deletion.FinishDeletion: deletion.finish_deletion,
     admin_ops.PutKey: accounts.put_key,
     ops.KeepAcceptance: accounts.save_acceptance,
     admin_ops.PutInvite: accounts.put_invite,

@@ -13,10 +13,10 @@ from sqlalchemy.engine import Engine
 
 from rendezvous.ledger.db.tables import TERM
 from rendezvous.ledger.models.base import WorkerFacts, WorkerRef
+from rendezvous.ledger.readers.deletion import DeletionReader
 from rendezvous.ledger.readers.hosts import SiteReader
 from rendezvous.ledger.readers.results import ResultReader
 from rendezvous.ledger.readers.rules import RuleReader
-from rendezvous.ledger.readers.schedules import ScheduleReader
 from rendezvous.ledger.readers.tasks import TaskReader
 from rendezvous.ledger.readers.workers import KeyRow, WorkerReader
 from rendezvous.ledger.settings import LedgerSettings
@@ -29,7 +29,7 @@ from swarm.model import Refusal, TaskId
 __all__ = ["KeyRow", "LedgerReader"]
 
 
-class LedgerReader(TaskReader, ScheduleReader, WorkerReader, RuleReader, ResultReader, SiteReader):
+class LedgerReader(TaskReader, DeletionReader, WorkerReader, RuleReader, ResultReader, SiteReader):
     """All queries on a ledger.
 
     Each call borrows a pooled connection, and raises ``LedgerUnavailable`` if the database can't be read.

@@ -84,6 +84,8 @@ class JobView(Response, frozen=True):
     crawl: CrawlView | None = None
     warnings: tuple[FieldWarning, ...] = ()
     acceptance: AcceptedBy = "trust"
+    #: The uncompressed size of the results, including content shared with other jobs. None if it is unknown.
+    size_bytes: int | None = None
 
 
 class FieldSeen(Response, frozen=True):

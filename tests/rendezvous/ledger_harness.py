@@ -217,7 +217,7 @@ def check_consistency(world: World) -> None:
             return connection.execute(text(sql)).all()
 
         actual = Counter(map(tuple, rows("SELECT job, status FROM tasks UNION ALL SELECT job, status FROM archive")))
-        by_job = {(job, status): tasks for job, status, tasks in rows("SELECT * FROM job_counts") if tasks}
+        by_job = {(job, status): tasks for job, status, tasks, *_ in rows("SELECT * FROM job_counts") if tasks}
         assert by_job == actual
         by_status = {status: tasks for status, tasks in rows("SELECT status, tasks FROM status_counts") if tasks}
         assert by_status == Counter(status for _, status in actual.elements())

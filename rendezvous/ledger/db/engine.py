@@ -6,6 +6,8 @@ are in ``postgres.py``.
 
 from __future__ import annotations
 
+import contextlib
+import sqlite3
 from collections.abc import Sequence
 from typing import Any, Final
 
@@ -30,6 +32,8 @@ _WRITER_PRAGMAS: Final = (
     "cache_size=-4096",  # a crawl is no faster with 16 or 64 MB
     "wal_autocheckpoint=4000",
 )
+#: Makes the file shrink when rows are deleted. It takes effect only in an empty file, or with a ``VACUUM``.
+_AUTO_VACUUM: Final = "PRAGMA auto_vacuum=FULL"
 _READER_PRAGMAS: Final = ("query_only=ON", "cache_size=-2048")
 
 
@@ -66,7 +70,7 @@ def open_engine(location: str, *, busy_timeout_ms: int = BUSY_TIMEOUT_MS) -> Eng
     url = _parse_location(location)
     if is_postgres(url):
         return open_postgres(url, reading=False)
-    return _open_sqlite(url, (*_WRITER_PRAGMAS, f"busy_timeout={busy_timeout_ms}"), begin="BEGIN IMMEDIATE")
+    return _open_sqlite(url, (*_WRITER_PRAGMAS, f"busy_timeout={busy_timeout_ms}"), writing=True)
 
 
 def open_reading_engine(location: str) -> Engine:
@@ -74,20 +78,40 @@ def open_reading_engine(location: str) -> Engine:
     url = _parse_location(location)
     if is_postgres(url):
         return open_postgres(url, reading=True)
-    return _open_sqlite(url, (*_READER_PRAGMAS, f"busy_timeout={BUSY_TIMEOUT_MS}"), begin="BEGIN")
+    return _open_sqlite(url, (*_READER_PRAGMAS, f"busy_timeout={BUSY_TIMEOUT_MS}"), writing=False)
 
 
-def _open_sqlite(url: sa.URL, pragmas: Sequence[str], *, begin: str) -> Engine:
+def enable_auto_vacuum(path: str) -> None:
+    """Rebuild a SQLite ledger from an earlier release, so that it can shrink. This blocks other writers."""
+    with contextlib.closing(sqlite3.connect(path)) as connection:
+        if not connection.execute("PRAGMA auto_vacuum").fetchone()[0]:
+            connection.executescript(f"{_AUTO_VACUUM}; VACUUM; PRAGMA wal_checkpoint(TRUNCATE)")
+
+
+def checkpoint(location: str) -> None:
+    """Return a SQLite ledger's free space to the file system. If it is busy, a later automatic checkpoint does so."""
+    url = _parse_location(location)
+    if url.database and not is_postgres(url):
+        with (
+            contextlib.suppress(sqlite3.OperationalError),
+            contextlib.closing(sqlite3.connect(url.database, timeout=0)) as connection,
+        ):
+            connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")
+
+
+def _open_sqlite(url: sa.URL, pragmas: Sequence[str], *, writing: bool) -> Engine:
     engine = sa.create_engine(url, connect_args={"check_same_thread": False, "cached_statements": 256})
 
     @event.listens_for(engine, "connect")
     def configure(connection: Any, _record: Any) -> None:
         connection.isolation_level = None  # transactions are started explicitly
+        if writing and not connection.execute("PRAGMA page_count").fetchone()[0]:
+            connection.execute(_AUTO_VACUUM)
         for pragma in pragmas:
             connection.execute(f"PRAGMA {pragma}").fetchall()
 
     @event.listens_for(engine, "begin")
     def start(connection: sa.Connection) -> None:
-        connection.exec_driver_sql(begin)
+        connection.exec_driver_sql("BEGIN IMMEDIATE" if writing else "BEGIN")
 
     return engine

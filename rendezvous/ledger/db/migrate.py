@@ -19,6 +19,7 @@ import structlog
 from sqlalchemy.engine import Engine
 from sqlalchemy.exc import SQLAlchemyError
 
+from rendezvous.ledger.db.engine import enable_auto_vacuum
 from rendezvous.ledger.db.errors import name_of, unavailable
 from rendezvous.ledger.db.postgres import acquire_write_lock
 from swarm.errors import ConfigurationError, LedgerUnavailable
@@ -113,9 +114,14 @@ def migrate(engine: Engine, *, keeps_copy: bool = True) -> Versions:
                     _create(connection, version=versions.missing[-1])
                 else:
                     _upgrade(engine, connection, versions, keeps_copy=keeps_copy)
-            return versions
     except SQLAlchemyError as exc:
         raise unavailable(engine, exc) from exc
+    if versions.present and versions.missing and engine.dialect.name == "sqlite":
+        try:
+            enable_auto_vacuum(engine.url.database or "")
+        except sqlite3.Error as exc:  # the ledger still works, and reuses free space instead of returning it
+            log.warning("ledger_not_vacuumed", ledger=location, reason=str(exc))
+    return versions
 
 
 def _create(connection: sa.Connection, *, version: str) -> None:

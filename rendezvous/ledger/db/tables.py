@@ -50,6 +50,17 @@ jobs = Table(
     Index("jobs_of_owner", "owner", "n"),
 )
 
+#: Deleted jobs whose rows or content have not been removed yet (``jobs.deletion``).
+deleted_jobs = Table(
+    "deleted_jobs",
+    metadata,
+    Column("n", Number, primary_key=True, autoincrement=False),
+    Column("id", String, nullable=False),
+    Column("owner", String, nullable=False),
+    Column("created_at", Double, nullable=False),
+    Column("finished_at", Double, nullable=False),
+)
+
 tasks = Table(
     "tasks",
     metadata,
@@ -196,6 +207,7 @@ crawl_names = Table(
     sqlite_with_rowid=False,
 )
 partial("crawl_left_out", crawl_names.c.job, crawl_names.c.reason, where="reason IS NOT NULL")
+partial("crawl_aliases", crawl_names.c.job, where="reason IS NULL")
 partial("crawl_held", crawl_names.c.job, crawl_names.c.quota, where="quota IS NOT NULL")
 
 #: How a crawl reached each queued or held link.
@@ -528,6 +540,10 @@ job_counts = Table(
     Column("job", Number, primary_key=True),
     Column("status", String, primary_key=True),
     Column("tasks", Number, nullable=False),
+    #: The uncompressed size of these tasks' results. NULL if an earlier release archived some of them.
+    Column("result_bytes", Number),
+    #: When the count last changed.
+    Column("changed_at", Double),
     sqlite_with_rowid=False,
 )
 

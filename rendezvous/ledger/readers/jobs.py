@@ -63,7 +63,7 @@ class JobReader(RunReader):
     def job(self, job: JobId, owner: str | None = None) -> JobView | None:
         """Return a job, or None if it doesn't exist or belongs to another owner."""
         row = self._database.row("SELECT n, owner FROM jobs WHERE id = :job", job=job)
-        return None if row is None or owner not in (None, row.owner) else self._jobs([row.n])[row.n]
+        return None if row is None or owner not in (None, row.owner) else self._jobs([row.n]).get(row.n)
 
     def has_job(self, job: JobId, owner: str | None = None) -> bool:
         """Return True if the job exists and belongs to ``owner``. An owner of None matches every job."""
@@ -114,21 +114,25 @@ class JobReader(RunReader):
         return int(self._database.row(sql, window=JOBS_SEARCHED).jobs)
 
     def _jobs(self, numbers: Iterable[int]) -> dict[int, JobView]:
-        """Return job views by number, in the given order. Task counts come from ``job_counts``, not from a scan."""
+        """Return job views by number, in the given order, omitting deleted jobs. No tasks are scanned."""
         counts: dict[int, dict[str, int]] = {number: {} for number in numbers}
+        sizes: dict[int, int | None] = {}
         job_numbers = list(counts)
         sql = """
-            SELECT job, status, tasks FROM job_counts
+            SELECT job, status, tasks, result_bytes FROM job_counts
             WHERE tasks > 0 AND job IN (SELECT value FROM json_each(:jobs))
         """
         for row in self._database.rows(sql, jobs=job_numbers):
             counts[row.job][row.status] = row.tasks
+            if row.status == Status.COMPLETED:
+                sizes[row.job] = row.result_bytes
+        crawls, warnings = self._crawls_of(counts), self._warnings_of(counts)
+        # This query runs last, so that a job that was deleted in the meantime does not look empty.
         sql = """
             SELECT n, id, owner, name, created_at, settle, acceptance FROM jobs
             WHERE n IN (SELECT value FROM json_each(:jobs))
         """
         jobs = {row.n: row for row in self._database.rows(sql, jobs=job_numbers)}
-        crawls, warnings = self._crawls_of(counts), self._warnings_of(counts)
         return {
             number: JobView(
                 id=jobs[number].id,
@@ -142,8 +146,10 @@ class JobReader(RunReader):
                 crawl=crawls.get(number),
                 warnings=warnings.get(number, ()),
                 acceptance=jobs[number].acceptance or "trust",
+                size_bytes=sizes.get(number, 0),
             )
             for number, tasks in counts.items()
+            if number in jobs
         }
 
     def samples(self, view: JobView, *, now: float) -> list[Sample]:

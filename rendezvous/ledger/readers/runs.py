@@ -66,7 +66,7 @@ class RunReader(CrawlReader, FieldReader):
 
     def last_job_number(self) -> int:
         """Return the number of the newest job, or 0."""
-        return self._database.row("SELECT max(n) AS n FROM jobs").n or 0
+        return self._database.row("SELECT max(value) AS n FROM counters WHERE name = 'job'").n or 0
 
     def list_running_jobs(self) -> set[int]:
         """Return the numbers of the jobs that have work left."""

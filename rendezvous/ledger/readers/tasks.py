@@ -177,7 +177,10 @@ class TaskReader(Reader):
 
     def _archived(self, tasks: Iterable[TaskId]) -> Iterator[tuple[Any, list[EventView]]]:
         """Iterate over the row and history of each archived task among these IDs."""
-        sql = "SELECT record FROM archive WHERE id IN (SELECT value FROM json_each(:tasks))"
+        sql = """
+            SELECT record FROM archive JOIN jobs ON jobs.n = archive.job
+            WHERE archive.id IN (SELECT value FROM json_each(:tasks))
+        """
         return (unpack(row.record) for row in self._database.rows(sql, tasks=list(tasks)))
 
     def history(self, task: TaskId) -> list[EventView]:
@@ -239,7 +242,8 @@ class TaskReader(Reader):
 
     def last_event_id(self) -> int:
         """Return the ID of the last event, or 0."""
-        return self._database.row("SELECT max(id) AS id FROM events").id or 0
+        # The counter never decreases, even if the newest events are deleted with their job.
+        return self._database.row("SELECT max(value) AS id FROM counters WHERE name = 'event'").id or 0
 
     def last_timestamp(self) -> float:
         """Return the time of the latest event or saved poll, or 0."""

@@ -137,8 +137,10 @@ ADD_TO_STATUS: Final = Sql("""
     ON CONFLICT (status) DO UPDATE SET tasks = status_counts.tasks + excluded.tasks
 """)
 ADD_TO_JOB: Final = Sql("""
-    INSERT INTO job_counts (job, status, tasks) VALUES (:job, :status, :tasks)
-    ON CONFLICT (job, status) DO UPDATE SET tasks = job_counts.tasks + excluded.tasks
+    INSERT INTO job_counts (job, status, tasks, result_bytes, changed_at)
+    VALUES (:job, :status, :tasks, :result_bytes, :changed_at)
+    ON CONFLICT (job, status) DO UPDATE SET tasks = job_counts.tasks + excluded.tasks,
+        result_bytes = job_counts.result_bytes + excluded.result_bytes, changed_at = excluded.changed_at
 """)
 ADD_TO_DURATIONS: Final = Sql("""
     INSERT INTO durations (kind, bucket, samples) VALUES (:kind, :bucket, :samples)
@@ -222,6 +224,7 @@ class Transaction:
         self._counters: Final = counters
         self._counter_deltas: Final[defaultdict[str, int]] = defaultdict(int)
         self._status_deltas: Final[defaultdict[tuple[int, Status], int]] = defaultdict(int)
+        self._result_bytes: Final[defaultdict[tuple[int, Status], int]] = defaultdict(int)
         self._duration_samples: Final[defaultdict[tuple[str, int], int]] = defaultdict(int)
 
     # ── tasks and workers ─────────────────────────────────────────────────────────────────────────────────────────
@@ -365,6 +368,7 @@ class Transaction:
             if source is Status.PENDING or to is Status.PENDING:
                 self.adjust_queue(row.lane, ready=1 if to is Status.PENDING else -1)
             if to in TERMINAL:
+                self._result_bytes[row.job, to] += row.result_bytes or 0
                 row.finished_at = self.now
                 row.passed_until = None
         self._append_event(row, transition, source, by, who=who, reason=reason, detail=detail)
@@ -504,7 +508,9 @@ class Transaction:
         self.db.write_together(
             {
                 ADD_TO_JOB: [
-                    (job, status._value_, delta) for (job, status), delta in self._status_deltas.items() if delta
+                    (job, status._value_, delta, self._result_bytes[job, status], self.now)
+                    for (job, status), delta in self._status_deltas.items()
+                    if delta
                 ],
                 ADD_TO_STATUS: [(status, delta) for status, delta in totals.items() if delta],
                 ADD_TO_DURATIONS: [

@@ -16,7 +16,7 @@ __all__ = ["archive_tasks", "delete_empty_queues"]
 
 #: Excludes tasks with a pending payment.
 ARCHIVABLE: Final = Sql("""
-    SELECT seq FROM json_each(:ids) AS j JOIN tasks ON tasks.id = j.value
+    SELECT seq FROM json_each(:ids) AS j JOIN tasks ON tasks.id = j.value JOIN jobs ON jobs.n = tasks.job
     WHERE status IN ('completed', 'failed', 'cancelled') AND finished_at < :before AND NOT EXISTS (
         SELECT 1 FROM intents WHERE intents.task = tasks.id AND intents.state IN ('queued', 'signed', 'parked'))
 """)

@@ -54,6 +54,7 @@ HOLDERS: Final = Sql("""
     SELECT digest, dedupes.seq, tasks.id, status, finished_at, dedupe_ttl_s
     FROM json_each(:digests) AS j JOIN dedupes ON dedupes.digest = j.value
     LEFT JOIN tasks ON tasks.seq = dedupes.seq LEFT JOIN task_bodies ON task_bodies.seq = dedupes.seq
+    WHERE tasks.job NOT IN (SELECT n FROM deleted_jobs)
 """)
 TAKE_KEYS: Final = Sql("""
     INSERT INTO dedupes (digest, seq) VALUES (:digest, :seq) ON CONFLICT (digest) DO UPDATE SET seq = excluded.seq

@@ -1,0 +1,98 @@
+"""Queries for job deletion and retention."""
+
+from __future__ import annotations
+
+import attrs
+
+from rendezvous.ledger.db.reading import MAX_PAGE_SIZE
+from rendezvous.ledger.jobs.deletion import DeletedJob, DeleteJob
+from rendezvous.ledger.readers.runs import FinishedJob
+from rendezvous.ledger.readers.schedules import ScheduleReader
+from swarm.model import JobId, Refusal, RefusalCode
+from swarm.wire import MAX_INT, JobView
+
+__all__: list[str] = []
+
+
+class DeletionReader(ScheduleReader):
+    """The deletion queries of the ledger reader."""
+
+    def prepare_deletion(self, job: JobId, owner: str | None, *, who: str, why: str, now: float) -> DeleteJob | Refusal:
+        """Return the operation that deletes a job, or the reason that the job must stay.
+
+        These checks scan the job's tasks, so they run outside the write lock.
+        """
+        sql = "SELECT max(changed_at) AS at FROM jobs JOIN job_counts ON job = n WHERE id = :job"
+        changed_at = self._database.row(sql, job=job).at or 0.0
+        view = self.job(job, owner)
+        if view is None:
+            return Refusal(RefusalCode.NOT_FOUND, f"job {job[:40]} not found")
+        if not view.done:
+            reason = f"has not finished; to stop it, run: swarm cancel {job}"
+        elif schedule := self._find_dependent_schedule(view):
+            reason = (
+                f"is the latest run or the baseline of the schedule {schedule}; "
+                f"to release it, run: swarm schedule remove {schedule}"
+            )
+        elif task := self._find_open_payment(job, now=now):
+            reason = f"has open payments, such as for task {task}; try again once they are paid or refunded"
+        else:
+            return DeleteJob(job=job, changed_at=changed_at, who=who, why=why)
+        return Refusal(RefusalCode.WRONG_STATUS, f"job {job} {reason}")
+
+    def _find_dependent_schedule(self, job: JobView) -> str | None:
+        """Return the name of a schedule that ran this job last, or will compare its next run with it."""
+        sql = """
+            SELECT schedules.n, schedules.name, jobs.id AS last_run, jobs.name AS run_name
+            FROM schedules LEFT JOIN jobs ON jobs.n = schedules.job WHERE schedules.owner = :owner
+        """
+        finished = self.find_finished_job(job.id)
+        for schedule in self._database.rows(sql, owner=job.owner):
+            if job.crawl is None:
+                is_named_baseline, is_same_series = False, job.name is not None and job.name == schedule.run_name
+            else:
+                submission = self.first_submission(schedule.n)
+                rules = submission.crawl if submission else None
+                is_named_baseline = rules is not None and rules.since == job.id
+                is_same_series = rules is not None and set(rules.start) == set(job.crawl.rules.start)
+            is_last_good_run = is_same_series and finished is not None and self._is_last_good_run(finished)
+            if schedule.last_run == job.id or is_named_baseline or is_last_good_run:
+                return str(schedule.name)
+        return None
+
+    def _is_last_good_run(self, job: FinishedJob) -> bool:
+        baseline = self.find_baseline(attrs.evolve(job, n=MAX_INT))
+        return baseline is not None and baseline.id == job.id
+
+    def _find_open_payment(self, job: JobId, *, now: float) -> str | None:
+        """Return a task whose escrow is unsettled, or that was cancelled while its worker can still earn the reward."""
+        sql = """
+            SELECT id FROM tasks
+            WHERE job = (SELECT n FROM jobs WHERE id = :job) AND reward_wei <> '0' AND (
+                status = 'cancelled' AND lease_until > :now OR EXISTS (
+                    SELECT 1 FROM intents
+                    WHERE slot IN ('create', 'settle') AND key = tasks.id || ':' || tasks.funding_generation
+                        AND state IN ('queued', 'signed', 'parked')))
+            LIMIT 1
+        """
+        row = self._database.row(sql, job=job, now=now)
+        return None if row is None else row.id
+
+    def list_idle_jobs(self, *, before: float, after: int) -> dict[int, JobId]:
+        """Return a page of the jobs numbered above ``after`` whose tasks last changed status before ``before``."""
+        sql = """
+            SELECT n, id FROM jobs WHERE n > :after AND created_at < :before AND NOT EXISTS (
+                SELECT 1 FROM job_counts WHERE job = n AND changed_at >= :before)
+            ORDER BY n LIMIT :limit
+        """
+        return dict(self._database.rows(sql, before=before, after=after, limit=MAX_PAGE_SIZE))
+
+    def list_deleted_jobs(self, *, after: int = 0) -> list[DeletedJob]:
+        """Return a page of the deleted jobs numbered above ``after`` that still occupy disk space."""
+        sql = "SELECT n, id, finished_at FROM deleted_jobs WHERE n > :after ORDER BY n LIMIT :limit"
+        return [DeletedJob(**row._asdict()) for row in self._database.rows(sql, after=after, limit=MAX_PAGE_SIZE)]
+
+    def is_being_deleted(self, job: JobId, owner: str | None) -> bool:
+        """Return whether a job was deleted and still occupies disk space."""
+        row = self._database.row("SELECT owner FROM deleted_jobs WHERE id = :job", job=job)
+        return row is not None and owner in (None, row.owner)
