@@ -256,6 +256,7 @@ async def open_root(settings: RootSettings, *, stop: asyncio.Event) -> AsyncIter
             server.waker.run(),
             follow_cluster(server, peer),
             sample_progress(ledger),
+            server.cleanup.run(location, retention_s=settings.retention),
         ]
         services += [server.watch.run(), server.fields.run()]
         scheduler = Scheduler(

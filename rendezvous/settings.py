@@ -213,6 +213,12 @@ class RootSettings:
         parse=duration_s,
         unit="seconds",
     )
+    retention: float = setting(
+        "time after which a finished job and its results are deleted; 0 keeps them forever",
+        default=0.0,
+        parse=duration_s,
+        unit="seconds",
+    )
     ipfs: str | None = setting(
         "multiaddr of a Kubo RPC API that stores results instead of the data directory",
         default=None,

@@ -21,7 +21,7 @@ from rendezvous.ledger.ledger import Ledger
 from rendezvous.store import RootStore
 from swarm.api.results import MAX_CONTENT_BYTES, Result, result_of
 from swarm.content.manifest import decode_manifest
-from swarm.errors import ClosedError, ContentMismatch, MalformedInput
+from swarm.errors import ClosedError, ContentMismatch, MalformedInput, SwarmError
 from swarm.model import Cid, JobId, Status, TaskId
 from swarm.outputs.formats import FORMATS
 from swarm.outputs.rows import rows_of
@@ -155,6 +155,8 @@ async def write_rows(
         while (batch := portal.wait(anext, results, None)) is not None:
             for result in batch:
                 yield from _extracted_rows(result)
+        if not portal.wait(ledger.read, lambda reader: reader.has_job(job)):
+            raise SwarmError(f"job {job} was deleted during the download")
 
     def write() -> None:
         file = io.BufferedWriter(_CallbackWriter(partial(portal.wait, send)), CHUNK_BYTES)

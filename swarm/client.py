@@ -32,6 +32,7 @@ from swarm.wire import (
     AccountView,
     AddressView,
     CrawlRules,
+    DeletionView,
     EventView,
     FieldsView,
     FieldWarning,
@@ -305,6 +306,19 @@ class Client(ScheduleCalls):
     def cancel_job(self, job: JobId) -> dict[str, Any]:
         """Cancel a job's unfinished tasks, and return a dictionary with their number in ``changed``."""
         return self._connection.call("POST", f"/v1/jobs/{job}/cancel", dict[str, Any])
+
+    def delete_job(self, job: JobId) -> DeletionView:
+        """Permanently delete a finished job and its results. The root frees the disk space in the background.
+
+        Raises:
+            ApiError: The job is unfinished, or a payment, a schedule or an unfinished crawl depends on it
+                (``wrong_status``).
+        """
+        return self._connection.call("DELETE", f"/v1/jobs/{job}", DeletionView)
+
+    def deletion(self, job: JobId) -> DeletionView:
+        """Report whether a deleted job still occupies disk space."""
+        return self._connection.call("GET", f"/v1/deletions/{job}", DeletionView)
 
     def change_rules(self, job: JobId, rules: CrawlRules) -> dict[str, Any]:
         """Replace a crawl's rules, even while it runs. Skipped URLs that the new rules allow are fetched.

@@ -169,6 +169,7 @@ class FieldGuard:
             )
             jobs = {page.job for page in pages} | self._rechecking.keys()
             runs = await self._ledger.read(partial(LedgerReader.field_runs, jobs=jobs))
+            pages = [page for page in pages if page.job in runs]  # a job may have just been deleted
             baselines = {run.n: await self._load_baseline(run) for run in runs.values()}
             rows = await self._load_pages({page.result for page in pages if page.result is not None})
             kinds = await asyncio.to_thread(_count_pages, pages, rows, runs)

@@ -84,8 +84,8 @@ class RunReviewer:
         job = job and await self._ledger.read(find_job)  # the guard may have added warnings or tasks
         if job is None or not job.accepted.isdisjoint(RUN_WARNINGS):
             return
-        fields = (await self._ledger.read(lambda reader: reader.field_runs([job.n])))[job.n]
-        if fields.is_crawl or fields.counts.pages or job.failed:
+        fields = (await self._ledger.read(lambda reader: reader.field_runs([job.n]))).get(job.n)
+        if fields is not None and (fields.is_crawl or fields.counts.pages or job.failed):
             await self._judge(job, fields)
         if len(self._reviewed) >= MAX_CACHED_REVIEWS:
             self._reviewed.clear()

@@ -28,6 +28,7 @@ from rendezvous.api.key_directory import KeyDirectory
 from rendezvous.api.metrics import Metrics, Values
 from rendezvous.api.readiness import Readiness
 from rendezvous.cache import AsyncCache
+from rendezvous.cleanup import Cleanup
 from rendezvous.fleet import Fleet
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.preview import Previews
@@ -92,6 +93,7 @@ class ApiServer:
         enrolling: serializes enrolments.
         shared_gauges: caches the ledger and store gauges.
         schedules_changed: set when a schedule's due time may have changed.
+        cleanup: deletes jobs and frees their disk space.
     """
 
     ledger: Ledger
@@ -127,6 +129,7 @@ class ApiServer:
     shared_gauges: AsyncCache[Values] = attrs.field(factory=lambda: AsyncCache(ttl_s=GAUGE_TTL_S, clock=time.monotonic))
     stop: Callable[[], None] = lambda: None
     schedules_changed: asyncio.Event = attrs.field(factory=asyncio.Event)
+    cleanup: Cleanup = attrs.Factory(lambda self: Cleanup(self.ledger, self.store), takes_self=True)
 
     def step_down(self, successor: str, *, term: int) -> None:
         """Shut down because a root with a higher term has taken over at the URL ``successor``."""

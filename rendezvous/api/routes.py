@@ -14,7 +14,18 @@ from rendezvous.api import pages
 from rendezvous.api.http.request import Call, Query, Route
 from rendezvous.api.key_directory import DIRECTORY_TYPE
 from rendezvous.api.operator import admin, policy, rules, status, workers
-from rendezvous.api.requester import account, content, events, fields, queue, receipt, schedules, submit, tasks
+from rendezvous.api.requester import (
+    account,
+    content,
+    deletion,
+    events,
+    fields,
+    queue,
+    receipt,
+    schedules,
+    submit,
+    tasks,
+)
 from rendezvous.api.resources import ApiServer
 from rendezvous.api.spec.docs_page import docs_page
 from rendezvous.api.spec.openapi import openapi
@@ -102,6 +113,8 @@ ROUTES: Final[tuple[Route, ...]] = (
     Route("POST", "/v1/tasks/{id}/replay", tasks.replay_task, roles=_OWNER),
     Route("GET", "/v1/jobs", tasks.jobs, roles=_OWNER, item=JobView, queries=_PAGED),
     Route("GET", "/v1/jobs/{id}", tasks.job, roles=_OWNER),
+    Route("DELETE", "/v1/jobs/{id}", deletion.delete_job, roles=_OWNER),
+    Route("GET", "/v1/deletions/{id}", deletion.deletion, roles=_OWNER),
     Route("GET", "/v1/jobs/{id}/progress", tasks.progress, roles=_OWNER),
     Route("GET", "/v1/jobs/{id}/results", tasks.results, roles=_OWNER, item=ResultView, queries=_PAGED),
     Route("GET", "/v1/jobs/{id}/fields", fields.fields, roles=_OWNER),

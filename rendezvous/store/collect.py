@@ -1,16 +1,19 @@
-"""Garbage collection of the root's store.
+"""Mark-and-sweep garbage collection of the root's store.
 
-Results referenced by the ledger are kept, along with everything their manifests reference. Other content, such as that
-of archived tasks or incomplete uploads, is deleted. Recent blocks are kept because their results may not have been
-reported yet.
+The mark phase records every block that the ledger's results reference in a temporary file, so memory use does not grow
+with the store. The sweep deletes other blocks, such as those of deleted jobs and incomplete uploads. Recent blocks are
+kept because their results may not have been recorded yet.
 """
 
 from __future__ import annotations
 
 import asyncio
 import itertools
+import sqlite3
+import threading
 import time
-from collections.abc import Collection, Mapping
+from collections.abc import AsyncIterator, Collection
+from contextlib import closing
 from typing import Final
 
 import structlog
@@ -19,9 +22,11 @@ from rendezvous.directory import RootDirectory
 from rendezvous.ledger.db.engine import open_reading_engine
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.settings import RootSettings
-from rendezvous.store import DirectoryStore, Inline, RootStore, open_store
+from rendezvous.store import DirectoryStore, RootStore, open_store
+from swarm.content.cid import is_raw
 from swarm.content.manifest import decode_manifest
-from swarm.errors import ConfigurationError, MalformedInput
+from swarm.content.walk import MissingWalk
+from swarm.errors import ConfigurationError, ContentMismatch, MalformedInput
 from swarm.model import Cid
 from swarm.storage.blocks import ABANDONED_AFTER_S, BlockStore
 from swarm.wire import MAX_MANIFEST_BYTES
@@ -39,7 +44,7 @@ async def collect(settings: RootSettings, directory: RootDirectory, *, min_age_s
     engine = open_reading_engine(settings.ledger or directory.ledger_url)
     try:
         reader = LedgerReader(engine)
-        async with open_store(directory.blocks, ipfs=settings.ipfs, inline=_inline(reader)) as store:
+        async with open_store(directory.blocks, ipfs=settings.ipfs) as store:
             return await collect_from(store, reader, min_age_s=min_age_s)
     finally:
         engine.dispose()
@@ -52,15 +57,10 @@ async def unneeded(cids: Collection[Cid], blocks: BlockStore, reader: LedgerRead
         ConfigurationError: See ``referenced_roots``.
         LedgerUnavailable: The ledger is unreadable or has an older schema.
     """
-    roots = await referenced_roots(reader, DirectoryStore(blocks, inline=_inline(reader)))
-    return set(cids) - blocks.reach(roots)
-
-
-def _inline(reader: LedgerReader) -> Inline:
-    async def inline(cids: Collection[Cid]) -> Mapping[Cid, bytes]:
-        return reader.manifests(cids)
-
-    return inline
+    unreferenced = set(cids)
+    async for live in _iter_live_blocks(reader, DirectoryStore(blocks)):
+        unreferenced -= live
+    return unreferenced
 
 
 async def collect_from(
@@ -77,36 +77,88 @@ async def collect_from(
         ConfigurationError: See ``referenced_roots``.
         LedgerUnavailable: The ledger is unreadable.
     """
-    started = time.monotonic()
-    roots = await referenced_roots(reader, store)
-    # Blocks stored during the ledger scan may belong to results that the scan missed.
-    return await store.collect(roots, min_age_s=min_age_s + time.monotonic() - started)
+    log.info("collection_started", min_age_s=round(min_age_s, 1))
+    started_at, started_wall = time.monotonic(), time.time()
+    with closing(_LiveBlocks()) as live:
+        async for blocks in _iter_live_blocks(reader, store):
+            await asyncio.to_thread(live.add, blocks)
+        # Blocks stored during the scan may belong to results that it missed. Only the wall clock counts a suspend.
+        scan_s = max(time.monotonic() - started_at, time.time() - started_wall)
+        count, size_bytes = await store.sweep(live, min_age_s=min_age_s + scan_s)
+    await store.compact()
+    log.info("store_collected", blocks=count, freed_bytes=size_bytes, took_s=round(time.monotonic() - started_at, 3))
+    return count, size_bytes
 
 
 async def referenced_roots(reader: LedgerReader, store: RootStore) -> set[Cid]:
-    """Return the root CIDs of all content that the ledger's results reference.
+    """Return the root CIDs of all content that the ledger's results reference, in memory.
 
     Raises:
         ConfigurationError: A manifest is unreadable. Its references are unknown, so nothing can safely be deleted.
     """
-    roots: set[Cid] = set()
+    return {cid async for roots in _iter_roots(reader, store) for cid in roots}
+
+
+async def _iter_roots(reader: LedgerReader, store: RootStore) -> AsyncIterator[set[Cid]]:
+    """Yield batches of result CIDs together with the root CIDs of their content."""
     results = reader.result_cids()
     while page := await asyncio.to_thread(lambda: list(itertools.islice(results, RESULTS_PER_PAGE))):
+        inline = await asyncio.to_thread(reader.manifests, page)
+        roots, unreadable = set(page), set()
         for cid in page:
-            if cid not in roots:
-                roots.add(cid)
-                roots.update(await _manifest_references(cid, store))
-    return roots
+            body = inline.get(cid) or await store.read(cid, MAX_MANIFEST_BYTES, recover=True)
+            try:
+                roots.update(ref.cid for ref in decode_manifest(body or b"").content_refs())
+            except MalformedInput:
+                unreadable.add(cid)
+        # A manifest is also missing if its job has just been deleted, so check that it is still referenced.
+        if unreadable and (lost := await asyncio.to_thread(unreadable.intersection, reader.result_cids())):
+            raise ConfigurationError(
+                f"cannot read the result {min(lost)}, so nothing was deleted",
+                hint="restore the block from a backup, or delete its job with swarm rm",
+            )
+        yield roots
 
 
-async def _manifest_references(cid: Cid, store: RootStore) -> list[Cid]:
-    body = await store.read(cid, MAX_MANIFEST_BYTES, recover=True)
-    try:
-        manifest = decode_manifest(body) if body is not None else None
-    except MalformedInput:
-        manifest = None
-    if manifest is None:
-        raise ConfigurationError(
-            f"cannot read the result {cid}, so nothing was deleted", hint="restore the block from a backup"
-        )
-    return [ref.cid for ref in manifest.content_refs()]
+async def _iter_live_blocks(reader: LedgerReader, store: RootStore) -> AsyncIterator[set[Cid]]:
+    """Yield batches of referenced blocks, including the parts of large files. A block may appear more than once."""
+    async for roots in _iter_roots(reader, store):
+        yield roots
+        for root in itertools.filterfalse(is_raw, roots):
+            walk = MissingWalk(root)
+            try:
+                while (cid := walk.wanted) is not None:
+                    walk.feed(await store.get(cid, recover=True) if walk.needs_bytes else None)  # leaves are not read
+            except (ContentMismatch, MalformedInput):  # still keep the blocks reached so far
+                log.warning("content_unreadable", cid=root)
+            yield walk.seen
+
+
+class _LiveBlocks:
+    """A thread-safe set of CIDs in a temporary SQLite file, which disappears even if the process is killed.
+
+    It stores hashes, which need a fifth of the space. A collision merely keeps an unreferenced block.
+    """
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._connection = sqlite3.connect("", check_same_thread=False)
+        self._connection.executescript("PRAGMA cache_size=-16384; CREATE TABLE live (hash INTEGER PRIMARY KEY)")
+
+    def add(self, cids: Collection[Cid]) -> None:
+        try:
+            with self._lock:
+                self._connection.executemany("INSERT OR IGNORE INTO live VALUES (?)", [(hash(cid),) for cid in cids])
+        except sqlite3.OperationalError as exc:
+            raise ConfigurationError(
+                f"cannot write a temporary file, so nothing was deleted: {exc}",
+                hint="set TMPDIR to a directory with free space",
+            ) from exc
+
+    def __contains__(self, cid: object) -> bool:
+        with self._lock:
+            return bool(self._connection.execute("SELECT 1 FROM live WHERE hash = ?", (hash(cid),)).fetchall())
+
+    def close(self) -> None:
+        with self._lock:
+            self._connection.close()

@@ -65,10 +65,8 @@ class _Collector:
         return bool(done)
 
     async def _run(self) -> None:
-        start = self._clock()
         try:
-            removed, freed_bytes = await self._collect()
-            log.info("store_collected", blocks=removed, freed_bytes=freed_bytes, took_s=round(self._clock() - start, 3))
+            await self._collect()
         except SwarmError as exc:  # the triggering write fails, and a later one tries again
             log.warning("store_not_collected", reason=str(exc))
         finally:

@@ -115,6 +115,13 @@ def broken_text(view: JobView) -> str:
     return f"; broken fields: {fields}" if fields else ""
 
 
+def format_size(size_bytes: int | None) -> str | None:
+    """Format a size, as in ``16.2 MB``. Return None if it is unknown."""
+    from rich.filesize import decimal
+
+    return None if size_bytes is None else decimal(size_bytes)
+
+
 def number_of(count: int, noun: str) -> str:
     """Format a count with its noun, as in ``1 task`` or ``2 tasks``."""
     return f"{count} {noun}{'' if count == 1 else 's'}"

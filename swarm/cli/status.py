@@ -15,7 +15,7 @@ from swarm.model import Status
 
 if TYPE_CHECKING:
     from swarm.client import Client
-    from swarm.wire import TaskView
+    from swarm.wire import JobView, TaskView
 
 DEFAULT_LIMIT: Final = 20
 
@@ -39,8 +39,11 @@ DEFAULT_LIMIT: Final = 20
 @click.option("--all", "everything", is_flag=True, help="List all rows, ignoring --limit.")
 @as_json
 def ls(job: str | None, status: str | None, limit: int, everything: bool, as_json: bool) -> None:
-    """List your jobs, or the tasks of JOB. With --status and no JOB, list matching tasks from all jobs."""
-    from swarm.cli.output import age, broken_text, counts_text, print_json_lines, print_table
+    """List your jobs, or the tasks of JOB. With --status and no JOB, list matching tasks from all jobs.
+
+    Sizes are uncompressed, and include pages that are shared with other jobs.
+    """
+    from swarm.cli.output import print_json_lines, print_table
 
     now = time.time()
     count = None if everything else limit
@@ -50,12 +53,11 @@ def ls(job: str | None, status: str | None, limit: int, everything: bool, as_jso
             if as_json:
                 print_json_lines(jobs)
                 return
-            rows = (
-                (view.id, view.name, age(now - view.created_at), view.total, counts_text(view) + broken_text(view))
-                for view in jobs
-            )
+            rows = (_job_row(view, now) for view in jobs)
             print_table(
-                ("job", "name", "age", "tasks", "status"), rows, empty="no jobs yet; create one with: swarm submit URL"
+                ("job", "name", "age", "tasks", "size", "status"),
+                rows,
+                empty="no jobs yet; create one with: swarm submit URL",
             )
             return
         if job is not None:
@@ -69,6 +71,13 @@ def ls(job: str | None, status: str | None, limit: int, everything: bool, as_jso
             return
         columns = ("task", "status", "url", "attempts", "reason or result")
         print_table(columns, (_task_row(task) for task in tasks), empty="no matching tasks")
+
+
+def _job_row(job: JobView, now: float) -> tuple[object, ...]:
+    from swarm.cli.output import age, broken_text, counts_text, format_size
+
+    status = counts_text(job) + broken_text(job)
+    return job.id, job.name, age(now - job.created_at), job.total, format_size(job.size_bytes), status
 
 
 def _task_row(task: TaskView) -> tuple[object, ...]:
@@ -87,7 +96,7 @@ def show(id_: str | None, as_json: bool) -> None:
     Defaults to the latest job.
     """
     from swarm.cli.fields import warning_lines
-    from swarm.cli.output import counts_text, print_json, print_pairs
+    from swarm.cli.output import counts_text, format_size, print_json, print_pairs
 
     with connect() as client:
         id_ = latest_job(client, id_)
@@ -104,7 +113,7 @@ def show(id_: str | None, as_json: bool) -> None:
         pairs: list[tuple[str, object]] = [("job", job.id), ("name", job.name), ("owner", job.owner)]
         pairs += [("created", _format_time(job.created_at)), ("tasks", job.total), ("status", counts_text(job))]
         pairs += [("done", "yes" if job.done else "no"), ("not followed", job.crawl.left_out if job.crawl else None)]
-        print_pairs(pairs)
+        print_pairs([*pairs, ("size", format_size(job.size_bytes))])
         for line in warning_lines(job.warnings):
             click.echo(line, err=True)
 

@@ -33,6 +33,7 @@ COMMANDS: Final = {
     "change": "swarm.cli.crawl_rules:change",
     "cancel": "swarm.cli.cancel_retry:cancel",
     "retry": "swarm.cli.cancel_retry:retry",
+    "rm": "swarm.cli.rm:rm",
     "status": "swarm.cli.status:status",
     "workers": "swarm.cli.status:workers",
     "doctor": "swarm.cli.doctor:doctor",

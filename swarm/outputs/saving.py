@@ -97,6 +97,7 @@ def save(
             check_verdict(target, client.warnings(job))
             if not has_data:
                 check_empty_run(target, pages=pages)
+        client.job(job)  # raises an error if the job was deleted meanwhile, in which case rows may be missing
         return writer.finish()
 
 

@@ -88,6 +88,15 @@ class JobView(Response, frozen=True):
     size_bytes: int | None = None
 
 
+class DeletionView(Response, frozen=True):
+    """The progress of a deletion. ``is_pending`` is true while the deleted job still occupies disk space."""
+
+    job: str
+    is_pending: bool
+    #: The reason that the root could not free the space yet. It retries automatically.
+    postponed: str | None = None
+
+
 class FieldSeen(Response, frozen=True):
     """Statistics for one field in one run."""
 

@@ -6,8 +6,10 @@ import csv
 import hashlib
 import json
 import os
+import sqlite3
 import tarfile
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -93,6 +95,21 @@ def test_tasks_in_every_state_survive_on_postgresql(postgres_database: str) -> N
 def test_crawls_and_schedules_survive_on_sqlite(scene: Scene) -> None:
     home = _unpack("format_2.crawls.tar.xz", scene.directory) / "sqlite"
     _check_responses(_start_root(scene, home), home)
+
+
+def test_local_jobs_have_sizes_and_can_be_deleted(tmp_path: Path) -> None:
+    home = _unpack("format_2.crawls.tar.xz", tmp_path) / "sqlite"
+    env = {**recorded.home_environment(home), "SWARM_PROFILE": str(tmp_path / "profile.json")}
+    jobs = [json.loads(line) for line in run("swarm", "ls", "--json", env=env).stdout.splitlines()]
+    assert all(job["size_bytes"] for job in jobs if job["counts"].get("completed"))
+
+    result = run("swarm", "rm", "--yes", *(job["id"] for job in jobs), env=env)
+
+    assert (result.returncode, result.stdout.split()[0]) == (1, "deleted"), result.stderr
+    assert "has not finished" in result.stderr
+    with closing(sqlite3.connect(home / recorded.ROOT_DATA / "ledger.sqlite")) as ledger:
+        assert ledger.execute("PRAGMA auto_vacuum").fetchone() == (1,)
+        assert not ledger.execute("SELECT * FROM deleted_jobs").fetchall()
 
 
 @pytest.mark.xdist_group("recorded-shop")

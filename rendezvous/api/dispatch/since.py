@@ -67,6 +67,12 @@ async def attach_baseline(granted: Sequence[Granted], *, store: RootStore, ledge
     for grant in incremental:
         urls[str(grant.task.spec[SINCE])].append(grant.task.urls[0])
     pages = {job: await ledger.read(partial(LedgerReader.pages_before, job=job, urls=urls[job])) for job in urls}
+    # A crawl can be retried after its baseline was deleted. Its pages are then not compared, instead of being "new".
+    deleted = [
+        job
+        for job, by_url in pages.items()
+        if job != LAST and not by_url and not await ledger.read(partial(LedgerReader.has_job, job=job), brief=True)
+    ]
     stored = await store.get_many([page.result for by_url in pages.values() for page in by_url.values()])
     manifests = await read_manifests(stored, store)
     for job, host in {(grant.task.job, grant.host) for grant in incremental}:
@@ -84,7 +90,8 @@ async def attach_baseline(granted: Sequence[Granted], *, store: RootStore, ledge
             previous = dated
             unfetched[grant.host] += 1
         spec = {name: value for name, value in task.spec.items() if name not in {SINCE, MODIFIED}}
-        task = msgspec.structs.replace(task, spec=spec, earlier=msgspec.to_builtins(previous))
+        earlier = None if task.spec[SINCE] in deleted else msgspec.to_builtins(previous)
+        task = msgspec.structs.replace(task, spec=spec, earlier=earlier)
         updated[task.id] = msgspec.structs.replace(grant, task=task)
     if unfetched:
         await ledger.call(ReturnTokens(grants=unfetched))

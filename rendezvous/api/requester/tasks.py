@@ -90,11 +90,14 @@ async def tasks(server: ApiServer, call: Call) -> Page | Refusal:
     """List your tasks, oldest first."""
     params, now = call.queries, server.wall()
     status = Status(params["status"]) if params["status"] else None
-    return await server.ledger.read(
-        lambda reader: reader.tasks(
-            call.identity.owner_filter, params["job"], status, params["cursor"], params["limit"], now=now
-        )
-    )
+    job_id, owner, cursor = params["job"], call.identity.owner_filter, params["cursor"]
+
+    def read(reader: LedgerReader) -> Page | Refusal:
+        page = reader.tasks(owner, job_id, status, cursor, params["limit"], now=now)
+        was_deleted = job_id and cursor and not reader.has_job(job_id, owner)
+        return _job_not_found(job_id) if was_deleted else page
+
+    return await server.ledger.read(read)
 
 
 async def task_events(server: ApiServer, call: Call) -> Page | Refusal:
@@ -270,9 +273,9 @@ async def results(server: ApiServer, call: Call) -> Page | Refusal:
     job_id, owner, params = call.path("id"), call.identity.owner_filter, call.queries
 
     def read(reader: LedgerReader) -> Page | None:
-        if not reader.has_job(job_id, owner):
-            return None
-        return reader.finished_tasks(job_id, params["cursor"], params["limit"])
+        page = reader.finished_tasks(job_id, params["cursor"], params["limit"])
+        # Check afterwards, so that a concurrent deletion cannot look like the end of the list.
+        return page if reader.has_job(job_id, owner) else None
 
     page = await server.ledger.read(read)
     return _job_not_found(job_id) if page is None else page

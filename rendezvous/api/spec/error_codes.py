@@ -53,6 +53,7 @@ _BY_HANDLER: Final[Mapping[str, frozenset[RefusalCode]]] = {
     },
     "content": frozenset({_C.IPFS_UNAVAILABLE}),
     "contents": frozenset({_C.IPFS_UNAVAILABLE}),
+    "delete_job": frozenset({_C.WRONG_STATUS}),
     "directory": frozenset({_C.LEDGER_UNAVAILABLE, _C.NOT_FOUND}),
     "end_rule": frozenset({_C.NOT_FOUND}),
     "enrol": frozenset(
@@ -86,6 +87,7 @@ _BY_HANDLER: Final[Mapping[str, frozenset[RefusalCode]]] = {
     "save_cookies": _NOT_HELD,
     "successor": frozenset({_C.SIGNATURE_INVALID, _C.WRONG_STATUS}),
     "submit": _SUBMISSION | {_C.IDEMPOTENCY_MISMATCH},
+    "tasks": frozenset({_C.NOT_FOUND}),
     "turns": frozenset({_C.IPFS_UNAVAILABLE, _C.STALE_TURN, _C.VERSION_UNSUPPORTED}),
     "unquarantine": frozenset({_C.NOT_FOUND}),
 }

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 import attrs
 
 from rendezvous.ledger.db.reading import MAX_PAGE_SIZE
@@ -12,6 +14,9 @@ from swarm.model import JobId, Refusal, RefusalCode
 from swarm.wire import MAX_INT, JobView
 
 __all__: list[str] = []
+
+#: The number of deleted jobs that can share one garbage collection.
+MAX_DELETED_JOBS: Final = 10_000
 
 
 class DeletionReader(ScheduleReader):
@@ -78,6 +83,16 @@ class DeletionReader(ScheduleReader):
         row = self._database.row(sql, job=job, now=now)
         return None if row is None else row.id
 
+    def find_oldest_lease(self, *, now: float) -> float:
+        """Return the start of the oldest lease that can still deliver a result, or ``now`` if there is none."""
+        sql = """
+            SELECT min(granted_at) AS at FROM tasks WHERE status = 'active'
+            UNION ALL SELECT min(granted_at) FROM tasks
+            WHERE status = 'cancelled' AND reward_wei <> '0' AND lease_until > :now
+                AND job IN (SELECT job FROM job_counts WHERE status = 'cancelled' AND tasks > 0)
+        """
+        return min([now, *(float(row.at) for row in self._database.rows(sql, now=now) if row.at is not None)])
+
     def list_idle_jobs(self, *, before: float, after: int) -> dict[int, JobId]:
         """Return a page of the jobs numbered above ``after`` whose tasks last changed status before ``before``."""
         sql = """
@@ -87,10 +102,10 @@ class DeletionReader(ScheduleReader):
         """
         return dict(self._database.rows(sql, before=before, after=after, limit=MAX_PAGE_SIZE))
 
-    def list_deleted_jobs(self, *, after: int = 0) -> list[DeletedJob]:
-        """Return a page of the deleted jobs numbered above ``after`` that still occupy disk space."""
-        sql = "SELECT n, id, finished_at FROM deleted_jobs WHERE n > :after ORDER BY n LIMIT :limit"
-        return [DeletedJob(**row._asdict()) for row in self._database.rows(sql, after=after, limit=MAX_PAGE_SIZE)]
+    def list_deleted_jobs(self) -> list[DeletedJob]:
+        """Return the oldest deleted jobs that still occupy disk space."""
+        sql = "SELECT n, id, finished_at FROM deleted_jobs ORDER BY n LIMIT :limit"
+        return [DeletedJob(**row._asdict()) for row in self._database.rows(sql, limit=MAX_DELETED_JOBS)]
 
     def is_being_deleted(self, job: JobId, owner: str | None) -> bool:
         """Return whether a job was deleted and still occupies disk space."""

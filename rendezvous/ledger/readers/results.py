@@ -58,13 +58,17 @@ class ResultReader(Reader):
         return [(row.cid, row.body) for row in rows]
 
     def result_cids(self) -> Iterator[Cid]:
-        """Yield all result CIDs: those awaiting confirmation, those of tasks (oldest first), then archived ones."""
+        """Yield all result CIDs: those awaiting confirmation, those of tasks (oldest first), then archived ones.
+
+        Results move in the same order, so one that moves during the scan is not missed. Deleted jobs are skipped.
+        """
         unconfirmed = self._database.rows("SELECT result FROM first_results WHERE result IS NOT NULL")
         yield from (orjson.loads(row.result)["cid"] for row in unconfirmed)
         after = 0
         while rows := self._database.rows(
             """
-            SELECT seq, result FROM tasks WHERE seq > :after AND result IS NOT NULL ORDER BY seq LIMIT :limit
+            SELECT seq, result FROM tasks WHERE seq > :after AND result IS NOT NULL
+                AND job NOT IN (SELECT n FROM deleted_jobs) ORDER BY seq LIMIT :limit
             """,
             after=after,
             limit=MAX_PAGE_SIZE,
@@ -73,7 +77,10 @@ class ResultReader(Reader):
             after = rows[-1].seq
         after = 0
         while rows := self._database.rows(
-            "SELECT seq, record FROM archive WHERE seq > :after AND status = 'completed' ORDER BY seq LIMIT :limit",
+            """
+            SELECT seq, record FROM archive WHERE seq > :after AND status = 'completed'
+                AND job NOT IN (SELECT n FROM deleted_jobs) ORDER BY seq LIMIT :limit
+            """,
             after=after,
             limit=MAX_PAGE_SIZE,
         ):

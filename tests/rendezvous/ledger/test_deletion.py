@@ -142,6 +142,7 @@ def test_late_result_is_paid_and_its_voucher_outlives_the_job(world: World) -> N
     (lease,) = world.claim(ALICE)
     world.apply(Cancel(owner="owner", who="owner", job=JOB))
     assert "open payments" in delete(world, JOB).message
+    assert world.reader.find_oldest_lease(now=world.now + 1) == world.now
     assert world.complete(ALICE, lease) is Status.COMPLETED
 
     assert delete(world, JOB) is None

@@ -6,6 +6,7 @@ import asyncio
 import os
 import sqlite3
 import threading
+import time
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
@@ -13,12 +14,8 @@ from typing import Any, cast
 
 import pytest
 
-from rendezvous.directory import find_directory
-from rendezvous.ledger.reader import LedgerReader
-from rendezvous.settings import RootSettings
-from rendezvous.store import DirectoryStore, RootStore
-from rendezvous.store import collect as collect_module
-from rendezvous.store.collect import collect, collect_from
+from rendezvous.store import DirectoryStore
+from rendezvous.store.collect import collect_from
 from rendezvous.store.when_full import COLLECT_EVERY_S, free_when_full
 from swarm.content.cid import raw_cid
 from swarm.content.manifest import ContentRef, UrlOutcome
@@ -28,20 +25,19 @@ from tests.patience import TEST_TIMEOUT_S
 from tests.rendezvous.api_harness import running_api
 
 
-async def test_block_stored_after_ledger_scan_is_kept(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    read_ledger = collect_module.referenced_roots
+async def test_blocks_stored_or_reused_during_the_scan_are_kept(tmp_path: Path) -> None:
+    blocks = BlockStore(tmp_path, max_bytes=None)
+    blocks.put_many([(raw_cid(data), data) for data in (b"abandoned", b"reused")])
 
-    async def read_then_put(reader: LedgerReader, store: RootStore) -> set[str]:
-        roots = await read_ledger(reader, store)
-        await store.put(raw_cid(b"just now"), b"just now")
-        return roots
+    class ConcurrentReader:
+        def result_cids(self) -> Iterator[str]:
+            blocks.put(raw_cid(b"new"), b"new")
+            blocks.missing(raw_cid(b"reused"))
+            yield from ()
 
-    monkeypatch.setattr(collect_module, "referenced_roots", read_then_put)
-    settings = RootSettings(data=tmp_path / "root", p2p=False)
-    async with running_api(tmp_path) as api:
-        await api.server.store.put(raw_cid(b"abandoned"), b"abandoned")
-        assert await collect(settings, find_directory(settings.data), min_age_s=0.0) == (1, 9)
-        assert await api.server.store.get(raw_cid(b"just now")) == b"just now"
+    blocks.clock = lambda: time.time() + 60
+    assert await collect_from(DirectoryStore(blocks), cast(Any, ConcurrentReader()), min_age_s=30.0) == (1, 9)
+    assert set(blocks.cids()) == {raw_cid(b"new"), raw_cid(b"reused")}
 
 
 def age(directory: Path, *, by_s: float) -> None:
