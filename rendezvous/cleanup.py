@@ -54,7 +54,7 @@ class Cleanup:
     async def delete(
         self, job: JobId, owner: str | None, *, who: str, why: str, before: float = math.inf
     ) -> Refusal | None:
-        """Delete a job unless it is in use or has changed since ``before``. Its disk space is freed in the background."""
+        """Delete a job unless it is in use or has changed since ``before``."""
         now = self._ledger.now()
         op = await self._ledger.read(lambda reader: reader.prepare_deletion(job, owner, who=who, why=why, now=now))
         if not isinstance(op, Refusal):

@@ -85,7 +85,7 @@ async def test_schedule_keeps_its_latest_run_and_baseline(tmp_path: Path, databa
             await api.operator.post("/v1/schedules", {"name": "shop", "cron": "0 0 1 1 *", "submission": submission})
         ).data
         for name in ("old", "good", "cancelled"):
-            assert (await api.operator.post("/v1/schedules/shop/runs")).data
+            assert (await api.operator.post("/v1/schedules/shop/run")).data
             if name != "cancelled":
                 await fetch(api, name, UrlOutcome(url=URL, status=200))
         cancelled, good, old = (job["id"] for job in (await api.operator.get("/v1/jobs")).data["items"])

@@ -102,6 +102,7 @@ def test_local_jobs_have_sizes_and_can_be_deleted(tmp_path: Path) -> None:
     env = {**recorded.home_environment(home), "SWARM_PROFILE": str(tmp_path / "profile.json")}
     jobs = [json.loads(line) for line in run("swarm", "ls", "--json", env=env).stdout.splitlines()]
     assert all(job["size_bytes"] for job in jobs if job["counts"].get("completed"))
+    run("swarm", "schedule", "remove", "tea", env=env).check_returncode()
 
     result = run("swarm", "rm", "--yes", *(job["id"] for job in jobs), env=env)
 

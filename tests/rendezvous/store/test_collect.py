@@ -17,9 +17,9 @@ import pytest
 from rendezvous.store import DirectoryStore
 from rendezvous.store.collect import collect_from
 from rendezvous.store.when_full import COLLECT_EVERY_S, free_when_full
-from swarm.content.cid import raw_cid
+from swarm.content.cid import LEAF_BYTES, build, raw_cid
 from swarm.content.manifest import ContentRef, UrlOutcome
-from swarm.errors import LedgerUnavailable, StoreFull
+from swarm.errors import ConfigurationError, LedgerUnavailable, StoreFull
 from swarm.storage.blocks import INDEX_FILE, BlockStore
 from tests.patience import TEST_TIMEOUT_S
 from tests.rendezvous.api_harness import running_api
@@ -187,3 +187,20 @@ async def test_ledger_scan_does_not_block_event_loop(tmp_path: Path) -> None:
     await asyncio.sleep(0)
     loop_ran.set()
     assert (await collecting)[0] == 1
+
+
+async def test_all_blocks_of_a_large_result_are_kept(tmp_path: Path) -> None:
+    body = build(bytes(LEAF_BYTES + 1))
+    async with running_api(tmp_path) as api:
+        alice, store, reader = await api.worker("alice"), api.server.store, api.server.ledger.reader
+        await api.submit(api.operator)
+        (grant,) = (await alice.poll(want=1))["grants"]
+        outcome = UrlOutcome(url=grant["task"]["urls"][0], body=ContentRef(body.root, LEAF_BYTES + 1))
+        done = alice.done(grant, outcomes=(outcome,))
+        await store.put_many([*body.blocks.items(), (done["cid"], done.pop("manifest"))])
+        await alice.poll(done=[done])
+        assert await collect_from(store, reader, min_age_s=-10.0) == (0, 0)
+
+        await store.delete(done["cid"])
+        with pytest.raises(ConfigurationError, match="nothing was deleted"):
+            await collect_from(store, reader, min_age_s=-10.0)
