@@ -103,6 +103,7 @@ def test_local_jobs_have_sizes_and_can_be_deleted(tmp_path: Path) -> None:
     jobs = [json.loads(line) for line in run("swarm", "ls", "--json", env=env).stdout.splitlines()]
     assert all(job["size_bytes"] for job in jobs if job["counts"].get("completed"))
     run("swarm", "schedule", "remove", "tea", env=env).check_returncode()
+    assert "pass --yes; nothing was deleted" in run("swarm", "rm", jobs[-1]["id"], env=env).stderr
 
     result = run("swarm", "rm", "--yes", *(job["id"] for job in jobs), env=env)
 
