@@ -67,6 +67,9 @@ class ParserProcess:
                 env=_ENVIRONMENT,
                 start_new_session=True,
             )
+        if sys.platform == "linux":
+            with contextlib.suppress(OSError):  # stops the parser from preempting its parent on every request
+                os.sched_setscheduler(self._process.pid, os.SCHED_BATCH, os.sched_param(0))
         if niceness is not None:
             with contextlib.suppress(ProcessLookupError, PermissionError):
                 os.setpriority(os.PRIO_PROCESS, self._process.pid, niceness)
