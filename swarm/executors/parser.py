@@ -81,8 +81,10 @@ class Parser:
         self._max_processes = max_processes
         self._deadline_s = deadline_s
         self._processes = [] if first is None else [first]
-        #: Held by the page that has waited longest for a process, and for the whole of a retry, so that it runs alone.
-        self._admission = trio.Lock()
+        #: Held for the whole of a retry, so that it runs alone.
+        self._exclusive = trio.Lock()
+        #: The pages that wait for a process.
+        self._waiting = trio.lowlevel.ParkingLot()
         self._page_finished = trio.lowlevel.ParkingLot()
 
     async def extract(
@@ -164,40 +166,49 @@ class Parser:
             except ParserDied:
                 log.warning("parser_died", page_bytes=len(body))
                 break
-        async with self._admission:
-            while any(process.pending for process in self._processes):
-                await self._page_finished.park()
-            await self.aclose()  # idle processes hold memory too
-            return await self._request(self._start_process(), head, body)
+        try:
+            async with self._exclusive:
+                while any(process.pending for process in self._processes):
+                    await self._page_finished.park()
+                await self.aclose()  # idle processes hold memory too
+                return await self._request(self._start_process(), head, body)
+        finally:
+            self._waiting.unpark_all()
 
     async def _request(self, process: ParserProcess, head: bytes, body: bytes) -> tuple[bytes, bytes]:
         try:
             return await process.request(head, body, timeout_s=self._deadline_s)
         finally:
+            self._page_finished.unpark_all()
             if process.is_closed and process in self._processes:
                 self._processes.remove(process)
-            self._page_finished.unpark_all()
+                self._waiting.unpark_all()
+            elif process.has_capacity:  # waking two refills a pipeline that has drained
+                self._waiting.unpark(count=1 if process.pending else 2)
 
     async def _wait_for_process(self) -> ParserProcess:
-        if not self._admission.locked() and (process := self._select_process()) is not None:
-            return process
-        async with self._admission:
-            while (process := self._select_process()) is None:
-                with trio.move_on_at(self._grow_at()):
-                    await self._page_finished.park()
-            return process
+        process = None if self._waiting else self._select_process()
+        while process is None:
+            with trio.move_on_at(self._grow_at()):
+                await self._waiting.park()
+            process = self._select_process()
+        return process
 
     def _select_process(self) -> ParserProcess | None:
-        """Return a new process if one is due, or else the least loaded one. Return None if all are full."""
+        """Return a new process if one is due, or else the least loaded one. Return None if the page must wait."""
+        if self._exclusive.locked():
+            return None
         if trio.current_time() >= self._grow_at():
             return self._start_process()
         available = [process for process in self._processes if process.has_capacity]
         return min(available, key=lambda process: process.pending, default=None)
 
     def _grow_at(self) -> float:
-        """Return the time at which another process is due, unless one becomes idle first."""
-        if len(self._processes) >= self._max_processes or not all(process.pending for process in self._processes):
+        """Return the earliest time at which another process can be due."""
+        if len(self._processes) >= self._max_processes or self._exclusive.locked():
             return math.inf
+        if not all(process.pending for process in self._processes):
+            return trio.current_time() + GROW_AFTER_S
         return max((process.busy_since for process in self._processes), default=-math.inf) + GROW_AFTER_S
 
     def _start_process(self) -> ParserProcess:

@@ -15,6 +15,7 @@ from subprocess import DEVNULL, Popen, TimeoutExpired
 from typing import Final
 
 import anyio
+import attrs
 import structlog
 
 import swarm
@@ -47,10 +48,18 @@ class ParserRetired(Exception):
     """The process was retired before it reached this request, which can be sent to another one."""
 
 
+@attrs.define(eq=False)
+class _Request:
+    size_bytes: int
+    #: Set when the request has a response, has become the oldest, or was evicted.
+    wake_up: anyio.Event = attrs.field(factory=anyio.Event)
+    response: tuple[bytes, bytes] | None = None
+
+
 class ParserProcess:
     """A running parser process.
 
-    Concurrent requests are pipelined: each is sent at once, and the callers take turns to read their responses. The
+    Concurrent requests are pipelined: each is sent at once, and the oldest caller reads the responses for all. The
     process therefore never waits for its parent's event loop between two pages.
     """
 
@@ -73,8 +82,8 @@ class ParserProcess:
         if niceness is not None:
             with contextlib.suppress(ProcessLookupError, PermissionError):
                 os.setpriority(os.PRIO_PROCESS, self._process.pid, niceness)
-        #: One event per pending request, oldest first. It is set when the request reaches the front or is evicted.
-        self._queue: list[anyio.Event] = []
+        #: The requests that await a response, oldest first.
+        self._queue: list[_Request] = []
         self._outgoing = bytearray()
         self._incoming = bytearray()
         self._sent_bytes = 0
@@ -107,8 +116,8 @@ class ParserProcess:
             ParserRetired: An earlier request failed or is slow.
             TimeoutError: Parsing took longer than ``timeout_s``, not counting the wait for earlier requests.
         """
-        turn = anyio.Event()
-        self._queue.append(turn)
+        request = _Request(len(head) + len(page))
+        self._queue.append(request)
         try:
             self._outgoing += encode_frame(head, page)
             end_offset = self._sent_bytes + len(self._outgoing)
@@ -116,22 +125,29 @@ class ParserProcess:
             if len(self._queue) == 1:
                 self.busy_since = anyio.current_time()
             else:
-                await turn.wait()
-                if turn not in self._queue:
-                    raise ParserRetired
-            response = self._pop_response() or await self._wait_for_response(end_offset, timeout_s)
-            self._has_responded = True
-            del self._queue[0]
-            if self._is_bloated(len(head) + len(page)):
-                self._retire(keep=0)
-            elif self._queue:
-                self._queue[0].set()
-            return response
+                await request.wake_up.wait()
+            if request in self._queue:
+                self._deliver(await self._wait_for_response(end_offset, timeout_s))
+            if request.response is None:
+                raise ParserRetired
+            return request.response
         finally:
-            if turn in self._queue:
-                self._retire(keep=self._queue.index(turn))
+            if request in self._queue:
+                self._retire(keep=self._queue.index(request))
             if self._is_retired and not self._queue:
                 await self.aclose()
+
+    def _deliver(self, response: tuple[bytes, bytes] | None) -> None:
+        """Pass on a response and any others that have arrived, and then wake the next reader."""
+        self._has_responded = True
+        while response is not None and self._queue:
+            request = self._queue.pop(0)
+            request.response, response = response, self._pop_response()
+            request.wake_up.set()
+            if self._is_bloated(request.size_bytes):
+                self._retire(keep=0)
+        if self._queue:
+            self._queue[0].wake_up.set()
 
     async def _wait_for_response(self, end_offset: int, timeout_s: float) -> tuple[bytes, bytes]:
         with anyio.move_on_after(min(SLOW_PAGE_S, timeout_s)):
@@ -194,8 +210,8 @@ class ParserProcess:
     def _retire(self, *, keep: int) -> None:
         """Stop accepting requests, and evict all but the oldest ``keep``."""
         self._is_retired = True
-        for turn in self._queue[keep:]:
-            turn.set()
+        for request in self._queue[keep:]:
+            request.wake_up.set()
         del self._queue[keep:]
 
     async def aclose(self) -> None:
