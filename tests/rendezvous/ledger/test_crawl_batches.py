@@ -99,6 +99,20 @@ def test_link_found_by_two_workers_in_one_group_is_queued_once(database: str) ->
         assert world.value("SELECT pages FROM crawls") == world.value("SELECT count(*) FROM tasks") == 3
 
 
+def test_batch_stops_at_the_budget_of_a_paid_crawl(database: str) -> None:
+    site = EndlessSite(hosts=1, pages=60)
+    submission = site.build_submission()
+    tasks = tuple(replace(task, reward_wei=1) for task in submission.tasks)
+    with closing(World(database)) as world:
+        world.apply(replace(submission, tasks=tasks, budget_wei=63))
+        granted = world.apply(site.build_poll(ALICE, (), want=5)).granted
+
+        world.apply_group(*(item.follow for item in site.build_poll(ALICE, granted, want=0).done if item.follow))
+
+        assert world.rows("SELECT pages, left_out FROM crawls") == [(63, f'{{"{Skip.BUDGET}":2}}')]
+        check_consistency(world)
+
+
 @pytest.mark.parametrize("hosts", [1, 100])
 def test_page_costs_under_half_a_round_trip(postgres: Postgres, postgres_database: str, hosts: int) -> None:
     site = EndlessSite(hosts=hosts, pages=200)
