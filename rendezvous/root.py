@@ -46,10 +46,11 @@ from rendezvous.sampler import sample_progress
 from rendezvous.schedules import Scheduler
 from rendezvous.settings import RootSettings
 from rendezvous.sockets import claim_bind, listen, peer_address, peer_port, rpc_multiaddr
-from rendezvous.store import open_store
 from rendezvous.store.collect import collect_from
+from rendezvous.store.configured import open_configured_store
 from rendezvous.store.copies import copy_manifests, wake_on_completion
 from rendezvous.store.lost import LostBlocks
+from rendezvous.store.s3 import S3Store
 from rendezvous.store.when_full import free_when_full
 from rendezvous.wiring import (
     build_server,
@@ -209,15 +210,15 @@ async def open_root(settings: RootSettings, *, stop: asyncio.Event) -> AsyncIter
                 charter, ethereum=msgspec.structs.replace(reconciler.ethereum, rpc=settings.advertised_rpc)
             )
         store = await stack.enter_async_context(
-            open_store(
-                directory.blocks, ipfs=settings.ipfs, max_bytes=settings.max_disk, inline=inline_manifests(ledger)
-            )
+            open_configured_store(settings, directory, ledger.reader, inline=inline_manifests(ledger))
         )
         store = await stack.enter_async_context(free_when_full(store, partial(collect_from, store, ledger.reader)))
         if peer is not None:
             store.recover = LostBlocks(store, peer.find_blocks).recover
         charter = attrs.evolve(charter, stores=await store.peer_ids())
-        await register_root(ledger, charter, has_peer=peer is not None)
+        await register_root(ledger, charter, has_peer=peer is not None, bucket=settings.store)
+        if isinstance(store, S3Store):  # registering has shown that no running root uses another store
+            await store.prepare(directory, ledger.reader)
         await ensure_operator_key(directory, ledger, charter)
         server = await build_server(
             settings,

@@ -52,6 +52,13 @@ def _url(value: str) -> str:
     raise ValueError("a URL such as https://root.example or http://127.0.0.1:8545")
 
 
+def _bucket_url(value: str) -> str:
+    url = value.strip().rstrip("/")
+    if not re.fullmatch(r"s3://[\w.-]+(/[^/?#]+)*", url):
+        raise ValueError("an S3 location such as s3://bucket/prefix")
+    return url
+
+
 def _root_url(value: str) -> str:
     url = _url(value).rstrip("/")
     if "?" in url or "#" in url:
@@ -218,6 +225,11 @@ class RootSettings:
         default=0.0,
         parse=duration_s,
         unit="seconds",
+    )
+    store: str | None = setting(
+        "S3 location that stores results instead of the data directory, such as s3://bucket/prefix",
+        default=None,
+        parse=_bucket_url,
     )
     ipfs: str | None = setting(
         "multiaddr of a Kubo RPC API that stores results instead of the data directory",

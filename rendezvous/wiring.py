@@ -395,7 +395,7 @@ async def save_workers(server: ApiServer) -> None:
 # ── cluster (PostgreSQL only) ─────────────────────────── ─────────────────────────────────────────────────────────
 
 
-async def register_root(ledger: Ledger, charter: Charter, *, has_peer: bool) -> None:
+async def register_root(ledger: Ledger, charter: Charter, *, has_peer: bool, bucket: str | None = None) -> None:
     """Register this root in the cluster.
 
     Raises:
@@ -408,7 +408,7 @@ async def register_root(ledger: Ledger, charter: Charter, *, has_peer: bool) -> 
         network_id=charter.network_id,
         url=charter.root_urls[0],
         peer_id=charter.peer_id if has_peer else None,
-        stores=charter.stores,
+        stores=(bucket,) if bucket else charter.stores,
     )
     await asyncio.to_thread(ledger.cluster.join, card)
 

@@ -407,7 +407,7 @@ class RefusalCode(enum.StrEnum):
 
     #: The root cannot reach or write to its database. Retry later.
     LEDGER_UNAVAILABLE = "ledger_unavailable"
-    #: The root's IPFS node is not responding. Keep the result and retry later.
+    #: The root's IPFS node or bucket is not responding. Keep the result and retry later.
     IPFS_UNAVAILABLE = "ipfs_unavailable"
     #: The root has no space left for results. Keep the result and retry later.
     STORE_FULL = "store_full"

@@ -39,7 +39,7 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
 # Frequent garbage collections are costly with thousands of tests and modules in memory.
 gc.set_threshold(20_000)
 
-ALLOWED_SETTINGS = frozenset({"SWARM_KUBO"})
+ALLOWED_SETTINGS = frozenset({"SWARM_KUBO", "SWARM_SEAWEEDFS"})
 
 
 @pytest.fixture(autouse=True)

@@ -80,7 +80,7 @@ _OUTAGES: Final = {
     ),
     STORE_UNAVAILABLE: (
         "cannot store results: {}",
-        "start the IPFS node or check --ipfs; workers keep their results until then",
+        "check the IPFS node (--ipfs) or the bucket (--store); workers keep their results until then",
     ),
     LEDGER_UNAVAILABLE: (
         "cannot write to the ledger: {}",

@@ -6,7 +6,7 @@ import os
 import shlex
 import shutil
 import sys
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -15,6 +15,7 @@ import click
 from rendezvous.commands.base import find_data_directory, options
 from rendezvous.commands.help import Command
 from rendezvous.commands.ledger import existing_ledger
+from swarm.errors import LedgerUnavailable
 
 if TYPE_CHECKING:
     from sqlalchemy.engine import Engine
@@ -52,6 +53,7 @@ def backup(settings: RootSettings, directory: Path) -> None:
 
 def _back_up(settings: RootSettings, engine: Engine, ledger_name: str, directory: Path) -> None:
     from rendezvous.backup import back_up_all
+    from rendezvous.ledger.reader import LedgerReader
 
     root = find_data_directory(settings)
     click.echo(f"copying the ledger at {ledger_name}, then the blocks", err=True)
@@ -59,6 +61,9 @@ def _back_up(settings: RootSettings, engine: Engine, ledger_name: str, directory
     click.echo(f"backed up swarm {root.swarm.name} to {directory}; new blocks: {written}")
     if root.copies.exists():
         click.echo("results stored in Kubo (--ipfs) are not included: back up its repository separately", err=True)
+    with suppress(LedgerUnavailable):  # a ledger that has not been migrated has no bucket
+        if bucket := LedgerReader(engine).bucket_url():
+            click.echo(f"results stored in {bucket} are not included: back up the bucket separately", err=True)
 
 
 @click.command(

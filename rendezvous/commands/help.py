@@ -23,7 +23,7 @@ COMMAND_ALIASES: Final = {"acts": "history"}
 
 #: Options are identified by their ``RootSettings`` field names.
 OPTION_SECTIONS: Final[HelpSections] = {
-    "Identity and storage": ("data", "name", "ledger", "archive_after", "retention", "ipfs", "max_disk"),
+    "Identity and storage": ("data", "name", "ledger", "archive_after", "retention", "store", "ipfs", "max_disk"),
     "Crawling": ("contact", "signature_agent", "signature_agent_form", "allow_private", "site_ca_file"),
     "API server": ("bind", "public_url", "tls_cert", "tls_key", "trusted_proxy", "admission", "allow"),
     "Scheduling": (

@@ -22,7 +22,8 @@ from rendezvous.directory import RootDirectory
 from rendezvous.ledger.db.engine import open_reading_engine
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.settings import RootSettings
-from rendezvous.store import DirectoryStore, RootStore, open_store
+from rendezvous.store import DirectoryStore, RootStore
+from rendezvous.store.configured import open_configured_store
 from swarm.content.cid import is_raw
 from swarm.content.manifest import decode_manifest
 from swarm.content.walk import MissingWalk
@@ -44,7 +45,7 @@ async def collect(settings: RootSettings, directory: RootDirectory, *, min_age_s
     engine = open_reading_engine(settings.ledger or directory.ledger_url)
     try:
         reader = LedgerReader(engine)
-        async with open_store(directory.blocks, ipfs=settings.ipfs) as store:
+        async with open_configured_store(settings, directory, reader, is_root=False) as store:
             return await collect_from(store, reader, min_age_s=min_age_s)
     finally:
         engine.dispose()

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Container, Iterable
+from collections.abc import Callable, Collection, Container, Iterable
+from typing import ParamSpec, TypeVar
 
 from rendezvous.store.port import Content, Inline, RootStore, nothing_inline
 from swarm.content.frames import CompressedBlock
@@ -12,6 +13,9 @@ from swarm.storage.blocks import ABANDONED_AFTER_S, BlockStore, Capacity, FileSt
 
 __all__ = ["DirectoryStore"]
 
+_P = ParamSpec("_P")
+_T = TypeVar("_T")
+
 
 class PackedStore(RootStore):
     """An asyncio adapter for a ``FileStore``."""
@@ -19,7 +23,9 @@ class PackedStore(RootStore):
     def __init__(self, blocks: FileStore, *, inline: Inline = nothing_inline) -> None:
         super().__init__(inline=inline)
         self._blocks = blocks
-        self._run = asyncio.to_thread
+
+    async def _run(self, function: Callable[_P, _T], /, *args: _P.args, **kwargs: _P.kwargs) -> _T:
+        return await asyncio.to_thread(function, *args, **kwargs)
 
     async def delete(self, cid: Cid) -> bool:
         return await self._run(self._blocks.delete, cid)

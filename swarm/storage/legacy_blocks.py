@@ -88,6 +88,14 @@ class LegacyBlocks:
                         yield path
 
 
+def write_block_file(directory: Path, cid: Cid, data: bytes) -> None:
+    try:
+        (directory / cid[_SHARD]).mkdir(exist_ok=True)
+        (directory / cid[_SHARD] / cid).write_bytes(data)
+    except OSError as exc:
+        raise ConfigurationError(f"cannot write a block to {directory}: {exc.strerror}") from exc
+
+
 def check_not_in_use(directory: Path) -> None:
     """Raise ``ConfigurationError`` if an earlier release has the directory open. An upgrade would lose its writes."""
     if not (directory / SMALL_FILE).exists():

@@ -108,6 +108,14 @@ def test_backup_does_not_upgrade_its_source(world: World, root: RootDirectory, t
     assert store(tmp_path / "backup").get_many(blocks) == blocks
 
 
+def test_unpack_writes_the_layout_of_earlier_releases(tmp_path: Path) -> None:
+    cid = raw_cid(SMALL)
+    with open_directory(tmp_path) as directory:
+        store(tmp_path).put(cid, SMALL)
+    assert run(["migrate", "--data", str(tmp_path), "unpack"]) == 0
+    assert (directory.blocks / cid[-3:-1] / cid).read_bytes() == SMALL
+
+
 def test_nothing_is_overwritten(
     world: World, root: RootDirectory, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -193,7 +193,7 @@ def refusal_of(exc: SwarmError) -> Refusal | None:
     if isinstance(exc, IpfsUnreachable):
         return Refusal(
             RefusalCode.IPFS_UNAVAILABLE,
-            "the root's IPFS node is not responding; keep the result and retry",
+            "the root's IPFS node or bucket is not responding; keep the result and retry",
             RETRY_AFTER_OUTAGE_S,
         )
     if isinstance(exc, (MalformedInput, ContentMismatch)):

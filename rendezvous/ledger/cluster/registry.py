@@ -50,7 +50,7 @@ class RootInfo:
         network_id: the swarm's network ID.
         url: the root's URL.
         peer_id: the peer whose gossip workers trust, or None if the root runs without a peer.
-        stores: the peer IDs of the Kubo nodes that store its blocks. Empty if it uses its data directory.
+        stores: the URL of its bucket, or the peer IDs of its Kubo nodes. Empty if it uses its data directory.
     """
 
     id: str
@@ -108,13 +108,13 @@ def _check_other_roots(card: RootInfo, others: Sequence[RootInfo]) -> None:
         elif not card.stores:
             raise ConfigurationError(
                 f"the root at {other.url} shares this ledger, but this root would store its blocks locally",
-                hint="point both roots at the same Kubo node with --ipfs, so that each can read every result",
+                hint="give both roots the same --store or --ipfs, so that each can read every result",
             )
         elif not set(other.stores) & set(card.stores):
             raise ConfigurationError(
                 f"the root at {other.url} shares this ledger, but stores its blocks "
-                + (f"in the Kubo node {', '.join(other.stores)}" if other.stores else "in its own directory"),
-                hint="point both roots at the same Kubo node with --ipfs, so that each can read every result",
+                + (f"in {', '.join(other.stores)}" if other.stores else "in its own directory"),
+                hint="give both roots the same --store or --ipfs, so that each can read every result",
             )
 
 

@@ -26,6 +26,7 @@ from sqlalchemy import (
 
 from rendezvous.ledger.db import (
     money_tables,  # noqa: F401 -- registers its tables in the metadata
+    pack_tables,  # noqa: F401 -- registers its tables in the metadata
     schedule_tables,  # noqa: F401 -- registers its tables in the metadata
 )
 from rendezvous.ledger.db.schema import Number, metadata, partial

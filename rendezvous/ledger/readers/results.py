@@ -35,6 +35,12 @@ class ResultReader(Reader):
         row = self._database.row(sql, task=task, worker=worker, owner=owner, any_owner=int(owner is None))
         return None if row is None else SignedReceipt(**{**row._asdict(), "reward_wei": int(row.reward_wei)})
 
+    def bucket_url(self) -> str | None:
+        """Return the URL of the S3 store, if it holds this ledger's results."""
+        sql = "SELECT url FROM pack_bucket WHERE term IS NOT NULL AND EXISTS (SELECT 1 FROM pack_blocks)"
+        row = self._database.row(sql)
+        return None if row is None else row.url
+
     def manifest(self, cid: Cid) -> bytes | None:
         """Return a manifest if it was submitted inline with its completion."""
         row = self._database.row("SELECT body FROM manifests WHERE cid = :cid", cid=cid)

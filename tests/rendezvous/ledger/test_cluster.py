@@ -182,7 +182,7 @@ async def test_running_roots_list_each_other(postgres_database: str) -> None:
         ({"key_id": "12D3KooWother"}, "belongs to the swarm with the key 12D3KooWkey"),
         ({"network_id": "other"}, "belongs to the network network"),
         ({"stores": ()}, "would store its blocks locally"),
-        ({"stores": ("another kubo",)}, "stores its blocks in the Kubo node kubo"),
+        ({"stores": ("another kubo",)}, "stores its blocks in kubo"),
         ({"id": "one"}, "a root with the same peer.key is running at http://one.test"),
     ],
 )

@@ -18,7 +18,8 @@ def drop_leftover_table(table: Table, connection: Connection, **_: Any) -> None:
     if inspector.has_table(table.name) and {column["name"] for column in inspector.get_columns(table.name)} >= {
         *table.columns.keys()
     }:
-        connection.exec_driver_sql(f'DROP TABLE "{table.name}"')
+        cascade = "CASCADE" if connection.dialect.name == "postgresql" else ""  # other leftovers may reference it
+        connection.exec_driver_sql(f'DROP TABLE "{table.name}" {cascade}')
 
 
 context.configure(

@@ -1,0 +1,53 @@
+"""Selection of the store that a root's settings name."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+
+import structlog
+
+from rendezvous.directory import RootDirectory
+from rendezvous.ledger.reader import LedgerReader
+from rendezvous.settings import RootSettings
+from rendezvous.store import Inline, RootStore, open_store
+from rendezvous.store.port import nothing_inline
+from rendezvous.store.s3 import has_blocks, open_s3_store
+from swarm.errors import ConfigurationError
+
+log = structlog.get_logger()
+
+
+@asynccontextmanager
+async def open_configured_store(
+    settings: RootSettings,
+    directory: RootDirectory,
+    reader: LedgerReader,
+    *,
+    inline: Inline = nothing_inline,
+    is_root: bool = True,
+) -> AsyncIterator[RootStore]:
+    """Open the store, and report results that a different one holds.
+
+    Only a root may switch to another bucket. Commands that run beside a root pass ``is_root=False``.
+
+    Raises:
+        ConfigurationError: The settings conflict with each other or with the existing results.
+        UnreachableError: The store or the ledger is unavailable.
+    """
+    bucket = await asyncio.to_thread(reader.bucket_url)
+    if bucket not in (None, settings.store) and not (is_root and settings.store):
+        raise ConfigurationError(f"this ledger's results are stored in {bucket}", hint=f"use --store {bucket}")
+    if settings.store is not None:
+        if settings.ipfs is not None or settings.max_disk is not None:
+            raise ConfigurationError("--store cannot be combined with --ipfs or --max-disk", hint="remove one of them")
+        async with open_s3_store(settings.store, settings.ledger or directory.ledger_url, inline=inline) as s3:
+            yield s3
+        return
+    if settings.ipfs is not None and has_blocks(directory.blocks):
+        log.warning("results_in_other_store", store=str(directory.blocks), hint="remove --ipfs to read them")
+    elif settings.ipfs is None and directory.copies.exists():
+        log.warning("results_in_other_store", store="Kubo", hint="add --ipfs to read them")
+    async with open_store(directory.blocks, ipfs=settings.ipfs, max_bytes=settings.max_disk, inline=inline) as store:
+        yield store
