@@ -34,7 +34,7 @@ COPY_BLOCKS: Final = 128
 #: Writes leave this much of the disk free, so that a full store can still be compacted.
 RESERVED_BYTES: Final = 2 * PACK_BYTES
 #: The limit of that reserve on a small disk.
-MAX_RESERVED_SHARE: Final = 0.05
+MAX_RESERVED_SHARE: Final = 0.25
 #: The default limit for ``read``, which loads the whole file into memory.
 MAX_READ_BYTES: Final = 1024 * 1024 * 1024
 

@@ -112,10 +112,10 @@ class PackIndex:
         sql = "SELECT cid FROM pack_blocks WHERE cid > ? ORDER BY cid"
         return (_decode_key(key) for (key,) in self._paginate(sql, after=b""))
 
-    def cids_in(self, packs: Iterable[int]) -> list[Cid]:
-        """Return the blocks of these packs, in stored order."""
-        queries = _match_keys("SELECT cid FROM pack_blocks WHERE pack IN ({}) ORDER BY pack, start", packs)
-        return [_decode_key(key) for query in queries for (key,) in self._database.read(*query)]
+    def cids_in(self, packs: Sequence[int], *, limit: int) -> list[Cid]:
+        """Return the first blocks of these packs, in stored order."""
+        sql = f"SELECT cid FROM pack_blocks WHERE pack IN ({_placeholders(packs)}) ORDER BY pack, start LIMIT {limit}"
+        return [_decode_key(key) for (key,) in self._database.read(sql, packs)]
 
     def add_pack(self, pack: int) -> None:
         self._database.write([("INSERT INTO packs (id, size_bytes) VALUES (?, 0)", (pack,))], durable=False)

@@ -34,6 +34,8 @@ ABANDONED_AFTER_S: Final = 3600.0
 MIN_GARBAGE_SHARE: Final = 0.1
 #: Compaction also merges packs below this size. In a bucket, every batch starts as a separate pack.
 SMALL_PACK_BYTES: Final = PACK_BYTES // 16
+#: Blocks moved per transaction. This bounds memory, and the time that writers wait, if the blocks are tiny.
+MAX_MOVED_BLOCKS: Final = 20_000
 #: A pack's number is its creation time in seconds followed by random bits, so a restored index reuses no number.
 _RANDOM_BITS: Final = 30
 
@@ -176,12 +178,13 @@ class PackStore:
         self.repair()
         for group in _plan_compaction(self._index.pack_usage()):
             log.info("compaction_started", packs=len(group))
-            # This repeats if a writer appended to one of the packs while it was being read.
-            while blocks := self.get_compressed(self._index.cids_in(group)):
+            has_target = False
+            while blocks := self.get_compressed(self._index.cids_in(group, limit=MAX_MOVED_BLOCKS)):
                 with self._packs.lock():
-                    pack, spans = self._write(blocks.values(), append=False)
+                    pack, spans = self._write(blocks.values(), append=has_target)
                     self._index.move(pack, spans)
-                freed_bytes -= pack.size_bytes
+                has_target = True
+                freed_bytes -= sum(HEADER_BYTES + span.length for span in spans.values())
             freed_bytes += self._delete_empty_packs(group)
             log.info("compaction_finished", packs=len(group))
         return max(0, freed_bytes)
