@@ -21,6 +21,8 @@ from swarm.worker.leasing.lease_table import Lease
 LOOKAHEAD_S: Final = 1.0
 #: One host's extra tasks leave room for other hosts.
 MAX_EXTRA_PER_HOST: Final = MAX_SLOTS // 2
+#: Until its throughput is known, a host gets one round of extra tasks, or this many if nothing else competes for them.
+UNCONTESTED_ROUNDS: Final = 3
 #: A connection is assumed to stay open for this long after its last request. Apache closes it after 5 s.
 CONNECTED_S: Final = 5.0
 
@@ -44,7 +46,7 @@ class Demand:
         """Return the number of tasks that finished within ``LOOKAHEAD_S``."""
         return len(self._finished) - bisect.bisect_left(self._finished, now - LOOKAHEAD_S, key=itemgetter(0))
 
-    def build_limits(self, leases: Iterable[Lease], now: float) -> ClaimLimits:
+    def build_limits(self, leases: Iterable[Lease], now: float, *, is_alone: bool) -> ClaimLimits:
         """Build the limits for a poll that lists these leases as held."""
         per_host = self._concurrency.per_host or MAX_SLOTS
         recent = Counter(host for at, host in self._finished if now - at <= LOOKAHEAD_S)
@@ -56,10 +58,11 @@ class Demand:
             if now - lease.granted_at > LOOKAHEAD_S:
                 stalled.add(lease.host)
         connected = [host for at, host in self._finished if now - at <= CONNECTED_S]
+        rounds = UNCONTESTED_ROUNDS if is_alone and len(uploading) <= 1 else 1
         hosts = {}
         for host in islice(filter(None, dict.fromkeys([*uploading, *connected])), MAX_LIMITED_HOSTS):
             limit = self.lowered.get(host, per_host)
-            extra = max(min(recent[host], MAX_EXTRA_PER_HOST), 0 if host in stalled else limit)
+            extra = min(MAX_EXTRA_PER_HOST, max(recent[host], 0 if host in stalled else rounds * limit))
             hosts[host] = limit + extra + uploading[host]
         return ClaimLimits(
             per_host=2 * per_host,

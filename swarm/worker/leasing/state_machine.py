@@ -16,7 +16,7 @@ from typing import Final
 
 import attrs
 
-from swarm.model import RefusalCode, TaskId
+from swarm.model import RefusalCode, TaskId, Via
 from swarm.protocol.poll import (
     Done,
     Failed,
@@ -55,8 +55,8 @@ MAX_QUEUED_REPORTS: Final = 2 * MAX_SLOTS
 #: it finished in the last second, up to a maximum that is well within ``demand.LOOKAHEAD_S``.
 BATCH_WAIT_PER_TASK_S: Final = 0.004
 MAX_BATCH_WAIT_S: Final = 0.3
-#: A worker without fixed slots at most doubles its tasks per poll. It then waits this long if there are other workers,
-#: so that they get their share of a small job.
+#: So that other workers get their share of a small job, a worker without fixed slots only doubles its tasks per poll,
+#: and then waits this long.
 RAMP_WAIT_S: Final = 0.05
 
 
@@ -256,11 +256,21 @@ class StateMachine(LeaseTable):
         if self.throttle_reason(now) is not None:
             return 0
         capacity = self._advertised_capacity(now)
-        return (
-            capacity
-            if self.concurrency.slots
-            else min(capacity, max(SAFE_SLOTS, self.working + 2 * len(self._reports)))
-        )
+        if self.concurrency.slots or self._is_alone:
+            return capacity
+        return min(capacity, max(SAFE_SLOTS, len(self._leases) + len(self._reports)))
+
+    @property
+    def _is_alone(self) -> bool:
+        """True if there is no other worker. An idle worker polls too rarely to know."""
+        return self.live_workers == 1 and bool(self._leases)
+
+    def _are_offers_stale(self, request: PollRequest, grants: Sequence[Grant]) -> bool:
+        """Return whether a response shows that claiming the remaining offers would gain nothing."""
+        if self.concurrency.slots or not request.want:
+            return len(grants) < min(request.free, len(request.offers) + request.want)
+        # A root that was just restored grants nothing but offers.
+        return not grants or any(grant.via != Via.OFFER for grant in grants)
 
     def _schedule_next_claim(self, request: PollRequest, granted: int, now: float) -> None:
         """Decide how long a worker without fixed slots collects reports before it polls again."""
@@ -337,7 +347,7 @@ class StateMachine(LeaseTable):
             vouchers_seen=self.vouchers_seen,
             voucher=self._voucher if send_hello else None,
             stats=stats() if stats is not None and (self.draining or now - self._stats_at >= HEARTBEAT_S) else None,
-            limits=self.demand.build_limits(held, now) if self._root_accepts_limits else None,
+            limits=self.demand.build_limits(held, now, is_alone=self._is_alone) if self._root_accepts_limits else None,
         )
         if request.stats is not None:
             self._stats_at = now
@@ -443,7 +453,7 @@ class StateMachine(LeaseTable):
                 effects += self._revoke(self._leases[fence], StopReason.LOST)
         effects += self.cancel(response.cancelled)
         effects += self._accept_grants(response.grants, poll.sent_at, now)
-        if len(response.grants) < min(poll.request.free, len(poll.request.offers) + poll.request.want):
+        if self._are_offers_stale(poll.request, response.grants):
             self.offers.discard_until(poll.sent_at)
         if not self.concurrency.slots:
             self._schedule_next_claim(poll.request, len(response.grants), now)

@@ -223,6 +223,7 @@ def test_hot_statements_use_indexes(tmp_path: Path) -> None:
         transaction.HELD: "tasks_held",
         scheduler.READY_QUEUES: "lanes_ready",
         scheduler.READY_TASKS: "tasks_ready",
+        scheduler.HELD_BY_QUEUE: "tasks_held",
         scheduler.READY_REQUIREMENTS: "lanes_ready",
         slow_hosts.OTHER_WORK: "lanes_ready",
         hosts.OPEN_QUEUES: "lanes_closed",

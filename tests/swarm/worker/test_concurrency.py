@@ -26,7 +26,7 @@ from swarm.worker.leasing.poll import expire_leases, poll_loop
 from swarm.worker.leasing.state_machine import StateMachine
 from swarm.worker.settings import WorkerSettings
 from swarm.worker.wake import Wake
-from tests.swarm.worker.test_leasing import done, grant
+from tests.swarm.worker.test_leasing import done, grant, task_id
 
 now = trio.current_time
 DEFAULT = Concurrency(requests=256, per_host=16)
@@ -226,3 +226,13 @@ async def test_work_on_credit_is_limited(autojump_clock: MockClock) -> None:
 @pytest.mark.parametrize("downgraded_at", [0.0, 0.03])
 async def test_older_root_is_asked_for_eight_tasks(autojump_clock: MockClock, downgraded_at: float) -> None:
     assert (await Job(many_hosts(30), downgraded_at=downgraded_at).run()).peak == 8
+
+
+@pytest.mark.parametrize(("via", "remaining"), [("offer", 12), ("want", 0)])
+def test_offers_are_kept_only_while_the_root_grants_nothing_else(via: str, remaining: int) -> None:
+    hello = Hello(version="1", kinds={"noop": "1"}, slots=256)
+    machine = StateMachine(boot="boot", hello=hello, instance="alice", now=0.0, concurrency=DEFAULT)
+    machine.wake_up([task_id(number) for number in range(1, 21)])
+    machine.next_poll(0.0)
+    machine.handle_response(PollResponse(1, grants=(msgspec.structs.replace(grant(1), via=via),)), 0.0)
+    assert len(machine.offers) == remaining
