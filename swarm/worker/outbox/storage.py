@@ -175,5 +175,5 @@ class Storage:
 
     @property
     def total_bytes(self) -> int:
-        """The size of all blocks."""
-        return self._blocks.total_bytes()
+        """The compressed size of all blocks."""
+        return self._blocks.stored_bytes()
