@@ -64,7 +64,7 @@ def running_seaweedfs(directory: Path) -> Iterator[int]:
     }
     command = [find_seaweedfs(), "server", "-s3", *(f"-{name}={value}" for name, value in options.items())]
     env = {"PATH": os.environ["PATH"], "HOME": str(directory), "TMPDIR": str(directory)}
-    env["WEED_MASTER_VOLUME_GROWTH_COPY_1"] = "1"  # a second volume would block writes for 10 s
+    env["WEED_MASTER_VOLUME_GROWTH_COPY_1"] = "1"  # one volume per bucket is enough
     with (
         (directory / "server.log").open("wb") as log,
         subprocess.Popen(tied(command), cwd=directory, env=env, stdout=log, stderr=log) as server,
@@ -92,4 +92,5 @@ def _create_bucket(port: int) -> None:
     session = boto3.Session(ACCESS_KEY, SECRET_KEY, region_name="us-east-1")
     with closing(session.client("s3", endpoint_url=f"http://127.0.0.1:{port}", config=Config(proxies={}))) as client:
         client.create_bucket(Bucket=BUCKET)
-        client.put_object(Bucket=BUCKET, Key="ready", Body=b"ready")  # retried until a volume is available
+        for key in ("first", "second"):  # a new server delays its second write by 10 s, which is the store's timeout
+            client.put_object(Bucket=BUCKET, Key=key, Body=b"ready")
