@@ -27,13 +27,15 @@ import attrs
 import structlog
 
 from rendezvous.robots_outages import Outages
+from rendezvous.robots_store import RobotsStore
 from swarm.backoff import backoff_delay
 from swarm.model import Reason, Refusal, RefusalCode
 from swarm.web.blocked import retry_after
 from swarm.web.capture import HostUnreachable, TaskFailed
 from swarm.web.dns import Resolve, resolve_name
 from swarm.web.guard import Guard
-from swarm.web.robots import RobotsRules, extract_rules
+from swarm.web.pool import limit_to_descriptors
+from swarm.web.robots import LONG_RULES_CHARS, RobotsRules, extract_rules
 from swarm.web.robots_file import asks_to_wait, fetch_robots
 from swarm.web.signature import RequestSigner
 from swarm.web.transfer import canonical_or_refused, origin_of
@@ -56,10 +58,10 @@ UNREACHABLE_TTL_S: Final = 1.0
 LOST_AFTER_S: Final = 30 * 86_400.0
 #: Maximum time that a worker waits for the rules. A slower fetch continues in the background.
 MAX_WAIT_S: Final = 3.0
-#: At about 1 KiB each, this is enough for a large crawl and fits on a small machine.
+#: Origins kept in memory, at about 1 KiB each. Evicted rules are reloaded from the store.
 MAX_ORIGINS: Final = 10_000
 #: Maximum number of concurrent fetches. Each may buffer half a megabyte.
-MAX_FETCHES: Final = 64
+MAX_FETCHES: Final = 512
 _PROXY_SALT: Final = secrets.token_bytes(16)
 
 log = structlog.get_logger()
@@ -96,6 +98,7 @@ class RobotsCache:
         max_origins: The cache size.
         outages: The persistent record of unavailable files.
         signer: Signs requests so that sites can identify the swarm.
+        store: Holds the rules of all origins, including those that other roots fetched.
     """
 
     def __init__(
@@ -113,7 +116,9 @@ class RobotsCache:
         max_origins: int = MAX_ORIGINS,
         outages: Outages | None = None,
         signer: RequestSigner | None = None,
+        store: RobotsStore | None = None,
     ) -> None:
+        self._store = store
         self._agent = agent
         self._tls = tls
         self._guard = Guard(allow_private=allow_private, allow_networks=allow_networks, resolve=resolve)
@@ -125,7 +130,7 @@ class RobotsCache:
         self._outages = outages or Outages()
         self._signer = signer
         self._origins: OrderedDict[str, _CacheEntry] = OrderedDict()
-        self._fetches = asyncio.Semaphore(MAX_FETCHES)
+        self._fetches = asyncio.Semaphore(limit_to_descriptors(MAX_FETCHES))
 
     async def rules(self, origin: str, *, proxy: str | None = None) -> RobotsAnswer | Refusal:
         """Return an origin's rules for our user agent.
@@ -158,8 +163,14 @@ class RobotsCache:
         entry = self._origins.get(origin)
         if entry is None or entry.rules is None or self._clock() >= entry.expires_at:
             return None
+        self._origins.move_to_end(origin)
         response = self._build_response(origin, entry)
         return response if isinstance(response, RobotsAnswer) else None
+
+    def needs_fetch(self, origin: str) -> bool:
+        """Return whether a lookup may send a new request to the origin."""
+        entry = self._origins.get(origin)
+        return entry is None or (entry.fetch is None and self._clock() >= entry.expires_at)
 
     def _build_response(self, name: str, entry: _CacheEntry) -> RobotsAnswer | Refusal:
         if entry.fetch is not None:
@@ -178,11 +189,23 @@ class RobotsCache:
 
     async def _refresh(self, name: str, entry: _CacheEntry) -> None:
         try:
-            async with self._fetches:
-                await self._fetch(name, entry)
+            if not await self._load(_cache_key(name, entry.proxy), entry):
+                async with self._fetches:
+                    await self._fetch(name, entry)
         finally:
             entry.fetch = None
             self._evict()
+
+    async def _load(self, key: str, entry: _CacheEntry) -> bool:
+        """Load the last known rules from the store, and return whether they are fresh."""
+        if self._store is None or (found := await self._store.load(key)) is None:
+            return False
+        stored, age_s = found
+        entry.rules, entry.crawl_delay_s = stored.rules, stored.crawl_delay_s
+        if age_s >= CACHE_TTL_S:
+            return False
+        await self._record_success(key, entry, fresh_s=CACHE_TTL_S - age_s)
+        return True
 
     async def _fetch(self, name: str, entry: _CacheEntry) -> None:
         retry_after_s: float | None = None
@@ -206,12 +229,19 @@ class RobotsCache:
         except TaskFailed as exc:
             await self._record_failure(name, entry, exc, retry_after_s)
             return
-        # A hostile file of half a megabyte takes a second to parse, so keep it off the event loop.
-        rules, entry.crawl_delay_s = await asyncio.to_thread(_parse_rules, b"" if hop is None else hop.body)
-        await asyncio.to_thread(self._outages.clear, _cache_key(name, entry.proxy))
-        entry.rules, entry.refusal = rules, None
-        entry.expires_at = self._clock() + CACHE_TTL_S
+        key, body = _cache_key(name, entry.proxy), b"" if hop is None else hop.body
+        is_long = len(body) > LONG_RULES_CHARS
+        rules, crawl_delay_s = await asyncio.to_thread(_parse_rules, body) if is_long else _parse_rules(body)
+        entry.rules, entry.crawl_delay_s = rules, crawl_delay_s
+        if self._store is not None:
+            self._store.save(key, rules, crawl_delay_s)
+        await self._record_success(key, entry, fresh_s=CACHE_TTL_S)
         log.info("robots_read", origin=name, status=hop.status if hop else None, rules_chars=len(rules))
+
+    async def _record_success(self, key: str, entry: _CacheEntry, *, fresh_s: float) -> None:
+        if key in self._outages:
+            await asyncio.to_thread(self._outages.clear, key)
+        entry.refusal, entry.expires_at = None, self._clock() + fresh_s
 
     def _record_unreachable(self, name: str, entry: _CacheEntry, failure: HostUnreachable) -> None:
         # After a slow failure the worker has released its task. The result must still be here when the task returns.
@@ -271,4 +301,4 @@ def _cache_key(origin: str, proxy: str | None) -> str:
 
 def _parse_rules(body: bytes) -> tuple[str, float | None]:
     rules = extract_rules(body)
-    return rules, RobotsRules(rules).crawl_delay_s
+    return rules, RobotsRules(rules).crawl_delay_s if "Crawl-delay" in rules else None

@@ -60,6 +60,9 @@ class Outages:
         for origin, *columns in self._run("SELECT origin, since, last, failures, rules FROM outages"):
             self._by_origin[origin] = Outage(*columns)
 
+    def __contains__(self, origin: str) -> bool:
+        return origin in self._by_origin
+
     def record_failure(self, origin: str, *, now: float, rules: str | None) -> Outage:
         """Record a failed fetch at Unix time ``now``. ``rules`` holds the last known rules, if any."""
         previous = self._by_origin.get(origin)

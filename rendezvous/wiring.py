@@ -52,6 +52,7 @@ from rendezvous.policy.eligibility import Requirements, check_requirements
 from rendezvous.preview import Previews
 from rendezvous.robots import MAX_WAIT_S, RobotsCache
 from rendezvous.robots_outages import Outages
+from rendezvous.robots_store import RobotsStore
 from rendezvous.settings import RootSettings
 from rendezvous.store import Inline, RootStore
 from swarm.errors import SwarmError
@@ -150,6 +151,7 @@ async def build_server(
         allow_private=settings.allow_private,
         answer_within_s=MAX_WAIT_S,
         outages=Outages(directory.outages),
+        store=RobotsStore(ledger),
         signer=charter.signer,
     )
     alerts = Alerts(wall=ledger.now) if reconciler is None else reconciler.alerts

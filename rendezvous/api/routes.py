@@ -193,6 +193,7 @@ ROUTES: Final[tuple[Route, ...]] = (
         ),
     ),
     Route("POST", "/v1/robots", robots.proxied_robots, roles=_WORKER),
+    Route("POST", "/v1/robots/batch", robots.robots_batch, roles=_WORKER, max_body_bytes=MAX_POLL_BYTES),
     Route("GET", "/v1/standing", diagnostics.standing, roles=_WORKER),
     Route("PUT", "/v1/signing-key", signing_keys.keep, roles=_WORKER),
     # Operators

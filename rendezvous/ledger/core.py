@@ -25,6 +25,7 @@ from rendezvous.ledger.jobs import crawl, deletion, field_stats, reviews, schedu
 from rendezvous.ledger.jobs.frontier.pages import Page, prepare_pages
 from rendezvous.ledger.models import admin_ops, ops
 from rendezvous.ledger.models.ops import LedgerEvent, Op
+from rendezvous.ledger.robots import SaveRobots, save_robots
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.ledger.state.live_workers import LiveWorkers
 from rendezvous.ledger.state.shared_rate_limit import SharedRateLimiter, Tokens, TokensWanted
@@ -86,6 +87,7 @@ HANDLERS: Final[Mapping[type, Callable[[Transaction, Any], Any]]] = {
     ops.SeeWorkers: accounts.save_worker_status,
     ops.KeepSigningKey: accounts.save_signing_key,
     SaveCookies: save_cookies,
+    SaveRobots: save_robots,
     HoldsProxy: holds_proxy,
     ops.SetHostPace: _set_rate_limit,
     ops.ReturnTokens: lambda tx, op: tx.hosts.return_tokens(op.grants),

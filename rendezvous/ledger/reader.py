@@ -19,6 +19,7 @@ from rendezvous.ledger.readers.results import ResultReader
 from rendezvous.ledger.readers.rules import RuleReader
 from rendezvous.ledger.readers.tasks import TaskReader
 from rendezvous.ledger.readers.workers import KeyRow, WorkerReader
+from rendezvous.ledger.robots import RobotsReader
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.ledger.state.transaction import load_money
 from rendezvous.ledger.tasks.explain import explain_refusals, read_only_transaction
@@ -29,7 +30,7 @@ from swarm.model import Refusal, TaskId
 __all__ = ["KeyRow", "LedgerReader"]
 
 
-class LedgerReader(TaskReader, DeletionReader, WorkerReader, RuleReader, ResultReader, SiteReader):
+class LedgerReader(TaskReader, DeletionReader, WorkerReader, RuleReader, ResultReader, RobotsReader, SiteReader):
     """All queries on a ledger.
 
     Each call borrows a pooled connection, and raises ``LedgerUnavailable`` if the database can't be read.

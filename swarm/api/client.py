@@ -42,6 +42,7 @@ from swarm.wire import (
     SigningKey,
     encode,
 )
+from swarm.wire.fetching import RobotsBatchRequest, RobotsBatchResponse
 
 __all__ = ["ApiClient", "open_api_client"]
 
@@ -207,6 +208,12 @@ class ApiClient(ApiMember):
             timeout_s=ROBOTS_TIMEOUT_S,
         )
         return self._decode(body, RobotsAnswer)
+
+    async def robots_batch(self, origins: tuple[str, ...]) -> RobotsBatchResponse:
+        """Get the rules of several origins. ``RobotsClient`` handles missing results and older roots."""
+        url, request = f"{self.url}/v1/robots/batch", encode(RobotsBatchRequest(origins=origins))
+        body = await call(self._http, "POST", url, api_key=self.api_key, body=request, timeout_s=ROBOTS_TIMEOUT_S)
+        return self._decode(body, RobotsBatchResponse)
 
     async def proxied_robots(self, origin: str, proxy: str) -> RobotsAnswer:
         """Get an origin's rules like ``robots``, fetched through a job's proxy."""

@@ -6,8 +6,10 @@ from typing import Annotated, Final, Literal
 
 from msgspec import Meta
 
-from swarm.wire.base import Count, Fence, Request, Response, Seconds, Url
+from swarm.wire.base import Count, ErrorBody, Fence, Request, Response, Seconds, Url
 
+#: Per batch of robots.txt lookups.
+MAX_ROBOTS_ORIGINS: Final = 256
 #: Chrome's limit per domain.
 MAX_COOKIES: Final = 180
 #: Longer than any job. Also the lifetime of a session cookie.
@@ -88,3 +90,16 @@ class RobotsAnswer(Response, frozen=True):
     rules: str
     fresh_s: Seconds
     crawl_delay_s: Seconds | None = None
+
+
+class RobotsBatchRequest(Request, frozen=True):
+    """A worker's request for the robots.txt rules of several origins."""
+
+    origins: Annotated[tuple[Url, ...], Meta(min_length=1, max_length=MAX_ROBOTS_ORIGINS)]
+
+
+class RobotsBatchResponse(Response, frozen=True):
+    """Rules and errors by requested origin. Request an origin again if it appears in neither."""
+
+    rules: dict[str, RobotsAnswer]
+    errors: dict[str, ErrorBody]

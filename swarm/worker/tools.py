@@ -10,6 +10,7 @@ from typing import Any, Final
 import trio
 
 from swarm.api.client import ApiClient
+from swarm.api.robots import RobotsClient
 from swarm.content.manifest import ContentRef
 from swarm.executors.base import Capture, Conditions, TaskFailed, Tools
 from swarm.executors.parser import Parser
@@ -45,7 +46,7 @@ def fetcher_for(settings: WorkerSettings, identity: Identity, api: ApiClient) ->
     )
     return open_fetcher(
         limits,
-        robots=api.robots,
+        robots=RobotsClient(api).get_rules,
         proxied_robots=api.proxied_robots,
         worker=identity.address,
         signer=partial(request_signer, identity, api),

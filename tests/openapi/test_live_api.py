@@ -35,6 +35,9 @@ class NoRules:
     async def rules(self, origin: str) -> RobotsAnswer:
         return RobotsAnswer(origin=origin, rules="", fresh_s=60.0)
 
+    def needs_fetch(self, origin: str) -> bool:
+        return False
+
     def get_cached(self, origin: str) -> RobotsAnswer | None:
         return RobotsAnswer(origin=origin, rules="", fresh_s=60.0)
 

@@ -22,6 +22,8 @@ Address = ipaddress.IPv4Address | ipaddress.IPv6Address
 
 #: The least recently used bucket is evicted beyond this. It comes back full, so eviction never penalizes a client.
 MAX_BUCKETS: Final = 20_000
+#: Each site may redirect to a new one, so a worker gets the stray lookup limit once per this many sites that it holds.
+_HOSTS_PER_STRAY_LIMIT: Final = 16
 
 
 @attrs.frozen(kw_only=True)
@@ -59,10 +61,11 @@ class RateLimiter:
         """Count a request against an IP address's limit."""
         return self._charge(address, self._limits.address_rate_per_s, self._limits.address_burst, "this IP address")
 
-    def charge_stray(self, digest: bytes) -> Refusal | None:
+    def charge_stray(self, digest: bytes, *, held_hosts: int = 0) -> Refusal | None:
         """Count a robots.txt lookup for a site where the worker holds no task."""
         scope = "robots.txt of sites where this worker holds no task"
-        return self._charge(("stray", digest), self._limits.stray_rate_per_s, self._limits.stray_burst, scope)
+        limits, scale = self._limits, max(held_hosts // _HOSTS_PER_STRAY_LIMIT, 1)
+        return self._charge(("stray", digest), scale * limits.stray_rate_per_s, scale * limits.stray_burst, scope)
 
     def _charge(self, name: Hashable, rate_per_s: float, burst: float, scope: str) -> Refusal | None:
         wait_s = self._buckets.take(name, rate_per_s=rate_per_s, burst=burst, now=self._clock())

@@ -60,6 +60,7 @@ BODIES: Final[Mapping[str, Any]] = {
     "fail": {"fence": 7, "reason": "http_5xx", "detail": "503 Service Unavailable", "retry_after_s": 60},
     "release": {"fence": 7},
     "keep": {"key": "A" * 43 + "=", "created": 1_767_225_600, "expires": 1_767_312_000, "signature": "A" * 86 + "=="},
+    "robots_batch": {"origins": ["https://example.com", "https://example.org"]},
     "proxied_robots": {"origin": "https://example.com", "proxy": "http://proxy.example:3128"},
     "save_cookies": {
         "fence": 1,

@@ -9,29 +9,78 @@ the root contact arbitrary sites in bulk.
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
+from collections.abc import Collection
 from typing import Final
 
+from rendezvous.api.http.envelope import error_body
 from rendezvous.api.http.request import Call, Posted
 from rendezvous.api.resources import ApiServer
 from rendezvous.ledger.tasks.request_options import HoldsProxy
+from swarm.errors import MalformedInput
 from swarm.model import Reason, Refusal, RefusalCode
 from swarm.urls.canonical import canonical, host_of
 from swarm.web.transfer import origin_of
 from swarm.wire import ProxiedRobotsRequest, RobotsAnswer
+from swarm.wire.fetching import RobotsBatchRequest, RobotsBatchResponse
 
 #: Maximum retry delay sent to a worker. The ledger enforces the full delay.
 MAX_WAIT_S: Final = 60.0
+#: How long a slow site may delay the other results of its batch.
+_BATCH_WAIT_S: Final = 0.5
+#: Keeps a response within the size that workers accept.
+_MAX_BATCH_CHARS: Final = 1024 * 1024
 
 
 async def robots(server: ApiServer, call: Call) -> RobotsAnswer | Refusal:
     """Get the robots.txt rules that apply to the swarm's user agent on an origin."""
     origin = canonical(call.queries["origin"])
-    refusal = (
-        None if server.robots.get_cached(origin_of(origin)) else await _limit_unrelated_lookup(server, call, origin)
-    )
-    if refusal is not None:
-        return refusal
+    is_cached = server.robots.get_cached(origin_of(origin))
+    if not is_cached and (refusals := await _limit_unrelated_lookups(server, call, [origin])):
+        return refusals[origin]
     return await _apply_to_host(server, call, host_of(origin), await server.robots.rules(origin))
+
+
+async def robots_batch(server: ApiServer, call: Posted[RobotsBatchRequest]) -> RobotsBatchResponse | Refusal:
+    """Get the robots.txt rules of several origins. Those that are not ready within half a second are left out."""
+    uncached = set()
+    for origin in call.body.origins:
+        with contextlib.suppress(MalformedInput):  # reported by the lookup
+            if server.robots.needs_fetch(origin_of(canonical(origin))):
+                uncached.add(origin)
+    refusals = await _limit_unrelated_lookups(server, call, uncached)
+    results = await _look_up_ready(server, set(call.body.origins) - refusals.keys())
+    limiting = [origin for origin, result in results.items() if _may_limit_host(result)]
+    applied = await asyncio.gather(
+        *(_apply_to_host(server, call, host_of(origin), results[origin]) for origin in limiting)
+    )
+    results |= dict(zip(limiting, applied, strict=True)) | refusals
+    response, size_chars = RobotsBatchResponse(rules={}, errors={}), 0
+    for origin, result in results.items():
+        if isinstance(result, Refusal):
+            response.errors[origin] = error_body(result)
+        elif not size_chars or size_chars + len(result.rules) <= _MAX_BATCH_CHARS:
+            response.rules[origin] = result
+            size_chars += len(result.rules)
+    return response
+
+
+async def _look_up_ready(server: ApiServer, origins: Collection[str]) -> dict[str, RobotsAnswer | Refusal]:
+    """Return the results that arrive in time. The other fetches continue in the background."""
+    results: dict[str, RobotsAnswer | Refusal] = {}
+
+    async def look_up(origin: str) -> None:
+        results[origin] = await server.robots.rules(origin)
+
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(_BATCH_WAIT_S):
+            await asyncio.gather(*map(look_up, origins))
+    return results
+
+
+def _may_limit_host(result: RobotsAnswer | Refusal) -> bool:
+    return result.code is RefusalCode.ROBOTS_UNAVAILABLE if isinstance(result, Refusal) else bool(result.crawl_delay_s)
 
 
 async def proxied_robots(server: ApiServer, call: Posted[ProxiedRobotsRequest]) -> RobotsAnswer | Refusal:
@@ -39,9 +88,8 @@ async def proxied_robots(server: ApiServer, call: Posted[ProxiedRobotsRequest]) 
     origin, proxy, worker = canonical(call.body.origin), call.body.proxy, call.identity.worker
     if worker is None or not await server.ledger.call(HoldsProxy(worker=worker, proxy=proxy)):
         return Refusal(RefusalCode.FORBIDDEN, "this worker holds no task that uses this proxy")
-    refusal = await _limit_unrelated_lookup(server, call, origin)
-    if refusal is not None:
-        return refusal
+    if refusals := await _limit_unrelated_lookups(server, call, [origin]):
+        return refusals[origin]
     result = await server.robots.rules(origin, proxy=proxy)
     # All jobs share a host's rate limit, so only a response that the proxy cannot forge may change it.
     is_response = isinstance(result, RobotsAnswer) or (result.details or {}).get("reason") == Reason.HTTP_5XX
@@ -72,12 +120,14 @@ async def _granted_before_delay(server: ApiServer, call: Call, host: str) -> boo
     return worker is not None and await server.ledger.read(lambda reader: reader.predates_crawl_delay(worker, host))
 
 
-async def _limit_unrelated_lookup(server: ApiServer, call: Call, origin: str) -> Refusal | None:
-    """Apply the lookup rate limit unless the worker holds a task for this site."""
+async def _limit_unrelated_lookups(server: ApiServer, call: Call, origins: Collection[str]) -> dict[str, Refusal]:
+    """Apply the lookup rate limit to the origins where the worker holds no task, and return the rejections."""
     worker = call.identity.worker
-    domain = host_of(origin).removeprefix("www.")  # many domains redirect to or from www
-    if worker is not None and await server.ledger.read(
-        lambda reader: reader.holds_host(worker, domain) or reader.holds_host(worker, f"www.{domain}")
-    ):
-        return None
-    return server.limiter.charge_stray(call.identity.digest)
+    hosts = await server.ledger.read(lambda reader: reader.held_hosts(worker), brief=True) if worker and origins else []
+    domains = {host.removeprefix("www.") for host in hosts}  # many domains redirect to or from www
+    return {
+        origin: refusal
+        for origin in origins
+        if host_of(origin).removeprefix("www.") not in domains
+        and (refusal := server.limiter.charge_stray(call.identity.digest, held_hosts=len(domains)))
+    }

@@ -261,6 +261,18 @@ job_cookies = Table(
     Column("saved_at", Double, nullable=False),
 )
 
+#: The robots.txt rules for our user agent (``ledger.robots``).
+robots = Table(
+    "robots",
+    metadata,
+    #: Followed by a salted digest of the proxy's URL, if one was used.
+    Column("origin", String, primary_key=True),
+    Column("rules", Text, nullable=False),
+    Column("crawl_delay_s", Double),
+    Column("fetched_at", Double, nullable=False),
+    Index("robots_by_age", "fetched_at"),
+)
+
 #: Per-job statistics on extracted fields (``jobs.field_stats``).
 job_fields = Table(
     "job_fields",

@@ -1,12 +1,15 @@
-"""Tests for sites whose robots.txt is unavailable."""
+"""Tests for robots.txt lookups."""
 
 from __future__ import annotations
 
 import contextlib
 import gzip
+import threading
 from pathlib import Path
 
+from rendezvous.api.http.rate_limit import Limits, RateLimiter
 from swarm.wire import NewTask
+from tests.patience import TEST_TIMEOUT_S
 from tests.rendezvous.api_harness import Caller, running_api
 from tests.sites import Page, Site, head, open_site, reply
 
@@ -53,3 +56,44 @@ async def test_unavailable_robots_txt_holds_only_that_host(tmp_path: Path) -> No
             for expected, (task, *_) in tasks.items():
                 assert expected in (await api.operator.get(f"/v1/tasks/{task}/why")).data["message"]
     assert {tuple(site.paths) for site in broken.values()} == {("/robots.txt",)}
+
+
+async def test_batch_has_a_separate_outcome_for_each_origin(tmp_path: Path) -> None:
+    release = threading.Event()
+    pages: list[Page] = [
+        reply(b"User-agent: *\nDisallow: /private"),
+        reply(b"User-agent: *\nCrawl-delay: 5"),
+        reply(status=503),
+        lambda _: release.wait(TEST_TIMEOUT_S) and reply(),
+    ]
+    with contextlib.ExitStack() as stack:
+        good, delayed, broken, slow = (stack.enter_context(open_site({"/robots.txt": page})) for page in pages)
+        async with running_api(tmp_path, host_rate=0.0, allow_private=True) as api:
+            limiter = RateLimiter(Limits(stray_burst=1), clock=lambda: 0.0)
+            object.__setattr__(api.server, "limiter", limiter)
+            alice, carol = await api.worker("alice"), await api.requester("carol")
+            for site in (good, delayed, broken):
+                await submit(carol, site, 2)
+            await alice.poll(free=9, want=9)
+
+            async def look_up(*origins: str) -> dict[str, dict]:
+                return (await alice.post("/v1/robots/batch", {"origins": origins})).data
+
+            assert await look_up(slow.url) == {"rules": {}, "errors": {}}  # uses up the limit for unrelated sites
+            release.set()
+            unrelated = f"http://127.0.0.2:{good.port}"
+            origins, results = {good.url, delayed.url, broken.url, slow.url, unrelated, "nonsense"}, {}
+            while pending := origins - results.keys():
+                response = await look_up(*pending)
+                results |= response["rules"] | response["errors"]
+
+    assert "Disallow: /private" in results[good.url]["rules"]
+    assert (results[slow.url]["rules"], slow.paths) == ("", ["/robots.txt"])
+    assert results[broken.url]["details"]["held"] is True
+    codes = [results[origin]["code"] for origin in (delayed.url, unrelated, "nonsense")]
+    assert codes == ["host_busy", "rate_limited", "bad_url"]
+
+
+def test_limit_on_unrelated_lookups_grows_with_the_hosts_held() -> None:
+    limiter = RateLimiter(Limits(stray_burst=2), clock=lambda: 0.0)
+    assert [limiter.charge_stray(b"alice", held_hosts=64) for _ in range(20)].count(None) == 8

@@ -72,7 +72,7 @@ def test_migration_keeps_unscoped_session_on_its_worker(tmp_path: Path) -> None:
         old.execute("""UPDATE demands SET key = replace(key, '"owner":"carol",', '')""")
         old.execute("UPDATE contexts SET name = 'basket-7'")
         tables = "invited archive crawls crawl_names crawl_patterns job_requests job_samples job_fields field_warnings"
-        tables += " schedules schedule_parts schedule_runs refutations first_results job_cookies"
+        tables += " schedules schedule_parts schedule_runs refutations first_results job_cookies robots"
         for newer_object in (
             *(f"TABLE {table}" for table in tables.split()),
             "INDEX tasks_failed",

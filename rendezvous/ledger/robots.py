@@ -1,0 +1,69 @@
+"""The table of robots.txt rules. ``rendezvous.robots`` decides when they are fresh."""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from rendezvous.ledger.db.reading import Reader
+from rendezvous.ledger.db.writer import Sql
+from rendezvous.ledger.models.base import Operation, WorkerRef
+from rendezvous.ledger.state.transaction import Transaction
+
+__all__: list[str] = []
+
+#: Expired rules still show that a site's robots.txt was readable, which matters during an outage.
+RETENTION_S: Final = 7 * 86_400.0
+
+_SAVE: Final = Sql("""
+    INSERT INTO robots (origin, rules, crawl_delay_s, fetched_at) VALUES (:origin, :rules, :crawl_delay_s, :fetched_at)
+    ON CONFLICT (origin) DO UPDATE
+    SET rules = excluded.rules, crawl_delay_s = excluded.crawl_delay_s, fetched_at = excluded.fetched_at
+""")
+_DELETE_OLD: Final = Sql("""
+    DELETE FROM robots WHERE origin IN (
+        SELECT origin FROM robots WHERE fetched_at < :before ORDER BY fetched_at LIMIT 1000)
+""")
+
+
+class StoredRobots(NamedTuple):
+    """A row of the ``robots`` table."""
+
+    origin: str
+    rules: str
+    crawl_delay_s: float | None
+    fetched_at: float
+
+
+class SaveRobots(Operation[None], frozen=True, kw_only=True):
+    """An operation that saves the rules of distinct origins."""
+
+    rows: tuple[StoredRobots, ...]
+
+
+def save_robots(tx: Transaction, op: SaveRobots) -> None:
+    """Save rules, and delete a batch of old ones."""
+    tx.db.write(_SAVE, [row._asdict() for row in op.rows])
+    tx.db.write(_DELETE_OLD, [{"before": tx.now - RETENTION_S}])
+
+
+class RobotsReader(Reader):
+    """The queries for robots.txt lookups."""
+
+    def robots(self, origins: list[str], *, since: float) -> dict[str, StoredRobots]:
+        """Return the rules of those origins that were fetched at or after ``since``."""
+        sql = """
+            SELECT origin, rules, crawl_delay_s, fetched_at FROM robots
+            WHERE origin IN (SELECT value FROM json_each(:origins))
+        """
+        # Filtering by time in SQL would tempt a planner with stale statistics to scan the index by age.
+        rows = self._database.rows(sql, origins=origins)
+        return {row.origin: StoredRobots(*row) for row in rows if row.fetched_at >= since}
+
+    def held_hosts(self, worker: WorkerRef) -> list[str]:
+        """Return the hosts of a worker's active tasks."""
+        sql = """
+            SELECT (SELECT hosts.host FROM lanes JOIN hosts ON hosts.n = lanes.host WHERE lanes.n = tasks.lane) AS host
+            FROM tasks WHERE status = 'active'
+            AND worker = (SELECT n FROM workers WHERE address = :address AND instance = :instance)
+        """
+        return [row.host for row in self._database.rows(sql, address=worker.address, instance=worker.instance)]

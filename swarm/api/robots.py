@@ -1,0 +1,90 @@
+"""Batching of a worker's robots.txt lookups.
+
+A broad crawl needs the rules of hundreds of origins per second, and an API request costs more CPU than a page.
+"""
+
+from __future__ import annotations
+
+import math
+from http import HTTPStatus
+from typing import Final
+
+import attrs
+import trio
+
+from swarm.api.client import ApiClient
+from swarm.errors import ApiError, ApiUnreachable
+from swarm.wire.fetching import MAX_ROBOTS_ORIGINS, RobotsAnswer
+
+__all__: list[str] = []
+
+#: The time for the other tasks from the same poll to join a batch.
+_COLLECT_S: Final = 0.005
+_BATCH_INTERVAL_S: Final = 0.05
+#: Roots without the batch endpoint fetch no more files than this at once.
+_MAX_SINGLE_LOOKUPS: Final = 64
+
+
+@attrs.define
+class _Batch:
+    origins: set[str]
+    results: dict[str, RobotsAnswer | Exception] = attrs.field(factory=dict)
+    finished: trio.Event = attrs.field(factory=trio.Event)
+
+
+class RobotsClient:
+    """A client that combines concurrent lookups. The first caller of each batch sends it."""
+
+    def __init__(self, api: ApiClient) -> None:
+        self._api = api
+        self._open_batch: _Batch | None = None
+        self._sent_at = -math.inf
+        #: The session whose root has no batch endpoint. The next session may reach an upgraded root.
+        self._unsupported_session: int | None = None
+        self._single_lookups = trio.Semaphore(_MAX_SINGLE_LOOKUPS)
+
+    async def get_rules(self, origin: str) -> RobotsAnswer:
+        """Return an origin's rules, like ``ApiClient.robots``. The caller must set a timeout."""
+        while self._unsupported_session != self._api.sessions:
+            batch = self._open_batch
+            if batch is None or len(batch.origins) >= MAX_ROBOTS_ORIGINS:
+                batch = _Batch({origin})
+                await self._run(batch)
+            else:
+                batch.origins.add(origin)
+                await batch.finished.wait()
+            # There is no result if the root is still fetching the file, or if the sender was cancelled.
+            result = batch.results.get(origin)
+            if isinstance(result, Exception):
+                raise result
+            if result is not None:
+                return result
+        async with self._single_lookups:
+            return await self._api.robots(origin)
+
+    async def _run(self, batch: _Batch) -> None:
+        try:
+            await self._collect(batch)
+            response = await self._api.robots_batch(tuple(batch.origins))
+        except (ApiError, ApiUnreachable) as exc:
+            if isinstance(exc, ApiError) and exc.status == HTTPStatus.NOT_FOUND:
+                self._unsupported_session = self._api.sessions
+            else:
+                batch.results.update(dict.fromkeys(batch.origins, exc))
+        else:
+            batch.results.update(response.rules)
+            for origin, error in response.errors.items():
+                batch.results[origin] = ApiError(
+                    error.code, error.message, status=200, retry_after_s=error.retry_after_s, details=error.details
+                )
+        finally:
+            batch.finished.set()
+
+    async def _collect(self, batch: _Batch) -> None:
+        self._open_batch = batch
+        try:
+            await trio.sleep_until(max(trio.current_time() + _COLLECT_S, self._sent_at + _BATCH_INTERVAL_S))
+            self._sent_at = trio.current_time()
+        finally:
+            if self._open_batch is batch:
+                self._open_batch = None
