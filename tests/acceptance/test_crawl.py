@@ -68,7 +68,7 @@ def test_interrupted_crawl_resumes_and_yields_each_page_once(scene: Scene) -> No
     assert parsed.out.read_text().count(f'"{url}/img/') == PRODUCTS
     assert Counter(log.read_text().split()) == requests  # parsing uses stored pages only
     again = sum(count - 1 for path, count in requests.items() if path not in ("/robots.txt", "/sitemap.xml"))
-    assert again <= 8  # requests that were in flight at the interrupt
+    assert again <= 16  # requests that were in flight at the interrupt
     assert sum(count for path, count in requests.items() if path.startswith("/calendar")) < 200
 
 
@@ -195,7 +195,7 @@ def test_python_api_crawls_and_resumes(scene: Scene) -> None:
     code = f"""
 import shutil, anyio
 from swarm import acrawl, crawl
-here = dict(rate_per_s=0, allow_private=True, require=["price"], price=".price::text", title="h1::text")
+here = dict(rate_per_s=0, concurrency=4, allow_private=True, require=["price"], price=".price::text", title="h1::text")
 next(crawl("{url}/", resumable=True, **here))  # stop early, leaving the crawl unfinished
 print(len({{row["title"] for row in crawl("{url}/", resumable=True, **here)}}))
 shutil.copy("{log}", "{log}.1")

@@ -33,7 +33,9 @@ def _submit(root: Root, *tasks: dict[str, Any]) -> tuple[str, list[str]]:
 
 def test_operator_can_pause_quarantine_revoke_and_fail(scene: Scene) -> None:
     root = scene.root("--host-rate", "0", "--p2p", "off")
-    alice, bob = scene.workers(root, names=("alice", "bob"), env=install(scene.directory / "plugins", HELD))
+    alice, bob = scene.workers(
+        root, "--slots", "8", names=("alice", "bob"), env=install(scene.directory / "plugins", HELD)
+    )
 
     # Pause: no tasks are granted, and `swarm why` shows the author, time and reason.
     _root(root, "pause", "--why", "the network is being repaired")

@@ -13,7 +13,7 @@ from typing import Final
 
 import attrs
 
-from swarm.model import TaskId
+from swarm.model import Reason, TaskId
 from swarm.protocol.poll import Done, Failed, Held, Released, Renewed
 from swarm.wire import MAX_SLOTS
 from swarm.worker.leasing.effects import Effect, Entry, Settled, Shelved, Stop, StopReason, Verdict
@@ -67,6 +67,8 @@ class Lease:
     has_fetched: bool = False
     host: str | None = None
     is_paid: bool = False
+    #: The site asked for a pause, or the swarm was paused, while the task was waiting. It must send no request.
+    is_withdrawn: bool = False
     renew_at: float = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -200,7 +202,13 @@ class LeaseTable:
             return False
         self._set_stage(lease, Stage.REPORTING)
         self._reports.add(entry, now)
+        if isinstance(entry, Failed) and (entry.reason == Reason.BLOCKED or entry.retry_after_s is not None):
+            self._withdraw_waiting(other for other in self._leases.values() if other.host == lease.host)
         return True
+
+    def _withdraw_waiting(self, leases: Iterable[Lease]) -> None:
+        for lease in leases:
+            lease.is_withdrawn |= lease.stage is Stage.WAITING
 
     # Recovery after a restart
 
@@ -278,12 +286,14 @@ class LeaseTable:
         return max(0.0, min(deadlines, default=math.inf) - now)
 
     def check_before_fetch(self, fence: int, now: float) -> list[Effect]:
-        """Check a lease before a request to a site, and stop the execution if it has expired."""
+        """Check a lease before a request to a site, and stop the execution if it has expired or was withdrawn."""
         lease = self._leases.get(fence)
         if lease is None:
             return []
         if now >= lease.ends_at:
             return [self._release(lease, now, StopReason.UNANSWERED)]
+        if lease.is_withdrawn:
+            return [self._release(lease, now, StopReason.NOT_STARTED)]
         lease.has_fetched = True
         return []
 

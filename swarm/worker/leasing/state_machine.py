@@ -208,6 +208,8 @@ class StateMachine(LeaseTable):
         """Record that the swarm is paused, or resumed if ``reason`` is None."""
         if self.paused is not None and reason is None:
             self._poll_soon = True
+        if reason is not None:
+            self._withdraw_waiting(self._leases.values())
         self._throttle.paused = reason
 
     def hold(self, reason: str, *, until: float = math.inf) -> None:
@@ -329,15 +331,18 @@ class StateMachine(LeaseTable):
         want = wanted if self.want_limit is None else min(wanted, self.want_limit)
         # Offers cost the root a lookup each, and most of a large batch would exceed the per-host limits.
         max_offers = min(wanted, SAFE_SLOTS) if want and not self.concurrency.slots else wanted
+        offers, free = self.offers.take(now, limit=max_offers), self._advertised_capacity(now)
+        if want and wanted < free:  # the root grants offers in addition to ``want``
+            want = max(1, want - len(offers))
         reported = {report.entry.fence for report in reports}
         held = (lease for lease in self._leases.values() if lease.fence not in reported)
         self._poll_number += 1
         request = PollRequest(
             boot=self.boot,
             n=self._poll_number,
-            free=self._advertised_capacity(now),
+            free=free,
             want=want,
-            offers=self.offers.take(now, limit=max_offers),
+            offers=offers,
             held=tuple(self._held_entries(now, exclude=reported)),
             done=tuple(report.entry for report in reports if isinstance(report.entry, Done)),
             failed=tuple(report.entry for report in reports if isinstance(report.entry, Failed)),

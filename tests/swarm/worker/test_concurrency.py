@@ -15,7 +15,7 @@ from trio.testing import MockClock
 
 from rendezvous.policy.claim_limits import is_host_full
 from swarm.executors.registry import load_executors
-from swarm.protocol.poll import Grant, HostTerms, Outcome, PollRejected, PollRequest, PollResponse, Stats
+from swarm.protocol.poll import Failed, Grant, HostTerms, Outcome, PollRejected, PollRequest, PollResponse, Stats
 from swarm.wire import ErrorBody, Hello
 from swarm.worker.embed import FunctionExecutor
 from swarm.worker.leasing.concurrency import Concurrency, resolve_concurrency
@@ -236,3 +236,14 @@ def test_offers_are_kept_only_while_the_root_grants_nothing_else(via: str, remai
     machine.next_poll(0.0)
     machine.handle_response(PollResponse(1, grants=(msgspec.structs.replace(grant(1), via=via),)), 0.0)
     assert len(machine.offers) == remaining
+
+
+@pytest.mark.parametrize("is_paused", [False, True])
+def test_waiting_tasks_are_released_after_a_rate_limit_response_or_a_pause(is_paused: bool) -> None:
+    machine = StateMachine(boot="boot", hello=Hello(version="1", kinds={}), instance="alice", now=0.0)
+    grants = [msgspec.structs.replace(grant(fence), host=HostTerms(host)) for fence, host in enumerate("aab", 1)]
+    machine.next_poll(0.0)
+    machine.handle_response(PollResponse(1, grants=tuple(grants)), 0.0)
+    machine.report(Failed(task_id(1), 1, "blocked", retry_after_s=5.0), 0.0)
+    machine.pause("maintenance" if is_paused else None)
+    assert [bool(machine.check_before_fetch(fence, 0.0)) for fence in (2, 3)] == [True, is_paused]
