@@ -14,6 +14,8 @@ MAX_ROBOTS_ORIGINS: Final = 256
 MAX_COOKIES: Final = 180
 #: Longer than any job. Also the lifetime of a session cookie.
 MAX_COOKIE_AGE_S: Final = 365 * 86_400
+#: Any short string, because an invalid origin gets its own error instead of failing its batch.
+_Origin = Annotated[str, Meta(max_length=512)]
 #: Header characters other than the semicolon.
 _CookieText = Annotated[str, Meta(max_length=4_096, pattern=r"^[\t\x20-\x3a\x3c-\x7e\x80-\xff]*$(?!\n)")]
 
@@ -95,7 +97,7 @@ class RobotsAnswer(Response, frozen=True):
 class RobotsBatchRequest(Request, frozen=True):
     """A worker's request for the robots.txt rules of several origins."""
 
-    origins: Annotated[tuple[Url, ...], Meta(min_length=1, max_length=MAX_ROBOTS_ORIGINS)]
+    origins: Annotated[tuple[_Origin, ...], Meta(min_length=1, max_length=MAX_ROBOTS_ORIGINS)]
 
 
 class RobotsBatchResponse(Response, frozen=True):
