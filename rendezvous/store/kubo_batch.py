@@ -39,15 +39,16 @@ class Batch(NamedTuple):
     put_at: float
 
 
-def with_codec(cid: Cid, codec: Codec) -> Cid:
-    """Return the CID with the same hash and the given codec."""
-    return format_cid(codec, parse_cid(cid).digest)
+def to_raw_cid(cid: Cid) -> Cid:
+    """Return the raw CID with the same hash."""
+    parsed = parse_cid(cid)
+    return cid if parsed.codec is Codec.RAW else format_cid(Codec.RAW, parsed.digest)
 
 
 def encode_batch(batch: Batch) -> bytes:
     """Encode a batch with a random suffix, so that a write never shares a pin that a sweep is about to remove."""
     links = (
-        encode_field(LINK_HASH, cid_bytes(with_codec(cid, Codec.RAW)))
+        encode_field(LINK_HASH, cid_bytes(to_raw_cid(cid)))
         + encode_field(LINK_NAME, cid.encode())
         + encode_field(LINK_TOTAL, size_bytes)
         for cid, size_bytes in sorted(batch.sizes.items())

@@ -11,9 +11,9 @@ from typing import Final
 import aiohttp
 import orjson
 
-from rendezvous.store.kubo_batch import Batch, encode_batch, with_codec
+from rendezvous.store.kubo_batch import Batch, encode_batch, to_raw_cid
 from swarm.content.car import CAR_TYPE, encode_car
-from swarm.content.cid import MAX_BLOCK_BYTES, Codec, dag_pb_cid, parse_cid
+from swarm.content.cid import MAX_BLOCK_BYTES, dag_pb_cid, parse_cid
 from swarm.errors import IpfsUnreachable, StoreFull
 from swarm.model import Cid
 from swarm.net.error_text import reason_of
@@ -112,7 +112,7 @@ class KuboClient:
         """
         delimiter = secrets.token_bytes(16)
         delimiter_cid = "b" + base64.b32encode(INLINE_CID_PREFIX + delimiter).decode().lower()
-        paths = [path for cid in cids for path in (with_codec(cid, Codec.RAW), delimiter_cid)]
+        paths = [path for cid in cids for path in (to_raw_cid(cid), delimiter_cid)]
         try:
             async with self._post("cat", {"arg": paths}) as response:
                 body = await self._read_body(response, len(cids) * (MAX_BLOCK_BYTES + len(delimiter)))

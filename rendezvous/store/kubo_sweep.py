@@ -17,9 +17,9 @@ from typing import Final
 
 import structlog
 
-from rendezvous.store.kubo_batch import Batch, decode_batch, with_codec
+from rendezvous.store.kubo_batch import Batch, decode_batch, to_raw_cid
 from rendezvous.store.kubo_client import KuboClient
-from swarm.content.cid import Codec, dag_pb_cid, is_raw
+from swarm.content.cid import dag_pb_cid, is_raw
 from swarm.errors import ConfigurationError
 from swarm.model import Cid
 
@@ -139,7 +139,7 @@ class _Sweep:
         # block/rm checks the pins of one CID. Batches pin the raw CID, while other applications pin the original.
         if not is_raw(cid) and await self._client.is_pinned(cid):
             return False
-        return await self._client.remove(with_codec(cid, Codec.RAW))
+        return await self._client.remove(to_raw_cid(cid))
 
     async def _read_batch(self, pin: Cid) -> Batch | None:
         node = await self._client.read_block(pin)
