@@ -44,4 +44,4 @@ def measure(command: list[str | Path], site: Site, home: Path) -> Run:
         sys.exit(f"error: {home.name} exported {pages} of {site.pages} pages\n{result.stderr[-2000:]}")
     disk_mb = sum(path.stat().st_blocks for path in home.rglob("*")) * 512 / 1e6
     counters = site.take_counters()
-    return Run(seconds, cpu_s / pages * 1e3, disk_mb, counters["connections"], counters["max_in_flight"])
+    return Run(seconds, cpu_s / pages * 1e3, disk_mb, counters.get("connections", 0), counters["max_in_flight"])
