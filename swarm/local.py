@@ -89,9 +89,7 @@ class LocalClient(Client):
         Raises:
             SwarmError: The root or a worker has exited.
         """
-        if self._programs.any_exited:
-            hint = f"see the logs in {data_directory(os.environ)}; rerun this command to resume"
-            raise SwarmError("the local swarm stopped unexpectedly", hint=hint)
+        _check_running(self._programs)
         view = super().job(job)
         awaits_repair = any(warning.is_paused for warning in view.warnings)
         if self.join_link is not None and job not in self._unfinished and not awaits_repair:
@@ -178,11 +176,17 @@ def open_local(settings: LocalSettings, environment: Mapping[str, str]) -> Local
             with suppress(BrokenPipeError), cast(IO[bytes], worker.stdin) as stdin:  # the worker may have exited
                 stdin.write(f"{link}\n".encode())
         if settings.workers:
-            _wait_for_workers(client, settings.workers)
+            _wait_for_workers(client, programs, settings.workers)
         return client
     except BaseException:
         programs.stop()
         raise
+
+
+def _check_running(programs: ChildProcesses) -> None:
+    if programs.any_exited:
+        hint = f"see the logs in {data_directory(os.environ)}; rerun this command to resume"
+        raise SwarmError("the local swarm stopped unexpectedly", hint=hint)
 
 
 def _preload(*modules: str) -> None:
@@ -232,12 +236,13 @@ def _wait_until_ready(ready: Path, root: Child, log: Path) -> dict[str, Any]:
     raise SwarmError(f"the local swarm did not start within {START_TIMEOUT_S:.0f} s", hint=f"see {log}")
 
 
-def _wait_for_workers(client: LocalClient, workers: int) -> None:
+def _wait_for_workers(client: LocalClient, programs: ChildProcesses, workers: int) -> None:
     """Wait for the workers' sessions, to avoid a "no workers" warning. The root also lists workers of past runs."""
     deadline = time.monotonic() + START_TIMEOUT_S
     while time.monotonic() < deadline:
         if sum(1 for worker in client.workers() if worker.get("session") and worker.get("kinds")) >= workers:
             return
+        _check_running(programs)
         time.sleep(2 * POLL_INTERVAL_S)
 
 

@@ -156,5 +156,8 @@ def _run_forked(command: list[str], environment: dict[str, str], *, stdin: int, 
 
 
 def _exit_with_parent() -> None:
-    """Ask Linux to send SIGTERM when the parent exits, for any reason."""
-    ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGTERM)
+    """Ask Linux to kill this process when the parent exits, for any reason.
+
+    Both programs are crash-safe. A graceful stop would keep their directories locked while the user reruns the command.
+    """
+    ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
