@@ -57,7 +57,7 @@ async def notify_former_root(former: str | None, publisher: SettingsPublisher) -
     if former is None or former in publisher.root_urls() or _is_test_restore(publisher.root_urls()[0], former):
         return
     timeout = aiohttp.ClientTimeout(total=TIMEOUT_S)
-    async with open_session(former, timeout) as http:
+    async with open_session(timeout) as http:
         while (age_s := time.time() - publisher.charter.term) < NOTIFY_PERIOD_S:
             with contextlib.suppress(aiohttp.ClientError, TimeoutError, OSError, ValueError):
                 body, headers = encode(publisher.signed()), {"Content-Type": "application/json"}

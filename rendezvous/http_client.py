@@ -12,13 +12,12 @@ if TYPE_CHECKING:
     import aiohttp
 
 
-def open_session(url: str, timeout: aiohttp.ClientTimeout, *, keepalive_s: float = 15.0) -> aiohttp.ClientSession:
-    """Create a session for the service at ``url``. CA certificates are loaded only if it uses HTTPS."""
+def open_session(timeout: aiohttp.ClientTimeout, *, keepalive_s: float = 15.0) -> aiohttp.ClientSession:
+    """Create a session that loads CA certificates on its first HTTPS request."""
     import aiohttp
 
-    tls = url.lower().startswith("http:") or trust_certificates()
     return aiohttp.ClientSession(
-        timeout=timeout, connector=aiohttp.TCPConnector(ssl=tls, keepalive_timeout=keepalive_s)
+        timeout=timeout, connector=aiohttp.TCPConnector(ssl=trust_certificates(), keepalive_timeout=keepalive_s)
     )
 
 

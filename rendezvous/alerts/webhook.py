@@ -134,7 +134,7 @@ class Webhook:
     async def run(self) -> None:
         """Deliver messages until cancelled."""
         timeout = aiohttp.ClientTimeout(total=TIMEOUT_S)
-        async with open_session(self._url, timeout) as http:
+        async with open_session(timeout) as http:
             while True:
                 while self._queue:
                     await self._deliver(http, self._queue.popleft())

@@ -163,5 +163,5 @@ class Rpc:
 async def open_rpc(url: str, *, timeout_s: float = TIMEOUT_S) -> AsyncIterator[Rpc]:
     """Open a client for the node at ``url``, and close its connections on exit."""
     timeout = aiohttp.ClientTimeout(total=timeout_s)
-    async with open_session(url, timeout, keepalive_s=IDLE_S) as session:
+    async with open_session(timeout, keepalive_s=IDLE_S) as session:
         yield Rpc(url, session)

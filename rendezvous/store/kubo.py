@@ -74,7 +74,7 @@ async def open_kubo_store(
         IpfsUnreachable: Kubo did not respond.
     """
     url = rpc_url(multiaddr)
-    async with open_session(url, aiohttp.ClientTimeout(total=timeout_s)) as session:
+    async with open_session(aiohttp.ClientTimeout(total=timeout_s)) as session:
         store = KuboStore(session, url, address=multiaddr, inline=inline, clock=clock)
         await store.check()
         yield store

@@ -16,7 +16,7 @@ import_aiohttp()
 import aiohttp
 
 async def get(url):
-    async with open_session(url, aiohttp.ClientTimeout(60)) as session, session.get(url) as response:
+    async with open_session(aiohttp.ClientTimeout(60)) as session, session.get(url) as response:
         print(await response.text())
 
 asyncio.run(get(sys.argv[1]))
