@@ -20,7 +20,7 @@ __all__: list[str] = []
 #: Well below the time after which NAT gateways silently drop a connection.
 IDLE_TIMEOUT_S: Final = 15.0
 #: An idle TLS connection takes about 40 kB.
-MAX_IDLE: Final = 512
+MAX_IDLE: Final = 1_024
 #: A new connection that is not served within this time may be queued behind our other connections. If the site is
 #: merely slow, keep-alive saves little.
 STARVED_AFTER_S: Final = 5.0
