@@ -1,7 +1,8 @@
 """The benchmark's web server: the PostgreSQL manual on every loopback address, with a fixed response delay.
 
-Usage: python -m scripts.bench.crawling.server DELAY_S [PEM_FILE]
+Usage: python -m scripts.bench.crawling.server DELAY_S DIRECTORY
 
+If DIRECTORY has ``HOST.pem`` files, it serves HTTPS on those hosts instead.
 It prints its port. For each line on stdin, it prints its counters as JSON and resets them.
 """
 
@@ -59,20 +60,25 @@ class Connection(asyncio.Protocol):
         self._transport.write(head + body)
 
 
-async def serve(delay_s: float, pem_file: str | None = None) -> None:
-    tls = None
-    if pem_file:
-        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        tls.load_cert_chain(pem_file)
-    listener = socket.socket()
-    listener.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, b"lo")
-    listener.bind(("", 0))
-    await asyncio.get_running_loop().create_server(lambda: Connection(delay_s), sock=listener, ssl=tls, backlog=4096)
-    print(listener.getsockname()[1], flush=True)
+async def serve(delay_s: float, pem_files: list[Path]) -> None:
+    port = 0
+    for pem_file in pem_files or [None]:
+        tls = None
+        if pem_file:
+            tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+            tls.load_cert_chain(pem_file)
+        listener = socket.socket()
+        listener.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, b"lo")
+        listener.bind((pem_file.stem if pem_file else "", port))
+        port = listener.getsockname()[1]
+        await asyncio.get_running_loop().create_server(
+            lambda: Connection(delay_s), sock=listener, ssl=tls, backlog=4096
+        )
+    print(port, flush=True)
     while await asyncio.to_thread(sys.stdin.readline):
         print(json.dumps(counters), flush=True)
         counters.clear()
 
 
 if __name__ == "__main__":
-    uvloop.run(serve(float(sys.argv[1]), *sys.argv[2:]))
+    uvloop.run(serve(float(sys.argv[1]), list(Path(sys.argv[2]).glob("*.pem"))))

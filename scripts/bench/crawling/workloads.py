@@ -7,11 +7,16 @@ import json
 import subprocess
 import sys
 from collections.abc import Iterator
+from datetime import UTC, datetime, timedelta
 from ipaddress import ip_address
 from itertools import cycle, islice
 from pathlib import Path
 
 import attrs
+from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from scripts.bench.crawling.server import MANUAL
 from scripts.dev.in_venv import ROOT
@@ -73,8 +78,8 @@ def serve(workload: Workload, scheme: str, directory: Path) -> Iterator[Site]:
     if not names:
         sys.exit(f"error: {MANUAL} is missing\n       install Debian's postgresql-doc-15")
     hosts = [str(ip_address("127.1.0.1") + number) for number in range(workload.hosts)]
-    ca_file = create_certificate(hosts, directory) if scheme == "https" else None
-    command = [sys.executable, "-m", "scripts.bench.crawling.server", str(workload.delay_s), *filter(None, [ca_file])]
+    ca_file = create_certificates(hosts, directory) if scheme == "https" else None
+    command = [sys.executable, "-m", "scripts.bench.crawling.server", str(workload.delay_s), directory]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, cwd=ROOT) as process:
         port = int(process.stdout.readline())
         paths = [f"{number}/{name}" for number, name in enumerate(islice(cycle(names), workload.listed))]
@@ -82,11 +87,21 @@ def serve(workload: Workload, scheme: str, directory: Path) -> Iterator[Site]:
         yield Site(workload=workload, urls=urls, pages=workload.listed or len(names), ca_file=ca_file, process=process)
 
 
-def create_certificate(hosts: list[str], directory: Path) -> Path:
-    """Write a self-signed certificate for all hosts, with its key."""
-    path = directory / "site.pem"
-    names = ",".join(f"IP:{host}" for host in hosts)
-    command = ["openssl", "req", "-x509", "-nodes", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256"]
-    command += ["-subj", "/CN=site", "-addext", f"subjectAltName={names}", "-keyout", "-"]
-    path.write_bytes(subprocess.run(command, check=True, capture_output=True).stdout)
-    return path
+def create_certificates(hosts: list[str], directory: Path) -> Path:
+    """Write a certificate and key to ``HOST.pem`` for each host, and return the file of their CA."""
+    key, now = ec.generate_private_key(ec.SECP256R1()), datetime.now(UTC)
+    key_pem = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
+
+    def issue(name: str, extension: x509.ExtensionType) -> bytes:
+        issuer, subject = (x509.Name.from_rfc4514_string(f"CN={text}") for text in ("CA", name))
+        builder = x509.CertificateBuilder(
+            issuer, subject, key.public_key(), x509.random_serial_number(), now, now + timedelta(days=1)
+        )
+        return builder.add_extension(extension, critical=False).sign(key, SHA256()).public_bytes(Encoding.PEM)
+
+    for host in hosts:
+        names = x509.SubjectAlternativeName([x509.IPAddress(ip_address(host))])
+        (directory / f"{host}.pem").write_bytes(issue(host, names) + key_pem)
+    ca_file = directory / "ca.crt"
+    ca_file.write_bytes(issue("CA", x509.BasicConstraints(ca=True, path_length=None)))
+    return ca_file
