@@ -7,8 +7,8 @@ from typing import Final
 from swarm.model import Refusal, RefusalCode
 from swarm.protocol.poll import ClaimLimits
 
-#: A task for a host that the worker is connected to ranks as if it were this much older. This is far less than one
-#: priority level.
+#: A task for a host to which the worker has an idle connection ranks as if it were this much older. This is far less
+#: than one priority level.
 CONNECTED_BONUS_S: Final = 5.0
 
 

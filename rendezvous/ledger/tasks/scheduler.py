@@ -95,8 +95,6 @@ class _QueueCursor:
     host: HostState
     requirements_n: int
     loaded: list[tuple[float, int]]
-    #: Subtracted from the ranks in the heap.
-    bonus_s: float
     consumed: int = 1
     exhausted: bool = False
 
@@ -429,8 +427,12 @@ class ReadyTasks:
         heap = self._heaps[requirements] = []
         for queue_n, rank, seq, *columns in rows:
             host = self._tx.hosts.cache_row(columns)
-            bonus_s = CONNECTED_BONUS_S if host.host in self._connected else 0.0
-            self._queues[queue_n] = _QueueCursor(queue_n, host, requirements, [(rank, seq)], bonus_s)
+            # Only one task can reuse an idle connection. More would each open their own.
+            is_idle = host.host in self._connected and not any(
+                claimant.held_by_host[host.n] for claimant in self._claimants.values()
+            )
+            bonus_s = CONNECTED_BONUS_S if is_idle else 0.0
+            self._queues[queue_n] = _QueueCursor(queue_n, host, requirements, [(rank, seq)])
             heap.append((rank - bonus_s, seq, queue_n))
         heapq.heapify(heap)
         self._prefetch_for_parking(seq for _, seq, _ in heap)
@@ -442,7 +444,7 @@ class ReadyTasks:
         if queue.consumed < len(queue.loaded):
             rank, seq = queue.loaded[queue.consumed]
             queue.consumed += 1
-            heapq.heappush(heap, (rank - queue.bonus_s, seq, queue.n))
+            heapq.heappush(heap, (rank, seq, queue.n))
 
     def _load_more(self, heap: list[_HeapEntry], first: _QueueCursor) -> None:
         """Read further into a queue, and in the same statement into those that may need it next."""

@@ -53,6 +53,13 @@ def test_connected_host_is_preferred_within_a_priority(world: World) -> None:
     assert not result.at_limit
 
 
+def test_only_one_task_is_preferred_per_idle_connection(world: World) -> None:
+    world.submit(*(new_task(host=host) for host in "abccc"))
+    facts = limited(hosts={"c": 9})
+    polls = [world.poll(ALICE, facts=facts, want=2) for _ in range(2)]
+    assert [grant.host for poll in polls for grant in poll.granted] == ["c", "a", "b", "c"]
+
+
 def test_large_claim_keeps_the_order_across_uneven_hosts(world: World) -> None:
     rng = random.Random(1)
     tasks = world.submit(*(new_task(host=f"host-{int(rng.paretovariate(0.5))}") for _ in range(300)))
