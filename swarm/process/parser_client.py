@@ -25,7 +25,7 @@ from swarm.process.frames import LENGTHS, encode_frame
 PARSE_TIMEOUT_S: Final = 20.0
 #: Requests that are pipelined behind a page this slow are moved to another process.
 SLOW_PAGE_S: Final = 2.0
-MAX_PIPELINED: Final = 16
+MAX_PIPELINED: Final = 64
 #: A process rarely returns memory to the system, so it is retired once it holds this much. A new one uses 45 MB.
 MAX_RESIDENT_BYTES: Final = 160 * 1024 * 1024
 MEMORY_CHECK_BYTES: Final = 1024 * 1024

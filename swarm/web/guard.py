@@ -8,6 +8,7 @@ DNS rebinding.
 
 from __future__ import annotations
 
+import functools
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
 from typing import Final
 
@@ -65,6 +66,7 @@ _NAT64: Final = IPv6Network("64:ff9b::/96")
 _ISATAP_INTERFACES: Final = (0x0000_5EFE, 0x0200_5EFE)
 
 
+@functools.lru_cache(maxsize=1_024)
 def why_refused(address: str) -> str | None:
     """Classify a non-public address.
 
@@ -155,5 +157,4 @@ class Guard:
         return addresses
 
     def _is_allowed(self, address: str) -> bool:
-        ip = ip_address(address)
-        return any(ip in ip_network(text) for text in self.allow_networks)
+        return any(ip_address(address) in ip_network(text) for text in self.allow_networks)

@@ -7,6 +7,7 @@ doubles the wait.
 from __future__ import annotations
 
 import enum
+import functools
 import ipaddress
 from typing import Final
 
@@ -42,6 +43,7 @@ class NetworkStatus(enum.Enum):
     SUSPECT = enum.auto()
 
 
+@functools.lru_cache(maxsize=1_024)
 def host_group(host: str) -> str:
     """Return a key that groups related hosts: the IP address, or the last two labels of the name."""
     name = host.rpartition(":")[0] if host.count(":") == 1 else host
