@@ -54,10 +54,10 @@ def test_connected_host_is_preferred_within_a_priority(world: World) -> None:
 
 
 def test_only_one_task_is_preferred_per_idle_connection(world: World) -> None:
-    world.submit(*(new_task(host=host) for host in "abccc"))
+    a, b, first, second, _ = world.submit(*(new_task(host=host) for host in "abccc"))
     facts = limited(hosts={"c": 9})
-    polls = [world.poll(ALICE, facts=facts, want=2) for _ in range(2)]
-    assert [grant.host for poll in polls for grant in poll.granted] == ["c", "a", "b", "c"]
+    assert [lease.task for lease in world.claim(ALICE, 2, facts=facts)] == [first, a]
+    assert [lease.task for lease in world.claim(ALICE, 2, facts=facts)] == [b, second]
 
 
 def test_large_claim_keeps_the_order_across_uneven_hosts(world: World) -> None:
