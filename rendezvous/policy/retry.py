@@ -36,6 +36,9 @@ UNREACHABLE_REASONS: Final = frozenset({Reason.DNS, Reason.CONNECT})
 PASSED_OVER_S: Final = 600.0
 #: This many worker restarts are not blamed on a task, because machines also reboot for unrelated reasons.
 FORGIVEN_RESTARTS: Final = 1
+#: Suspects run one at a time, which is too slow for the hundreds of tasks that a killed worker may hold. If a restart
+#: interrupts more tasks than this, it is ignored for those that have never lost a worker before.
+MAX_NEW_SUSPECTS: Final = 16
 
 
 @attrs.frozen(kw_only=True)
@@ -108,8 +111,8 @@ def is_suspect(*, losses: int, restarts: int, attempts: int, max_attempts: int) 
     """Return whether a task is suspected of crashing its workers.
 
     A worker never holds two suspects at once, so the next crash identifies the culprit without costing the other
-    suspects an attempt. After a restart, every task that the worker held is a suspect. An expired lease usually means a
-    network problem, so it makes a task a suspect only for its last attempt.
+    suspects an attempt. After a restart, every task that the worker held is a suspect (but see ``MAX_NEW_SUSPECTS``).
+    An expired lease usually means a network problem, so it makes a task a suspect only for its last attempt.
 
     Args:
         losses: the number of times that the task lost its worker, including restarts.

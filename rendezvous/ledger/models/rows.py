@@ -27,12 +27,14 @@ class Loss:
         at: the ledger time of the loss.
         restarted: True if the worker restarted, and False if the lease expired.
         boot: the boot ID that held the lease, if recorded.
+        is_ignored: True if the loss does not count against the task (see ``retry.MAX_NEW_SUSPECTS``).
     """
 
     worker: int
     at: float
     restarted: bool = False
     boot: str | None = None
+    is_ignored: bool = False
 
 
 class TaskRow(msgspec.Struct, gc=False):
@@ -99,7 +101,7 @@ class TaskRow(msgspec.Struct, gc=False):
         return [] if self.lost is None else [Loss(*entry) for entry in orjson.loads(self.lost)]
 
     def add_loss(self, loss: Loss) -> None:
-        entry = [loss.worker, loss.at, loss.restarted, loss.boot]
+        entry = [loss.worker, loss.at, loss.restarted, loss.boot, loss.is_ignored]
         self.lost = orjson.dumps([*orjson.loads(self.lost or "[]"), entry]).decode()
 
 

@@ -14,7 +14,14 @@ from rendezvous.ledger.models.rows import Loss, TaskRow
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.quarantine import record_lost_lease
 from rendezvous.policy.order import rank
-from rendezvous.policy.retry import PASSED_OVER_S, UNREACHABLE_REASONS, counts_restart, is_suspect, retry_delay_s
+from rendezvous.policy.retry import (
+    MAX_NEW_SUSPECTS,
+    PASSED_OVER_S,
+    UNREACHABLE_REASONS,
+    counts_restart,
+    is_suspect,
+    retry_delay_s,
+)
 from swarm.model import Actor, Reason, Status, Transition
 
 __all__ = ["expire", "expire_lease", "fail", "handle_worker_restart", "reconsider_passed_over", "release_task"]
@@ -128,15 +135,18 @@ def expire_lease(tx: Transaction, row: TaskRow) -> None:
     tx.transition(row, Transition.EXPIRE_LEASE, Status.PENDING, Actor.LEDGER, reason=Reason.WORKER_LOST)
 
 
-def handle_worker_restart(tx: Transaction, row: TaskRow) -> None:
+def handle_worker_restart(tx: Transaction, row: TaskRow, *, interrupted: int = 1) -> None:
     """Handle a worker that restarted without releasing the task, which means that it crashed.
 
     The task's first such crash is free. Each further one, on any worker, is treated like an expired lease. A task that
     kills its workers therefore fails eventually, even if they restart before their leases expire.
+
+    ``interrupted`` is the number of tasks that the worker lost in this restart.
     """
     if row.worker is None:
         return
-    row.add_loss(Loss(row.worker, tx.now, restarted=True, boot=row.boot))
+    is_ignored = interrupted > MAX_NEW_SUSPECTS and not row.losses()
+    row.add_loss(Loss(row.worker, tx.now, restarted=True, boot=row.boot, is_ignored=is_ignored))
     if not counts_restart(_count_restarts(row.losses())):
         reconsider_passed_over(tx, row)
         release_task(tx, row, Actor.LEDGER, detail=_RESTARTED)
@@ -154,7 +164,7 @@ def handle_worker_restart(tx: Transaction, row: TaskRow) -> None:
 
 
 def _count_restarts(losses: Iterable[Loss]) -> int:
-    return sum(loss.restarted for loss in losses)
+    return sum(loss.restarted and not loss.is_ignored for loss in losses)
 
 
 def _describe_losses(tx: Transaction, losses: Iterable[Loss]) -> str:
@@ -167,7 +177,7 @@ def _describe_losses(tx: Transaction, losses: Iterable[Loss]) -> str:
 
 def reconsider_passed_over(tx: Transaction, row: TaskRow) -> None:
     """Recompute the workers that a task passes over and its suspect status, and move it to the matching queue."""
-    losses = row.losses()
+    losses = [loss for loss in row.losses() if not loss.is_ignored]
     restarts = _count_restarts(losses)
     charged = [loss for loss in losses if not loss.restarted or counts_restart(restarts)]
     recent = [loss for loss in charged if tx.now - loss.at < PASSED_OVER_S]

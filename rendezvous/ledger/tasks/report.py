@@ -177,9 +177,13 @@ def _process_poll(tx: Transaction, poll: PollState, tasks: dict[TaskId, TaskRow]
     for released in op.released:
         outcome = _handle_release(tx, worker, tasks.get(released.task), released)
         poll.ended.append(TaskOutcome(task=released.task, fence=released.fence, outcome=outcome))
-    for row in poll.leases:
-        if row.status is Status.ACTIVE and row.boot != op.boot and LeaseRef(row.id, row.fence) not in op.held:
-            handle_worker_restart(tx, row)
+    interrupted = [
+        row
+        for row in poll.leases
+        if row.status is Status.ACTIVE and row.boot != op.boot and LeaseRef(row.id, row.fence) not in op.held
+    ]
+    for row in interrupted:
+        handle_worker_restart(tx, row, interrupted=len(interrupted))
     renewing = set(op.renew)
     for ref in dict.fromkeys((*op.held, *op.renew)):
         if ref.task not in poll.kept:

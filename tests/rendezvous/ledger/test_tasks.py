@@ -432,12 +432,18 @@ def test_replay_resets_the_restart_count(world: World) -> None:
     assert (world.task(task).status, world.task(task).attempts) == ("pending", 0)
 
 
-@pytest.mark.parametrize("max_attempts", [1, 3])
+def test_many_interrupted_tasks_are_isolated_only_after_a_second_restart(world: World) -> None:
+    tasks = world.submit(*(new_task(max_attempts=1) for _ in range(20)))
+    granted = [len(world.claim(ALICE, want=20, partial=False, boot=boot)) for boot in ("first", "second", "third")]
+    assert granted == [20, 20, 1]
+    assert {world.task(task).attempts for task in tasks} == {0}
+
+
+@pytest.mark.parametrize(("slots", "max_attempts", "expected_deaths"), [(8, 1, 4), (8, 3, 4), (20, 1, 5)])
 @pytest.mark.parametrize("workers", [(ALICE,), (ALICE, BOB)], ids=["a lone worker", "two workers"])
 def test_tasks_leased_alongside_a_poison_task_complete(
-    world: World, workers: tuple[WorkerRef, ...], max_attempts: int
+    world: World, workers: tuple[WorkerRef, ...], slots: int, max_attempts: int, expected_deaths: int
 ) -> None:
-    slots = 8
     before = [new_task(max_attempts=max_attempts) for _ in range(5)]
     after = [new_task(max_attempts=max_attempts) for _ in range(40)]
     poison = new_task()
@@ -460,7 +466,7 @@ def test_tasks_leased_alongside_a_poison_task_complete(
                 deaths += 1
                 boots[worker] += 1
                 held[worker] = []
-    assert deaths == 4
+    assert deaths == expected_deaths
     assert (world.task(poison.id).status, world.task(poison.id).reason) == ("failed", "worker_lost")
     assert {world.task(task).status for task in bystanders} == {"completed"}
     check_consistency(world)
