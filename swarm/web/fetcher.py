@@ -269,10 +269,14 @@ class Fetcher:
                     rules = await self._get_rules(origin_of(url), origin, proxy)
             if not rules.allowed(url):
                 raise TaskFailed(Reason.ROBOTS, f"robots.txt of {origin_of(url)} disallows {url[:200]} for {AGENT}")
+            host = url.split("/", 3)[2]
             with _pause_deadline(timeout):
-                stack.callback(await gate.enter(url.split("/", 3)[2], has_crawl_delay=bool(origin.crawl_delay_s)))
+                stack.callback(await gate.enter(host, has_crawl_delay=bool(origin.crawl_delay_s)))
             if not origin.crawl_delay_s:
-                return await send_request(url, addresses, pool=self._pool)
+                hop = await send_request(url, addresses, pool=self._pool)
+                if hop.status == 429 or (hop.status >= 400 and "retry-after" in hop.headers):
+                    gate.back_off(host)
+                return hop
             # No keep-alive: repeating a request after a stale connection could violate the delay.
             with _pause_deadline(timeout):
                 await origin.lock.acquire()

@@ -17,6 +17,9 @@ class Gate:
         del host, has_crawl_delay
         return lambda: None
 
+    def back_off(self, host: str) -> None:
+        """Record that ``host`` asked for a pause. Call this before the request ends."""
+
     async def reserve(self, size_bytes: int) -> None:
         """Wait until there is memory for a body that has grown to ``size_bytes`` after decompression."""
 

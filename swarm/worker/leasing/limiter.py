@@ -40,6 +40,8 @@ MAX_MEMORY_WAITERS: Final = 16
 HOLD_NO_MEMORY: Final = "large downloads are waiting for memory"
 #: Workers cannot see each other's delayed grants, so one that is this late is exchanged for a new one.
 LATE_S: Final = 1.0
+#: After a rate-limit response, a host's tasks wait this long for the report to reach the root, which enforces the rest.
+BACK_OFF_S: Final = 0.5
 LAG_INTERVAL_S: Final = 0.05
 
 
@@ -67,10 +69,11 @@ class LoopLag:
             self._due_at, self._needed = math.inf, trio.Event()
 
 
-@attrs.frozen
+@attrs.define
 class _Host:
     limit: HostLimit
     permits: trio.CapacityLimiter
+    paused_until: float = -math.inf
 
 
 class RequestLimiter:
@@ -136,6 +139,10 @@ class RequestLimiter:
                 if can_restart:
                     await self._exchange_if_stale(task.grant, terms, has_crawl_delay=has_crawl_delay)
                 await self._take_token(fence, terms)
+            if can_restart and trio.current_time() < host.paused_until:
+                with self._executions.pause_limit(fence):
+                    await trio.sleep_until(host.paused_until)
+                await self._release(fence, StopReason.NOT_STARTED)
             self._machine.started(fence)
             if is_first and (expired := self._machine.check_before_fetch(fence, self._clock())):
                 self._apply(expired)
@@ -143,6 +150,11 @@ class RequestLimiter:
             if self._concurrency.per_host is not None and not has_crawl_delay:
                 stack.callback(self._adapt, task, name, host, trio.current_time(), self._lag.read())
             return stack.pop_all().close
+
+    def back_off(self, name: str) -> None:
+        """Implement ``Gate.back_off``. Without a per-host limit, no tasks are queued behind the response."""
+        if self._concurrency.per_host is not None:
+            self._get_host(name).paused_until = trio.current_time() + BACK_OFF_S
 
     async def _exchange_if_stale(self, grant: Grant, terms: HostTerms, *, has_crawl_delay: bool) -> None:
         """Release a grant that is late, or that the root issued before it knew of the crawl delay."""
@@ -230,6 +242,9 @@ class _TaskGate(Gate):
 
     async def enter(self, host: str, *, has_crawl_delay: bool) -> Callable[[], None]:
         return await self.limiter.admit(self, host, has_crawl_delay=has_crawl_delay)
+
+    def back_off(self, host: str) -> None:
+        self.limiter.back_off(host)
 
     async def reserve(self, size_bytes: int) -> None:
         await self.limiter.reserve(self, size_bytes)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -16,6 +17,7 @@ from trio.testing import MockClock
 from rendezvous.policy.claim_limits import is_host_full
 from swarm.executors.registry import load_executors
 from swarm.protocol.poll import Failed, Grant, HostTerms, Outcome, PollRejected, PollRequest, PollResponse, Stats
+from swarm.web.capture import TaskFailed
 from swarm.wire import ErrorBody, Hello
 from swarm.worker.embed import FunctionExecutor
 from swarm.worker.leasing.concurrency import Concurrency, resolve_concurrency
@@ -26,6 +28,8 @@ from swarm.worker.leasing.poll import expire_leases, poll_loop
 from swarm.worker.leasing.state_machine import StateMachine
 from swarm.worker.settings import WorkerSettings
 from swarm.worker.wake import Wake
+from tests.sites import open_site, reply
+from tests.swarm.web.test_fetcher import open_test_fetcher
 from tests.swarm.worker.test_leasing import done, grant, task_id
 
 now = trio.current_time
@@ -247,3 +251,29 @@ def test_waiting_tasks_are_released_after_a_rate_limit_response_or_a_pause(is_pa
     machine.report(Failed(task_id(1), 1, "blocked", retry_after_s=5.0), 0.0)
     machine.pause("maintenance" if is_paused else None)
     assert [bool(machine.check_before_fetch(fence, 0.0)) for fence in (2, 3)] == [True, is_paused]
+
+
+@pytest.mark.parametrize(("status", "requests"), [(429, 1), (503, 1), (200, 2)])
+async def test_queued_request_is_not_sent_after_a_rate_limit_response(status: int, requests: int) -> None:
+    hello, concurrency = Hello(version="1", kinds={}), Concurrency(requests=8, per_host=1)
+    machine = StateMachine(boot="boot", hello=hello, instance="alice", now=0.0, concurrency=concurrency)
+    machine.next_poll(0.0)
+    machine.handle_response(PollResponse(1, grants=(grant(1), grant(2))), 0.0)
+    executions = Executions()
+
+    def apply(effects: Iterable[Effect]) -> None:
+        for effect in effects:
+            assert isinstance(effect, Stop)
+            executions.stop(effect.fence, effect.why)
+
+    async def fetch(fence: int) -> None:
+        with executions.scope(fence), suppress(TaskFailed):
+            await fetcher.get(site.url, gate=limiter.gate(grant(fence)))
+
+    limiter = RequestLimiter(machine, executions, apply, clock=lambda: 0.0)
+    with open_site({"/": reply(b"", status, {"Retry-After": "60"})}) as site:
+        async with open_test_fetcher() as fetcher, trio.open_nursery() as nursery:
+            nursery.start_soon(fetch, 1)
+            nursery.start_soon(fetch, 2)
+
+    assert len(site.requests) == len(machine.leases) == requests
