@@ -1208,7 +1208,7 @@ RENAMED: Final = {
     "swarm.web.cookies:Cookies.learn": "extract",
     "swarm.web.cookies:Cookies.of": "headers_for",
     "swarm.web.fetcher:Fetcher.learn": "cache_robots",
-    "swarm.web.guard:dial": "swarm.web.connection:dial",
+    "swarm.web.guard:dial": "swarm.web.connection:dial_stream",
     "swarm.web.head:mended": "swarm.web.head:repair_head",
     "swarm.web.own_request:OwnRequest": "swarm.web.own_request:RequestBuilder",
     "swarm.web.own_request:RequestBuilder.of": "build",

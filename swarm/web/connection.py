@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, TypeVar
 
 import anyio
-from anyio.abc import ByteStream
+from anyio.abc import ByteStream, SocketStream
 
 from swarm.model import Reason
 from swarm.net.error_text import reason_of
@@ -59,6 +59,14 @@ class Connection(ByteStream):
         if not data:
             raise anyio.EndOfStream
         return data
+
+    async def to_stream(self) -> SocketStream:
+        """Transfer a plain TCP connection to an anyio stream."""
+        try:
+            return await SocketStream.from_socket(self._socket)
+        except BaseException:
+            self.close()
+            raise
 
     def is_idle(self) -> bool:
         """Return whether the connection is open and has no unread data. If not, it must be closed."""
@@ -106,6 +114,12 @@ async def dial(addresses: Sequence[str], port: int, *, timeout_s: float) -> Conn
     with anyio.move_on_after(timeout_s):
         return await (_connect(addresses[0], port) if len(addresses) == 1 else _race(addresses, port))
     raise TaskFailed(Reason.TIMEOUT, f"no connection to port {port} within {timeout_s:.0f} s")
+
+
+async def dial_stream(addresses: Sequence[str], port: int, *, timeout_s: float) -> SocketStream:
+    """Connect like ``dial``, but return an anyio stream. This is the released ``swarm.web.guard.dial``."""
+    connection = await dial(addresses, port, timeout_s=timeout_s)
+    return await connection.to_stream()
 
 
 async def _race(addresses: Sequence[str], port: int) -> Connection:

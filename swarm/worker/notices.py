@@ -37,8 +37,8 @@ def start_lines(
     yield f"Joined {swarm.swarm.name} at {url} as {identity.address}."
     if url != link_url:
         yield f"  root       using a URL published by the swarm; {link_url} is unavailable or not listed"
-    if settings.slots:
-        yield f"  slots      {settings.slots}"
+    if settings.fixed_slots:
+        yield f"  slots      {settings.fixed_slots}"
     else:
         concurrency = resolve_concurrency(settings, {})
         cause = "; raise ulimit -n for more" if concurrency.requests < settings.concurrency else ""

@@ -222,7 +222,7 @@ def hello_of(settings: WorkerSettings, identity: Identity, executors: Executors)
     return Hello(
         version=swarm.__version__,
         kinds=executors.kinds(),
-        slots=settings.slots or resolve_concurrency(settings, executors).requests,
+        slots=settings.fixed_slots or resolve_concurrency(settings, executors).requests,
         labels=(
             *settings.labels,
             FIELDS,

@@ -16,6 +16,10 @@ DEFAULT_DATA: Final = Path("~/.local/share/task-swarm/worker")  # expanded when 
 MAX_SLOTS: Final = 256
 
 
+class _DefaultSlots(int):
+    """The default of ``slots``, which must be distinguishable from an explicit 8."""
+
+
 def _label(value: str) -> str:
     label = text(value)
     if len(label) > 64:
@@ -27,9 +31,9 @@ def _label(value: str) -> str:
 class WorkerSettings:
     """The settings of ``swarm-worker`` and of an embedded ``Worker``."""
 
-    slots: int | None = setting(
-        "fixed number of concurrent tasks; by default, as many as --concurrency needs, and 8 for plugins",
-        default=None,
+    slots: int = setting(
+        "fixed number of concurrent tasks; the default limits only plugins, and other tasks follow --concurrency",
+        default=_DefaultSlots(8),
         parse=count(1, MAX_SLOTS),
         unit="tasks",
     )
@@ -128,3 +132,8 @@ class WorkerSettings:
     keep_results: bool = setting(
         "keep a copy of accepted results, from which the root can recover lost ones", default=True, parse=switch
     )
+
+    @property
+    def fixed_slots(self) -> int | None:
+        """The value of ``slots`` if it was set explicitly, otherwise None."""
+        return None if isinstance(self.slots, _DefaultSlots) else self.slots

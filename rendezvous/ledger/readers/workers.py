@@ -194,7 +194,7 @@ class WorkerReader(Reader):
         return {WorkerRef(row.address, row.instance): row.tasks for row in rows}
 
     def holds_host(self, worker: WorkerRef, host: str) -> bool:
-        """Return True if a worker has an active task for this host."""
+        """Return True if a worker has an active task for this host. Kept for compatibility."""
         return bool(self._held_of_host(worker, host))
 
     def predates_crawl_delay(self, worker: WorkerRef, host: str) -> bool:

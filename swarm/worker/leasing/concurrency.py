@@ -44,11 +44,13 @@ def resolve_concurrency(settings: WorkerSettings, executors: Mapping[str, object
     """Fill in the defaults, raising the process's soft limit on file descriptors if they need it."""
     wanted = settings.concurrency
     descriptors = _raise_descriptor_limit(2 * (RESERVED_DESCRIPTORS + DESCRIPTORS_PER_REQUEST * MAX_SLOTS))
-    affordable = max(settings.slots or SAFE_SLOTS, (descriptors - RESERVED_DESCRIPTORS) // DESCRIPTORS_PER_REQUEST)
+    affordable = max(
+        settings.fixed_slots or SAFE_SLOTS, (descriptors - RESERVED_DESCRIPTORS) // DESCRIPTORS_PER_REQUEST
+    )
     return Concurrency(
         requests=min(wanted, affordable),
-        per_host=settings.host_concurrency or (None if settings.slots else min(wanted, HOST_CONCURRENCY)),
-        slots=settings.slots,
+        per_host=settings.host_concurrency or (None if settings.fixed_slots else min(wanted, HOST_CONCURRENCY)),
+        slots=settings.fixed_slots,
         paid_slots=max(SAFE_SLOTS, settings.max_unpaid),
         plugin_kinds=tuple(
             kind for kind in executors if not type(executors.get(kind)).__module__.startswith("swarm.executors.")

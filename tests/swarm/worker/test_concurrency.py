@@ -17,6 +17,7 @@ from trio.testing import MockClock
 from rendezvous.policy.claim_limits import is_host_full
 from swarm.executors.registry import load_executors
 from swarm.protocol.poll import Failed, Grant, HostTerms, Outcome, PollRejected, PollRequest, PollResponse, Stats
+from swarm.settings import load
 from swarm.web.capture import TaskFailed
 from swarm.wire import ErrorBody, Hello
 from swarm.worker.embed import FunctionExecutor
@@ -171,6 +172,12 @@ async def test_requests_across_sites_reach_the_limit(autojump_clock: MockClock, 
 
 async def test_fixed_slots_may_all_serve_one_site(autojump_clock: MockClock) -> None:
     assert (await Job(["site"] * 40).run(resolve_concurrency(WorkerSettings(slots=40), {}))).peak == 40
+
+
+def test_slots_default_to_eight_but_are_fixed_only_if_set() -> None:
+    default, explicit = attrs.evolve(load(WorkerSettings, {}, {})), load(WorkerSettings, {}, {"SWARM_SLOTS": "8"})
+    assert (default.slots, resolve_concurrency(default, {}).slots) == (8, None)
+    assert resolve_concurrency(explicit, {}).slots == 8
 
 
 def test_only_executors_that_are_not_built_in_count_as_plugins() -> None:
