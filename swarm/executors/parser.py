@@ -72,12 +72,10 @@ class Parser:
 
     Attributes:
         backlog: The number of pages that are being parsed or are waiting for a process.
-        backlog_bytes: Their total size.
     """
 
     def __init__(self, *, max_processes: int, deadline_s: float, first: ParserProcess | None = None) -> None:
         self.backlog = 0
-        self.backlog_bytes = 0
         self._max_processes = max_processes
         self._deadline_s = deadline_s
         self._processes = [] if first is None else [first]
@@ -125,7 +123,6 @@ class Parser:
         if schema is not None:
             request["schema"] = schema
         self.backlog += 1
-        self.backlog_bytes += len(page.body)
         try:
             head, body = await self._parse(orjson.dumps(request), page.body)
         except TimeoutError as exc:
@@ -137,7 +134,6 @@ class Parser:
             raise TaskFailed(Reason.TOO_LARGE, f"{page.final_url[:300]} crashed the parser") from exc
         finally:
             self.backlog -= 1
-            self.backlog_bytes -= len(page.body)
         response = orjson.loads(head)
         if "reason" in response:
             raise TaskFailed(response["reason"], response["error"], retryable=False)
