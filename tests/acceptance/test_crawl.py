@@ -18,6 +18,8 @@ from tests.patience import TEST_TIMEOUT_S
 
 PRODUCTS = 80
 FIELDS = ("-e", "title=h1::text", "-e", "price=.price::text", "--require", "price")
+#: Without a rate limit, a crawl could finish before the test interrupts it.
+SLOWLY = ("--rate", "20")
 
 
 def _shop(scene: Scene, *args: str, products: int = PRODUCTS) -> tuple[str, Path]:
@@ -37,7 +39,7 @@ def test_interrupted_crawl_resumes_and_yields_each_page_once(scene: Scene) -> No
     url, log = _shop(scene)
     table = scene.directory / "shop.csv"
 
-    first = _crawl(scene, "first", url, "-o", str(table))
+    first = _crawl(scene, "first", url, *SLOWLY, "-o", str(table))
     until(lambda: log.exists() and log.read_text().count("/product/") > PRODUCTS // 4, "some pages", guard=[first])
     first.signal(signal.SIGINT)
     assert first.wait(TEST_TIMEOUT_S) == 130
@@ -76,7 +78,7 @@ def test_killed_crawl_resumes_only_with_same_command(scene: Scene) -> None:
     url, log = _shop(scene)
     table = scene.directory / "shop.csv"
 
-    first = _crawl(scene, "first", url, "-o", str(table))
+    first = _crawl(scene, "first", url, *SLOWLY, "-o", str(table))
     until(lambda: log.exists() and log.read_text().count("/product/") > PRODUCTS // 4, "some pages", guard=[first])
     first.kill()
     # The killed crawl's root may take a moment to exit.

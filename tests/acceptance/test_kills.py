@@ -92,7 +92,7 @@ def test_tasks_complete_once_when_root_is_killed_at_random(scene: Scene) -> None
 def test_poison_task_fails_after_killing_three_workers(scene: Scene, tmp_path: Path) -> None:
     poisoned_env = install(tmp_path / "plugins", POISON)
     root = scene.root("--host-rate", "0", "--first-lease", "2")
-    victims = scene.workers(root, names=("alice", "bob", "carol"), env=poisoned_env)
+    victims = scene.workers(root, "--slots", "8", names=("alice", "bob", "carol"), env=poisoned_env)
     healthy_tasks = [noop(sleep_s=0.5) for _ in range(40)]
     poison = {"kind": "poison", "urls": ["http://poison.invalid/"]}
     submitted = root.api.submit([*healthy_tasks[:20], poison, *healthy_tasks[20:]])

@@ -17,7 +17,8 @@ def test_tasks_complete_once_despite_partitions_and_kills(scene: Scene) -> None:
         root_host, *hosts = [network.host(name) for name in ("root", "alice", "bob")]
         root = scene.root("--host-rate", "0", netns=root_host, host=root_host.address)
         alice, bob = (
-            scene.worker(root, name=name, netns=host) for name, host in zip(("alice", "bob"), hosts, strict=True)
+            scene.worker(root, "--slots", "8", name=name, netns=host)
+            for name, host in zip(("alice", "bob"), hosts, strict=True)
         )
 
         def submit() -> str:

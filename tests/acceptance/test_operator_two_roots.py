@@ -25,8 +25,8 @@ def test_operator_actions_apply_to_both_roots(scene: Scene, postgres: Postgres, 
     options = ("--ledger", postgres.new_database(), "--ipfs", kubo.multiaddr, "--host-rate", "0", "--p2p", "off")
     one = scene.root(*options, "--mode", "assign", name="one")
     two = second_root(scene, one, *options, "--mode", "assign")
-    alice = scene.worker(one, name="alice")
-    bob = scene.worker(two, name="bob")
+    alice = scene.worker(one, "--slots", "2", name="alice")  # so that neither worker can take the whole job
+    bob = scene.worker(two, "--slots", "2", name="bob")
 
     # Each root assigns tasks to its own workers, wherever the tasks were submitted.
     job, tasks = _submit(one, *(noop(sleep_s=0.2) for _ in range(40)))

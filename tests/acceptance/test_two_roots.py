@@ -65,7 +65,7 @@ def test_swarm_survives_loss_of_one_root(scene: Scene, postgres: Postgres, kubo:
     assert set(swarm_of(one)["doors"]) == {one.url, two.url}
     assert len(set(swarm_of(one)["roots"])) == 2
 
-    alice = scene.worker(one, name="alice")
+    alice = scene.worker(one, "--slots", "8", name="alice")
     known = one.api.submit([noop()])["job"]
     one.api.wait_done(known)
     assert "warnings" not in two.api.submit([noop()])  # the other root has a suitable worker

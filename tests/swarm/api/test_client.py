@@ -29,7 +29,7 @@ from swarm.protocol.identity import Identity, open_identity
 from swarm.protocol.poll import CancelPush, Frame, PausePush, PollRejected, PollRequest, PollResponse, WakeUpPush
 from swarm.protocol.signing import JoinLink, format_join_link
 from swarm.queue.api_queue import open_api_queue
-from swarm.wire import Announcement, Hello, decode
+from swarm.wire import Announcement, Hello, SigningKey, decode
 from swarm.worker import signing_key
 from tests.fake_api import FakeApi
 from tests.patience import TEST_TIMEOUT_S
@@ -449,12 +449,20 @@ async def test_signing_key_is_republished_after_reenrolment(
     server.signature_agent = "https://bots.example"
     server.canned_responses["/v1/signing-key"] = 200, frame(data={})
     async with connect(server, alice, tmp_path) as api, trio.open_nursery() as nursery:
+        publish, published = api.publish_signing_key, trio.Semaphore(0)
+
+        async def publish_and_notify(key: SigningKey) -> None:
+            await publish(key)
+            published.release()  # cancelling httpx any earlier can cause a ResourceWarning
+
+        monkeypatch.setattr(api, "publish_signing_key", publish_and_notify)
         nursery.start_soon(signing_key.keep_published, alice, api)
-        await server.until(lambda: server.requested_paths.count("/v1/signing-key") == 1)
+        await published.acquire()
         server.keys.clear()  # an earlier backup of the ledger was restored
         assert await api.check_key()
-        await server.until(lambda: server.requested_paths.count("/v1/signing-key") >= 2)
+        await published.acquire()
         nursery.cancel_scope.cancel()
+    assert server.requested_paths.count("/v1/signing-key") == 2
 
 
 @pytest.mark.parametrize("upgrades", [True, False])
