@@ -1,4 +1,4 @@
-"""The root's result storage: blocks in a local directory or in Kubo, and small manifests in the ledger."""
+"""The root's result storage: blocks in a local directory, a bucket or Kubo, and small manifests in the ledger."""
 
 from __future__ import annotations
 
@@ -18,7 +18,12 @@ __all__ = ["Content", "DirectoryStore", "Inline", "KuboStore", "RootStore", "ope
 
 @asynccontextmanager
 async def open_store(
-    directory: Path, *, ipfs: str | None = None, max_bytes: int | None = None, inline: Inline = nothing_inline
+    directory: Path,
+    *,
+    ipfs: str | None = None,
+    max_bytes: int | None = None,
+    inline: Inline = nothing_inline,
+    network_id: str = "",
 ) -> AsyncIterator[RootStore]:
     """Open the configured store, and close any connections on exit.
 
@@ -27,6 +32,7 @@ async def open_store(
         ipfs: The multiaddr of a Kubo RPC endpoint.
         max_bytes: The size limit of the directory.
         inline: A callback that looks up manifests in the ledger.
+        network_id: See ``open_kubo_store``.
 
     Raises:
         ConfigurationError: The settings conflict, or the directory is unusable.
@@ -41,5 +47,5 @@ async def open_store(
             "the disk limit applies to the data directory, but blocks are stored in Kubo",
             hint="remove --max-disk; Kubo is limited by the disk that holds its repository (IPFS_PATH)",
         )
-    async with open_kubo_store(ipfs, inline=inline) as store:
+    async with open_kubo_store(ipfs, inline=inline, network_id=network_id) as store:
         yield store

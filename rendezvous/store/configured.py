@@ -1,4 +1,4 @@
-"""Selection of the store that a root's settings name."""
+"""Selection of the root's store from its settings."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ async def open_configured_store(
     inline: Inline = nothing_inline,
     is_root: bool = True,
 ) -> AsyncIterator[RootStore]:
-    """Open the store, and report results that a different one holds.
+    """Open the store, and warn if existing results are in a different one.
 
     Only a root may switch to another bucket. Commands that run beside a root pass ``is_root=False``.
 
@@ -49,5 +49,11 @@ async def open_configured_store(
         log.warning("results_in_other_store", store=str(directory.blocks), hint="remove --ipfs to read them")
     elif settings.ipfs is None and directory.copies.exists():
         log.warning("results_in_other_store", store="Kubo", hint="add --ipfs to read them")
-    async with open_store(directory.blocks, ipfs=settings.ipfs, max_bytes=settings.max_disk, inline=inline) as store:
+    async with open_store(
+        directory.blocks,
+        ipfs=settings.ipfs,
+        max_bytes=settings.max_disk,
+        inline=inline,
+        network_id=directory.swarm.network_id,
+    ) as store:
         yield store

@@ -24,6 +24,7 @@ from swarm.errors import ContentMismatch, IpfsUnreachable, PeerError, StoreFull
 from swarm.model import Cid
 from swarm.storage.blocks import ABANDONED_AFTER_S, Capacity, check_block
 from swarm.storage.kubo_rpc import import_batches, rpc_url
+from swarm.storage.pack_index import batched
 
 __all__ = ["KuboStore", "open_kubo_store"]
 
@@ -60,6 +61,7 @@ async def open_kubo_store(
     inline: Inline = nothing_inline,
     timeout_s: float = KUBO_TIMEOUT_S,
     clock: Callable[[], float] = time.time,
+    network_id: str = "",
 ) -> AsyncIterator[KuboStore]:
     """Open a Kubo store, and close its connections on exit.
 
@@ -68,6 +70,7 @@ async def open_kubo_store(
         inline: A callback that looks up manifests in the ledger.
         timeout_s: The timeout per call.
         clock: A source of Unix time.
+        network_id: The swarm's ID. It protects the blocks from the garbage collection of other swarms.
 
     Raises:
         ConfigurationError: The multiaddr is invalid.
@@ -75,7 +78,7 @@ async def open_kubo_store(
     """
     url = rpc_url(multiaddr)
     async with open_session(aiohttp.ClientTimeout(total=timeout_s)) as session:
-        store = KuboStore(session, url, address=multiaddr, inline=inline, clock=clock)
+        store = KuboStore(session, url, address=multiaddr, inline=inline, clock=clock, network_id=network_id)
         await store.check()
         yield store
 
@@ -102,10 +105,12 @@ class KuboStore(RootStore):
         address: str,
         inline: Inline,
         clock: Callable[[], float],
+        network_id: str = "",
     ) -> None:
         super().__init__(inline=inline)
         self._client = KuboClient(session, url, address=address)
         self._clock = clock
+        self._network_id = network_id
 
     async def check(self) -> None:
         """Raise ``IpfsUnreachable`` unless Kubo responds."""
@@ -126,7 +131,7 @@ class KuboStore(RootStore):
             check_block(cid, data)
         for group in import_batches(blocks, max_blocks=MAX_BATCH_BLOCKS):
             sizes = {cid: len(data) for cid, data in group}
-            await self._client.pin(Batch(sizes, self._clock()), group)
+            await self._client.pin(Batch(sizes, self._clock(), self._network_id), group)
 
     async def _get(self, cids: Collection[Cid]) -> dict[Cid, bytes]:
         return {cid: block async for cid, block in self._read_verified(cids)}
@@ -156,9 +161,8 @@ class KuboStore(RootStore):
             if walk.wanted is not None and not walk.needs_bytes:
                 walk.feed_size(sizes.get(walk.wanted))
             sizes |= await self._walk(walk)
-        present = [*sizes.items()]
-        for start in range(0, len(present), MAX_BATCH_BLOCKS):
-            await self._client.pin(Batch(dict(present[start : start + MAX_BATCH_BLOCKS]), self._clock()))
+        for group in batched(sizes.items(), MAX_BATCH_BLOCKS):
+            await self._client.pin(Batch(dict(group), self._clock(), self._network_id))
         return [*dict.fromkeys(cid for walk in walks for cid in walk.missing)]
 
     async def _walk(self, walk: MissingWalk) -> dict[Cid, int]:
@@ -215,4 +219,4 @@ class KuboStore(RootStore):
         return await self.sweep(reachable, min_age_s=min_age_s + self._clock() - started_at)
 
     async def sweep(self, live: Container[Cid], *, min_age_s: float = ABANDONED_AFTER_S) -> tuple[int, int]:
-        return await sweep_pins(self._client, live, put_before=self._clock() - min_age_s)
+        return await sweep_pins(self._client, live, put_before=self._clock() - min_age_s, network_id=self._network_id)

@@ -1,7 +1,7 @@
 """The dag-pb node through which one recursive pin protects a batch of blocks in Kubo.
 
 A pin costs Kubo several fsyncs, and five times as much CPU as storing a block. The node's data marks it as ours and
-records the time of the write, because ``dag/import`` cannot name a pin.
+records the swarm and the time of the write, because ``dag/import`` cannot name a pin.
 
 Each link is named after a block's CID, but points to the raw CID with the same hash. Kubo stores and collects blocks by
 hash, so this protects a file's inner node even if its children have not been uploaded yet.
@@ -29,7 +29,7 @@ from swarm.content.protobuf import encode_field, read_fields
 from swarm.errors import MalformedInput
 from swarm.model import Cid
 
-LABEL: Final = re.compile(rb"task-swarm/batch/([0-9]+\.[0-9]+)/[0-9a-f]{32}")
+LABEL: Final = re.compile(rb"task-swarm/batch/([0-9]+\.[0-9]+)/[0-9a-f]{32}(?:/(.+))?")
 
 
 class Batch(NamedTuple):
@@ -37,6 +37,8 @@ class Batch(NamedTuple):
 
     sizes: Mapping[Cid, int]
     put_at: float
+    #: The swarm that stored the blocks, if known.
+    network_id: str = ""
 
 
 def to_raw_cid(cid: Cid) -> Cid:
@@ -54,6 +56,8 @@ def encode_batch(batch: Batch) -> bytes:
         for cid, size_bytes in sorted(batch.sizes.items())
     )
     label = f"task-swarm/batch/{batch.put_at:.6f}/{secrets.token_hex(16)}"
+    if batch.network_id:
+        label += f"/{batch.network_id}"
     return b"".join(encode_field(NODE_LINK, link) for link in links) + encode_field(NODE_DATA, label.encode())
 
 
@@ -70,6 +74,6 @@ def decode_batch(node: bytes) -> Batch | None:
                     sizes[name.decode()] = size_bytes
                 case _:
                     return None
+        return Batch(sizes, float(label[1]), (label[2] or b"").decode())
     except (MalformedInput, ValueError):
         return None
-    return Batch(sizes, float(label[1]))

@@ -46,17 +46,24 @@ SCHEMA: Final = """
 
 
 async def sweep_pins(
-    client: KuboClient, live: Container[Cid], *, put_before: float, remove_timeout_s: float = REMOVE_TIMEOUT_S
+    client: KuboClient,
+    live: Container[Cid],
+    *,
+    put_before: float,
+    remove_timeout_s: float = REMOVE_TIMEOUT_S,
+    network_id: str = "",
 ) -> tuple[int, int]:
     """Unpin the blocks that are neither live nor newer than ``put_before``, and return their count and total bytes.
 
     Those that cannot be deleted within ``remove_timeout_s`` are left to Kubo's garbage collector. The root never starts
     it, because it would also delete the unpinned blocks of other applications.
+
+    Batches that belong to a swarm other than ``network_id`` are ignored.
     """
     try:
         with closing(sqlite3.connect("")) as database:
             database.executescript(SCHEMA)
-            sweep = _Sweep(client, database, live, put_before)
+            sweep = _Sweep(client, database, live, put_before, network_id)
             await sweep.index_pins()
             await sweep.sweep_direct_pins()
             await sweep.sweep_batches()
@@ -69,12 +76,13 @@ async def sweep_pins(
 
 class _Sweep:
     def __init__(
-        self, client: KuboClient, database: sqlite3.Connection, live: Container[Cid], put_before: float
+        self, client: KuboClient, database: sqlite3.Connection, live: Container[Cid], put_before: float, network_id: str
     ) -> None:
         self._client = client
         self._database = database
         self._live = live
         self._put_before = put_before
+        self._network_id = network_id
         self._blocks = self._size_bytes = 0
 
     async def index_pins(self) -> None:
@@ -113,7 +121,7 @@ class _Sweep:
                 continue
             # Leave out lost blocks, for which Kubo would search the network until the request times out.
             if sizes := {cid: batch.sizes[cid] async for cid, _ in self._client.read_blocks(live)}:
-                await self._client.pin(Batch(sizes, batch.put_at))
+                await self._client.pin(batch._replace(sizes=sizes))
             await self._client.unpin(pin, recursive=True)
             self._database.execute("INSERT OR IGNORE INTO unpinned VALUES (?, NULL)", (pin,))
             for cid in owned.difference(live):
@@ -148,7 +156,8 @@ class _Sweep:
         if dag_pb_cid(node) != pin:
             log.warning("content_unreadable", cid=pin)
             return None
-        return decode_batch(node)
+        batch = decode_batch(node)
+        return batch if batch is not None and batch.network_id in ("", self._network_id) else None
 
     async def _filter_live(self, cids: Iterable[Cid]) -> list[Cid]:
         return await asyncio.to_thread(lambda: [cid for cid in cids if cid in self._live])

@@ -5,17 +5,19 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import AsyncIterator, Container, Iterator
+from pathlib import Path
 
 import aiohttp
 import pytest
 import pytest_asyncio
 from structlog.testing import capture_logs
 
-from rendezvous.store import KuboStore, open_kubo_store
+from rendezvous.store import KuboStore, RootStore, open_kubo_store
 from rendezvous.store.kubo_client import MAX_READ_BLOCKS, KuboClient
 from rendezvous.store.kubo_sweep import sweep_pins
 from swarm.content.cid import LEAF_BYTES, build, raw_cid
 from tests.kubo import Kubo, running_kubo
+from tests.rendezvous.api_harness import running_api
 
 LARGE_FILE = build(bytes(LEAF_BYTES + 1))
 
@@ -40,7 +42,7 @@ def list_pins(kubo: Kubo) -> dict[str, str]:
     return {cid: pin["Name"] for cid, pin in pins.items() if pin["Type"] != "indirect"}
 
 
-async def put(store: KuboStore, *blocks: bytes) -> list[str]:
+async def put(store: RootStore, *blocks: bytes) -> list[str]:
     await store.put_many([(raw_cid(data), data) for data in blocks])
     return [raw_cid(data) for data in blocks]
 
@@ -66,6 +68,18 @@ async def test_live_blocks_of_damaged_batch_stay_pinned(kubo: Kubo, store: KuboS
     assert not kubo.block_file(dead).exists()
     kubo.call("repo/gc")
     assert await store.get_many([live, lost, repaired]) == {live: b"live", repaired: b"repaired"}
+
+
+async def test_collection_keeps_the_blocks_of_another_swarm(kubo: Kubo, store: KuboStore, tmp_path: Path) -> None:
+    async with (
+        running_api(tmp_path / "one", ipfs=kubo.multiaddr) as one,
+        running_api(tmp_path / "two", ipfs=kubo.multiaddr) as two,
+    ):
+        kept = await put(one.server.store, b"first swarm", b"both swarms")
+        deleted = await put(two.server.store, b"second swarm", b"both swarms")
+        await two.server.store.sweep((), min_age_s=0)
+    kubo.call("repo/gc")
+    assert set(await store.get_many([*kept, *deleted])) == set(kept)
 
 
 async def test_sweep_removes_redundant_pins(kubo: Kubo, store: KuboStore) -> None:
