@@ -205,6 +205,7 @@ class PackStore:
         the only copy of a result. Its blocks are therefore stored again, and the next sweep decides which to keep.
         """
         with self._packs.lock():
+            self._index_tail()
             missing, unfinished = [], []
             for pack, indexed_bytes, actual_bytes in _join_listings(self._index.packs(), self._packs.scan()):
                 # The two listings are not one snapshot, so each difference is checked again.
@@ -223,6 +224,23 @@ class PackStore:
                 if count := self._index.delete_pack(pack):
                     log.warning("pack_lost", pack=format_pack_name(pack), blocks=count)
         return bool(missing)
+
+    def _index_tail(self) -> None:
+        """Index the blocks beyond the recorded end of the newest pack, which the next write would overwrite."""
+        if not self._packs.can_append or (newest := self._index.newest_pack()) is None:
+            return
+        pack, start = newest
+        end = dict(self._packs.scan()).get(pack, 0)
+        if end <= start or not (tail := next(iter(self._packs.read([Span(pack, start, end - start)])))):
+            return
+        spans, sizes, position = {}, {}, 0
+        for block in decode_records(tail):
+            position = tail.index(block.frame, position)
+            spans[block.cid], sizes[block.cid] = Span(pack, start + position, len(block.frame)), block.size_bytes
+        if spans:
+            self._packs.write(pack, end, b"")  # syncs the pack, in case its writer crashed before doing so
+            self._index.add(PackRow(pack, end), spans, sizes, self.clock())
+            log.info("pack_reindexed", pack=format_pack_name(pack), blocks=len(spans))
 
     def _import_pack(self, pack: int, size_bytes: int | None) -> None:
         if size_bytes and (content := next(iter(self._packs.read([Span(pack, 0, size_bytes)])))):

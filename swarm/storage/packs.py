@@ -52,7 +52,7 @@ class Packs(Protocol):
         """Exclude other writers, if they could append to the same pack. The lock is reentrant."""
 
     def write(self, pack: int, start: int, data: bytes) -> None:
-        """Create a pack, or replace its content from ``start`` onwards."""
+        """Create a pack, or replace its content from ``start`` onwards. An empty write syncs the pack."""
 
     def read(self, spans: Sequence[Span]) -> Iterable[bytes | None]:
         """Return the content of each span, or None if its pack does not exist."""
@@ -137,7 +137,7 @@ class PackDirectory:
                 except OSError:
                     file.truncate(start)
                     raise
-            if self._sync and start == 0:
+            if self._sync and (start == 0 or not data):
                 sync_directory(self.path)
         except OSError as exc:
             if exc.errno in DISK_FULL_ERRNOS:

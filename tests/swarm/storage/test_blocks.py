@@ -360,6 +360,19 @@ def test_damaged_index_is_reported_and_rebuilt_after_deletion(tmp_path: Path) ->
     assert BlockStore(tmp_path, max_bytes=None).get_many([damaged, *blocks]) == blocks
 
 
+def test_outdated_index_does_not_lose_appended_blocks(tmp_path: Path) -> None:
+    with closing(BlockStore(tmp_path, max_bytes=None)) as store:
+        put(store, b"first")
+    outdated = (tmp_path / INDEX_FILE).read_bytes()
+    with closing(BlockStore(tmp_path, max_bytes=None)) as store:
+        store.put_many(batch(b"second", b"third").items())
+    (tmp_path / INDEX_FILE).write_bytes(outdated)
+    with closing(BlockStore(tmp_path, max_bytes=None)) as store:
+        put(store, b"fourth")
+        expected = batch(b"first", b"second", b"third", b"fourth")
+        assert store.get_many(expected) == expected
+
+
 def test_truncated_pack_loses_only_its_last_block(store: BlockStore, tmp_path: Path) -> None:
     blocks = batch(b"first", b"last")
     store.put_many(blocks.items())
