@@ -27,9 +27,12 @@ from rendezvous.store.collect import unneeded
 from swarm.errors import ConfigurationError, LedgerUnavailable
 from swarm.model import Cid
 from swarm.protocol.identity import LOCK_FILE, lock_directory, write_private
-from swarm.storage.blocks import COPY_BLOCKS, BlockStore
+from swarm.storage.blocks import COPY_BLOCKS, INDEX_FILE, BlockStore
+from swarm.storage.index_file import IndexFile
 from swarm.storage.legacy_blocks import LegacyBlocks
-from swarm.storage.pack_index import batched
+from swarm.storage.pack_index import PackIndex, batched
+from swarm.storage.pack_store import PackStore
+from swarm.storage.packs import PackDirectory
 
 __all__ = ["back_up_all", "restore_all"]
 
@@ -140,14 +143,16 @@ def _copy(source: Path, target: Path, ledger: Engine, progress: Progress) -> tup
         return 0, []
     with ExitStack() as stack:
         copy = stack.enter_context(_open_blocks(target))
-        stores: list[BlockStore | LegacyBlocks] = []
+        stores: list[PackStore | LegacyBlocks] = []
         obsolete: list[Cid] = []
-        # A source without packs is not upgraded, because an earlier release may still be running on it.
+        legacy = stack.enter_context(closing(LegacyBlocks(source / "blocks")))
         if (source / "blocks" / "packs").exists():
-            stores.append(packed := stack.enter_context(_open_blocks(source)))
+            # Opening a BlockStore deletes the old layout, which an earlier release needs after a rollback.
+            packed = stack.enter_context(_open_read_only(source) if legacy.exists() else _open_blocks(source))
+            stores.append(packed)
             # List these first: the ledger snapshot may reference blocks that the root deletes during the copy.
             obsolete = [cid for batch in _batches([copy]) for cid in set(batch) - packed.sizes(batch).keys()]
-        stores.append(stack.enter_context(closing(LegacyBlocks(source / "blocks"))))
+        stores.append(legacy)
         written = 0
         with progress(_batches(stores), sum(1 for _ in _batches(stores))) as batches:
             for batch in batches:
@@ -164,7 +169,12 @@ def _open_blocks(data: Path) -> closing[BlockStore]:
     return closing(BlockStore(data / "blocks", max_bytes=None))
 
 
-def _batches(stores: Iterable[BlockStore | LegacyBlocks]) -> Iterator[list[Cid]]:
+def _open_read_only(data: Path) -> closing[PackStore]:
+    index = PackIndex(IndexFile(data / "blocks" / INDEX_FILE, sync=False))
+    return closing(PackStore(PackDirectory(data / "blocks", sync=False), index, read_only=True))
+
+
+def _batches(stores: Iterable[PackStore | LegacyBlocks]) -> Iterator[list[Cid]]:
     return batched((cid for store in stores for cid in store.cids()), COPY_BLOCKS)
 
 

@@ -36,6 +36,9 @@ class LegacyBlocks:
         if self._small is not None:
             self._small.close()
 
+    def exists(self) -> bool:
+        return self._small is not None or any(self._files())
+
     def cids(self) -> Iterator[Cid]:
         """Yield all CIDs, possibly with duplicates."""
         yield from (path.name for path in self._files())

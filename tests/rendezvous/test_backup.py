@@ -108,6 +108,15 @@ def test_backup_does_not_upgrade_its_source(world: World, root: RootDirectory, t
     assert store(tmp_path / "backup").get_many(blocks) == blocks
 
 
+def test_backup_does_not_undo_a_rollback(world: World, root: RootDirectory, tmp_path: Path) -> None:
+    store(root.path).unpack()
+    blocks = write_legacy_blocks(root.blocks) | {raw_cid(SMALL): SMALL}
+    before = set(root.blocks.glob("??/*"))
+    assert swarm_root("backup", tmp_path / "backup", data=root.path, ledger=located(world)) == 0
+    assert set(root.blocks.glob("??/*")) == before
+    assert store(tmp_path / "backup").get_many(blocks) == blocks
+
+
 def test_unpack_writes_the_layout_of_earlier_releases(tmp_path: Path) -> None:
     cid = raw_cid(SMALL)
     with open_directory(tmp_path) as directory:
