@@ -92,5 +92,5 @@ def _create_bucket(port: int) -> None:
     session = boto3.Session(ACCESS_KEY, SECRET_KEY, region_name="us-east-1")
     with closing(session.client("s3", endpoint_url=f"http://127.0.0.1:{port}", config=Config(proxies={}))) as client:
         client.create_bucket(Bucket=BUCKET)
-        for key in ("first", "second"):  # a new server delays its second write by 10 s, which is the store's timeout
+        for key in ("first", "second"):  # the second write waits for the server's warm-up, which takes 15 s
             client.put_object(Bucket=BUCKET, Key=key, Body=b"ready")

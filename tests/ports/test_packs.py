@@ -33,6 +33,8 @@ from tests.acceptance.harness import Scene
 from tests.acceptance.proxy import Proxy, Verdict
 from tests.acceptance.test_two_roots import second_root
 from tests.preloaded import run
+from tests.rendezvous.api_harness import running_api
+from tests.rendezvous.test_cleanup import delete, run_job, wait_for
 from tests.seaweedfs import BUCKET, aws_environment, running_seaweedfs
 from tests.sites import open_site, reply
 
@@ -214,6 +216,23 @@ async def test_outage_is_reported_and_loses_nothing(
             verdict = Verdict.FORWARD
             assert await store.get_many([cid, raw_cid(b"new")]) == {cid: b"block"}
             assert await store.unreachable_reason() is None
+
+
+@pytest.mark.asyncio
+async def test_deleting_a_job_frees_its_space_in_the_bucket(
+    url: str, postgres_database: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("rendezvous.cleanup.CLUSTER_CLOCK_MARGIN_S", 0.0)
+    monkeypatch.setattr("rendezvous.cleanup.POLL_S", 0.05)
+    unique, shared = Random(1).randbytes(100_000), b"shared"
+    async with running_api(tmp_path, ledger=postgres_database, store=url, host_rate=0) as api:
+        job = await run_job(api, unique, shared)
+        await run_job(api, shared)
+        assert (await delete(api, job)).status == 200
+        await wait_for(lambda: not api.server.ledger.reader.list_deleted_jobs())
+        assert await api.server.store.get_many([raw_cid(unique), raw_cid(shared)]) == {raw_cid(shared): shared}
+    with closing(Bucket(url)) as bucket:
+        assert sum(size_bytes for _, size_bytes in bucket.scan()) < 1000
 
 
 @pytest.mark.acceptance

@@ -73,18 +73,26 @@ def test_migration_keeps_unscoped_session_on_its_worker(tmp_path: Path) -> None:
         old.execute("UPDATE contexts SET name = 'basket-7'")
         tables = "invited archive crawls crawl_names crawl_patterns job_requests job_samples job_fields field_warnings"
         tables += " schedules schedule_parts schedule_runs refutations first_results job_cookies robots"
+        tables += " deleted_jobs pack_bucket pack_blocks packs"
         for newer_object in (
             *(f"TABLE {table}" for table in tables.split()),
             "INDEX tasks_failed",
             "INDEX tasks_failed_of_job",
+            "INDEX lanes_by_head",
+            "INDEX lanes_empty",
         ):
             old.execute(f"DROP {newer_object}")
         for column in (
             "workers DROP COLUMN signing_key",
             "workers DROP COLUMN found_right",
             "jobs DROP COLUMN acceptance",
+            "lanes DROP COLUMN task_count",
+            "lanes DROP COLUMN ready_count",
+            "job_counts DROP COLUMN result_bytes",
+            "job_counts DROP COLUMN changed_at",
         ):
             old.execute(f"ALTER TABLE {column}")
+        old.execute("CREATE INDEX hosts_delayed ON hosts (n) WHERE unfinished IS NOT NULL")
         old.execute("UPDATE alembic_version SET version_num = '0013'")
     engine = open_engine(str(path))
     assert migrate(engine).missing[0] == "0014"
