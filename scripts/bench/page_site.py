@@ -1,4 +1,4 @@
-"""A minimal HTTP server for ``scripts/bench/pages``. Usage: page_site.py PAGES
+"""A minimal HTTP server for long-running checks. Usage: page_site.py PAGES
 
 Prints its URL and serves distinct 29.5 kB product pages at ``/page/N``.
 """

@@ -1,11 +1,9 @@
-#!/usr/bin/env python3
-"""Poll the dashboard's overview as open browser windows do. Usage: windows.py URL KEY [WINDOWS]"""
+"""Poll the dashboard's overview as open browser windows do."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import sys
 from collections.abc import AsyncIterator
 
 import aiohttp
@@ -31,15 +29,3 @@ async def watch(browser: aiohttp.ClientSession) -> None:
             await response.read()
             tag = response.headers["ETag"]
         await asyncio.sleep(REFRESH_S)
-
-
-async def main(url: str, key: str, windows: str = "20") -> None:
-    """Open the windows, spread over one refresh interval."""
-    async with logged_in(url, key) as browser, asyncio.TaskGroup() as group:
-        for _ in range(int(windows)):
-            group.create_task(watch(browser))
-            await asyncio.sleep(REFRESH_S / int(windows))
-
-
-if __name__ == "__main__":
-    asyncio.run(main(*sys.argv[1:]))
