@@ -178,6 +178,7 @@ def write_job(
     if target is None:
         write_rows(collector.collect_rows(client.results(job)), output_format or "jsonl", None)
     else:
+        output_existed = target.has_content
         try:
             written = _save(client, view, target, collector, force=accept)
         except BadRun as exc:
@@ -190,6 +191,8 @@ def write_job(
             accept_run(client, job)
         click.echo(f"{number_of(written, target.item_noun)} in {target.name}", err=True)
         view = client.job(job)
+        if output_existed and not (written or accept) and view.counts.get(Status.FAILED) == view.total:
+            click.echo(f"{target.name} was left unchanged", err=True)
     if client.has_recovered:
         click.echo("the root had lost some results and recovered them from workers", err=True)
     if collector.empty_urls:

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from swarm.cli.base import Command, acceptance_option, as_json, is_logged_in
+from swarm.cli.base import EXIT_INTERRUPTED, Command, acceptance_option, as_json, is_logged_in
 from swarm.cli.fields import on_drop_option
 from swarm.cli.help import OPTION_SECTIONS
 from swarm.cli.local import local_options, open_swarm
@@ -139,17 +139,19 @@ def submit(
 
     A file has one URL per line, with # starting a comment, or is a table (CSV, TSV, .xlsx, JSON or JSON Lines).
 
-    Prints the job ID. On a terminal, or with --wait or -o, then shows progress until the job finishes. Ctrl-C does not
-    cancel the job.
+    Prints the job ID. On a terminal, or with --wait, then shows progress until the job finishes. Ctrl-C does not cancel
+    the job. -o implies --wait, and rerunning the command after an interruption resumes the same job.
 
     If you are not logged in to a swarm, the job runs locally. If you are logged in, the operator controls the settings
     under "Local crawls".
     """
     from swarm.cli.results import URL_FIELDS, write_job
     from swarm.cli.submission_recorder import active_recorder
+    from swarm.cli.watch import watch_job
     from swarm.extract.fields import labels_of
     from swarm.model import Settle
     from swarm.outputs.columns import COLUMNS_KEY, with_columns
+    from swarm.resume import ResumeFile
     from swarm.wire import MAX_META_BYTES, NewTask, Requires, encode
 
     recorder = active_recorder()
@@ -216,6 +218,21 @@ def submit(
         choices = [repr(template), str(budget_wei), *([settle] if settle else [])]
         choices += [] if request is None else [encode(request).decode()]
         token = Token.of(name, chain(_url_fingerprints(urls), choices), os.environ)
+        resume_file = ResumeFile.of((token.path.name, output), os.environ)
+
+        def export(job: str) -> int:
+            resume_file.save(job)
+            write = partial(write_job, client, job, target, output_format, no_ids=no_ids)
+            code = watch_job(client, job, strict=True, export=write)
+            if code != EXIT_INTERRUPTED and client.job(job).done:
+                resume_file.delete()
+            return code
+
+        if target is not None and (unfinished := resume_file.job(client)):
+            token.delete()
+            click.echo(unfinished, err=target.is_stream)
+            click.echo("resuming the job", err=True)
+            return export(unfinished)
         if reward_wei and not token.is_resumed:
             try:
                 account = client.account()
@@ -240,12 +257,11 @@ def submit(
         else:
             click.echo(receipt.job, err=target is not None and target.is_stream)
             _report_duplicates(total, listed=urls.listed, known=receipt.duplicates)
-        if is_logged_in() and not (wait or target) and (as_json or detach or not sys.stderr.isatty()):
+        if target is not None:
+            return export(receipt.job)
+        if is_logged_in() and not wait and (as_json or detach or not sys.stderr.isatty()):
             return 0
-        from swarm.cli.watch import watch_job
-
-        export = partial(write_job, client, receipt.job, target, output_format, no_ids=no_ids) if target else None
-        return watch_job(client, receipt.job, local_settings, strict=wait, export=export)
+        return watch_job(client, receipt.job, local_settings, strict=wait)
 
 
 def _default_name(sources: tuple[str, ...], urls: Urls) -> str | None:

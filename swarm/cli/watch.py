@@ -109,7 +109,8 @@ def watch_job(
         view = client.job(job) if export else show_progress(client, job)
     except KeyboardInterrupt:
         state, action = ("the job is still running", "reattach") if is_logged_in() else ("paused", "resume")
-        click.echo(f"\n{state}\nto {action}: swarm watch {job}{format_options(local_settings)}", err=True)
+        command = "rerun this command" if export else f"swarm watch {job}{format_options(local_settings)}"
+        click.echo(f"\n{state}\nto {action}: {command}", err=True)
         click.echo(f"to cancel: swarm cancel {job}", err=True)
         return EXIT_INTERRUPTED
     except JobPaused as exc:

@@ -181,7 +181,7 @@ def test_submit_exports_rows_and_reports_failures(scene: Scene) -> None:
     site, table = scene.site("--pages", "2").rstrip("/"), scene.directory / "rows.csv"
     env = {f"XDG_{name}_HOME": str(scene.directory / name.lower()) for name in ("CONFIG", "DATA", "STATE")}
     urls = [f"{site}/item/1", f"{site}/item/2", f"{site}/missing"]
-    options = ["-e", "title=h1::text", "--allow-private", "on", "--rate", "0", "--wait", "-o", str(table)]
+    options = ["-e", "title=h1::text", "--allow-private", "on", "--rate", "0", "-o", str(table)]
 
     submitted = scene.start("submit", ["swarm", "submit", *urls, *options], env=env)
 
@@ -189,6 +189,27 @@ def test_submit_exports_rows_and_reports_failures(scene: Scene) -> None:
     assert sorted(row["_url"] for row in csv.DictReader(table.read_text().splitlines())) == urls[:2]
     assert urls[2] in submitted.log.read_text()
     assert "root_stopped" in (scene.directory / "data/task-swarm/local/root.log").read_text()
+
+
+def test_interrupted_submit_with_output_resumes_the_same_job(scene: Scene) -> None:
+    (url, _), table = _shop(scene), scene.directory / "rows.jsonl"
+    env = {f"XDG_{name}_HOME": str(scene.directory / name.lower()) for name in ("CONFIG", "DATA", "STATE")}
+    options = ["-e", "title=h1::text", "--allow-private", "on", "-o", str(table)]
+    argv = ["swarm", "submit", *(f"{url}/product/{number}" for number in range(1, 21)), *options]
+
+    first = scene.start("first", [*argv, "--rate", "0.5"], env=env)
+    until(lambda: "pending" in first.log.read_text(), "progress", guard=[first])
+    first.signal(signal.SIGINT)
+    assert first.wait(TEST_TIMEOUT_S) == 130
+    assert "rerun this command" in first.log.read_text()
+    second = scene.start("second", [*argv, "--rate", "0"], env=env)
+    assert second.wait(TEST_TIMEOUT_S) == 0, second.tail()
+    assert second.out.read_text() == first.out.read_text()
+
+    failed = scene.start("failed", ["swarm", "submit", f"{url}/missing", *options], env=env)
+    assert failed.wait(TEST_TIMEOUT_S) == 4
+    assert "left unchanged" in failed.log.read_text()
+    assert len(table.read_text().splitlines()) == 20
 
 
 def test_python_api_crawls_and_resumes(scene: Scene) -> None:
