@@ -115,10 +115,12 @@ def worker(link: str | None, discover: bool, **options: Any) -> None:
     parser = None
     if link == "-":
         from swarm.process.parser_client import ParserProcess
+        from swarm.web.agent import trusted_cas
 
         parser = ParserProcess()
         click.get_current_context().call_on_close(parser.close)
         import_lean("httpcore", "swarm.executors.crawl")  # preload while waiting for the link
+        trusted_cas(settings.site_ca_file).load_cas()
         link = sys.stdin.readline()
     elif discover:
         from swarm.cli.worker_link import choose_swarm

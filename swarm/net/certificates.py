@@ -85,15 +85,16 @@ class LazyTrustContext(ssl.SSLContext):
 
     def wrap_socket(self, *args: Any, **kwargs: Any) -> ssl.SSLSocket:
         """Load the CAs if necessary, and wrap a socket."""
-        self._load_cas()
+        self.load_cas()
         return super().wrap_socket(*args, **kwargs)
 
     def wrap_bio(self, *args: Any, **kwargs: Any) -> ssl.SSLObject:
         """Load the CAs if necessary, and wrap a pair of buffers."""
-        self._load_cas()
+        self.load_cas()
         return super().wrap_bio(*args, **kwargs)
 
-    def _load_cas(self) -> None:
+    def load_cas(self) -> None:
+        """Load the CAs, unless they are already loaded."""
         with self._lock:
             if self._is_loaded:
                 return

@@ -39,7 +39,7 @@ def user_agent(contact: str | None, *, role: str) -> str:
 
 
 @functools.lru_cache(maxsize=4)
-def trusted_cas(ca_file: Path | None = None) -> ssl.SSLContext:
+def trusted_cas(ca_file: Path | None = None) -> LazyTrustContext:
     """Create a TLS context that trusts certifi's CAs and those in ``ca_file``, regardless of the environment.
 
     Raises:
