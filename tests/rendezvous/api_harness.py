@@ -237,7 +237,7 @@ async def running_api(tmp_path: Path, **settings: Any) -> AsyncIterator[ApiHarne
 @contextlib.contextmanager
 def full_disk(directory: Path) -> Iterator[None]:
     """Simulate a full disk: the ledger's write-ahead log cannot grow, but reads still work."""
-    (log,) = directory.rglob("*-wal")
+    (log,) = directory.rglob("ledger*-wal")
     limits = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (log.stat().st_size, limits[1]))
     try:
