@@ -151,6 +151,7 @@ def submit(
     from swarm.extract.fields import labels_of
     from swarm.model import Settle
     from swarm.outputs.columns import COLUMNS_KEY, with_columns
+    from swarm.outputs.outfile import clean_up_on_signals
     from swarm.resume import ResumeFile
     from swarm.wire import MAX_META_BYTES, NewTask, Requires, encode
 
@@ -223,7 +224,8 @@ def submit(
         def export(job: str) -> int:
             resume_file.save(job)
             write = partial(write_job, client, job, target, output_format, no_ids=no_ids)
-            code = watch_job(client, job, strict=True, export=write)
+            with clean_up_on_signals():
+                code = watch_job(client, job, strict=True, export=write)
             if code != EXIT_INTERRUPTED and client.job(job).done:
                 resume_file.delete()
             return code

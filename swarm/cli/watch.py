@@ -34,7 +34,6 @@ from swarm.cli.output import counts_text, failure_text, number_of
 from swarm.errors import ApiError, JobPaused, SwarmError
 from swarm.forecast import Forecast, Sample
 from swarm.model import TERMINAL, RefusalCode, Status, TaskId
-from swarm.outputs.outfile import clean_up_on_signals
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
@@ -102,8 +101,7 @@ def watch_job(
     """
     started = time.monotonic()
     try:
-        with clean_up_on_signals():
-            export_code = export() if export else 0
+        export_code = export() if export else 0
         if export_code == EXIT_INTERRUPTED:
             raise KeyboardInterrupt
         view = client.job(job) if export else show_progress(client, job)
