@@ -80,12 +80,18 @@ async def collect_from(
     """
     log.info("collection_started", min_age_s=round(min_age_s, 1))
     started_at, started_wall = time.monotonic(), time.time()
+
+    def age_limit_s() -> float:
+        # Blocks stored during the scan may belong to results that it missed. Only the wall clock counts a suspend.
+        return min_age_s + max(time.monotonic() - started_at, time.time() - started_wall)
+
     with closing(_LiveBlocks()) as live:
         async for blocks in _iter_live_blocks(reader, store):
             await asyncio.to_thread(live.add, blocks)
-        # Blocks stored during the scan may belong to results that it missed. Only the wall clock counts a suspend.
-        scan_s = max(time.monotonic() - started_at, time.time() - started_wall)
-        count, size_bytes = await store.sweep(live, min_age_s=min_age_s + scan_s)
+        try:
+            count, size_bytes = await store.sweep(live, min_age_s=age_limit_s())
+        except NotImplementedError:  # a custom store that was written for an earlier release
+            count, size_bytes = await store.collect(await referenced_roots(reader, store), min_age_s=age_limit_s())
     await store.compact()
     log.info("store_collected", blocks=count, freed_bytes=size_bytes, took_s=round(time.monotonic() - started_at, 3))
     return count, size_bytes
@@ -132,6 +138,9 @@ async def _iter_live_blocks(reader: LedgerReader, store: RootStore) -> AsyncIter
                     walk.feed(await store.get(cid, recover=True) if walk.needs_bytes else None)  # leaves are not read
             except (ContentMismatch, MalformedInput):  # still keep the blocks reached so far
                 log.warning("content_unreadable", cid=root)
+            else:
+                if not all(map(is_raw, walk.missing)):  # the children of a lost node are unknown and will be deleted
+                    log.warning("content_unreadable", cid=root)
             yield walk.seen
 
 

@@ -157,6 +157,8 @@ class RootStore(ABC):
     async def sweep(self, live: Container[Cid], *, min_age_s: float = ABANDONED_AFTER_S) -> tuple[int, int]:
         """Delete blocks in bounded memory, and return their count and uncompressed size.
 
+        This method is optional. Without it, garbage collection calls ``collect``.
+
         Args:
             live: Every block to keep, including descendants. It is queried from a thread, and may block.
             min_age_s: See ``collect``.

@@ -13,8 +13,9 @@ from pathlib import Path
 from typing import Any, cast
 
 import pytest
+from structlog.testing import capture_logs
 
-from rendezvous.store import DirectoryStore
+from rendezvous.store import DirectoryStore, RootStore
 from rendezvous.store.collect import collect_from
 from rendezvous.store.when_full import COLLECT_EVERY_S, free_when_full
 from swarm.content.cid import LEAF_BYTES, build, raw_cid
@@ -189,6 +190,14 @@ async def test_ledger_scan_does_not_block_event_loop(tmp_path: Path) -> None:
     assert (await collecting)[0] == 1
 
 
+async def test_store_without_sweep_is_still_collected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with running_api(tmp_path) as api:
+        store = api.server.store
+        monkeypatch.setattr(type(store), "sweep", RootStore.sweep)
+        await store.put_many(list(build(b"tea").blocks.items()))
+        assert await collect_from(store, api.server.ledger.reader, min_age_s=-10.0) == (1, 3)
+
+
 async def test_all_blocks_of_a_large_result_are_kept(tmp_path: Path) -> None:
     body = build(bytes(LEAF_BYTES + 1))
     async with running_api(tmp_path) as api:
@@ -200,6 +209,11 @@ async def test_all_blocks_of_a_large_result_are_kept(tmp_path: Path) -> None:
         await store.put_many([*body.blocks.items(), (done["cid"], done.pop("manifest"))])
         await alice.poll(done=[done])
         assert await collect_from(store, reader, min_age_s=-10.0) == (0, 0)
+
+        await store.delete(body.root)
+        with capture_logs() as logs:
+            await collect_from(store, reader, min_age_s=-10.0)
+        assert [entry["cid"] for entry in logs if entry["event"] == "content_unreadable"] == [body.root]
 
         await store.delete(done["cid"])
         with pytest.raises(ConfigurationError, match="nothing was deleted"):
