@@ -8,8 +8,6 @@ from __future__ import annotations
 
 import contextlib
 import math
-import os
-import sys
 from collections.abc import AsyncIterator, Mapping
 from typing import Final
 
@@ -21,10 +19,11 @@ import trio
 from swarm.extract.fields import has_markdown, wants_markdown
 from swarm.model import Reason
 from swarm.process.parser_client import PARSE_TIMEOUT_S, ParserDied, ParserProcess, ParserRetired, diagnose_startup
+from swarm.process.platform import count_cores
 from swarm.web.capture import Capture, TaskFailed
 
 #: One per available core, because parsing is CPU-bound.
-MAX_PROCESSES: Final = len(os.sched_getaffinity(0)) if sys.platform == "linux" else os.cpu_count() or 1
+MAX_PROCESSES: Final = count_cores()
 #: The pool grows once every process has been busy for this long. A shorter burst ends before a new process is ready.
 GROW_AFTER_S: Final = 0.5
 

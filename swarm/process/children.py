@@ -1,13 +1,15 @@
 """Child processes that run this package's programs and exit with their parent.
 
 The ``swarm`` command forks them, which saves importing the same modules three times. Inside another application, where
-forking is not safe, they are started as new programs.
+forking is not safe, they are started in a new interpreter.
+
+When the parent dies, its children are killed. Both programs are crash-safe, and a graceful stop would keep their
+directories locked while the user reruns the command.
 """
 
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import gc
 import os
 import pkgutil
@@ -22,13 +24,12 @@ from pathlib import Path
 from typing import Final, NoReturn
 
 from swarm.process.fast_import import is_own_process
+from swarm.process.platform import exit_with_parent, is_fork_safe, set_process_name
 
 #: Longer than a worker's shutdown grace period.
 STOP_TIMEOUT_S: Final = 15.0
 _ENTRY_POINTS: Final = {"swarm-root": "rendezvous.cli:main", "swarm-worker": "swarm.cli.worker:main"}
 _WAIT_INTERVAL_S: Final = 0.005
-_PR_SET_PDEATHSIG: Final = 1
-_PR_SET_NAME: Final = 15
 
 
 class _Fork:
@@ -41,10 +42,11 @@ class _Fork:
         self._lock = threading.Lock()
         sys.stdout.flush()
         gc.freeze()  # the child must not finalise the parent's garbage
+        parent_pid = os.getpid()
         with log.open("wb") as file:
             self.pid = os.fork()
             if self.pid == 0:
-                _run_forked(command, environment, stdin=read_end, output=file.fileno())
+                _run_forked(command, environment, parent_pid, stdin=read_end, output=file.fileno())
         os.close(read_end)
 
     def poll(self) -> int | None:
@@ -107,8 +109,8 @@ class ChildProcesses:
 
 
 def can_fork() -> bool:
-    """Return whether this is one of our own programs and has no other thread, not even in a C library."""
-    return sys.platform == "linux" and is_own_process() and len(list(Path("/proc/self/task").glob("*"))) == 1
+    """Return whether this is one of our own programs, and forking it is safe."""
+    return is_own_process() and is_fork_safe()
 
 
 def _wait(process: Child) -> None:
@@ -118,35 +120,33 @@ def _wait(process: Child) -> None:
 
 
 def _spawn(log: Path, command: list[str], environment: dict[str, str], stdin: int) -> subprocess.Popen[bytes]:
-    program, *arguments = command
+    # The console scripts are not always next to the interpreter, for example after ``pip install --user``.
     with log.open("wb") as file:
         return subprocess.Popen(
-            [str(Path(sys.executable).parent / program), *arguments],
+            [sys.executable, "-P", "-m", __name__, str(os.getpid()), *command],
             stdin=stdin,
             stdout=file,
             stderr=file,
             env=environment,
             process_group=0,
-            preexec_fn=_exit_with_parent if sys.platform == "linux" else None,  # noqa: PLW1509 -- it takes no lock
         )
 
 
-def _run_forked(command: list[str], environment: dict[str, str], *, stdin: int, output: int) -> NoReturn:
+def _run_forked(
+    command: list[str], environment: dict[str, str], parent_pid: int, *, stdin: int, output: int
+) -> NoReturn:
     """Run a program in a forked child. It never returns, because the stack belongs to the parent's command."""
     code = 1
     try:
         os.setpgid(0, 0)
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
-        _exit_with_parent()
-        ctypes.CDLL(None).prctl(_PR_SET_NAME, command[0].encode())
         for target, source in enumerate((stdin, output, output)):
             os.dup2(source, target)
         sys.stdin = os.fdopen(0)
         sys.stdout = sys.stderr = os.fdopen(1, "w", buffering=1, errors="backslashreplace")
         os.environ.clear()
         os.environ.update(environment)
-        sys.argv = command
-        code = pkgutil.resolve_name(_ENTRY_POINTS[command[0]])() or 0
+        code = _run_program(command, parent_pid)
     except SystemExit as exc:
         code = exc.code if isinstance(exc.code, int) else 1
     except BaseException:  # noqa: BLE001 -- report it as the interpreter would
@@ -155,9 +155,12 @@ def _run_forked(command: list[str], environment: dict[str, str], *, stdin: int, 
         os._exit(code)
 
 
-def _exit_with_parent() -> None:
-    """Ask Linux to kill this process when the parent exits, for any reason.
+def _run_program(command: list[str], parent_pid: int) -> int:
+    exit_with_parent(parent_pid)
+    set_process_name(command[0])
+    sys.argv = command
+    return pkgutil.resolve_name(_ENTRY_POINTS[command[0]])() or 0
 
-    Both programs are crash-safe. A graceful stop would keep their directories locked while the user reruns the command.
-    """
-    ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
+
+if __name__ == "__main__":
+    sys.exit(_run_program(sys.argv[2:], int(sys.argv[1])))

@@ -19,8 +19,13 @@ _is_own_process = False
 
 
 def configure_process() -> None:
-    """Tune the garbage collector. Only console scripts call this: a library must leave its host's settings alone."""
+    """Check the operating system, and tune the garbage collector.
+
+    Only console scripts call this: a library must leave its host's settings alone.
+    """
     global _is_own_process  # noqa: PLW0603
+    if sys.platform == "win32":
+        sys.exit("error: Windows is not supported; run this command in WSL: https://learn.microsoft.com/windows/wsl/")
     _is_own_process = True
     gc.set_threshold(_GC_THRESHOLD)
     atexit.register(gc.freeze)  # skips the interpreter's final collections

@@ -20,6 +20,7 @@ import structlog
 
 import swarm
 from swarm.process.frames import LENGTHS, encode_frame
+from swarm.process.platform import read_resident_bytes, schedule_as_batch
 
 #: The slowest real 1 MB page seen takes a second. Much longer means a hostile page or a runaway selector.
 PARSE_TIMEOUT_S: Final = 20.0
@@ -76,9 +77,7 @@ class ParserProcess:
                 env=_ENVIRONMENT,
                 start_new_session=True,
             )
-        if sys.platform == "linux":
-            with contextlib.suppress(OSError):  # stops the parser from preempting its parent on every request
-                os.sched_setscheduler(self._process.pid, os.SCHED_BATCH, os.sched_param(0))
+        schedule_as_batch(self._process.pid)  # otherwise it preempts its parent on every request
         if niceness is not None:
             with contextlib.suppress(ProcessLookupError, PermissionError):
                 os.setpriority(os.PRIO_PROCESS, self._process.pid, niceness)
@@ -201,11 +200,8 @@ class ParserProcess:
         if self._unchecked_bytes < MEMORY_CHECK_BYTES:
             return False
         self._unchecked_bytes = 0
-        try:
-            resident_pages = int(Path(f"/proc/{self._process.pid}/statm").read_bytes().split()[1])
-        except OSError:  # /proc is not mounted
-            return request_bytes >= MEMORY_CHECK_BYTES
-        return resident_pages * os.sysconf("SC_PAGE_SIZE") > MAX_RESIDENT_BYTES
+        resident_bytes = read_resident_bytes(self._process.pid)
+        return request_bytes >= MEMORY_CHECK_BYTES if resident_bytes is None else resident_bytes > MAX_RESIDENT_BYTES
 
     def _retire(self, *, keep: int) -> None:
         """Stop accepting requests, and evict all but the oldest ``keep``."""

@@ -19,6 +19,7 @@ from anyio.abc import ByteStream, SocketStream
 
 from swarm.model import Reason
 from swarm.net.error_text import reason_of
+from swarm.process.platform import disable_delayed_ack
 from swarm.web.capture import HostUnreachable, TaskFailed
 
 __all__: list[str] = []
@@ -46,10 +47,9 @@ class Connection(ByteStream):
         unsent = memoryview(item)
         while unsent:
             unsent = unsent[await self._complete(anyio.wait_writable, self._socket.send, unsent) :]
-        if hasattr(socket, "TCP_QUICKACK"):
-            # A server that uses Nagle's algorithm holds back the body until its headers are acknowledged. On a reused
-            # connection, Linux delays that by 40 ms.
-            self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 1)
+        # A server that uses Nagle's algorithm holds back the body until its headers are acknowledged. On a reused
+        # connection, Linux delays that by 40 ms.
+        disable_delayed_ack(self._socket)
 
     async def receive(self, max_bytes: int = _READ_BYTES) -> bytes:
         """Receive at least one byte, or raise ``anyio.EndOfStream``."""

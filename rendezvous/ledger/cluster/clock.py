@@ -6,6 +6,8 @@ import time
 from collections.abc import Callable
 from typing import Final
 
+from swarm.process.platform import boottime
+
 __all__ = ["LedgerClock"]
 
 
@@ -25,7 +27,8 @@ class LedgerClock:
     def __init__(
         self, *, not_before: float = 0.0, wall: float | None = None, steady_s: Callable[[], float] | None = None
     ) -> None:
-        self._monotonic: Final = steady_s or _since_boot
+        # Boot time advances during suspend, so the ledger detects the gap as a stall and extends the leases.
+        self._monotonic: Final = steady_s or boottime
         self._offset_s = max(time.time() if wall is None else wall, not_before) - self._monotonic()
 
     def __call__(self) -> float:
@@ -35,8 +38,3 @@ class LedgerClock:
         """Advance the clock to at least ``at``, a timestamp written by another root. May be called from any thread."""
         offset_s = at - self._monotonic()
         self._offset_s = max(self._offset_s, offset_s)
-
-
-def _since_boot() -> float:
-    # Boot time advances during suspend, so the ledger detects the gap as a stall and extends the leases.
-    return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))

@@ -4,22 +4,13 @@ from __future__ import annotations
 
 import contextlib
 import math
-import time
 from collections.abc import Callable, Iterator
 
 import attrs
 import trio
 
+from swarm.process.platform import boottime as boottime  # noqa: PLC0414
 from swarm.worker.leasing.effects import StopReason
-
-
-def boottime() -> float:
-    """Return the seconds since boot, unaffected by changes to the system time.
-
-    Unlike ``time.monotonic``, this includes time spent suspended. A laptop that wakes up must not continue tasks that
-    have since been reassigned.
-    """
-    return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
 @attrs.define(kw_only=True)

@@ -1,0 +1,94 @@
+"""Linux-specific system calls, with fallbacks for macOS. All other modules use only POSIX."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import socket
+import sys
+import threading
+import time
+from pathlib import Path
+from typing import Final
+
+__all__: list[str] = []
+
+_IS_LINUX: Final = sys.platform == "linux"
+_PARENT_CHECK_INTERVAL_S: Final = 0.2
+_PR_SET_PDEATHSIG: Final = 1
+_PR_SET_NAME: Final = 15
+
+
+def boottime() -> float:
+    """Return the seconds since boot, unaffected by changes to the system time.
+
+    Unlike ``time.monotonic``, this includes time spent suspended. A laptop that wakes up must not continue tasks that
+    have since been reassigned.
+    """
+    # On macOS, CLOCK_MONOTONIC keeps running during sleep.
+    return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
+
+
+def count_cores() -> int:
+    """Return the number of cores that this process may use."""
+    return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+
+
+def is_fork_safe() -> bool:
+    """Return whether this process has no other thread, not even in a C library.
+
+    Forking is never safe on macOS, whose system libraries start threads.
+    """
+    return _IS_LINUX and len(list(Path("/proc/self/task").glob("*"))) == 1
+
+
+def read_resident_bytes(pid: int) -> int | None:
+    """Return the memory that a process holds, or None if the system does not report it."""
+    if _IS_LINUX:
+        with contextlib.suppress(OSError):  # /proc is not mounted
+            return int(Path(f"/proc/{pid}/statm").read_bytes().split()[1]) * os.sysconf("SC_PAGE_SIZE")
+    return None
+
+
+def schedule_as_batch(pid: int) -> None:
+    """Stop a process from preempting others when it wakes up, if the system allows it."""
+    if hasattr(os, "SCHED_BATCH"):
+        with contextlib.suppress(OSError):
+            os.sched_setscheduler(pid, os.SCHED_BATCH, os.sched_param(0))
+
+
+def disable_delayed_ack(sock: socket.socket) -> None:
+    """Acknowledge the next TCP segments at once, if the system allows it."""
+    if hasattr(socket, "TCP_QUICKACK"):
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 1)
+
+
+def set_process_name(name: str) -> None:
+    """Set the name that ``top`` shows for this process, if the system allows it."""
+    if _IS_LINUX:
+        _prctl(_PR_SET_NAME, name.encode())
+
+
+def exit_with_parent(parent_pid: int) -> None:
+    """Kill this process when its parent exits, for any reason.
+
+    On Linux, this happens as soon as the *thread* that started the process exits.
+    """
+    if _IS_LINUX:
+        _prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
+        if os.getppid() == parent_pid:
+            return
+    threading.Thread(target=_watch_parent, args=(parent_pid,), name="parent-watch", daemon=True).start()
+
+
+def _watch_parent(parent_pid: int) -> None:
+    while os.getppid() == parent_pid:
+        time.sleep(_PARENT_CHECK_INTERVAL_S)
+    os.kill(os.getpid(), signal.SIGKILL)
+
+
+def _prctl(option: int, value: int | bytes) -> None:
+    import ctypes
+
+    ctypes.CDLL(None).prctl(option, value)
