@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from swarm.errors import BadRun, MalformedInput, SwarmError
-from swarm.model import DISCARDED
+from swarm.model import DISCARDED, Settle
 from swarm.resume import ResumeFile, rules_key
 
 if TYPE_CHECKING:
@@ -306,6 +306,8 @@ class Submitter(Protocol):
         request: RequestOptions | None = None,
         on_drop: OnDrop | None = None,
         acceptance: AcceptedBy | None = None,
+        budget_wei: int | None = None,
+        settle: Settle | None = None,
     ) -> Receipt:
         """Submit tasks as one job."""
 
@@ -320,10 +322,18 @@ def start_crawl(
     request: RequestOptions | None = None,
     on_drop: OnDrop | None = None,
     acceptance: AcceptedBy | None = None,
+    labels: Sequence[str] = (),
+    reward_wei: int = 0,
+    budget_wei: int | None = None,
+    settle: Settle | None = None,
 ) -> str:
     """Submit a crawl's start URLs and return the job ID."""
-    submission = submission_of(rules, spec, name=name, max_time_s=max_time_s, request=request)
+    submission = submission_of(
+        rules, spec, name=name, max_time_s=max_time_s, request=request, labels=labels, reward_wei=reward_wei
+    )
     job_options: dict[str, Any] = {"crawl": submission.crawl, "request": submission.request, "on_drop": on_drop}
+    if reward_wei:
+        job_options |= {"budget_wei": budget_wei, "settle": settle}
     return client.submit(submission.tasks, name=submission.name, **job_options, acceptance=acceptance).job
 
 
@@ -334,8 +344,10 @@ def submission_of(
     name: str | None = None,
     max_time_s: float = MAX_TIME_S,
     request: RequestOptions | None = None,
+    labels: Sequence[str] = (),
+    reward_wei: int = 0,
 ) -> Submission:
-    """Build the submission that starts a crawl."""
+    """Build the submission that starts a crawl. Linked pages inherit the labels and the reward."""
     import msgspec
 
     from swarm.extract.fields import labels_of
@@ -344,12 +356,12 @@ def submission_of(
 
     task_spec = {**spec, "sitemaps": rules.scope != "page"}
     has_options = spec.get("extract_from") or rules.follow_nofollow or rules.disabled_guards
-    requires = Requires(labels=(*labels_of(spec), *([CRAWL_OPTIONS_LABEL] if has_options else [])))
+    requires = Requires(labels=(*labels, *labels_of(spec), *([CRAWL_OPTIONS_LABEL] if has_options else [])))
+    template: dict[str, Any] = {"spec": task_spec, "requires": requires, "expires_in_s": max_time_s}
+    if reward_wei:
+        template["reward_wei"] = str(reward_wei)
     return Submission(
-        tasks=tuple(
-            NewTask(kind="crawl-page", urls=(url,), spec=task_spec, requires=requires, expires_in_s=max_time_s)
-            for url in rules.start
-        ),
+        tasks=tuple(NewTask(kind="crawl-page", urls=(url,), **template) for url in rules.start),
         name=(name or host_of(rules.start[0]))[:64],
         crawl=rules,
         request=None if request is None else msgspec.structs.replace(request, sites=rules.start),

@@ -20,15 +20,15 @@ from swarm.cli.base import (
     EXIT_REFUSED,
     EXIT_TASKS_FAILED,
     Command,
-    acceptance_option,
     is_logged_in,
     print_error,
 )
 from swarm.cli.crawl_rules import DEFAULTS, check_globs, check_rule_limits, rules_options
-from swarm.cli.fields import on_drop_option, print_warnings
+from swarm.cli.fields import print_warnings
 from swarm.cli.help import OPTION_SECTIONS
 from swarm.cli.local import local_options, open_swarm
 from swarm.cli.options.extraction import extraction_options, task_spec
+from swarm.cli.options.job import JobOptions, job_options
 from swarm.cli.options.limits import check_limit, field_constraints
 from swarm.cli.options.output import output_options, target_of
 from swarm.cli.options.requests import check_one_site, request_options
@@ -38,7 +38,8 @@ from swarm.errors import BadRun, ConfigurationError, JobPaused, MalformedInput
 
 if TYPE_CHECKING:
     from swarm.cli.crawl_summary import CrawlStats
-    from swarm.wire import AcceptedBy, CrawlRules, OnDrop, RequestOptions
+    from swarm.resume import ResumeFile
+    from swarm.wire import CrawlRules, RequestOptions
 
 DEFAULT_MAX_TIME: Final = "7d"
 
@@ -65,6 +66,10 @@ DEFAULT_MAX_TIME: Final = "7d"
         ),
         ("archive a site", "swarm crawl https://shop.example/ -o shop.wacz"),
         ("compare with the last crawl", "swarm crawl https://shop.example/ -e title=h1::text --since last"),
+        (
+            "pay workers, and stop at a budget",
+            "swarm crawl https://shop.example/ -e title=h1::text --reward 20gwei --budget 0.001eth --settle channel",
+        ),
         ("crawl with several machines", "swarm crawl https://shop.example/ -e title=h1::text --rate 5 --share"),
     ],
 )
@@ -94,8 +99,7 @@ DEFAULT_MAX_TIME: Final = "7d"
 )
 @click.option("--name", metavar="TEXT", help="Job name.  [default: the host]")
 @click.option("--strict", is_flag=True, help="Exit with code 4 if a page failed or a heuristic skipped a link.")
-@on_drop_option
-@acceptance_option
+@job_options
 @output_options
 @local_options
 def crawl(
@@ -108,8 +112,7 @@ def crawl(
     request: RequestOptions | None,
     max_time: str,
     name: str | None,
-    on_drop: OnDrop | None,
-    acceptance: AcceptedBy | None,
+    options: JobOptions,
     output: str | None,
     output_format: str | None,
     table: str,
@@ -126,15 +129,13 @@ def crawl(
     If you are not logged in to a swarm, the crawl runs locally. Press Ctrl-C to pause it, and rerun the command to
     resume. If you are logged in, the operator controls the settings under "Local crawls".
     """
-    from swarm.cli.crawl_summary import CrawlStats, check_strict, print_summary
+    from swarm.cli.crawl_summary import CrawlStats, check_strict, print_summary, report_budget_stop
     from swarm.cli.output import number_of
     from swarm.cli.submission_recorder import active_recorder
     from swarm.cli.watch import progress_shown, show_progress
     from swarm.crawling import start_crawl
     from swarm.outputs import save
     from swarm.outputs.outfile import clean_up_on_signals
-    from swarm.resume import ResumeFile, rules_key
-    from swarm.wire import encode
 
     spec = task_spec(extract, each, require, None, schema) | (
         {"extract_from": list(extract_from)} if extract_from else {}
@@ -145,24 +146,18 @@ def crawl(
         recorder.refuse(output=output, format=output_format, no_ids=no_ids, strict=strict)
     target = target_of(output, output_format, table, no_ids=no_ids)
     check_one_site(request, crawl_rules.start)
-    resume_file = ResumeFile.of(
-        (rules_key(crawl_rules), repr(spec), *([] if request is None else [encode(request)])), os.environ
-    )
-    job_options: dict[str, Any] = {"request": request, "on_drop": on_drop, "acceptance": acceptance}
+    _check_payment(options, crawl_rules)
+    resume_file = _find_resume_file(crawl_rules, spec, request, options)
+    arguments = {"max_time_s": max_time_s, "request": request, **options._asdict()}
     with open_swarm(local_settings) as client:
         if recorder is not None:
-            start_crawl(
-                recorder,
-                crawl_rules,
-                spec,
-                name=name or recorder.name,
-                max_time_s=max_time_s,
-                **job_options,
-            )
+            start_crawl(recorder, crawl_rules, spec, name=name or recorder.name, **arguments)
             return 0
         job = resume_file.job(client)
         if job is None:
-            job = start_crawl(client, crawl_rules, spec, name=name, max_time_s=max_time_s, **job_options)
+            if options.reward_wei:
+                options.check_account(client.account(), len(crawl_rules.start))
+            job = start_crawl(client, crawl_rules, spec, name=name, **arguments)
             resume_file.save(job)
         else:
             click.echo("resuming the crawl", err=True)
@@ -210,13 +205,43 @@ def crawl(
                 err=True,
             )
         print_warnings(warnings)
+        is_cut_short = report_budget_stop(view)
         if rejection and target:
             report_kept_output(rejection, job, target, output_format=output_format, chosen=chosen)
     if stats.problems or (stats.failed and not stats.pages):
         return EXIT_REFUSED
     if warnings or rejection:
         return EXIT_FIELD_DROPPED
-    return EXIT_TASKS_FAILED if strict and not check_strict(view, stats) else 0
+    return EXIT_TASKS_FAILED if (strict and not check_strict(view, stats)) or is_cut_short else 0
+
+
+def _check_payment(options: JobOptions, rules: CrawlRules) -> None:
+    from swarm.eth.amounts import show_wei
+
+    if not options.reward_wei and (options.budget_wei is not None or options.settle):
+        raise ConfigurationError("--budget and --settle require --reward", hint="example: --reward 20gwei")
+    options.check_budget(len(rules.start))
+    if options.reward_wei and options.budget_wei is None:
+        click.echo(
+            f"warning: without --budget, this crawl may pay for {rules.max_pages:,} pages, which would cost "
+            f"{show_wei(rules.max_pages * options.reward_wei)}",
+            err=True,
+        )
+
+
+def _find_resume_file(
+    rules: CrawlRules, spec: Mapping[str, Any], request: RequestOptions | None, options: JobOptions
+) -> ResumeFile:
+    """Return the command's resume file. Unset options are not part of its key, which older releases share."""
+    from swarm.resume import ResumeFile, rules_key
+    from swarm.wire import encode
+
+    key: list[object] = [rules_key(rules), repr(spec)]
+    if request is not None:
+        key.append(encode(request))
+    if options.labels or options.reward_wei:
+        key.append(encode((options.labels, str(options.reward_wei), str(options.budget_wei), options.settle)))
+    return ResumeFile.of(key, os.environ)
 
 
 def _print_changes(stats: CrawlStats, *, written: int) -> None:

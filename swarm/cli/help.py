@@ -21,8 +21,8 @@ OPTION_SECTIONS: Final[HelpSections] = {
     "Output": ("output", "output_format", "table", "no_ids", "bodies", "by_url"),
     "Link following": ("scope", "include", "exclude", "depth", "max_pages", "follow_nofollow", "disabled_guards"),
     "Requests": ("headers", "cookies", "no_cookie_jar", "method", "body", "proxy"),
-    "Job": ("name", "since", "max_time", "strict", "on_drop", "acceptance", "detach", "wait"),
-    "Tasks": ("kind", "spec", "priority", "tier", "label", "meta"),
+    "Job": ("name", "since", "max_time", "strict", "label", "on_drop", "acceptance", "detach", "wait"),
+    "Tasks": ("kind", "spec", "priority", "tier", "meta"),
     "Payments": ("reward", "budget", "settle"),
     "Local crawls": ("rate_per_s", "allow_private", "contact", "site_ca_file", "share"),
 }

@@ -14,11 +14,12 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from swarm.cli.base import EXIT_INTERRUPTED, Command, acceptance_option, as_json, is_logged_in
-from swarm.cli.fields import on_drop_option
+from swarm.cli.base import EXIT_INTERRUPTED, Command, as_json, is_logged_in
 from swarm.cli.help import OPTION_SECTIONS
 from swarm.cli.local import local_options, open_swarm
 from swarm.cli.options.extraction import extraction_options, split_pairs, task_spec
+from swarm.cli.options.job import JobOptions, job_options
+from swarm.cli.options.job import check_paid as check_paid  # noqa: PLC0414 -- a released name
 from swarm.cli.options.limits import check_limit
 from swarm.cli.options.output import output_options, target_of
 from swarm.cli.options.requests import check_one_site, request_options
@@ -33,11 +34,11 @@ from swarm.cli.options.sources import (
     sheet_option,
     url_column_option,
 )
-from swarm.errors import ApiError, ConfigurationError, SwarmError
+from swarm.errors import ConfigurationError, SwarmError
 from swarm.outputs.target import TABLE
 
 if TYPE_CHECKING:
-    from swarm.wire import AcceptedBy, AccountView, OnDrop, RequestOptions
+    from swarm.wire import RequestOptions
 
 MIN_TASKS_FOR_PROGRESS: Final = 2_000
 
@@ -78,27 +79,18 @@ MIN_TASKS_FOR_PROGRESS: Final = 2_000
     help="Task priority. Higher values run first.",
 )
 @click.option("--tier", default="bulk", show_default=True, help="Capacity tier: interactive or bulk.")
-@click.option("--label", multiple=True, metavar="LABEL", help="Run only on workers with this label.")
 @click.option("--meta", multiple=True, metavar="KEY=VALUE", help="Attach metadata that is returned with each result.")
 @url_column_option
 @columns_option
 @sheet_option
 @encoding_option
-@click.option("--reward", metavar="AMOUNT", help="Reward per task, such as 0.001eth, 20gwei or 5000wei.")
-@click.option("--budget", metavar="AMOUNT", help="Maximum total of the job's rewards.")
-@click.option(
-    "--settle",
-    type=click.Choice(["task", "channel"]),
-    help="Pay each task on chain, or use vouchers on a payment channel, which costs far less gas.  [default: task]",
-)
 @click.option("--detach", "-d", is_flag=True, help="Print the job ID and exit without watching.")
 @click.option(
     "--wait",
     is_flag=True,
     help="Wait for the job even without a terminal. Exit with code 4 if a task failed, or 6 if a selector broke.",
 )
-@on_drop_option
-@acceptance_option
+@job_options
 @output_options
 @local_options
 @as_json
@@ -115,19 +107,14 @@ def submit(
     name: str | None,
     priority: int,
     tier: str,
-    label: tuple[str, ...],
     meta: tuple[str, ...],
     url_column: str | None,
     columns: str | None,
     sheet: str | None,
     encoding: str | None,
-    reward: str | None,
-    budget: str | None,
-    settle: str | None,
     detach: bool,
     wait: bool,
-    on_drop: OnDrop | None,
-    acceptance: AcceptedBy | None,
+    options: JobOptions,
     local_settings: Mapping[str, Any],
     as_json: bool,
     output: str | None = None,
@@ -149,7 +136,6 @@ def submit(
     from swarm.cli.submission_recorder import active_recorder
     from swarm.cli.watch import watch_job
     from swarm.extract.fields import labels_of
-    from swarm.model import Settle
     from swarm.outputs.columns import COLUMNS_KEY, with_columns
     from swarm.outputs.outfile import clean_up_on_signals
     from swarm.resume import ResumeFile
@@ -174,7 +160,6 @@ def submit(
         )
     check_limit("--kind", kind or None, NewTask, "kind", hint="use fetch, scrape, noop or a plugin's kind")
     check_limit("--tier", tier, NewTask, "tier", hint="example: --tier interactive")
-    check_limit("--label", label, Requires, "labels")
     full_spec = task_spec(extract, each, require, spec, schema)
     task_kind = kind or ("scrape" if extract else "fetch")
     if kind is not None or spec is not None:
@@ -188,7 +173,7 @@ def submit(
         "meta": metadata,
         "priority": priority,
         "tier": tier,
-        "requires": Requires(labels=(*label, *(labels_of(full_spec) if extract else ()))),
+        "requires": Requires(labels=(*options.labels, *(labels_of(full_spec) if extract else ()))),
     }
     input_options = InputOptions(
         url_column=url_column,
@@ -200,23 +185,17 @@ def submit(
     )
     with open_urls(sources, input_options) as urls, open_swarm(local_settings) as client:
         total = len(urls)
-        reward_wei, budget_wei = _parse_amounts(reward, budget, tasks=total)
-        if reward_wei:
-            template["reward_wei"] = str(reward_wei)
+        options.check_budget(total)
+        if options.reward_wei:
+            template["reward_wei"] = str(options.reward_wei)
         check_one_site(request, (url for url, _ in urls.texts()))
         tasks = (NewTask(urls=(url,), **{**template, "meta": with_columns(metadata, rows)}) for url, rows in urls)
-        job_options: dict[str, Any] = {
-            "budget_wei": budget_wei,
-            "settle": Settle(settle) if settle else None,
-            "request": request,
-            "on_drop": on_drop,
-            "acceptance": acceptance,
-        }
+        arguments = {"request": request, **options.submit_arguments()}
         if recorder is not None:
-            recorder.submit(tasks, name=name or recorder.name, **job_options)
+            recorder.submit(tasks, name=name or recorder.name, **arguments)
             return 0
         name = name or next((Path(source).name for source in sources if is_file(source)), None)
-        choices = [repr(template), str(budget_wei), *([settle] if settle else [])]
+        choices = [repr(template), str(options.budget_wei), *([options.settle] if options.settle else [])]
         choices += [] if request is None else [encode(request).decode()]
         token = Token.of(name, chain(_url_fingerprints(urls), choices), os.environ)
         resume_file = ResumeFile.of((token.path.name, output), os.environ)
@@ -235,17 +214,15 @@ def submit(
             click.echo(unfinished, err=target.is_stream)
             click.echo("resuming the job", err=True)
             return export(unfinished)
-        if reward_wei and not token.is_resumed:
+        if options.reward_wei and not token.is_resumed:
             try:
-                account = client.account()
-                check_paid(account)
-                _check_allowance(account, reward_wei * total)
+                options.check_account(client.account(), total)
             except SwarmError:
                 token.delete()
                 raise
         progress = _Progress(total)
         name = (name or _default_name(sources, urls) or "")[:64] or None
-        receipt = client.submit(tasks, name=name, token=token.value, **job_options, on_progress=progress)
+        receipt = client.submit(tasks, name=name, token=token.value, **arguments, on_progress=progress)
         progress.end()
         token.delete()
         repeated = urls.listed - total
@@ -308,44 +285,6 @@ def _check_spec(kind: str, spec: Mapping[str, Any]) -> None:
         elif "extract" in spec:
             hint = "nothing was submitted; use --kind scrape to extract fields, because fetch only stores pages"
         raise ConfigurationError(f"invalid spec for kind {kind}: {exc.detail}", hint=hint) from exc
-
-
-def _parse_amounts(reward: str | None, budget: str | None, *, tasks: int) -> tuple[int, int | None]:
-    """Return the reward per task and the budget in wei, after checking that the budget covers all tasks."""
-    from swarm.eth.amounts import parse_wei, show_wei
-
-    reward_wei = parse_wei(reward) if reward else 0
-    budget_wei = parse_wei(budget) if budget else None
-    if budget_wei is not None and tasks * reward_wei > budget_wei:
-        raise ConfigurationError(
-            f"budget_exceeded: {tasks} tasks at {reward} cost {show_wei(tasks * reward_wei)}, more than {budget}",
-            hint="nothing was submitted; raise --budget, or lower --reward",
-        )
-    return reward_wei, budget_wei
-
-
-def check_paid(account: AccountView) -> None:
-    """Raise ``ApiError``, as the root would, if the swarm does not support payments."""
-    if account.ethereum is None:
-        raise ApiError(
-            "unpaid_swarm",
-            "this swarm has no payment contract; submit without --reward",
-        )
-
-
-def _check_allowance(account: AccountView, total_wei: int) -> None:
-    """Check the allowance up front, so that a large job is not rejected after part of it was submitted."""
-    from swarm.eth.amounts import show_wei
-
-    if account.allowance_wei is not None:
-        left_wei = max(0, int(account.allowance_wei) - int(account.spent_wei or 0))
-        if total_wei > left_wei:
-            raise ApiError(
-                "allowance_exceeded",
-                f"the rewards total {show_wei(total_wei)}, but your allowance has {show_wei(left_wei)} "
-                "left; submit fewer tasks, lower --reward, or ask the operator for more",
-                status=402,
-            )
 
 
 class Token:

@@ -130,3 +130,22 @@ def test_quote_omits_gas_cost_without_base_fee(api: FakeApi, capsys: pytest.Capt
 )
 def test_gas_estimate_matches_contract_measurements(tasks: int, measured: float) -> None:
     assert path_a_gas(tasks) == pytest.approx(measured, rel=0.03)
+
+
+@pytest.mark.parametrize(
+    ("options", "expected"),
+    [
+        (("--reward", "2gwei", "--budget", "1gwei"), "the rewards for 1 task total 2gwei, but the budget is 1gwei"),
+        (("--reward", "0.7eth"), "your allowance has 0.6eth left"),
+        (("--reward", "0.7eth", "--max-pages", "10"), "may pay for 10 pages, which would cost 7eth"),
+        (("--budget", "1eth"), "--budget and --settle require --reward"),
+    ],
+)
+def test_crawl_checks_its_payment_options_before_submitting(
+    api: FakeApi, capsys: pytest.CaptureFixture[str], options: tuple[str, ...], expected: str
+) -> None:
+    code, _, err = swarm(capsys, "crawl", "https://site.example/", *options)
+
+    assert code != 0
+    assert expected in err
+    assert not api.tasks

@@ -1,0 +1,27 @@
+"""``swarm crawl`` with rewards, against real processes and a Hardhat chain."""
+
+from __future__ import annotations
+
+from tests.acceptance.harness import Scene, until
+from tests.acceptance.test_paid import REWARD, paying_on
+from tests.patience import TEST_TIMEOUT_S
+from tests.rendezvous.chain.hardhat import Hardhat
+
+
+def test_a_crawl_pays_for_its_pages_and_reports_stopping_at_its_budget(scene: Scene, hardhat: Hardhat) -> None:
+    with paying_on(hardhat, scene.directory) as paid:
+        site = scene.site("--pages", "20")
+        root = scene.root(*paid.options, "--allow-private", "on")
+        worker = scene.worker(root, "--p2p", "off", "--allow-private", "on", "--label", "eu", name="alice")
+        table = scene.directory / "shop.csv"
+        options = ("--reward", f"{REWARD}wei", "--budget", f"{5 * REWARD}wei", "--label", "eu", "-o", str(table))
+        crawl = scene.start(
+            "crawl",
+            ["swarm", "crawl", site, "-e", "title=h1::text", "--exclude", "/missing", *options],
+            env={"SWARM_URL": root.url, "SWARM_KEY": root.operator_key},
+        )
+
+        assert crawl.wait(TEST_TIMEOUT_S) == 4
+        assert "error: the crawl is incomplete: its budget or your allowance ran out" in crawl.log.read_text()
+        assert len(table.read_text().splitlines()) == 1 + 5
+        until(lambda: paid.ether(worker.address) == 5 * REWARD, "five rewards", guard=[root.process])
