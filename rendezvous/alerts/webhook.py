@@ -1,16 +1,19 @@
 """Delivery of alerts to the operator's webhook.
 
-Messages are posted one at a time in the background and retried with backoff. Undeliverable messages are logged. If a
-secret is configured, each request carries ``X-Swarm-Signature: t=SECONDS,v1=HEX``, where HEX is ``HMAC-SHA256(secret,
-SECONDS + "." + body)``. The operator chooses the URL, so private addresses are allowed. Redirects are not followed.
+Messages are posted one at a time in the background and retried with backoff. Undeliverable messages are logged. The
+same body suits Slack, Discord and custom receivers. If a secret is configured, each request carries
+``X-Swarm-Signature: t=SECONDS,v1=HEX``, where HEX is ``HMAC-SHA256(secret, SECONDS + "." + body)``. The operator
+chooses the URL, so private addresses are allowed. Redirects are not followed.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import hashlib
 import hmac
 import random
+import re
 import uuid
 from collections import deque
 from collections.abc import Callable
@@ -18,10 +21,12 @@ from pathlib import Path
 from typing import Final
 
 import aiohttp
+import attrs
 import msgspec
 import structlog
 
 from rendezvous.alerts import Alert
+from rendezvous.alerts.chat import build_chat_fields
 from rendezvous.http_client import open_session
 from swarm.errors import ConfigurationError
 from swarm.net.error_text import reason_of
@@ -34,6 +39,10 @@ RETRY_DELAYS_S: Final = (1.0, 2.0, 4.0, 8.0, 16.0)
 #: Each delay is extended by up to this fraction, so that several roots do not retry in step.
 JITTER: Final = 0.25
 TIMEOUT_S: Final = 10.0
+#: The longest ``Retry-After`` that is honoured in full. Later alerts wait meanwhile.
+MAX_RETRY_AFTER_S: Final = 300.0
+#: Enough of a response body for the receiver's error message.
+MAX_RESPONSE_BYTES: Final = 500
 #: When the queue is full, the oldest message is dropped.
 MAX_QUEUED: Final = 200
 MIN_SECRET_CHARS: Final = 16
@@ -51,6 +60,28 @@ class Message(msgspec.Struct, frozen=True):
     state: str
     at: float
     alert: Alert
+
+
+@attrs.frozen(kw_only=True)
+class Attempt:
+    """The outcome of one request. If there was no response, ``status`` is None and ``text`` is the error."""
+
+    status: int | None
+    text: str
+    retry_after_s: float = 0.0
+
+    @property
+    def is_delivered(self) -> bool:
+        return self.status is not None and 200 <= self.status < 300
+
+    @property
+    def is_retryable(self) -> bool:
+        return self.status is None or self.status >= 500 or self.status in _RETRYABLE_STATUSES
+
+    def __str__(self) -> str:
+        if self.status is None:
+            return f"the webhook is unreachable: {self.text}"
+        return f"the webhook returned HTTP {self.status}" + (f": {self.text}" if self.text else "")
 
 
 def read_secret(path: Path) -> bytes:
@@ -115,17 +146,24 @@ class Webhook:
         if len(self._queue) >= MAX_QUEUED:
             dropped = self._queue.popleft()
             log.warning("alert_not_delivered", code=dropped.alert.code, reason="the delivery queue is full")
-        self._queue.append(
-            Message(
-                id=str(uuid.uuid4()),
-                swarm=self._swarm,
-                network_id=self._network_id,
-                state="began" if begins else "ended",
-                at=self._wall(),
-                alert=alert,
-            )
-        )
+        self._queue.append(self._build_message(alert, begins))
         self._wakeup.set()
+
+    async def send_test(self, who: str) -> Attempt:
+        """Post a test alert now, without retries."""
+        alert = Alert(code="test", message=f"{who} sent a test alert", hint="no action is needed", since=self._wall())
+        async with open_session(aiohttp.ClientTimeout(total=TIMEOUT_S)) as http:
+            return await self._post(http, self._build_message(alert, True))
+
+    def _build_message(self, alert: Alert, begins: bool) -> Message:
+        return Message(
+            id=str(uuid.uuid4()),
+            swarm=self._swarm,
+            network_id=self._network_id,
+            state="began" if begins else "ended",
+            at=self._wall(),
+            alert=alert,
+        )
 
     def __len__(self) -> int:
         """Return the number of queued messages."""
@@ -142,25 +180,42 @@ class Webhook:
                 await self._wakeup.wait()
 
     async def _deliver(self, http: aiohttp.ClientSession, message: Message) -> None:
-        reason = None
-        for wait_s in (0.0, *self._waits_s):
-            await asyncio.sleep(wait_s * (1.0 + JITTER * self._rng.random()))
-            try:
-                status = await self._post(http, msgspec.json.encode(message))
-            except (aiohttp.ClientError, TimeoutError, OSError, ValueError) as exc:
-                reason = reason_of(exc)
-                continue
-            if 200 <= status < 300:
-                log.debug("alert_delivered", code=message.alert.code, state=message.state)
-                return
-            reason = f"the webhook returned HTTP {status}"
-            if status < 500 and status not in _RETRYABLE_STATUSES:
+        attempt = await self._post(http, message)
+        for wait_s in self._waits_s:
+            if not attempt.is_retryable:
                 break
-        log.warning("alert_not_delivered", code=message.alert.code, state=message.state, reason=reason)
+            await asyncio.sleep(max(wait_s, attempt.retry_after_s) * (1.0 + JITTER * self._rng.random()))
+            attempt = await self._post(http, message)
+        if attempt.is_delivered:
+            log.debug("alert_delivered", code=message.alert.code, state=message.state)
+        else:
+            log.warning("alert_not_delivered", code=message.alert.code, state=message.state, reason=str(attempt))
 
-    async def _post(self, http: aiohttp.ClientSession, body: bytes) -> int:
+    async def _post(self, http: aiohttp.ClientSession, message: Message) -> Attempt:
+        chat = build_chat_fields(message.alert, swarm=message.swarm, has_ended=message.state == "ended")
+        body = msgspec.json.encode(msgspec.structs.asdict(message) | chat)
         headers = {"Content-Type": "application/json", "User-Agent": "task-swarm-root"}
         if self._secret is not None:
             headers[SIGNATURE_HEADER] = signature(self._secret, body, at=int(self._wall()))
-        async with http.post(self._url, data=body, headers=headers, allow_redirects=False) as response:
-            return response.status
+        try:
+            async with http.post(self._url, data=body, headers=headers, allow_redirects=False) as response:
+                return Attempt(
+                    status=response.status,
+                    text=await _read_excerpt(response),
+                    retry_after_s=_parse_retry_after(response.headers.get("Retry-After", "")),
+                )
+        except (aiohttp.ClientError, TimeoutError, OSError, ValueError) as exc:
+            return Attempt(status=None, text=reason_of(exc).replace(self._url, "its URL"))  # the URL is a secret
+
+
+async def _read_excerpt(response: aiohttp.ClientResponse) -> str:
+    """Return the start of a response body as one printable line."""
+    body = b""
+    with contextlib.suppress(aiohttp.ClientError, TimeoutError):  # the status alone decides the outcome
+        body = await response.content.read(MAX_RESPONSE_BYTES)
+    return "".join(filter(str.isprintable, " ".join(body.decode(errors="replace").split())))
+
+
+def _parse_retry_after(header: str) -> float:
+    """Parse a ``Retry-After`` header in seconds, as Slack and Discord send it. Return 0 for any other form."""
+    return min(float(header), MAX_RETRY_AFTER_S) if re.fullmatch(r"[0-9]+(\.[0-9]+)?", header) else 0.0
