@@ -1,0 +1,26 @@
+"""Routing of disputed pages to the workers that the operator trusts."""
+
+from __future__ import annotations
+
+from rendezvous.ledger.models.base import WorkerRef
+from rendezvous.ledger.state.transaction import Transaction
+from rendezvous.policy.eligibility import Requirements
+from rendezvous.policy.retry import PASSED_OVER_S
+from swarm.model import Refusal, RefusalCode
+
+__all__ = ["check_dispute"]
+
+
+def check_dispute(tx: Transaction, requirements: Requirements, worker: WorkerRef) -> Refusal | None:
+    """Reject an untrusted worker for a disputed page, if a live trusted worker could fetch it instead."""
+    trusted = tx.settings.trusted_workers
+    if worker.address in trusted:
+        return None
+    live = tx.workers([ref for ref in tx.fleet.eligible(requirements, now=tx.now) if ref.address in trusted])
+    if all(other.n in requirements.passed_over for other in live):
+        return None
+    return Refusal(
+        RefusalCode.PASSED_OVER,
+        f"two workers saw different pages; a trusted worker is preferred for up to {PASSED_OVER_S / 60:.0f} min",
+        retry_after_s=PASSED_OVER_S,
+    )
