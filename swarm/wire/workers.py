@@ -1,0 +1,62 @@
+"""A worker's restrictions on the tasks that it accepts, and its reason for accepting none."""
+
+from __future__ import annotations
+
+from typing import Annotated, Final
+
+from msgspec import Meta
+
+from swarm.wire.base import ReasonText, Request, Response, WeiText
+
+#: Per list. The scheduler compares each waiting host with every entry.
+MAX_HOST_RULES: Final = 100
+#: The ``Stall.code`` of a worker that cannot write to its disk.
+DISK_FULL: Final = "disk_full"
+
+#: Names and stalls are shown in terminals, so control characters are excluded.
+WorkerName = Annotated[str, Meta(pattern=r"^[^\x00-\x1f\x7f-\x9f]{1,64}$(?!\n)")]
+_Line = Annotated[str, Meta(pattern=r"^[^\x00-\x1f\x7f-\x9f]{0,500}$(?!\n)")]
+_Hosts = Annotated[tuple[Annotated[str, Meta(pattern=r"^[!-~]{1,253}$(?!\n)")], ...], Meta(max_length=MAX_HOST_RULES)]
+
+
+class TaskFilter(Request, frozen=True):
+    """The tasks that a worker's owner accepts. Each host includes its subdomains and all ports."""
+
+    #: If not empty, all other hosts are declined.
+    allow_hosts: _Hosts = ()
+    #: Takes precedence over ``allow_hosts``.
+    deny_hosts: _Hosts = ()
+    min_reward_wei: WeiText = "0"
+
+    @property
+    def has_host_rules(self) -> bool:
+        """True if any host is declined."""
+        return bool(self.allow_hosts or self.deny_hosts)
+
+    def check_host(self, host: str) -> str | None:
+        """Return the reason for declining a canonical host, which may have a port, or None if it is accepted."""
+        name = f".{host}:"
+        if any(f".{rule}:" in name for rule in self.deny_hosts):
+            return f"{host} is excluded by --deny-host"
+        if self.allow_hosts and not any(f".{rule}:" in name for rule in self.allow_hosts):
+            return f"{host} is not listed in --allow-host"
+        return None
+
+    def accepts(self, host: str, reward_wei: int) -> bool:
+        """Return whether a task passes the filter."""
+        return reward_wei >= int(self.min_reward_wei) and self.check_host(host) is None
+
+
+class Stall(Response, frozen=True, kw_only=True):
+    """A condition that stops a worker or the root from making progress, and its remedy."""
+
+    code: ReasonText
+    message: _Line
+    hint: _Line
+    #: True if a limit set by the worker's owner is the cause, which needs no attention from the operator.
+    is_planned: bool = False
+
+
+def to_line(text: str) -> str:
+    """Make a text valid as the message or hint of a ``Stall``."""
+    return "".join(char if char.isprintable() else " " for char in text[:500])
