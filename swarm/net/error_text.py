@@ -7,10 +7,15 @@ import os
 import socket
 import ssl
 from collections.abc import Iterator
+from typing import Final
 
 from swarm.net.certificates import PLAIN, speaks_plain_http
 
 __all__ = ["is_untrusted", "reason_of"]
+
+BODY_LIMIT_HINT: Final = (
+    "raise the request size limit of the proxy in front of the root (client_max_body_size in nginx)"
+)
 
 
 def reason_of(exc: BaseException) -> str:

@@ -12,6 +12,7 @@ import secrets
 import socket
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
+from http import HTTPStatus
 from types import TracebackType
 from typing import Final, Self
 
@@ -20,7 +21,7 @@ from swarm.content.cid import Codec, parse_cid, verify_block
 from swarm.content.walk import FileWalk
 from swarm.errors import BlockNotFound, ContentMismatch, IpfsUnreachable
 from swarm.model import Cid
-from swarm.net.error_text import reason_of
+from swarm.net.error_text import BODY_LIMIT_HINT, reason_of
 from swarm.storage.kubo_rpc import (
     IMPORT_OPTIONS,
     NOT_FOUND,
@@ -53,12 +54,15 @@ class IpfsUploader:
         api_key: A bearer token, or None if the endpoint needs none.
         timeout_s: The timeout per network operation.
         is_root: True if the endpoint is a root, which accepts CAR bodies without multipart encoding.
+        path: The path prefix under which a reverse proxy serves the endpoint, such as ``/swarm``.
 
     Raises:
         ConfigurationError: The multiaddr is invalid.
     """
 
-    def __init__(self, multiaddr: str, *, api_key: str | None, timeout_s: float = 30.0, is_root: bool = False) -> None:
+    def __init__(
+        self, multiaddr: str, *, api_key: str | None, timeout_s: float = 30.0, is_root: bool = False, path: str = ""
+    ) -> None:
         import ipfshttpclient
 
         self.address = multiaddr
@@ -76,7 +80,12 @@ class IpfsUploader:
         url = rpc_url(multiaddr)
         headers = {} if api_key is None else {"Authorization": f"Bearer {api_key}"}
         self._client = ipfshttpclient.Client(
-            multiaddr, session=True, headers=headers, timeout=timeout_s, chunk_size=CHUNK_BYTES
+            multiaddr,
+            base=f"{path}/api/v0".lstrip("/"),
+            session=True,
+            headers=headers,
+            timeout=timeout_s,
+            chunk_size=CHUNK_BYTES,
         )
         session = self._client._client._session
         if find_proxy(url):
@@ -133,6 +142,9 @@ class IpfsUploader:
                 status = getattr(getattr(exc.original, "response", None), "status_code", None)
                 if status in UNSUPPORTED_STATUSES:
                     return False
+                if status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE:
+                    reason = f"an upload of {len(body)} bytes was rejected with HTTP 413"
+                    raise IpfsUnreachable(self.address, reason, hint=BODY_LIMIT_HINT) from exc
                 if status != MULTIPART_REQUIRED or self._use_multipart:
                     raise
                 self._use_multipart = True

@@ -20,7 +20,7 @@ from swarm.backoff import backoff
 from swarm.content.bundle import encode_bundles
 from swarm.content.frames import CompressedBlock, decompress
 from swarm.content.manifest import decode_manifest
-from swarm.errors import ConfigurationError, ContentMismatch, IpfsUnreachable
+from swarm.errors import ConfigurationError, ContentMismatch, IpfsUnreachable, SwarmError
 from swarm.model import Cid, TaskId
 from swarm.wire import MAX_INLINE_MANIFEST_BYTES
 from swarm.worker.outbox.records import JournalRecord
@@ -61,7 +61,7 @@ class SendBundle(Protocol):
     """A function that sends compressed blocks to the root, such as ``ApiClient.send_bundle``."""
 
     async def __call__(self, bundle: bytes, *, via_session: bool) -> bool:
-        """Send a bundle. Return False if its blocks must be sent uncompressed instead."""
+        """Send a bundle. Return False if it must be sent uncompressed instead. May raise ``IpfsUnreachable``."""
         ...
 
 
@@ -87,6 +87,7 @@ class BlockSender:
         resume: lifts that hold.
         rng: the source of jitter.
         send_bundle: tried first, if given.
+        stalled: called after ``hold`` with the same reason, and an error that has the cause and the remedy.
     """
 
     def __init__(
@@ -99,7 +100,9 @@ class BlockSender:
         resume: Callable[[str], None],
         rng: random.Random,
         send_bundle: SendBundle | None = None,
+        stalled: Callable[[str, SwarmError], None] = lambda _reason, _error: None,
     ) -> None:
+        self._stalled = stalled
         self._send_bundle = send_bundle
         self._storage = storage
         self._open_uploader = open_uploader
@@ -110,6 +113,8 @@ class BlockSender:
         self._idle_uploaders: list[PutBlocks] = []
         #: The in-flight uploads to restart after a reconnect.
         self._attempts: set[trio.CancelScope] = set()
+        #: The results whose last upload failed.
+        self._failing: set[Key] = set()
 
     async def send(self, records: Sequence[JournalRecord], *, via_session: bool = True) -> dict[Key, str]:
         """Upload the blocks of some results.
@@ -121,42 +126,57 @@ class BlockSender:
         Returns:
             An error message for each result whose blocks are missing locally.
         """
-        lost: dict[Key, str] = {}
-        if via_session:
-            with self._restartable():
-                if await self._send_compressed(records, lost):
-                    return lost
-            size_bytes = sum(record.size_bytes for record in records)
-            if await self._send_blocks(lambda: [*self._decompress(records, lost)], size_bytes=size_bytes):
-                return lost
         delays, restarted = retry_delays(self._rng), False
         while True:
             # Restart only once, because the upload may just be slow.
             with trio.CancelScope() if restarted else self._restartable() as attempt:
                 try:
-                    # Safe to abandon: the upload has its own timeout and is idempotent.
-                    lost = await trio.to_thread.run_sync(
-                        self._put_blocks,
-                        records,
-                        abandon_on_cancel=True,  # type: ignore[call-arg]  # outdated trio stubs
-                    )
+                    lost = await self._send_once(records, via_session=via_session)
                 except (IpfsUnreachable, ContentMismatch, ConfigurationError) as exc:
-                    log.warning("upload_waits", reason=str(exc), results=len(records))
-                    self._hold(HOLD_IPFS)
+                    self._record_failure(records, exc)
                     await trio.sleep(next(delays))
                 else:
-                    self._resume(HOLD_IPFS)
+                    self._record_success(records)
                     return lost
-            restarted = attempt.cancelled_caught
+            restarted, via_session = attempt.cancelled_caught, False
 
-    async def _send_compressed(self, records: Sequence[JournalRecord], lost: dict[Key, str]) -> bool:
+    def _record_failure(self, records: Sequence[JournalRecord], error: SwarmError) -> None:
+        hint = error.hint or "check the root's log, and any proxy between this worker and the root"
+        log.warning("upload_waits", reason=str(error), results=len(records), todo=hint)
+        self._failing.update(record.key for record in records)
+        self._hold(HOLD_IPFS)
+        self._stalled(HOLD_IPFS, SwarmError(f"cannot upload results: {error}", hint=hint))
+
+    def _record_success(self, records: Sequence[JournalRecord]) -> None:
+        if self._failing:
+            self._failing.difference_update(record.key for record in records)
+            if not self._failing:
+                self._resume(HOLD_IPFS)
+
+    async def _send_once(self, records: Sequence[JournalRecord], *, via_session: bool) -> dict[Key, str]:
+        lost: dict[Key, str] = {}
+        if await self._send_compressed(records, lost, via_session=via_session):
+            return lost
+        size_bytes = sum(record.size_bytes for record in records)
+        if via_session and await self._send_blocks(lambda: [*self._decompress(records, lost)], size_bytes=size_bytes):
+            return lost
+        # Safe to abandon: the upload has its own timeout and is idempotent.
+        return await trio.to_thread.run_sync(
+            self._put_blocks,
+            records,
+            abandon_on_cancel=True,  # type: ignore[call-arg]  # outdated trio stubs
+        )
+
+    async def _send_compressed(
+        self, records: Sequence[JournalRecord], lost: dict[Key, str], *, via_session: bool
+    ) -> bool:
         if self._send_bundle is None:
             return False
         bundles = encode_bundles(block for record in records for block in self._read(record, lost))
         if all(record.is_self_contained for record in records):
             encoded = [*bundles]
             if len(encoded) == 1:
-                return await self._send_bundle(encoded[0], via_session=True)
+                return await self._send_bundle(encoded[0], via_session=via_session)
             bundles = iter(encoded)
         while bundle := await trio.to_thread.run_sync(lambda: next(bundles, None)):
             if not await self._send_bundle(bundle, via_session=False):
@@ -173,7 +193,7 @@ class BlockSender:
                 self._attempts.discard(attempt)
 
     def restart_uploads(self) -> None:
-        """Retry in-flight uploads after a reconnect instead of waiting for their 30 s timeout."""
+        """Retry in-flight uploads after a reconnect instead of waiting for their timeout."""
         for attempt in self._attempts:
             attempt.cancel()
 

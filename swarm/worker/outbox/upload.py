@@ -21,7 +21,7 @@ import trio
 from swarm.content.cid import build
 from swarm.content.frames import CompressedBlock
 from swarm.content.manifest import Manifest, decode_manifest, encode_manifest
-from swarm.errors import MalformedInput, StoreFull
+from swarm.errors import MalformedInput, StoreFull, SwarmError
 from swarm.logs import working_on
 from swarm.model import Cid, Reason, TaskId
 from swarm.protocol.poll import CompletionProof, Done, Failed, Grant
@@ -109,6 +109,7 @@ class Hooks:
         succeeded: records a successful execution.
         batch_wait_s: returns how long a result should wait for others to join its batch, given its run time.
         uploaded: signals that a batch has been uploaded and its reports are queued.
+        stalled: called after ``hold`` with the same reason, and an error that has the cause and the remedy.
     """
 
     executed: Callable[[int], bool]
@@ -124,6 +125,7 @@ class Hooks:
     succeeded: Callable[[Executed], None]
     batch_wait_s: Callable[[float], float] = lambda _ran_s: 0.0
     uploaded: Callable[[], None] = lambda: None
+    stalled: Callable[[str, SwarmError], None] = lambda _reason, _error: None
 
 
 class Uploads:
@@ -172,6 +174,7 @@ class Uploads:
             send_bundle=send_bundle,
             hold=hooks.hold,
             resume=hooks.resume,
+            stalled=hooks.stalled,
             rng=rng,
         )
         self._max_backlog_bytes = max_owed_bytes
@@ -388,6 +391,7 @@ class Uploads:
             except StoreFull as exc:
                 log.warning("journal_waits", reason=str(exc))
                 self._hooks.hold(HOLD_DISK)
+                self._hooks.stalled(HOLD_DISK, exc)
                 await self._storage.evict()
                 await trio.sleep(next(delays))
             else:
@@ -398,6 +402,8 @@ class Uploads:
     def _check_backlog(self) -> None:
         if self._journal.owed_bytes > self._max_backlog_bytes:
             self._hooks.hold(HOLD_BACKLOG)
+            hint = "check that the root is accepting results, or raise the worker's --max-disk"
+            self._hooks.stalled(HOLD_BACKLOG, SwarmError(HOLD_BACKLOG, hint=hint))
         else:
             self._hooks.resume(HOLD_BACKLOG)
 
