@@ -119,9 +119,10 @@ def init(settings: RootSettings, swarm_of: Path | None) -> None:
     option_sections=OPTION_SECTIONS,
     examples=[
         ("run a swarm on this machine only", "swarm-root run"),
+        ("let invited machines on the local network join", "swarm-root run --share"),
         (
-            "accept remote workers (see swarm-root invite)",
-            "swarm-root run --bind 0.0.0.0:8765 --public-url https://root.example --contact mailto:me@example.org",
+            "run behind a reverse proxy on this machine",
+            "swarm-root run --public-url https://root.example --trusted-proxy 127.0.0.1",
         ),
         (
             "read tasks from Redis, added with: LPUSH pages https://example.com/",
@@ -135,8 +136,13 @@ def init(settings: RootSettings, swarm_of: Path | None) -> None:
         ("pay workers (after swarm-root contract deploy)", "swarm-root run --rpc http://127.0.0.1:8545"),
     ],
 )
+@click.option(
+    "--share",
+    is_flag=True,
+    help="Listen on all interfaces, and print a join link that works on the local network. Workers need an invite.",
+)
 @options()
-def run_root(settings: RootSettings) -> None:
+def run_root(settings: RootSettings, share: bool = False) -> None:
     """Start the root.
 
     SIGINT or SIGTERM shuts it down gracefully. A second signal stops it immediately.
@@ -150,7 +156,7 @@ def run_root(settings: RootSettings) -> None:
     configure(level=settings.log_level)
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     with asyncio.Runner(loop_factory=_uvloop_factory()) as runner:
-        runner.run(_run(settings))
+        runner.run(_run(settings.with_sharing() if share else settings))
 
 
 def _uvloop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
@@ -188,7 +194,9 @@ async def _run(settings: RootSettings) -> None:
         click.echo("open that URL in a browser for the dashboard; swarm-root dashboard prints a login link")
         click.echo(f"workers join with: swarm-worker '{info.join_link}'")
         if settings.lacks_public_url:
-            _warn_local_link("set --public-url to the URL at which remote workers can reach the root")
+            _warn_local_link("add --share, or set --public-url to the URL at which workers can reach the root")
+        elif is_this_machine(urlsplit(info.door).hostname or ""):
+            click.echo("this link works only on this machine; add --share to let other machines join")
         if login is not None:
             click.echo(login)
         sys.stdout.flush()
@@ -277,7 +285,7 @@ def invite(settings: RootSettings, uses: int, expires_in: str, url: str | None) 
     link = JoinLink(url=root_url.rstrip("/"), invite=secret, key_id=peer_id_from_seed(directory.seed))
     click.echo(format_join_link(link))
     if url is None and is_this_machine(urlsplit(root_url).hostname or ""):
-        _warn_local_link("pass --url, or run the root with --public-url (and --bind, if it listens only on loopback)")
+        _warn_local_link("run the root with --share or --public-url, or pass --url")
 
 
 @cli.group()

@@ -16,8 +16,9 @@ from rendezvous.policy.alarms import AlarmRules
 from rendezvous.policy.budget import NEWCOMER_BUDGET
 from rendezvous.policy.hours import Hours, parse_hours
 from rendezvous.policy.order import TIER_SHARES
+from rendezvous.policy.outputs import AllowedOutput, parse_allowed_output
 from swarm.errors import ConfigurationError
-from swarm.net.bind import Bind, parse_bind
+from swarm.net.bind import Bind, find_lan_address, parse_bind
 from swarm.settings import bytes_size, choice, count, directory, duration_s, number, setting, switch, text
 from swarm.urls.canonical import canonical, is_this_machine
 
@@ -304,7 +305,10 @@ class RootSettings:
         "maximum fee per unit of gas", default=100.0, parse=number(0.000_000_001, 1e6), unit="gwei"
     )
     alert_webhook: str | None = setting(
-        "URL that receives a JSON POST request when an alert starts or ends", default=None, parse=_url, secret=True
+        "Slack, Discord or other webhook URL that is notified when an alert starts or ends",
+        default=None,
+        parse=_url,
+        secret=True,
     )
     alert_secret_file: Path | None = setting(
         "file with the secret that signs webhook requests (X-Swarm-Signature)", default=None, parse=directory
@@ -338,6 +342,13 @@ class RootSettings:
     ready_file: Path | None = setting(
         "write the root's URL and join link to this JSON file once it is ready", default=None, parse=directory
     )
+    allow_output: tuple[AllowedOutput, ...] = setting(
+        "directory, s3://BUCKET/PREFIX or postgresql://USER@HOST/DATABASE to which schedules may write their results; "
+        "{owner} stands for the requester's name; can be repeated",
+        parse=parse_allowed_output,
+        many=True,
+        secret=True,
+    )
     log_level: str = setting("minimum log level", default="info", parse=choice("debug", "info", "warning", "error"))
 
     @property
@@ -365,6 +376,20 @@ class RootSettings:
         """True if join links contain a loopback URL although the root accepts remote connections."""
         return not self.bind.is_loopback and is_this_machine(urlsplit(self.url).hostname or "")
 
+    def with_sharing(self) -> RootSettings:
+        """Return settings with which other machines on the local network can reach the root.
+
+        Raises:
+            ConfigurationError: The URL cannot be determined.
+        """
+        bind = attrs.evolve(self.bind, host="0.0.0.0") if self.bind.is_loopback else self.bind  # noqa: S104 -- requested
+        if self.public_url is not None or not bind.is_wildcard:
+            return attrs.evolve(self, bind=bind)
+        if bind.port == 0:
+            raise ConfigurationError("--share needs a fixed port", hint="omit --bind, or give it a port other than 0")
+        url = attrs.evolve(bind, host=find_lan_address()).url(tls=self.tls_cert is not None)
+        return attrs.evolve(self, bind=bind, public_url=url)
+
     def with_contract(self, deployed: ContractFile | None) -> RootSettings:
         """Return settings that use the deployed contract, unless ``contract`` is already set."""
         return self if deployed is None or self.contract is not None else attrs.evolve(self, contract=deployed.contract)
@@ -372,7 +397,8 @@ class RootSettings:
     @property
     def advertised_rpc(self) -> str | None:
         """The JSON-RPC URL advertised to workers. It never defaults to a URL that might contain a secret."""
-        if self.public_rpc is not None or self.rpc is None or not self.bind.is_loopback:
+        is_local = self.bind.is_loopback and is_this_machine(urlsplit(self.url).hostname or "")
+        if self.public_rpc is not None or self.rpc is None or not is_local:
             return self.public_rpc
         parts = urlsplit(self.rpc)
         local = Bind(host=parts.hostname or "", port=parts.port or 0).is_loopback

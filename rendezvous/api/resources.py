@@ -15,6 +15,7 @@ from rendezvous.acceptance import Accept
 from rendezvous.alerts import Alerts
 from rendezvous.alerts.fields import FieldGuard
 from rendezvous.alerts.watch import AlertMonitor
+from rendezvous.alerts.webhook import Webhook
 from rendezvous.api.bootstrap import SettingsPublisher
 from rendezvous.api.dispatch.crawl_delay import CrawlDelays
 from rendezvous.api.dispatch.event_buffer import EventStream
@@ -31,6 +32,7 @@ from rendezvous.cache import AsyncCache
 from rendezvous.cleanup import Cleanup
 from rendezvous.fleet import Fleet
 from rendezvous.ledger.ledger import Ledger
+from rendezvous.policy.outputs import AllowedOutput
 from rendezvous.preview import Previews
 from rendezvous.robots import RobotsCache
 from rendezvous.store import RootStore
@@ -94,6 +96,8 @@ class ApiServer:
         shared_gauges: caches the ledger and store gauges.
         schedules_changed: set when a schedule's due time may have changed.
         cleanup: deletes jobs and frees their disk space.
+        allowed_outputs: the locations to which schedules may write.
+        webhook: posts alerts, or None if there is no ``--alert-webhook``.
     """
 
     ledger: Ledger
@@ -130,6 +134,8 @@ class ApiServer:
     stop: Callable[[], None] = lambda: None
     schedules_changed: asyncio.Event = attrs.field(factory=asyncio.Event)
     cleanup: Cleanup = attrs.Factory(lambda self: Cleanup(self.ledger, self.store), takes_self=True)
+    allowed_outputs: tuple[AllowedOutput, ...] = ()
+    webhook: Webhook | None = None
 
     def step_down(self, successor: str, *, term: int) -> None:
         """Shut down because a root with a higher term has taken over at the URL ``successor``."""

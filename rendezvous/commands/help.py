@@ -25,7 +25,7 @@ COMMAND_ALIASES: Final = {"acts": "history"}
 OPTION_SECTIONS: Final[HelpSections] = {
     "Identity and storage": ("data", "name", "ledger", "archive_after", "retention", "store", "ipfs", "max_disk"),
     "Crawling": ("contact", "signature_agent", "signature_agent_form", "allow_private", "site_ca_file"),
-    "API server": ("bind", "public_url", "tls_cert", "tls_key", "trusted_proxy", "admission", "allow"),
+    "API server": ("share", "bind", "public_url", "tls_cert", "tls_key", "trusted_proxy", "admission", "allow"),
     "Scheduling": (
         "mode",
         "host_rate",
@@ -37,6 +37,7 @@ OPTION_SECTIONS: Final[HelpSections] = {
         "first_lease",
         "intake",
         "receipts",
+        "allow_output",
     ),
     "Peer-to-peer network": ("p2p", "p2p_listen", "dht", "mdns", "psk"),
     "Payments": ("rpc", "public_rpc", "contract", "chain_key", "passphrase_file", "finality", "max_fee"),

@@ -18,6 +18,7 @@ import random
 from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
 from typing import Final, TypeVar
+from urllib.parse import urlsplit
 
 import httpx
 import msgspec
@@ -31,7 +32,7 @@ from swarm.errors import ApiError, ApiUnreachable, MalformedInput, UntrustedSett
 from swarm.model import FATAL_REFUSALS, Address, RefusalCode
 from swarm.protocol.identity import Identity
 from swarm.protocol.signing import JoinLink, enrolment_digest, sign_enrolment, verify_settings
-from swarm.urls.canonical import is_same
+from swarm.urls.canonical import is_same, is_this_machine
 from swarm.wire import Enrolled, Enrolment, Hello, Settings, encode
 
 __all__ = ["ApiMember", "FindRootUrls", "find_nowhere"]
@@ -65,6 +66,13 @@ _INVALID_KEY_CODES: Final = frozenset({RefusalCode.UNAUTHORIZED, RefusalCode.KEY
 async def find_nowhere(_: str) -> tuple[str, ...]:
     """Return no URLs. This is the lookup for workers without peer-to-peer networking."""
     return ()
+
+
+def _unreachable_hint(url: str) -> str:
+    hint = "check the link and that the root is running"
+    if is_this_machine(urlsplit(url).hostname or ""):
+        hint += "\nthis link works only on the root's machine; for other machines, start it with swarm-root run --share"
+    return hint
 
 
 class ApiMember:
@@ -348,7 +356,7 @@ class ApiMember:
                 self._last_error = str(exc)
                 delay_s += exc.retry_after_s
             if attempt >= MIN_JOIN_ATTEMPTS and trio.current_time() + delay_s > deadline:
-                raise ApiUnreachable(self.url, self._last_error, hint="check the link and that the root is running")
+                raise ApiUnreachable(self.url, self._last_error, hint=_unreachable_hint(self.url))
             await trio.sleep(delay_s)
 
     async def _discover_root(self) -> bool:

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import socket
 from collections.abc import Iterable
+from contextlib import suppress
+from ipaddress import ip_address
 
 import attrs
 
+from swarm.errors import ConfigurationError
 from swarm.urls.canonical import is_this_machine
 
 __all__ = ["Bind", "is_loopback_only", "parse_bind"]
@@ -50,3 +54,19 @@ def parse_bind(given: str) -> Bind:
     if not host or not port.isascii() or not port.isdigit() or int(port) > 65_535:
         raise ValueError("an address and a port, such as 127.0.0.1:8765 or [::]:443")
     return Bind(host=host, port=int(port))
+
+
+def find_lan_address() -> str:
+    """Return this machine's IP address, preferring the default route's interface. No packet is sent."""
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe, suppress(OSError):
+        probe.connect(("192.0.2.1", 9))  # reserved for documentation
+        return str(probe.getsockname()[0])
+    import ifaddr
+
+    addresses = (ip_address(ip.ip) for adapter in ifaddr.get_adapters() for ip in adapter.ips if isinstance(ip.ip, str))
+    for address in addresses:
+        if not (address.is_loopback or address.is_link_local):
+            return str(address)
+    raise ConfigurationError(
+        "--share: this machine has no network address", hint="connect to a network, or omit --share"
+    )

@@ -308,8 +308,7 @@ async def test_invites_and_keys_can_be_managed_while_root_runs(tmp_path: Path) -
         assert link.url == running.ready["door"]
         assert link.invite is not None
         assert invitation.err == (
-            "warning: this link works only on this machine: pass --url, or run the root with --public-url "
-            "(and --bind, if it listens only on loopback)\n"
+            "warning: this link works only on this machine: run the root with --share or --public-url, or pass --url\n"
         )
         elsewhere = await run(tmp_path, "invite", "--url", "https://root.example", "--data", data)
         assert (elsewhere.out.startswith("https://root.example/join#"), elsewhere.err) == (True, "")
