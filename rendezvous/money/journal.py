@@ -90,7 +90,8 @@ REUSE_AS_NO_OP: Final = Sql("""
     WHERE sender = :sender AND nonce = :nonce AND state IN ('reverted', 'abandoned')
 """)
 MARK_MINED: Final = Sql("""
-    UPDATE transactions SET state = 'mined', mined_number = :number, mined_hash = :block_hash, mined_tx = :hash
+    UPDATE transactions SET state = 'mined', mined_number = :number, mined_hash = :block_hash, mined_tx = :hash,
+        fee_wei = :fee_wei
     WHERE sender = :sender AND nonce = :nonce AND state IN ('signed', 'sent', 'foreign', 'mined')
 """)
 MARK_REORGED: Final = Sql("""
@@ -267,7 +268,8 @@ class _EntryWriter:
                 return self._mark(MARK_SENT, entry.nonce)
             case ops.Mined():
                 location = {"number": entry.number, "block_hash": entry.block_hash, "hash": entry.hash}
-                return self._mark(MARK_MINED, entry.nonce, **location)
+                fee_wei = None if entry.fee_wei is None else str(entry.fee_wei)
+                return self._mark(MARK_MINED, entry.nonce, fee_wei=fee_wei, **location)
             case ops.Reorged():
                 return self._mark(MARK_REORGED, entry.nonce) and self._undo_intents(entry.nonce)
             case ops.Finalized(ok=True):

@@ -253,6 +253,8 @@ class Mined(Value, frozen=True, kw_only=True):
     hash: str
     number: int
     block_hash: str
+    #: The gas fee that was paid, if the receipt states it.
+    fee_wei: Wei | None = None
 
 
 class Reorged(Value, frozen=True, kw_only=True):

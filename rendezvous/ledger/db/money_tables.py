@@ -62,6 +62,8 @@ transactions = Table(
     Column("mined_hash", String),
     Column("mined_tx", String),
     Column("final_at", Double),
+    #: The gas fee of the mined attempt. NULL if it is not mined, or was recorded by an older release.
+    Column("fee_wei", String),
 )
 partial(
     "transactions_watched",
