@@ -38,12 +38,18 @@ class ChannelFollower:
         #: Payees whose update was ignored because the ledger holds state from a later block, since lost to a reorg.
         self._retry_payees: set[Address] = set()
 
-    async def follow(self) -> int:
-        """Update the ledger to the latest final block. Return the number of channels refreshed."""
-        final = await self._chain.final()
-        if self._read_up_to is not None and final <= self._read_up_to:
+    async def follow(self, *, final: int | None = None, refresh_all: bool = True) -> int:
+        """Update the ledger to the latest final block. Return the number of channels refreshed.
+
+        Args:
+            final: That block's number, if the caller knows it.
+            refresh_all: False postpones the periodic refresh, which takes one call per channel.
+        """
+        if final is None:
+            final = await self._chain.final()
+        if self._read_up_to is not None and final < self._read_up_to:
             return 0
-        if self._read_up_to is None or final - self._last_full_refresh >= FULL_REFRESH_BLOCKS:
+        if self._read_up_to is None or (refresh_all and final - self._last_full_refresh >= FULL_REFRESH_BLOCKS):
             payees = {
                 channel.payee for channel in await read_money(self._ledger, MoneyReader.all_channels, self._chain.payer)
             }

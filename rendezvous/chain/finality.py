@@ -97,9 +97,13 @@ class Finality:
             log.warning("finalized_unknown", counted_instead_blocks=self._confirmations, reason=reason)
         return head - self._confirmations
 
-    async def fetch_final(self, rpc: Rpc) -> int:
-        """Fetch the number of the latest final block, or 0 if there is none."""
+    async def fetch_heights(self, rpc: Rpc) -> tuple[int, int]:
+        """Fetch the numbers of the latest block and of the latest final block, which is 0 if there is none."""
         head, *results = await rpc.batch([("eth_blockNumber", []), *self.calls])
         if isinstance(head, RpcError):
             raise head
-        return max(0, self.number(int(head, 16), results))
+        return int(head, 16), max(0, self.number(int(head, 16), results))
+
+    async def fetch_final(self, rpc: Rpc) -> int:
+        """Fetch the number of the latest final block, or 0 if there is none."""
+        return (await self.fetch_heights(rpc))[1]

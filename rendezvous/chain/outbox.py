@@ -111,6 +111,13 @@ class Outbox:
         self._min_tip_wei: Wei = 0
         #: The chain state observed in the last round.
         self.seen: ChainView | None = None
+        #: The batches that were signable when the last round began.
+        self.offered: list[tuple[Intent, ...]] = []
+
+    @property
+    def backlog(self) -> ops.Backlog:
+        """The backlog that the last round began with."""
+        return self._backlog
 
     async def round(self) -> Round:
         """Run one round.
@@ -120,12 +127,10 @@ class Outbox:
             RpcError: A required query failed. No decision is based on the error.
             SenderLost: Another process took over the key.
         """
-        backlog = await read_money(self._ledger, MoneyReader.backlog, self._signer.address, now=self._ledger.now())
-        if backlog is None or backlog.sender.epoch != self._epoch:
-            raise SenderLost(SenderHeld(holder=None, for_s=0.0))
+        backlog = await self.read_backlog()
+        self.offered = self.signable(backlog)
         self.seen = view = await fetch_view(self._chain, backlog, least_tip_wei=self._min_tip_wei)
-        if self._ledger.now() - self._heartbeat_at >= HEARTBEAT_S:
-            await self._write()
+        await self.heartbeat()
         progressed = await self._advance(backlog, view)
         return Round(
             progressed=progressed,
@@ -133,6 +138,25 @@ class Outbox:
             conditions=tuple(self._conditions),
             refused=bool(view.unanswered),
         )
+
+    async def read_backlog(self) -> ops.Backlog:
+        """Read the outstanding work from the ledger, or raise ``SenderLost``."""
+        backlog = await read_money(self._ledger, MoneyReader.backlog, self._signer.address, now=self._ledger.now())
+        if backlog is None or backlog.sender.epoch != self._epoch:
+            raise SenderLost(SenderHeld(holder=None, for_s=0.0))
+        return backlog
+
+    async def heartbeat(self) -> None:
+        """Renew the claim on the key if no recent write has done so."""
+        if self._ledger.now() - self._heartbeat_at >= HEARTBEAT_S:
+            await self._write()
+
+    def signable(self, backlog: ops.Backlog) -> list[tuple[Intent, ...]]:
+        """Return the batches that can be signed now, as far as the ledger can tell."""
+        in_flight = sum(tx.state is not TxState.FINAL for tx in backlog.transactions)
+        if backlog.sender.stopped is not None or in_flight >= self._rules.max_in_flight:
+            return []
+        return batches(backlog.queued, by=self._ledger.now() - self._rules.linger_s if in_flight else math.inf)
 
     async def _advance(self, backlog: ops.Backlog, view: ChainView) -> bool:
         """Do all work that is due. Return True if there was progress."""
@@ -188,7 +212,13 @@ class Outbox:
         if transaction.state not in _UNMINED:
             await self._record_reorg(transaction)
         return await self._write(
-            ops.Mined(nonce=transaction.nonce, hash=mined, number=receipt.number, block_hash=receipt.block_hash)
+            ops.Mined(
+                nonce=transaction.nonce,
+                hash=mined,
+                number=receipt.number,
+                block_hash=receipt.block_hash,
+                fee_wei=receipt.fee_wei,
+            )
         )
 
     async def _record_reorg(self, transaction: Transaction) -> bool:
@@ -316,11 +346,9 @@ class Outbox:
             return False
         if view.nonce > sender.next_nonce and self._is_confirmed(sender.next_nonce):
             return await self._write(ops.Stopped(reason=foreign_reason(sender.next_nonce)))
-        in_flight = sum(tx.state is not TxState.FINAL for tx in self._backlog.transactions)
-        if self._suspect_nonces or self._has_unknown_outcome or in_flight >= rules.max_in_flight:
+        if self._suspect_nonces or self._has_unknown_outcome:
             return False
-        ready = batches(self._backlog.queued, by=self._ledger.now() - rules.linger_s if in_flight else math.inf)
-        fees = self._first_fees()
+        ready, fees = self.signable(self._backlog), self._first_fees()
         if fees is not None:
             for batch in ready:
                 if await self._sign(batch, fees):

@@ -1,15 +1,16 @@
 """The reconciler: a background loop that executes the ledger's payment intents on the chain.
 
-It wakes on ledger commits, and polls the chain every second while work is pending and every ten seconds otherwise.
-Failures are retried indefinitely and raise an alert if they persist. ``rendezvous.money.mark_paid`` updates the tasks
-when their transactions become final.
+It wakes on ledger commits, and otherwise reads the ledger every second while work is pending and every ten seconds
+when idle. ``rendezvous.chain.polling`` decides when to query the chain. Failures are retried indefinitely and raise an
+alert if they persist. ``rendezvous.money.mark_paid`` updates the tasks when their transactions become final.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Sequence
+import time
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from typing import Final
 
@@ -23,6 +24,7 @@ from rendezvous.chain.contract import PayerOnChain
 from rendezvous.chain.finality import Finality
 from rendezvous.chain.keys import LocalSigner
 from rendezvous.chain.outbox import Outbox, SenderLost
+from rendezvous.chain.polling import Intervals, Poller
 from rendezvous.chain.rpc import Rpc, check_results, open_rpc
 from rendezvous.chain.view import AlertCondition, ChainAlertCode, ChainView, OutboxRules
 from rendezvous.funding import uncovered_tasks
@@ -33,15 +35,17 @@ from rendezvous.money.ops import ClaimSender, Sender, SenderHeld
 from rendezvous.money.reader import MoneyReader, read_money
 from swarm.backoff import backoff_delay
 from swarm.errors import ConfigurationError, LedgerUnavailable, RpcError, RpcUnreachable
-from swarm.eth.json_rpc import redact_url
+from swarm.eth.json_rpc import is_rate_limited, redact_url
 from swarm.model import TERMINAL, Address, Transition, Wei
 from swarm.wire import EthereumSettings
 
 log = structlog.get_logger()
 
-#: Polling interval when idle.
+#: Interval between reads of the ledger when idle, which find the intents that commands have queued.
 SWEEP_S: Final = 10.0
-#: Polling interval while work is pending.
+#: Interval between queries of the chain when idle.
+IDLE_S: Final = 60.0
+#: The shortest polling interval while work is pending.
 POLL_S: Final = 1.0
 #: While the node fails, the interval doubles up to this many times, capped at the idle interval.
 MAX_DOUBLINGS: Final = 10
@@ -52,6 +56,8 @@ FIRST_AUDIT_S: Final = 3_600.0
 AUDIT_EVERY_S: Final = 86_400.0
 #: Interval between checks for payees awaiting collateral. Each check reads every channel.
 FUNDING_CHECK_INTERVAL_S: Final = 30.0
+#: One failed query does not prove pruning, because a provider may route it to a lagging node.
+STATE_CHECK_ATTEMPTS: Final = 3
 #: Conventional network names, by chain ID.
 _NETWORKS: Final = {1: "mainnet", 11155111: "sepolia", 17000: "holesky", 31337: "hardhat"}
 
@@ -65,9 +71,10 @@ class ChainSettings:
         contract: The escrow contract's address.
         holder: The identity that claims the sender, unique per data directory.
         rules: The outbox settings.
-        poll_s: The polling interval while work is pending.
-        sweep_s: The polling interval when idle.
+        poll_s: The shortest polling interval while work is pending.
+        sweep_s: The longest such interval, and the interval between reads of the ledger when idle.
         alert_after_s: The time a condition must persist before it raises an alert.
+        idle_s: The interval between queries of the chain when idle.
     """
 
     url: str = attrs.field(repr=redact_url)
@@ -77,6 +84,7 @@ class ChainSettings:
     poll_s: float = POLL_S
     sweep_s: float = SWEEP_S
     alert_after_s: float = ALERT_AFTER_S
+    idle_s: float = IDLE_S
 
 
 class Reconciler:
@@ -87,17 +95,25 @@ class Reconciler:
     """
 
     def __init__(
-        self, ledger: Ledger, rpc: Rpc, signer: LocalSigner, settings: ChainSettings, *, chain_id: int
+        self,
+        ledger: Ledger,
+        rpc: Rpc,
+        signer: LocalSigner,
+        settings: ChainSettings,
+        *,
+        chain_id: int,
+        clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self._ledger: Final = ledger
         self._chain: Final = PayerOnChain(rpc, settings.contract, signer.address, Finality(settings.rules))
         self._signer: Final = signer
         self._settings: Final = settings
         self._chain_id: Final = chain_id
+        self._clock: Final = clock
         self._wakeup: Final = asyncio.Event()
         #: Consecutive sweeps in which a node query failed.
         self._failures = 0
-        self._outbox: Outbox | None = None
+        self._poller: Poller | None = None
         self._active_holder: str | None = None
         self._auditor: Final = Auditor(ledger, self._chain)
         self._channels: Final = ChannelFollower(ledger, self._chain)
@@ -120,8 +136,8 @@ class Reconciler:
         )
 
     def seen(self) -> ChainView | None:
-        """Return the last round's chain state, or None if this root is not the payer or has run no round."""
-        return None if self._outbox is None else self._outbox.seen
+        """Return the last known chain state, or None if this root is not the payer or has run no round."""
+        return None if self._poller is None else self._poller.outbox.seen
 
     async def base_fee_wei(self) -> Wei | None:
         """Return the latest block's base fee, or None if it is unavailable."""
@@ -130,6 +146,28 @@ class Reconciler:
         except (RpcUnreachable, RpcError):
             return None
         return int(block["baseFeePerGas"], 16) if block and "baseFeePerGas" in block else None
+
+    async def check_node(self) -> None:
+        """Raise ``ConfigurationError`` if the node has pruned the state of the final block, which payments read."""
+        chain = self._chain
+        await chain.finality.detect_dev_chain(chain.rpc)
+        for attempts_left in reversed(range(STATE_CHECK_ATTEMPTS)):
+            head, final = await chain.finality.fetch_heights(chain.rpc)
+            await chain.balance_wei(head)  # an error here is an outage, not pruning
+            try:
+                await chain.balance_wei(final)
+            except RpcError as exc:
+                if is_rate_limited(exc):
+                    raise
+                if not attempts_left:
+                    raise ConfigurationError(
+                        f"the node at {redact_url(self._settings.url)} does not have the state of the latest final "
+                        f"block, which is {head - final:,} blocks old: {exc.message}",
+                        hint="use an archive node for --rpc, or a --finality that the node's history covers "
+                        "(most full nodes keep 128 blocks)",
+                    ) from exc
+            else:
+                return
 
     def wake(self) -> None:
         """Trigger a sweep without waiting for the polling interval."""
@@ -149,7 +187,7 @@ class Reconciler:
         try:
             while True:
                 self._wakeup.clear()
-                delay_s = await self.sweep()
+                delay_s = await self.sweep(force=False)
                 if self._failures:  # ledger events must not shorten the backoff
                     await asyncio.sleep(delay_s)
                     continue
@@ -159,31 +197,23 @@ class Reconciler:
         finally:
             unsubscribe()
 
-    async def sweep(self) -> float:
-        """Run outbox rounds until there is no progress. Return the delay until the next sweep, in seconds."""
+    async def sweep(self, *, force: bool = True) -> float:
+        """Run outbox rounds until there is no progress. Return the delay until the next sweep, in seconds.
+
+        Without ``force``, the rounds run only if the ledger or the chain has changed.
+        """
         if not self._ledger.cluster.holds(LeaderRole.PAYER):
-            self._outbox = None
+            self._poller = None
             self._update_alerts(())  # the root that now pays also raises the alerts
             return self._settings.poll_s
         conditions: tuple[AlertCondition, ...] = ()
-        delay_s = self._settings.sweep_s
+        delay_s = min(self._settings.sweep_s, max(self._settings.poll_s, self._settings.idle_s))
         failures, self._failures = self._failures + 1, 0
         try:
-            outbox = self._outbox or await self._claim()
-            while True:
-                result = await outbox.round()
-                conditions = result.conditions
-                if not result.progressed:
-                    break
+            result = await (self._poller or await self._claim()).poll(force=force)
             delay_s = min(delay_s, self._settings.poll_s) if result.pending else delay_s
             self._failures = failures if result.refused else 0
-            if (
-                not any(condition.code is ChainAlertCode.CHAIN_LOST for condition in conditions)
-                and await self._channels.follow()
-            ):
-                self.wake()  # an underfunded channel may have queued a top-up
-                self._funding_checked_at = None
-            conditions = (*conditions, *await self._check_funding())
+            conditions = (*result.conditions, *await self._check_funding())
         except (RpcUnreachable, RpcError) as exc:
             conditions, self._failures = (_condition_for(exc),), failures
         except SenderLost as exc:
@@ -203,25 +233,29 @@ class Reconciler:
 
     def _stand_by(self, held: SenderHeld) -> None:
         """Wait for the claim of another root to expire. Log once per holder."""
-        self._outbox = None
+        self._poller = None
         if self._active_holder != held.holder:
             self._active_holder = held.holder
             log.info("pay_desk_stands_by", for_holder=held.holder, silent_in_s=round(held.for_s, 1))
 
-    async def _claim(self) -> Outbox:
+    async def _claim(self) -> Poller:
         """Claim the signing key, or raise ``SenderLost`` if another process holds it."""
         await self._chain.finality.detect_dev_chain(self._chain.rpc)
         row = await claim(self._ledger, self._chain, holder=self._settings.holder, chain_id=self._chain_id)
         self._active_holder = None
-        self._outbox = Outbox(
-            self._ledger,
-            self._chain,
-            self._signer,
-            chain_id=self._chain_id,
-            epoch=row.epoch,
-            rules=self._settings.rules,
+        settings = self._settings
+        outbox = Outbox(
+            self._ledger, self._chain, self._signer, chain_id=self._chain_id, epoch=row.epoch, rules=settings.rules
         )
-        return self._outbox
+        intervals = Intervals(poll_s=settings.poll_s, sweep_s=settings.sweep_s, idle_s=settings.idle_s)
+        self._poller = Poller(
+            outbox, self._chain, self._channels, intervals, on_channels=self._on_channels, clock=self._clock
+        )
+        return self._poller
+
+    def _on_channels(self) -> None:
+        self.wake()  # an underfunded channel may have queued a top-up
+        self._funding_checked_at = None
 
     async def _check_funding(self) -> tuple[AlertCondition, ...]:
         """Report payees whose collateral is overdue. Their workers stop requesting tasks."""
@@ -262,7 +296,7 @@ class Reconciler:
         delay_s = FIRST_AUDIT_S
         while True:
             await asyncio.sleep(delay_s)
-            if self._outbox is not None:  # only the paying root audits
+            if self._poller is not None:  # only the paying root audits
                 delay_s = FIRST_AUDIT_S
                 try:
                     await self.audit()
@@ -353,7 +387,8 @@ async def open_reconciler(ledger: Ledger, signer: LocalSigner, settings: ChainSe
     """Open a reconciler, and close its connections on exit. Call its ``run`` method to start paying.
 
     Raises:
-        ConfigurationError: There is no contract at the address, or the ledger's funds are elsewhere.
+        ConfigurationError: There is no contract at the address, the ledger's funds are elsewhere, or the node lacks
+            the state of final blocks.
         RpcUnreachable: The node did not respond, and the chain ID is unknown because the key is new to this ledger.
         RpcError: The node returned an error in the same situation.
     """
@@ -373,4 +408,8 @@ async def open_reconciler(ledger: Ledger, signer: LocalSigner, settings: ChainSe
                 f"there is no contract at {settings.contract} on chain {chain_id} ({redact_url(settings.url)})",
                 hint="deploy one, or check --contract and --rpc",
             )
-        yield Reconciler(ledger, rpc, signer, settings, chain_id=chain_id)
+        reconciler = Reconciler(ledger, rpc, signer, settings, chain_id=chain_id)
+        if code != "unknown":
+            with contextlib.suppress(RpcUnreachable, RpcError):  # an outage is retried, and raises its own alert
+                await reconciler.check_node()
+        yield reconciler

@@ -84,11 +84,12 @@ class AlertCondition:
 
 @attrs.frozen(kw_only=True)
 class Receipt:
-    """The block and status of a mined transaction."""
+    """The block, status and gas fee of a mined transaction."""
 
     number: int
     block_hash: str
     ok: bool
+    fee_wei: Wei | None = None
 
 
 @attrs.frozen(kw_only=True)
@@ -219,6 +220,15 @@ async def fetch_view(chain: PayerOnChain, backlog: Backlog, *, least_tip_wei: We
 
 
 def _receipt(result: Mapping[str, Any]) -> Receipt:
+    fee_wei = None
+    if result.get("gasUsed") and result.get("effectiveGasPrice"):
+        # OP Stack chains charge for posting the transaction's data separately.
+        fee_wei = int(result["gasUsed"], 16) * int(result["effectiveGasPrice"], 16) + int(
+            result.get("l1Fee") or "0", 16
+        )
     return Receipt(
-        number=int(result["blockNumber"], 16), block_hash=result["blockHash"], ok=int(result["status"], 16) == 1
+        number=int(result["blockNumber"], 16),
+        block_hash=result["blockHash"],
+        ok=int(result["status"], 16) == 1,
+        fee_wei=fee_wei,
     )
