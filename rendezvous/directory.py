@@ -98,6 +98,11 @@ class RootDirectory:
         """The URL of this directory's SQLite ledger."""
         return ledger_url_in(self.path)
 
+    @property
+    def has_ledger(self) -> bool:
+        """True if a root has opened a ledger, in any location. A start that failed before then does not count."""
+        return self.operator_key_file.exists() or self.swarm.former is not None
+
     def contract(self) -> ContractFile | None:
         """Return the contract deployed from this directory, if any.
 

@@ -144,7 +144,7 @@ def open_ledger_engine(settings: RootSettings, *, migrates: bool = True) -> Iter
 
     configure_fallback("info")
     engine = open_engine(settings.ledger or find_data_directory(settings).ledger_url)
-    has_run = settings.ledger is None and find_data_directory(settings).swarm.url is not None
+    has_run = settings.ledger is None and find_data_directory(settings).has_ledger
     if migrates and has_run and not Path(engine.url.database or "").exists():
         raise ConfigurationError(
             f"this root's ledger is not in {settings.data}",

@@ -43,7 +43,10 @@ def wallet() -> None:
 @wallet.command(name="new", examples=[("create a key, then send ether to its address", "swarm-root wallet new")])
 @options("data", "chain_key", "passphrase_file")
 def new_wallet(settings: RootSettings) -> None:
-    """Create a passphrase-protected key and print its address."""
+    """Create a passphrase-protected key and print its address.
+
+    The data directory is created if necessary.
+    """
     _create_keystore(settings, key=None)
 
 
@@ -70,12 +73,17 @@ def import_wallet(settings: RootSettings, key_file: Path | None) -> None:
 
 def _create_keystore(settings: RootSettings, *, key: bytes | None) -> None:
     from rendezvous.chain.keystore import make_keystore, read_passphrase
+    from rendezvous.directory import SWARM_KEY, open_directory
 
+    if settings.chain_key is None and not (settings.data / SWARM_KEY).exists():
+        with open_directory(settings.data, name=settings.name):
+            click.echo(f"created the data directory {settings.data}", err=True)
     path = keystore_of(settings)
     if path.exists():
         make_keystore(path, "")  # raises before the user is prompted for a passphrase
     click.echo(make_keystore(path, read_passphrase(settings.passphrase_file, confirm=True), key=key))
     click.echo(f"saved the encrypted key in {path}; back up this file and the passphrase", err=True)
+    click.echo("next, send ether to this address, and run: swarm-root contract deploy --rpc URL", err=True)
 
 
 @wallet.command(

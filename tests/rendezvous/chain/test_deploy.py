@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import secrets
 from collections.abc import Callable
@@ -18,7 +19,9 @@ from rendezvous.chain.escrow import deploy_data
 from rendezvous.cli import run
 from rendezvous.directory import find_directory
 from rendezvous.money.ops import ClaimSender
+from rendezvous.root import open_root
 from rendezvous.settings import RootSettings
+from swarm.errors import ConfigurationError
 from swarm.net.bind import Bind
 from tests.rendezvous.chain.hardhat import ETHER, Hardhat
 from tests.rendezvous.ledger_harness import World
@@ -61,6 +64,13 @@ def operator(hardhat: Hardhat, tmp_path: Path) -> Operator:
     rpc_call(hardhat.url, "evm_setAutomine", True)
     rpc_call(hardhat.url, "hardhat_setBalance", address, hex(ETHER))
     return Operator(hardhat.url, data, address, passphrase)
+
+
+def test_a_start_that_failed_for_lack_of_a_contract_does_not_prevent_deploying(operator: Operator) -> None:
+    settings = RootSettings(data=operator.data, rpc=operator.url, p2p=False)
+    with pytest.raises(ConfigurationError, match="no contract has been deployed"):
+        asyncio.run(open_root(settings, stop=asyncio.Event()).__aenter__())
+    assert operator.deploy("--yes") == 0
 
 
 def test_deployment_is_printed_saved_and_recognised(operator: Operator, capsys: pytest.CaptureFixture[str]) -> None:

@@ -43,9 +43,9 @@ def wallet(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, bytes]:
 
 
 def test_new_wallet_is_encrypted_and_private(
-    data: Path, passphrase_file: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, passphrase_file: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    capsys.readouterr()
+    data = tmp_path / "does" / "not" / "exist"
     monkeypatch.setenv("SWARM_ROOT_PASSPHRASE_FILE", str(passphrase_file))
     assert run(["wallet", "new", "--data", str(data)]) == 0
     captured = capsys.readouterr()
