@@ -6,7 +6,6 @@ Values can be read from a file with ``@FILE``, because other users of the machin
 from __future__ import annotations
 
 import functools
-import os
 import re
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
@@ -77,8 +76,6 @@ def request_options(*, has_body: bool) -> Callable[[Decorated], Callable[..., An
             body: str | None = None,
             **options: Any,
         ) -> Any:
-            if not proxy:
-                _report_unused_proxy()
             return command(
                 request=_build_request_options(headers, cookies, proxy, method, body, cookie_jar=not no_cookie_jar),
                 **options,
@@ -106,13 +103,6 @@ def check_one_site(request: RequestOptions | None, urls: Iterable[str]) -> None:
             + (", …" if len(sites) > 2 else ""),
             hint="nothing was sent; run a separate command for each site",
         )
-
-
-def _report_unused_proxy() -> None:
-    from swarm.web.environment import list_proxy_variables
-
-    if names := list_proxy_variables(os.environ):
-        click.echo(f'{names[0]} is not used for requests to sites; to use it, add --proxy "${names[0]}"', err=True)
 
 
 def _build_request_options(
