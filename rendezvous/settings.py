@@ -349,6 +349,11 @@ class RootSettings:
         many=True,
         secret=True,
     )
+    trusted_worker: tuple[str, ...] = setting(
+        "Ethereum address of a worker that you trust to settle disputes in spot checks; can be repeated",
+        parse=_address,
+        many=True,
+    )
     log_level: str = setting("minimum log level", default="info", parse=choice("debug", "info", "warning", "error"))
 
     @property

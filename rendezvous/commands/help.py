@@ -37,6 +37,7 @@ OPTION_SECTIONS: Final[HelpSections] = {
         "first_lease",
         "intake",
         "receipts",
+        "trusted_worker",
         "allow_output",
     ),
     "Peer-to-peer network": ("p2p", "p2p_listen", "dht", "mdns", "psk"),
