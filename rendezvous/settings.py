@@ -304,6 +304,12 @@ class RootSettings:
     max_fee: float = setting(
         "maximum fee per unit of gas", default=100.0, parse=number(0.000_000_001, 1e6), unit="gwei"
     )
+    rpc_interval: float = setting(
+        "time between checks of the chain while no payment is pending; a check takes up to five RPC calls",
+        default=60.0,
+        parse=duration_s,
+        unit="seconds",
+    )
     alert_webhook: str | None = setting(
         "Slack, Discord or other webhook URL that is notified when an alert starts or ends",
         default=None,

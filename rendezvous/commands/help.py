@@ -41,7 +41,16 @@ OPTION_SECTIONS: Final[HelpSections] = {
         "allow_output",
     ),
     "Peer-to-peer network": ("p2p", "p2p_listen", "dht", "mdns", "psk"),
-    "Payments": ("rpc", "public_rpc", "contract", "chain_key", "passphrase_file", "finality", "max_fee"),
+    "Payments": (
+        "rpc",
+        "public_rpc",
+        "contract",
+        "chain_key",
+        "passphrase_file",
+        "finality",
+        "max_fee",
+        "rpc_interval",
+    ),
     "Alerts and metrics": (
         "metrics_bind",
         "alert_webhook",
