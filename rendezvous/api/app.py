@@ -27,6 +27,7 @@ from rendezvous.api.http.storable import find_unstorable
 from rendezvous.api.metrics import METHODS, OTHER, Metrics
 from rendezvous.api.resources import ApiServer
 from rendezvous.api.routes import ROUTES
+from swarm.api.parts import UPLOAD_HEADER, transfer_time_s
 from swarm.errors import MalformedInput, SwarmError
 from swarm.model import Refusal, RefusalCode
 from swarm.wire import check_storable, decode, encode
@@ -35,7 +36,7 @@ log = structlog.get_logger()
 
 #: Arrival time of a request, from ``time.perf_counter``.
 _STARTED_AT: Final = web.RequestKey("started_at", float)
-#: Time allowed for receiving a request body.
+#: Time allowed for receiving a request body, in addition to its transfer time on a slow link.
 BODY_TIMEOUT_S: Final = 30.0
 #: Time allowed for sending a response: about 16 MiB at 2 Mbit/s.
 SEND_TIMEOUT_S: Final = 60.0
@@ -125,7 +126,10 @@ async def _handle_request(route: Route, server: ApiServer, request: web.Request)
         return error_response(queries)
     raw, body = b"", None
     if route.body is not None or route.raw:
-        payload = await _read_body(request, route.max_body_bytes)
+        if caller is not None and UPLOAD_HEADER in request.headers:
+            payload = server.uploads.take(caller.digest, request.headers[UPLOAD_HEADER], route.max_body_bytes)
+        else:
+            payload = await _read_body(request, route.max_body_bytes)
         if isinstance(payload, Refusal):
             return _close_connection(error_response(payload))
         raw = payload
@@ -215,18 +219,19 @@ async def _read_body(request: web.Request, max_bytes: int) -> bytes | Refusal:
         return too_large
     chunks: list[bytes] = []
     size_bytes = 0
+    timeout_s = BODY_TIMEOUT_S + transfer_time_s(request.content_length or 0)
     try:
         if request.content.is_eof():  # fast path: most bodies arrive with the headers
             body = request.content.read_nowait()
             return too_large if len(body) > max_bytes else body
-        async with asyncio.timeout(BODY_TIMEOUT_S):
+        async with asyncio.timeout(timeout_s):
             async for chunk in request.content.iter_any():
                 size_bytes += len(chunk)
                 if size_bytes > max_bytes:
                     return too_large
                 chunks.append(chunk)
     except TimeoutError:
-        return Refusal(RefusalCode.BAD_REQUEST, f"the request body was not received within {BODY_TIMEOUT_S:.0f} s")
+        return Refusal(RefusalCode.BAD_REQUEST, f"the request body was not received within {timeout_s:.0f} s")
     except web.RequestPayloadError as exc:
         raise MalformedInput(f"cannot read the request body: {exc}") from exc
     return b"".join(chunks)

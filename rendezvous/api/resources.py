@@ -25,6 +25,7 @@ from rendezvous.api.dispatch.spot_checks import SpotChecks
 from rendezvous.api.dispatch.waker import Waker
 from rendezvous.api.http.auth import Keys
 from rendezvous.api.http.rate_limit import Network, RateLimiter, client_address
+from rendezvous.api.http.uploads import PendingUploads
 from rendezvous.api.key_directory import KeyDirectory
 from rendezvous.api.metrics import Metrics, Values
 from rendezvous.api.readiness import Readiness
@@ -98,6 +99,7 @@ class ApiServer:
         cleanup: deletes jobs and frees their disk space.
         allowed_outputs: the locations to which schedules may write.
         webhook: posts alerts, or None if there is no ``--alert-webhook``.
+        uploads: holds request bodies that arrive in parts.
     """
 
     ledger: Ledger
@@ -136,6 +138,7 @@ class ApiServer:
     cleanup: Cleanup = attrs.Factory(lambda self: Cleanup(self.ledger, self.store), takes_self=True)
     allowed_outputs: tuple[AllowedOutput, ...] = ()
     webhook: Webhook | None = None
+    uploads: PendingUploads = attrs.field(factory=PendingUploads)
 
     def step_down(self, successor: str, *, term: int) -> None:
         """Shut down because a root with a higher term has taken over at the URL ``successor``."""

@@ -10,8 +10,9 @@ from typing import Final
 
 from aiohttp import web
 
-from rendezvous.api import pages
+from rendezvous.api import pages, uploads
 from rendezvous.api.http.request import Call, Query, Route
+from rendezvous.api.http.uploads import MAX_UPLOAD_BYTES
 from rendezvous.api.key_directory import DIRECTORY_TYPE
 from rendezvous.api.operator import admin, policy, rules, status, workers
 from rendezvous.api.requester import (
@@ -30,6 +31,7 @@ from rendezvous.api.resources import ApiServer
 from rendezvous.api.spec.docs_page import docs_page
 from rendezvous.api.spec.openapi import openapi
 from rendezvous.api.worker import cookies, diagnostics, enrol, leases, poll, robots, signing_keys
+from swarm.content.bundle import MAX_BUNDLE_BYTES
 from swarm.content.car import CAR_TYPE
 from swarm.model import Role, Status
 from swarm.protocol.schedules import RunView, ScheduleView
@@ -175,9 +177,19 @@ ROUTES: Final[tuple[Route, ...]] = (
         ),
         headers=(Query(name="Last-Event-ID", help="Resume the stream after this event ID."),),
     ),
+    Route(
+        "PUT",
+        "/v1/uploads/{id}",
+        uploads.upload_part,
+        roles=_ANY_KEY,
+        raw=True,
+        max_body_bytes=MAX_UPLOAD_BYTES,
+        queries=(Query(name="offset", help="The part's position in the body.", default=0, at_most=MAX_UPLOAD_BYTES),),
+    ),
     # Workers
     Route("GET", "/v1/session", poll.session, roles=_WORKER, status=101),
     Route("POST", "/v1/turns", poll.turns, roles=_WORKER, max_body_bytes=MAX_POLL_BYTES),
+    Route("POST", "/v1/blocks", uploads.upload_bundle, roles=_WORKER, raw=True, max_body_bytes=MAX_BUNDLE_BYTES),
     Route("POST", "/v1/tasks/{id}/claim", leases.claim, roles=_WORKER, body_optional=True),
     Route("POST", "/v1/tasks/{id}/complete", leases.complete, roles=_WORKER),
     Route("POST", "/v1/tasks/{id}/cookies", cookies.save_cookies, roles=_WORKER, max_body_bytes=MAX_POLL_BYTES),

@@ -6,12 +6,13 @@ Choosing a root and retrying are left to ``swarm.api.enrolment`` and ``swarm.api
 from __future__ import annotations
 
 import ssl
+from collections.abc import Mapping
 from typing import Final
 
 import httpx
 import trio
 
-from swarm.api.http import decode_data, parse_error_response, unreachable
+from swarm.api.http import decode_data, parse_error_response, parse_proxy_error, unreachable
 from swarm.errors import ApiUnreachable
 from swarm.net.error_text import is_untrusted
 from swarm.web.environment import find_proxy
@@ -33,6 +34,7 @@ async def call(
     body: bytes | None = None,
     timeout_s: float = REQUEST_TIMEOUT_S,
     content_type: str = "application/json",
+    headers: Mapping[str, str] | None = None,
 ) -> bytes:
     """Send a request and return the body of a successful response.
 
@@ -42,7 +44,9 @@ async def call(
         ApiError: The root returned an error response.
         ApiUnreachable: The request failed or timed out, or the response did not come from a root.
     """
-    headers = {"Content-Type": content_type} if body is not None else {}
+    headers = dict(headers or {})
+    if body is not None:
+        headers["Content-Type"] = content_type
     if api_key is not None:
         headers["Authorization"] = f"Bearer {api_key}"
     try:
@@ -54,7 +58,7 @@ async def call(
         raise unreachable(url, exc, hint=tls_hint or _proxy_hint(url)) from exc
     if response.is_success:
         return content
-    error = parse_error_response(response.status_code, content)
+    error = parse_error_response(response.status_code, content) or parse_proxy_error(url, response.status_code)
     if error is not None:
         raise error
     raise ApiUnreachable(

@@ -12,6 +12,7 @@ import os
 import random
 import ssl
 from collections.abc import AsyncIterator, Callable, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -21,11 +22,12 @@ import trio
 
 from swarm.api.calls import REQUEST_TIMEOUT_S, call
 from swarm.api.enrolment import ApiMember, FindRootUrls, find_nowhere
+from swarm.api.parts import BodySplitter, explain_part_error, transfer_time_s
 from swarm.api.proxy import ProxyTransport
 from swarm.api.session import NoWebSocket, Push, Session, run_session
 from swarm.content.bundle import BUNDLE_TYPE
-from swarm.errors import ApiError, ApiUnreachable, UntrustedSettings
-from swarm.model import FATAL_REFUSALS, Address, Cid
+from swarm.errors import ApiError, ApiUnreachable, IpfsUnreachable, UntrustedSettings
+from swarm.model import FATAL_REFUSALS, Address, Cid, RefusalCode
 from swarm.net.certificates import trust_certificates
 from swarm.process.exception_groups import single_exception
 from swarm.protocol.identity import Identity
@@ -56,12 +58,19 @@ BUNDLE_TIMEOUT_S: Final = 30.0
 STABLE_SESSION_S: Final = 5.0
 #: If WebSockets are blocked, the worker polls over HTTP for this long before trying a session again.
 HTTP_FALLBACK_S: Final = 60.0
+#: Without a session the root cannot wake the worker, so an idle worker polls at this interval.
+HTTP_POLL_INTERVAL_S: Final = 2.0
 #: The minimum interval between checks of an announced URL. Roots announce themselves every ten seconds.
 FOLLOW_INTERVAL_S: Final = 5.0
 #: Larger uploads bypass the session, where they would delay pings and cancellations.
 MAX_SENT_BYTES: Final = 1024 * 1024
 #: A WebSocket close normally takes milliseconds, or ``session.CLOSE_TIMEOUT_S`` if the root is frozen.
 SHUTDOWN_TIMEOUT_S: Final = 2.5
+
+_UPLOAD_HINTS: Final[dict[str, str]] = {
+    RefusalCode.STORE_FULL: "free some disk space on the root, raise its --max-disk, or delete jobs with swarm rm",
+    RefusalCode.IPFS_UNAVAILABLE: "start the root's Kubo node, or check its bucket",
+}
 
 
 class ApiClient(ApiMember):
@@ -92,6 +101,11 @@ class ApiClient(ApiMember):
         self._session: Session | None = None
         self._opened = trio.Event()
         self._polls_over_http = False
+        self._http_poll_failed = False
+        #: The value of ``sessions`` when the root turned out to be too old for bundles.
+        self._bundles_rejected_in: int | None = None
+        self._splitter = BodySplitter()
+        self._uploading_bytes = 0
         self._poll_succeeded = False
         self._closing = False
         #: Blocks bypass the session until this time, because a session broke while sending them, as on a slow link.
@@ -158,34 +172,57 @@ class ApiClient(ApiMember):
         """Upload compressed blocks, over the session if that is requested and possible, or else over HTTP.
 
         Returns:
-            False if the root does not accept bundles, or the upload failed.
+            False if the root does not accept bundles.
+
+        Raises:
+            IpfsUnreachable: The upload failed.
         """
         session = self._session
-        if session is None or not session.accepts_bundles:
+        if self._bundles_rejected_in == self.sessions or (session is not None and not session.accepts_bundles):
             return False
-        if via_session and self._fits_session(len(bundle)):
-            return await session.upload(bundle)
+        if session is not None and via_session and self._fits_session(len(bundle)) and await session.upload(bundle):
+            return True
+        self._uploading_bytes += len(bundle)
         try:
-            await call(
-                self._http,
-                "POST",
-                f"{self.url}/api/v0/dag/import",
-                api_key=self.api_key,
-                body=bundle,
-                content_type=BUNDLE_TYPE,
-                timeout_s=BUNDLE_TIMEOUT_S,
-            )
-        except (ApiError, ApiUnreachable) as exc:
-            log.debug("bundle_upload_failed", reason=str(exc))
+            await self._post("/v1/blocks", bundle, timeout_s=BUNDLE_TIMEOUT_S, content_type=BUNDLE_TYPE)
+        except ApiUnreachable as exc:
+            raise IpfsUnreachable(self.url, exc.reason, hint=exc.hint) from exc
+        except ApiError as exc:
+            if exc.code != RefusalCode.NOT_FOUND:
+                raise IpfsUnreachable(self.url, str(exc), hint=exc.hint or _UPLOAD_HINTS.get(exc.code)) from exc
+            self._bundles_rejected_in = self.sessions
             return False
+        finally:
+            self._uploading_bytes -= len(bundle)
         return True
+
+    async def _post(
+        self, path: str, body: bytes, *, timeout_s: float = REQUEST_TIMEOUT_S, content_type: str = "application/json"
+    ) -> bytes:
+        """Send a body that may be large, in parts if a proxy requires that."""
+        url, timeout_s = self.url, timeout_s + transfer_time_s(len(body))
+        send = partial(call, self._http, api_key=self.api_key, timeout_s=timeout_s, content_type=content_type)
+        while True:
+            transfer = self._splitter.split(body)
+            try:
+                for part_path, part in transfer.parts:
+                    try:
+                        await send("PUT", url + part_path, body=part)
+                    except ApiError as exc:
+                        raise explain_part_error(url, exc) from None
+                return await send("POST", url + path, body=transfer.body, headers=transfer.headers)
+            except ApiError as exc:
+                self._splitter.handle_error(url, transfer, exc)
 
     def _fits_session(self, size_bytes: int) -> bool:
         return size_bytes <= MAX_SENT_BYTES and trio.current_time() >= self._send_blocks_after
 
     async def _poll_over_http(self, request: PollRequest) -> PollResponse | PollRejected:
         try:
-            body = await call(self._http, "POST", f"{self.url}/v1/turns", api_key=self.api_key, body=encode(request))
+            body = await self._post("/v1/turns", encode(request))
+        except ApiUnreachable as exc:
+            self._last_error, self._http_poll_failed = exc.reason, True
+            raise
         except ApiError as exc:
             if exc.code in FATAL_REFUSALS:
                 raise
@@ -211,8 +248,8 @@ class ApiClient(ApiMember):
 
     async def robots_batch(self, origins: tuple[str, ...]) -> RobotsBatchResponse:
         """Get the rules of several origins. ``RobotsClient`` handles missing results and older roots."""
-        url, request = f"{self.url}/v1/robots/batch", encode(RobotsBatchRequest(origins=origins))
-        body = await call(self._http, "POST", url, api_key=self.api_key, body=request, timeout_s=ROBOTS_TIMEOUT_S)
+        request = encode(RobotsBatchRequest(origins=origins))
+        body = await self._post("/v1/robots/batch", request, timeout_s=ROBOTS_TIMEOUT_S)
         return self._decode(body, RobotsBatchResponse)
 
     async def proxied_robots(self, origin: str, proxy: str) -> RobotsAnswer:
@@ -230,7 +267,7 @@ class ApiClient(ApiMember):
             ApiError: this worker no longer holds the lease.
             ApiUnreachable: the root does not respond.
         """
-        await call(self._http, "POST", f"{self.url}/v1/tasks/{task}/cookies", api_key=self.api_key, body=encode(update))
+        await self._post(f"/v1/tasks/{task}/cookies", encode(update))
 
     async def publish_signing_key(self, key: SigningKey) -> None:
         """Ask the root to publish the public key that verifies this worker's requests to sites.
@@ -287,11 +324,18 @@ class ApiClient(ApiMember):
                 continue
             started_at, self._poll_succeeded = trio.current_time(), False
             try:
-                await run_session(url, self.api_key, tls=self._tls, push=self._on_push, opened=self._on_session_opened)
+                await run_session(
+                    url,
+                    self.api_key,
+                    tls=self._tls,
+                    push=self._on_push,
+                    opened=self._on_session_opened,
+                    uploading_bytes=lambda: self._uploading_bytes,
+                )
             except NoWebSocket as exc:
                 self._on_session_closed(exc.reason)
                 with contextlib.suppress(ApiUnreachable):
-                    await self._fall_back_to_http(url)
+                    await self._fall_back_to_http(url, exc.reason)
             except ApiUnreachable as exc:
                 self._on_session_closed(exc.reason)
             except ApiError as exc:
@@ -337,15 +381,25 @@ class ApiClient(ApiMember):
             self._session = None
             self._opened = trio.Event()
 
-    async def _fall_back_to_http(self, url: str) -> None:
+    async def _fall_back_to_http(self, url: str, reason: str) -> None:
+        """Poll over HTTP until it is time to try a session again, or the root stops responding."""
         self.url = url
         if not await self.check_key():
             return  # retried on the next connection attempt
-        log.warning("websocket_does_not_pass", url=url, instead="polling over HTTP")
+        if not self._polls_over_http:
+            todo = "make the proxy forward the Upgrade header"
+            log.warning("websocket_does_not_pass", url=url, reason=reason, instead="polling over HTTP", todo=todo)
+            self.sessions += 1
         self._polls_over_http = self._key_is_fresh = True
-        self.sessions += 1
+        self._http_poll_failed = False
         self._opened.set()
-        await trio.sleep(HTTP_FALLBACK_S)
+        with trio.move_on_after(HTTP_FALLBACK_S):
+            while not self._http_poll_failed:
+                await trio.sleep(HTTP_POLL_INTERVAL_S)
+                self._on_push(WakeUpPush())
+        if self._http_poll_failed:
+            log.warning("session_lost", url=url, reason=self._last_error)
+            self._polls_over_http, self._opened = False, trio.Event()
 
     def _on_push(self, push: Push) -> None:
         with contextlib.suppress(trio.WouldBlock):
@@ -397,9 +451,7 @@ async def open_api_client(
     """
     context = trust_certificates() if tls is None else tls
     if variables := list_proxy_variables(os.environ):
-        log.info(
-            "proxy_variables_found", names=variables, used_for_root=bool(find_proxy(link.url)), used_for_sites=False
-        )
+        log.info("proxy_variables_found", names=variables, used_for_root=bool(find_proxy(link.url)))
     async with httpx.AsyncClient(transport=ProxyTransport(context), timeout=None) as http:  # noqa: S113 -- fail_after
         api = ApiClient(
             link,

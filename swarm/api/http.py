@@ -1,17 +1,20 @@
 """A synchronous HTTP client for the root's API, and the response parsing that all clients share.
 
-Requests are not retried. Redirects are not followed, because an API key must reach only its own root.
+Requests are repeated only to get past a proxy's size limit. Redirects are not followed, because an API key must reach
+only its own root.
 """
 
 from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Iterator, Mapping
+from http import HTTPStatus
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import msgspec
 
+from swarm.api.parts import BodySplitter, RejectedByProxy, explain_part_error
 from swarm.errors import ApiError, ApiUnreachable, ClosedError, MalformedInput
 from swarm.net.certificates import plain_hint, speaks_plain_http, trust_certificates
 from swarm.net.error_text import reason_of
@@ -59,6 +62,15 @@ def parse_error_response(status: int, body: bytes | None) -> ApiError | None:
     return ApiError(error.code, error.message, status=status, retry_after_s=error.retry_after_s, details=error.details)
 
 
+def parse_proxy_error(url: str, status: int) -> RejectedByProxy | ApiUnreachable | None:
+    """Interpret an error status that did not come from a root. Return None unless it is typical of a reverse proxy."""
+    if status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE:
+        return RejectedByProxy(f"a proxy in front of the root rejected a request to {url} as too large (HTTP 413)")
+    if status in {HTTPStatus.BAD_GATEWAY, HTTPStatus.GATEWAY_TIMEOUT}:
+        return ApiUnreachable(url, f"a proxy cannot reach the root (HTTP {status})")
+    return None
+
+
 def unreachable(url: str, error: BaseException, *, hint: str | None = None) -> ApiUnreachable:
     """Convert a network error to ``ApiUnreachable``, with a hint."""
     return ApiUnreachable(url, reason_of(error), hint=plain_hint(url) if speaks_plain_http(error) else hint)
@@ -97,6 +109,7 @@ class ApiHttp:
         is_local = is_this_machine(parsed.host)
         self._hint = hint
         self._on_headers = on_headers
+        self._splitter = BodySplitter()
         self._http = httpx.Client(
             base_url=self.url,
             headers={} if key is None else {"Authorization": f"Bearer {key}"},
@@ -139,20 +152,45 @@ class ApiHttp:
 
         if self._http.is_closed:  # a prefetch thread may outlive the thread that closed the client
             raise ClosedError("the client is closed")
+        headers = options.pop("headers", None) or {}
         if body is not None:
-            options["headers"] = {"Content-Type": "application/json", **(options.get("headers") or {})}
+            headers = {"Content-Type": "application/json", **headers}
         try:
-            with self._http.stream(method, path, content=body, **options) as response:
-                if not response.is_success:
-                    raise _response_error(response)
+            with contextlib.closing(self._request(method, path, body, headers, options)) as response:
                 self._on_headers(response.headers)
                 yield response
         except httpx.HTTPError as exc:
             raise unreachable(self.url, exc, hint=self._hint) from exc
 
+    def _request(
+        self, method: str, path: str, body: bytes | None, headers: Mapping[str, str], options: Mapping[str, Any]
+    ) -> httpx.Response:
+        while True:
+            transfer = self._splitter.split(body)
+            try:
+                for part_path, part in transfer.parts:
+                    self._put_part(part_path, part)
+                return self._open(
+                    method, path, content=transfer.body, headers={**headers, **transfer.headers}, **options
+                )
+            except ApiError as exc:
+                self._splitter.handle_error(self.url, transfer, exc)
 
-def _response_error(response: httpx.Response) -> ApiError:
-    status = response.status_code
-    return parse_error_response(status, response.read()) or ApiError(
-        NOT_A_ROOT, f"{response.url} returned HTTP {status} and is not a swarm root", status=status
-    )
+    def _put_part(self, path: str, part: bytes) -> None:
+        try:
+            self._open("PUT", path, content=part).read()
+        except ApiError as exc:
+            raise explain_part_error(self.url, exc) from None
+
+    def _open(self, method: str, path: str, **options: Any) -> httpx.Response:
+        """Return a successful response, which the caller must read or close."""
+        response = self._http.send(self._http.build_request(method, path, **options), stream=True)
+        if response.is_success:
+            return response
+        status = response.status_code
+        with contextlib.closing(response):
+            raise (
+                parse_error_response(status, response.read())
+                or parse_proxy_error(self.url, status)
+                or ApiError(NOT_A_ROOT, f"{response.url} returned HTTP {status} and is not a swarm root", status=status)
+            )

@@ -22,6 +22,7 @@ import trio_websocket
 from trio_websocket import ConnectionClosed, ConnectionRejected, WebSocketConnection
 
 from swarm.api.http import parse_error_response
+from swarm.api.parts import transfer_time_s
 from swarm.api.proxy import request_tunnel
 from swarm.content.bundle import BUNDLE_HEADER, BUNDLE_TYPE
 from swarm.content.car import CAR_TYPE, encode_car
@@ -55,6 +56,8 @@ HANDSHAKE_TIMEOUT_S: Final = 10.0
 RESPONSE_TIMEOUT_S: Final = 15.0
 PING_INTERVAL_S: Final = 5.0
 PONG_TIMEOUT_S: Final = 5.0
+#: On a slow uplink, pings and polls queue behind uploads, so their timeouts are extended by up to this much.
+MAX_UPLOAD_DELAY_S: Final = 30.0
 CLOSE_TIMEOUT_S: Final = 2.0
 #: A response can hold 256 tasks of 64 KiB each, which exceeds the size limit for a request.
 MAX_FRAME_BYTES: Final = 4 * MAX_POLL_BYTES
@@ -69,7 +72,14 @@ class Session:
         ending: Set when the session has ended or should be closed.
     """
 
-    def __init__(self, url: str, socket: WebSocketConnection, push: Callable[[Push], None]) -> None:
+    def __init__(
+        self,
+        url: str,
+        socket: WebSocketConnection,
+        push: Callable[[Push], None],
+        *,
+        uploading_bytes: Callable[[], int] = lambda: 0,
+    ) -> None:
         self.url = url
         self.ending = trio.Event()
         self._socket = socket
@@ -78,14 +88,24 @@ class Session:
         self.accepts_blocks = (b"accept", CAR_TYPE.encode()) in socket.handshake_headers
         #: True if the root accepts compressed bundles, both over this session and over HTTP.
         self.accepts_bundles = (BUNDLE_HEADER.lower().encode(), BUNDLE_TYPE.encode()) in socket.handshake_headers
-        #: True if blocks were sent since the last poll response.
-        self.has_unconfirmed_blocks = False
+        self._uploading_bytes = uploading_bytes
+        #: The size of the blocks sent since the last poll response.
+        self._unconfirmed_bytes = 0
         #: Held while a poll is in flight or blocks are being sent.
         self._lock = trio.Lock()
         self._response_sender, self._responses = trio.open_memory_channel[PollResponse | PollRejected](QUEUED_MESSAGES)
         self._close_reason = "the session was closed"
         self._close_code: int | None = None
         self._revocation_reason = ""
+
+    @property
+    def has_unconfirmed_blocks(self) -> bool:
+        """True if blocks were sent since the last poll response."""
+        return self._unconfirmed_bytes > 0
+
+    @property
+    def _upload_delay_s(self) -> float:
+        return min(transfer_time_s(self._unconfirmed_bytes + self._uploading_bytes()), MAX_UPLOAD_DELAY_S)
 
     async def exchange(self, request: PollRequest) -> PollResponse | PollRejected:
         """Send a poll and wait for its response.
@@ -96,12 +116,12 @@ class Session:
         """
         async with self._locked():
             try:
-                with trio.fail_after(RESPONSE_TIMEOUT_S):
+                with trio.fail_after(RESPONSE_TIMEOUT_S + self._upload_delay_s):
                     await self._socket.send_message(encode(request))
                     while True:
                         response = await self._responses.receive()
                         if response.n == request.n or (response.n == 0 and isinstance(response, PollRejected)):
-                            self.has_unconfirmed_blocks = False
+                            self._unconfirmed_bytes = 0
                             return response
             except (trio.TooSlowError, trio.EndOfChannel, ConnectionClosed) as exc:
                 self._close_reason = "the poll timed out" if isinstance(exc, trio.TooSlowError) else self._close_reason
@@ -121,9 +141,9 @@ class Session:
             False if the session has ended.
         """
         async with self._locked():
-            self.has_unconfirmed_blocks = True
+            self._unconfirmed_bytes += len(message)
             try:
-                with trio.fail_after(RESPONSE_TIMEOUT_S):
+                with trio.fail_after(RESPONSE_TIMEOUT_S + self._upload_delay_s):
                     await self._socket.send_message(message)
             except (trio.TooSlowError, ConnectionClosed):
                 self.ending.set()
@@ -170,11 +190,11 @@ class Session:
                 self.ending.set()
 
     async def send_pings(self) -> None:
-        """Send pings to detect a frozen root or a half-open connection within ten seconds."""
+        """Send pings to detect a frozen root or a half-open connection, normally within ten seconds."""
         try:
             while True:
                 await trio.sleep(PING_INTERVAL_S)
-                with trio.fail_after(PONG_TIMEOUT_S):
+                with trio.fail_after(PONG_TIMEOUT_S + self._upload_delay_s):
                     await self._socket.ping()
         except trio.TooSlowError:
             self._close_reason = f"the root did not respond to a ping within {PONG_TIMEOUT_S:g} s"
@@ -191,6 +211,7 @@ async def run_session(
     tls: ssl.SSLContext,
     push: Callable[[Push], None],
     opened: Callable[[Session], None],
+    uploading_bytes: Callable[[], int] = lambda: 0,
 ) -> None:
     """Open a session and run it until the root, an error or the caller sets its ``ending`` event.
 
@@ -202,6 +223,7 @@ async def run_session(
         tls: Verifies the root's certificate.
         push: Called with each pushed message. It must not block.
         opened: Called with the session when it is ready for polls.
+        uploading_bytes: Returns the size of the HTTP uploads in progress, which share the session's uplink.
 
     Raises:
         ApiUnreachable: The session could not be opened, or has ended.
@@ -222,7 +244,7 @@ async def run_session(
                     max_message_size=MAX_FRAME_BYTES,
                     receive_buffer_size=None,
                 )
-            session = Session(url, socket, push)
+            session = Session(url, socket, push, uploading_bytes=uploading_bytes)
             nursery.start_soon(session.read)
             nursery.start_soon(session.send_pings)
             opened(session)
@@ -272,7 +294,7 @@ def _translate_error(url: str, group: BaseExceptionGroup[BaseException]) -> ApiU
         first = first.exceptions[0]
     if isinstance(first, ConnectionRejected):
         error = parse_error_response(first.status_code, first.body)
-        if error is not None:
+        if error is not None and error.code != RefusalCode.BAD_REQUEST:  # the root's reply if a proxy drops Upgrade
             return error
         return NoWebSocket(url, f"the WebSocket handshake failed with HTTP {first.status_code}")
     return ApiUnreachable(url, reason_of(first))

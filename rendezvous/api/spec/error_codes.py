@@ -90,6 +90,7 @@ _BY_HANDLER: Final[Mapping[str, frozenset[RefusalCode]]] = {
     "tasks": frozenset({_C.NOT_FOUND}),
     "turns": frozenset({_C.IPFS_UNAVAILABLE, _C.STALE_TURN, _C.VERSION_UNSUPPORTED}),
     "unquarantine": frozenset({_C.NOT_FOUND}),
+    "upload_bundle": frozenset({_C.IPFS_UNAVAILABLE, _C.STORE_FULL}),
 }
 
 

@@ -21,13 +21,13 @@ _JSON: Final = "application/json"
 
 #: OpenAPI tags in display order: name, description and path prefixes.
 TAGS: Final = (
-    ("tasks", "Submit, inspect and cancel tasks.", ("/v1/tasks", "/v1/events")),
+    ("tasks", "Submit, inspect and cancel tasks.", ("/v1/tasks", "/v1/events", "/v1/uploads")),
     ("jobs", "Progress, results and crawl rules of jobs. A job is a group of tasks.",
      ("/v1/jobs", "/v1/deletions", "/v1/addresses", "/v1/account")),
     ("schedules", "Recurring jobs that the root submits automatically.", ("/v1/schedules",)),
     ("results", "Download result content by CID.", ("/v1/content",)),
     ("workers", "The worker protocol and worker management.",
-     ("/v1/enrolments", "/v1/session", "/v1/turns", "/v1/robots", "/v1/signing-key", "/v1/workers")),
+     ("/v1/enrolments", "/v1/session", "/v1/turns", "/v1/blocks", "/v1/robots", "/v1/signing-key", "/v1/workers")),
     ("rules", "Pauses, quarantines, version pins and other operator actions.", ("/v1/rules", "/v1/admin")),
     ("queue", "Inspect, export and import the task queue.", ("/v1/queue",)),
     ("health", "Status, alerts and monitoring.", ("/v1/status", "/v1/alerts", "/metrics", "/healthz", "/readyz")),

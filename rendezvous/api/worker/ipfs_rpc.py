@@ -28,7 +28,6 @@ from aiohttp.http_exceptions import HttpProcessingError
 from rendezvous.api.http.integers import whole_number
 from rendezvous.store import RootStore
 from swarm import __version__
-from swarm.content.bundle import BUNDLE_TYPE, MAX_BUNDLE_BYTES, read_bundle
 from swarm.content.car import CAR_TYPE, CarReader
 from swarm.content.cid import MAX_BLOCK_BYTES, FileBuilder, dag_pb_cid, parse_cid, raw_cid
 from swarm.content.walk import FileWalk
@@ -219,10 +218,8 @@ class _Rpc:
         """Store the blocks of CAR files. CAR roots are not reported, because all blocks are stored alike.
 
         Unlike Kubo, this also accepts a CAR as the raw body, since multipart parsing costs more than storing the
-        blocks. The body can also be a compressed bundle.
+        blocks.
         """
-        if request.content_type == BUNDLE_TYPE:
-            return await self._import_bundle(request)
         blocks = block_bytes = 0
         remaining_bytes = MAX_ADD_BYTES
         batch: list[tuple[Cid, bytes]] = []
@@ -246,16 +243,6 @@ class _Rpc:
             if batch:
                 await self._store.put_many(batch)
         return _json_response({"Stats": {"BlockCount": blocks, "BlockBytesCount": block_bytes}})
-
-    async def _import_bundle(self, request: web.Request) -> web.StreamResponse:
-        body = bytearray()
-        async with asyncio.timeout(UPLOAD_TIMEOUT_S):
-            async for chunk in _iter_body(request):
-                body += chunk
-                if len(body) > MAX_BUNDLE_BYTES:
-                    raise _RpcError(f"the bundle exceeds {MAX_BUNDLE_BYTES} bytes", status=413)
-            sizes = await self._store.put_frames(read_bundle(bytes(body)))
-        return _json_response({"Stats": {"BlockCount": len(sizes), "BlockBytesCount": sum(sizes.values())}})
 
     async def id(self, _request: web.Request) -> web.StreamResponse:
         """Return the root's peer identity."""

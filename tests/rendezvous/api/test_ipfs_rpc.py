@@ -23,13 +23,11 @@ from hypothesis import strategies as st
 from rendezvous.api.worker import ipfs_rpc
 from rendezvous.api.worker.ipfs_rpc import MAX_ADD_BYTES, add_ipfs_routes
 from rendezvous.store import DirectoryStore, RootStore
-from swarm.content.bundle import BUNDLE_TYPE, MAX_BUNDLE_BYTES, encode_bundles
 from swarm.content.car import CAR_TYPE, encode_car
 from swarm.content.cid import LEAF_BYTES, MAX_BLOCK_BYTES, build, dag_pb_cid, raw_cid
 from swarm.errors import BlockNotFound, ConfigurationError, ContentMismatch, IpfsUnreachable, MalformedInput
 from swarm.storage.blocks import BlockStore
 from swarm.storage.ipfs import IpfsUploader
-from swarm.worker.outbox.storage import compress_file
 from tests.packs import corrupt_block
 from tests.patience import TEST_TIMEOUT_S
 
@@ -490,14 +488,6 @@ async def test_malformed_or_corrupt_car_is_rejected(rpc: Rpc, body: bytes, messa
     status, response = await import_car(rpc, body, in_form=in_form)
     assert status == 400
     assert message in response["Message"]
-
-
-async def test_bundle_is_imported_unless_it_is_corrupt_or_too_large(rpc: Rpc) -> None:
-    (bundle,) = encode_bundles(compress_file(b"tea"))
-    for body, expected in ((bundle[:-1] + b"?", 400), (bytes(MAX_BUNDLE_BYTES + 1), 413), (bundle, 200)):
-        status, response = await import_car(rpc, body, in_form=False, content_type=BUNDLE_TYPE)
-        assert status == expected
-    assert response == {"Stats": {"BlockCount": 1, "BlockBytesCount": 3}}
 
 
 async def test_upload_falls_back_to_single_blocks(tmp_path: Path) -> None:

@@ -1,0 +1,27 @@
+"""Endpoints that receive large bodies: parts of a request, and bundles of result blocks."""
+
+from __future__ import annotations
+
+from rendezvous.api.http.request import Call, Empty
+from rendezvous.api.resources import ApiServer
+from swarm.content.bundle import read_bundle
+from swarm.model import Refusal
+
+
+async def upload_part(server: ApiServer, call: Call) -> Empty | Refusal:
+    """Upload part of a request body that is too large for a reverse proxy.
+
+    Choose a random ID and send the parts in order. Then send the actual request with an empty body and the header
+    ``Swarm-Upload: ID``. An upload can be used once, and expires two minutes after its last part.
+    """
+    offset = call.queries["offset"]
+    return server.uploads.append(call.identity.digest, call.path("id"), call.raw, offset=offset) or Empty()
+
+
+async def upload_bundle(server: ApiServer, call: Call) -> Empty:
+    """Upload the compressed blocks of results.
+
+    The body is a bundle, as sent over a session. Each block is verified against its CID.
+    """
+    await server.store.put_frames(read_bundle(call.raw))
+    return Empty()
