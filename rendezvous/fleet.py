@@ -20,6 +20,7 @@ from rendezvous.policy.egress import prefix_of
 from swarm.model import Address, TaskId
 from swarm.protocol.poll import GrantPush, Stats
 from swarm.wire import Hello, Requires, encode
+from swarm.wire.workers import Stall
 
 T = TypeVar("T")
 
@@ -84,6 +85,9 @@ def facts_of(hello: Hello | None) -> WorkerFacts:
         region=hello.region,
         versions={"worker": hello.version, **hello.kinds},
         slots=hello.slots,
+        name=hello.name,
+        filter=hello.filter,
+        is_off_duty=hello.stall is not None and hello.stall.is_planned,
     )
 
 
@@ -131,6 +135,16 @@ class Worker:
     def free_slots(self) -> int:
         """The number of idle slots. Unlike ``free``, this excludes prefetch capacity."""
         return min(self.free, self.slots)
+
+    @property
+    def name(self) -> str:
+        """The name that its owner gave it, or else its address."""
+        return self.facts.name or self.ref.address
+
+    @property
+    def stall(self) -> Stall | None:
+        """The reason why it took no tasks when it last polled."""
+        return None if self.hello is None else self.hello.stall
 
 
 async def _load_nothing(_ref: WorkerRef) -> None:
@@ -433,7 +447,7 @@ class Fleet:
         return {
             worker.ref.address
             for worker in self.live()
-            if worker.ref not in exclude and self._fits(worker.facts, kind, requires)
+            if worker.ref not in exclude and not worker.facts.is_off_duty and self._fits(worker.facts, kind, requires)
         }
 
     def idle(self, kind: str | None = None, requires: Requires = _NO_REQUIREMENTS) -> list[Worker]:

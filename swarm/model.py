@@ -235,6 +235,9 @@ class Reason(enum.StrEnum):
     BY_HAND = "by_hand"
     #: The site returned HTTP 403 for this page. Its other pages are still fetched.
     FORBIDDEN = "forbidden"
+    #: The task's proxy or a redirect leads to a host that the worker's owner has excluded. The task normally waits for
+    #: another worker, and fails only if its session is bound to this one or if many workers have declined it.
+    WORKER_DECLINED = "worker_declined"
 
 
 #: The task completed, but another task in the crawl fetched the same page. Its rows are omitted.
@@ -402,6 +405,10 @@ class RefusalCode(enum.StrEnum):
     FUNDING_WAITS = "funding_waits"
     #: The version of the worker or its executor is not one that the operator has approved.
     VERSION_NOT_APPROVED = "version_not_approved"
+    #: The worker's owner does not accept the task's host or reward.
+    DECLINED = "declined"
+    #: The worker takes no tasks at present, for example because its disk is full. The message has the cause and remedy.
+    WORKER_STALLED = "worker_stalled"
 
     # Server errors
 

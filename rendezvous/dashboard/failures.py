@@ -36,6 +36,7 @@ EXPLANATIONS: Final[Mapping[str, str]] = {
     Reason.TOO_LARGE: "The responses exceed the workers' size limit.",
     Reason.SELECTOR_MISSING: "A required field was not found. The site's layout may have changed.",
     Reason.ADDRESS_REFUSED: "The IP addresses are private. The root and workers need --allow-private on.",
+    Reason.WORKER_DECLINED: "The workers' owners exclude a host that these tasks need. Retry with other workers.",
     Reason.TOO_MANY_REDIRECTS: "The site redirected too many times, probably in a loop.",
     Reason.BAD_REDIRECT: "The site redirected to an invalid or unsupported URL.",
     Reason.BAD_ENCODING: "The responses could not be decoded.",

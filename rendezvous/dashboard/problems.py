@@ -9,6 +9,7 @@ import attrs
 
 from rendezvous.alerts import watch
 from rendezvous.alerts.fields import DROPPED
+from rendezvous.api.stalls import WORKER_STALLED
 from rendezvous.dashboard.page import page_url
 from rendezvous.dashboard.rendering import counted, number, sentence
 from rendezvous.policy.pauses import Scope
@@ -80,6 +81,8 @@ def _alert_buttons(alert: Alert, is_running: Callable[[str], bool]) -> Iterator[
         yield Button("View site", page_url("sites", alert.subject))
     elif alert.code == watch.SUCCESS_LOW:
         yield Button("Revoke", page_url("do", "revoke", owner=alert.subject))
+        yield Button("View worker", page_url("workers", alert.subject))
+    elif alert.code == WORKER_STALLED:
         yield Button("View worker", page_url("workers", alert.subject))
     elif alert.code == watch.LEASES_EXPIRED:
         yield _WORKERS

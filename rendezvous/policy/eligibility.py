@@ -22,9 +22,11 @@ from rendezvous.policy.rate_limit import Bucket, check_host, check_swarm
 from rendezvous.policy.retry import PASSED_OVER_S
 from rendezvous.policy.slow_hosts import check_slow
 from rendezvous.policy.versions import check_approved
-from swarm.model import JobId, Refusal, RefusalCode
+from swarm.eth.amounts import show_wei
+from swarm.model import JobId, Refusal, RefusalCode, Wei
 from swarm.protocol.poll import ClaimLimits
 from swarm.wire import Requires
+from swarm.wire.workers import TaskFilter
 
 
 class WorkerFacts(msgspec.Struct, frozen=True, kw_only=True, gc=False):
@@ -40,6 +42,15 @@ class WorkerFacts(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     slots: int = 0
     #: The limits in its latest poll.
     limits: ClaimLimits | None = None
+    name: str | None = None
+    filter: TaskFilter | None = None
+    #: True while a limit set by its owner, such as working hours, keeps it from taking tasks.
+    is_off_duty: bool = False
+
+    @property
+    def has_host_rules(self) -> bool:
+        """True if it declines some hosts."""
+        return self.filter is not None and self.filter.has_host_rules
 
 
 @attrs.frozen(kw_only=True)
@@ -55,6 +66,10 @@ class Requirements:
         suspect: the tasks may have crashed their workers (see ``retry.is_suspect``).
         from_quarantine: the tasks were requeued from a quarantined worker (see ``check_requeued``).
         parked: the tasks belong to paused jobs, and were set aside so that they do not block other tasks.
+        declined_by: workers that recently declined these tasks, because of a redirect or proxy.
+        pays_below_wei: if not 0, the rewards are known to be lower. A task gets this value only when a worker with
+            such a minimum reaches it, so that different rewards do not split the queues of other swarms.
+        disputed: two workers saw different pages, so a trusted worker should fetch it next.
     """
 
     tier: str
@@ -65,6 +80,9 @@ class Requirements:
     suspect: bool = False
     from_quarantine: bool = False
     parked: bool = False
+    declined_by: frozenset[int] = frozenset()
+    pays_below_wei: Wei = 0
+    disputed: bool = False
 
     @property
     def has_context(self) -> bool:
@@ -146,7 +164,23 @@ def check_requirements(requirements: Requirements, facts: WorkerFacts) -> Refusa
     missing = _find_unmet(requirements.requires, facts)
     if missing is not None:
         return Refusal(RefusalCode.REQUIRES_UNMET, f"the task requires {missing}, which this worker does not have")
-    return None
+    return check_reward(requirements.pays_below_wei - 1, facts) if requirements.pays_below_wei else None
+
+
+def check_reward(reward_wei: Wei, facts: WorkerFacts) -> Refusal | None:
+    """Reject a worker whose owner requires a higher reward."""
+    if facts.filter is None or reward_wei >= (minimum_wei := int(facts.filter.min_reward_wei)):
+        return None
+    return Refusal(RefusalCode.DECLINED, f"the reward is below this worker's --min-reward of {show_wei(minimum_wei)}")
+
+
+def check_declined(requirements: Requirements, host: str, candidate: Candidate) -> Refusal | None:
+    """Reject a worker whose owner excludes a host that the task needs. An empty ``host`` stands for any host."""
+    if candidate.number in requirements.declined_by:
+        return Refusal(RefusalCode.DECLINED, "this worker excludes a redirect target or the proxy of the task")
+    task_filter = candidate.facts.filter
+    reason = task_filter.check_host(host) if task_filter is not None and host else None
+    return None if reason is None else Refusal(RefusalCode.DECLINED, reason)
 
 
 def _find_unmet(requires: Requires, facts: WorkerFacts) -> str | None:
@@ -231,6 +265,7 @@ def decide(
     return (
         check_paused(rules.pauses, host=host, job=job)
         or check_requirements(requirements, facts)
+        or check_declined(requirements, host, candidate)
         or check_approved(requirements.kind, facts.versions, rules.approved)
         or check_hours(facts.region, rules.hours, now=now)
         or (None if contexts is None else check_contexts(requirements, contexts, candidate.number, now=now))

@@ -234,6 +234,8 @@ class PollResponse(Response, frozen=True, tag="turn", tag_field="frame"):
     outdated: bool = False
     #: True if polls may include ``limits``.
     accepts_limits: bool = False
+    #: True if a hello may include ``name``, ``filter`` and ``stall``.
+    accepts_status: bool = False
 
 
 class PollRejected(Response, frozen=True, tag="refused", tag_field="frame"):

@@ -22,6 +22,7 @@ from swarm.wire.base import (
     SignatureText,
 )
 from swarm.wire.payments import EthereumSettings
+from swarm.wire.workers import Stall, TaskFilter, WorkerName
 
 
 class PeerSettings(Response, frozen=True):
@@ -92,7 +93,7 @@ class SignedSettings(Response, frozen=True):
 
 
 class Hello(Request, frozen=True):
-    """A worker's version and capabilities, sent at enrolment and in the first poll after each start."""
+    """A worker's version and capabilities, sent at enrolment, after each start, and whenever they change."""
 
     version: Label
     kinds: Annotated[dict[KindText, Label], Meta(max_length=64)]
@@ -101,6 +102,11 @@ class Hello(Request, frozen=True):
     region: NameText | None = None
     peer_id: PeerIdText | None = None
     addrs: Annotated[tuple[MultiaddrText, ...], Meta(max_length=16)] = ()
+    #: This and the following fields are sent only after a response with ``accepts_status``, because older roots reject
+    #: them.
+    name: WorkerName | None = None
+    filter: TaskFilter | None = None
+    stall: Stall | None = None
 
 
 class Enrolment(Request, frozen=True):

@@ -269,6 +269,7 @@ class PollHandler:
             roots=self._roots(),
             vouchers=vouchers,
             accepts_limits=True,
+            accepts_status=True,
         )
 
 

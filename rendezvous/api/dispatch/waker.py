@@ -64,12 +64,17 @@ class Waker:
         self._woken = asyncio.Event()
 
     def ready(self, events: Sequence[LedgerEvent]) -> None:
-        """Wake up to one idle worker for each task that became ready."""
+        """Wake up to one idle worker for each task that became ready, and each whose filter accepts any of them."""
         groups: dict[tuple[str, bytes], list[LedgerEvent]] = defaultdict(list)
         for event in events:
             groups[event.kind, encode(event.requires)].append(event)
         for group in groups.values():
-            idle = self._fleet.idle(group[0].kind, group[0].requires)
+            idle = []
+            for worker in self._fleet.idle(group[0].kind, group[0].requires):
+                if (rules := worker.facts.filter) is None:
+                    idle.append(worker)
+                elif accepted := [event.task for event in group if rules.accepts(event.host, event.reward_wei)]:
+                    self._wake(worker, tuple(accepted[: worker.free]))
             woken = idle if len(idle) <= len(group) else self._choose(idle, [event.host for event in group])
             for index, worker in enumerate(woken):
                 tasks = tuple(event.task for event in group[index :: len(woken)][: worker.free])
@@ -136,6 +141,9 @@ class Waker:
         waiting = self._fleet.wanting_work(since=started_at)
         for worker in self._choose(waiting, hosts[: len(waiting)]):
             self._wake(worker)
+        for worker in waiting:  # leftovers do not wake a worker that skips other hosts
+            if worker.facts.filter and not worker.woken and not all(map(worker.facts.filter.check_host, hosts)):
+                self._wake(worker)
         return ROUND_S
 
     async def _read_openings(self) -> tuple[float | None, int]:

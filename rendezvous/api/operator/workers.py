@@ -22,6 +22,7 @@ from swarm.errors import SwarmError
 from swarm.model import Refusal, RefusalCode
 from swarm.protocol.poll import Stats
 from swarm.wire import Page, Response
+from swarm.wire.workers import Stall, TaskFilter
 
 log = structlog.get_logger()
 
@@ -51,6 +52,11 @@ class WorkerView(Response, frozen=True):
     gossip: bool = False
     session: bool = False
     stats: Stats = Stats()
+    name: str | None = None
+    #: The restrictions that its owner has set.
+    filter: TaskFilter | None = None
+    #: The reason why it takes no tasks.
+    stall: Stall | None = None
 
 
 class WorkerDetail(WorkerView, frozen=True):
@@ -91,6 +97,9 @@ def view(server: ApiServer, worker: Worker, active: int, checked: SpotChecked | 
         gossip=worker.gossip and live,
         session=worker.session is not None,
         stats=worker.stats,
+        name=worker.facts.name,
+        filter=worker.facts.filter,
+        stall=worker.stall if live else None,
     )
 
 

@@ -11,6 +11,7 @@ from rendezvous.api.dispatch.links import check_start
 from rendezvous.api.http.envelope import copy_as, error_body, outcome_of
 from rendezvous.api.http.request import Call, Posted, Query
 from rendezvous.api.resources import ApiServer
+from rendezvous.api.stalls import explain_stall, find_outages
 from rendezvous.funding import await_funding, uncovered_tasks
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import Cancel, ChangeRules, Replay, TaskOutcome
@@ -51,6 +52,7 @@ class WorkerWhy(Response, frozen=True):
     worker: str
     instance: str
     refusal: ErrorBody | None = None
+    name: str | None = None
 
 
 class WhyView(Response, frozen=True):
@@ -126,7 +128,8 @@ async def why(server: ApiServer, call: Call) -> WhyView | Refusal:
 
 async def explain_task(server: ApiServer, task_id: TaskId, owner: str | None) -> WhyView | Refusal:
     """Explain why a task is not running, using the same checks as the scheduler."""
-    live = [(worker.ref, worker.facts) for worker in server.fleet.live()]
+    workers = {worker.ref: worker for worker in server.fleet.live()}
+    live = [(ref, worker.facts) for ref, worker in workers.items()]
     # Workers with no free slots, and their payout addresses.
     busy = {worker.ref: worker.payout for worker in server.fleet.live() if not worker.free}
     payer = server.publisher.payer
@@ -152,16 +155,27 @@ async def explain_task(server: ApiServer, task_id: TaskId, owner: str | None) ->
     if result is None:
         return _task_not_found(task_id)
     view, refusals, paused = result
+    refusals = [(ref, explain_stall(workers[ref], refusal)) for ref, refusal in refusals]
+    holder = workers.get(WorkerRef(view.assignee or "", view.instance or ""))
+    if view.status not in TERMINAL and (outages := find_outages(server)):
+        message = f"{outages[0].message}; {outages[0].hint}"
+    elif view.status == Status.ACTIVE:
+        message = f"the task is running on {holder.name if holder else view.assignee}"
+        if holder is not None and (stall := holder.stall) is not None and not stall.is_planned:
+            message += f", which is stalled: {stall.message}; {stall.hint}"
+    else:
+        message = _explain(view, [refusal for _, refusal in refusals], now, paused, all_busy=len(busy) == len(live))
     return WhyView(
         task=task_id,
         status=view.status,
-        message=_explain(view, [refusal for _, refusal in refusals], now, paused, all_busy=len(busy) == len(live)),
+        message=message,
         live_workers=len(live),
         workers=tuple(
             WorkerWhy(
                 worker=ref.address,
                 instance=ref.instance,
                 refusal=error_body(refusal) if refusal is not None else None,
+                name=workers[ref].facts.name,
             )
             for ref, refusal in refusals
         ),
@@ -172,8 +186,6 @@ def _explain(
     view: TaskView, refusals: list[Refusal | None], now: float, paused: Refusal | None, *, all_busy: bool
 ) -> str:
     status = Status(view.status)
-    if status is Status.ACTIVE:
-        return f"the task is running on {view.assignee}"
     if status is Status.WAITING:
         delay_s = max(0.0, (view.not_before or now) - now)
         cause = ": ".join(part for part in (view.reason, view.detail) if part)
@@ -198,7 +210,13 @@ def _explain(
     blocks = [entry for entry in refusals if entry and entry.code in (RefusalCode.COOLING_OFF, RefusalCode.QUARANTINED)]
     if blocks:
         return min(blocks, key=lambda block: block.retry_after_s or 0.0).message
+    stalled = next((entry for entry in refusals if entry and entry.code is RefusalCode.WORKER_STALLED), None)
     codes = sorted({refusal.code.value for refusal in refusals if refusal is not None})
+    if stalled is not None and set(codes) <= {RefusalCode.WORKER_STALLED, RefusalCode.DECLINED}:
+        return stalled.message
+    if codes == [RefusalCode.DECLINED] and refusals[0] is not None:
+        cause = view.detail if view.detail and not view.reason else refusals[0].message
+        return f"every live worker declines the task: {cause}; add a worker that accepts it"
     return f"no live worker can take the task now: {', '.join(codes)}"
 
 

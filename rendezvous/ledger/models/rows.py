@@ -148,6 +148,12 @@ def encode_requirements(requirements: Requirements) -> str:
         key["careful"] = True
     if requirements.parked:
         key["parked"] = True
+    if requirements.disputed:
+        key["disputed"] = True
+    if requirements.declined_by:
+        key["declined_by"] = sorted(requirements.declined_by)
+    if requirements.pays_below_wei:
+        key["pays_below_wei"] = str(requirements.pays_below_wei)
     return orjson.dumps(key, option=orjson.OPT_SORT_KEYS).decode()
 
 
@@ -163,6 +169,9 @@ def decode_requirements(key: str) -> Requirements:
         suspect=values.get("suspect", False),
         from_quarantine=values.get("careful", False),
         parked=values.get("parked", False),
+        disputed=values.get("disputed", False),
+        declined_by=frozenset(values.get("declined_by", ())),
+        pays_below_wei=int(values.get("pays_below_wei", 0)),
     )
 
 

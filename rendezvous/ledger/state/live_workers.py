@@ -85,13 +85,19 @@ class LiveWorkers:
         return [
             ref
             for ref, (facts, at) in self._last_polls.items()
-            if now - at <= LIVE_S and check_requirements(requirements, facts) is None
+            if now - at <= LIVE_S and not facts.is_off_duty and check_requirements(requirements, facts) is None
         ]
 
-    def any_eligible(self, requirements: Requirements, *, exclude: Iterable[WorkerRef], now: float) -> bool:
-        """Return True if a live worker outside ``exclude`` meets the requirements."""
+    def any_eligible(
+        self, requirements: Requirements, *, exclude: Iterable[WorkerRef], now: float, host: str | None = None
+    ) -> bool:
+        """Return True if a live worker outside ``exclude`` meets the requirements and accepts ``host`` (or all)."""
         excluded = set(exclude)
         return any(
-            ref not in excluded and now - at <= LIVE_S and check_requirements(requirements, facts) is None
+            ref not in excluded
+            and now - at <= LIVE_S
+            and not facts.is_off_duty
+            and check_requirements(requirements, facts) is None
+            and not (facts.filter and (facts.filter.check_host(host) if host else facts.filter.has_host_rules))
             for ref, (facts, at) in self._last_polls.items()
         )

@@ -93,20 +93,27 @@ def release_task(
     tx.transition(row, Transition.RELEASE, Status.PENDING, by, who=who, detail=detail)
 
 
-def hand_over(tx: Transaction, row: TaskRow, worker: int, *, detail: str) -> bool:
+def hand_over(tx: Transaction, row: TaskRow, worker: int, *, detail: str, is_declined: bool = False) -> bool:
     """Requeue a task that a worker's own settings refuse, without counting the attempt.
 
+    A declined task waits until another worker takes it. Any other is requeued only if a live worker is left to try it.
+
     Returns:
-        False if no other live worker is left to try it. The task is then unchanged.
+        False if the task was not requeued. It is then unchanged.
     """
-    tried = row.requirements.passed_over | {worker}
-    if row.requirements.has_context or len(tried) > _MAX_HANDOVERS:  # a profile or session is bound to its worker
+    requirements = row.requirements
+    tried = requirements.passed_over | requirements.declined_by | {worker}
+    if requirements.has_context or len(tried) > _MAX_HANDOVERS:  # a profile or session is bound to its worker
         return False
     excluded = {tx.worker_by_number(number).ref for number in tried} | tx.rule_cache.quarantined_everywhere
-    if not tx.fleet.any_eligible(row.requirements, exclude=excluded, now=tx.now):
+    if is_declined:
+        row.reason, row.detail = None, detail  # shown by ``swarm why``
+        tx.hosts.place(row, declined_by=requirements.declined_by | {worker})
+    elif tx.fleet.any_eligible(requirements, exclude=excluded, now=tx.now, host=row.host_name):
+        tx.hosts.place(row, passed_over=requirements.passed_over | {worker})
+    else:
         return False
     row.passed_until = row.passed_until or tx.now + PASSED_OVER_S
-    tx.hosts.place(row, passed_over=tried)
     release_task(tx, row, Actor.ASSIGNEE, detail=detail)
     return True
 
@@ -185,6 +192,8 @@ def reconsider_passed_over(tx: Transaction, row: TaskRow) -> None:
     tx.hosts.place(
         row,
         passed_over=frozenset(loss.worker for loss in recent),
+        declined_by=frozenset(),  # their owners may have changed their settings
+        disputed=False,
         suspect=is_suspect(losses=len(losses), restarts=restarts, attempts=row.attempts, max_attempts=row.max_attempts),
         from_quarantine=row.requirements.from_quarantine and (row.passed_until or 0.0) > tx.now,
     )

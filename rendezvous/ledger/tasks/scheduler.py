@@ -10,6 +10,7 @@ All eligibility decisions come from ``policy.eligibility.decide``, whether for c
 from __future__ import annotations
 
 import heapq
+import re
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 from functools import cached_property
@@ -22,21 +23,25 @@ from rendezvous.ledger.models.rows import TaskRow, decode_requirements, encode_r
 from rendezvous.ledger.state.hosts import HostState
 from rendezvous.ledger.state.rules import budget_of
 from rendezvous.ledger.state.transaction import Transaction
+from rendezvous.ledger.tasks.disputes import check_dispute
 from rendezvous.ledger.tasks.report import PollState
 from rendezvous.ledger.tasks.slow_hosts import other_work
 from rendezvous.policy.claim_limits import CONNECTED_BONUS_S, are_plugins_full, is_host_full
 from rendezvous.policy.egress import check_egress
-from rendezvous.policy.eligibility import Candidate, Requirements, decide
+from rendezvous.policy.eligibility import Candidate, Requirements, check_reward, decide
 from rendezvous.policy.quarantine import check_record
 from rendezvous.policy.rate_limit import Bucket
 from swarm.model import JobId, Refusal, RefusalCode
+from swarm.wire.workers import TaskFilter
 
 __all__ = ["HELD_COUNTS", "ReadyTasks"]
 
 #: Each read of a queue goes this many times deeper than the last, so a claim needs only a few reads.
 READ_AHEAD_FACTOR: Final = 4
-#: The number of tasks of paused jobs that one transaction may set aside. This takes the writer tens of milliseconds.
+#: The number of paused or underpaid tasks that one transaction may set aside, in tens of milliseconds.
 MAX_PARKED: Final = 1_000
+#: The delay before the next poll of a worker whose transaction reached that limit.
+PARKING_PAUSE_S: Final = 0.2
 _UNLIMITED: Final = Bucket(tokens=0.0, refilled_at=0.0, rate_per_s=0.0, burst=1.0)
 
 #: A loose index scan: one step per set of requirements, regardless of the number of queues.
@@ -49,14 +54,22 @@ READY_REQUIREMENTS: Final = Sql("""
     )
     SELECT demands.n, demands.key FROM ready JOIN demands ON demands.n = ready.demand
 """)
-#: The open queues with their head tasks and hosts.
-READY_QUEUES: Final = Sql("""
+_READY_QUEUES: Final = """
     SELECT lanes.n, head_rank, head_seq, hosts.n, hosts.host, tokens, refilled_at, rate_per_s, burst, held_until,
            held_why, paused, unfinished, share, share_until
     FROM lanes JOIN hosts ON hosts.n = lanes.host
-    WHERE demand = :demand AND head_seq IS NOT NULL AND opens_at IS NULL
+    WHERE demand = :demand AND head_seq IS NOT NULL AND opens_at IS NULL {}
     ORDER BY head_rank, head_seq LIMIT :limit
-""")
+"""
+#: The open queues with their head tasks and hosts.
+READY_QUEUES: Final = Sql(_READY_QUEUES.format(""))
+#: The same for the hosts that pass a ``TaskFilter``. Unlike the other queries, this may scan every open queue.
+_ACCEPTED_QUEUES: Final = Sql(
+    _READY_QUEUES.format("""
+    AND EXISTS (SELECT 1 FROM json_each(:allow) AS j WHERE '.' || hosts.host || ':' LIKE j.value ESCAPE '!')
+    AND NOT EXISTS (SELECT 1 FROM json_each(:deny) AS j WHERE '.' || hosts.host || ':' LIKE j.value ESCAPE '!')
+    """)
+)
 #: The first tasks of each queue.
 READY_TASKS: Final = Sql(
     """
@@ -186,8 +199,13 @@ class ReadyTasks:
             else ()
         ):
             self._holders.setdefault((host, prefix), set()).add(worker)
+        self._host_filters: Final = {
+            rules for poll in polls if (rules := poll.op.facts.filter) and rules.has_host_rules
+        }
         #: True if a claimant's eligibility may differ from host to host.
-        self._needs_host_checks: Final = bool(max_excluded or self._slow_hosts or tx.rule_cache.anti_affinity_hosts)
+        self._needs_host_checks: Final = bool(
+            max_excluded or self._slow_hosts or tx.rule_cache.anti_affinity_hosts or self._host_filters
+        )
         #: Cached decisions per (worker, requirements, host), where host 0 means any host. A grant that may affect other
         #: decisions clears the cache.
         self._eligibility: Final[dict[tuple[int, int, int], bool]] = {}
@@ -197,6 +215,7 @@ class ReadyTasks:
         self._heaps: Final[dict[int, list[_HeapEntry]]] = {}
         self._queues: Final[dict[int, _QueueCursor]] = {}
         self._parked = 0
+        self._has_underpaid = False
         #: The poll being served, and the entries that it skipped. They return to their heaps for the next poll.
         self._current_poll: PollState | None = None
         self._skipped: list[tuple[list[_HeapEntry], _HeapEntry]] = []
@@ -217,7 +236,9 @@ class ReadyTasks:
     def refusal(self, poll: PollState, row: TaskRow) -> Refusal | None:
         """Return the reason why a worker may not have this task now, or None if it may."""
         state = self._tx.hosts.host(row.host)
-        refusal = self._decide(poll, row.requirements, state, job=row.job_id)
+        refusal = check_reward(int(row.reward_wei), poll.op.facts) or self._decide(
+            poll, row.requirements, state, job=row.job_id
+        )
         if refusal is None and self._swarm is not None and self._swarm.left < 1:
             return Refusal(RefusalCode.SWARM_PACED, "the swarm has reached its rate limit", retry_after_s=1.0)
         if refusal is None and state.left < 1:
@@ -245,6 +266,8 @@ class ReadyTasks:
         job: JobId | None,
         rate_limited: bool = True,
     ) -> Refusal | None:
+        if requirements.disputed and (refusal := check_dispute(self._tx, requirements, poll.worker.ref)):
+            return refusal
         tx, claimant, facts = self._tx, self._claimants[poll.worker.n], poll.op.facts
         number, slow = 0 if host is None else host.n, host is not None and host.n in self._slow_hosts
         return decide(
@@ -270,7 +293,7 @@ class ReadyTasks:
             rules=tx.rule_cache.rules,
             job=job,
             contexts=tx.rule_cache.contexts(requirements),
-            has_other_worker=bool(requirements.passed_over) and self._has_other_worker(requirements),
+            has_other_worker=bool(requirements.passed_over) and self._has_other_worker(requirements, host),
             has_cleaner_worker=requirements.from_quarantine
             and host is not None
             and self._has_cleaner_worker(poll, requirements, host.n),
@@ -285,12 +308,12 @@ class ReadyTasks:
             return False
         return bool(self._holders.get((host, poll.op.facts.prefix), set()) - {poll.worker.n})
 
-    def _has_other_worker(self, requirements: Requirements) -> bool:
+    def _has_other_worker(self, requirements: Requirements, host: HostState | None) -> bool:
         """Return whether a live worker that is neither passed over nor banned meets the requirements."""
-        passed_over = {self._tx.worker_by_number(number).ref for number in requirements.passed_over}
-        return self._tx.fleet.any_eligible(
-            requirements, exclude=passed_over | self._tx.rule_cache.quarantined_everywhere, now=self._tx.now
-        )
+        tx = self._tx
+        tried = {tx.worker_by_number(number).ref for number in requirements.passed_over | requirements.declined_by}
+        excluded = tried | tx.rule_cache.quarantined_everywhere
+        return tx.fleet.any_eligible(requirements, exclude=excluded, now=tx.now, host=host.host if host else None)
 
     def _has_cleaner_worker(self, poll: PollState, requirements: Requirements, host: int) -> bool:
         """Return whether another capable live worker has a clean record on the host."""
@@ -354,6 +377,8 @@ class ReadyTasks:
             heads = [(heap, requirements) for number, requirements in eligible if (heap := self._heap(number))]
             if not heads or self._parked >= MAX_PARKED:  # the next transaction sets more aside
                 poll.at_limit = self._is_at_limit(claimant)
+                if heads:
+                    self.retry_after_s = PARKING_PAUSE_S
                 return None
             heap, requirements = heads[0] if len(heads) == 1 else self._choose_heap(heads)
             entry = heapq.heappop(heap)
@@ -362,21 +387,23 @@ class ReadyTasks:
             if queue.host.left < 1:
                 continue  # the host is out of tokens, so drop its queue from this transaction
             if queue.host.n in claimant.full_hosts or (
-                (self._needs_host_checks or requirements.from_quarantine)
+                (self._needs_host_checks or requirements.from_quarantine or requirements.passed_over)
                 and not self._is_eligible(poll, queue.requirements_n, requirements, queue.host)
             ):
                 self._skipped.append((heap, entry))
                 continue
             self._to_advance = (heap, queue)
-            if seq not in self.taken and not self._park(seq):
+            if seq not in self.taken and not self._park(seq) and not self._set_aside_underpaid(poll, seq):
                 self.take(poll, seq, queue.host, requirements)
                 return seq
 
     def _is_at_limit(self, claimant: _Claimant) -> bool:
         """Return whether limits on this claimant made it leave tasks that another worker could take."""
-        limits = claimant.poll.op.facts.limits
-        return bool(self._skipped) or any(
+        limits, worker = claimant.poll.op.facts.limits, claimant.poll.worker.n
+        return bool(self._skipped or self._has_underpaid) or any(
             are_plugins_full(limits, requirements.kind, claimant.plugins_held)
+            or worker in requirements.passed_over
+            or worker in requirements.declined_by
             for _, requirements in self._ready_requirements()
         )
 
@@ -401,6 +428,20 @@ class ReadyTasks:
         self._tx.hosts.place_now(row, parked=True)
         return True
 
+    def _set_aside_underpaid(self, poll: PollState, seq: int) -> bool:
+        """Move a task that pays less than this worker's minimum to a queue that it skips, and return whether it did."""
+        task_filter = poll.op.facts.filter
+        if task_filter is None or not (minimum_wei := int(task_filter.min_reward_wei)):
+            return False
+        (row,) = self._tx.tasks([seq])
+        if int(row.reward_wei) >= minimum_wei:
+            return False
+        self._parked += 1
+        self._has_underpaid = True
+        self.taken.add(seq)
+        self._tx.hosts.place_now(row, pays_below_wei=minimum_wei)
+        return True
+
     # Loading queues
 
     def _ready_requirements(self) -> Iterable[tuple[int, Requirements]]:
@@ -423,7 +464,10 @@ class ReadyTasks:
             self._build_heap(number, self._tx.db.rows(READY_QUEUES, demand=number, limit=self._read_limit))
         return self._heaps[number]
 
-    def _build_heap(self, requirements: int, rows: Iterable[Sequence[Any]]) -> None:
+    def _build_heap(self, requirements: int, rows: Sequence[Sequence[Any]]) -> None:
+        if self._host_filters and len(rows) == self._read_limit:  # the accepted hosts may be far down the list
+            accepted = (row for rules in self._host_filters for row in self._read_accepted(requirements, rules))
+            rows = list({row[0]: row for row in (*rows, *accepted)}.values())
         heap = self._heaps[requirements] = []
         for queue_n, rank, seq, *columns in rows:
             host = self._tx.hosts.cache_row(columns)
@@ -436,6 +480,15 @@ class ReadyTasks:
             heap.append((rank - bonus_s, seq, queue_n))
         heapq.heapify(heap)
         self._prefetch_for_parking(seq for _, seq, _ in heap)
+
+    def _read_accepted(self, requirements: int, rules: TaskFilter) -> Sequence[Sequence[Any]]:
+        allow, deny = (
+            ["%." + re.sub("[!%_]", r"!\g<0>", host) + ":%" for host in hosts]
+            for hosts in (rules.allow_hosts, rules.deny_hosts)
+        )
+        return self._tx.db.rows(
+            _ACCEPTED_QUEUES, demand=requirements, limit=self._read_limit, allow=allow or ["%"], deny=deny or [""]
+        )
 
     def _push_next(self, heap: list[_HeapEntry], queue: _QueueCursor) -> None:
         """Push a queue's next task onto the heap."""

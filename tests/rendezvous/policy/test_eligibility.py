@@ -41,6 +41,7 @@ class FakeFacts:
     prefix: str | None = None
     slots: int = 8
     limits: None = None
+    filter: None = None
 
 
 def requiring(**requires: Any) -> Requirements:
