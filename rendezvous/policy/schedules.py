@@ -7,6 +7,7 @@ such as ``*/15 * * * *``, keep their interval through both changes.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from datetime import datetime
 from enum import Enum, auto
@@ -23,10 +24,14 @@ __all__ = ["CRON_ALIASES", "Step", "Timing", "due_after", "next_step"]
 CRON_ALIASES: Final = {
     "@hourly": "0 * * * *",
     "@daily": "0 0 * * *",
+    "@midnight": "0 0 * * *",
     "@weekly": "0 0 * * 0",
     "@monthly": "0 0 1 * *",
     "@yearly": "0 0 1 1 *",
+    "@annually": "0 0 1 1 *",
 }
+#: Sunday is both 0 and 7. CronSim reads its name as 0, which cannot end a range that starts on another day.
+_RANGE_TO_SUNDAY: Final = re.compile(r"\b([1-7]|MON|TUE|WED|THU|FRI|SAT)-(SUN|0)\b", re.IGNORECASE)
 #: A run that is later than this counts as missed. An ordinary restart of the root takes less time.
 LATE_S: Final = 60.0
 
@@ -75,12 +80,13 @@ def _iter_due_times(timing: Timing, moment: float) -> Iterator[float]:
 
     from cronsim import CronSim, CronSimError
 
-    expression = CRON_ALIASES.get(timing.cron.strip().lower(), timing.cron)
-    if len(expression.split()) != 5:
+    fields = CRON_ALIASES.get(timing.cron.strip().lower(), timing.cron).split()
+    if len(fields) != 5:
         raise MalformedInput(
             f"invalid cron expression {timing.cron!r}: expected five fields (minute, hour, day of month, "
             f"month, day of week), such as '0 6 * * 1' for Mondays at 06:00, or one of {', '.join(CRON_ALIASES)}"
         )
+    expression = " ".join([*fields[:4], _RANGE_TO_SUNDAY.sub(r"\1-7", fields[4])])
     try:
         zone = ZoneInfo(timing.timezone)
     except (LookupError, ValueError, OSError) as exc:

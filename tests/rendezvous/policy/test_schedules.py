@@ -67,11 +67,21 @@ def test_local_time_is_kept_across_dst() -> None:
         ("@weekly", "0 0 * * 0"),
         ("@monthly", "0 0 1 * *"),
         ("@YEARLY", "0 0 1 1 *"),
+        ("@annually", "0 0 1 1 *"),
+        ("@midnight", "0 0 * * *"),
     ],
 )
 def test_cron_aliases(alias: str, expression: str) -> None:
     named, written = (Timing(cron=cron, timezone="UTC") for cron in (alias, expression))
     assert due_after(named, 0.0) == due_after(written, 0.0)
+
+
+@pytest.mark.parametrize(
+    ("days", "dates"),
+    [("SAT-SUN", "06 07 13"), ("6-0", "06 07 13"), ("tue,fri-sun/2", "02 05 07"), ("SUN-SUN", "07 14 21")],
+)
+def test_range_of_weekdays_can_end_on_sunday(days: str, dates: str) -> None:
+    assert [run[:2] for run in runs(f"0 6 * * {days}", "2027-03-01T12:00", 3)] == dates.split()
 
 
 @pytest.mark.parametrize(
