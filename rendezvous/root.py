@@ -29,9 +29,11 @@ from rendezvous.api.app import build_app
 from rendezvous.api.bootstrap import Charter
 from rendezvous.api.http.client_errors import silence_client_errors
 from rendezvous.api.http.protocol import ApiRunner
+from rendezvous.api.requester.outputs import check_allowed_outputs
 from rendezvous.api.resources import ApiServer
 from rendezvous.api.worker.ipfs_rpc import add_ipfs_routes
 from rendezvous.dashboard.app import add_dashboard
+from rendezvous.deliveries import Deliverer
 from rendezvous.directory import RootDirectory, open_directory
 from rendezvous.failover import notify_former_root, publish_root_record
 from rendezvous.fleet import RESERVED_S
@@ -65,7 +67,6 @@ from rendezvous.wiring import (
     register_root,
     save_workers,
     save_workers_periodically,
-    webhook_of,
 )
 from swarm.errors import ConfigurationError
 from swarm.net.bind import is_loopback_only
@@ -178,6 +179,7 @@ async def open_root(settings: RootSettings, *, stop: asyncio.Event) -> AsyncIter
         QueueUnreachable: The Redis server for ``--intake`` or ``--pacing`` is unreachable.
     """
     settings.check()
+    check_allowed_outputs(settings.allow_output, data=settings.data)
     async with contextlib.AsyncExitStack() as stack:
         directory = stack.enter_context(open_directory(settings.data, name=settings.name))
         directory = directory.save(url=settings.url, name=settings.name, p2p_port=_peer_port(settings, directory))
@@ -267,10 +269,9 @@ async def open_root(settings: RootSettings, *, stop: asyncio.Event) -> AsyncIter
             paid=charter.ethereum is not None,
             review=server.fields.review,
         )
-        services.append(scheduler.run())
-        webhook = webhook_of(settings, server)
-        if webhook is not None:
-            services.append(webhook.run())
+        services += [scheduler.run(), Deliverer(server, directory.path / "exports.tmp").run()]
+        if server.webhook is not None:
+            services.append(server.webhook.run())
         if reconciler is not None:
             services += [reconciler.run(), reconciler.audit_daily()]
         services += [intake.run() for intake in intakes]

@@ -10,6 +10,7 @@ import time
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
+import attrs
 import structlog
 from aiohttp import web
 
@@ -178,7 +179,7 @@ async def build_server(
         waker = Waker(ledger, fleet, metrics, rng=rng)
     checks = SpotChecks(ledger, store, metrics, fleet)
     publisher = SettingsPublisher(charter, peer=peer, clock=time.time, cluster_roots=ledger.cluster.roots)
-    return ApiServer(
+    server = ApiServer(
         ledger=ledger,
         store=store,
         robots=robots,
@@ -229,7 +230,9 @@ async def build_server(
             allow_private=settings.allow_private, contact=settings.contact, site_ca_file=settings.site_ca_file
         ),
         checks=checks,
+        allowed_outputs=settings.allow_output,
     )
+    return attrs.evolve(server, webhook=webhook_of(settings, server))
 
 
 async def _create_vouchers(

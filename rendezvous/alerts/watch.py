@@ -44,10 +44,23 @@ STORE_UNAVAILABLE: Final = "ipfs_unavailable"
 LEDGER_UNAVAILABLE: Final = "ledger_unavailable"
 #: Raised by ``rendezvous.schedules``.
 SCHEDULE_FAILED: Final = "schedule_failed"
+#: Raised by ``rendezvous.deliveries``.
+DELIVERY_FAILED: Final = "delivery_failed"
+DELIVERY_INCOMPLETE: Final = "delivery_incomplete"
 
 #: Alerts that every root in a cluster raises, because they all see the same events. Only one root delivers them.
 CLUSTER_WIDE_ALERTS: Final = frozenset(
-    {SUCCESS_LOW, QUEUE_OLD, LEASES_EXPIRED, EXPIRED, BLOCKED, SCHEDULE_FAILED, DROPPED}
+    {
+        SUCCESS_LOW,
+        QUEUE_OLD,
+        LEASES_EXPIRED,
+        EXPIRED,
+        BLOCKED,
+        SCHEDULE_FAILED,
+        DELIVERY_FAILED,
+        DELIVERY_INCOMPLETE,
+        DROPPED,
+    }
 )
 #: The transitions that end an attempt without a result.
 _FAILED: Final = frozenset({Transition.RETRY, Transition.FAIL, Transition.EXPIRE_LEASE})

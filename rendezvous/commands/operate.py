@@ -21,7 +21,7 @@ from rendezvous.commands.help import Command
 from rendezvous.settings import RootSettings
 from swarm.api.address import normalize_root_url, parse_api_key
 from swarm.durations import age
-from swarm.errors import ConfigurationError
+from swarm.errors import ConfigurationError, SwarmError
 
 if TYPE_CHECKING:
     from swarm.api.http import ApiHttp
@@ -327,12 +327,19 @@ def history(api: ApiHttp, limit: int) -> None:
         click.echo(f"{_format_time(entry['at'])}\t{entry['who']}\t{entry['act']}\t{entry['subject']}\t{entry['why']}")
 
 
-@_command(("check for problems", "swarm-root alerts"))
-def alerts(api: ApiHttp) -> None:
+@_command(("check for problems", "swarm-root alerts"), ("check the webhook", "swarm-root alerts --test"))
+@click.option("--test", is_flag=True, help="Make the root post a test alert to its webhook, and print the response.")
+def alerts(api: ApiHttp, test: bool = False) -> None:
     """List active alerts and suggested fixes.
 
-    To be notified of alerts, run the root with --alert-webhook.
+    To be notified of alerts in Slack, Discord or another service, run the root with --alert-webhook.
     """
+    if test:
+        response = _request(api, "POST", "/v1/alerts/test")
+        if not response["is_delivered"]:
+            raise SwarmError(f"the test alert was not delivered: {response['message']}", hint="check --alert-webhook")
+        click.echo(f"sent a test alert; {response['message']}")
+        return
     active = _get(api, "/v1/alerts")["items"]
     for alert in active:
         click.echo(f"{_format_time(alert['since'])}\t{alert['code']}\t{alert.get('subject', '')}\t{alert['message']}")

@@ -50,7 +50,7 @@ async def schedule(server: ApiServer, request: PageRequest) -> Page | Refusal:
         return entry
     number, view = entry
     runs, submission = await server.ledger.read(
-        lambda reader: (reader.runs(number, None, MAX_RUNS), reader.first_submission(number))
+        lambda reader: (reader.runs(number, None, MAX_RUNS, errors=True), reader.first_submission(number))
     )
     values = {
         "view": view,

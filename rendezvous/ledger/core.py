@@ -21,7 +21,7 @@ from sqlalchemy.engine import Engine
 
 from rendezvous.ledger import accounts, admin, progress, sweep
 from rendezvous.ledger.db.writer import open_writer
-from rendezvous.ledger.jobs import crawl, deletion, field_stats, reviews, schedules
+from rendezvous.ledger.jobs import crawl, deletion, deliveries, field_stats, reviews, schedules
 from rendezvous.ledger.jobs.frontier.pages import Page, prepare_pages
 from rendezvous.ledger.models import admin_ops, ops
 from rendezvous.ledger.models.ops import LedgerEvent, Op
@@ -106,6 +106,10 @@ HANDLERS: Final[Mapping[type, Callable[[Transaction, Any], Any]]] = {
     schedules.PutPart: schedules.put_part,
     schedules.RemoveSchedule: schedules.remove,
     schedules.StartRun: schedules.start,
+    deliveries.FinishDelivery: deliveries.finish,
+    deliveries.RenewDelivery: deliveries.renew,
+    deliveries.Redeliver: deliveries.redeliver,
+    deliveries.ClaimDelivery: deliveries.claim,
     ops.Cancel: admin.cancel,
     ops.Replay: admin.replay,
     admin_ops.FailByHand: admin.fail_by_hand,

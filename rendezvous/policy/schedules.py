@@ -24,10 +24,10 @@ __all__ = ["CRON_ALIASES", "Step", "Timing", "due_after", "next_step"]
 CRON_ALIASES: Final = {
     "@hourly": "0 * * * *",
     "@daily": "0 0 * * *",
-    "@midnight": "0 0 * * *",
     "@weekly": "0 0 * * 0",
     "@monthly": "0 0 1 * *",
     "@yearly": "0 0 1 1 *",
+    "@midnight": "0 0 * * *",
     "@annually": "0 0 1 1 *",
 }
 #: Sunday is both 0 and 7. CronSim reads its name as 0, which cannot end a range that starts on another day.

@@ -12,6 +12,7 @@ from swarm.api.connection import Connection
 from swarm.api.submissions import chunks, new_job_fields
 from swarm.errors import MalformedInput
 from swarm.model import JobId, Settle
+from swarm.protocol.deliveries import Redelivery, ScheduleOutput
 from swarm.protocol.schedules import MAX_PARTS, SCHEDULE_NAME, AfterDowntime, Overlap, RunView, ScheduleView
 from swarm.wire import AcceptedBy, CrawlRules, NewTask, OnDrop, RequestOptions, encode
 
@@ -48,6 +49,7 @@ class ScheduleCalls:
         timezone: str = "UTC",
         after_downtime: AfterDowntime = AfterDowntime.ONCE,
         overlap: Overlap = Overlap.SKIP,
+        output: str | ScheduleOutput | None = None,
         **job_options: Any,
     ) -> ScheduleView:
         """Create a schedule that submits a job periodically.
@@ -59,6 +61,9 @@ class ScheduleCalls:
             timezone: The time zone of ``cron``, such as ``Europe/Berlin``.
             after_downtime: The policy for runs that were missed while the root was down.
             overlap: The policy for a run that is due while the previous one is still running.
+            output: Where the root writes each run: a file on the root, ``s3://BUCKET/KEY`` or
+                ``postgresql://HOST/DATABASE`` that the operator allows. ``{date}`` or ``{time}`` in a file name gives
+                each run its own file. Pass a ``ScheduleOutput`` to choose the format or table.
             job_options: ``job_name``, and these arguments of ``submit``: ``budget_wei``, ``settle``, ``crawl``,
                 ``request``, ``on_drop`` and ``acceptance``.
 
@@ -67,13 +72,13 @@ class ScheduleCalls:
 
         Raises:
             MalformedInput: The name is invalid, or there are no tasks or too many.
-            ApiError: The name is already in use, or the root rejected the timing or the tasks.
+            ApiError: The name is already in use, or the root rejected the timing, the tasks or the output.
         """
         if not re.match(SCHEDULE_NAME, name):
             raise MalformedInput(f"invalid schedule name {name!r}: use letters, digits, _, . and -, as in my-shop")
         first, *rest = _build_submissions(tasks, **job_options)
         timing = {"cron": cron, "timezone": timezone, "after_downtime": after_downtime, "overlap": overlap}
-        body = encode({"name": name, **timing, "submission": first, "paused": bool(rest)})
+        body = encode({"name": name, **timing, "submission": first, "paused": bool(rest), **_output_field(output)})
         view = self._connection.call("POST", "/v1/schedules", ScheduleView, body=body)
         return self._upload_parts(name, rest, paused=False) if rest else view
 
@@ -87,6 +92,8 @@ class ScheduleCalls:
         overlap: Overlap | None = None,
         paused: bool | None = None,
         tasks: Iterable[NewTask] | None = None,
+        output: str | ScheduleOutput | None = None,
+        no_output: bool = False,
         **job_options: Any,
     ) -> ScheduleView:
         """Update, pause or resume a schedule. Omitted settings are unchanged.
@@ -99,13 +106,15 @@ class ScheduleCalls:
             overlap: A new policy for overlapping runs.
             paused: True to pause the schedule, False to resume it.
             tasks: New tasks. They replace the schedule's whole job, including its options.
+            output: A new output, as in ``add_schedule``. Runs that have not been delivered yet go there too.
+            no_output: Stop writing runs to an output.
             job_options: The options for ``tasks``, as in ``add_schedule``.
 
         Returns:
             The updated schedule.
 
         Raises:
-            ApiError: The schedule does not exist, or the root rejected the timing or the tasks.
+            ApiError: The schedule does not exist, or the root rejected the timing, the tasks or the output.
         """
         parts = [] if tasks is None else _build_submissions(tasks, **job_options)
         first, rest = next(iter(parts), None), parts[1:]
@@ -113,6 +122,7 @@ class ScheduleCalls:
             paused = self.schedule(name).paused_at is not None
         timing = {"cron": cron, "timezone": timezone, "after_downtime": after_downtime, "overlap": overlap}
         changes = {**timing, "paused": True if rest else paused, "submission": first}
+        changes |= {**_output_field(output), "no_output": no_output or None}
         body = encode({field: value for field, value in changes.items() if value is not None})
         view = self._connection.call("POST", _path(name), ScheduleView, body=body)
         return self._upload_parts(name, rest, paused=bool(paused)) if rest else view
@@ -129,6 +139,17 @@ class ScheduleCalls:
         headers = {"Idempotency-Key": uuid.uuid4().hex}
         return str(self._connection.call("POST", f"{_path(name)}/run", dict[str, Any], headers=headers)["job"])
 
+    def deliver_run(self, name: str, job: JobId | None = None, *, force: bool = False) -> None:
+        """Make the root write a run to the schedule's output again. ``schedule_runs`` reports the outcome.
+
+        Args:
+            name: The schedule's name.
+            job: The run's job ID. Defaults to the latest run.
+            force: Write the run even if it is bad, empty, cancelled or older than the output's contents.
+        """
+        body = encode(Redelivery(job=job, force=force))
+        self._connection.call("POST", f"{_path(name)}/deliver", dict[str, Any], body=body)
+
     def remove_schedule(self, name: str) -> None:
         """Delete a schedule. Its jobs are kept."""
         self._connection.call("DELETE", _path(name), dict[str, Any])
@@ -136,6 +157,13 @@ class ScheduleCalls:
 
 def _path(name: str) -> str:
     return f"/v1/schedules/{quote(name, safe='')}"
+
+
+def _output_field(output: str | ScheduleOutput | None) -> dict[str, ScheduleOutput]:
+    """Return the request field for an output. It is omitted if unset, because older roots reject it."""
+    if output is None:
+        return {}
+    return {"output": ScheduleOutput(location=output) if isinstance(output, str) else output}
 
 
 def _build_submissions(

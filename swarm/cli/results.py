@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import contextlib
-import itertools
 import mimetypes
 import re
 import sys
 import time
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from pathlib import Path
@@ -46,9 +46,8 @@ if TYPE_CHECKING:
 
 __all__ = ["URL_FIELDS", "results", "rows_of", "save_bodies", "write_rows"]
 
-#: The interval at which ``--follow`` polls a schedule, and the number of recent runs that it checks.
+#: The interval at which ``--follow`` polls a schedule.
 FOLLOW_INTERVAL_S: Final = 10.0
-MAX_RECENT_RUNS: Final = 100
 #: The limit for the URL part of a file name. A whole name can have 255 bytes.
 MAX_NAME_CHARS: Final = 150
 
@@ -76,7 +75,7 @@ MAX_NAME_CHARS: Final = 150
 @click.option(
     "--follow",
     is_flag=True,
-    help="Write each run of a schedule, starting with the latest. {date} in FILE expands to the run's date.",
+    help="Write each run of a schedule, starting with the latest. Put {date} or {time} in FILE to keep every run.",
 )
 @click.option(
     "--accept",
@@ -99,7 +98,7 @@ def results(
 ) -> int:
     """Print or export a job's results, verifying each against its CID.
 
-    JOB is a job ID, or a schedule name for its last run. It defaults to the latest job.
+    JOB is a job ID, or a schedule name for its last run. It defaults to the latest job that was started by hand.
 
     Without -o, prints the rows available now. With -o, waits for the job to finish, and resumes an interrupted export.
     """
@@ -117,20 +116,20 @@ def results(
                 "--follow requires a schedule and -o", hint="example: swarm results shop --follow -o shop.csv"
             )
 
-        def write(run: str, day: str) -> int:
-            run_target = target_of(output.replace("{date}", day), output_format, table, no_ids=no_ids)
+        def write(run: str, name: str) -> int:
+            run_target = target_of(name, output_format, table, no_ids=no_ids)
             return write_job(client, run, run_target, output_format, bodies, **flags)
 
-        return _follow(client, job, write)
+        return _follow(client, job, output, write)
 
 
-def _follow(client: Client, schedule: str, write: Callable[[str, str], int]) -> int:
-    """Call ``write(job, due_date)`` for a schedule's latest run and each later one, until interrupted."""
+def _follow(client: Client, schedule: str, output: str, write: Callable[[str, str], int]) -> int:
+    """Call ``write(job, output_name)`` for a schedule's latest run and each later one, until interrupted."""
     written_at = 0.0
     while True:
         try:
-            for run, day in _new_runs(client, schedule, since=written_at):
-                if run.job is not None and write(run.job.id, day) == EXIT_INTERRUPTED:
+            for run, name in _new_runs(client, schedule, output, since=written_at):
+                if run.job is not None and write(run.job.id, name) == EXIT_INTERRUPTED:
                     return EXIT_INTERRUPTED
                 written_at = run.at
         except ApiUnreachable as exc:
@@ -140,16 +139,29 @@ def _follow(client: Client, schedule: str, write: Callable[[str, str], int]) -> 
         time.sleep(FOLLOW_INTERVAL_S)
 
 
-def _new_runs(client: Client, schedule: str, *, since: float) -> list[tuple[RunView, str]]:
-    """Return the runs after ``since`` with their due dates, oldest first. If ``since`` is 0, return only the latest."""
+def _new_runs(client: Client, schedule: str, output: str, *, since: float) -> list[tuple[RunView, str]]:
+    """Return the runs after ``since`` with their output names, oldest first. If it is 0, return only the latest."""
     from datetime import datetime
     from zoneinfo import ZoneInfo
 
+    from swarm.protocol.deliveries import expand_placeholders
+
     zone = ZoneInfo(client.schedule(schedule).timezone)
-    runs = itertools.islice(client.schedule_runs(schedule), MAX_RECENT_RUNS)
-    started = [run for run in runs if run.job is not None and run.at > since]
-    selected = started[::-1] if since else started[:1]
-    return [(run, f"{datetime.fromtimestamp(run.due_at, zone):%Y-%m-%d}") for run in selected]
+    runs: list[tuple[RunView, datetime]] = []
+    for run in client.schedule_runs(schedule):
+        due = datetime.fromtimestamp(run.due_at, zone)
+        # A run's number depends on the earlier runs of its day.
+        if runs and due.date() != runs[-1][1].date() and (not since or run.at <= since):
+            break
+        if run.job is not None:
+            runs.append((run, due))
+    numbers: Counter[str] = Counter()
+    named = []
+    for run, due in reversed(runs):
+        series = expand_placeholders(output, due)
+        numbers[series] += 1
+        named.append((run, expand_placeholders(output, due, numbers[series])))
+    return [(run, name) for run, name in named if run.at > since] if since else named[-1:]
 
 
 def write_job(

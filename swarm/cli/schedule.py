@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import functools
 import itertools
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from datetime import datetime
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, TypeVar
@@ -13,8 +13,10 @@ from zoneinfo import ZoneInfo
 import click
 
 from swarm.cli.base import Command, LazyGroup, as_json, connect, is_logged_in
-from swarm.cli.submission_recorder import SubmissionRecorder, run_recorded
+from swarm.cli.submission_recorder import NO_OUTPUT, SubmissionRecorder, run_recorded
 from swarm.errors import ConfigurationError
+from swarm.outputs.target import DATABASES, FORMAT_NAMES, TABLE
+from swarm.protocol.deliveries import ScheduleOutput, has_placeholders
 from swarm.protocol.schedules import SKIP_DESCRIPTIONS, AfterDowntime, Overlap
 from swarm.wire import REQUEST_DIGEST_KEY
 
@@ -41,6 +43,24 @@ OPTIONS: Final = (
         help="What to do if a run is due while the previous one is still running.  [default: skip]",
     ),
 )
+OUTPUT_OPTIONS: Final = (
+    click.option(
+        "--output",
+        "-o",
+        metavar="FILE|URL",
+        help="Make the root write each run to a file on its machine, s3://BUCKET/KEY or postgresql://HOST/DATABASE. "
+        "The operator must allow the location. Put {date} or {time} in a file name to keep every run.",
+    ),
+    click.option(
+        "--format",
+        "-f",
+        "output_format",
+        type=click.Choice(FORMAT_NAMES),
+        help="Output format.  [default: from the file extension]",
+    ),
+    click.option("--table", default=TABLE, show_default=True, metavar="NAME", help="Table name for database output."),
+    click.option("--no-ids", is_flag=True, help="Omit the _task and _cid columns. Not supported for databases."),
+)
 
 
 class JobCommand(Command):
@@ -48,7 +68,8 @@ class JobCommand(Command):
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Leave everything from the nested command's name onwards unparsed."""
-        index = next((index for index, word in enumerate(args) if word in JOB_COMMANDS and index), len(args))
+        words = enumerate(itertools.pairwise(args), 1)
+        index = next((index for index, (last, word) in words if word in JOB_COMMANDS and last != "--table"), len(args))
         if "--" not in args[:index]:
             args = [*args[:index], "--", *args[index:]]
         return super().parse_args(ctx, args)
@@ -72,6 +93,13 @@ def timing_options(command: Decorated) -> Callable[..., Any]:
     return decorated
 
 
+def output_options(command: Decorated) -> Decorated:
+    """Add the options that select where the root writes each run."""
+    for option in reversed(OUTPUT_OPTIONS):
+        command = option(command)
+    return command
+
+
 class Schedules(LazyGroup, Command):
     """A command group with examples in its help."""
 
@@ -82,7 +110,7 @@ schedule = Schedules(
     "schedule",
     lazy={
         name: f"swarm.cli.schedule:{name}_"
-        for name in ("add", "list", "show", "run", "pause", "resume", "change", "remove")
+        for name in ("add", "list", "show", "run", "deliver", "pause", "resume", "change", "remove")
     },
     short_help="Manage recurring jobs.",
     help="Manage recurring jobs. The root starts them, so this machine does not need to be online.",
@@ -108,14 +136,16 @@ schedule = Schedules(
         ),
         ("fetch a URL list every midnight", "swarm schedule add prices @daily submit urls.txt -e price=.price::text"),
         ("use another time zone", "swarm schedule add news '30 8 * * *' --timezone America/New_York submit feeds.txt"),
-        ("export every run", "swarm results shop --follow -o shop.csv"),
+        ("write a file for each run", "swarm schedule add shop @daily submit urls.txt -o '/srv/exports/{date}.csv'"),
+        ("keep a table up to date", "swarm schedule add shop @daily submit urls.txt -o postgresql://db.example/shop"),
     ],
 )
 @click.argument("name")
 @click.argument("cron", metavar="CRON")
 @click.argument("job", nargs=-1, type=click.UNPROCESSED, metavar="crawl|submit ...")
+@output_options
 @timing_options
-def add_(name: str, cron: str, job: tuple[str, ...], timing: dict[str, Any]) -> None:
+def add_(name: str, cron: str, job: tuple[str, ...], timing: dict[str, Any], **output: Any) -> None:
     """Create a schedule that runs a job periodically.
 
     CRON is a quoted cron expression (minute, hour, day of month, month, day of week), or one of @hourly, @daily,
@@ -134,10 +164,11 @@ def add_(name: str, cron: str, job: tuple[str, ...], timing: dict[str, Any]) -> 
     with connect() as client:
 
         def save(tasks: Any, **job_options: Any) -> None:
-            _print_next_run(client.add_schedule(name, cron, tasks, **timing, **job_options))
+            view = client.add_schedule(name, cron, tasks, output=_build_output(output), **timing, **job_options)
+            _print_next_run(view)
+            _print_output(view)
 
-        _record_job(job, SubmissionRecorder(name, save))
-    click.echo(f"to export every run: swarm results {name} --follow -o {name}.csv", err=True)
+        _record_job(job, SubmissionRecorder(name, save, output))
 
 
 @click.command("list", cls=Command, examples=[("list your schedules", "swarm schedule list")])
@@ -185,7 +216,7 @@ def show_(name: str, as_json: bool) -> None:
         first, crawl = view.submission.tasks[0], view.submission.crawl
         spec = {name: value for name, value in first.spec.items() if name != REQUEST_DIGEST_KEY}
         pairs += [("kind", first.kind), ("urls", " ".join(crawl.start if crawl else first.urls)), ("spec", spec)]
-    print_pairs(pairs)
+    print_pairs([*pairs, ("output", view.output and _format_output(view.output))])
     click.echo()
     rows = ((_format_time(run.due_at, view), run.job and run.job.id, _format_outcome(run)) for run in runs)
     print_table(("due", "job", "outcome"), rows, empty="no runs yet")
@@ -198,6 +229,27 @@ def run_(name: str) -> None:
     with connect() as client:
         click.echo(client.run_schedule(name))
     click.echo("follow progress with: swarm watch", err=True)
+
+
+@click.command(
+    "deliver",
+    cls=Command,
+    examples=[
+        ("write the latest run again", "swarm schedule deliver shop"),
+        ("write a run that was withheld", "swarm schedule deliver shop JOB --force"),
+    ],
+)
+@click.argument("name")
+@click.argument("job", required=False)
+@click.option("--force", is_flag=True, help="Write the run even if it is bad, empty, cancelled or outdated.")
+def deliver_(name: str, job: str | None, force: bool) -> None:
+    """Write a run to the schedule's output again.
+
+    Use this after retrying a run's failed tasks, or to retry a failed delivery now. JOB defaults to the latest run.
+    """
+    with connect() as client:
+        client.deliver_run(name, job, force=force)
+    click.echo(f"the run is queued for delivery; see the outcome with: swarm schedule show {name}", err=True)
 
 
 @click.command("pause", cls=Command, examples=[("pause a schedule", "swarm schedule pause shop")])
@@ -219,9 +271,10 @@ def resume_(name: str) -> None:
 @click.command(
     "change",
     cls=JobCommand,
-    short_help="Change a schedule's timing or job.",
+    short_help="Change a schedule's timing, job or output.",
     examples=[
         ("change the time", "swarm schedule change shop --cron '0 7 * * 1'"),
+        ("change the output", "swarm schedule change shop -o 's3://exports/shop/{date}.parquet'"),
         (
             "replace the job",
             "swarm schedule change shop crawl https://shop.example/ -e price=.price::text --since last",
@@ -231,22 +284,34 @@ def resume_(name: str) -> None:
 @click.argument("name")
 @click.argument("job", nargs=-1, type=click.UNPROCESSED, metavar="[crawl|submit ...]")
 @click.option("--cron", metavar="CRON", help="Cron expression: minute, hour, day of month, month, day of week.")
+@output_options
+@click.option("--no-output", is_flag=True, help="Stop writing runs to an output.")
 @timing_options
-def change_(name: str, job: tuple[str, ...], cron: str | None, timing: dict[str, Any]) -> None:
-    """Change a schedule's timing or replace its job. Omitted settings are unchanged."""
+def change_(
+    name: str, job: tuple[str, ...], cron: str | None, timing: dict[str, Any], no_output: bool = False, **output: Any
+) -> None:
+    """Change a schedule's timing or output, or replace its job. Omitted settings are unchanged."""
     if cron:
         timing["cron"] = cron
-    if not (timing or job):
+    if not (timing or job or no_output or output != NO_OUTPUT):
         raise ConfigurationError("no changes specified", hint="example: --cron '0 7 * * 1'")
     with connect() as client:
-        if not job:
-            _print_next_run(client.change_schedule(name, **timing))
-            return
+        abandoned = client.schedule(name).undelivered if no_output else 0
 
-        def save(tasks: Any, **job_options: Any) -> None:
-            _print_next_run(client.change_schedule(name, tasks=tasks, **timing, **job_options))
+        def save(tasks: Any = None, **job_options: Any) -> None:
+            new_output = _build_output(output)
+            view = client.change_schedule(
+                name, tasks=tasks, output=new_output, no_output=no_output, **timing, **job_options
+            )
+            _print_next_run(view)
+            if new_output or no_output:
+                _print_output(view)
 
-        _record_job(job, SubmissionRecorder(name, save))
+        if job:
+            _record_job(job, SubmissionRecorder(name, save, output))
+        else:
+            save()
+    _warn_of_abandoned_runs(abandoned)
 
 
 @click.command("remove", cls=Command, examples=[("delete a schedule", "swarm schedule remove shop")])
@@ -254,7 +319,25 @@ def change_(name: str, job: tuple[str, ...], cron: str | None, timing: dict[str,
 def remove_(name: str) -> None:
     """Delete a schedule. Its jobs and results are kept."""
     with connect() as client:
+        abandoned = client.schedule(name).undelivered
         client.remove_schedule(name)
+    _warn_of_abandoned_runs(abandoned)
+
+
+def _build_output(options: Mapping[str, Any]) -> ScheduleOutput | None:
+    if options["output"] is not None:
+        return ScheduleOutput(options["output"], options["output_format"], options["table"], options["no_ids"])
+    if options != NO_OUTPUT:
+        raise ConfigurationError("--format, --table and --no-ids require --output")
+    return None
+
+
+def _warn_of_abandoned_runs(count: int) -> None:
+    from swarm.cli.output import number_of
+
+    if count:
+        runs = number_of(count, "run")
+        click.echo(f"warning: {runs} will not be delivered; to export one, run: swarm results JOB -o FILE", err=True)
 
 
 def _record_job(job: tuple[str, ...], recorder: SubmissionRecorder) -> None:
@@ -282,6 +365,24 @@ def _print_next_run(view: ScheduleView) -> None:
     )
 
 
+def _print_output(view: ScheduleView) -> None:
+    if view.output is None:
+        message = f"results stay on the root; to deliver each run: swarm schedule change {view.name} -o LOCATION"
+    elif has_placeholders(view.output.location) or _is_database(view.output):
+        message = f"the root will write each run to {_format_output(view.output)}"
+    else:
+        message = f"each run will replace {view.output.location}; to keep every run, put {{date}} in the name"
+    click.echo(message, err=True)
+
+
+def _is_database(output: ScheduleOutput) -> bool:
+    return output.format in DATABASES or output.location.startswith("postgres") or ".sqlite" in output.location
+
+
+def _format_output(output: ScheduleOutput) -> str:
+    return f"{output.location}, table {output.table}" if _is_database(output) else output.location
+
+
 def _format_cron(view: ScheduleView) -> str:
     return f"{view.cron} {view.timezone}"
 
@@ -302,7 +403,9 @@ def _format_time(at: float | None, view: ScheduleView) -> str | None:
 def _format_last_run(view: ScheduleView) -> tuple[str | None, str | None]:
     """Return the time and outcome of the last run."""
     run = view.last_run
-    return (None, None) if run is None else (_format_time(run.due_at, view), _format_outcome(run))
+    if run is None:
+        return None, None
+    return _format_time(run.due_at, view), _format_outcome(run) + (f"; {view.backlog}" if view.backlog else "")
 
 
 def _format_outcome(run: RunView) -> str:
@@ -310,4 +413,5 @@ def _format_outcome(run: RunView) -> str:
 
     if run.job is None:
         return SKIP_DESCRIPTIONS.get(run.reason or "", f"did not start: {run.detail or run.reason}")
-    return counts_text(run.job) + ("" if run.job.done else ", still running") + broken_text(run.job)
+    outcome = counts_text(run.job) + ("" if run.job.done else ", still running") + broken_text(run.job)
+    return f"{outcome}; {run.delivery.summary}" if run.delivery else outcome

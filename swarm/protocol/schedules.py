@@ -7,6 +7,7 @@ from typing import Annotated, Final
 
 from msgspec import Meta
 
+from swarm.protocol.deliveries import DeliveryState, DeliveryView, ScheduleOutput
 from swarm.wire import JobView, NameText, Request, Response, Submission
 
 __all__ = [
@@ -64,6 +65,7 @@ class NewSchedule(Request, frozen=True):
     after_downtime: AfterDowntime = AfterDowntime.ONCE
     overlap: Overlap = Overlap.SKIP
     paused: bool = False
+    output: ScheduleOutput | None = None
 
 
 class ScheduleChange(Request, frozen=True):
@@ -76,6 +78,10 @@ class ScheduleChange(Request, frozen=True):
     paused: bool | None = None
     #: Replaces the existing submission and all its parts.
     submission: Submission | None = None
+    #: Also applies to runs that have not been delivered yet.
+    output: ScheduleOutput | None = None
+    #: Remove the output, and abandon the runs that have not been delivered yet.
+    no_output: bool = False
 
 
 class SchedulePart(Request, frozen=True):
@@ -95,6 +101,8 @@ class RunView(Response, frozen=True):
     #: The reason there is no job: ``missed``, ``overlap`` or an error code.
     reason: str | None = None
     detail: str | None = None
+    #: None if the schedule had no output.
+    delivery: DeliveryView | None = None
 
 
 class ScheduleView(Response, frozen=True):
@@ -116,3 +124,15 @@ class ScheduleView(Response, frozen=True):
     job: JobView | None = None
     #: The submission, reduced to its first task and without request options. Omitted from lists.
     submission: Submission | None = None
+    output: ScheduleOutput | None = None
+    #: The number of runs that have yet to be written to the output, including those in progress.
+    undelivered: int = 0
+    #: The number of those runs whose last attempt failed.
+    failing: int = 0
+
+    @property
+    def backlog(self) -> str | None:
+        """A description of failing deliveries, other than that of the last run."""
+        last = self.last_run and self.last_run.delivery
+        count = self.failing - (last is not None and last.state is DeliveryState.FAILED)
+        return f"delivery of {count} earlier run{'' if count == 1 else 's'} is failing" if count > 0 else None

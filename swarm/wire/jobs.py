@@ -86,6 +86,8 @@ class JobView(Response, frozen=True):
     acceptance: AcceptedBy = "trust"
     #: The uncompressed size of the results, including content shared with other jobs. None if it is unknown.
     size_bytes: int | None = None
+    #: True if a schedule started the job because it was due.
+    is_scheduled: bool = False
 
 
 class DeletionView(Response, frozen=True):

@@ -100,8 +100,8 @@ async def test_schedule_timing_and_job_can_be_changed(swarm: Commands) -> None:
 @pytest.mark.parametrize(
     ("job", "message"),
     [
-        (["crawl", "https://a.example/", "-o", "a.csv"], "swarm results shop --follow -o FILE"),
-        (["submit", "https://a.example/", "--wait"], "swarm results shop --follow -o FILE"),
+        (["crawl", "https://a.example/", "--table", "shop"], "require --output"),
+        (["submit", "https://a.example/", "--wait"], "swarm schedule show shop"),
         (["crawl", "https://a.example/", "--rate", "5"], "whose operator controls"),
         (["crawl", "https://a.example/", "--scop", "page"], "--scope"),
         (["watch"], "watch cannot be scheduled"),

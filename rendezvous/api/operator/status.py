@@ -63,6 +63,14 @@ class StatusView(Response, frozen=True):
     acts: tuple[ActView, ...] = ()
 
 
+class WebhookTestView(Response, frozen=True):
+    """The outcome of a test alert. ``status`` is the webhook's HTTP status, and is absent if it did not respond."""
+
+    is_delivered: bool
+    message: str
+    status: int | None = None
+
+
 class AlertView(Response, frozen=True):
     """An active alert, with a suggested fix in ``hint``.
 
@@ -125,6 +133,14 @@ async def alerts(server: ApiServer, call: Call) -> Page:
     """
     del call
     return Page(items=_alert_views(server))
+
+
+async def send_test_alert(server: ApiServer, call: Call) -> WebhookTestView | Refusal:
+    """Post a test alert to the webhook and report its response."""
+    if server.webhook is None:
+        return Refusal(RefusalCode.BAD_REQUEST, "this root has no webhook; start it with --alert-webhook URL")
+    attempt = await server.webhook.send_test(call.identity.owner)
+    return WebhookTestView(is_delivered=attempt.is_delivered, message=str(attempt), status=attempt.status)
 
 
 def _read_operator_state(reader: LedgerReader, *, now: float) -> dict[str, Any]:

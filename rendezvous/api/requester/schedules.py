@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from functools import partial
 from typing import Any, Final
 
@@ -10,8 +11,10 @@ from uuid_utils import uuid7
 
 from rendezvous.api.dispatch.since import Review
 from rendezvous.api.http.request import Call, Empty, Posted
+from rendezvous.api.requester.outputs import check_output
 from rendezvous.api.requester.submit import idempotency_key, mark_request, validate_submission
 from rendezvous.api.resources import ApiServer
+from rendezvous.ledger.jobs.deliveries import Redeliver
 from rendezvous.ledger.jobs.schedules import (
     AddSchedule,
     ChangeSchedule,
@@ -25,6 +28,7 @@ from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.policy.schedules import Timing, due_after
 from swarm.model import JobId, Refusal, RefusalCode, Role
+from swarm.protocol.deliveries import Redelivery, ScheduleOutput
 from swarm.protocol.schedules import NewSchedule, Overlap, ScheduleChange, SchedulePart, ScheduleView
 from swarm.wire import Page, Response, Submission, decode, encode
 
@@ -56,8 +60,8 @@ async def runs(server: ApiServer, call: Call) -> Page | Refusal:
     entry = await _find(server, call)
     if isinstance(entry, Refusal):
         return entry
-    params = call.queries
-    return await server.ledger.read(lambda reader: reader.runs(entry[0], params["cursor"], params["limit"]))
+    cursor, limit, is_operator = call.queries["cursor"], call.queries["limit"], call.identity.role is Role.OPERATOR
+    return await server.ledger.read(lambda reader: reader.runs(entry[0], cursor, limit, errors=is_operator))
 
 
 async def add(server: ApiServer, call: Posted[NewSchedule]) -> ScheduleView | Refusal:
@@ -78,6 +82,7 @@ async def add(server: ApiServer, call: Posted[NewSchedule]) -> ScheduleView | Re
             paused=body.paused,
             submission=prepared[0],
             request=prepared[1],
+            output=await _prepare_output(server, body.output, owner=call.identity.owner),
         )
     )
     server.schedules_changed.set()
@@ -96,7 +101,10 @@ async def change(server: ApiServer, call: Posted[ScheduleChange]) -> ScheduleVie
     if any(value is not None for value in updates.values()):
         timing = Timing(**{name: getattr(view, name) if value is None else value for name, value in updates.items()})
         due_after(timing, server.wall())
-    change = ChangeSchedule(schedule=number, timing=timing, paused=body.paused)
+    if body.no_output and body.output is not None:
+        return Refusal(RefusalCode.BAD_REQUEST, "set either output or no_output, not both")
+    output = "" if body.no_output else await _prepare_output(server, body.output, owner=view.owner)
+    change = ChangeSchedule(schedule=number, timing=timing, paused=body.paused, output=output)
     if body.submission is not None:
         prepared = await _prepare_submission(server, call, body.submission)
         if isinstance(prepared, Refusal):
@@ -126,7 +134,7 @@ async def put_part(server: ApiServer, call: Posted[SchedulePart]) -> Empty | Ref
 async def remove(server: ApiServer, call: Call) -> Empty | Refusal:
     """Delete a schedule.
 
-    The jobs that it created are kept.
+    The jobs that it created are kept, but those that have not been written to its output yet no longer will be.
     """
     entry = await _find(server, call)
     if isinstance(entry, Refusal):
@@ -148,6 +156,17 @@ async def run_now(server: ApiServer, call: Call) -> Started | Refusal:
     if result is None:
         return _schedule_not_found(call)
     return result if isinstance(result, Refusal) else Started(job=result)
+
+
+async def deliver(server: ApiServer, call: Posted[Redelivery]) -> Empty | Refusal:
+    """Write a run to the schedule's output again.
+
+    The run is written in the background. Its progress is shown in the list of runs.
+    """
+    entry = await _find(server, call)
+    if isinstance(entry, Refusal):
+        return entry
+    return await server.ledger.call(Redeliver(schedule=entry[0], job=call.body.job, force=call.body.force)) or Empty()
 
 
 async def start_now(
@@ -226,6 +245,14 @@ async def _prepare_submission(
     if isinstance(refusal, Refusal):
         return refusal
     return encode(marked[0]).decode(), marked[1]
+
+
+async def _prepare_output(server: ApiServer, output: ScheduleOutput | None, *, owner: str) -> str | None:
+    """Validate an output and return its stored form."""
+    if output is None:
+        return None
+    await asyncio.to_thread(check_output, server.allowed_outputs, output, owner=owner)
+    return encode(output).decode()
 
 
 async def _find(server: ApiServer, call: Call) -> tuple[int, ScheduleView] | Refusal:

@@ -1,4 +1,4 @@
-"""Tables for schedules, their submissions and their recent runs."""
+"""Tables for schedules, their submissions, their recent runs and the deliveries of those runs."""
 
 from __future__ import annotations
 
@@ -40,6 +40,8 @@ schedules = Table(
     Column("fault", Text),
     #: The digest and the encrypted ``swarm.wire.RequestOptions``.
     Column("request", Text),
+    #: ``swarm.protocol.deliveries.ScheduleOutput`` as JSON.
+    Column("output", Text),
     Index("schedules_by_name", "owner", "name", unique=True),
 )
 partial("schedules_due", schedules.c.wake_at, where="wake_at IS NOT NULL")
@@ -68,3 +70,33 @@ schedule_runs = Table(
     Column("detail", Text),
     sqlite_with_rowid=False,
 )
+
+deliveries = Table(
+    "deliveries",
+    metadata,
+    Column("job", Number, primary_key=True, autoincrement=False),
+    Column("schedule", Number, nullable=False),
+    Column("due_at", Double, nullable=False),
+    #: The schedule's output, with its placeholders expanded.
+    Column("output", Text, nullable=False),
+    #: The location without a number, and the number that distinguishes this run from others with that location.
+    Column("series", String, nullable=False),
+    Column("number", Integer, nullable=False),
+    Column("state", String, nullable=False),
+    Column("is_forced", Integer, nullable=False),
+    #: 1 if some parts of the run were never submitted.
+    Column("is_truncated", Integer, nullable=False),
+    Column("failures", Integer, nullable=False),
+    #: The earliest time of the next attempt, or NULL once the state is final.
+    Column("wake_at", Double),
+    Column("lease", String),
+    Column("lease_until", Double, nullable=False),
+    #: The number of rows written.
+    Column("written", Number),
+    Column("detail", Text),
+    #: An error that only operators may see.
+    Column("error", Text),
+    Index("deliveries_of_schedule", "schedule", "job"),
+    Index("deliveries_by_series", "series", "number"),
+)
+partial("deliveries_open", deliveries.c.schedule, deliveries.c.job, where="wake_at IS NOT NULL")

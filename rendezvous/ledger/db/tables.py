@@ -48,6 +48,8 @@ jobs = Table(
     Column("settle", String),
     #: ``spot-check`` if some results are verified before they are accepted, or NULL if workers are trusted.
     Column("acceptance", String),
+    #: 1 if a schedule started the job because it was due.
+    Column("is_scheduled", Integer),
     Index("jobs_of_owner", "owner", "n"),
 )
 

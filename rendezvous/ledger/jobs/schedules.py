@@ -15,6 +15,7 @@ import msgspec
 import orjson
 
 from rendezvous.ledger.db.writer import Sql
+from rendezvous.ledger.jobs import deliveries
 from rendezvous.ledger.models.base import Operation, Value
 from rendezvous.ledger.models.ops import Submit, SubmitResult
 from rendezvous.ledger.state.audit_log import log_action
@@ -61,6 +62,8 @@ class AddSchedule(Operation[Refusal | None], frozen=True, kw_only=True):
     submission: str
     #: The request options, as (the digest in the tasks' ``spec``, JSON).
     request: tuple[str, str] | None
+    #: ``swarm.protocol.deliveries.ScheduleOutput`` as JSON.
+    output: str | None = None
 
 
 class ChangeSchedule(Operation[Refusal | None], frozen=True, kw_only=True):
@@ -75,6 +78,8 @@ class ChangeSchedule(Operation[Refusal | None], frozen=True, kw_only=True):
     #: For the audit log: the operator who pauses or resumes the schedule, and the reason.
     who: str | None = None
     why: str = ""
+    #: A new output as JSON, or an empty string to remove it.
+    output: str | None = None
 
 
 class PutPart(Operation[None], frozen=True, kw_only=True):
@@ -154,15 +159,15 @@ IS_RUNNING: Final = """
 """
 BY_NUMBER: Final = Sql(f"""
     SELECT n, name, owner, cron, timezone, after_downtime, overlap, paused_at, due_at, wake_at, job, part, fault,
-        request, {IS_RUNNING}
+        request, output, {IS_RUNNING}
     FROM json_each(:ns) AS j JOIN schedules ON schedules.n = j.value
 """)  # noqa: S608 -- interpolates only a constant
 BY_NAME: Final = Sql("SELECT n FROM schedules WHERE owner = :owner AND name = :name")
 INSERT: Final = Sql("""
     INSERT INTO schedules (n, id, owner, name, cron, timezone, after_downtime, overlap, charged, created_at, paused_at,
-        due_at, wake_at, request)
+        due_at, wake_at, request, output)
     VALUES (:n, :id, :owner, :name, :cron, :timezone, :after_downtime, :overlap, :charged, :created_at, :paused_at,
-        :due_at, :wake_at, :request)
+        :due_at, :wake_at, :request, :output)
 """)
 SET_TIMING: Final = Sql("""
     UPDATE schedules SET cron = :cron, timezone = :timezone, after_downtime = :after_downtime, overlap = :overlap,
@@ -173,6 +178,8 @@ SET_TIMING: Final = Sql("""
 RESET_SUBMISSION: Final = Sql("""
     UPDATE schedules SET request = :request, part = NULL, wake_at = schedules.due_at WHERE schedules.n = :n
 """)
+SET_OUTPUT: Final = Sql("UPDATE schedules SET output = :output WHERE n = :n")
+MARK_SCHEDULED: Final = Sql("UPDATE jobs SET is_scheduled = 1 WHERE n IN (SELECT value FROM json_each(:jobs) AS j)")
 ADVANCE: Final = Sql("""
     UPDATE schedules SET due_at = :due_at, wake_at = :wake_at, job = :job, part = :part, fault = :fault
     WHERE schedules.n = :n
@@ -215,6 +222,7 @@ class _Schedule:
     part: int | None
     fault: str | None
     request: str | None
+    output: str | None
     #: The last run has not finished.
     is_running: bool
 
@@ -234,19 +242,21 @@ class _Schedule:
 def add(tx: Transaction, op: AddSchedule) -> Refusal | None:
     for (n,) in tx.db.rows(BY_NAME, owner=op.owner, name=op.name):
         (existing,) = _load_schedules(tx, [n]).values()
-        if existing.timing == op.timing and tx.db.rows(FIRST_PART, n=n)[0][0] == op.submission:
+        is_same = (existing.timing, existing.output) == (op.timing, op.output)
+        if is_same and tx.db.rows(FIRST_PART, n=n)[0][0] == op.submission:
             return None  # a retry after a lost response
         return Refusal(RefusalCode.WRONG_STATUS, f"schedule {op.name} already exists; edit it or choose another name")
     number, due_at = tx.next("schedule"), None if op.paused else due_after(op.timing, tx.now)
     row = _timing_columns(op.timing) | {"n": number, "id": op.id, "owner": op.owner, "name": op.name}
     row |= {"charged": int(op.charged), "created_at": tx.now, "paused_at": tx.now if op.paused else None}
-    tx.db.write(INSERT, [row | {"due_at": due_at, "wake_at": due_at, "request": _encrypt_request(tx, op.request)}])
+    row |= {"due_at": due_at, "wake_at": due_at, "request": _encrypt_request(tx, op.request), "output": op.output}
+    tx.db.write(INSERT, [row])
     tx.db.write(PUT_PART, [{"schedule": number, "part": 0, "submission": op.submission}])
     return None
 
 
 def change(tx: Transaction, op: ChangeSchedule) -> Refusal | None:
-    """Update a schedule's timing, paused state or submission."""
+    """Update a schedule's timing, paused state, submission or output."""
     schedule = _load_schedules(tx, [op.schedule]).get(op.schedule)
     if schedule is None:
         return Refusal(RefusalCode.NOT_FOUND, "the schedule no longer exists")
@@ -254,7 +264,15 @@ def change(tx: Transaction, op: ChangeSchedule) -> Refusal | None:
         tx.db.write(REMOVE_PARTS, [{"n": schedule.n}])
         tx.db.write(PUT_PART, [{"schedule": schedule.n, "part": 0, "submission": op.submission}])
         tx.db.write(RESET_SUBMISSION, [{"request": _encrypt_request(tx, op.request), "n": schedule.n}])
+        if schedule.part is not None:
+            tx.db.run(deliveries.MARK_TRUNCATED, job=schedule.job)
         schedule.part = None
+    if op.output not in (None, schedule.output):
+        tx.db.run(SET_OUTPUT, n=schedule.n, output=op.output or None)
+        if op.output:
+            deliveries.redirect_open_deliveries(tx, schedule.n)
+        else:
+            tx.db.run(deliveries.DELETE_OPEN, schedule=schedule.n)
     if op.timing is not None or op.paused is not None:
         timing, paused_at = op.timing or schedule.timing, schedule.paused_at
         if op.paused is not None:
@@ -275,6 +293,8 @@ def put_part(tx: Transaction, op: PutPart) -> None:
 def remove(tx: Transaction, op: RemoveSchedule) -> None:
     for statement in (REMOVE_PARTS, REMOVE_RUNS, REMOVE):
         tx.db.write(statement, [{"n": op.schedule}])
+    tx.db.run(deliveries.DELETE_OPEN, schedule=op.schedule)
+    tx.db.run(deliveries.DELETE_ORPHANS, before=tx.now - RUN_RETENTION_S)
 
 
 def _load_schedules(tx: Transaction, numbers: Sequence[int]) -> dict[int, _Schedule]:
@@ -308,6 +328,7 @@ def start(tx: Transaction, ops: Sequence[StartRun]) -> list[JobId | NotStarted |
     results: dict[int, JobId | NotStarted | Refusal] = {}
     changed: dict[int, _Schedule] = {}
     runs: list[dict[str, Any]] = []
+    scheduled_jobs: list[int] = []
     started: dict[int, tuple[_Schedule, StartRun]] = {}
     for index, op in enumerate(ops):
         schedule, stored_result = schedules.get(op.schedule), stored_results.get(index)
@@ -332,6 +353,8 @@ def start(tx: Transaction, ops: Sequence[StartRun]) -> list[JobId | NotStarted |
         schedule.fault = None if refusal is None else refusal.message
         if refusal is not None:
             schedule.part = None
+            if op.part:
+                tx.db.run(deliveries.MARK_TRUNCATED, job=schedule.job)
         if schedule.part is not None:
             schedule.wake_at = tx.now
         elif op.part:
@@ -343,10 +366,16 @@ def start(tx: Transaction, ops: Sequence[StartRun]) -> list[JobId | NotStarted |
         if op.part == 0:
             due_at = tx.now if op.by_hand or op.due_at is None else op.due_at
             runs.append(_history_row(tx, schedule, due_at, job=None if refusal else schedule.job, refusal=refusal))
+            if not refusal and schedule.output is not None:
+                deliveries.open_delivery(tx, schedule.n, runs[-1]["job"], due_at)
+            if not (refusal or op.by_hand):
+                scheduled_jobs.append(runs[-1]["job"])
     tx.db.write(PUT_RUN, runs)
     tx.db.write(ADVANCE, [attrs.asdict(schedule) for schedule in changed.values()])
     if runs:
-        tx.db.run(DELETE_OLD_RUNS, before=tx.now - RUN_RETENTION_S, ns=list(changed))
+        tx.db.run(MARK_SCHEDULED, jobs=scheduled_jobs)
+        for statement in (DELETE_OLD_RUNS, deliveries.DELETE_OLD):
+            tx.db.run(statement, before=tx.now - RUN_RETENTION_S, ns=list(changed))
     return [results[index] for index in range(len(ops))]
 
 

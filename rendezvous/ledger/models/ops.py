@@ -174,6 +174,8 @@ class DoneItem(Value, frozen=True, kw_only=True):
     alone: tuple[int, ...] = ()
     #: The page's links, to be queued in the same transaction. The result replaces ``same_as``.
     follow: Follow | None = None
+    #: Another worker should have fetched the page, but the job's budget or allowance does not cover that.
+    is_unconfirmed: bool = False
 
 
 class FailedItem(Value, frozen=True, kw_only=True):

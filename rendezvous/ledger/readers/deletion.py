@@ -34,6 +34,8 @@ class DeletionReader(ScheduleReader):
             return Refusal(RefusalCode.NOT_FOUND, f"job {job[:40]} not found")
         if not view.done:
             reason = f"has not finished; to stop it, run: swarm cancel {job}"
+        elif schedule := self._find_undelivered_schedule(job):
+            reason = f"has not been written to its schedule's output yet; see: swarm schedule show {schedule}"
         elif schedule := self._find_dependent_schedule(view):
             reason = (
                 f"is the latest run or the baseline of the schedule {schedule}; "

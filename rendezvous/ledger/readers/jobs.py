@@ -129,7 +129,7 @@ class JobReader(RunReader):
         crawls, warnings = self._crawls_of(counts), self._warnings_of(counts)
         # This query runs last, so that a job that was deleted in the meantime does not look empty.
         sql = """
-            SELECT n, id, owner, name, created_at, settle, acceptance FROM jobs
+            SELECT n, id, owner, name, created_at, settle, acceptance, is_scheduled FROM jobs
             WHERE n IN (SELECT value FROM json_each(:jobs))
         """
         jobs = {row.n: row for row in self._database.rows(sql, jobs=job_numbers)}
@@ -147,6 +147,7 @@ class JobReader(RunReader):
                 warnings=warnings.get(number, ()),
                 acceptance=jobs[number].acceptance or "trust",
                 size_bytes=sizes.get(number, 0),
+                is_scheduled=bool(jobs[number].is_scheduled),
             )
             for number, tasks in counts.items()
             if number in jobs

@@ -9,7 +9,8 @@ import msgspec
 
 from rendezvous.ledger.db.reading import MAX_PAGE_SIZE, parse_cursor
 from rendezvous.ledger.jobs.schedules import IS_RUNNING, DueRun
-from rendezvous.ledger.readers.jobs import JobReader
+from rendezvous.ledger.readers.deliveries import DeliveryReader
+from swarm.protocol.deliveries import ScheduleOutput
 from swarm.protocol.schedules import AfterDowntime, Overlap, RunView, ScheduleView
 from swarm.wire import Page, Submission
 
@@ -31,14 +32,14 @@ DUE: Final = f"""
 """  # noqa: S608 -- only constants are interpolated
 COLUMNS: Final = """
     schedules.n, schedules.id, schedules.name, schedules.owner, cron, timezone, after_downtime, overlap,
-    schedules.created_at, paused_at, schedules.due_at, schedules.job,
+    schedules.created_at, paused_at, schedules.due_at, schedules.job, schedules.output,
     last.due_at AS last_due_at, last.at, last.job AS last_job, last.reason, last.detail
     FROM schedules LEFT JOIN schedule_runs AS last ON last.schedule = schedules.n
         AND last.due_at = (SELECT max(due_at) FROM schedule_runs WHERE schedule = schedules.n)
 """
 
 
-class ScheduleReader(JobReader):
+class ScheduleReader(DeliveryReader):
     """The schedule queries of the ledger reader."""
 
     def next_wake(self) -> float | None:
@@ -86,7 +87,7 @@ class ScheduleReader(JobReader):
         if slash and owner in (None, key_owner):
             caller, key = key_owner, name
         row = self._database.row(sql, key=key, caller=caller, owner=owner)
-        return None if row is None else (row.n, self._schedule_views([row])[0])
+        return None if row is None else (row.n, self._schedule_views([row], errors=owner is None)[0])
 
     def first_submission(self, schedule: int) -> Submission | None:
         """Return a schedule's first submission with only its first task, or None if the schedule was deleted."""
@@ -111,10 +112,10 @@ class ScheduleReader(JobReader):
         """
         rows = self._database.rows(sql, after=after, owner=owner, limit=limit + 1)
         next_cursor = str(rows[limit - 1].n) if len(rows) > limit else None
-        return Page(items=tuple(self._schedule_views(rows[:limit])), next=next_cursor)
+        return Page(items=tuple(self._schedule_views(rows[:limit], errors=owner is None)), next=next_cursor)
 
-    def runs(self, schedule: int, cursor: str | None, limit: int) -> Page:
-        """Return a page of a schedule's runs, newest first.
+    def runs(self, schedule: int, cursor: str | None, limit: int, *, errors: bool = False) -> Page:
+        """Return a page of a schedule's runs, newest first. ``errors`` includes what only operators may see.
 
         Raises:
             MalformedInput: the cursor is invalid.
@@ -127,15 +128,25 @@ class ScheduleReader(JobReader):
         """
         rows = self._database.rows(sql, schedule=schedule, before=before, limit=limit + 1)
         jobs = self._jobs(row.job for row in rows[:limit] if row.job is not None)
+        deliveries = self._deliveries(jobs, errors=errors)
         items = [
-            RunView(due_at=row.due_at, at=row.at, job=jobs.get(row.job), reason=row.reason, detail=row.detail)
+            RunView(
+                due_at=row.due_at,
+                at=row.at,
+                job=jobs.get(row.job),
+                reason=row.reason,
+                detail=row.detail,
+                delivery=deliveries.get(row.job),
+            )
             for row in rows[:limit]
         ]
         next_cursor = str(round(rows[limit - 1].due_at * 1_000_000)) if len(rows) > limit else None
         return Page(items=tuple(items), next=next_cursor)
 
-    def _schedule_views(self, rows: Sequence[Any]) -> list[ScheduleView]:
+    def _schedule_views(self, rows: Sequence[Any], *, errors: bool) -> list[ScheduleView]:
         jobs = self._jobs(number for row in rows for number in (row.job, row.last_job) if number is not None)
+        deliveries = self._deliveries(jobs, errors=errors)
+        undelivered = self._count_undelivered(row.n for row in rows)
         return [
             ScheduleView(
                 id=row.id,
@@ -157,7 +168,11 @@ class ScheduleReader(JobReader):
                     job=jobs.get(row.last_job),
                     reason=row.reason,
                     detail=row.detail,
+                    delivery=deliveries.get(row.last_job),
                 ),
+                output=row.output and msgspec.json.decode(row.output, type=ScheduleOutput),
+                undelivered=undelivered.get(row.n, (0, 0))[0],
+                failing=undelivered.get(row.n, (0, 0))[1],
             )
             for row in rows
         ]
