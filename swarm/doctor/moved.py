@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from swarm.errors import ConfigurationError
+from swarm.extras import explain_missing_libp2p
 from swarm.protocol.identity import read_private
 
 __all__ = ["successor_of"]
@@ -26,7 +27,7 @@ def successor_of(path: Path, url: str) -> str | None:
         url: Its last URL.
     """
     term, peers_file = _read_term(path / "ledger.sqlite"), path / "peers.json"
-    if term is None or not peers_file.exists():
+    if term is None or not peers_file.exists() or explain_missing_libp2p():
         return None
     try:
         seed = bytes.fromhex((read_private(path / "swarm.key") or b"").decode().strip())

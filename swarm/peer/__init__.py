@@ -5,13 +5,13 @@ The libp2p version is checked on import, before any of its private names are pat
 
 from __future__ import annotations
 
+import contextlib
 import importlib.metadata
-from typing import Final
 
 from swarm.errors import ConfigurationError
+from swarm.extras import LIBP2P_VERSION, install_hint
 
-#: The exact version that ``patches`` is written for.
-LIBP2P_VERSION: Final = "0.8.1"
+__all__ = ["LIBP2P_VERSION", "check_version"]
 
 
 def check_version(found: str) -> None:
@@ -19,8 +19,9 @@ def check_version(found: str) -> None:
     if found != LIBP2P_VERSION:
         raise ConfigurationError(
             f"libp2p {found} is installed, but swarm.peer requires {LIBP2P_VERSION}",
-            hint=f"pip install libp2p=={LIBP2P_VERSION}, or run with --p2p off",
+            hint=install_hint(f"libp2p=={LIBP2P_VERSION}") + ", or run with --p2p off",
         )
 
 
-check_version(importlib.metadata.version("libp2p"))
+with contextlib.suppress(importlib.metadata.PackageNotFoundError):  # some modules work without libp2p
+    check_version(importlib.metadata.version("libp2p"))

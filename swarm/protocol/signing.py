@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import functools
 import re
-from typing import Any, Final
+from typing import Final
 from urllib.parse import urlsplit, urlunsplit
 
 import attrs
@@ -22,6 +22,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey,
 
 from swarm.errors import MalformedInput, UntrustedSettings
 from swarm.eth.abi import address_word, checksummed, is_address, keccak
+from swarm.protocol import secp256k1
 from swarm.wire import Enrolment, Settings, Signature, SignedSettings, decode
 
 __all__ = [
@@ -185,24 +186,17 @@ def sign_enrolment(eth_key: bytes, peer_seed: bytes, digest: bytes) -> tuple[str
 
 def sign_digest(eth_key: bytes, digest: bytes) -> str:
     """Return the deterministic Ethereum signature of a digest: ``0x`` and 130 lowercase hex digits (r, s, v)."""
-    signed: bytes = _signer(eth_key).sign_recoverable(digest, hasher=None)
+    signed = secp256k1.sign(eth_key, digest)
     return "0x" + signed[:-1].hex() + bytes([27 + signed[-1]]).hex()
-
-
-@functools.lru_cache(maxsize=1)  # a worker signs every completion with one key, which is in memory anyway
-def _signer(eth_key: bytes) -> Any:
-    from coincurve import PrivateKey  # the backend of eth-keys; ten times as fast when used directly
-
-    return PrivateKey(eth_key)
 
 
 def address_of(eth_key: bytes) -> str:
     """Return the address of a 32-byte Ethereum private key."""
-    return _address_of(_signer(eth_key).public_key)
+    return _address_of(secp256k1.derive_public_key(eth_key))
 
 
-def _address_of(public_key: Any) -> str:
-    return checksummed(keccak(public_key.format(compressed=False)[1:])[-20:])
+def _address_of(public_key: bytes) -> str:
+    return checksummed(keccak(public_key)[-20:])
 
 
 def recover(digest: bytes, signature: str) -> str | None:
@@ -212,8 +206,6 @@ def recover(digest: bytes, signature: str) -> str | None:
         digest: The 32-byte digest.
         signature: ``0x`` and 130 hex digits (r, s, v).
     """
-    from coincurve import PublicKey
-
     try:
         raw = bytearray.fromhex(signature.removeprefix("0x"))
     except ValueError:
@@ -221,11 +213,8 @@ def recover(digest: bytes, signature: str) -> str | None:
     if len(raw) != 65:
         return None
     raw[64] -= 27 if raw[64] >= 27 else 0
-    try:
-        public_key = PublicKey.from_signature_and_message(bytes(raw), digest, hasher=None)
-    except Exception:  # noqa: BLE001 -- coincurve raises a bare Exception for an invalid signature
-        return None
-    return _address_of(public_key)
+    public_key = secp256k1.recover_public_key(digest, bytes(raw))
+    return None if public_key is None else _address_of(public_key)
 
 
 def check_enrolment(enrolment: Enrolment, *, network_id: str, root_peer: str) -> str | None:

@@ -9,10 +9,13 @@ from collections.abc import AsyncIterator, Callable, Mapping
 from pathlib import Path
 from typing import Final
 
+import attrs
+import structlog
 import trio
 
 from swarm.errors import ConfigurationError, MalformedInput
 from swarm.executors.base import Executor
+from swarm.extras import explain_missing_libp2p
 from swarm.net.certificates import write_ca_bundle
 from swarm.process.exception_groups import single_exception
 from swarm.process.parser_client import ParserProcess
@@ -23,6 +26,8 @@ from swarm.web.agent import trusted_cas, user_agent
 from swarm.worker.p2p import check_peer_options
 from swarm.worker.run import run
 from swarm.worker.settings import WorkerSettings
+
+log = structlog.get_logger()
 
 #: Stop requests after the second have no further effect.
 MAX_STOPS: Final = 8
@@ -46,6 +51,9 @@ def start(
         join_link = parse_join_link(link)
     except MalformedInput as exc:
         raise ConfigurationError(str(exc), hint="a link looks like https://root.example/join#INVITE.KEYID") from exc
+    if settings.p2p and (todo := explain_missing_libp2p()):
+        log.warning("p2p_unavailable", todo=todo, until_then="HTTPS")
+        settings = attrs.evolve(settings, p2p=False)
     _validate_settings(settings)
     with open_identity(settings.data.expanduser()) as identity:
         if settings.ca_file is not None:
