@@ -352,6 +352,7 @@ def _ledger_settings(settings: RootSettings, signer: LocalSigner | None, directo
         tier_shares=settings.tier_shares,
         first_lease_s=settings.first_lease,
         signs_all=settings.receipts == "all",
+        trusted_workers=frozenset(settings.trusted_worker),
         archive_after_s=settings.archive_after,
         # Every root has the seed, but a copy of the ledger does not contain it.
         request_key=hmac.digest(directory.seed, b"task-swarm requests", hashlib.sha256),

@@ -37,6 +37,7 @@ from rendezvous.api.metrics import Metrics
 from rendezvous.api.operator.workers import sync_remote_workers
 from rendezvous.api.readiness import Readiness
 from rendezvous.api.resources import ApiServer
+from rendezvous.api.stalls import update_stall_alerts
 from rendezvous.directory import RootDirectory
 from rendezvous.fleet import EVICT_AFTER_S, Fleet
 from rendezvous.ledger.cluster.election import LeaderRole, SingleRoot
@@ -377,9 +378,10 @@ async def join_link(settings: RootSettings, charter: Charter, ledger: Ledger) ->
 
 
 async def save_workers_periodically(server: ApiServer) -> None:
-    """Periodically save worker state and evict inactive workers, until cancelled."""
+    """Periodically report stalled workers, save worker state and evict inactive workers, until cancelled."""
     while True:
         await asyncio.sleep(SAVE_INTERVAL_S)
+        update_stall_alerts(server)
         await save_workers(server)
         server.fleet.evict_silent()
         server.polls.evict_stale()

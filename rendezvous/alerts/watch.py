@@ -21,7 +21,7 @@ from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.ops import LedgerEvent
 from rendezvous.policy.alarms import WINDOW_S, AlarmRules, Counts, check_count, check_queue_age, check_success
 from swarm.errors import SwarmError
-from swarm.model import Reason, Transition
+from swarm.model import Reason, RefusalCode, Transition
 
 log = structlog.get_logger()
 
@@ -50,17 +50,8 @@ DELIVERY_INCOMPLETE: Final = "delivery_incomplete"
 
 #: Alerts that every root in a cluster raises, because they all see the same events. Only one root delivers them.
 CLUSTER_WIDE_ALERTS: Final = frozenset(
-    {
-        SUCCESS_LOW,
-        QUEUE_OLD,
-        LEASES_EXPIRED,
-        EXPIRED,
-        BLOCKED,
-        SCHEDULE_FAILED,
-        DELIVERY_FAILED,
-        DELIVERY_INCOMPLETE,
-        DROPPED,
-    }
+    {SUCCESS_LOW, QUEUE_OLD, LEASES_EXPIRED, EXPIRED, BLOCKED, DROPPED, RefusalCode.WORKER_STALLED.value}
+    | {SCHEDULE_FAILED, DELIVERY_FAILED, DELIVERY_INCOMPLETE}
 )
 #: The transitions that end an attempt without a result.
 _FAILED: Final = frozenset({Transition.RETRY, Transition.FAIL, Transition.EXPIRE_LEASE})

@@ -7,6 +7,7 @@ from typing import Final
 from swarm.model import Settle
 from swarm.wire.base import Response
 from swarm.wire.tasks import AcceptedBy, CrawlRules
+from swarm.wire.workers import Stall
 
 
 class CrawlView(Response, frozen=True):
@@ -88,6 +89,8 @@ class JobView(Response, frozen=True):
     size_bytes: int | None = None
     #: True if a schedule started the job because it was due.
     is_scheduled: bool = False
+    #: The outages and stalled workers that may be holding up an unfinished job. Omitted from lists.
+    stalls: tuple[Stall, ...] = ()
 
 
 class DeletionView(Response, frozen=True):
