@@ -69,6 +69,7 @@ from rendezvous.wiring import (
     save_workers_periodically,
 )
 from swarm.errors import ConfigurationError
+from swarm.extras import explain_missing_libp2p
 from swarm.net.bind import is_loopback_only
 
 if TYPE_CHECKING:  # an unpaid root never imports the chain package
@@ -124,6 +125,9 @@ async def serve(settings: RootSettings, *, ready: Callable[[Ready], None], stop:
         LedgerUnavailable: The database is unreachable at start-up.
     """
     silence_client_errors()
+    if settings.p2p and (todo := explain_missing_libp2p()):
+        log.warning("p2p_unavailable", todo=todo, until_then="HTTPS")
+        settings = attrs.evolve(settings, p2p=False)
     settings, reserved_socket = claim_bind(settings)
     async with contextlib.AsyncExitStack() as stack:
         if reserved_socket is not None:
