@@ -154,6 +154,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     ),
     Route("POST", "/v1/schedules/{id}/run", schedules.run_now, roles=_OWNER, headers=(submit.IDEMPOTENCY_KEY,)),
     Route("GET", "/v1/schedules/{id}/runs", schedules.runs, roles=_OWNER, item=RunView, queries=_PAGED),
+    Route("POST", "/v1/schedules/{id}/deliver", schedules.deliver, roles=_OWNER, body_optional=True),
     Route("GET", "/v1/account", account.account, roles=_OWNER),
     Route("GET", "/v1/content/{cid}", content.content, roles=_OWNER, media="application/vnd.ipld.raw"),
     Route(
@@ -225,6 +226,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     ),
     Route("GET", "/v1/queue/export", queue.export_queue, roles=_OPERATOR, media="application/jsonl"),
     Route("GET", "/v1/alerts", status.alerts, roles=_OPERATOR, item=status.AlertView),
+    Route("POST", "/v1/alerts/test", status.send_test_alert, roles=_OPERATOR),
     Route("GET", "/v1/rules", rules.rules, roles=_OPERATOR, item=rules.RuleView, queries=_PAGED),
     Route("POST", "/v1/rules", rules.put_rule, roles=_OPERATOR),
     Route("DELETE", "/v1/rules", rules.end_rule, roles=_OPERATOR, queries=rules.RULE_QUERIES),

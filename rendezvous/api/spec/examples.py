@@ -37,6 +37,7 @@ BODIES: Final[Mapping[str, Any]] = {
     "submit": _SUBMISSION,
     "add": {"name": "teas", "cron": "0 6 * * mon", "timezone": "Europe/Berlin", "submission": _SUBMISSION},
     "change": {"cron": "0 6 * * *", "paused": False},
+    "deliver": {"job": _TASK, "force": False},
     "put_part": {"number": 1, "submission": _SUBMISSION},
     "end_warnings": {"fields": ["price"], "how": "repaired"},
     "change_rules": {"start": ["https://example.com/"], "exclude": ["*/calendar/*"], "max_pages": 5_000},
