@@ -38,6 +38,7 @@ log = structlog.get_logger()
 
 #: Result CIDs to read from the ledger per batch.
 RESULTS_PER_PAGE: Final = 1_000
+_LOST_BLOCK_HINT: Final = "restore the block from a backup, or delete its job with swarm rm"
 
 
 async def collect(settings: RootSettings, directory: RootDirectory, *, min_age_s: float) -> tuple[int, int]:
@@ -75,9 +76,14 @@ async def collect_from(
         min_age_s: Keep blocks that are younger than this.
 
     Raises:
-        ConfigurationError: See ``referenced_roots``.
+        ConfigurationError: Not all references are known, so nothing was deleted.
         LedgerUnavailable: The ledger is unreadable.
     """
+    if store.other_ledger is not None:
+        raise ConfigurationError(
+            f"the ledger {store.other_ledger} may refer to blocks in this store, so nothing was deleted",
+            hint="if its results are no longer needed, move that file out of the data directory and restart the root",
+        )
     log.info("collection_started", min_age_s=round(min_age_s, 1))
     started_at, started_wall = time.monotonic(), time.time()
 
@@ -121,8 +127,7 @@ async def _iter_roots(reader: LedgerReader, store: RootStore) -> AsyncIterator[s
         # A manifest is also missing if its job has just been deleted, so check that it is still referenced.
         if unreadable and (lost := await asyncio.to_thread(unreadable.intersection, reader.result_cids())):
             raise ConfigurationError(
-                f"cannot read the result {min(lost)}, so nothing was deleted",
-                hint="restore the block from a backup, or delete its job with swarm rm",
+                f"cannot read the result {min(lost)}, so nothing was deleted", hint=_LOST_BLOCK_HINT
             )
         yield roots
 
@@ -136,11 +141,12 @@ async def _iter_live_blocks(reader: LedgerReader, store: RootStore) -> AsyncIter
             try:
                 while (cid := walk.wanted) is not None:
                     walk.feed(await store.get(cid, recover=True) if walk.needs_bytes else None)  # leaves are not read
-            except (ContentMismatch, MalformedInput):  # still keep the blocks reached so far
+            except (ContentMismatch, MalformedInput):  # the file is invalid; still keep the blocks reached so far
                 log.warning("content_unreadable", cid=root)
-            else:
-                if not all(map(is_raw, walk.missing)):  # the children of a lost node are unknown and will be deleted
-                    log.warning("content_unreadable", cid=root)
+            if lost := [cid for cid in walk.missing if not is_raw(cid)]:  # its children are unknown
+                raise ConfigurationError(
+                    f"cannot read the block {lost[0]} of a large file, so nothing was deleted", hint=_LOST_BLOCK_HINT
+                )
             yield walk.seen
 
 

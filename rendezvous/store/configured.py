@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from pathlib import Path
 
 import structlog
 
@@ -56,4 +57,12 @@ async def open_configured_store(
         inline=inline,
         network_id=directory.swarm.network_id,
     ) as store:
+        store.other_ledger = _find_other_ledger(directory, reader)
         yield store
+
+
+def _find_other_ledger(directory: RootDirectory, reader: LedgerReader) -> Path | None:
+    """Return the data directory's own ledger if it exists but is not the one in use."""
+    own = Path(directory.ledger_url.removeprefix("sqlite:///"))
+    in_use = Path(reader.location.removeprefix("sqlite:///"))
+    return own if own.exists() and not (in_use.exists() and own.samefile(in_use)) else None

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Collection, Container, Iterable, Iterator, Mapping
+from pathlib import Path
 from typing import ClassVar, TypeVar
 
 from swarm.content.frames import decompress
@@ -37,6 +38,8 @@ class RootStore(ABC):
 
     #: True if blocks are on a local disk, so that a write fails only when the disk is full.
     is_local: ClassVar[bool] = False
+    #: Another ledger whose results may be in this store. It prevents garbage collection.
+    other_ledger: Path | None = None
 
     def __init__(self, *, inline: Inline) -> None:
         self._inline = inline

@@ -249,6 +249,11 @@ def _resolve_jobs(
             responses[index] = Refusal(RefusalCode.NOT_FOUND, f"job {op.job} not found")
             continue
         if job is None:
+            baseline = None if op.crawl is None or op.crawl.since == LAST else op.crawl.since
+            if baseline is not None and not jobs_by_id(tx, [baseline]):
+                message = f"the baseline {baseline} has just been deleted; submit the crawl again"
+                responses[index] = Refusal(RefusalCode.NOT_FOUND, message)
+                continue
             settle = op.settle.value if op.settle is Settle.CHANNEL else None
             job = existing[op.job] = Job(tx.next("job"), op.job, op.owner, settle)
             acceptance = None if op.acceptance in (None, "trust") else op.acceptance
@@ -257,7 +262,7 @@ def _resolve_jobs(
                 tx.next(SPOT_CHECKED)
             if op.crawl is not None:
                 rules = msgspec.json.encode(op.crawl).decode()
-                revisit_cursor = None if op.crawl.since in (None, LAST) else 0
+                revisit_cursor = None if baseline is None else 0
                 rows[INSERT_CRAWL].append((job.n, rules, int(op.charged), len(op.tasks), revisit_cursor))
             if op.on_drop is not None:
                 rows[INSERT_FIELDS].append((job.n, "", b"", op.on_drop))

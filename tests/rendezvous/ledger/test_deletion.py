@@ -10,11 +10,12 @@ import pytest
 
 from rendezvous.ledger.db.tables import metadata
 from rendezvous.ledger.jobs.deletion import BATCH_SIZE, FinishDeletion, PurgeJob
-from rendezvous.ledger.models.ops import Cancel
+from rendezvous.ledger.models.ops import Cancel, Submit
 from rendezvous.ledger.progress import SampleJobs
 from rendezvous.money.ops import ChannelSeen, SeeChannels
 from rendezvous.money.reader import MoneyReader
 from swarm.model import Refusal, RefusalCode, Settle, Status
+from swarm.wire import CrawlRules
 from tests.rendezvous.ledger.test_archive import DAY_S, JOB, archive, completed_task
 from tests.rendezvous.ledger.test_crawl import SITE, Crawl
 from tests.rendezvous.ledger_harness import ALICE, FAST, World, check_consistency, new_task
@@ -116,6 +117,15 @@ def test_baseline_is_kept_until_the_later_crawl_finishes(world: World) -> None:
     assert second.job in delete(world, first.job).message
     assert second.run({}) == ["/unlinked"]
     assert delete(world, first.job) is None
+
+
+def test_crawl_is_rejected_if_its_baseline_was_deleted_during_the_submission(world: World) -> None:
+    first = Crawl(world)
+    first.run({})
+    delete(world, first.job)
+    rules = CrawlRules(start=("https://shop.example/",), since=first.job)
+    op = Submit(owner="alice", job="later", job_named=False, name=None, tasks=(new_task(),), crawl=rules)
+    assert "has just been deleted" in world.apply(op).message
 
 
 def test_deletion_frees_dedupe_keys_and_leaves_deduplicated_jobs_intact(world: World) -> None:

@@ -13,10 +13,13 @@ from pathlib import Path
 from typing import Any, cast
 
 import pytest
-from structlog.testing import capture_logs
 
+from rendezvous.directory import open_directory
+from rendezvous.ledger.db.engine import open_engine
+from rendezvous.ledger.db.migrate import migrate
+from rendezvous.settings import RootSettings
 from rendezvous.store import DirectoryStore, RootStore
-from rendezvous.store.collect import collect_from
+from rendezvous.store.collect import collect, collect_from
 from rendezvous.store.when_full import COLLECT_EVERY_S, free_when_full
 from swarm.content.cid import LEAF_BYTES, build, raw_cid
 from swarm.content.manifest import ContentRef, UrlOutcome
@@ -211,10 +214,24 @@ async def test_all_blocks_of_a_large_result_are_kept(tmp_path: Path) -> None:
         assert await collect_from(store, reader, min_age_s=-10.0) == (0, 0)
 
         await store.delete(body.root)
-        with capture_logs() as logs:
+        with pytest.raises(ConfigurationError, match=f"{body.root} of a large file"):
             await collect_from(store, reader, min_age_s=-10.0)
-        assert [entry["cid"] for entry in logs if entry["event"] == "content_unreadable"] == [body.root]
+        await store.put_many([(body.root, body.blocks[body.root])])
+        assert await store.read(body.root, LEAF_BYTES + 1) == bytes(LEAF_BYTES + 1)
 
         await store.delete(done["cid"])
         with pytest.raises(ConfigurationError, match="nothing was deleted"):
             await collect_from(store, reader, min_age_s=-10.0)
+
+
+async def test_blocks_are_kept_while_the_data_directory_has_another_ledger(tmp_path: Path) -> None:
+    with open_directory(tmp_path / "root") as directory:
+        for location in (directory.ledger_url, str(tmp_path / "other.sqlite")):
+            engine = open_engine(location)
+            migrate(engine)
+            engine.dispose()
+        with closing(BlockStore(directory.blocks, max_bytes=None)) as blocks:
+            blocks.put(raw_cid(b"tea"), b"tea")
+        with pytest.raises(ConfigurationError, match=r"ledger\.sqlite may refer to blocks"):
+            await collect(RootSettings(ledger=str(tmp_path / "other.sqlite")), directory, min_age_s=-10.0)
+        assert await collect(RootSettings(), directory, min_age_s=-10.0) == (1, 3)
