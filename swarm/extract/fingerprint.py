@@ -15,8 +15,15 @@ from urllib.parse import unquote
 from swarm.content.outlinks import MAX_ROW_DIGESTS, Fingerprint, Outlinks
 from swarm.extract.html_tree import HtmlPage
 
-_MARKUP: Final = re.compile(r"<(?:(?i:(script|style|template|noscript)\b.*?</\1\s*>)|!--.*?-->|[^>]*+>)", re.DOTALL)
+#: A run of tags, comments and invisible elements. The first alternative is a shortcut for most tags.
+_MARKUP: Final = re.compile(
+    r"<(?:[^!nNsStT>][^>]*+>|(?i:(script|style|template|noscript)\b.*?</\1\s*>)|!--.*?-->|[^>]*+>)"
+    r"(?:<[^!nNsStT>][^>]*+>)*+",
+    re.DOTALL,
+)
 _WORD: Final = re.compile(r"[^\W\d_]+")
+#: Turns every ASCII character except letters into a space.
+_ASCII_SEPARATORS: Final = bytes(byte if byte > 127 or chr(byte).isalpha() else ord(" ") for byte in range(256))
 #: ``re`` skips quickly to the first digit only if that is not part of a repetition.
 _NUMBER: Final = re.compile(r"\d\d{0,17}")
 _MONTHS: Final = "january february march april may june july august september october november december"
@@ -58,9 +65,10 @@ def fingerprint(
     has_outline = any(node.tag != "title" for node in headings)
     outline = [node.text() for node in headings] if has_outline else [visible, images]
     echoes_url = len(lines) == 1 and (f"/{target}" in rows.lower() or bool(_POSITION.search(rows.lower())))
+    stable = _RENDER_TIME.sub("", visible) if "ated in " in visible or "ered in " in visible else visible
     return Outlinks(
         # Without rows the stored page is the result, so only identical sources are merged.
-        names=(url, f"text {_digest(_RENDER_TIME.sub('', visible), images, rows) if rows else _digest(source)}"),
+        names=(url, f"text {_digest(stable, images, rows) if rows else _digest(source)}"),
         text=_digest(template, str(sorted(_own_numbers(text, target))), "" if echoes_url else rows),
         rows=_digest(rows) if rows else "",
         fingerprint=Fingerprint(
@@ -75,9 +83,12 @@ def fingerprint(
 
 
 def _distinct_words(text: str) -> set[str]:
-    """Collect the words of a text. Only tokens with digits or punctuation need the slow regular expression."""
-    tokens = set(text.split(" "))
-    return {*filter(str.isalpha, tokens), *_WORD.findall(" ".join(filterfalse(str.isalpha, tokens)))}
+    """Collect the words of a text. Only tokens with non-ASCII digits or symbols need the slow regular expression."""
+    words = set(text.encode(errors="replace").translate(_ASCII_SEPARATORS).decode().split())
+    mixed = [*filterfalse(str.isalpha, words)]
+    words.difference_update(mixed)
+    words.update(_WORD.findall(" ".join(mixed)))
+    return words
 
 
 def _own_numbers(text: str, target: str) -> set[int]:

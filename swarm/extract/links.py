@@ -137,7 +137,11 @@ def _html_references(page: HtmlPage, encoding: Callable[[], str], *, nofollow: b
         is_feed = "alternate" in rel and _FEED_TYPE.match(attributes.get("type") or "") is not None
         is_translation = "alternate" in rel and "hreflang" in attributes
         if node.tag != "link" or is_feed or is_translation or "next" in rel or "prev" in rel:
-            href = attributes.get("href") or attributes.get("src") or ""
+            # Links to the sections of one page are then equal, and are resolved only once.
+            target, mark, _ = (attributes.get("href") or attributes.get("src") or "").partition("#")
+            if not target:
+                continue
+            href = target + mark
             yield _Reference(
                 _encode_query(href, encoding) if "?" in href else href,
                 is_nofollow=nofollow or "nofollow" in rel,

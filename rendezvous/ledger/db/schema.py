@@ -7,11 +7,13 @@ from typing import Any, Final
 from sqlalchemy import (
     BigInteger,
     Column,
+    Connection,
     Index,
     Integer,
     MetaData,
     String,
     Table,
+    event,
     text,
 )
 
@@ -28,4 +30,11 @@ Number: Final = BigInteger().with_variant(Integer, "sqlite")
 
 def partial(name: str, *columns: Any, where: str) -> Index:
     """Define a partial index for both databases."""
-    return Index(name, *columns, sqlite_where=text(where), postgresql_where=text(where))
+    index = Index(name, *columns)
+
+    # Passing ``postgresql_where`` here would import that dialect at every start, which takes 70 ms.
+    @event.listens_for(index, "before_create")
+    def add_condition(_index: Index, connection: Connection, **_: object) -> None:
+        index.dialect_options[connection.dialect.name]["where"] = text(where)
+
+    return index

@@ -20,8 +20,7 @@ from operator import itemgetter
 from typing import Any, Final
 
 import orjson
-from sqlalchemy.dialects import postgresql
-from sqlalchemy.engine import Engine
+from sqlalchemy.engine import URL, Engine
 from sqlalchemy.exc import SQLAlchemyError
 
 from rendezvous.ledger.db.errors import StatementFailed, is_database_failure, is_guard, unavailable
@@ -41,7 +40,6 @@ _UPDATE: Final = re.compile(r"(UPDATE (\w+) SET .*)(WHERE \2\..*)", re.DOTALL)
 _GUARD_PREFIX: Final = "was_"
 #: Rows per INSERT on SQLite. Each step releases the GIL and then waits for the event loop to give it back.
 _INSERT_SIZES: Final = (16, 4)
-_POSTGRES: Final = postgresql.dialect()  # type: ignore[no-untyped-call]
 _CONFLICT: Final = "rows were changed concurrently by another writer"
 
 Values = dict[str, Any]
@@ -108,7 +106,8 @@ class Sql:
         columns = metadata.tables[table].columns
         if not all(name.removeprefix(_GUARD_PREFIX) in columns for name in self.names):
             return None
-        types = (columns[name.removeprefix(_GUARD_PREFIX)].type.compile(_POSTGRES) for name in self.names)
+        dialect = URL.create("postgresql").get_dialect()()  # loaded on demand, because it takes 70 ms
+        types = (columns[name.removeprefix(_GUARD_PREFIX)].type.compile(dialect) for name in self.names)
         definitions = ", ".join(f"{name} {kind}" for name, kind in dict(zip(self.names, types, strict=True)).items())
         return f"FROM json_to_recordset(%(records)s::json) AS r({definitions})"
 
