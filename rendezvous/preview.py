@@ -9,6 +9,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import re
+import shlex
 import signal
 import sys
 from collections.abc import Mapping
@@ -29,6 +31,10 @@ TIMEOUT_S: Final = 60.0
 MAX_OUTPUT_BYTES: Final = 4 * 1024 * 1024
 #: -P keeps the current directory off ``sys.path``.
 COMMAND: Final = (sys.executable, "-P", "-c", "from swarm.cli.swarm import main; main()", "try", "--format=jsonl")
+#: A suggestion by ``swarm try``: the text before its option, and the shell-quoted selector.
+_SUGGESTION: Final = re.compile(
+    r"""^(  a similar selector matches .*: )(?:-e [^\s=]+=|--each )((?:[^\s'"\\]|'[^']*'|"'")+)$"""
+)
 
 
 @attrs.frozen(kw_only=True)
@@ -97,8 +103,13 @@ class Previews:
                     os.killpg(process.pid, signal.SIGKILL)  # includes the parser; normally both have exited
         return Preview(
             rows=tuple(orjson.loads(line) for line in rows.splitlines()),
-            remarks=tuple(remarks.decode(errors="replace").splitlines()),
+            remarks=tuple(map(_strip_option, remarks.decode(errors="replace").splitlines())),
         )
+
+
+def _strip_option(remark: str) -> str:
+    """Rewrite a suggested command-line option as the selector to type into the form."""
+    return _SUGGESTION.sub(lambda match: match[1] + "".join(shlex.split(match[2])), remark)
 
 
 async def _read(stream: asyncio.StreamReader | None) -> bytes:

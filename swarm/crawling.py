@@ -66,7 +66,7 @@ def crawl(
         rules: Fields of ``swarm.wire.CrawlRules``: ``scope``, ``include``, ``exclude``, ``depth``, ``max_pages``,
             ``follow_nofollow``, ``disabled_guards``, and ``since`` to compare with an earlier crawl.
         request: HTTP options: ``headers`` and ``cookies``, which are dictionaries sent only to the sites of ``urls``,
-            and ``proxy``. The ``HTTP_PROXY`` environment variable is not used.
+            and ``proxy``.
         resumable: If iteration stops early or the program crashes, let an identical call resume the crawl. That call
             yields the stored rows again, then the rest. By default, stopping early cancels the crawl.
         site_ca_file: A PEM file with additional CA certificates to trust for sites.

@@ -31,7 +31,7 @@ from swarm.cli.options.extraction import extraction_options, task_spec
 from swarm.cli.options.job import JobOptions, job_options
 from swarm.cli.options.limits import check_limit, field_constraints
 from swarm.cli.options.output import output_options, target_of
-from swarm.cli.options.requests import check_one_site, request_options
+from swarm.cli.options.requests import RequestArguments, request_options
 from swarm.cli.options.sources import is_file
 from swarm.cli.results import write_rows
 from swarm.errors import BadRun, ConfigurationError, JobPaused, MalformedInput
@@ -109,7 +109,7 @@ def crawl(
     each: str | None,
     require: tuple[str, ...],
     schema: dict[str, Any] | None,
-    request: RequestOptions | None,
+    request_arguments: RequestArguments,
     max_time: str,
     name: str | None,
     options: JobOptions,
@@ -145,7 +145,7 @@ def crawl(
     if recorder is not None:
         recorder.refuse(output=output, format=output_format, no_ids=no_ids, strict=strict)
     target = target_of(output, output_format, table, no_ids=no_ids)
-    check_one_site(request, crawl_rules.start)
+    request = request_arguments.for_urls(crawl_rules.start)
     _check_payment(options, crawl_rules)
     resume_file = _find_resume_file(crawl_rules, spec, request, options)
     arguments = {"max_time_s": max_time_s, "request": request, **options._asdict()}

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from functools import partial
 from itertools import chain
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import click
 
@@ -22,7 +22,7 @@ from swarm.cli.options.job import JobOptions, job_options
 from swarm.cli.options.job import check_paid as check_paid  # noqa: PLC0414 -- a released name
 from swarm.cli.options.limits import check_limit
 from swarm.cli.options.output import output_options, target_of
-from swarm.cli.options.requests import check_one_site, request_options
+from swarm.cli.options.requests import RequestArguments, request_options
 from swarm.cli.options.sources import (
     STDIN,
     InputOptions,
@@ -36,9 +36,6 @@ from swarm.cli.options.sources import (
 )
 from swarm.errors import ConfigurationError, SwarmError
 from swarm.outputs.target import TABLE
-
-if TYPE_CHECKING:
-    from swarm.wire import RequestOptions
 
 MIN_TASKS_FOR_PROGRESS: Final = 2_000
 
@@ -101,7 +98,7 @@ def submit(
     each: str | None,
     require: tuple[str, ...],
     schema: dict[str, Any] | None,
-    request: RequestOptions | None,
+    request_arguments: RequestArguments,
     kind: str | None,
     spec: str | None,
     name: str | None,
@@ -188,7 +185,7 @@ def submit(
         options.check_budget(total)
         if options.reward_wei:
             template["reward_wei"] = str(options.reward_wei)
-        check_one_site(request, (url for url, _ in urls.texts()))
+        request = request_arguments.for_urls(url for url, _ in urls.texts())
         tasks = (NewTask(urls=(url,), **{**template, "meta": with_columns(metadata, rows)}) for url, rows in urls)
         arguments = {"request": request, **options.submit_arguments()}
         if recorder is not None:

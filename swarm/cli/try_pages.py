@@ -19,7 +19,7 @@ from swarm.cli.base import EXIT_REFUSED, Command, is_logged_in, print_error
 from swarm.cli.help import OPTION_SECTIONS
 from swarm.cli.local import site_ca_option
 from swarm.cli.options.extraction import extraction_options, report_invalid_rows, task_spec, valid_rows
-from swarm.cli.options.requests import check_one_site, request_options
+from swarm.cli.options.requests import RequestArguments, request_options
 from swarm.cli.options.sources import (
     InputOptions,
     columns_option,
@@ -89,7 +89,7 @@ def try_pages(
     each: str | None,
     require: tuple[str, ...],
     schema: dict[str, Any] | None,
-    request: RequestOptions | None,
+    request_arguments: RequestArguments,
     pages: int,
     output_format: str | None,
     url_column: str | None,
@@ -120,7 +120,7 @@ def try_pages(
     )
     with open_urls(sources, input_options) as urls:
         total, sample = len(urls), list(islice(urls, pages))
-    check_one_site(request, (url for url, _ in sample))
+    request = request_arguments.for_urls(url for url, _ in sample)
     limits = FetchSettings(allow_private=allow_private, contact=contact, site_ca_file=site_ca_file)
     rows, failures = trio.run(partial(_try_all, sample, spec, limits, request or PLAIN))
     broken: list[str] = []
@@ -222,7 +222,8 @@ async def _try_one(
             elif source:
                 await _print_keys(capture, parser, source, each=each)
             elif part == selector or not await _print_unfiltered_match(capture, parser, part, each=each):
-                await _suggest(capture, page, parser, part, f"-e {name}=", each=each)
+                filters = selector.strip().removeprefix(part)
+                await _suggest(capture, page, parser, part, f"-e {name}=", each=each, filters=filters)
     return records
 
 
@@ -291,15 +292,15 @@ async def _print_unfiltered_match(capture: Capture, parser: Parser, selector: st
 
 
 async def _suggest(
-    capture: Capture, page: str, parser: Parser, selector: str, option: str, *, each: str | None
+    capture: Capture, page: str, parser: Parser, selector: str, option: str, *, each: str | None, filters: str = ""
 ) -> None:
-    """Suggest a similar selector that does match."""
+    """Suggest a similar selector that does match, followed by the field's filters."""
     from swarm.errors import MalformedInput
     from swarm.extract.hints import near_selectors
-    from swarm.extract.parse import check_selectors
+    from swarm.extract.parse import check_selectors, is_found
 
     candidates = []
-    for candidate in near_selectors(selector, page):
+    for candidate in (near + filters for near in near_selectors(selector, page)):
         try:
             check_selectors({"field": candidate}, each=each)
         except MalformedInput:
@@ -309,7 +310,7 @@ async def _suggest(
         return
     records = await _extract(capture, {candidate: candidate for candidate in candidates}, parser, each=each)
     for candidate in candidates:
-        value = next((record[candidate] for record in records if record[candidate]), None)
+        value = next((record[candidate] for record in records if is_found(record[candidate])), None)
         if value is not None:
             click.echo(
                 f"  a similar selector matches {_abbreviate(value)!r}: {option}{shlex.quote(candidate)}", err=True

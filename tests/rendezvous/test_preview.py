@@ -15,14 +15,14 @@ async def test_preview_returns_rows_and_warnings() -> None:
     previews = Previews(allow_private=True)
     with open_site(PAGES) as site:
         rows = await previews.make(f"{site.url}/", fields={"-kind": "text()"}, each="li")
-        nothing = await previews.make(f"{site.url}/", fields={"title": "h2::text"})
+        nothing = await previews.make(f"{site.url}/", fields={"title": "h2::text regex:T.a"})
         forbidden = await previews.make(f"{site.url}/private", fields={})
         refused = await Previews().make(f"{site.url}/", fields={})
 
     assert isinstance(rows, Preview)
     assert [row["-kind"] for row in rows.rows] == ["green", "black"]
     assert isinstance(nothing, Preview)
-    assert any("h1::text" in remark for remark in nothing.remarks)
+    assert nothing.remarks[-1] == "  a similar selector matches 'Tea': h1::text regex:T.a"
     assert isinstance(forbidden, Preview)
     assert "robots.txt" in forbidden.remarks[0]
     assert "/private" not in site.paths

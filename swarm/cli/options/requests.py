@@ -5,21 +5,25 @@ Values can be read from a file with ``@FILE``, because other users of the machin
 
 from __future__ import annotations
 
+import codecs
 import functools
 import re
+import time
 from collections.abc import Callable, Iterable, Iterator
+from itertools import chain, islice
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 import click
 
+from swarm.cli.options.cookie_jar import is_cookie_jar, read_cookie_jar, select_cookies
 from swarm.cli.options.limits import check_limit
 from swarm.errors import ConfigurationError, MalformedInput
 
 if TYPE_CHECKING:
     from swarm.wire import RequestOptions
 
-__all__ = ["check_one_site", "request_options"]
+__all__ = ["RequestArguments", "check_one_site", "request_options"]
 
 Decorated = TypeVar("Decorated", bound=Callable[..., Any])
 
@@ -41,7 +45,8 @@ COOKIE: Final = click.option(
     "cookies",
     multiple=True,
     metavar="NAME=VALUE",
-    help="Send a cookie to the site of the given URLs. Separate several with semicolons, or use @FILE.",
+    help="Send a cookie to the site of the given URLs. Separate several with semicolons. @FILE reads a Cookie "
+    "header or a cookie jar from curl -c.",
 )
 _NO_COOKIE_JAR: Final = click.option(
     "--no-cookie-jar", is_flag=True, help="Do not send cookies that one page sets with requests for other pages."
@@ -57,8 +62,57 @@ BODY: Final = click.option(
 )
 
 
+class RequestArguments(NamedTuple):
+    """The values of the request options, before their files are read."""
+
+    headers: tuple[str, ...]
+    cookies: tuple[str, ...]
+    proxy: str | None
+    no_cookie_jar: bool
+    method: str | None = None
+    body: str | None = None
+
+    def for_urls(self, urls: Iterable[str]) -> RequestOptions | None:
+        """Build the options for a job's URLs, or return None if no option is set.
+
+        Raises:
+            ConfigurationError: A value is invalid, or credentials would be sent to more than one site.
+        """
+        if not any(self) and self.body is None:
+            return None
+        urls = iter(urls)
+        first = list(islice(urls, 1))
+        request = self._build("".join(first))
+        check_one_site(request, chain(first, urls))
+        return request
+
+    def _build(self, url: str) -> RequestOptions:
+        from swarm.web.own_request import read_options
+        from swarm.wire import RequestOptions
+
+        lines = (line for text in self.headers for line in _read_lines("--header", text) if line.strip())
+        headers = dict(_split_pairs("--header", lines, ":", "'Accept-Language: de'"))
+        cookie_headers = [headers.pop(name) for name in [*headers] if name.lower() == "cookie"]
+        cookies = _split_cookies([*_read_cookie_files(self.cookies, url), *cookie_headers])
+        values = {
+            "method": self.method or ("GET" if self.body is None else "POST"),
+            "headers": headers,
+            "cookies": dict(_split_pairs("--cookie", cookies, "=", "session=4f2a")),
+            "body": _read_value("--body", self.body) if self.body else b"",
+            "proxy": _read_value("--proxy", self.proxy).decode().strip() if self.proxy else None,
+            "cookie_jar": not self.no_cookie_jar,
+        }
+        for field in ("headers", "cookies", "body", "proxy"):
+            check_limit(f"--{field.removesuffix('s')}", values[field], RequestOptions, field, hint="nothing was sent")
+        try:
+            return read_options(values)
+        except MalformedInput as exc:
+            hint = "use --contact to identify yourself" if "User-Agent" in str(exc) else "nothing was sent"
+            raise ConfigurationError(str(exc), hint=hint) from exc
+
+
 def request_options(*, has_body: bool) -> Callable[[Decorated], Callable[..., Any]]:
-    """Add the request options, and pass them to the command as ``request``, or None if none is set.
+    """Add the request options, and pass them to the command as ``request_arguments``.
 
     Args:
         has_body: Also add ``--method`` and ``--body``.
@@ -66,20 +120,9 @@ def request_options(*, has_body: bool) -> Callable[[Decorated], Callable[..., An
 
     def decorate(command: Decorated) -> Callable[..., Any]:
         @functools.wraps(command)
-        def with_request(
-            *,
-            headers: tuple[str, ...],
-            cookies: tuple[str, ...],
-            proxy: str | None,
-            no_cookie_jar: bool,
-            method: str | None = None,
-            body: str | None = None,
-            **options: Any,
-        ) -> Any:
-            return command(
-                request=_build_request_options(headers, cookies, proxy, method, body, cookie_jar=not no_cookie_jar),
-                **options,
-            )
+        def with_request(**options: Any) -> Any:
+            values = {name: options.pop(name) for name in RequestArguments._fields if name in options}
+            return command(request_arguments=RequestArguments(**values), **options)
 
         decorated: Callable[..., Any] = with_request
         for option in (PROXY, *((BODY, METHOD) if has_body else ()), _NO_COOKIE_JAR, COOKIE, HEADER):
@@ -105,41 +148,24 @@ def check_one_site(request: RequestOptions | None, urls: Iterable[str]) -> None:
         )
 
 
-def _build_request_options(
-    headers: tuple[str, ...],
-    cookies: tuple[str, ...],
-    proxy: str | None,
-    method: str | None,
-    body: str | None,
-    *,
-    cookie_jar: bool,
-) -> RequestOptions | None:
-    if cookie_jar and not (headers or cookies or proxy or method or body is not None):
-        return None
-    from swarm.web.own_request import read_options
-    from swarm.wire import RequestOptions
-
-    header_map = dict(_split_pairs("--header", _expand_files("--header", headers), ":", "'Accept-Language: de'"))
-    cookie_headers = [header_map.pop(name) for name in [*header_map] if name.lower() == "cookie"]
-    values = {
-        "method": method or ("GET" if body is None else "POST"),
-        "headers": header_map,
-        "cookies": dict(
-            _split_pairs(
-                "--cookie", _split_cookies([*_expand_files("--cookie", cookies), *cookie_headers]), "=", "session=4f2a"
+def _read_cookie_files(values: Iterable[str], url: str) -> Iterator[str]:
+    """Yield the ``--cookie`` values, with each file replaced by its lines or, for a cookie jar, the site's cookies."""
+    for text in values:
+        lines = _read_lines("--cookie", text)
+        if not is_cookie_jar(lines):
+            yield from lines
+            continue
+        source = text if text.startswith("@") else "value"
+        cookies, omitted = select_cookies(list(read_cookie_jar(lines, source=source)), url, now=time.time())
+        reasons = ", ".join(f"{count} {reason}" for reason, count in omitted.most_common())
+        if not cookies:
+            raise ConfigurationError(
+                f"--cookie {source} has no cookies for {url}" + (f" (skipped {reasons})" if reasons else ""),
+                hint="log in again and save the cookies; nothing was sent",
             )
-        ),
-        "body": _read_value("--body", body) if body else b"",
-        "proxy": _read_value("--proxy", proxy).decode().strip() if proxy else None,
-        "cookie_jar": cookie_jar,
-    }
-    for option, field in (("--header", "headers"), ("--cookie", "cookies"), ("--body", "body"), ("--proxy", "proxy")):
-        check_limit(option, values[field], RequestOptions, field, hint="nothing was sent")
-    try:
-        return read_options(values)
-    except MalformedInput as exc:
-        hint = "use --contact to identify yourself" if "User-Agent" in str(exc) else "nothing was sent"
-        raise ConfigurationError(str(exc), hint=hint) from exc
+        if reasons:
+            click.echo(f"--cookie {source}: using {len(cookies)}, skipped {reasons}", err=True)
+        yield from (f"{name}={value}" for name, value in cookies.items())
 
 
 def _split_pairs(option: str, pairs: Iterable[str], separator: str, example: str) -> Iterator[tuple[str, str]]:
@@ -153,26 +179,18 @@ def _split_pairs(option: str, pairs: Iterable[str], separator: str, example: str
 
 
 def _split_cookies(lines: Iterable[str]) -> Iterator[str]:
-    """Yield individual cookies. A ``Cookie`` header copied from a browser is accepted too.
-
-    Raises:
-        ConfigurationError: The input is a cookie jar file, as written by curl.
-    """
+    """Yield individual cookies. A ``Cookie`` header copied from a browser is accepted too."""
     for line in lines:
-        if "\t" in line:
-            raise ConfigurationError(
-                "--cookie: cookie jar files are not supported",
-                hint="copy a request's Cookie header from the browser's developer tools",
-            )
         yield from filter(str.strip, _COOKIE_PREFIX.sub("", line).split(";"))
 
 
-def _expand_files(option: str, values: Iterable[str]) -> Iterator[str]:
-    for text in values:
-        if text.startswith("@"):
-            yield from filter(str.strip, _read_value(option, text).decode("utf-8", "replace").splitlines())
-        else:
-            yield text
+def _read_lines(option: str, text: str) -> list[str]:
+    """Return an option's value, or the file's lines for ``@FILE``."""
+    if not text.startswith("@"):
+        return [text]
+    data = _read_value(option, text)
+    encoding = "utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig"
+    return data.decode(encoding, "replace").removesuffix("\x1a").splitlines()
 
 
 def _read_value(option: str, text: str) -> bytes:

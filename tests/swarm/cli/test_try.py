@@ -74,6 +74,7 @@ def test_overview_is_shown_without_fields(site: Site, capsys: pytest.CaptureFixt
         ("h2 a::text", "a similar selector matches 'Green tea': -e field='h1 a::text'"),
         (".product_price::text", "a similar selector matches '4.20': -e field=.product-price::text"),
         ("product-price::text", "a similar selector matches '4.20': -e field=.product-price::text"),
+        (".product-prices number:", "a similar selector matches '4.2': -e field='.product-price number:'"),
         ("div.shop > li.size::text", "a similar selector matches '50 g': -e field=li.size::text"),
         (
             "//span[@class='price']/text()",

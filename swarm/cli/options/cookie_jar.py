@@ -1,0 +1,88 @@
+"""Cookie files in the Netscape format, as written by curl, wget and browser extensions."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final, NamedTuple
+from urllib.parse import urlsplit
+
+from swarm.errors import ConfigurationError
+
+#: curl marks HttpOnly cookies with a prefix that looks like a comment.
+_HTTP_ONLY: Final = "#HttpOnly_"
+_FLAGS: Final = {"TRUE": True, "FALSE": False}
+_FIELDS: Final = 7
+
+
+class JarCookie(NamedTuple):
+    """One line of a cookie file. ``expires_at`` is a Unix time, or at most 0 for a session cookie."""
+
+    domain: str
+    includes_subdomains: bool
+    path: str
+    is_secure: bool
+    expires_at: float
+    name: str
+    value: str
+
+
+def is_cookie_jar(lines: Iterable[str]) -> bool:
+    """Return True if the lines are from a cookie file, as opposed to a ``Cookie`` header."""
+    return any((line.startswith("#") and "HTTP Cookie File" in line) or _parse_line(line) for line in lines)
+
+
+def read_cookie_jar(lines: Iterable[str], *, source: str) -> Iterator[JarCookie]:
+    """Yield a file's cookies, or raise ``ConfigurationError`` at a damaged line."""
+    for number, line in enumerate(lines, 1):
+        if cookie := _parse_line(line):
+            yield cookie
+        elif line.strip() and not line.strip().removeprefix(_HTTP_ONLY).startswith("#"):
+            raise ConfigurationError(  # do not print the line, which may contain a secret
+                f"--cookie {source}: line {number} is not a valid cookie",
+                hint=f"a cookie file has {_FIELDS} tab-separated fields per line, as written by: curl -c FILE",
+            )
+
+
+def select_cookies(jar: Sequence[JarCookie], url: str, *, now: float) -> tuple[dict[str, str], Counter[str]]:
+    """Return the cookies for a URL's site, and the number of other cookies by the reason for omitting them.
+
+    A job's cookies apply to a whole site. Paths only decide between cookies of the same name.
+    """
+    from swarm.urls.canonical import is_this_machine
+
+    parts = urlsplit(url)
+    site = (parts.hostname or "").removeprefix("www.")
+    cookies: dict[str, str] = {}
+    omitted: Counter[str] = Counter()
+    # The most specific cookie for the URL comes first and, among equals, the last in the file.
+    for cookie in sorted(
+        jar[::-1], key=lambda cookie: (not (parts.path or "/").startswith(cookie.path), -len(cookie.path))
+    ):
+        domain = cookie.domain.removeprefix("www.")
+        if site != domain and not (cookie.includes_subdomains and site.endswith(f".{cookie.domain}")):
+            omitted["for other sites"] += 1
+        elif 0 < cookie.expires_at <= now:
+            omitted["expired"] += 1
+        elif cookie.is_secure and parts.scheme != "https" and not is_this_machine(site):
+            omitted["for HTTPS only"] += 1
+        elif cookies.setdefault(cookie.name, cookie.value) != cookie.value:
+            omitted["with a repeated name"] += 1
+    return cookies, omitted
+
+
+def _parse_line(line: str) -> JarCookie | None:
+    line = line.strip().removeprefix(_HTTP_ONLY)
+    # Copying a file from a terminal turns its tabs into spaces.
+    fields = line.split("\t") if "\t" in line else line.split(maxsplit=_FIELDS - 1)
+    if line.startswith("#") or len(fields) not in (_FIELDS - 1, _FIELDS):  # the value may be empty
+        return None
+    domain, subdomains, path, secure, expires, name, value, *_ = (*map(str.strip, fields), "")
+    try:
+        flags = _FLAGS[subdomains.upper()], _FLAGS[secure.upper()]
+        expires_at = float(expires or 0)
+    except (KeyError, ValueError):
+        return None
+    host = domain.lstrip(".").lower()
+    host = host.partition(":")[0] if host.count(":") == 1 else host  # wget includes the port
+    return JarCookie(host, flags[0], path, flags[1], expires_at, name, value)
