@@ -1,7 +1,8 @@
-"""The page that lists the payer's on-chain transactions."""
+"""The page that shows the payer's balances, totals and on-chain transactions."""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Final
 
@@ -9,13 +10,16 @@ from rendezvous.api.http.integers import whole_number
 from rendezvous.api.resources import ApiServer
 from rendezvous.dashboard.page import Page, PageRequest, PageRoute
 from rendezvous.funding import uncovered_tasks
-from swarm.model import Refusal, RefusalCode
+from swarm.eth.amounts import show_wei
+from swarm.model import Refusal, RefusalCode, Wei
 from swarm.wire import MAX_INT
 
 if TYPE_CHECKING:
     from rendezvous.ledger.reader import LedgerReader
 
 PAGE_SIZE: Final = 50
+#: The precision of the headline amounts. Their tooltips are exact.
+SIGNIFICANT_DIGITS: Final = 6
 #: Transaction state → label and badge style.
 STATES: Final[Mapping[str, tuple[str, str]]] = {
     "signed": ("signed", "busy"),
@@ -39,10 +43,11 @@ KINDS: Final[Mapping[str, str]] = {
     "close": "channels closed",
     "payout": "channel payouts",
 }
+_PLURAL: Final = re.compile(r"s\b")
 
 
 async def money(server: ApiServer, request: PageRequest) -> Page | Refusal:
-    """List transactions, newest first."""
+    """Show balances and totals, and list transactions, newest first. This makes no RPC call."""
     ethereum = server.publisher.charter.ethereum
     if ethereum is None or ethereum.payer is None:
         return Refusal(RefusalCode.UNPAID_SWARM, "payments are not enabled for this swarm; see docs/paying.md")
@@ -50,11 +55,13 @@ async def money(server: ApiServer, request: PageRequest) -> Page | Refusal:
 
     def load(reader: LedgerReader) -> dict[str, Any]:
         from rendezvous.money.reader import MoneyReader
+        from rendezvous.money.totals import read_totals
 
         money_reader = MoneyReader(reader)
         return {
             "sender": money_reader.sender(payer),
             "transactions": money_reader.sent(payer, before=MAX_INT if before is None else before, limit=PAGE_SIZE + 1),
+            "totals": read_totals(reader, payer),
             "waiting": uncovered_tasks(reader, payer),
         }
 
@@ -65,11 +72,26 @@ async def money(server: ApiServer, request: PageRequest) -> Page | Refusal:
         {
             **context,
             "ethereum": ethereum,
+            "chain": server.chain_seen(),
+            "rounded": _round_wei,
             "transactions": transactions[:PAGE_SIZE],
             "next": transactions[PAGE_SIZE - 1].nonce if len(transactions) > PAGE_SIZE else None,
             "states": STATES,
-            "kinds": KINDS,
+            "contents": _describe_contents,
         },
+    )
+
+
+def _round_wei(wei: Wei) -> str:
+    """Format an amount, truncated to a few significant digits."""
+    step = 10 ** max(0, len(str(wei)) - SIGNIFICANT_DIGITS)
+    return show_wei(wei // step * step)
+
+
+def _describe_contents(counts: Mapping[str, int]) -> str:
+    """Describe a transaction's intents, as in "1 task paid, 2 tasks refunded"."""
+    return ", ".join(
+        f"{count} {_PLURAL.sub('', KINDS[kind]) if count == 1 else KINDS[kind]}" for kind, count in counts.items()
     )
 
 

@@ -142,7 +142,10 @@ def test_requester_pays_within_allowance_and_payer_key_never_leaks(
     with httpx.Client(base_url=root.url, follow_redirects=True, trust_env=False) as browser:
         browser.post("/login", data={"key": root.operator_key, "to": "/money"})
         page = browser.get("/money").text
-    assert all(text in page for text in ("1 deposits", "1 withdrawals", "tasks paid", "1 tasks refunded"))
+    assert all(text in page for text in ("1 deposit<", "1 withdrawal<", " paid", "1 task refunded"))
+    assert all(text in page for text in (">0.004eth</b> spent", ">0</b> owed", "0.746eth free in the contract"))
+    assert "0wei held in the contract" in page
+    assert "not recorded" not in page
 
     # Receipts can be verified offline.
     for view in views:
