@@ -307,6 +307,18 @@ class Client(ScheduleCalls):
         """Cancel a job's unfinished tasks, and return a dictionary with their number in ``changed``."""
         return self._connection.call("POST", f"/v1/jobs/{job}/cancel", dict[str, Any])
 
+    def pause_job(self, job: JobId) -> JobView:
+        """Pause a job. Running tasks finish, and no others start until ``resume_job``."""
+        return self._connection.call("POST", f"/v1/jobs/{job}/pause", JobView)
+
+    def resume_job(self, job: JobId) -> JobView:
+        """Resume a paused job.
+
+        Raises:
+            ApiError: The job is not paused (``wrong_status``), or someone else paused it (``forbidden``).
+        """
+        return self._connection.call("POST", f"/v1/jobs/{job}/resume", JobView)
+
     def delete_job(self, job: JobId) -> DeletionView:
         """Permanently delete a finished job and its results. The root frees the disk space in the background.
 

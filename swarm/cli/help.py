@@ -9,7 +9,7 @@ from swarm.process.command_line import HelpSections
 COMMAND_SECTIONS: Final[HelpSections] = {
     "Crawling": ("try", "crawl", "submit", "schedule"),
     "Results": ("results", "parse", "fields"),
-    "Jobs and tasks": ("ls", "show", "watch", "why", "change", "cancel", "retry", "rm"),
+    "Jobs and tasks": ("ls", "show", "watch", "why", "change", "pause", "resume", "cancel", "retry", "rm"),
     "Swarm": ("login", "logout", "status", "workers", "doctor"),
     "Payments and receipts": ("quote", "receipt", "verify"),
 }

@@ -31,6 +31,8 @@ COMMANDS: Final = {
     "show": "swarm.cli.status:show",
     "why": "swarm.cli.status:why",
     "change": "swarm.cli.crawl_rules:change",
+    "pause": "swarm.cli.pause:pause",
+    "resume": "swarm.cli.pause:resume",
     "cancel": "swarm.cli.cancel_retry:cancel",
     "retry": "swarm.cli.cancel_retry:retry",
     "rm": "swarm.cli.rm:rm",

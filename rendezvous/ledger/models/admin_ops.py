@@ -25,6 +25,8 @@ class Pause(Operation[Refusal | None], frozen=True, kw_only=True):
     name: str = ""
     who: str
     why: str
+    #: Reject with ``forbidden`` if someone else has paused the job.
+    own_only: bool = False
 
 
 class Resume(Operation[Refusal | None], frozen=True, kw_only=True):
@@ -34,6 +36,8 @@ class Resume(Operation[Refusal | None], frozen=True, kw_only=True):
     name: str = ""
     who: str
     why: str = ""
+    #: Reject with ``forbidden`` if someone else has paused the job.
+    own_only: bool = False
 
 
 class Quarantine(Operation[tuple[TaskId, ...]], frozen=True, kw_only=True):

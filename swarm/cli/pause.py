@@ -1,0 +1,39 @@
+"""The ``swarm pause`` and ``swarm resume`` commands."""
+
+from __future__ import annotations
+
+import click
+
+from swarm.cli.base import Command, connect, expect_job, is_logged_in, job_argument, latest_job
+
+
+@click.command(cls=Command, examples=[("pause the latest job", "swarm pause"), ("pause another", "swarm pause JOB")])
+@job_argument
+def pause(job: str | None) -> None:
+    """Pause a job. JOB defaults to the latest job.
+
+    Running tasks finish, and no others start until you run swarm resume. A crawl's --max-time keeps counting.
+    """
+    with connect() as client:
+        job = latest_job(client, job)
+        with expect_job(client, job):
+            view = client.pause_job(job)
+    click.echo(f"paused {view.name or job}; to continue, run: swarm resume {job}")
+
+
+@click.command(cls=Command, examples=[("resume the latest job", "swarm resume")])
+@job_argument
+def resume(job: str | None) -> None:
+    """Resume a paused job. JOB defaults to the latest job.
+
+    To resume a local crawl that you stopped with Ctrl-C, rerun its command instead.
+    """
+    from swarm.api.job_polling import check_paused
+
+    with connect() as client:
+        job = latest_job(client, job)
+        with expect_job(client, job):
+            check_paused(client.job(job))  # a field warning has its own remedy
+            view = client.resume_job(job)
+    advice = f"follow it with: swarm watch {job}" if is_logged_in() else "if its command has ended, rerun that command"
+    click.echo(f"resumed {view.name or job}; {advice}")
