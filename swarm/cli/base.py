@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import importlib
+import itertools
 import os
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -62,6 +63,9 @@ EXIT_FIELD_DROPPED: Final = 6
 
 #: A job or task ID.
 _ID: Final = re.compile("[0-9a-f-]{36}")
+
+#: The number of recent jobs that are searched for one that was started by hand.
+_SEARCHED_JOBS: Final = 2_000
 
 INVALID_KEY_CODES: Final = frozenset({"unauthorized", "key_revoked"})
 
@@ -176,16 +180,23 @@ def connect() -> Client:
 
 
 def latest_job(client: Client, job: str | None) -> str:
-    """Resolve a ``JOB`` argument: a job ID, a schedule name for its last run, or None for the latest job.
+    """Resolve a ``JOB`` argument: a job ID, a schedule name for its last run, or None for the latest manual job.
 
     Raises:
         ConfigurationError: There is no such job yet.
     """
     if job is not None:
         return job if _ID.fullmatch(job) else _last_run(client, job)
-    for view in client.jobs():
-        return view.id
-    raise ConfigurationError("no jobs yet", hint="create one with: swarm submit URL")
+    jobs = itertools.islice(client.jobs(), _SEARCHED_JOBS)
+    newest = next(jobs, None)
+    if newest is None:
+        raise ConfigurationError("no jobs yet", hint="create one with: swarm submit URL")
+    if not newest.is_scheduled:
+        return newest.id
+    view = next((view for view in jobs if not view.is_scheduled), newest)
+    origin = "the latest scheduled run" if view.is_scheduled else "the latest job started by hand"
+    click.echo(f"using {origin}; for a schedule's last run, pass the schedule's name", err=True)
+    return view.id
 
 
 def _last_run(client: Client, name: str) -> str:

@@ -143,7 +143,7 @@ def crawl(
     crawl_rules, max_time_s = _build_rules(urls, rules), _parse_max_time(max_time)
     recorder = active_recorder()
     if recorder is not None:
-        recorder.refuse(output=output, format=output_format, no_ids=no_ids, strict=strict)
+        recorder.refuse(strict=strict)
     target = target_of(output, output_format, table, no_ids=no_ids)
     request = request_arguments.for_urls(crawl_rules.start)
     _check_payment(options, crawl_rules)

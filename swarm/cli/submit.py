@@ -140,7 +140,7 @@ def submit(
 
     recorder = active_recorder()
     if recorder is not None:
-        recorder.refuse(detach=detach, wait=wait, json=as_json, output=output)
+        recorder.refuse(detach=detach, wait=wait, json=as_json)
     if output is None and (output_format or no_ids or table != TABLE):
         raise ConfigurationError("--format, --table and --no-ids require --output", hint="example: -o rows.csv")
     if output is not None and (detach or as_json):

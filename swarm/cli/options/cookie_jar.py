@@ -55,10 +55,8 @@ def select_cookies(jar: Sequence[JarCookie], url: str, *, now: float) -> tuple[d
     site = (parts.hostname or "").removeprefix("www.")
     cookies: dict[str, str] = {}
     omitted: Counter[str] = Counter()
-    # The most specific cookie for the URL comes first and, among equals, the last in the file.
-    for cookie in sorted(
-        jar[::-1], key=lambda cookie: (not (parts.path or "/").startswith(cookie.path), -len(cookie.path))
-    ):
+    # The most specific cookie for the URL comes first.
+    for cookie in sorted(jar, key=lambda cookie: (not (parts.path or "/").startswith(cookie.path), -len(cookie.path))):
         domain = cookie.domain.removeprefix("www.")
         if site != domain and not (cookie.includes_subdomains and site.endswith(f".{cookie.domain}")):
             omitted["for other sites"] += 1
