@@ -145,7 +145,7 @@ def crawl(
     if recorder is not None:
         recorder.refuse(strict=strict)
     target = target_of(output, output_format, table, no_ids=no_ids)
-    request = request_arguments.for_urls(crawl_rules.start)
+    request = request_arguments.for_urls(lambda: crawl_rules.start)
     _check_payment(options, crawl_rules)
     resume_file = _find_resume_file(crawl_rules, spec, request, options)
     arguments = {"max_time_s": max_time_s, "request": request, **options._asdict()}

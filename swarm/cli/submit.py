@@ -185,7 +185,7 @@ def submit(
         options.check_budget(total)
         if options.reward_wei:
             template["reward_wei"] = str(options.reward_wei)
-        request = request_arguments.for_urls(url for url, _ in urls.texts())
+        request = request_arguments.for_urls(lambda: (url for url, _ in urls.texts()))
         tasks = (NewTask(urls=(url,), **{**template, "meta": with_columns(metadata, rows)}) for url, rows in urls)
         arguments = {"request": request, **options.submit_arguments()}
         if recorder is not None:

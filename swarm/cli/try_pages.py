@@ -120,7 +120,7 @@ def try_pages(
     )
     with open_urls(sources, input_options) as urls:
         total, sample = len(urls), list(islice(urls, pages))
-    request = request_arguments.for_urls(url for url, _ in sample)
+    request = request_arguments.for_urls(lambda: [url for url, _ in sample])
     limits = FetchSettings(allow_private=allow_private, contact=contact, site_ca_file=site_ca_file)
     rows, failures = trio.run(partial(_try_all, sample, spec, limits, request or PLAIN))
     broken: list[str] = []

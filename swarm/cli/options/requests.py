@@ -10,7 +10,6 @@ import functools
 import re
 import time
 from collections.abc import Callable, Iterable, Iterator
-from itertools import chain, islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
@@ -72,18 +71,19 @@ class RequestArguments(NamedTuple):
     method: str | None = None
     body: str | None = None
 
-    def for_urls(self, urls: Iterable[str]) -> RequestOptions | None:
+    def for_urls(self, urls: Callable[[], Iterable[str]]) -> RequestOptions | None:
         """Build the options for a job's URLs, or return None if no option is set.
+
+        Args:
+            urls: Returns the URLs, which may not fit in memory.
 
         Raises:
             ConfigurationError: A value is invalid, or credentials would be sent to more than one site.
         """
         if not any(self) and self.body is None:
             return None
-        urls = iter(urls)
-        first = list(islice(urls, 1))
-        request = self._build("".join(first))
-        check_one_site(request, chain(first, urls))
+        request = self._build(next(iter(urls()), ""))
+        check_one_site(request, urls())
         return request
 
     def _build(self, url: str) -> RequestOptions:

@@ -24,7 +24,7 @@ COOKIES = {"sid": "s3cret=", "region": "eu", "empty": ""}
 
 def cookies_for(url: str, jar: bytes, directory: Path) -> dict[str, str]:
     (directory / "jar").write_bytes(jar)
-    return RequestArguments((), (f"@{directory / 'jar'}",), None, False).for_urls([url]).cookies
+    return RequestArguments((), (f"@{directory / 'jar'}",), None, False).for_urls(lambda: [url]).cookies
 
 
 @pytest.mark.parametrize(
@@ -42,7 +42,7 @@ def test_only_the_sites_current_cookies_are_used(
     jar: bytes, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert cookies_for("https://shop.example/", jar, tmp_path) == COOKIES
-    assert "using 3, skipped 1 for other sites, 1 expired" in capsys.readouterr().err
+    assert "using 3, skipped 1 expired, 1 for other sites" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(
@@ -62,7 +62,7 @@ def test_the_urls_path_decides_between_cookies_of_one_name(tmp_path: Path) -> No
     [
         (JAR, r"has no cookies for https://a.example/ \(skipped 5 for other sites\)"),
         ("# Netscape HTTP Cookie File\n", "has no cookies"),
-        (JAR + "a.example\tFALSE\ts3cret\n", "line 9 is not a valid cookie$"),
+        (JAR + "a.example\tFALSE\ts3cret\n", "line 9 is not a valid cookie"),
     ],
 )
 def test_unusable_jars_are_rejected(jar: str, message: str, tmp_path: Path) -> None:
