@@ -7,7 +7,7 @@ import shlex
 import sys
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import click
 
@@ -17,7 +17,7 @@ from swarm.cli.options.extraction import report_invalid_rows, valid_rows
 from swarm.cli.options.output import without_ids
 from swarm.cli.output import failure_text, number_of
 from swarm.cli.results import rows_of
-from swarm.content.manifest import decode_manifest
+from swarm.content.manifest import Manifest, decode_manifest
 from swarm.content.outlinks import Outlinks
 from swarm.errors import SwarmError
 from swarm.model import DISCARDED, DUPLICATE, OUT_OF_SCOPE, Cid, Reason
@@ -41,6 +41,16 @@ _DISCARDED: Final = {
 }
 
 
+class _StoredPage(NamedTuple):
+    url: str
+    links: Cid
+    record_count: int
+
+
+def _list_pages(manifest: Manifest) -> list[_StoredPage]:
+    return [_StoredPage(page.url, page.links.cid, page.record_count or 0) for page in manifest.outcomes if page.links]
+
+
 class CrawlStats:
     """Counts of a crawl's results, collected while its rows are written."""
 
@@ -55,8 +65,10 @@ class CrawlStats:
         self.failed: dict[str, Result] = {}
         self.problems: list[str] = []
         self.broken: list[str] = []
-        #: The manifests for the analysis, and whether their rows were kept.
+        #: The results for the analysis, and whether their rows were kept.
         self.manifests: dict[Cid, bool] = {}
+        #: The pages of the manifests that have already been downloaded.
+        self.stored_pages: dict[Cid, list[_StoredPage]] = {}
 
     def rows(self, results: Iterable[Result]) -> Iterator[dict[str, Any]]:
         """Count results and yield their rows."""
@@ -92,6 +104,8 @@ class CrawlStats:
                     self._discard(_NOT_DOWNLOADED, outcome.url)
             if len(self.manifests) <= MAX_ANALYSED_PAGES:
                 self.manifests[result.cid] = result.reason not in DISCARDED
+                if result.manifest is not None:
+                    self.stored_pages[result.cid] = _list_pages(result.manifest)
 
     def _discard(self, reason: str, url: str) -> None:
         self.discarded[reason] += 1
@@ -106,7 +120,7 @@ def print_summary(client: Client, job: JobView, stats: CrawlStats, *, has_fields
     pages: dict[str, CrawledPage] = {}
     if has_fields and len(stats.manifests) <= MAX_ANALYSED_PAGES:
         with contextlib.suppress(SwarmError):  # the rows are written; the analysis is only advice
-            pages = _load_link_graph(client, stats.manifests)
+            pages = _load_link_graph(client, stats)
     lines = [*_describe_rows(pages), *_describe_failures(stats), *_describe_discarded(stats)]
     if job.crawl is not None:
         lines += [*_describe_skips(job.crawl), *_suggest(job.crawl, pages, stats)]
@@ -140,18 +154,16 @@ def report_budget_stop(job: JobView) -> bool:
     return bool(skipped)
 
 
-def _load_link_graph(client: Client, manifests: Mapping[Cid, bool]) -> dict[str, CrawledPage]:
-    outcomes = [
-        (outcome, outcome.links.cid, is_kept)
-        for body, is_kept in zip(client.contents(list(manifests)), manifests.values(), strict=True)
-        for outcome in decode_manifest(body).outcomes
-        if outcome.links is not None
-    ]
+def _load_link_graph(client: Client, stats: CrawlStats) -> dict[str, CrawledPage]:
+    unread = [cid for cid in stats.manifests if cid not in stats.stored_pages]  # exported before a resume
+    for cid, body in zip(unread, client.contents(unread), strict=True):
+        stats.stored_pages[cid] = _list_pages(decode_manifest(body))
+    stored = [(page, is_kept) for cid, is_kept in stats.manifests.items() for page in stats.stored_pages[cid]]
     pages = {}
-    for (outcome, _, is_kept), body in zip(outcomes, client.contents([cid for _, cid, _ in outcomes]), strict=True):
+    for (page, is_kept), body in zip(stored, client.contents([page.links for page, _ in stored]), strict=True):
         outlinks = decode(body, Outlinks, max_bytes=MAX_CONTENT_BYTES)
-        count = outcome.record_count or 0 if outlinks.rows and is_kept else 0
-        pages[outcome.url] = CrawledPage(
+        count = page.record_count if outlinks.rows and is_kept else 0
+        pages[page.url] = CrawledPage(
             links=tuple(map(sys.intern, (*outlinks.links, *outlinks.sitemaps, *outlinks.originals))),
             nofollow=tuple(map(sys.intern, outlinks.nofollow)),
             rows=outlinks.fingerprint.rows[:count] or [(outlinks.rows, index) for index in range(count)],
