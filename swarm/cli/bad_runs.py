@@ -1,4 +1,4 @@
-"""Reporting and accepting bad runs on the command line."""
+"""Reporting and accepting bad or incomplete runs on the command line."""
 
 from __future__ import annotations
 
@@ -11,8 +11,24 @@ from swarm.outputs.target import TABLE, Target
 if TYPE_CHECKING:
     from swarm.client import Client
     from swarm.errors import BadRun
+    from swarm.wire import JobView
 
 __all__: list[str] = []
+
+
+def report_budget_stop(job: JobView) -> bool:
+    """Print an error and return True if a crawl skipped links because it could not pay for them."""
+    from swarm.cli.output import number_of
+    from swarm.urls.skips import Skip
+
+    skipped = job.crawl.left_out.get(Skip.BUDGET, 0) if job.crawl else 0
+    if skipped:
+        print_error(
+            f"the crawl is incomplete: its budget or your allowance ran out with {number_of(skipped, 'link')} "
+            "still to follow",
+            "to get every page, crawl again with a higher --budget or a lower --reward",
+        )
+    return bool(skipped)
 
 
 def accept_run(client: Client, job: str) -> None:

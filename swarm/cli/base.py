@@ -195,7 +195,7 @@ def latest_job(client: Client, job: str | None) -> str:
         return newest.id
     view = next((view for view in jobs if not view.is_scheduled), newest)
     origin = "the latest scheduled run" if view.is_scheduled else "the latest job started by hand"
-    click.echo(f"using {origin}; for a schedule's last run, pass the schedule's name", err=True)
+    click.echo(f"using job {view.id}, {origin}; for a schedule's last run, pass its name", err=True)
     return view.id
 
 

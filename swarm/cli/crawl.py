@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from swarm.cli.bad_runs import report_kept_output
+from swarm.cli.bad_runs import report_budget_stop, report_kept_output
 from swarm.cli.base import (
     EXIT_FIELD_DROPPED,
     EXIT_INTERRUPTED,
@@ -129,7 +129,7 @@ def crawl(
     If you are not logged in to a swarm, the crawl runs locally. Press Ctrl-C to pause it, and rerun the command to
     resume. If you are logged in, the operator controls the settings under "Local crawls".
     """
-    from swarm.cli.crawl_summary import CrawlStats, check_strict, print_summary, report_budget_stop
+    from swarm.cli.crawl_summary import CrawlStats, check_strict, print_summary
     from swarm.cli.output import number_of
     from swarm.cli.submission_recorder import active_recorder
     from swarm.cli.watch import progress_shown, show_progress

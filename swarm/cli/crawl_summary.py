@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 import click
 
 from swarm.api.results import MAX_CONTENT_BYTES
-from swarm.cli.base import print_error
 from swarm.cli.options.extraction import report_invalid_rows, valid_rows
 from swarm.cli.options.output import without_ids
 from swarm.cli.output import failure_text, number_of
@@ -140,18 +139,6 @@ def check_strict(job: JobView, stats: CrawlStats) -> bool:
             err=True,
         )
     return not (failed or guessed)
-
-
-def report_budget_stop(job: JobView) -> bool:
-    """Print an error and return True if a crawl skipped links because it could not pay for them."""
-    skipped = job.crawl.left_out.get(Skip.BUDGET, 0) if job.crawl else 0
-    if skipped:
-        print_error(
-            f"the crawl is incomplete: its budget or your allowance ran out with {number_of(skipped, 'link')} "
-            "still to follow",
-            "to get every page, crawl again with a higher --budget or a lower --reward",
-        )
-    return bool(skipped)
 
 
 def _load_link_graph(client: Client, stats: CrawlStats) -> dict[str, CrawledPage]:
