@@ -76,8 +76,6 @@ CLEAR_STATUS: Final = Sql("""
     UPDATE workers SET payout = NULL, peer_id = NULL, boot = NULL, hello = NULL, stats = NULL, seen_at = NULL
     WHERE n = :n
 """)
-#: A removed worker has no payout address, so its results that await confirmation can no longer be paid.
-CLEAR_RESULTS: Final = Sql("UPDATE first_results SET result = NULL WHERE worker = :n")
 SAVE_ACCEPTANCE: Final = Sql("""
     UPDATE receipts SET acceptance = :acceptance
     WHERE task = :task AND generation = :generation AND signature = :signature AND acceptance IS NULL
@@ -196,6 +194,5 @@ def _remove_workers(tx: Transaction, workers: Sequence[WorkerRow], *, who: str, 
         release_task(tx, row, Actor.OPERATOR, who=who, detail=detail)
     for worker in workers:
         tx.db.run(CLEAR_STATUS, n=worker.n)
-        tx.db.run(CLEAR_RESULTS, n=worker.n)
         tx.fleet.remove(worker.ref)
     return len(held)

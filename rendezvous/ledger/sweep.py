@@ -62,6 +62,7 @@ PURGE_RECORDS: Final = Sql("""
 PURGE_FLAGS: Final = Sql("DELETE FROM egress WHERE until < :before")
 PURGE_FIRST_RESULTS: Final = Sql("DELETE FROM first_results WHERE at < :before")
 PURGE_FAILED_SPOT_CHECKS: Final = Sql("DELETE FROM refutations WHERE at < :before")
+PURGE_COMPARISONS: Final = Sql("DELETE FROM comparisons WHERE at < :before")
 PURGE_SESSIONS: Final = Sql("DELETE FROM contexts WHERE kind = 'session' AND used_at < :before")
 
 #: Decays old samples, so that lease durations adapt when a site slows down.
@@ -113,6 +114,7 @@ def sweep(tx: Transaction, *, reaps: bool = True) -> float:
         (PURGE_SESSIONS, SESSION_IDLE_S),
         (PURGE_FIRST_RESULTS, WINDOW_S),
         (PURGE_FAILED_SPOT_CHECKS, WINDOW_S),
+        (PURGE_COMPARISONS, WINDOW_S),
     ):
         tx.db.write(statement, [{"before": tx.now - retention_s, "now": tx.now}])
     tx.db.write(HALVE_DURATIONS, [{"max_samples": MAX_SAMPLES}])

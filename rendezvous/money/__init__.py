@@ -6,6 +6,9 @@ Four invariants ensure that a failed task is never paid and that nothing is paid
 funding generation has one settlement intent (``hooks``) or one voucher (``channels``), never both. The contract also
 settles each task only once.
 
+A task starts a new generation for each verification fetch, so every paid fetch has its own funding and its own charge
+against the budget. The earlier generations wait in ``held_payments``, and are settled together with the last.
+
 *One payload per nonce.* An intent belongs to one transaction at a time. The nonce is allocated atomically with storing
 the signed bytes (``journal``), and only stored bytes are sent. A fee bump reuses the nonce, so at most one attempt is
 mined.

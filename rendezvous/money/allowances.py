@@ -20,6 +20,7 @@ from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.admin_ops import AllowanceView, SetAllowance
 from swarm.eth.amounts import show_wei
 from swarm.model import JobId, Refusal, RefusalCode, TaskId, Wei
+from swarm.protocol.refetches import estimate_refetches
 
 if TYPE_CHECKING:
     from rendezvous.ledger.models.ops import Submit
@@ -31,7 +32,10 @@ PUT_ALLOWANCE: Final = Sql("""
     INSERT INTO allowances (owner, granted_wei, spent_wei) VALUES (:owner, :granted_wei, :spent_wei)
     ON CONFLICT (owner) DO UPDATE SET granted_wei = excluded.granted_wei, spent_wei = excluded.spent_wei
 """)
-JOB: Final = Sql("SELECT n FROM jobs WHERE id = :id")
+JOB: Final = Sql("SELECT n, acceptance FROM jobs WHERE id = :id")
+LIVE_TASKS: Final = Sql("""
+    SELECT coalesce(sum(tasks), 0) FROM job_counts WHERE job = :job AND status IN ('waiting', 'pending', 'active')
+""")
 BUDGET: Final = Sql("SELECT owner, budget_wei, spent_wei FROM budgets WHERE job = :job")
 INSERT_BUDGET: Final = Sql("""
     INSERT INTO budgets (job, owner, budget_wei, spent_wei)
@@ -79,33 +83,52 @@ def set_allowance(tx: Transaction, op: SetAllowance) -> AllowanceView | Refusal:
 def check(tx: Transaction, job: JobId, total_wei: Wei, opened_by: Submit | None) -> Refusal | None:
     """Reject rewards totalling ``total_wei`` if they exceed the job's budget or the requester's allowance.
 
-    ``opened_by`` is the submission that supplies the limits if the job has no budget row yet.
+    ``opened_by`` is the submission that supplies the limits if the job has no budget row yet. In a job with spot
+    checks, a submission must also leave enough for the expected verification fetches.
     """
-    payer = next((_payer_of(tx, n) for (n,) in tx.db.rows(JOB, id=job)), None)
+    number, acceptance = next(iter(tx.db.rows(JOB, id=job)), (None, opened_by and opened_by.acceptance))
+    payer = None if number is None else _payer_of(tx, number)
     if payer is None and opened_by is not None:
         payer = Payer(owner=opened_by.owner if opened_by.charged else None, budget_wei=opened_by.budget_wei)
     if payer is None:
         return None
-    if payer.budget_wei is not None and payer.spent_wei + total_wei > payer.budget_wei:
+    reserve_wei = 0
+    if acceptance == "spot-check" and opened_by is not None and total_wei:
+        reward_wei = max(task.reward_wei for task in opened_by.tasks)
+        live = 0 if number is None else count_live_tasks(tx, number)
+        reserve_wei = reward_wei * estimate_refetches(live + total_wei // reward_wei)
+    asked_wei = total_wei + reserve_wei
+    if payer.budget_wei is not None and payer.spent_wei + asked_wei > payer.budget_wei:
         left_wei = max(0, payer.budget_wei - payer.spent_wei)
         return Refusal(
             RefusalCode.BUDGET_EXCEEDED,
-            f"the rewards total {show_wei(total_wei)}, but the job's budget has {show_wei(left_wei)} left: "
+            f"{_describe_cost(total_wei, reserve_wei)}, but the job's budget has {show_wei(left_wei)} left: "
             "submit fewer tasks, lower the reward, or create another job",
-            details={"job": job, "left_wei": str(left_wei), "asked_wei": str(total_wei)},
+            details={"job": job, "left_wei": str(left_wei), "asked_wei": str(asked_wei)},
         )
     if payer.owner is None:
         return None
     view = _allowance(tx, payer.owner)
-    if view.spent_wei + total_wei > view.granted_wei:
+    if view.spent_wei + asked_wei > view.granted_wei:
         left_wei = max(0, view.granted_wei - view.spent_wei)
         return Refusal(
             RefusalCode.ALLOWANCE_EXCEEDED,
-            f"the rewards total {show_wei(total_wei)}, but {payer.owner}'s allowance has {show_wei(left_wei)} "
+            f"{_describe_cost(total_wei, reserve_wei)}, but {payer.owner}'s allowance has {show_wei(left_wei)} "
             "left: submit fewer tasks, lower the reward, or ask the operator for more",
-            details={"left_wei": str(left_wei), "asked_wei": str(total_wei)},
+            details={"left_wei": str(left_wei), "asked_wei": str(asked_wei)},
         )
     return None
+
+
+def _describe_cost(total_wei: Wei, reserve_wei: Wei) -> str:
+    reserve = f" and spot checks may need another {show_wei(reserve_wei)}" if reserve_wei else ""
+    return f"the rewards total {show_wei(total_wei)}{reserve}"
+
+
+def count_live_tasks(tx: Transaction, job: int) -> int:
+    """Return the number of a job's unfinished tasks."""
+    ((live,),) = tx.db.rows(LIVE_TASKS, job=job)
+    return int(live) + tx.unfinished_delta(job)
 
 
 def open_budget(tx: Transaction, op: Submit) -> None:

@@ -17,7 +17,7 @@ import attrs
 
 from rendezvous.ledger.db.errors import StatementFailed
 from rendezvous.ledger.db.writer import Sql
-from rendezvous.money.allowances import return_charge
+from rendezvous.money.allowances import count_live_tasks, return_charge
 from rendezvous.money.journal import add_intent
 from rendezvous.money.mark_paid import mark_vouchers_on_chain, mark_vouchers_paid
 from rendezvous.money.ops import AddIntent, AdoptVoucher, ChannelSeen, IntentKind, IntentState
@@ -65,11 +65,13 @@ LAST_WITHIN: Final = Sql("""
     SELECT max(n) FROM vouchers WHERE payer = :payer AND payee = :payee AND cumulative_wei <= :amount
 """)
 PAYEE: Final = Sql("SELECT coalesce(payout, address) FROM workers WHERE n = :worker")
+#: An adopted voucher may include the results that were awaiting confirmation at the time of the backup.
+DELETE_HELD_VOUCHERS: Final = Sql("""
+    DELETE FROM held_payments WHERE payee = :payee AND NOT EXISTS (
+        SELECT 1 FROM intents WHERE slot = 'create' AND key = held_payments.task || ':' || held_payments.generation)
+""")
 INTENT_BY_KEY: Final = Sql("SELECT n, state FROM intents WHERE slot = :slot AND key = :key")
 RAISE_AMOUNT: Final = Sql("UPDATE intents SET amount_wei = :amount WHERE n = :n AND state = 'queued'")
-LIVE_TASKS: Final = Sql("""
-    SELECT coalesce(sum(tasks), 0) FROM job_counts WHERE job = :job AND status IN ('waiting', 'pending', 'active')
-""")
 #: The job and reward of a voucher's task. There is no row if the task is archived or unknown.
 TASK_OF_VOUCHER: Final = Sql("""
     SELECT tasks.job, vouchers.reward_wei FROM vouchers JOIN tasks ON tasks.id = vouchers.task
@@ -144,10 +146,14 @@ class Channels:
         Raises:
             StatementFailed: The task already has a voucher, or uses per-task escrow.
         """
-        tx, generation, reward_wei = self._tx, row.funding_generation, int(row.reward_wei)
         # If this is a late result for a cancelled task, reinstate the charge that was returned.
-        return_charge(tx, row.id, generation, at=None)
-        ((payee,),) = tx.db.rows(PAYEE, worker=worker)
+        return_charge(self._tx, row.id, row.funding_generation, at=None)
+        ((payee,),) = self._tx.db.rows(PAYEE, worker=worker)
+        self.pay(row, row.funding_generation, worker=worker, payee=payee, result=result)
+
+    def pay(self, row: TaskRow, generation: int, *, worker: int, payee: Address, result: Cid) -> None:
+        """Write the voucher for one funding generation of a task. See ``accept``."""
+        tx, reward_wei = self._tx, int(row.reward_wei)
         channel = self._channel(payee)
         tasks_root = next_tasks_root(
             channel.tasks_root,
@@ -188,6 +194,7 @@ class Channels:
             return False
         name = f"adopted:{voucher.payee}:{voucher.cumulative_wei}"
         self._add_voucher(channel, reward_wei, voucher.tasks_root, task=name, generation=ADOPTED, result="")
+        self._tx.db.run(DELETE_HELD_VOUCHERS, payee=voucher.payee)
         self._cover_debt(channel)
         self._save(channel)
         return True
@@ -227,8 +234,7 @@ class Channels:
 
     def _target_wei(self, channel: ChannelRow, job: int, reward_wei: Wei, *, budget: int, held_wei: Wei) -> Wei | None:
         """Return the total a channel should cover while its worker runs this job, or None if it has enough."""
-        ((live,),) = self._tx.db.rows(LIVE_TASKS, job=job)
-        live = int(live) + self._tx.unfinished_delta(job)
+        live = count_live_tasks(self._tx, job)
         return collateral_target_wei(
             owed_wei=channel.owed_wei, held_wei=held_wei, budget=budget, reward_wei=reward_wei, live=live
         )

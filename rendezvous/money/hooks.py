@@ -25,14 +25,13 @@ from rendezvous.money.ops import (
     AddIntent,
     AdoptVoucher,
     ClaimSender,
-    IntentKind,
     ResumeSender,
     RetryParked,
     SeeChannels,
     WriteJournal,
 )
 from rendezvous.money.reader import MoneyReader
-from swarm.model import TERMINAL, Address, JobId, Refusal, Status, TaskId, Wei
+from swarm.model import TERMINAL, Address, Cid, JobId, Refusal, Status, TaskId, Wei
 
 __all__ = ["OPERATIONS", "Hooks", "MoneyReader", "task_key"]
 
@@ -78,6 +77,20 @@ FUND: Final = Sql("""
     INSERT INTO intents (n, slot, key, kind, sender, task, generation, amount_wei, state, tries, delays, created_at)
     VALUES (:n, 'create', :key, 'create', :sender, :task, :generation, :amount_wei, 'queued', 0, 0, :now)
 """)
+HOLD: Final = Sql("""
+    INSERT INTO held_payments (task, fence, generation, worker, payee, result)
+    SELECT :task, :fence, :generation, n, coalesce(payout, address), :result FROM workers WHERE n = :worker
+""")
+FORFEIT: Final = Sql("UPDATE held_payments SET result = NULL WHERE task = :task AND fence = :fence")
+HELD: Final = Sql("SELECT generation, worker, payee, result FROM held_payments WHERE task = :task ORDER BY fence")
+DELETE_HELD: Final = Sql("DELETE FROM held_payments WHERE task = :task")
+#: A parked funding can be retried once it has a payment.
+PAY_HELD: Final = Sql("""
+    INSERT INTO intents (n, slot, key, kind, sender, task, generation, amount_wei, payee, output, state, tries, delays,
+                         created_at)
+    SELECT :n, 'settle', key, 'complete', sender, task, generation, amount_wei, :payee, :output, 'queued', 0, 0, :now
+    FROM intents WHERE slot = 'create' AND key = :key
+""")
 #: The most recently active sender.
 LAST_PAYER: Final = Sql("SELECT address FROM senders ORDER BY held_until DESC LIMIT 1")
 
@@ -94,6 +107,7 @@ class Hooks:
         self._tx: Final = tx
         #: Accepted submissions, which define their jobs' spending limits.
         self._checked: list[Submit] = []
+        self._kept_charges: set[TaskId] = set()
 
     def check(self, job: JobId, total_wei: Wei, opened_by: Submit | None = None) -> Refusal | None:
         """Reject rewards that exceed the job's budget or its owner's allowance."""
@@ -112,16 +126,32 @@ class Hooks:
         for op in self._checked:
             open_budget(self._tx, op)
         self._checked.clear()
-        to_fund = [transition.row for transition in transitions if transition.to not in TERMINAL]
-        charge(self._tx, to_fund)
-        self._fund([row for row in to_fund if not row.on_channels])
+        self._charge_and_fund([transition.row for transition in transitions if transition.to not in TERMINAL])
         for transition in transitions:
             if transition.to in TERMINAL:
-                is_paid = transition.to is Status.COMPLETED and not transition.row.is_unpaid
-                if transition.row.on_channels:
-                    self._settle_on_channel(transition.row, is_paid=is_paid)
-                else:
-                    self._settle(transition, is_paid=is_paid)
+                row = transition.row
+                if row.funding_generation > 1:
+                    self._settle_held(row, transition.to)
+                if transition.to is Status.COMPLETED and not row.is_unpaid:
+                    self._pay(row)
+                elif row.id not in self._kept_charges:
+                    self._refund(row, row.funding_generation, not_before=transition.lease_until)
+
+    def hold(self, row: TaskRow, result: Cid) -> bool:
+        """Set the task's funding aside for this result, and start the next generation if the limits allow it."""
+        if self.check(row.job_id, int(row.reward_wei)) is not None:
+            return False
+        generation = row.funding_generation
+        self._tx.db.run(HOLD, task=row.id, fence=row.fence, generation=generation, worker=row.worker, result=result)
+        row.funding_generation += 1
+        self._charge_and_fund([row])
+        return True
+
+    def forfeit(self, row: TaskRow, fence: int) -> None:
+        self._tx.db.run(FORFEIT, task=row.id, fence=fence)
+
+    def keep_charge(self, row: TaskRow) -> None:
+        self._kept_charges.add(row.id)
 
     def may_still_complete(self, row: TaskRow) -> bool:
         """Return True if a cancelled task can still be paid, which is the case until its refund is signed."""
@@ -136,8 +166,10 @@ class Hooks:
             return self._tx.settings.payer
         return next((address for (address,) in self._tx.db.rows(LAST_PAYER)), None)
 
-    def _fund(self, rows: Sequence[TaskRow]) -> None:
+    def _charge_and_fund(self, rows: Sequence[TaskRow]) -> None:
         tx = self._tx
+        charge(tx, rows)
+        rows = [row for row in rows if not row.on_channels]
         clear_marks(tx, [row.id for row in rows if row.funding_generation > 1])
         if self._payer is None:
             return
@@ -155,24 +187,36 @@ class Hooks:
         ]
         tx.db.write(FUND, intents)
 
-    def _settle_on_channel(self, row: TaskRow, *, is_paid: bool) -> None:
-        """Write a voucher for accepted work. Otherwise return the charge, since nothing was locked for the task."""
-        if not is_paid:
-            return_charge(self._tx, row.id, row.funding_generation, at=self._tx.now)
+    def _pay(self, row: TaskRow) -> None:
+        """Pay a completed task's assignee, with a voucher or an intent."""
+        tx, key = self._tx, task_key(row.id, row.funding_generation)
+        if not row.on_channels:
+            if not tx.db.run(PAY_INSTEAD, key=key):
+                tx.db.run(SETTLE, n=tx.next("intent"), kind="complete", not_before=None, now=tx.now, key=key)
         elif self._payer is not None and row.worker is not None and row.result is not None:
-            Channels(self._tx, self._payer).accept(row, worker=row.worker, result=row.result)
+            Channels(tx, self._payer).accept(row, worker=row.worker, result=row.result)
 
-    def _settle(self, transition: PaidTransition, *, is_paid: bool) -> None:
-        """Queue either a payment or a refund, once per funding."""
-        tx, row = self._tx, transition.row
-        key = task_key(row.id, row.funding_generation)
-        if is_paid and tx.db.run(PAY_INSTEAD, key=key):
-            return
-        voided = not is_paid and tx.db.run(VOID_FUNDING, key=key, now=tx.now)
-        if not voided:
-            kind = IntentKind.COMPLETE if is_paid else IntentKind.FAIL
-            values = {"n": tx.next("intent"), "kind": kind.value, "not_before": transition.lease_until}
-            if tx.db.run(SETTLE, **values, now=tx.now, key=key):
-                return
-        if not is_paid:  # the funding was cancelled, parked or never requested
-            return_charge(tx, row.id, row.funding_generation, at=tx.now)
+    def _refund(self, row: TaskRow, generation: int, *, not_before: float | None = None) -> None:
+        """Queue the refund of a funding, or return its charge now if it never reached the chain."""
+        tx, key = self._tx, task_key(row.id, generation)
+        is_queued = (
+            not row.on_channels
+            and not tx.db.run(VOID_FUNDING, key=key, now=tx.now)
+            and tx.db.run(SETTLE, n=tx.next("intent"), kind="fail", not_before=not_before, now=tx.now, key=key)
+        )
+        if not is_queued:
+            return_charge(tx, row.id, generation, at=tx.now)
+
+    def _settle_held(self, row: TaskRow, status: Status) -> None:
+        """Pay for the earlier fetches of a finished task, unless it failed. A result that was resent is paid once."""
+        tx, seen = self._tx, {row.result}
+        for generation, worker, payee, result in tx.db.rows(HELD, task=row.id):
+            if status is Status.FAILED or result is None or result in seen:
+                self._refund(row, generation)
+            elif not row.on_channels:
+                key = task_key(row.id, generation)
+                tx.db.run(PAY_HELD, n=tx.next("intent"), payee=payee, output=result, now=tx.now, key=key)
+            elif self._payer is not None:
+                Channels(tx, self._payer).pay(row, generation, worker=worker, payee=payee, result=result)
+            seen.add(result)
+        tx.db.run(DELETE_HELD, task=row.id)

@@ -283,10 +283,7 @@ class MoneyReader:
 
     def is_owed(self, payer: Address, payee: Address) -> bool:
         """Return True if a payee has earnings, or has a result awaiting confirmation by a second worker."""
-        sql = """
-            SELECT n FROM workers JOIN first_results ON first_results.worker = workers.n
-            WHERE coalesce(payout, address) = :payee AND result IS NOT NULL LIMIT 1
-        """
+        sql = "SELECT task FROM held_payments WHERE payee = :payee LIMIT 1"
         return self.channel(payer, payee) is not None or bool(self._database.rows(sql, payee=payee))
 
     def vouchers_since(self, payer: Address, payee: Address, *, since_wei: Wei) -> VoucherPage | None:

@@ -5,8 +5,7 @@ are not on the page were fabricated or come from a broken machine. Either way, t
 
 The page itself could be fabricated too, so a second worker refetches some pages. If the two disagree, a third breaks
 the tie. Being outvoted does not prove dishonesty, because sites change and serve different pages to different visitors.
-It does extend the period in which all of the worker's pages are refetched, so a worker that is outvoted repeatedly is
-rarely paid for those pages.
+It does extend the period in which all of the worker's pages are refetched, which gathers evidence for ``outvotes``.
 
 A worker's *streak* is the number of consecutive checks that it has passed. Penalties can make it negative.
 """
@@ -23,6 +22,9 @@ import attrs
 PROVEN_AFTER: Final = 10
 #: Row checks take only milliseconds, so they run at ten times that rate. This floor ensures that no worker is exempt.
 MIN_CHECK_RATE: Final = 0.02
+#: Every page is refetched until the streak reaches this length. A worker that invents one page in five gets that far
+#: in 1% of cases.
+REFETCH_UNTIL: Final = 20
 #: The minimum fraction of pages that are refetched.
 MIN_REFETCH_RATE: Final = 0.01
 #: The maximum number of workers that fetch a page before a result is accepted.
@@ -45,7 +47,7 @@ def check_rate(streak: int) -> float:
 
 def refetch_rate(streak: int) -> float:
     """Return the fraction of a worker's pages that a second worker refetches, given its streak."""
-    return 1.0 if streak < PROVEN_AFTER else max(1 / streak, MIN_REFETCH_RATE)
+    return 1.0 if streak < REFETCH_UNTIL else max(1 / streak, MIN_REFETCH_RATE)
 
 
 def streak_after_outvoted(streak: int) -> int:
@@ -63,7 +65,7 @@ def streak_after_failed_check(streak: int, *, may_be_misread: bool) -> int:
 
 
 def is_suspect(streak: int) -> bool:
-    """Return whether a worker still has a penalty for being outvoted. If so, it is not paid for refetched pages."""
+    """Return whether a worker still has a penalty for being outvoted."""
     return streak < 0
 
 

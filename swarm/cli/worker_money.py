@@ -90,18 +90,21 @@ def _confirmation_options(command: Callable[..., Any]) -> Callable[..., Any]:
 @_setting_options("data", "rpc")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def wallet(as_json: bool, **options: Any) -> None:
-    """Show this worker's balance, payment channels, and earned and redeemed amounts.
+    """Show this worker's balance, payment channels, earnings and unpaid fetches.
 
     The worker can keep running. On-chain amounts are from the latest block.
     """
     from swarm.eth.chain_reader import open_chain_reader
     from swarm.protocol.identity import read_address
+    from swarm.worker.payments.voucher_store import VOUCHERS_FILE, read_unpaid
 
     settings = _load_settings(options)
     directory = settings.data.expanduser()
     address = read_address(directory)
     accounts = _read_accounts(directory)
+    unpaid = read_unpaid(directory / VOUCHERS_FILE)
     report: dict[str, Any] = {"address": address, "channels": []}
+    report |= {"unpaid_fetches": len(unpaid), "unpaid_wei": sum(unpaid)}
     for payee in dict.fromkeys(account.payee for account, _ in accounts if account.payee != address):
         report["payout"] = payee
     url, node_source = _choose_node(settings, accounts)
@@ -167,6 +170,11 @@ def _print_wallet(report: Mapping[str, Any], *, as_json: bool) -> None:
             lines.append(("  credited", f"{show_wei(channel['credit_wei'])}, held by the contract for you"))
         if channel.get("exit_at"):
             lines.append(("  exit", f"the payer can withdraw the locked funds at {channel['exit_at']}; redeem now"))
+    if count := report["unpaid_fetches"]:
+        fetches = f"{count} {'fetch' if count == 1 else 'fetches'} worth {show_wei(report['unpaid_wei'])}"
+        lines.append(("unpaid", f"{fetches}: awaiting confirmation or collateral, or not accepted"))
+    elif report["channels"]:
+        lines.append(("unpaid", "no fetches are waiting for a voucher"))
     width = max(len(name) for name, _ in lines)
     for name, value in lines:
         click.echo(f"{name:<{width}}  {value}")

@@ -1,49 +1,61 @@
-"""A simulation of spot checks against workers that fabricate results, using the real ledger and policy.
+"""A simulation of spot checks in a paid job, with the real checker, scheduler, ledger and payment hooks.
 
-A liar fabricates either the rows alone or the stored page as well. Honest workers must not be banned, even if pages
-change between requests or their parser differs from the root's.
+Only fetching, storing and parsing pages are simulated. A liar fabricates either the rows alone or the stored page as
+well. Honest workers must be paid and must not be banned, even if pages change or their parser differs from the root's.
 """
 
 from __future__ import annotations
 
+import asyncio
 import random
 import tempfile
-from collections.abc import Sequence
+from collections import Counter
+from collections.abc import Callable, Container, Mapping
 from pathlib import Path
 from typing import Any
 
 import attrs
-import msgspec
 
-from rendezvous.api.dispatch.spot_checks import cross_check, describe_difference, find_unexpected_values
+from rendezvous.api.dispatch.spot_checks import Difference, SpotChecks, describe_difference, find_unexpected_values
+from rendezvous.api.metrics import Metrics
 from rendezvous.ledger.models.base import WorkerRef
-from rendezvous.ledger.models.ops import DoneItem, TakeTurn
+from rendezvous.ledger.models.ops import DoneItem
+from rendezvous.ledger.readers.workers import CheckedTask
 from rendezvous.ledger.settings import LedgerSettings
-from rendezvous.policy.spot_checks import check_rate, refetch_rate
+from swarm.content.cid import raw_cid
 from swarm.extract.mentions import mentions
-from tests.rendezvous.ledger_harness import CID, NOOP, World, new_task
+from swarm.model import Settle
+from tests.rendezvous.ledger_harness import World, new_task
 
-SETTINGS = LedgerSettings(host_rate_per_s=0)
-COMPLETED = "SELECT id, address FROM tasks JOIN workers ON workers.n = tasks.worker WHERE status = 'completed'"
+PAYER = "0x" + "9" * 40
+REWARD = 10**9
 FIELDS = ["title", "price", "stock"]
+#: Pages are submitted in batches of this size, whenever the queue is empty.
+BATCH = 10
+PAYMENTS = """
+    SELECT payee, result, reward_wei FROM vouchers
+    UNION ALL SELECT payee, output, amount_wei FROM intents WHERE kind = 'complete'
+"""
+
+Row = dict[str, Any]
 
 
 @attrs.define
 class WorkerStats:
-    """The outcome for one worker.
+    """The outcome for one worker. Fetches are identified by the CIDs of their results.
 
     Args:
-        tasks: the number of results that it reported.
-        lies: the tasks whose results it fabricated.
-        paid: the number of accepted results.
-        paid_lies: the number of accepted results that were fabricated.
-        banned_after: the number of tasks after which it got no more work, or None if it still does.
+        fetches: its results, in order.
+        lies: the fabricated results.
+        paid: the paid results.
+        accepted_lies: the number of fabricated results that reached the requester.
+        banned_after: the number of fetches after which it was banned, if it was.
     """
 
-    tasks: int = 0
+    fetches: list[str] = attrs.field(factory=list)
     lies: set[str] = attrs.field(factory=set)
-    paid: int = 0
-    paid_lies: int = 0
+    paid: set[str] = attrs.field(factory=set)
+    accepted_lies: int = 0
     banned_after: int | None = None
 
 
@@ -55,86 +67,153 @@ class Swarm:
         lies: the fraction of results that a liar fabricates.
         pages: liars also fabricate the stored pages.
         liars: the number of liars.
-        honest: the number of honest workers.
-        changes: the fraction of pages that change between requests.
+        honest: the number of honest workers that are not trusted.
+        trusted: the number of trusted workers.
+        changes: the fraction of requests that get a page that no other request gets.
+        volatile: the fraction of pages that are different on every request.
+        updates: the fraction of pages that change once, after their first fetch.
         misread: the fraction of pages that the first honest worker parses differently from the root.
-        tasks: the maximum number of results per worker.
+        tasks: the number of fetches per worker. Pages that are being compared by then are finished too.
+        slots: the number of tasks that a worker claims at once.
+        settle: the settlement mode.
     """
 
     lies: float = 0.2
     pages: bool = False
     liars: int = 1
     honest: int = 3
+    trusted: int = 0
     changes: float = 0.0
+    volatile: float = 0.0
+    updates: float = 0.0
     misread: float = 0.0
-    tasks: int = 50
+    tasks: int = 100
+    slots: int = 1
+    settle: str = "channel"
 
-    def run(self, seed: int) -> list[WorkerStats]:
-        """Return the outcome for each worker, liars first."""
-        rng = random.Random(seed)
-        refs = [WorkerRef(f"0x{number:040x}", "instance") for number in range(self.liars + self.honest)]
-        records = [WorkerStats() for _ in refs]
+    def run(self, seed: int) -> Outcome:
         with tempfile.TemporaryDirectory() as directory:
-            world = World(Path(directory) / "ledger.sqlite", SETTINGS)
+            run = _Run(self, Path(directory) / "ledger.sqlite", random.Random(seed))
             try:
-                self._run(world, refs, records, rng)
-                by_address = {ref.address: record for ref, record in zip(refs, records, strict=True)}
-                for task, address in world.rows(COMPLETED):
-                    by_address[address].paid += 1
-                    by_address[address].paid_lies += task in by_address[address].lies
+                return asyncio.run(run.simulate())
             finally:
-                world.close()
-        return records
+                run.world.close()
 
-    def _run(self, world: World, refs: Sequence[WorkerRef], records: Sequence[WorkerStats], rng: random.Random) -> None:
-        others = {ref.address for ref in refs}
-        world.submit(*(new_task(max_attempts=20) for _ in range(len(refs) * self.tasks)), acceptance="spot-check")
-        for ref in refs:
-            world.apply(TakeTurn(worker=ref, boot="boot", facts=NOOP))
-        for _ in range(self.tasks):
-            for number, (ref, record) in enumerate(zip(refs, records, strict=True)):
-                if record.banned_after is None:
-                    lies = self.lies if number < self.liars else 0.0
-                    misread = self.misread if number == self.liars else 0.0
-                    self._run_task(world, ref, record, rng, lies=lies, misread=misread, others=others)
 
-    def _run_task(
-        self,
-        world: World,
-        ref: WorkerRef,
-        record: WorkerStats,
-        rng: random.Random,
-        *,
-        lies: float,
-        misread: float,
-        others: set[str],
-    ) -> None:
-        world.now += 1.0
-        poll: dict[str, Any] = {"worker": ref, "boot": "boot", "facts": NOOP}
-        granted = world.apply(TakeTurn(**poll, want=1)).granted
-        if not granted:
-            record.banned_after = record.tasks
-            return
-        (grant,) = granted
-        changed = rng.random() if rng.random() < self.changes else 0
-        page = [{field: f"{field} of {grant.task.id} {changed}" for field in FIELDS}]
-        is_lie = rng.random() < lies
-        rows = [{field: rng.random() for field in FIELDS}] if is_lie else page
-        if rng.random() < misread:
-            rows = [{**page[0], "price": page[0]["stock"]}]
-        item = DoneItem(task=grant.task.id, fence=grant.fence, cid=CID, size_bytes=1)
-        streak, checks = world.reader.spot_check_tasks(ref, [item.task])
-        task, chance = checks[item.task], rng.random()
-        if task.previous or chance < check_rate(streak):
-            difference = describe_difference(rows, rows if self.pages else page)
-            if difference:
-                may_be_misread = mentions(" ".join(page[0].values()), find_unexpected_values(rows, page))
-                item = msgspec.structs.replace(item, refuted=difference, may_be_misread=may_be_misread)
-            else:
-                item = msgspec.structs.replace(item, is_right=True)
-                is_first = not task.previous and chance < refetch_rate(streak)
-                item = cross_check(item, task, rows, worker=ref.address, others=others, is_first=is_first)
-        world.apply(TakeTurn(**poll, done=(item,)))
-        record.tasks += 1
-        if is_lie:
-            record.lies.add(item.task)
+@attrs.frozen
+class Outcome:
+    """The workers' statistics and the number of completed pages. ``honest`` includes the trusted workers."""
+
+    liars: list[WorkerStats]
+    honest: list[WorkerStats]
+    pages: int
+
+
+class _Checks(SpotChecks):
+    """The root's checker, reading simulated results. It is its own ledger and fleet, too."""
+
+    has_spot_checks = True
+
+    def __init__(self, world: World, workers: Mapping[WorkerRef, WorkerStats], rng: random.Random) -> None:
+        super().__init__(self, None, Metrics(), self, chance=rng.random, clock=lambda: 0.0)  # type: ignore[arg-type]
+        self._world, self._workers = world, workers
+        #: The reported row and the stored page of each result.
+        self.results: dict[str, tuple[Row, Row]] = {}
+
+    async def read(self, query: Callable[[Any], Any], *, brief: bool) -> Any:
+        return query(self._world.reader)
+
+    def now(self) -> float:
+        return self._world.now
+
+    def live(self) -> list[Any]:
+        return []  # no worker has a task filter
+
+    def addresses_for(self, *_: Any, exclude: Container[WorkerRef], **__: Any) -> set[str]:
+        return {ref.address for ref in self._workers if ref not in exclude}
+
+    async def _compare_result(self, item: DoneItem, task: CheckedTask, rows: list[Mapping[str, Any]]) -> Difference:
+        row, page = self.results[item.cid]
+        rows.append(page)
+        is_on_page = mentions(" ".join(page.values()), find_unexpected_values([row], [page]))
+        return Difference(describe_difference([row], [page]), may_be_misread=is_on_page)
+
+
+class _Run:
+    def __init__(self, swarm: Swarm, path: Path, rng: random.Random) -> None:
+        refs = [WorkerRef(f"0x{number:040x}", "one") for number in range(swarm.liars + swarm.honest + swarm.trusted)]
+        trusted = frozenset(ref.address for ref in refs[swarm.liars + swarm.honest :])
+        self.world = World(path, LedgerSettings(host_rate_per_s=0, payer=PAYER, trusted_workers=trusted))
+        self._swarm, self._rng, self._refs = swarm, rng, refs
+        self._workers = {ref: WorkerStats() for ref in refs}
+        self._checks = _Checks(self.world, self._workers, rng)
+        self._job = {"job": "01900000-0000-7000-8000-000000000000", "budget_wei": 10**30}
+        #: Each page's position in ``[0, 1)``, which decides how it changes, and its number of fetches.
+        self._kinds: dict[str, float] = {}
+        self._requests: Counter[str] = Counter()
+
+    async def simulate(self) -> Outcome:
+        for ref in self._refs:
+            self.world.poll(ref)
+        while any(stats.banned_after is None and len(stats.fetches) < self._swarm.tasks for stats in self._stats()):
+            while len(self._kinds) - len(self._requests) < len(self._refs) * self._swarm.slots:
+                tasks = [new_task(reward_wei=REWARD) for _ in range(BATCH)]
+                self.world.submit(*tasks, settle=Settle(self._swarm.settle), acceptance="spot-check", **self._job)
+                self._kinds |= {task.id: self._rng.random() for task in tasks}
+            await self._run_round()
+        self.world.cancel(*(self._kinds.keys() - self._requests.keys()))
+        while await self._run_round():
+            pass
+        return self._collect()
+
+    def _stats(self) -> list[WorkerStats]:
+        return list(self._workers.values())
+
+    async def _run_round(self) -> int:
+        """Let each worker claim and report tasks, in random order. Return the number of fetches."""
+        self.world.now += 1.0
+        fetches = 0
+        for ref in self._rng.sample(self._refs, len(self._refs)):
+            self.world.now += 0.001
+            leases = self.world.claim(ref, want=self._swarm.slots)
+            items = [self._fetch(ref, lease.task, lease.fence) for lease in leases]
+            if items:
+                self.world.poll(ref, done=tuple(await self._checks.check(items, worker=ref)))
+            fetches += len(items)
+        for quarantine in self.world.reader.quarantines(now=self.world.now):
+            stats = self._workers[quarantine.worker]
+            stats.banned_after = len(stats.fetches)
+        return fetches
+
+    def _fetch(self, ref: WorkerRef, task: str, fence: int) -> DoneItem:
+        swarm, rng, stats, number = self._swarm, self._rng, self._workers[ref], self._refs.index(ref)
+        self._requests[task] += 1
+        version: object = self._requests[task] > 1 and self._kinds[task] >= 1 - swarm.updates
+        if self._kinds[task] < swarm.volatile or rng.random() < swarm.changes:
+            version = fence
+        row = page = {field: f"{field} of {task} in version {version}" for field in FIELDS}
+        cid = raw_cid(str(fence).encode())
+        if number < swarm.liars and rng.random() < swarm.lies:
+            row = {field: f"invented {rng.random()}" for field in FIELDS}
+            page = row if swarm.pages else page
+            stats.lies.add(cid)
+        elif number == swarm.liars and rng.random() < swarm.misread:
+            row = {**page, "price": page["stock"]}
+        stats.fetches.append(cid)
+        self._checks.results[cid] = row, page
+        return DoneItem(task=task, fence=fence, cid=cid, size_bytes=1)
+
+    def _collect(self) -> Outcome:
+        """Read the payments, and check that each pays once for a fetch by its payee and was charged to the budget."""
+        by_address = {ref.address: stats for ref, stats in self._workers.items()}
+        payments = self.world.rows(PAYMENTS)
+        for payee, result, amount_wei in payments:
+            stats = by_address[payee]
+            assert (int(amount_wei), result in stats.fetches, result in stats.paid) == (REWARD, True, False)
+            stats.paid.add(result)
+        assert int(self.world.value("SELECT spent_wei FROM budgets")) == len(payments) * REWARD
+        assert not self.world.rows("SELECT task FROM held_payments")
+        results = {result for (result,) in self.world.rows("SELECT result FROM tasks WHERE status = 'completed'")}
+        for stats in self._stats():
+            stats.accepted_lies = len(stats.lies & results)
+        return Outcome(self._stats()[: self._swarm.liars], self._stats()[self._swarm.liars :], len(results))

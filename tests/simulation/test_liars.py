@@ -2,17 +2,23 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.simulation.liars import Swarm
 
 
-def test_only_worker_that_fabricates_rows_is_banned() -> None:
-    for seed in range(3):
-        liar, *honest = Swarm(changes=0.3, misread=0.2).run(seed)
-        assert liar.banned_after is not None
-        assert liar.paid_lies <= 3
-        assert {worker.banned_after for worker in honest} == {None}
+@pytest.mark.parametrize("settle", ["task", "channel"])
+def test_only_worker_that_fabricates_rows_is_banned_and_unpaid(settle: str) -> None:
+    outcome = Swarm(changes=0.3, misread=0.2, tasks=40, settle=settle).run(0)
+    (liar,) = outcome.liars
+    assert liar.banned_after is not None
+    assert not liar.lies & liar.paid
+    for worker in outcome.honest:
+        assert (worker.banned_after, worker.paid) == (None, set(worker.fetches))
 
 
-def test_fabricated_pages_are_rarely_paid() -> None:
-    liars = [Swarm(pages=True).run(seed)[0] for seed in range(3)]
-    assert sum(liar.paid_lies for liar in liars) <= 6  # of 30
+def test_trusted_worker_exposes_invented_pages() -> None:
+    outcome = Swarm(pages=True, trusted=1, volatile=0.05).run(0)
+    assert outcome.liars[0].banned_after is not None
+    for worker in outcome.honest:
+        assert (worker.banned_after, worker.paid) == (None, set(worker.fetches))

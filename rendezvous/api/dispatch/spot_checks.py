@@ -113,11 +113,16 @@ class SpotChecks:
         if not tasks or not self._ledger.has_spot_checks:
             return list(reported)
         passed, candidates = await self._ledger.read(lambda reader: reader.spot_check_tasks(worker, tasks), brief=True)
+        is_trusted = any(worker.address in task.trusted for task in candidates.values())
+        suspects = await self._ledger.read(lambda reader: reader.list_suspects(), brief=True) if is_trusted else set()
+        rate = max(check_rate(passed), refetch_rate(passed))
         results: list[DoneItem | Refusal] = []
         started_at = self._clock()
         for item in reported:
             task, chance = None if isinstance(item, Refusal) else candidates.get(item.task), self._chance()
-            if isinstance(item, Refusal) or task is None or not (task.previous or chance < check_rate(passed)):
+            if task is not None and suspects and suspects & await self._find_other_workers(task):
+                chance = 0.0  # a trusted worker's pages are the known answers that a suspect is tested against
+            if isinstance(item, Refusal) or task is None or not (task.previous or chance < rate):
                 results.append(item)
             elif self._clock() - started_at > MAX_QUEUE_WAIT_S:  # the worker's other leases are waiting for this poll
                 results.append(RETRY_LATER)
@@ -142,24 +147,34 @@ class SpotChecks:
             details = {"why": difference.description, "may_be_misread": difference.may_be_misread}
             log.warning("result_refuted", task_id=item.task, worker=worker, result=item.cid, **details)
             # Drop the links, which may be fabricated too.
-            return msgspec.structs.replace(
+            item = msgspec.structs.replace(
                 item, refuted=difference.description, may_be_misread=difference.may_be_misread, links=None
             )
+            if not difference.may_be_misread:
+                return item
+            return _hold_misread(item, task, rows, worker=worker, others=await self._find_other_workers(task))
         item = msgspec.structs.replace(item, is_right=True)
         others = await self._find_other_workers(task) if is_first or task.previous else set()
         item = cross_check(item, task, rows, worker=worker, others=others, is_first=is_first)
         for address in (address for fence, address, _ in task.previous if fence in item.alone):
             log.warning("page_differs", task_id=item.task, worker=address)
+        if item.is_unconfirmed:
+            log.warning("refetch_unfunded", task_id=item.task, worker=worker)
         return item
 
     async def _find_other_workers(self, task: CheckedTask) -> set[Address]:
         """Return the addresses of workers that could fetch the page. Tasks with a profile or session have none."""
         if task.requires.profile is not None or task.requires.session is not None:
             return set()
-        now, hosts = self._ledger.now(), (EVERYWHERE, host_of(task.urls[0]))
+        now, host = self._ledger.now(), host_of(task.urls[0])
         quarantines = await self._ledger.read(lambda reader: reader.quarantines(now=now), brief=True)
-        quarantined = {quarantine.worker for quarantine in quarantines if quarantine.host in hosts}
-        return self._fleet.addresses_for(task.kind, task.requires, exclude=quarantined)
+        excluded = {quarantine.worker for quarantine in quarantines if quarantine.host in (EVERYWHERE, host)}
+        excluded |= {
+            worker.ref
+            for worker in self._fleet.live()
+            if worker.facts.filter and not worker.facts.filter.accepts(host, task.reward_wei)
+        }
+        return self._fleet.addresses_for(task.kind, task.requires, exclude=excluded)
 
     async def _compare_result(
         self, item: DoneItem, task: CheckedTask, rows: list[Mapping[str, Any]]
@@ -225,7 +240,9 @@ class SpotChecks:
             is_link_list = spec.get("is_sitemap") or not orjson.loads(lines[len(lines) - header["links_bytes"] :]).get(
                 "names"
             )
-            return Difference(describe_difference([], [] if is_link_list else rows), may_be_misread=True)
+            rows = [] if is_link_list else rows
+            extracted += rows
+            return Difference(describe_difference([], rows), may_be_misread=True)
         extracted += rows
         stored = await self._store.read(records.cid, MAX_CONTENT_BYTES)
         if stored is None:
@@ -279,18 +296,36 @@ def cross_check(
         is_first: whether this is a first result that was selected for a second fetch.
     """
     previous_workers = {address for _, address, _ in task.previous}
+    if worker in previous_workers and not (worker in task.trusted and len(task.previous) > 1):
+        return item  # no other worker took it
+    if not _is_comparable(item, task):
+        return item
     digests = digest_fields(rows)
-    if worker in previous_workers or not item.has_news:  # no second worker took it, or there is nothing to compare
-        return item
-    if item.accepted and task.on_channels:  # already paid by voucher; a second fetch would be paid again
-        return item
     comparison = compare(digests, [previous for _, _, previous in task.previous])
-    if (comparison.is_open or (is_first and digests)) and others - previous_workers - {worker}:
+    available = (others - previous_workers - {worker}) | (others & task.trusted if comparison.is_open else set())
+    if (comparison.is_open or (is_first and digests)) and available:
+        if not task.can_refetch:
+            return msgspec.structs.replace(item, is_unconfirmed=True)
         return msgspec.structs.replace(item, waits=digests, links=None)
     agreed, alone = (
         [task.previous[index][0] for index in indexes] for indexes in (comparison.agreed, comparison.outvoted)
     )
     return msgspec.structs.replace(item, agreed=tuple(agreed), alone=tuple(alone))
+
+
+def _hold_misread(
+    item: DoneItem, task: CheckedTask, rows: Sequence[Mapping[str, Any]], *, worker: Address, others: Set[Address]
+) -> DoneItem:
+    """Mark a misread result for comparison and payment, using the rows that the root extracted from its page."""
+    previous_workers = {address for _, address, _ in task.previous}
+    if worker not in previous_workers and others - {worker} and _is_comparable(item, task):
+        return msgspec.structs.replace(item, waits=digest_fields(rows))
+    return item
+
+
+def _is_comparable(item: DoneItem, task: CheckedTask) -> bool:
+    """Return False if nothing was fetched, or if a voucher from before a restore has already paid for the result."""
+    return item.has_news and not (item.accepted and task.on_channels)
 
 
 def digest_fields(rows: Sequence[Mapping[str, Any]]) -> dict[str, str]:

@@ -182,3 +182,36 @@ charges = Table(
     Column("returned_at", Double),
     sqlite_with_rowid=False,
 )
+
+# ── verification fetches ──────────────────────────────────────────────────────────────────────────────────────────
+
+#: The funding of each result that awaits confirmation. It is settled, and its row deleted, when the task finishes.
+held_payments = Table(
+    "held_payments",
+    metadata,
+    Column("task", String, primary_key=True),
+    Column("fence", Number, primary_key=True, autoincrement=False),
+    Column("generation", Integer, nullable=False),
+    Column("worker", Number, nullable=False),
+    Column("payee", String, nullable=False),
+    #: The result's CID, or NULL if the reward is forfeited.
+    Column("result", String),
+    sqlite_with_rowid=False,
+)
+
+#: The last week's compared fetches, which decide whether an outvoted worker is paid or banned.
+comparisons = Table(
+    "comparisons",
+    metadata,
+    Column("fence", Number, primary_key=True, autoincrement=False),
+    Column("job", Number, nullable=False),
+    Column("worker", Number, nullable=False),
+    Column("is_first", Integer, nullable=False),
+    Column("is_misread", Integer, nullable=False),
+    Column("at", Double, nullable=False),
+    #: A ``policy.outvotes.Verdict``, or NULL if the comparison is open or proves nothing.
+    Column("verdict", String),
+    Column("decided_at", Double),
+    Index("comparisons_of_worker", "worker", "fence"),
+    Index("comparisons_by_age", "at"),
+)

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-import orjson
-
 from rendezvous.ledger.db.reading import MAX_PAGE_SIZE, Reader
 from rendezvous.ledger.models.ops import SignedReceipt
 from rendezvous.ledger.models.views import unpack
@@ -64,12 +62,10 @@ class ResultReader(Reader):
         return [(row.cid, row.body) for row in rows]
 
     def result_cids(self) -> Iterator[Cid]:
-        """Yield all result CIDs: those awaiting confirmation, those of tasks (oldest first), then archived ones.
+        """Yield all result CIDs: those of tasks (oldest first), then archived ones.
 
         Results move in the same order, so one that moves during the scan is not missed. Deleted jobs are skipped.
         """
-        unconfirmed = self._database.rows("SELECT result FROM first_results WHERE result IS NOT NULL")
-        yield from (orjson.loads(row.result)["cid"] for row in unconfirmed)
         after = 0
         while rows := self._database.rows(
             """

@@ -13,6 +13,7 @@ from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import LeaseRef, SeenWorker
 from rendezvous.ledger.models.rows import decode_requirements
 from rendezvous.ledger.models.views import seen_worker
+from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.policy.spot_checks import WINDOW_S
 from swarm.model import Address, Role, Settle, TaskId
 from swarm.wire import Requires, SigningKey, decode
@@ -46,6 +47,11 @@ class CheckedTask:
     previous: Sequence[tuple[int, Address, Mapping[str, str]]] = ()
     #: True if the job pays with vouchers.
     on_channels: bool = False
+    reward_wei: int = 0
+    #: False if the job's budget or its owner's allowance does not cover another fetch.
+    can_refetch: bool = True
+    #: The workers that settle disputes, if necessary by fetching a page twice.
+    trusted: frozenset[Address] = frozenset()
 
 
 @attrs.frozen
@@ -58,6 +64,8 @@ class SpotChecked:
 
 class WorkerReader(Reader):
     """The worker and API key queries of the ledger reader."""
+
+    _settings: LedgerSettings
 
     def key(self, digest: bytes) -> KeyRow | None:
         """Look up an API key by its hash."""
@@ -123,12 +131,15 @@ class WorkerReader(Reader):
         Cancelled tasks are included, because an in-flight result is still paid.
         """
         sql = """
-            SELECT tasks.id, tasks.seq, demands.key, task_bodies.body, jobs.settle
+            SELECT tasks.id, tasks.seq, demands.key, task_bodies.body, jobs.settle, tasks.reward_wei,
+                budgets.budget_wei, budgets.spent_wei, allowances.granted_wei, allowances.spent_wei AS owner_spent_wei
             FROM tasks
             JOIN jobs ON jobs.n = tasks.job
             JOIN lanes ON lanes.n = tasks.lane
             JOIN demands ON demands.n = lanes.demand
             JOIN task_bodies ON task_bodies.seq = tasks.seq
+            LEFT JOIN budgets ON budgets.job = tasks.job
+            LEFT JOIN allowances ON allowances.owner = budgets.owner
             WHERE tasks.id IN (SELECT value FROM json_each(:tasks)) AND jobs.acceptance = 'spot-check'
                 AND tasks.status IN ('active', 'cancelled')
         """
@@ -146,11 +157,18 @@ class WorkerReader(Reader):
                 requires=decode_requirements(row.key).requires,
                 previous=previous.get(row.seq, ()),
                 on_channels=row.settle == Settle.CHANNEL,
+                reward_wei=int(row.reward_wei),
+                can_refetch=_can_pay_again(row),
+                trusted=self._settings.trusted_workers,
             )
             for row in rows
             if (body := orjson.loads(row.body))
         }
         return 0 if row is None else row.found_right or 0, checked_tasks
+
+    def list_suspects(self) -> set[Address]:
+        """Return the addresses of the workers that were outvoted recently."""
+        return {row.address for row in self._database.rows("SELECT address FROM workers WHERE found_right < 0")}
 
     def _previous_results(self, seqs: Iterable[int]) -> dict[int, list[tuple[int, Address, Mapping[str, str]]]]:
         """Return each task's results that await confirmation, oldest first."""
@@ -216,6 +234,13 @@ class WorkerReader(Reader):
                 AND hosts.host = :host
         """
         return self._database.rows(sql, address=worker.address, instance=worker.instance, host=host)
+
+
+def _can_pay_again(row: Any) -> bool:
+    """Predict whether ``money.allowances.check`` will accept another reward for a task."""
+    limits = ((row.budget_wei, row.spent_wei), (row.granted_wei, row.owner_spent_wei))
+    reward_wei = int(row.reward_wei)
+    return not reward_wei or all(limit is None or int(spent) + reward_wei <= int(limit) for limit, spent in limits)
 
 
 def _key(row: Any) -> KeyRow:

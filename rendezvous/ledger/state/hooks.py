@@ -14,7 +14,7 @@ import attrs
 
 from rendezvous.ledger.models.ops import Submit
 from rendezvous.ledger.models.rows import TaskRow
-from swarm.model import JobId, Refusal, Status, Transition, Wei
+from swarm.model import Cid, JobId, Refusal, Status, Transition, Wei
 
 __all__ = ["Money", "PaidTransition"]
 
@@ -50,6 +50,18 @@ class Money(Protocol):
 
     def after_transitions(self, transitions: Sequence[PaidTransition]) -> None:
         """Record the financial effects of transitions. The task rows have already been written."""
+
+    def hold(self, row: TaskRow, result: Cid) -> bool:
+        """Set an active task's funding aside for its worker's result, and fund the task again.
+
+        The caller must then requeue the task. Returns False, having changed nothing, if that would exceed a limit.
+        """
+
+    def forfeit(self, row: TaskRow, fence: int) -> None:
+        """Arrange for a held result's funding to be refunded instead of paid."""
+
+    def keep_charge(self, row: TaskRow) -> None:
+        """Keep the charge for a task that completes without a voucher because it was paid before a restore."""
 
     def may_still_complete(self, row: TaskRow) -> bool:
         """Return True if a result that raced with its task's cancellation is still paid."""

@@ -11,13 +11,16 @@ from swarm.model import Refusal, RefusalCode
 __all__ = ["check_dispute"]
 
 
-def check_dispute(tx: Transaction, requirements: Requirements, worker: WorkerRef) -> Refusal | None:
+def check_dispute(
+    tx: Transaction, requirements: Requirements, worker: WorkerRef, *, host: str | None = None
+) -> Refusal | None:
     """Reject an untrusted worker for a disputed page, if a live trusted worker could fetch it instead."""
     trusted = tx.settings.trusted_workers
     if worker.address in trusted:
         return None
-    live = tx.workers([ref for ref in tx.fleet.eligible(requirements, now=tx.now) if ref.address in trusted])
-    if all(other.n in requirements.passed_over for other in live):
+    excluded = {ref for ref in tx.fleet.eligible(requirements, now=tx.now) if ref.address not in trusted}
+    excluded |= {tx.worker_by_number(number).ref for number in requirements.passed_over | requirements.declined_by}
+    if not tx.fleet.any_eligible(requirements, exclude=excluded, now=tx.now, host=host):
         return None
     return Refusal(
         RefusalCode.PASSED_OVER,

@@ -35,7 +35,7 @@ from rendezvous.ledger.tasks.assignee import (
 from rendezvous.ledger.tasks.failures import fail, hand_over, handle_worker_restart, release_task
 from rendezvous.ledger.tasks.quarantine import Report, clear_strikes, handle_block_report, record_accepted_result
 from rendezvous.ledger.tasks.slow_hosts import record_duration, record_slow_leases
-from rendezvous.ledger.tasks.spot_checks import credit, hold_for_confirmation, record_passed_check, reject_result
+from rendezvous.ledger.tasks.spot_checks import hold_for_confirmation, hold_misread, record_passed_check, reject_result
 from rendezvous.policy.slow_hosts import SLOW_S
 from swarm.model import DUPLICATE, GONE, OUT_OF_SCOPE, Actor, Reason, Refusal, RefusalCode, Status, TaskId, Transition
 
@@ -211,27 +211,29 @@ def _handle_result(tx: Transaction, poll: PollState, row: TaskRow | None, item: 
             f"the completion is signed for generation {item.signed.generation}, but the task is at "
             f"generation {row.funding_generation}; sign the generation in the grant",
         )
+    is_held = item.waits is not None and row.status is Status.ACTIVE
+    poll.earned = poll.earned or (is_held and row.on_channels)  # the voucher follows in a later poll
     if item.refuted is not None:
+        if is_held:
+            hold_misread(tx, worker, row, item)
         return reject_result(tx, worker, row, item.refuted, may_be_misread=item.may_be_misread)
-    if item.waits is not None and row.status is Status.ACTIVE:
-        _queue_manifest(poll, item)
-        poll.earned = poll.earned or row.on_channels  # the voucher follows in a later poll
+    if is_held:
         return hold_for_confirmation(tx, worker, row, item)
     _record_statistics(tx, row, poll, done=True)
-    first = record_passed_check(tx, worker, row, item) if item.is_right else None
-    if first is None:
-        _complete(tx, poll, row, worker, item)
-        return Status.COMPLETED
-    credit(tx, row, first.worker)
-    _complete(tx, poll, row, first.worker, msgspec.structs.replace(first.item, same_as=item.same_as))
-    return Status.PENDING  # the earlier result completed the task, not this one
+    if item.is_right:
+        record_passed_check(tx, worker, row, item)
+    _complete(tx, poll, row, item)
+    return Status.COMPLETED
 
 
-def _complete(tx: Transaction, poll: PollState, row: TaskRow, worker: WorkerRow, item: DoneItem) -> None:
+def _complete(tx: Transaction, poll: PollState, row: TaskRow, item: DoneItem) -> None:
+    worker = poll.worker
     if item.signed is not None:
         _save_receipt(tx, row, worker, item, item.signed)
     row.attempts += 1
     row.is_unpaid = not item.has_news or (item.accepted and row.on_channels)
+    if row.is_unpaid and item.has_news and row.reward_wei != "0":
+        tx.money.keep_charge(row)
     row.result = item.cid
     row.result_bytes = item.size_bytes
     row.detail = row.lease_until = None
@@ -240,19 +242,17 @@ def _complete(tx: Transaction, poll: PollState, row: TaskRow, worker: WorkerRow,
         row.reason, row.detail = OUT_OF_SCOPE, "it redirects to a URL that --scope or --exclude rejects"
     elif item.same_as is not None:
         row.detail = f"task {item.same_as} has the same page"
+    elif item.is_unconfirmed:
+        row.detail = "not verified by another fetch: the budget or allowance is spent"
     row.accepted = tx.now  # any spot check has already passed
-    _queue_manifest(poll, item)
+    if item.manifest is not None:
+        poll.manifests.append({"cid": item.cid, "body": item.manifest})
     tx.transition(row, Transition.COMPLETE, Status.COMPLETED, Actor.ASSIGNEE)
     poll.earned = poll.earned or (row.on_channels and row.reward_wei != "0" and not row.is_unpaid)
     record_accepted_result(tx, worker)
     clear_strikes(tx, worker, row)
     if row.requirements.has_context:
         tx.rule_cache.record_profile_outcome(row.requirements, accepted=True)
-
-
-def _queue_manifest(poll: PollState, item: DoneItem) -> None:
-    if item.manifest is not None:
-        poll.manifests.append({"cid": item.cid, "body": item.manifest})
 
 
 def _is_honoured_after_cancel(tx: Transaction, row: TaskRow, worker: int, fence: int) -> bool:
@@ -293,9 +293,9 @@ def _handle_failure(
     if outcome is not None:
         return outcome, False
     detail = item.detail
-    if item.reason == Reason.ADDRESS_REFUSED:
-        detail = f"{detail} (worker {worker.ref.address})"
-        if hand_over(tx, row, worker.n, detail=detail):
+    if item.reason in (Reason.ADDRESS_REFUSED, Reason.WORKER_DECLINED):
+        detail = f"{detail} (worker {poll.op.facts.name or worker.ref.address})"
+        if hand_over(tx, row, worker.n, detail=detail, is_declined=item.reason == Reason.WORKER_DECLINED):
             return row.status, False
     _record_statistics(tx, row, poll, done=False)
     is_rate_limit = item.retry_after_s is not None

@@ -1,7 +1,7 @@
 """The effects of spot checks on tasks and workers.
 
 A result that fails its check is rejected, and another worker retries the task. A result that is selected for refetching
-is held back, and completes the task once a second worker has seen the same page.
+is held back with its reward, and the task is funded again for the next fetch. The last fetch completes the task.
 
 ``rendezvous.api.dispatch.spot_checks`` performs the checks, and ``rendezvous.policy.spot_checks`` has the rules.
 """
@@ -11,7 +11,6 @@ from __future__ import annotations
 from typing import Final
 
 import attrs
-import msgspec
 import orjson
 
 from rendezvous.ledger.db.writer import Sql
@@ -20,32 +19,39 @@ from rendezvous.ledger.models.rows import TaskRow, WorkerRow
 from rendezvous.ledger.state.audit_log import log_action
 from rendezvous.ledger.state.shared_rate_limit import EVERYWHERE
 from rendezvous.ledger.state.transaction import Transaction
+from rendezvous.ledger.tasks.comparisons import add_fetch, load_fetches, misreads_most_pages, set_verdict
 from rendezvous.ledger.tasks.failures import release_task
-from rendezvous.ledger.tasks.quarantine import POLICY, record_lost_lease
+from rendezvous.ledger.tasks.quarantine import POLICY, record_accepted_result, record_lost_lease
+from rendezvous.policy.outvotes import Verdict, forfeits_reward, invents_pages
 from rendezvous.policy.quarantine import CLEAN, start_quarantine
 from rendezvous.policy.retry import PASSED_OVER_S
 from rendezvous.policy.spot_checks import (
     BAN_S,
     WINDOW_S,
-    is_suspect,
     should_ban,
     streak_after_failed_check,
     streak_after_outvoted,
 )
 from swarm.model import Actor, Reason, Refusal, RefusalCode, Status, Transition
 
-__all__ = ["HeldResult", "credit", "hold_for_confirmation", "record_passed_check", "reject_result"]
+__all__ = ["HeldResult", "credit", "hold_for_confirmation", "hold_misread", "record_passed_check", "reject_result"]
+
+#: The API server saw enough funds for another fetch, but they are gone. It will decide again.
+FUNDS_SPENT: Final = Refusal(
+    RefusalCode.RATE_LIMITED, "the job's funds changed during the spot check; report this result again", 2.0
+)
 
 GET_STREAK: Final = Sql("SELECT coalesce(found_right, 0) FROM workers WHERE n = :n")
 SET_STREAK: Final = Sql("UPDATE workers SET found_right = :right WHERE n = :n")
 INCREMENT_STREAK: Final = Sql("UPDATE workers SET found_right = coalesce(found_right, 0) + 1 WHERE n = :n")
 INSERT_HELD_RESULT: Final = Sql("""
-    INSERT INTO first_results (seq, fence, worker, view, at, result) VALUES (:seq, :fence, :worker, :view, :at, :result)
+    INSERT INTO first_results (seq, fence, worker, view, at) VALUES (:seq, :fence, :worker, :view, :at)
 """)
 CREDIT: Final = Sql("UPDATE tasks SET worker = :worker WHERE seq = :seq")
 HELD_RESULTS: Final = Sql("""
-    SELECT fence, worker, result, coalesce(found_right, 0) AS found_right
-    FROM first_results JOIN workers ON workers.n = first_results.worker WHERE seq = :seq ORDER BY fence
+    SELECT first_results.fence, first_results.worker, coalesce(is_misread, 0)
+    FROM first_results LEFT JOIN comparisons ON comparisons.fence = first_results.fence
+    WHERE seq = :seq ORDER BY first_results.fence
 """)
 INSERT_FAILED_CHECK: Final = Sql("""
     INSERT INTO refutations (worker, seq, fence, at, why) VALUES (:worker, :seq, :fence, :at, :why)
@@ -55,66 +61,79 @@ DELETE_HELD_RESULTS: Final = Sql("DELETE FROM first_results WHERE seq = :seq")
 COUNT_FAILED_CHECKS: Final = Sql("SELECT count(*) FROM refutations WHERE worker = :worker AND at > :since")
 
 
-@attrs.frozen
-class HeldResult:
-    """A result that was held back for confirmation, and the worker that produced it."""
-
-    worker: WorkerRow
-    item: DoneItem
-
-
-def record_passed_check(tx: Transaction, worker: WorkerRow, row: TaskRow, item: DoneItem) -> HeldResult | None:
-    """Record a passed spot check, and update the streaks of the workers that fetched the page earlier.
-
-    Returns:
-        The earlier result that this one confirms and that should complete the task, if any.
-    """
-    first, passed = None, [worker.n]
-    for fence, number, result, streak in tx.db.rows(HELD_RESULTS, seq=row.seq) if item.agreed else ():
+def record_passed_check(tx: Transaction, worker: WorkerRow, row: TaskRow, item: DoneItem) -> None:
+    """Record a passed spot check, and the verdicts on the page's earlier fetches."""
+    held = tx.db.rows(HELD_RESULTS, seq=row.seq) if item.agreed else ()
+    majority, passed = [worker], [worker]
+    if len(held) == 1:  # a third fetch is not recorded, because it cannot be outvoted
+        add_fetch(tx, worker.n, row, is_first=False)
+        set_verdict(tx, worker.n, row.fence, Verdict.AGREED)
+    for fence, number, is_misread in held:
+        if fence in item.agreed:
+            set_verdict(tx, number, fence, Verdict.AGREED)
+            majority.append(tx.worker_by_number(number))
+            if not is_misread:
+                passed.append(majority[-1])
+                record_accepted_result(tx, majority[-1])
+    tx.db.write(INCREMENT_STREAK, [{"n": number} for number in {entry.n for entry in passed}])
+    by_trusted = any(_is_trusted(tx, entry) for entry in majority)
+    for fence, number, _ in held:
         if fence in item.alone:
-            _set_streak(tx, number, streak_after_outvoted(streak))
-        elif fence in item.agreed:
-            passed.append(number)
-            if first is None and not is_suspect(streak):
-                first = _load_held_result(tx, row, number, result)
-    tx.db.write(INCREMENT_STREAK, [{"n": number} for number in passed])
+            _record_outvote(tx, tx.worker_by_number(number), row, fence, by_trusted=by_trusted)
     tx.db.write(DELETE_HELD_RESULTS, [{"seq": row.seq}])
-    return first
+
+
+def _record_outvote(tx: Transaction, worker: WorkerRow, row: TaskRow, fence: int, *, by_trusted: bool) -> None:
+    """Check an outvoted worker more often. If the site cannot explain its record, withhold the reward or ban it."""
+    set_verdict(tx, worker.n, fence, Verdict.OVERRULED if by_trusted else Verdict.OUTVOTED)
+    if _is_trusted(tx, worker):
+        return
+    ((streak,),) = tx.db.rows(GET_STREAK, n=worker.n)
+    _set_streak(tx, worker.n, streak_after_outvoted(streak))
+    own, others = load_fetches(tx, worker.n)
+    if row.reward_wei != "0" and forfeits_reward(own, others):
+        tx.money.forfeit(row, fence)
+    if by_trusted and invents_pages(own, others):
+        overruled = sum(fetch.verdict == Verdict.OVERRULED for fetch in own)
+        _ban(tx, worker, f"a trusted worker saw a different page for {overruled} of its {len(own)} compared results")
+
+
+def _is_trusted(tx: Transaction, worker: WorkerRow) -> bool:
+    return worker.ref.address in tx.settings.trusted_workers
 
 
 def _set_streak(tx: Transaction, worker: int, streak: int) -> None:
     tx.db.write(SET_STREAK, [{"n": worker, "right": streak}])
 
 
-def _load_held_result(tx: Transaction, row: TaskRow, worker: int, result: str | None) -> HeldResult | None:
-    """Decode a held result. Return None if it can no longer be paid."""
-    item = None if result is None else msgspec.json.decode(result, type=DoneItem)
-    if item is None or (item.signed is not None and item.signed.generation != row.funding_generation):
-        return None
-    return HeldResult(tx.worker_by_number(worker), item)
-
-
-def credit(tx: Transaction, row: TaskRow, worker: WorkerRow) -> None:
-    """Reassign a task that is about to complete to the worker that produced its result."""
-    row.worker, row.address, row.instance = worker.n, worker.ref.address, worker.ref.instance
-    tx.db.write(CREDIT, [{"worker": worker.n, "seq": row.seq}])
-
-
-def hold_for_confirmation(tx: Transaction, worker: WorkerRow, row: TaskRow, item: DoneItem) -> Status:
-    """Hold a result back and requeue the task for another worker to confirm. The attempt is not counted."""
-    first = {
-        "seq": row.seq,
-        "fence": row.fence,
-        "worker": worker.n,
-        "view": orjson.dumps(item.waits).decode(),
-        "at": tx.now,
-        "result": msgspec.json.encode(msgspec.structs.replace(item, waits=None, manifest=None)).decode(),
-    }
-    tx.db.write(INSERT_HELD_RESULT, [first])
+def hold_for_confirmation(tx: Transaction, worker: WorkerRow, row: TaskRow, item: DoneItem) -> Status | Refusal:
+    """Hold a result back and requeue the task for another fetch. The attempt is not counted."""
+    is_first = not tx.db.rows(HELD_RESULTS, seq=row.seq)
+    if not _hold(tx, worker, row, item, is_first=is_first):
+        return FUNDS_SPENT
+    passed_over = row.requirements.passed_over | {worker.n}
+    if not is_first:  # a trusted worker settles the dispute, even if it is a party to it
+        passed_over = frozenset(number for number in passed_over if not _is_trusted(tx, tx.worker_by_number(number)))
     row.passed_until = tx.now + PASSED_OVER_S
-    tx.hosts.place(row, passed_over=row.requirements.passed_over | {worker.n})
+    tx.hosts.place(row, passed_over=passed_over, disputed=not is_first)
     release_task(tx, row, Actor.LEDGER, detail="waiting for another worker to confirm the result")
     return row.status
+
+
+def hold_misread(tx: Transaction, worker: WorkerRow, row: TaskRow, item: DoneItem) -> None:
+    """Hold the page of a result whose rows are about to be rejected, so that the fetch is compared and paid."""
+    if row.attempts + 1 < row.max_attempts and not misreads_most_pages(tx, worker.n):
+        _hold(tx, worker, row, item, is_first=not tx.db.rows(HELD_RESULTS, seq=row.seq))
+
+
+def _hold(tx: Transaction, worker: WorkerRow, row: TaskRow, item: DoneItem, *, is_first: bool) -> bool:
+    """Store a result for comparison. Return False, having changed nothing, if the next fetch cannot be funded."""
+    if row.reward_wei != "0" and not tx.money.hold(row, item.cid):
+        return False
+    view = orjson.dumps(item.waits).decode()
+    tx.db.run(INSERT_HELD_RESULT, seq=row.seq, fence=row.fence, worker=worker.n, view=view, at=tx.now)
+    add_fetch(tx, worker.n, row, is_first=is_first, is_misread=item.may_be_misread)
+    return True
 
 
 def reject_result(
@@ -174,3 +193,17 @@ def _ban(tx: Transaction, worker: WorkerRow, reason: str) -> None:
     )
     for row in tx.held(worker.n):
         release_task(tx, row, Actor.LEDGER, detail=f"its worker is quarantined: {reason}")
+
+
+@attrs.frozen
+class HeldResult:
+    """A result that was held back for confirmation, and its worker. Kept for compatibility."""
+
+    worker: WorkerRow
+    item: DoneItem
+
+
+def credit(tx: Transaction, row: TaskRow, worker: WorkerRow) -> None:
+    """Reassign a task that is about to complete. Kept for compatibility."""
+    row.worker, row.address, row.instance = worker.n, worker.ref.address, worker.ref.instance
+    tx.db.write(CREDIT, [{"worker": worker.n, "seq": row.seq}])

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import sqlite3
-from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -29,6 +29,7 @@ __all__ = [
     "StoredVoucher",
     "VoucherStore",
     "open_voucher_store",
+    "read_unpaid",
     "read_voucher_store",
 ]
 
@@ -256,26 +257,46 @@ class StoredAccount:
     rpc: str | None
 
 
+def read_unpaid(path: Path) -> list[Wei]:
+    """Return the reward of each result that has no voucher yet. Safe to call while a worker is running.
+
+    Raises:
+        ConfigurationError: the file cannot be read.
+    """
+    with _open_for_reading(path) as connection:
+        rows = connection.execute("SELECT DISTINCT result, reward_wei FROM expected") if connection else ()
+        return [_parse_wei(reward_wei) for _, reward_wei in rows]
+
+
+@contextlib.contextmanager
+def _open_for_reading(path: Path) -> Iterator[sqlite3.Connection | None]:
+    """Yield a read-only connection, or None if the worker has not created the schema yet."""
+    if not path.exists():
+        yield None
+        return
+    try:
+        with contextlib.closing(sqlite3.connect(f"{path.absolute().as_uri()}?mode=rw", uri=True)) as connection:
+            connection.execute("PRAGMA query_only=ON")
+            (version,) = connection.execute("PRAGMA user_version").fetchone()
+            has_schema = version or connection.execute("SELECT count(*) FROM sqlite_master").fetchone()[0]
+            yield connection if has_schema else None
+    except sqlite3.Error as exc:
+        raise ConfigurationError(f"cannot read the voucher store {path}: {exc}") from exc
+
+
 def read_voucher_store(path: Path) -> list[tuple[StoredAccount, StoredVoucher | None]]:
     """Return each account with its latest voucher, oldest account first. Safe to call while a worker is running.
 
     Raises:
         ConfigurationError: the file cannot be read.
     """
-    if not path.exists():
-        return []
-    try:
-        with contextlib.closing(sqlite3.connect(f"{path.absolute().as_uri()}?mode=rw", uri=True)) as connection:
-            connection.execute("PRAGMA query_only=ON")
-            (version,) = connection.execute("PRAGMA user_version").fetchone()
-            if not version and not connection.execute("SELECT count(*) FROM sqlite_master").fetchone()[0]:
-                return []  # the worker was killed before it created the schema
-            accounts = connection.execute(
-                "SELECT chain_id, contract, payer, payee, rpc FROM accounts ORDER BY written_at"
-            ).fetchall()
-            vouchers = _read_all(connection)
-    except sqlite3.Error as exc:
-        raise ConfigurationError(f"cannot read the voucher store {path}: {exc}") from exc
+    with _open_for_reading(path) as connection:
+        if connection is None:
+            return []
+        accounts = connection.execute(
+            "SELECT chain_id, contract, payer, payee, rpc FROM accounts ORDER BY written_at"
+        ).fetchall()
+        vouchers = _read_all(connection)
     last = {stored.channel: stored for stored in sorted(vouchers, key=lambda stored: stored.verified.cumulative_wei)}
     entries = []
     for chain_id, contract, payer, payee, rpc in accounts:

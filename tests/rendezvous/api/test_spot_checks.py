@@ -15,7 +15,7 @@ from rendezvous.api.dispatch.spot_checks import cross_check
 from rendezvous.ledger.models.ops import DoneItem
 from rendezvous.ledger.readers.workers import CheckedTask
 from rendezvous.page_parser import MAX_QUEUE_WAIT_S
-from rendezvous.policy.spot_checks import MAX_FAILED_CHECKS, PROVEN_AFTER
+from rendezvous.policy.spot_checks import MAX_FAILED_CHECKS, REFETCH_UNTIL
 from swarm.content.cid import raw_cid
 from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.protocol.receipts import check_receipt
@@ -211,16 +211,16 @@ async def test_html_sitemap_needs_no_rows(tmp_path: Path) -> None:
 
 async def test_proven_worker_is_checked_less_often(tmp_path: Path) -> None:
     async with running_api(tmp_path) as api:
-        await submit(api, PROVEN_AFTER + 2)
+        await submit(api, REFETCH_UNTIL + 1)
         alice = await scraper(api, "alice")
         api.server.checks._chance = lambda: 0.95
-        for _ in range(PROVEN_AFTER + 1):
+        for _ in range(REFETCH_UNTIL):
             (grant,) = await take(api, alice)
             assert (await report(api, alice, grant, [RIGHT]))["status"] == "completed"
         (grant,) = await take(api, alice)
         assert (await report(api, alice, grant, [WRONG]))["status"] == "completed"
         metrics = (await api.operator.get("/metrics")).body
-        assert f'swarm_spot_checks_total{{found="right"}} {PROVEN_AFTER + 1}' in str(metrics)
+        assert f'swarm_spot_checks_total{{found="right"}} {REFETCH_UNTIL}' in str(metrics)
 
 
 async def test_uncheckable_result_is_accepted(tmp_path: Path) -> None:
@@ -242,10 +242,10 @@ async def test_new_workers_result_waits_for_second_fetch(tmp_path: Path) -> None
         (grant,) = await take(api, bob)
         cheaper = b"<h1>Tea</h1><p class=price>2.50</p>"  # the site changed it meanwhile
         outcome = await report(api, bob, grant, [WRONG], cheaper)
-        assert outcome["status"] == "pending"  # alice's result is the one that completes the task
+        assert outcome["status"] == "completed"
 
         actual = (await api.operator.get(f"/v1/tasks/{task}")).data
-        assert (actual["status"], actual["assignee"]) == ("completed", alice.address)
+        assert (actual["status"], actual["assignee"]) == ("completed", bob.address)
         assert await passed_checks(api) == {alice.address: 1, bob.address: 1}
 
 
@@ -256,8 +256,8 @@ async def test_result_confirmed_by_second_worker_has_valid_receipt(tmp_path: Pat
         for worker in (alice, bob):
             (grant,) = await take(api, worker)
             await worker.poll(done=[prove(api, worker, grant, await result(api, worker, grant, [RIGHT]))])
-        receipt = msgspec.convert((await alice.get(f"/v1/tasks/{task}/receipt")).data, Receipt)
-        assert receipt.completion.worker == alice.address
+        receipt = msgspec.convert((await bob.get(f"/v1/tasks/{task}/receipt")).data, Receipt)
+        assert receipt.completion.worker == bob.address
         assert check_receipt(receipt) is None
 
 
@@ -283,8 +283,23 @@ async def test_third_worker_breaks_tie(tmp_path: Path) -> None:
         (grant,) = await take(api, bob)
         await report(api, bob, grant, [RIGHT])
         actual = (await api.operator.get(f"/v1/tasks/{task}")).data
-        assert (actual["status"], actual["assignee"]) == ("completed", alice.address)
+        assert (actual["status"], actual["assignee"]) == ("completed", bob.address)
         assert await passed_checks(api) == {alice.address: 1, mallory.address: 0, bob.address: 1}
+
+
+async def test_trusted_worker_settles_dispute_by_fetching_twice(tmp_path: Path) -> None:
+    async with running_api(tmp_path / "keys") as api:
+        address = (await api.worker("trent")).address
+    async with running_api(tmp_path / "root", trusted_worker=(address,)) as api:
+        (task,) = await submit(api)
+        trent, mallory, bob = [await scraper(api, name) for name in ("trent", "mallory", "bob")]
+        await report(api, trent, *await take(api, trent), [RIGHT])
+        gold = b"<h1>Gold</h1><p class=price>1</p>"
+        await report(api, mallory, *await take(api, mallory), [{"title": "Gold", "price": 1}], gold)
+        assert "grants" not in await bob.poll(want=1)
+        assert "a trusted worker is preferred" in str((await api.operator.get(f"/v1/tasks/{task}/why")).data)
+        assert (await report(api, trent, *await take(api, trent), [RIGHT]))["status"] == "completed"
+        assert await api.server.ledger.read(lambda reader: reader.list_suspects()) == {mallory.address}
 
 
 async def passed_checks(api: ApiHarness) -> dict[str, int]:

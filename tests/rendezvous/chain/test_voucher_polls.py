@@ -138,23 +138,26 @@ async def test_poll_returns_signed_voucher_with_new_tasks(
         assert await chain.ether(alice.address) == 2 * REWARD
 
 
-async def test_first_worker_gets_voucher_after_spot_check(
+async def test_both_workers_get_vouchers_after_spot_check(
     chain: Chain, options: dict[str, Any], tmp_path: Path
 ) -> None:
     async with running_api(tmp_path, **options) as api, mining(chain):
         task = {"kind": "scrape", "urls": ["http://h.example/"], "spec": SPEC, "reward_wei": str(REWARD)}
         await api.operator.post("/v1/tasks", {"tasks": [task], "settle": "channel", "acceptance": "spot-check"})
         alice, bob = await scraper(api, "alice"), await scraper(api, "bob")
-        for worker in (alice, bob):
+        grants = {}
+        for worker, status in ((alice, "pending"), (bob, "completed")):
             (grant,) = await take(api, worker)
             done = prove(api, worker, grant, await result(api, worker, grant, [RIGHT]))
-            assert (await worker.poll(done=[done]))["outcomes"][0]["status"] == "pending"
-        payload = await poll_for_voucher(alice, chain.signer.address, 0, lambda payload: True)
-        assert (payload["payee"], payload["cumulative_wei"]) == (alice.address, str(REWARD))
-        assert "vouchers" not in await bob.poll()
-        receipt = msgspec.convert((await alice.get(f"/v1/tasks/{grant['task']['id']}/receipt")).data, Receipt)
+            assert (await worker.poll(done=[done]))["outcomes"][0]["status"] == status
+            grants[worker.address] = [(grant["task"]["generation"], done["cid"], str(REWARD))]
+        for worker in (alice, bob):
+            payload = await poll_for_voucher(worker, chain.signer.address, 0, lambda payload: True)
+            paid = [(item["generation"], item["result"], item["reward_wei"]) for item in payload["tasks"]]
+            assert paid == grants[worker.address]  # workers reject a voucher that differs from their grants
+        receipt = msgspec.convert((await bob.get(f"/v1/tasks/{grant['task']['id']}/receipt")).data, Receipt)
         assert check_receipt(receipt, signer=chain.signer.address) is None
-        assert accepted_work([receipt])[alice.address].reward_wei == REWARD
+        assert accepted_work([receipt])[bob.address].reward_wei == REWARD
 
 
 async def test_first_worker_gets_voucher_after_restart_during_spot_check(

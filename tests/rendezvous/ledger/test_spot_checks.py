@@ -3,18 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any
 
 import pytest
 
 from rendezvous.ledger.models.base import WorkerRef
-from rendezvous.ledger.models.ops import LeaseRef, RemoveWorker, TakeTurn
+from rendezvous.ledger.models.ops import LeaseRef, TakeTurn
 from rendezvous.ledger.settings import LedgerSettings
-from rendezvous.money.ops import IntentKind
 from rendezvous.policy.leases import FIRST_LEASE_S
 from rendezvous.policy.spot_checks import BAN_S, WINDOW_S
 from swarm.model import Refusal, RefusalCode, Settle, Status
-from tests.rendezvous.ledger_harness import ALICE, BOB, CAROL, CID, NOOP, OTHER_CID, World, check_consistency, new_task
+from tests.rendezvous.ledger_harness import ALICE, BOB, CAROL, NOOP, World, check_consistency, new_task
 
 PAYER = "0x" + "9" * 40
 REWARD = 10**15
@@ -34,63 +32,6 @@ def world(database: str) -> Iterator[World]:
 def claim(world: World, worker: WorkerRef) -> LeaseRef:
     (lease,) = world.claim(worker, boot="boot")
     return lease
-
-
-@pytest.mark.parametrize("settle", list(Settle))
-def test_confirmed_result_pays_first_worker_once(world: World, settle: Settle) -> None:
-    (task,) = world.submit(new_task(reward_wei=REWARD), settle=settle, acceptance="spot-check")
-    refusal = world.complete(ALICE, claim(world, ALICE), refuted="title is another one")
-    assert isinstance(refusal, Refusal)
-    assert refusal.code is RefusalCode.RESULT_REFUTED
-    first = claim(world, BOB)
-    assert world.complete(BOB, first, is_right=True, waits=VIEW) is Status.PENDING
-    _, checks = world.reader.spot_check_tasks(CAROL, [task])
-    assert checks == {}  # nobody holds it
-    last = claim(world, CAROL)
-    _, checks = world.reader.spot_check_tasks(CAROL, [task])
-    assert checks[task].previous == [(first.fence, BOB.address, VIEW)]
-    assert world.complete(CAROL, last, OTHER_CID, is_right=True, agreed=(first.fence,)) is Status.PENDING
-    view = world.task(task)
-    assert (view.status, view.assignee, view.result) == (Status.COMPLETED, BOB.address, CID)
-    assert world.complete(BOB, first) is Status.COMPLETED  # a retry after a lost response
-
-    if settle is Settle.CHANNEL:
-        owed = {worker: world.reader.channel(PAYER, worker.address) for worker in (ALICE, BOB, CAROL)}
-        assert {worker: row.owed_wei for worker, row in owed.items() if row is not None} == {BOB: REWARD}
-    else:
-        (paid,) = [entry for entry in world.reader.intents(PAYER) if entry.kind is not IntentKind.CREATE]
-        assert (paid.kind, paid.payee, paid.output) == (IntentKind.COMPLETE, BOB.address, CID)
-    right = {worker: entry.right for worker, entry in world.reader.spot_checks(now=world.now).items()}
-    assert right == {ALICE: 0, BOB: 1, CAROL: 1}
-
-
-def test_outvoted_worker_is_not_paid_for_next_confirmed_result(world: World) -> None:
-    world.submit(*(new_task(reward_wei=REWARD) for _ in range(2)), settle=Settle.CHANNEL, acceptance="spot-check")
-
-    def fetch(worker: WorkerRef, **check: Any) -> int:
-        lease = claim(world, worker)
-        world.complete(worker, lease, is_right=True, **check)
-        return lease.fence
-
-    outvoted, first = fetch(ALICE, waits={"title": "b"}), fetch(BOB, waits=VIEW)
-    fetch(CAROL, alone=(outvoted,), agreed=(first,))
-    fetch(CAROL, agreed=(fetch(ALICE, waits=VIEW),))
-    owed = {payee: world.reader.channel(PAYER, payee.address) for payee in (ALICE, BOB, CAROL)}
-    assert {payee: row.owed_wei for payee, row in owed.items() if row is not None} == {BOB: REWARD, CAROL: REWARD}
-
-
-def test_removed_worker_is_not_paid_for_held_result(world: World) -> None:
-    world.submit(new_task(reward_wei=REWARD), settle=Settle.CHANNEL, acceptance="spot-check")
-    first = claim(world, ALICE)
-    world.complete(ALICE, first, is_right=True, waits=VIEW)
-    assert world.reader.is_owed(PAYER, ALICE.address)
-    world.apply(RemoveWorker(worker=ALICE, who="olga"))  # also deletes its payout address
-    assert not world.reader.is_owed(PAYER, ALICE.address)
-    assert world.complete(BOB, claim(world, BOB), is_right=True, agreed=(first.fence,)) is Status.COMPLETED
-    assert world.reader.channel(PAYER, ALICE.address) is None
-    channel = world.reader.channel(PAYER, BOB.address)
-    assert channel is not None
-    assert channel.owed_wei == REWARD
 
 
 def test_fabricated_result_for_cancelled_task_is_not_paid(world: World) -> None:
@@ -115,7 +56,6 @@ def test_held_results_are_deleted_on_completion(world: World) -> None:
     world.submit(new_task(), acceptance="spot-check")
     first = claim(world, ALICE)
     world.complete(ALICE, first, is_right=True, waits=VIEW)
-    assert list(world.reader.result_cids()) == [CID]  # protected from garbage collection while held
     world.complete(BOB, claim(world, BOB), is_right=True, agreed=(first.fence,))
     assert world.value("SELECT count(*) FROM first_results") == 0
     assert {worker: entry.right for worker, entry in world.reader.spot_checks(now=world.now).items()} == {

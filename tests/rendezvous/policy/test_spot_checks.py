@@ -27,7 +27,7 @@ def test_check_rate_falls_with_streak(streak: int, share: float) -> None:
     assert check_rate(streak) == pytest.approx(share)
 
 
-@pytest.mark.parametrize(("streak", "share"), [(0, 1.0), (9, 1.0), (10, 0.1), (50, 0.02), (100, 0.01), (101, 0.01)])
+@pytest.mark.parametrize(("streak", "share"), [(0, 1.0), (19, 1.0), (20, 0.05), (50, 0.02), (100, 0.01), (101, 0.01)])
 def test_refetch_rate_falls_with_streak(streak: int, share: float) -> None:
     assert refetch_rate(streak) == pytest.approx(share)
 

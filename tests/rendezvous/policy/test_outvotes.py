@@ -1,0 +1,32 @@
+"""Tests for the statistical test that tells invented pages from changing ones."""
+
+from __future__ import annotations
+
+import pytest
+
+from rendezvous.policy.outvotes import Fetch, Verdict, forfeits_reward, invents_pages
+
+
+def record(losses: int, of: int, *, job: int = 1, is_first: bool = True, verdict: str = "overruled") -> list[Fetch]:
+    return [Fetch(job, is_first, verdict if index < losses else Verdict.AGREED) for index in range(of)]
+
+
+@pytest.mark.parametrize(
+    ("own", "others", "forfeits", "is_banned"),
+    [
+        pytest.param(record(0, 50), record(0, 50), False, False, id="never outvoted"),
+        pytest.param(record(2, 50), record(0, 50), False, False, id="bad luck"),
+        pytest.param(record(13, 50), record(0, 50), True, False, id="2^-13"),
+        pytest.param(record(14, 50), record(0, 50), True, True, id="2^-14"),
+        pytest.param(record(14, 50, verdict="outvoted"), record(0, 50), True, False, id="no trusted worker"),
+        pytest.param(record(14, 50), record(50, 200, verdict="outvoted"), False, False, id="a changing site"),
+        pytest.param(record(100, 200), record(200, 1000), True, False, id="significant but small"),
+        pytest.param(record(50, 50), record(0, 500, job=2), False, False, id="another site"),
+        pytest.param(record(50, 50), record(0, 500, is_first=False), False, False, id="updated pages"),
+        pytest.param(record(14, 50), record(0, 50) + record(50, 50, job=2), True, True, id="noise elsewhere"),
+    ],
+)
+def test_only_an_excess_over_comparable_fetches_counts(
+    own: list[Fetch], others: list[Fetch], forfeits: bool, is_banned: bool
+) -> None:
+    assert (forfeits_reward(own, others), invents_pages(own, others)) == (forfeits, is_banned)
