@@ -91,6 +91,8 @@ def pause(tx: Transaction, op: Pause) -> Refusal | None:
     """Stop granting tasks for the swarm, a host or a job."""
     if op.scope is Scope.JOB and op.name not in jobs_by_id(tx, [op.name]):
         return Refusal(RefusalCode.NOT_FOUND, f"there is no job {op.name}")
+    if refusal := _check_own_pause(tx, op):
+        return refusal
     if op.scope is Scope.HOST:
         tx.hosts.pause(op.name, paused=True)
     tx.db.run(PUT_PAUSE, scope=op.scope.value, name=_name(op), who=op.who, why=op.why, now=tx.now)
@@ -104,6 +106,8 @@ def resume(tx: Transaction, op: Resume) -> Refusal | None:
     paused = {Scope.SWARM: {"": pauses.swarm} if pauses.swarm else {}, Scope.HOST: pauses.hosts, Scope.JOB: pauses.jobs}
     if _name(op) not in paused[op.scope]:
         return Refusal(RefusalCode.NOT_FOUND, f"{_subject(op)} isn't paused")
+    if refusal := _check_own_pause(tx, op):
+        return refusal
     if op.scope is Scope.JOB:
         tx.db.run(RESUME_JOB, job=op.name, resumed_to=0)
         unpark(tx)
@@ -113,6 +117,14 @@ def resume(tx: Transaction, op: Resume) -> Refusal | None:
         tx.hosts.pause(op.name, paused=False)
     log_action(tx, who=op.who, action="resumed", subject=_subject(op), why=op.why)
     return None
+
+
+def _check_own_pause(tx: Transaction, op: Pause | Resume) -> Refusal | None:
+    current = tx.rule_cache.rules.pauses.jobs.get(op.name) if op.own_only else None
+    if current is None or current.who == op.who:
+        return None
+    reason = current.why or "no reason given"
+    return Refusal(RefusalCode.FORBIDDEN, f"{_subject(op)} was paused by {current.who}, not by you: {reason}")
 
 
 def _name(op: Pause | Resume) -> str:
