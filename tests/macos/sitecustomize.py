@@ -1,0 +1,29 @@
+"""An imitation of macOS on Linux. Put this directory on ``PYTHONPATH``.
+
+It removes the names that Python documents as unavailable on macOS. Only our platform module sees ``darwin`` as the
+platform, because trio and asyncio would otherwise ask for kqueue.
+"""
+
+import importlib
+import os
+import resource
+import signal
+import socket
+import sys
+import time
+
+for module, prefixes in {
+    os: ("sched_", "SCHED_", "O_TMPFILE", "O_PATH", "O_NOATIME", "pidfd_", "memfd_", "eventfd", "posix_f", "pipe2"),
+    resource: ("prlimit",),
+    signal: ("pidfd_", "sigwaitinfo", "sigtimedwait", "SIGRT", "SIGPWR"),
+    socket: ("TCP_QUICKACK", "TCP_KEEPIDLE", "TCP_USER_TIMEOUT", "TCP_CORK", "SOCK_NONBLOCK", "SOCK_CLOEXEC"),
+    time: ("CLOCK_BOOTTIME", "CLOCK_TAI"),
+}.items():
+    for name in dir(module):
+        if name.startswith(prefixes):
+            delattr(module, name)
+del os.fdatasync, os.copy_file_range, os.getrandom
+
+sys.platform = "darwin"
+importlib.import_module("swarm.process.platform")
+sys.platform = "linux"
