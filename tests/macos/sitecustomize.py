@@ -22,6 +22,7 @@ for module, prefixes in {
     for name in dir(module):
         if name.startswith(prefixes):
             delattr(module, name)
+socket.__all__ = [name for name in socket.__all__ if hasattr(socket, name)]
 del os.fdatasync, os.copy_file_range, os.getrandom
 
 sys.platform = "darwin"
