@@ -55,6 +55,8 @@ class ResponseHead(Response, frozen=True):
 
     url: Url
     head: Annotated[str, Meta(max_length=MAX_HEADS_CHARS)]
+    #: The request's method. Older versions did not record it.
+    method: Annotated[str, Meta(pattern=r"\A[A-Z]{1,16}\Z")] = "GET"
 
 
 class UrlOutcome(Response, frozen=True):

@@ -7,6 +7,7 @@ the file with explicit types, because its own inference would turn some strings 
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import tempfile
 from collections.abc import Iterable, Mapping
@@ -14,7 +15,9 @@ from typing import IO, Any, Final
 
 import orjson
 
+from swarm.errors import SwarmError
 from swarm.outputs.identifiers import quote_identifier
+from swarm.outputs.outfile import translate_write_errors
 from swarm.outputs.spool import spool_directory
 
 __all__ = ["write_parquet"]
@@ -31,6 +34,7 @@ _ROW_BYTES: Final = 16 * 1024 * 1024
 _MAX_GROUP_ROWS: Final = 122_880
 _GROUP_BYTES: Final = 64 * 1024 * 1024
 _MIN_GROUP_ROWS: Final = 2_048
+_FULL_DISK_HINT: Final = "Parquet needs temporary space there; set XDG_STATE_HOME to use another directory"
 _TYPES: Final = {bool: "BOOLEAN", int: "BIGINT", float: "DOUBLE", str: "VARCHAR"}
 
 
@@ -42,7 +46,7 @@ def write_parquet(rows: Iterable[Mapping[str, Any]], file: IO[bytes]) -> int:
     written = longest = size_bytes = 0
     with tempfile.TemporaryDirectory(dir=spool_directory(os.environ)) as directory:
         jsonl_path, parquet_path = os.path.join(directory, "rows.jsonl"), os.path.join(directory, "rows.parquet")
-        with open(jsonl_path, "wb") as jsonl:
+        with translate_write_errors(directory, hint=_FULL_DISK_HINT), open(jsonl_path, "wb") as jsonl:
             for row in rows:
                 line = orjson.dumps(columns.renamed(row), option=orjson.OPT_APPEND_NEWLINE)
                 longest = max(longest, len(line))
@@ -63,9 +67,14 @@ def write_parquet(rows: Iterable[Mapping[str, Any]], file: IO[bytes]) -> int:
                 relation.write_parquet(parquet_path, compression="zstd", row_group_size=group)
 
         try:
-            convert(memory_limit=_MEMORY_LIMIT)
-        except duckdb.OutOfMemoryException:  # very large rows need more memory, so retry without the limit
-            convert()
+            try:
+                convert(memory_limit=_MEMORY_LIMIT)
+            except duckdb.OutOfMemoryException:  # very large rows need more memory, so retry without the limit
+                convert()
+        except duckdb.IOException as exc:
+            code = re.search(r"errno\W+(\d+)", str(exc))
+            reason = os.strerror(int(code[1])) if code else exc
+            raise SwarmError(f"cannot write {directory}: {reason}", hint=_FULL_DISK_HINT) from exc
         with open(parquet_path, "rb") as parquet:
             shutil.copyfileobj(parquet, file)
     return written

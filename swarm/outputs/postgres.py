@@ -14,6 +14,7 @@ from typing import Any, Final, TypeVar
 import orjson
 import psycopg
 from psycopg.conninfo import conninfo_to_dict
+from psycopg.errors import InsufficientPrivilege
 
 from swarm.errors import ConfigurationError, SwarmError
 from swarm.model import TaskId
@@ -29,6 +30,7 @@ CONNECT_TIMEOUT_S: Final = 10
 #: The time to keep reconnecting after a lost connection. A restart takes a few seconds.
 RECONNECT_TIMEOUT_S: Final = 60.0
 _RECONNECT_INTERVAL_S: Final = 1.0
+_SYSTEM_COLUMNS: Final = frozenset({"tableoid", "xmin", "cmin", "xmax", "cmax", "ctid"})
 
 T = TypeVar("T")
 
@@ -57,20 +59,34 @@ class Postgres(Database):
         def create(connection: psycopg.Connection[Any]) -> list[str]:
             run = connection.execute
             run("SET LOCAL client_min_messages = warning")
-            run(f"CREATE TABLE IF NOT EXISTS {self._table} (_url text, _task text, _cid text)".encode())
-            # A URL can exceed the size limit of a B-tree index entry.
-            run(f"CREATE INDEX IF NOT EXISTS {self._index} ON {self._table} USING hash (_url)".encode())
+            # PostgreSQL checks privileges before IF NOT EXISTS, and the user may only be allowed to change rows.
+            if run("SELECT to_regclass(%s)", (self._table,)).fetchone() == (None,):
+                run(f"CREATE TABLE IF NOT EXISTS {self._table} (_url text, _task text, _cid text)".encode())
+            with contextlib.suppress(InsufficientPrivilege), connection.transaction():
+                # A URL can exceed the size limit of a B-tree index entry.
+                run(f"CREATE INDEX IF NOT EXISTS {self._index} ON {self._table} USING hash (_url)".encode())
             sql = "SELECT attname FROM pg_attribute WHERE attrelid = %s::regclass AND attnum > 0 AND NOT attisdropped"
             return [name for (name,) in run(sql, (self._table,))]
 
         return self._transact(create)
 
     def column_for(self, name: str, taken: Sequence[str]) -> str:
-        return _shorten_identifier(name)
+        return name + hash_suffix(name) if name in _SYSTEM_COLUMNS else _shorten_identifier(name)
 
     def add_columns(self, columns: Sequence[str]) -> None:
         added = ", ".join(f"ADD COLUMN IF NOT EXISTS {quote_identifier(column)} text" for column in columns)
-        self._transact(lambda connection: connection.execute(f"ALTER TABLE {self._table} {added}".encode()))
+        statement = f"ALTER TABLE {self._table} {added}"
+
+        def alter(connection: psycopg.Connection[Any]) -> None:
+            try:
+                connection.execute(statement.encode())
+            except InsufficientPrivilege as exc:
+                raise SwarmError(
+                    f"cannot write {self._name}: only the table's owner can add the columns {', '.join(columns)}",
+                    hint=f"ask the owner to run: {statement}",
+                ) from exc
+
+        self._transact(alter)
 
     def _select(self, query: str, parameter: str) -> list[Any]:
         return self._transact(

@@ -6,6 +6,7 @@ import contextlib
 import io
 import tempfile
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from typing import IO, Any
 
@@ -25,6 +26,7 @@ class Bucket:
 
     def __init__(self, target: Target) -> None:
         import boto3
+        from botocore.config import Config
         from botocore.exceptions import BotoCoreError, ClientError
 
         self._name = target.name
@@ -39,7 +41,16 @@ class Bucket:
                     "providers, also set AWS_ENDPOINT_URL",
                 )
             # us-east-1 is S3's default region.
-            self._client = session.client("s3", region_name=session.region_name or "us-east-1")
+            connect = partial(session.client, "s3", region_name=session.region_name or "us-east-1")
+            try:
+                self._client = connect()
+            except ValueError as exc:
+                raise ConfigurationError(
+                    f"cannot write {self._name}: the S3 endpoint is not a valid URL",
+                    hint="set AWS_ENDPOINT_URL to a URL such as https://storage.example",
+                ) from exc
+            if ".amazonaws.com" not in self._client.meta.endpoint_url:  # some providers reject the default checksums
+                self._client = connect(config=Config(request_checksum_calculation="when_required"))
             try:
                 self._client.head_bucket(Bucket=self._bucket)
             except ClientError as exc:  # write-only credentials may not inspect the bucket

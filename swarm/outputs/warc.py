@@ -2,6 +2,9 @@
 
 Each page has a response record, plus one per redirect that led to it. Bodies are stored decoded, so the original
 transfer headers are renamed to ``X-Archive-Orig-…``. Cookies are never stored.
+
+The bodies of redirects are not stored. A page that redirected with a ``<meta>`` tag is marked as truncated, and gets a
+``Refresh`` header so that it can be replayed. Requests other than GET have a request record with only the request line.
 """
 
 from __future__ import annotations
@@ -9,14 +12,15 @@ from __future__ import annotations
 import hashlib
 import html
 import io
+import itertools
 import re
 import string
 import zipfile
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime
 from http import HTTPStatus
 from typing import IO, TYPE_CHECKING, Any, Final
-from urllib.parse import quote, unquote_to_bytes, urlsplit
+from urllib.parse import quote, unquote_to_bytes, urlsplit, urlunsplit
 
 import msgspec
 import orjson
@@ -24,6 +28,7 @@ from warcio.statusandheaders import StatusAndHeaders
 from warcio.warcwriter import WARCWriter
 
 import swarm
+from swarm.content.manifest import ResponseHead
 from swarm.extract.encodings import charset_of
 from swarm.model import AGENT
 
@@ -52,6 +57,11 @@ class IndexEntry(msgspec.Struct, array_like=True):
     digest: str
     length: int
     title: str = ""
+    #: The page redirected with a ``<meta>`` tag or a ``Refresh`` header.
+    is_refresh: bool = False
+    method: str = "GET"
+    #: The size of the request record that follows the response, if any.
+    request_length: int = 0
 
 
 def records_of(pages: Sequence[Page], *, packed: bool = True) -> bytes:
@@ -63,18 +73,27 @@ def records_of(pages: Sequence[Page], *, packed: bool = True) -> bytes:
         # Older roots do not report the finish time, so fall back to the creation time in the task's UUIDv7.
         finished_at = page.result.finished_at or int(page.result.task.replace("-", "")[:12], 16) / 1_000
         captured_at = datetime.fromtimestamp(finished_at, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
-        for url, head, body in _responses(page):
-            start = buffer.tell()
-            headers = _headers(head, len(body))
+        responses = _list_responses(page)
+        for response, following in itertools.zip_longest(responses, responses[1:]):
+            start, url, body = buffer.tell(), response.url, b"" if following else page.body
+            headers = _headers(response.head, len(body))
+            warc_headers = {"WARC-Date": captured_at}
+            is_refresh = following is not None and not headers.get_statuscode().startswith("3")
+            if is_refresh:
+                headers.replace_header("Refresh", f"0; url={following.url}")
+                warc_headers["WARC-Truncated"] = "unspecified"
             record = writer.create_warc_record(
                 url,
                 "response",
                 payload=io.BytesIO(body),
                 length=len(body),  # else warcio copies it once more
                 http_headers=headers,
-                warc_headers_dict={"WARC-Date": captured_at},
+                warc_headers_dict=warc_headers,
             )
             writer.write_record(record)
+            end = buffer.tell()
+            if response.method != "GET":
+                _write_request(writer, response, record.rec_headers)
             index.append(
                 IndexEntry(
                     url=url,
@@ -82,28 +101,41 @@ def records_of(pages: Sequence[Page], *, packed: bool = True) -> bytes:
                     status=headers.get_statuscode(),
                     mime=(headers.get_header("content-type") or "unk").partition(";")[0].strip(),
                     digest=record.rec_headers.get_header("WARC-Payload-Digest"),
-                    length=buffer.tell() - start,
+                    length=end - start,
                     title=_title(body, headers.get_header("content-type") or ""),
+                    is_refresh=is_refresh,
+                    method=response.method,
+                    request_length=buffer.tell() - end,
                 )
             )
     return msgspec.json.encode(index) + b"\n" + buffer.getvalue()
 
 
-def _responses(page: Page) -> Iterator[tuple[str, str, bytes]]:
-    """Yield the URL, HTTP head and body of each redirect and of the final response."""
+def _write_request(writer: WARCWriter, response: ResponseHead, response_headers: StatusAndHeaders) -> None:
+    """Write a request record with only the request line. The headers and body may contain secrets."""
+    parts = urlsplit(response.url)
+    line = f"{response.method} {urlunsplit(('', '', parts.path, parts.query, ''))} HTTP/1.1"
+    warc_headers = {
+        "WARC-Date": response_headers.get_header("WARC-Date"),
+        "WARC-Concurrent-To": response_headers.get_header("WARC-Record-ID"),
+        "WARC-Truncated": "unspecified",
+    }
+    head = StatusAndHeaders(line, [("Host", parts.netloc)], is_http_request=True)
+    writer.write_record(
+        writer.create_warc_record(response.url, "request", http_headers=head, warc_headers_dict=warc_headers)
+    )
+
+
+def _list_responses(page: Page) -> Sequence[ResponseHead]:
+    """Return the heads of each redirect and of the final response."""
     outcome = page.outcome
-    *redirects, last = outcome.answers or (None,)
-    for response in redirects:
-        if response is not None and re.search(r"^location:", response.head, re.IGNORECASE | re.MULTILINE):
-            yield response.url, response.head, b""
-    if last is not None:
-        yield last.url, last.head, page.body
-        return
+    if outcome.answers:
+        return outcome.answers
     # Results from older versions have only some headers, in normalised form.
     status = outcome.status or HTTPStatus.OK
     phrase = HTTPStatus(status).phrase if status in {*HTTPStatus} else ""
     lines = [f"HTTP/1.1 {status} {phrase}", *(f"{name}: {value}" for name, value in outcome.headers.items())]
-    yield outcome.final_url or outcome.url, "\r\n".join(lines), page.body
+    return [ResponseHead(url=outcome.final_url or outcome.url, head="\r\n".join(lines))]
 
 
 def _title(body: bytes, content_type: str) -> str:
@@ -124,7 +156,8 @@ def _headers(head: str, length: int) -> StatusAndHeaders:
         if name.lower() == "content-length" and value.strip() == str(length):
             continue
         stored_name = f"X-Archive-Orig-{name}" if name.lower() in _TRANSFER_HEADERS else name
-        headers.append((stored_name, value.strip()))
+        # Heads are decoded as Latin-1, whereas warcio would escape their characters as UTF-8.
+        headers.append((stored_name, quote(value.strip(" \t"), string.printable, "latin-1", "replace")))
     status = status.encode("ascii", "replace").decode()  # warcio escapes non-ASCII characters only in headers
     return StatusAndHeaders(status, [*headers, ("Content-Length", str(length))], protocol=protocol)
 
@@ -153,14 +186,14 @@ def write_wacz(pieces: Iterable[bytes], file: IO[bytes]) -> int:
                 written += _count_pages(index)
                 for entry in index:
                     lines.append(_index_line(entry, offset))
-                    offset += entry.length
+                    offset += entry.length + entry.request_length
                 pages += [
                     orjson.dumps(
                         {"id": str(len(pages)), "url": entry.url, "ts": entry.captured_at, "title": entry.title}
                     )
                     + b"\n"
                     for entry in index
-                    if entry.mime in ("text/html", "application/xhtml+xml") and not entry.status.startswith("3")
+                    if entry.mime in ("text/html", "application/xhtml+xml") and not _is_redirect(entry)
                 ]
         lines.sort()
         for name, content in (("indexes/index.cdx", lines), ("pages/pages.jsonl", pages)):
@@ -241,7 +274,11 @@ def _parts(piece: bytes) -> tuple[list[IndexEntry], bytes]:
 
 
 def _count_pages(index: Sequence[IndexEntry]) -> int:
-    return sum(not (entry.status.startswith("3") and entry.status != "304") for entry in index)
+    return sum(not _is_redirect(entry) or entry.status == "304" for entry in index)
+
+
+def _is_redirect(entry: IndexEntry) -> bool:
+    return entry.is_refresh or entry.status.startswith("3")
 
 
 def _index_line(entry: IndexEntry, offset: int) -> bytes:
@@ -255,6 +292,8 @@ def _index_line(entry: IndexEntry, offset: int) -> bytes:
         "offset": str(offset),
         "filename": _ARCHIVE,
     }
+    if entry.method != "GET":
+        fields["method"] = entry.method
     return f"{surt_key(entry.url)} {re.sub(r'[^0-9]', '', entry.captured_at)} ".encode() + orjson.dumps(fields) + b"\n"
 
 
@@ -264,7 +303,7 @@ def surt_key(url: str) -> str:
     host = re.sub(r"^www\d*\.", "", parts.hostname or "")
     port = f":{parts.port}" if parts.port else ""
     path = re.sub(r"/+", "/", _escaped(parts.path)).rstrip("/") or "/"
-    query = "&".join(sorted(_escaped(parts.query).split("&")))
+    query = "&".join(sorted(_escaped(parts.query).lower().split("&"), key=lambda pair: pair.split("=", 1)))
     return f"{','.join(reversed(host.split('.')))}{port}){path}{'?' if query else ''}{query}".lower()
 
 

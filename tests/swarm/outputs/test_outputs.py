@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import itertools
 import json
 import os
@@ -27,6 +28,7 @@ from swarm.cli.results import write_rows
 from swarm.client import Client
 from swarm.content.manifest import Manifest, ResponseHead, UrlOutcome, encode_manifest
 from swarm.outputs import save
+from swarm.outputs.warc import surt_key
 from tests.command import Swarm
 from tests.fake_api import KEY, WORKER, FakeApi
 from tests.patience import TEST_TIMEOUT_S
@@ -354,6 +356,35 @@ def test_existing_typed_column_is_used_and_mismatch_reported(
         assert [float(price) for (price,) in connection.execute("SELECT price FROM shop")] == [12.5]
 
 
+def test_postgresql_table_needs_no_ownership(
+    swarm: Swarm, api: FakeApi, postgres: Postgres, postgres_database: str
+) -> None:
+    role = postgres_database.rpartition("/")[2]
+    with psycopg.connect(postgres_database) as connection:
+        connection.execute("CREATE TABLE pages (_url text, _task text, _cid text, _run text, title text)")
+        connection.execute(f"CREATE ROLE {role} LOGIN; GRANT SELECT, INSERT, DELETE ON pages TO {role}".encode())
+    as_guest = postgres_database.replace("root@", f"{role}@")
+    finish(swarm, api, {"title": "one"})
+    assert swarm("results", "-o", as_guest).code == 0
+
+    finish(swarm, api, {"title": "two", "price": "2"})
+    result = swarm("results", "-o", as_guest)
+
+    assert result.code == 1
+    assert 'ask the owner to run: ALTER TABLE "pages" ADD COLUMN IF NOT EXISTS "price" text' in result.err
+    assert postgres.execute("SELECT title FROM pages", role) == [("one",)]
+
+
+def test_postgresql_renames_fields_that_are_system_columns(swarm: Swarm, api: FakeApi, postgres_database: str) -> None:
+    for value in ("1", "2"):
+        finish(swarm, api, {"xmin": value})
+        assert swarm("results", "-o", postgres_database).code == 0
+
+    with psycopg.connect(postgres_database) as connection:
+        ((row,),) = connection.execute("SELECT to_json(pages) FROM pages")
+    assert [value for name, value in row.items() if name.startswith("xmin_")] == ["2"]
+
+
 def test_dropped_connection_loses_no_rows(
     swarm: Swarm, api: FakeApi, postgres: Postgres, postgres_database: str
 ) -> None:
@@ -460,6 +491,23 @@ def test_missing_bucket_or_credentials_fail_early(
     assert "set AWS_ACCESS_KEY_ID" in result.err
 
 
+def test_s3_endpoint_without_scheme_is_reported(swarm: Swarm, bucket: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("AWS_ENDPOINT_URL", os.environ["AWS_ENDPOINT_URL"].removeprefix("http://"))
+    swarm("submit", "http://site/1")
+
+    result = swarm("results", "-o", "s3://tea/pages.csv")
+
+    assert result.code == 2
+    assert "set AWS_ENDPOINT_URL to a URL" in result.err
+
+
+def test_other_s3_providers_get_no_optional_checksum(swarm: Swarm, api: FakeApi, bucket: Any) -> None:
+    finish(swarm, api, {"title": "one"})
+    assert swarm("results", "-o", "s3://tea/pages.csv").code == 0
+
+    assert "ChecksumCRC32" not in bucket.head_object(Bucket="tea", Key="pages.csv", ChecksumMode="ENABLED")
+
+
 def test_invalid_s3_url_is_rejected_without_echo(swarm: Swarm) -> None:
     result = swarm("results", "-o", "s3://alice:s3cret@tea/pages.csv")
 
@@ -528,6 +576,40 @@ def test_web_archive_contains_pages_and_redirects(swarm: Swarm, api: FakeApi, na
     assert second[1].get_header("x-archive-orig-content-encoding") == "gzip"
     assert second[1].get_header("content-encoding") is None
     assert (third[0], third[1].get_statuscode(), third[2]) == ("http://site/picture", "200", b"\0\1")
+
+
+def test_web_archive_records_posts_refreshes_and_non_ascii_locations(swarm: Swarm, api: FakeApi) -> None:
+    swarm("submit", "http://site/form?a=1")
+    (task,) = api.tasks
+    html = "HTTP/1.1 200 OK\r\nContent-Type: text/html"
+    moved = "HTTP/1.1 303 See Other\r\nLocation: /voilà".encode().decode("latin-1")
+    answers = (
+        ResponseHead(url="http://site/form?a=1", head=moved, method="POST"),
+        ResponseHead(url="http://site/voil%C3%A0", head=html),
+        ResponseHead(url="http://site/end", head=html),
+    )
+    outcome = UrlOutcome(url=answers[0].url, status=200, body=api.store(PAGE), answers=answers)
+    manifest = encode_manifest(Manifest(task=task, worker=WORKER, kind="fetch", outcomes=(outcome,)))
+    api.tasks[task] |= {"status": "completed", "result": api.store(manifest).cid}
+
+    assert "1 page in site.wacz" in swarm("results", "-o", "site.wacz").err
+
+    with zipfile.ZipFile("site.wacz") as package:
+        archive = package.read("archive/data.warc.gz")
+        index = [json.loads(line.split(b" ", 2)[2]) for line in package.read("indexes/index.cdx").splitlines()]
+    _, redirect, request, refresh, _ = ArchiveIterator(io.BytesIO(archive), check_digests="raise")
+    assert redirect.http_headers.get_header("location") == "/voil%C3%A0"
+    assert (request.http_headers.protocol, request.http_headers.statusline) == ("POST", "/form?a=1 HTTP/1.1")
+    assert refresh.http_headers.get_header("refresh") == "0; url=http://site/end"
+    assert [entry.get("method") for entry in index] == [None, "POST", None]
+    for entry in index:
+        (record,) = ArchiveIterator(io.BytesIO(archive[int(entry["offset"]) :][: int(entry["length"])]))
+        assert (record.rec_type, record.rec_headers.get_header("WARC-Target-URI")) == ("response", entry["url"])
+
+
+@pytest.mark.parametrize(("query", "key"), [("B=1&a=2", "a=2&b=1"), ("a1=2&a-b=3&a=1", "a=1&a-b=3&a1=2")])
+def test_web_archive_index_sorts_queries_like_cdxj_indexer(query: str, key: str) -> None:
+    assert surt_key(f"http://site/?{query}") == f"site)/?{key}"
 
 
 def test_unreadable_page_is_reported_and_rest_archived(swarm: Swarm, api: FakeApi) -> None:
