@@ -1,7 +1,7 @@
 """Request signing with Web Bot Auth, based on HTTP Message Signatures (RFC 9421).
 
 Each request names the swarm's domain and is signed with the sender's own key. A site verifies it against the key
-directory on that domain (draft-meunier-webbotauth-httpsig-protocol-02). This module creates signatures and verifies
+directory on that domain (draft-ietf-webbotauth-httpsig-protocol). This module creates signatures and verifies
 workers' proofs of key possession. The root decides which keys are published and for how long.
 """
 
@@ -14,6 +14,7 @@ import time
 from base64 import b64encode, urlsafe_b64encode
 from collections.abc import Callable, Mapping
 from typing import Final
+from urllib.parse import urlsplit
 
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
@@ -22,10 +23,13 @@ from swarm.wire import SignatureAgentForm, SigningKey
 
 __all__ = ["HEADERS", "RequestSigner", "base64url", "is_proven", "proof_of", "signer_for", "thumbprint"]
 
+DIRECTORY_PATH: Final = "/.well-known/http-message-signatures-directory"
 #: The signature headers, in lowercase. A job cannot override them.
 HEADERS: Final = frozenset({"signature", "signature-input", "signature-agent"})
 #: A signature is used for one request. Its lifetime only allows for clock skew.
 SIGNATURE_LIFETIME_S: Final = 300
+#: Verifiers reject a signature from the future, so it is backdated by the clock error that the root tolerates.
+_BACKDATE_S: Final = 60
 #: The lifetime of a key's directory proof. Workers renew it daily.
 PROOF_LIFETIME_S: Final = 7 * 86_400
 _LABEL: Final = "sig1"
@@ -38,12 +42,12 @@ class RequestSigner:
     """A request signer for one domain, with a dedicated key.
 
     Attributes:
-        agent: The domain's origin.
+        agent: The value of the ``Signature-Agent`` header.
         public_key: The 32-byte Ed25519 public key.
 
     Args:
         seed: A 32-byte secret, from which a separate key is derived for each domain.
-        agent: The origin that publishes the keys, such as ``https://bots.example``.
+        agent: The origin that publishes the keys, such as ``https://bots.example``, or the full URL of its directory.
         form: The syntax of the ``Signature-Agent`` header.
         clock: Returns the Unix time.
     """
@@ -56,7 +60,8 @@ class RequestSigner:
         form: SignatureAgentForm = "dictionary",
         clock: Callable[[], float] = time.time,
     ) -> None:
-        self._key = Ed25519PrivateKey.from_private_bytes(hmac.digest(seed, _SEED_CONTEXT + agent.encode(), "sha256"))
+        origin = agent.removesuffix(DIRECTORY_PATH)
+        self._key = Ed25519PrivateKey.from_private_bytes(hmac.digest(seed, _SEED_CONTEXT + origin.encode(), "sha256"))
         self.agent = agent
         self._form = form
         self._clock = clock
@@ -72,7 +77,7 @@ class RequestSigner:
         is_member = self._form == "dictionary"
         covered = {'"@authority"': authority, '"signature-agent"' + f';key="{_LABEL}"' * is_member: quoted_agent}
         params, signature = self._sign(
-            covered, _REQUEST_TAG, created=int(self._clock()), lifetime_s=SIGNATURE_LIFETIME_S
+            covered, _REQUEST_TAG, created=int(self._clock()) - _BACKDATE_S, lifetime_s=SIGNATURE_LIFETIME_S
         )
         return [
             ("Signature-Agent", f"{_LABEL}={quoted_agent}" if is_member else quoted_agent),
@@ -96,7 +101,8 @@ class RequestSigner:
         """
         digest = f"sha-256={_byte_sequence(hashlib.sha256(body).digest())}"
         covered = {**_directory_components(self.agent), '"content-digest"': digest}
-        params, signature = self._sign(covered, _DIRECTORY_TAG, created=int(self._clock()), lifetime_s=PROOF_LIFETIME_S)
+        created = int(self._clock()) - _BACKDATE_S
+        params, signature = self._sign(covered, _DIRECTORY_TAG, created=created, lifetime_s=PROOF_LIFETIME_S)
         return digest, params, _byte_sequence(signature)
 
     def _sign(self, covered: Mapping[str, str], tag: str, *, created: int, lifetime_s: int) -> tuple[str, bytes]:
@@ -142,7 +148,7 @@ def base64url(data: bytes) -> str:
 
 def _directory_components(agent: str) -> dict[str, str]:
     """Return the covered components that bind a signature to the directory's host."""
-    return {'"@authority";req': agent.removeprefix("https://")}
+    return {'"@authority";req': urlsplit(agent).netloc}
 
 
 def _params(covered: Mapping[str, str], tag: str, key: bytes, *, created: int, expires: int) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import ssl
+import time
 from pathlib import Path
 
 import pytest
@@ -12,7 +13,7 @@ from http_message_signatures import InvalidSignature
 
 from swarm.web.fetcher import FetchSettings, open_fetcher
 from swarm.web.own_request import read_options
-from swarm.web.signature import RequestSigner, base64url, is_proven, thumbprint
+from swarm.web.signature import DIRECTORY_PATH, RequestSigner, base64url, is_proven, thumbprint
 from swarm.wire import RequestOptions, RobotsAnswer
 from tests.patience import TEST_TIMEOUT_S
 from tests.signed import check_request
@@ -91,6 +92,22 @@ async def test_legacy_signature_agent_form() -> None:
 
         check_request(site.url, site.requests[0], key_directory(signer), covered=('"@authority"', '"signature-agent"'))
         assert site.requests[0].headers["signature-agent"] == f'"{AGENT}"'
+
+
+async def test_signature_from_a_fast_clock_is_accepted() -> None:
+    signer = RequestSigner(SEED, AGENT, clock=lambda: time.time() + 45)
+    with open_site({"/": reply(b"here")}) as site:
+        await get(f"{site.url}/", signer, RequestOptions())
+
+        assert check_request(site.url, site.requests[0], key_directory(signer))["created"] <= time.time()
+
+
+def test_agent_can_be_the_url_of_the_directory() -> None:
+    signer = RequestSigner(SEED, AGENT + DIRECTORY_PATH)
+
+    assert dict(signer.headers("shop.example"))["Signature-Agent"] == f'sig1="{AGENT}{DIRECTORY_PATH}"'
+    assert signer.public_key == RequestSigner(SEED, AGENT).public_key
+    assert is_proven(signer.prove(), AGENT)
 
 
 def test_key_id_is_the_jwk_thumbprint() -> None:
