@@ -154,8 +154,8 @@ class Queue(Protocol):
         """Push the output of any backend's ``export``, and return the number of tasks.
 
         Raises:
-            MalformedInput: a line is not a valid task. The error includes the line number. Earlier lines may already
-                have been pushed.
+            MalformedInput: a line is not a valid task. The error includes the line number. All earlier lines have
+                been pushed.
         """
 
     def stats(self) -> QueueStats:

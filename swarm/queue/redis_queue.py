@@ -298,9 +298,17 @@ class RedisQueue(ClosingMixin):
 
     def import_(self, lines: Iterable[bytes | str]) -> int:
         count = 0
-        for batch in _batches(parse_lines(lines)):
-            self._push([(message.id or new_id(), message.task) for message in batch])
-            count += len(batch)
+        batch: list[tuple[TaskId, NewTask]] = []
+        try:
+            for message in parse_lines(lines):
+                batch.append((message.id or new_id(), message.task))
+                count += 1
+                if len(batch) == BATCH_SIZE:
+                    full, batch = batch, []
+                    self._push(full)
+        finally:  # the lines before an invalid one are pushed too
+            if batch:
+                self._push(batch)
         return count
 
 

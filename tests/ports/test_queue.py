@@ -227,9 +227,10 @@ def test_export_round_trips_and_leaves_queue_unchanged(backend: Backend, queue: 
     assert [backend.path(must_pop(queue)) for _ in range(2)] == ["quick2", "slow2"]
 
 
-def test_import_error_includes_line_number(queue: Queue) -> None:
+def test_import_stops_at_an_invalid_line_and_keeps_the_earlier_ones(queue: Queue) -> None:
     with pytest.raises(MalformedInput, match=r"line 2: .*neither a URL nor a JSON object"):
-        queue.import_([b'{"kind":"fetch","urls":["https://site.test/good"]}', "rubbish"])
+        queue.import_([b'{"kind":"fetch","urls":["https://site.test/good"]}', "rubbish", "https://site.test/later"])
+    assert len(queue) == 1
 
 
 def test_push_with_same_id_is_idempotent(backend: Backend, queue: Queue) -> None:
