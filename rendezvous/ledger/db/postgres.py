@@ -68,6 +68,7 @@ _CONNECT_OPTIONS: Final = {
     "tcp_user_timeout": TCP_TIMEOUT_S * 1000,
     "application_name": "swarm-root",
 }
+_POOLER_PROBES: Final = 3
 _SESSION: Final = (
     "SET timezone = 'UTC'",
     f"SET idle_in_transaction_session_timeout = '{IDLE_IN_TRANSACTION_S}s'",
@@ -139,6 +140,15 @@ def open_postgres(url: sa.URL, *, reading: bool) -> Engine:
             hint=install_hint("psycopg[binary]"),
         ) from exc
 
+    @event.listens_for(engine, "first_connect")
+    def check_pool_mode(connection: Any, _record: Any) -> None:
+        if _shares_sessions(connection):
+            connection.close()
+            raise ConfigurationError(
+                f"the ledger {location} is behind a connection pooler in transaction mode",
+                hint="set pool_mode = session in PgBouncer, or connect to PostgreSQL directly",
+            )
+
     @event.listens_for(engine, "connect")
     def configure(connection: Any, _record: Any) -> None:
         autocommit, connection.autocommit = connection.autocommit, True
@@ -159,6 +169,21 @@ def open_postgres(url: sa.URL, *, reading: bool) -> Engine:
                 raise DisconnectionError  # the pool opens another one
 
     return engine
+
+
+def _shares_sessions(connection: Any) -> bool:
+    """Return True if a pooler gives one server session to several clients, which breaks locks and settings."""
+
+    def get_pid(client: Any) -> int:
+        with client.transaction():
+            return int(client.execute("SELECT pg_backend_pid()", prepare=False).fetchone()[0])
+
+    if get_pid(connection) == connection.info.backend_pid:  # a pooler reports its own ID
+        return False
+    with connection.connect(connection.info.dsn, password=connection.info.password) as other:
+        pids = [(get_pid(connection), get_pid(other)) for _ in range(_POOLER_PROBES)]
+    # A dedicated session keeps its process, which no other client sees.
+    return len(set(pids)) > 1 or pids[0][0] == pids[0][1]
 
 
 def _is_disconnected(connection: Any, driver_error: type[Exception]) -> bool:
