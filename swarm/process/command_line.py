@@ -56,6 +56,21 @@ class Command(click.Command):
         self.option_sections = option_sections or {}
         self.tables = tables or {}
 
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Parse a command line in which a bare on/off option means "on".
+
+        A single word after such an option is always its value, so that a mistyped "off" is an error.
+        """
+        options = [param for param in self.params if isinstance(param, click.Option) and not param.is_flag]
+        is_switch = {flag: option.metavar == "on|off" for option in options for flag in option.opts}
+        args, index = list(args), 0
+        while index < len(args) and args[index] != "--":
+            value = args[index + 1] if index + 1 < len(args) else "--"
+            if is_switch.get(args[index]) and value and not value.strip().isalnum():
+                args.insert(index + 1, "on")
+            index += 2 if args[index] in is_switch else 1
+        return super().parse_args(ctx, args)
+
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         options = [param for param in self.get_params(ctx) if isinstance(param, click.Option)]
         rows = {option.name: row for option in options if (row := option.get_help_record(ctx)) is not None}
