@@ -161,7 +161,7 @@ def _uses_saved_login() -> bool:
     return not os.environ.get(URL_VARIABLE) and profile_path(os.environ).exists()
 
 
-def connect() -> Client:
+def connect(*, timeout_s: float = 30.0) -> Client:
     """Connect to the configured root. If there is none, open the local swarm without workers.
 
     Raises:
@@ -176,7 +176,7 @@ def connect() -> Client:
         if local_swarm_exists(os.environ):
             return open_local(LocalSettings(), os.environ)
     profile = read_profile(os.environ)
-    return Client(profile.url, profile.key)
+    return Client(profile.url, profile.key, timeout_s=timeout_s)
 
 
 def latest_job(client: Client, job: str | None) -> str:

@@ -48,13 +48,12 @@ class JobOptions(NamedTuple):
 
     def check_budget(self, tasks: int) -> None:
         """Raise ``ConfigurationError`` if the budget does not cover this many tasks."""
-        from swarm.cli.output import number_of
         from swarm.eth.amounts import show_wei
 
-        if self.budget_wei is not None and tasks * self.reward_wei > self.budget_wei:
+        total_wei, cost = self._estimate_cost(tasks)
+        if self.budget_wei is not None and total_wei > self.budget_wei:
             raise ConfigurationError(
-                f"budget_exceeded: the rewards for {number_of(tasks, 'task')} total "
-                f"{show_wei(tasks * self.reward_wei)}, but the budget is {show_wei(self.budget_wei)}",
+                f"budget_exceeded: {cost}, but the budget is {show_wei(self.budget_wei)}",
                 hint="nothing was submitted; raise --budget, or lower --reward",
             )
 
@@ -63,15 +62,28 @@ class JobOptions(NamedTuple):
         from swarm.eth.amounts import show_wei
 
         check_paid(account)
-        if account.allowance_wei is not None:
-            left_wei = max(0, int(account.allowance_wei) - int(account.spent_wei or 0))
-            if (total_wei := tasks * self.reward_wei) > left_wei:
-                raise ApiError(
-                    "allowance_exceeded",
-                    f"the rewards total {show_wei(total_wei)}, but your allowance has {show_wei(left_wei)} "
-                    "left; submit fewer tasks, lower --reward, or ask the operator for more",
-                    status=402,
-                )
+        if account.allowance_wei is None:
+            return
+        total_wei, cost = self._estimate_cost(tasks)
+        left_wei = max(0, int(account.allowance_wei) - int(account.spent_wei or 0))
+        if total_wei > left_wei:
+            raise ApiError(
+                "allowance_exceeded",
+                f"{cost}, but your allowance has {show_wei(left_wei)} left; submit fewer tasks, lower --reward, or "
+                "ask the operator for more",
+                status=402,
+            )
+
+    def _estimate_cost(self, tasks: int) -> tuple[int, str]:
+        """Return the total reward in wei, and a clause that states it."""
+        from swarm.cli.output import number_of
+        from swarm.eth.amounts import show_wei
+        from swarm.protocol.refetches import estimate_refetches
+
+        checks = estimate_refetches(tasks) if self.acceptance == "spot-check" else 0
+        work = number_of(tasks, "task") + (f" and {number_of(checks, 'spot check')}" if checks else "")
+        total_wei = (tasks + checks) * self.reward_wei
+        return total_wei, f"the rewards for {work} total {show_wei(total_wei)}"
 
 
 def job_options(command: Callable[..., Any]) -> Callable[..., Any]:
