@@ -332,6 +332,7 @@ def _chain_settings(settings: RootSettings, directory: RootDirectory) -> ChainSe
         contract=settings.contract or "",
         holder=f"{socket.gethostname()}:{directory.path}",
         rules=_chain_rules(settings),
+        idle_s=settings.rpc_interval,
     )
 
 

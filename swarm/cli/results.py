@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from swarm.cli.bad_runs import accept_run, report_kept_output
+from swarm.cli.bad_runs import accept_run, report_budget_stop, report_kept_output
 from swarm.cli.base import (
     EXIT_FIELD_DROPPED,
     EXIT_INTERRUPTED,
@@ -219,6 +219,7 @@ def write_job(
         click.echo(
             f"{open_tasks} of {view.total} tasks are unfinished; follow progress with: swarm watch {job}", err=True
         )
+    report_budget_stop(view)
     verdicts = [warning for warning in client.warnings(job) if warning.is_bad_run] if view.done else []
     print_warnings(verdicts)
     return collector.report_problems() or (EXIT_FIELD_DROPPED if verdicts and target is not None else 0)
