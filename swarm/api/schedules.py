@@ -159,7 +159,7 @@ def _path(name: str) -> str:
     return f"/v1/schedules/{quote(name, safe='')}"
 
 
-def _output_field(output: str | ScheduleOutput | None) -> dict[str, ScheduleOutput]:
+def _output_field(output: str | ScheduleOutput | None) -> dict[str, Any]:
     """Return the request field for an output. It is omitted if unset, because older roots reject it."""
     if output is None:
         return {}

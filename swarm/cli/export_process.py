@@ -33,7 +33,7 @@ from swarm.wire import JobView, decode, encode
 
 __all__: list[str] = []
 
-#: Crawling for the root's clients matters more than a quick export.
+#: The root's requests take priority over an export.
 NICENESS: Final = 10
 #: Limits that cut a crawl short.
 _LIMITS: Final = (Skip.MAX_PAGES, Skip.BUDGET)
@@ -55,6 +55,7 @@ def export(request: ExportRequest) -> DeliveryView:
                 return outcome(state=DeliveryState.WITHHELD, detail=flaw)
             gaps = _Gaps(request)
             rows = save(client, request.job, target, rows=gaps.select_rows, each=gaps.record, force=request.force)
+            _sync(target)
             missing, notes = gaps.describe(client.job(request.job))
     except BadRun as exc:
         return outcome(state=DeliveryState.WITHHELD, detail=str(exc))
@@ -65,6 +66,17 @@ def export(request: ExportRequest) -> DeliveryView:
         return outcome(state=DeliveryState.FAILED, detail=detail, error=str(exc))
     state = DeliveryState.INCOMPLETE if missing else DeliveryState.DELIVERED
     return outcome(state=state, rows=rows, detail=", ".join([*missing, *notes]) or None)
+
+
+def _sync(target: Target) -> None:
+    """Make a new file survive a power failure, because the root may delete the job once it is delivered."""
+    if target.has_content:
+        for path in (target.location, os.path.dirname(target.location)):
+            descriptor = os.open(path, os.O_RDONLY)
+            try:
+                os.fsync(descriptor)
+            finally:
+                os.close(descriptor)
 
 
 def _find_flaw(client: Client, job: str, target: Target) -> str | None:
@@ -128,8 +140,9 @@ class _Gaps:
 def main() -> None:
     exit_with_parent(int(sys.argv[1]))
     os.nice(NICENESS)
-    with clean_up_on_signals():
-        sys.stdout.buffer.write(encode(export(decode(sys.stdin.buffer.read(), ExportRequest))))
+    with clean_up_on_signals(), open(os.dup(sys.stdout.fileno()), "wb") as response:
+        os.dup2(sys.stderr.fileno(), sys.stdout.fileno())  # a library's output must not corrupt the response
+        response.write(encode(export(decode(sys.stdin.buffer.read(), ExportRequest))))
 
 
 if __name__ == "__main__":

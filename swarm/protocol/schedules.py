@@ -133,6 +133,6 @@ class ScheduleView(Response, frozen=True):
     @property
     def backlog(self) -> str | None:
         """A description of failing deliveries, other than that of the last run."""
-        last = self.last_run and self.last_run.delivery
+        last = self.last_run.delivery if self.last_run else None
         count = self.failing - (last is not None and last.state is DeliveryState.FAILED)
         return f"delivery of {count} earlier run{'' if count == 1 else 's'} is failing" if count > 0 else None

@@ -19,8 +19,8 @@ from aiohttp.test_utils import TestServer
 
 from rendezvous.alerts import Alert
 from rendezvous.alerts.webhook import Webhook
+from tests import preloaded
 from tests.patience import TEST_TIMEOUT_S
-from tests.rendezvous.api.test_root import run
 from tests.rendezvous.api_harness import running_api
 
 MARKUP = "<!channel> <@U123> <https://x.example|click> @everyone @here ``` **bold** [a](https://x.example) &lt;"
@@ -136,12 +136,12 @@ async def test_retry_waits_for_rate_limit(service: Service) -> None:
 async def test_command_sends_test_alert_and_reports_response(tmp_path: Path) -> None:
     slack, key_file = Slack(), str(tmp_path / "root/operator.key")
     async with serving(slack) as url, running_api(tmp_path, alert_webhook=url) as api:
-        command = ("alerts", "--test", "--url", api.url, "--key-file", key_file)
-        sent = await run(tmp_path, *command)
-        assert (sent.code, sent.out) == (0, "sent a test alert; the webhook returned HTTP 200: ok\n")
+        command = ("swarm-root", "alerts", "--test", "--url", api.url, "--key-file", key_file)
+        sent = await asyncio.to_thread(preloaded.run, *command)
+        assert (sent.returncode, sent.stdout) == (0, "sent a test alert; the webhook returned HTTP 200: ok\n")
         assert "operator sent a test alert" in await slack.read()
         slack.limit_s = 60.0
-        limited = await run(tmp_path, *command)
-        assert (limited.code, "not delivered: the webhook returned HTTP 429" in limited.err) == (1, True)
+        limited = await asyncio.to_thread(preloaded.run, *command)
+        assert (limited.returncode, "not delivered: the webhook returned HTTP 429" in limited.stderr) == (1, True)
     async with running_api(tmp_path) as api:
         assert "--alert-webhook" in (await api.operator.post("/v1/alerts/test")).body["error"]["message"]

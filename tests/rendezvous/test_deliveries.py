@@ -9,6 +9,9 @@ import csv
 import json
 import re
 import shutil
+import sqlite3
+import subprocess
+import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import closing
 from pathlib import Path
@@ -32,6 +35,7 @@ from tests.rendezvous.test_cleanup import wait_for
 from tests.rendezvous.test_field_guard import BROKEN, GOOD, SCRAPER, _complete_pages, _submit
 from tests.rendezvous.test_schedule_commands import Commands, swarm
 from tests.seaweedfs import BUCKET, aws_environment, running_seaweedfs
+from tests.tied import tied
 
 __all__ = ["swarm"]
 
@@ -106,6 +110,29 @@ async def test_each_run_gets_its_own_file(swarm: Commands, stage: ApiHarness, ex
     assert (first.read_text().split(), titles(second)) == (["_url,title", f"{URL},Green"], ["Black"])
     assert f"1 completed; 1 row in {second}" in (await swarm("schedule", "list")).out
     assert f"1 row in {first}" in (await swarm("schedule", "show", "shop")).out
+
+
+async def test_follow_keeps_earlier_runs_of_the_day(swarm: Commands, stage: ApiHarness, exports: Path) -> None:
+    await stage.operator.post("/v1/schedules", {"name": "shop", "cron": "@yearly", "submission": SUBMISSION})
+    for title in ("Green", "Black"):
+        await run(stage, stage.operator, title)
+    command = [sys.executable, "-c", "from swarm.cli.swarm import main; main()", "results", "shop", "--follow"]
+    with subprocess.Popen(tied([*command, "-o", f"{exports}/{{date}}.csv"])) as following:  # noqa: ASYNC220
+        try:
+            await wait_for(lambda: any(exports.glob("*.csv")))
+        finally:
+            following.kill()
+    assert [titles(path) for path in exports.glob("*_2.csv")] == [["Black"]]
+
+
+async def test_commands_default_to_the_job_started_by_hand(swarm: Commands, stage: ApiHarness) -> None:
+    manual = await _submit(stage.operator, 1)
+    await stage.operator.post("/v1/schedules", {"name": "shop", "cron": "@yearly", "submission": SUBMISSION})
+    with closing(sqlite3.connect("root/ledger.sqlite")) as ledger, ledger:
+        ledger.execute("UPDATE schedules SET due_at = 1, wake_at = 1")
+    stage.server.schedules_changed.set()
+    await wait_for(lambda: stage.server.ledger.reader.last_job_number() == 2)
+    assert f"using job {manual}, the latest job started by hand" in (await swarm("fields")).err
 
 
 async def test_output_can_be_changed_and_removed(swarm: Commands, exports: Path) -> None:

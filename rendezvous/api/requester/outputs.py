@@ -49,10 +49,13 @@ def check_output(allowed: Sequence[AllowedOutput], output: ScheduleOutput, *, ow
         raise MalformedInput(f"the output format must be one of: {', '.join(FORMAT_NAMES)}")
     if not _TABLE.fullmatch(output.table):
         raise MalformedInput("a table name must consist of letters, digits and _, and not start with pg_ or sqlite_")
-    # Subdirectories are created only when a run is written.
-    probe = os.path.join(entry.base_directory, os.path.basename(location)) if entry.is_directory else location
+    if entry.is_directory:  # subdirectories are created only when a run is written
+        directory, name = os.path.split(location)
+        while directory != entry.base_directory and not os.path.exists(directory):
+            directory = os.path.dirname(directory)
+        location = os.path.join(directory, name)
     try:
-        target = read_target(probe, output.format)
+        target = read_target(location, output.format)
     except ConfigurationError as exc:
         raise MalformedInput(f"the root cannot write this output: {exc}") from exc
     except OSError as exc:

@@ -5,7 +5,10 @@ from __future__ import annotations
 import pytest
 from playwright.sync_api import Page, expect
 
+from rendezvous.ledger.jobs.schedules import ChangeSchedule
 from rendezvous.ledger.models.admin_ops import Revoke
+from swarm.protocol.deliveries import ScheduleOutput
+from swarm.wire import encode
 from tests.rendezvous.dashboard.conftest import Root, accessibility_problems
 
 pytestmark = pytest.mark.xdist_group("dashboard")
@@ -73,3 +76,20 @@ def test_crawl_form_creates_schedule(dashboard: Page, root: Root) -> None:
     expect(dashboard.get_by_text("Mon 06:00 JST")).to_be_visible()
     schedule = root.call(root.stage.operator.get, "/v1/schedules/All-teas-weekly").data
     assert schedule["submission"]["crawl"]["since"] == "last"
+
+
+def test_failing_delivery_is_shown(dashboard: Page, root: Root) -> None:
+    erin, ledger = root.requester("erin"), root.stage.server.ledger
+    task = {"kind": "noop", "urls": ["http://maps.example/"]}
+    root.call(erin.post, "/v1/schedules", {"name": "maps", "cron": "@yearly", "submission": {"tasks": [task]}})
+    number, view = ledger.reader.schedule("maps", caller="erin", owner="erin")
+    output = ScheduleOutput("/once/allowed/maps.csv")
+    root.call(ledger.call, ChangeSchedule(schedule=number, output=encode(output).decode()))
+    job = root.call(erin.post, "/v1/schedules/maps/run").data["job"]
+    root.call(erin.post, f"/v1/jobs/{job}/cancel")
+
+    expect(dashboard.get_by_role("listitem").filter(has_text="erin/maps: delivery failed")).to_be_visible()
+    dashboard.goto(f"/schedules/{view.id}")
+    expect(dashboard.get_by_text(output.location, exact=True)).to_be_visible()
+    expect(dashboard.get_by_role("row").filter(has_text="delivery failed")).to_contain_text("--allow-output")
+    assert accessibility_problems(dashboard, f"/schedules/{view.id}") == []
