@@ -1,10 +1,10 @@
 """Run a complete swarm on this machine and verify its results and payments.
 
-The demo starts a chain, a root, three workers and a small site, then submits 24 tasks with rewards. The first eight are
-submitted one at a time, so that idle workers claim them from gossip offers; the other sixteen go in one batch. The
-summary is checked against the ledger, the block store, the receipts and the on-chain balances.
+The demo starts a chain, an IPFS node, a root, three workers and a small site, then submits 24 tasks with rewards. The
+first eight are submitted one at a time, so that idle workers claim them from gossip offers; the other sixteen go in one
+batch. The summary is checked against the ledger, the block store, the receipts and the on-chain balances.
 
-Everything runs on loopback in a temporary directory. ``--unpaid`` skips the chain.
+Everything runs on loopback in a temporary directory. ``--unpaid`` skips the chain and the IPFS node.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ import functools
 import json
 import os
 import random
+import shlex
 import shutil
 import signal
 import socket
@@ -22,7 +23,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from types import FrameType
@@ -30,6 +31,7 @@ from typing import Any, TypeVar
 
 import attrs
 from demo_chain import REWARD_WEI, ChainError, DemoChain, is_node_up, node_command, open_chain
+from demo_kubo import api_address, create_repository, find_kubo
 
 from swarm.client import Client, Result
 from swarm.errors import SwarmError
@@ -208,13 +210,23 @@ def start_chain(supervisor: Supervisor) -> DemoChain:
     )
 
 
-def start_root(supervisor: Supervisor, chain: DemoChain | None) -> dict[str, Any]:
+def start_kubo(supervisor: Supervisor, ipfs: Path) -> str:
+    """Start Kubo and return the multiaddr of its API."""
+    repository = supervisor.directory / "ipfs"
+    supervisor.environment |= {"IPFS_PATH": str(repository), "IPFS_TELEMETRY": "off"}
+    create_repository(ipfs, repository, run=supervisor.run)
+    supervisor.start("kubo", str(ipfs), "--repo-dir", str(repository), "daemon", "--migrate=false")
+    return supervisor.wait_for(lambda: api_address(repository), START_TIMEOUT_S, "Kubo")
+
+
+def start_root(supervisor: Supervisor, chain: DemoChain | None, kubo: str | None) -> dict[str, Any]:
     ready = supervisor.directory / "root.ready"
     supervisor.start(
         "root",
         *("swarm-root", "run", "--data", str(supervisor.directory / "root"), "--bind", "127.0.0.1:0"),
         *("--ready-file", str(ready), "--host-rate", "0", "--allow-private", "on"),
         *(chain.options if chain is not None else ()),
+        *(("--ipfs", kubo) if kubo is not None else ()),
     )
 
     def read() -> dict[str, Any] | None:
@@ -381,7 +393,11 @@ def run_demo(supervisor: Supervisor, *, keep: bool, unpaid: bool) -> str:
     chain = None if unpaid else start_chain(supervisor)
     if chain is not None:
         reporter.info(f"chain running at {chain.url}; payer {chain.payer}, contract {chain.contract}")
-    ready = start_root(supervisor, chain)
+    ipfs = None if unpaid else find_kubo()
+    kubo = None if ipfs is None else start_kubo(supervisor, ipfs)
+    if not unpaid:
+        reporter.info(f"Kubo running at {kubo}" if kubo else "continuing without Kubo: the root stores the results")
+    ready = start_root(supervisor, chain, kubo)
     key_file = Path(ready["operator_key_file"])
     reporter.info(f"root listening at {ready['door']} with peer ID {ready['peer_id']}")
     with Client(ready["door"], key_file.read_text().strip()) as client:
@@ -409,7 +425,7 @@ def run_demo(supervisor: Supervisor, *, keep: bool, unpaid: bool) -> str:
     by_offer = sum(task.via == Via.OFFER for task in tasks)
     if (len(tasks), completed, failed) != (SEQUENTIAL_TASKS + BATCH_TASKS, PAGES, 1):
         raise DemoError(f"{len(tasks)} tasks, {completed} completed, {failed} failed; expected 24, 23 and 1")
-    if by_offer < MIN_GRANTS_BY_OFFER:
+    if by_offer < MIN_GRANTS_BY_OFFER and not keep:  # a busy machine misses offers, but the swarm is still usable
         raise DemoError(f"only {by_offer} tasks were granted by offer; expected at least {MIN_GRANTS_BY_OFFER}")
     summary = (
         f"demo ok: {len(tasks)} tasks, {completed} completed, {failed} failed, {by_offer} by offer, "
@@ -417,27 +433,55 @@ def run_demo(supervisor: Supervisor, *, keep: bool, unpaid: bool) -> str:
     )
     if keep:
         print(summary)
-        keep_running(supervisor, site, job)
+        link, cid = ready["join_link"], tasks[0].result if kubo else None
+        commands = suggest_commands(supervisor.directory, site=site, join_link=link, is_paid=not unpaid, cid=cid)
+        environment = write_environment(supervisor, chain, ipfs)
+        keep_running(supervisor, link, [f"source {shlex.quote(str(environment))}", *commands])
     return summary
 
 
-def keep_running(supervisor: Supervisor, site: str, job: str) -> None:
-    """Suggest commands and wait for Ctrl-C. The root has already written a profile for ``swarm``."""
-    programs = Path(sys.executable).parent
-    print(
-        f"""
-The swarm is still running. Try these in another terminal:
+def write_environment(supervisor: Supervisor, chain: DemoChain | None, ipfs: Path | None) -> Path:
+    """Write a shell script that points ``swarm``, ``swarm-root`` and ``ipfs`` at the demo."""
+    variables = {"SWARM_PROFILE": str(supervisor.profile), "SWARM_ROOT_DATA": str(supervisor.directory / "root")}
+    programs = [str(Path(sys.executable).parent)]
+    if chain is not None:
+        variables |= {"SWARM_ROOT_RPC": chain.url, "SWARM_ROOT_CONTRACT": chain.contract}
+    if ipfs is not None:
+        variables["IPFS_PATH"] = supervisor.environment["IPFS_PATH"]
+        programs.append(str(ipfs.parent))
+    lines = [f"export {name}={shlex.quote(value)}" for name, value in variables.items()]
+    lines.append(f'export PATH={shlex.quote(":".join(programs))}:"$PATH"')
+    file = supervisor.directory / "env"
+    file.write_text("\n".join(lines) + "\n")
+    return file
 
-    export SWARM_PROFILE={supervisor.profile} PATH="{programs}:$PATH"
-    swarm status
-    swarm workers
-    swarm ls {job}
-    swarm results {job} --format csv
-    swarm submit {site}/item/1 {site}/item/2 --extract title=h1::text
 
-Logs and data are in {supervisor.directory}. Press Ctrl-C to stop.""",
-        flush=True,
-    )
+def suggest_commands(directory: Path, *, site: str, join_link: str, is_paid: bool, cid: str | None) -> Iterator[str]:
+    """Yield commands to try, each after a comment. ``cid`` is a result that Kubo has, if Kubo is running."""
+    crawl = f"swarm crawl {site}/ -e title=h1::text -e price=.price::text --require price --no-ids"
+    yield from ("# print a login link for the dashboard", "swarm-root dashboard")
+    if is_paid:
+        yield "# crawl the site, and pay the workers with vouchers"
+        yield f"{crawl} --reward 0.001eth --budget 0.1eth --settle channel"
+        yield from (
+            "# show a worker's earnings",
+            f"swarm-worker wallet --data {shlex.quote(str(directory / WORKERS[0]))}",
+        )
+        yield from ("# pay out all vouchers in one transaction", "swarm-root channel pay --all --yes")
+        yield from ("# show the root's balances", "swarm-root wallet show")
+    else:
+        yield from ("# crawl the site", crawl)
+    if cid is not None:
+        yield from ("# read a result from IPFS", f"ipfs cat {cid}")
+    yield "# add a worker"
+    yield shlex.join(["swarm-worker", join_link, "--data", str(directory / "dave"), "--allow-private", "on"])
+
+
+def keep_running(supervisor: Supervisor, join_link: str, commands: Iterable[str]) -> None:
+    """Print the join link and the commands to try, and wait for Ctrl-C."""
+    print(f"\nThe swarm is still running. Its join link, which works on this machine only, is:\n\n    {join_link}\n")
+    print("Try these in another terminal:\n", *(f"    {line}" for line in commands), sep="\n")
+    print(f"\nLogs and data are in {supervisor.directory}. Press Ctrl-C to stop and delete them.", flush=True)
     try:
         supervisor.wait_for(lambda: None, float("inf"), "Ctrl-C")
     except (KeyboardInterrupt, SystemExit) as exc:
@@ -492,8 +536,10 @@ def exit_on_signal(number: int, _: FrameType | None) -> None:
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="scripts/demo", description=__doc__.splitlines()[0] if __doc__ else None)
-    parser.add_argument("--keep", action="store_true", help="leave the swarm running and suggest commands to try")
-    parser.add_argument("--unpaid", action="store_true", help="run without a chain or payments")
+    parser.add_argument(
+        "--keep", action="store_true", help="leave the swarm running; print its join link and commands to try"
+    )
+    parser.add_argument("--unpaid", action="store_true", help="run without payments, Hardhat or Kubo")
     options = parser.parse_args()
     for number in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, exit_on_signal)

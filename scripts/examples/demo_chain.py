@@ -29,9 +29,11 @@ PROJECT = Path(__file__).resolve().parents[2]
 BLOCK_MS = 1_000
 #: Two confirmations are enough, because this chain has one miner and no forks.
 FINALITY = "2"
+#: A local node has no quota, so redemptions can appear at once.
+RPC_INTERVAL = "2s"
 REWARD_WEI = 10**15
-#: Enough for 24 rewards plus gas.
-INITIAL_BALANCE_WEI = 10**18
+#: Plenty for experiments after the demo.
+INITIAL_BALANCE_WEI = 100 * 10**18
 EXIT_DELAY_S = 3_600
 RPC_TIMEOUT_S = 10.0
 
@@ -54,7 +56,8 @@ class DemoChain:
     def options(self) -> tuple[str, ...]:
         """The ``swarm-root run`` options that enable payments."""
         secret = ("--passphrase-file", str(self.passphrase_file))
-        return ("--rpc", self.url, "--contract", self.contract, *secret, "--finality", FINALITY)
+        timing = ("--finality", FINALITY, "--rpc-interval", RPC_INTERVAL)
+        return ("--rpc", self.url, "--contract", self.contract, *secret, *timing)
 
     def check(self, tasks: Iterable[TaskView], payouts: dict[Address, int]) -> None:
         """Check that the chain matches the ledger exactly.
@@ -136,7 +139,6 @@ def open_chain(
     descriptor = os.open(passphrase_file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     with open(descriptor, "w") as file:
         file.write(secrets.token_urlsafe(24) + "\n")
-    run("swarm-root", "init", "--data", str(root))
     payer = run("swarm-root", "wallet", "new", "--data", str(root), "--passphrase-file", str(passphrase_file))
     url = f"http://127.0.0.1:{port}"
     http = httpx.Client(base_url=url, timeout=RPC_TIMEOUT_S, trust_env=False)
