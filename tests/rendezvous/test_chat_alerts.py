@@ -19,7 +19,7 @@ from aiohttp.test_utils import TestServer
 
 from rendezvous.alerts import Alert
 from rendezvous.alerts.webhook import Webhook
-from tests import preloaded
+from rendezvous.cli import run
 from tests.patience import TEST_TIMEOUT_S
 from tests.rendezvous.api_harness import running_api
 
@@ -133,15 +133,17 @@ async def test_retry_waits_for_rate_limit(service: Service) -> None:
         assert [(await service.read()).splitlines()[1] for _ in range(2)] == ["first", "second"]
 
 
-async def test_command_sends_test_alert_and_reports_response(tmp_path: Path) -> None:
+async def test_command_sends_test_alert_and_reports_response(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     slack, key_file = Slack(), str(tmp_path / "root/operator.key")
     async with serving(slack) as url, running_api(tmp_path, alert_webhook=url) as api:
-        command = ("swarm-root", "alerts", "--test", "--url", api.url, "--key-file", key_file)
-        sent = await asyncio.to_thread(preloaded.run, *command)
-        assert (sent.returncode, sent.stdout) == (0, "sent a test alert; the webhook returned HTTP 200: ok\n")
+        command = ["alerts", "--test", "--url", api.url, "--key-file", key_file]
+        assert await asyncio.to_thread(run, command) == 0
+        assert "sent a test alert; the webhook returned HTTP 200: ok\n" in capsys.readouterr().out
         assert "operator sent a test alert" in await slack.read()
         slack.limit_s = 60.0
-        limited = await asyncio.to_thread(preloaded.run, *command)
-        assert (limited.returncode, "not delivered: the webhook returned HTTP 429" in limited.stderr) == (1, True)
+        assert await asyncio.to_thread(run, command) == 1
+        assert "not delivered: the webhook returned HTTP 429" in capsys.readouterr().err
     async with running_api(tmp_path) as api:
         assert "--alert-webhook" in (await api.operator.post("/v1/alerts/test")).body["error"]["message"]
