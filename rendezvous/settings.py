@@ -69,8 +69,9 @@ def _root_url(value: str) -> str:
 
 def _domain(value: str) -> str:
     url = _root_url(value)
-    if not url.startswith("https://") or canonical(url) != f"{url}/":
-        raise ValueError("an HTTPS origin such as https://bots.example")
+    origin = url.removesuffix("/.well-known/http-message-signatures-directory")
+    if not origin.startswith("https://") or canonical(origin) != f"{origin}/" or origin.count("/") != 2:
+        raise ValueError("an HTTPS origin such as https://bots.example, or the URL of its key directory")
     return url
 
 
