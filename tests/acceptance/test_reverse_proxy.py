@@ -1,0 +1,44 @@
+"""A root behind real nginx with default settings, which drop ``Upgrade`` and reject bodies over 1 MiB."""
+
+from __future__ import annotations
+
+import socket
+
+import pytest
+
+from swarm.client import Client
+from swarm.errors import ApiUnreachable
+from swarm.wire import NewTask
+from tests.acceptance.harness import Scene, noop, until
+from tests.free_port import free_port
+from tests.proxies import nginx_command
+
+
+def is_listening(port: int) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0
+
+
+def test_swarm_works_behind_default_nginx_under_a_sub_path(scene: Scene) -> None:
+    port, root_port = free_port(), free_port()
+    server = f"server {{ listen 127.0.0.1:{port}; location /swarm/ {{ proxy_pass http://127.0.0.1:{root_port}/; }} }}"
+    nginx = scene.start("nginx", nginx_command(scene.directory / "nginx", server))
+    until(lambda: is_listening(port), "nginx to listen", guard=[nginx])
+    root = scene.root("--public-url", f"http://127.0.0.1:{port}/swarm", "--p2p", "off", port=root_port)
+    worker = scene.worker(root, "--p2p", "off", name="alice")
+
+    job = root.api.submit([noop(size=2_500_000)])["job"]
+    assert root.api.wait_done(job, guard=[worker.process])["counts"]["completed"] == 1
+    assert len(worker.process.events("websocket_does_not_pass")) == 1
+    assert not worker.process.events("upload_waits")
+    assert '"POST /swarm/v1/blocks HTTP/1.1" 413' in (scene.directory / "nginx/access.log").read_text()
+
+    with Client(root.url, root.operator_key, patience_s=0) as client:
+        tasks = [NewTask(kind="other", urls=(f"http://a.example/{n}",), spec={"a": "x" * 50_000}) for n in range(30)]
+        receipt = client.submit(tasks, token="large")
+        assert receipt.created == 30
+        assert client.submit(tasks, token="large").tasks == receipt.tasks
+
+        root.kill()
+        with pytest.raises(ApiUnreachable, match=r"a proxy cannot reach the root \(HTTP 502\)"):
+            client.job(job)
