@@ -11,7 +11,6 @@ import socket
 import time
 from collections.abc import Mapping
 from contextlib import suppress
-from ipaddress import ip_address
 from pathlib import Path
 from typing import IO, Any, Final, cast
 
@@ -19,12 +18,13 @@ import attrs
 import orjson
 
 from swarm.client import Client
-from swarm.errors import ApiError, ConfigurationError, SwarmError
+from swarm.errors import ApiError, SwarmError
 from swarm.model import JobId
+from swarm.net.bind import find_lan_address
+from swarm.net.proxy import exempt_from_proxy
 from swarm.process.children import Child, ChildProcesses, can_fork
 from swarm.process.fast_import import import_lean
 from swarm.web.agent import trusted_cas
-from swarm.web.environment import list_proxy_variables
 from swarm.wire import JobView
 
 __all__ = ["LocalClient", "LocalSettings", "local_swarm_exists", "open_local"]
@@ -151,8 +151,8 @@ def open_local(settings: LocalSettings, environment: Mapping[str, str]) -> Local
         return LocalClient(running["door"], _read_operator_key(running), ChildProcesses(), None)
     ready.unlink(missing_ok=True)
     child_env = {name: value for name, value in environment.items() if not name.startswith("SWARM_")}
-    for name in list_proxy_variables(child_env):  # with --share, the worker would reach the root through the proxy
-        del child_env[name]
+    if settings.share:
+        child_env["no_proxy"] = exempt_from_proxy(find_lan_address(), environment)  # the root is on this machine
     child_env["SWARM_PROFILE"] = str(directory / "root" / "profile.json")  # keep the root from logging the user in
     programs = ChildProcesses()
     try:
@@ -198,8 +198,7 @@ def _root_command(settings: LocalSettings, directory: Path, ready: Path) -> list
     command = ["swarm-root", "run", "--data", str(directory / "root"), "--ready-file", str(ready)]
     command += ["--host-rate", f"{settings.rate_per_s:g}", "--allow-private", _on(settings.allow_private)]
     if settings.share:
-        port = _free_port()
-        command += ["--bind", f"0.0.0.0:{port}", "--public-url", f"http://{_lan_address()}:{port}"]
+        command += ["--bind", f"0.0.0.0:{_free_port()}", "--share"]
     else:
         command += ["--bind", "127.0.0.1:0", "--p2p", "off", "--newcomer-budget", "0"]
     return command + _site_options(settings)
@@ -270,19 +269,3 @@ def _free_port() -> int:
         except OSError:
             probe.bind(("", 0))
         return int(probe.getsockname()[1])
-
-
-def _lan_address() -> str:
-    """Return this machine's IP address, preferring the default route's interface. No packet is sent."""
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe, suppress(OSError):
-        probe.connect(("192.0.2.1", 9))  # reserved for documentation
-        return str(probe.getsockname()[0])
-    import ifaddr
-
-    addresses = (ip_address(ip.ip) for adapter in ifaddr.get_adapters() for ip in adapter.ips if isinstance(ip.ip, str))
-    for address in addresses:
-        if not (address.is_loopback or address.is_link_local):
-            return str(address)
-    raise ConfigurationError(
-        "--share: this machine has no network address", hint="connect to a network, or omit --share"
-    )

@@ -15,7 +15,7 @@ import trio
 from swarm.api.http import decode_data, parse_error_response, parse_proxy_error, unreachable
 from swarm.errors import ApiUnreachable
 from swarm.net.error_text import is_untrusted
-from swarm.web.environment import find_proxy
+from swarm.net.proxy import find_proxy
 from swarm.wire import MAX_POLL_BYTES
 
 __all__ = ["REQUEST_TIMEOUT_S", "call", "decode_data"]

@@ -29,11 +29,11 @@ from swarm.content.bundle import BUNDLE_TYPE
 from swarm.errors import ApiError, ApiUnreachable, IpfsUnreachable, UntrustedSettings
 from swarm.model import FATAL_REFUSALS, Address, Cid, RefusalCode
 from swarm.net.certificates import trust_certificates
+from swarm.net.proxy import find_proxy, list_proxy_variables
 from swarm.process.exception_groups import single_exception
 from swarm.protocol.identity import Identity
 from swarm.protocol.poll import PollRejected, PollRequest, PollResponse, WakeUpPush
 from swarm.protocol.signing import JoinLink
-from swarm.web.environment import find_proxy, list_proxy_variables
 from swarm.wire import (
     Announcement,
     CookieUpdate,

@@ -8,8 +8,7 @@ import h11
 import httpx
 import trio
 
-from swarm.web.environment import find_proxy
-from swarm.web.transfer import Proxy
+from swarm.net.proxy import Proxy, find_proxy
 
 __all__: list[str] = []
 

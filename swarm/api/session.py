@@ -29,6 +29,7 @@ from swarm.content.car import CAR_TYPE, encode_car
 from swarm.errors import ApiError, ApiUnreachable, MalformedInput
 from swarm.model import Cid, RefusalCode
 from swarm.net.error_text import reason_of
+from swarm.net.proxy import find_proxy, proxy_of
 from swarm.protocol.poll import (
     CLOSE_REVOKED,
     CancelPush,
@@ -40,8 +41,6 @@ from swarm.protocol.poll import (
     PollResponse,
     WakeUpPush,
 )
-from swarm.web.environment import find_proxy
-from swarm.web.own_request import proxy_of
 from swarm.wire import MAX_POLL_BYTES, decode, encode
 
 __all__ = ["Push", "Session", "parse_error_response", "run_session"]

@@ -32,6 +32,7 @@ from swarm.eth.json_rpc import (
 from swarm.eth.vouchers import MAX_WEI, Channel
 from swarm.model import Address, Wei
 from swarm.net.error_text import reason_of
+from swarm.net.proxy import find_proxy
 
 __all__ = [
     "ChainReader",
@@ -302,5 +303,5 @@ def open_chain_reader(url: str, *, sleep: Callable[[float], None] = time.sleep) 
     Raises:
         ConfigurationError: The URL is invalid.
     """
-    with httpx.Client(timeout=TIMEOUT_S, trust_env=False, follow_redirects=False) as http:
+    with httpx.Client(timeout=TIMEOUT_S, proxy=find_proxy(url), trust_env=False, follow_redirects=False) as http:
         yield ChainReader(url, http, sleep=sleep)

@@ -27,6 +27,7 @@ import trio
 import swarm
 from swarm.api.enrolment import ApiMember
 from swarm.api.http import NOT_A_ROOT, ApiHttp, decode_data
+from swarm.api.proxy import ProxyTransport
 from swarm.client import Client
 from swarm.content.cid import raw_cid
 from swarm.content.manifest import Manifest, encode_manifest
@@ -326,7 +327,7 @@ def open_api_queue(
             identity = resources.enter_context(open_identity(worker))
             hello = Hello(version=swarm.__version__, kinds=dict.fromkeys(kinds, "1"))
             url, api_key = trio.run(partial(_join, link, identity, hello, worker))
-            http = ApiHttp(url, api_key, timeout_s=TIMEOUT_S, proxies=False, hint=None)
+            http = ApiHttp(url, api_key, timeout_s=TIMEOUT_S, hint=None)
             consumer = _Consumer(http, identity.address, hello)
         client = Client(link.url, key) if key is not None else None
         queue = ApiQueue(client, consumer, url=link.url, name=name)
@@ -337,7 +338,7 @@ def open_api_queue(
 async def _join(link: JoinLink, identity: Identity, hello: Hello, directory: Path) -> tuple[str, str]:
     """Enrol if necessary, and return the root's URL and the worker's API key."""
     tls = trust_certificates()
-    async with httpx.AsyncClient(verify=tls, trust_env=False, timeout=None) as http:  # noqa: S113 -- trio deadlines
+    async with httpx.AsyncClient(transport=ProxyTransport(tls), timeout=None) as http:  # noqa: S113 -- fail_after
         member = ApiMember(
             link,
             identity,

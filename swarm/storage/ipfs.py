@@ -22,6 +22,7 @@ from swarm.content.walk import FileWalk
 from swarm.errors import BlockNotFound, ContentMismatch, IpfsUnreachable
 from swarm.model import Cid
 from swarm.net.error_text import BODY_LIMIT_HINT, reason_of
+from swarm.net.proxy import find_proxy
 from swarm.storage.kubo_rpc import (
     IMPORT_OPTIONS,
     NOT_FOUND,
@@ -30,7 +31,6 @@ from swarm.storage.kubo_rpc import (
     is_not_found,
     rpc_url,
 )
-from swarm.web.environment import find_proxy
 
 __all__ = ["CODEC_NAMES", "NOT_FOUND", "IpfsUploader", "rpc_url"]
 

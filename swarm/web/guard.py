@@ -4,21 +4,27 @@ Task URLs and redirects are untrusted. They must not make a worker, or the root 
 its own machine, its local network or a cloud metadata service. A host name is resolved once, *all* its addresses are
 checked, and the connection uses one of those addresses. TLS and the ``Host`` header still use the name. This defeats
 DNS rebinding.
+
+An HTTP proxy resolves names itself, so behind one the guard can only check what this machine knows about a host.
 """
 
 from __future__ import annotations
 
 import functools
+from collections.abc import Callable
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
 from typing import Final
 
+import anyio
 import attrs
+from cachetools import TTLCache
 
 from swarm.errors import ConfigurationError
 from swarm.model import Reason
 from swarm.net.error_text import reason_of
+from swarm.net.proxy import Proxy, read_proxies
 from swarm.web.capture import HostUnreachable
-from swarm.web.dns import Resolve, resolve_name
+from swarm.web.dns import CACHE_TTL_S, MAX_CACHED_HOSTS, Resolve, resolve_name
 
 #: The category of cloud metadata addresses.
 METADATA: Final = "metadata"
@@ -64,6 +70,12 @@ _SPECIAL_V6: Final = tuple(
 _GLOBAL_V6: Final = IPv6Network("2000::/3")
 _NAT64: Final = IPv6Network("64:ff9b::/96")
 _ISATAP_INTERFACES: Final = (0x0000_5EFE, 0x0200_5EFE)
+#: Domains that are reserved or commonly used for private networks.
+_PRIVATE_DOMAINS: Final = (
+    ".corp", ".home", ".home.arpa", ".internal", ".intranet", ".lan", ".local", ".localdomain", ".localhost",
+)  # fmt: skip
+#: Time limit for the local DNS lookup of a proxied host. Networks that require a proxy often drop DNS queries.
+_PROXIED_LOOKUP_S: Final = 2.0
 
 
 @functools.lru_cache(maxsize=1_024)
@@ -125,11 +137,17 @@ class Guard:
             credentials.
         allow_networks: Non-public networks to allow. These may include metadata services.
         resolve: The DNS resolver.
+        proxies: Returns the proxy that this machine uses for an origin. By default, it follows the environment.
     """
 
     allow_private: bool = False
     allow_networks: tuple[str, ...] = attrs.field(default=(), validator=_check_networks)
     resolve: Resolve = resolve_name
+    proxies: Callable[[str], Proxy | None] | None = attrs.field(factory=read_proxies, eq=False, repr=False)
+    #: Hosts whose lookup timed out, so that not every request waits for it.
+    _slow_lookups: TTLCache[str, None] = attrs.field(
+        init=False, factory=lambda: TTLCache(MAX_CACHED_HOSTS, CACHE_TTL_S), eq=False, repr=False
+    )
 
     async def vet(self, host: str, port: int) -> tuple[str, ...]:
         """Resolve a host and check all its addresses.
@@ -141,12 +159,7 @@ class Guard:
             HostUnreachable: With reason ``dns``, or ``address_refused`` if any address is forbidden. A name with both
                 public and private addresses is treated as an attack.
         """
-        try:
-            addresses = tuple(await self.resolve(host, port))
-        except (OSError, UnicodeError) as exc:
-            raise HostUnreachable(Reason.DNS, f"{host}: {reason_of(exc)}") from exc
-        if not addresses:
-            raise HostUnreachable(Reason.DNS, f"{host} has no address")
+        addresses = await self.look_up(host, port)
         for address in addresses:
             category = why_refused(address)
             if category is None or self._is_allowed(address):
@@ -154,6 +167,43 @@ class Guard:
             if not self.allow_private or category.startswith(METADATA):
                 prefix = "" if str(address) == host else f"{address}, "
                 raise HostUnreachable(Reason.ADDRESS_REFUSED, f"{host} is {prefix}a {category} address")
+        return addresses
+
+    async def vet_if_known(self, host: str, port: int) -> tuple[str, ...]:
+        """Check a proxied host like ``vet``, but return no addresses if it does not resolve on this machine."""
+        if host in self._slow_lookups:
+            return ()
+        try:
+            with anyio.move_on_after(_PROXIED_LOOKUP_S):
+                return await self.vet(host, port)
+            self._slow_lookups[host] = None
+        except HostUnreachable as exc:
+            if exc.reason != Reason.DNS:
+                raise
+        return ()
+
+    def vet_name(self, host: str) -> None:
+        """Check a name whose addresses only the proxy of this machine's network knows.
+
+        Raises:
+            HostUnreachable: With reason ``address_refused``, if the name belongs to a private network.
+        """
+        name = host.rstrip(".")
+        if not self.allow_private and ("." not in name or name.endswith(_PRIVATE_DOMAINS)):
+            raise HostUnreachable(Reason.ADDRESS_REFUSED, f"{host} is a name in a private network")
+
+    async def look_up(self, host: str, port: int) -> tuple[str, ...]:
+        """Resolve a host without checking its addresses.
+
+        Raises:
+            HostUnreachable: With reason ``dns``.
+        """
+        try:
+            addresses = tuple(await self.resolve(host, port))
+        except (OSError, UnicodeError) as exc:
+            raise HostUnreachable(Reason.DNS, f"{host}: {reason_of(exc)}") from exc
+        if not addresses:
+            raise HostUnreachable(Reason.DNS, f"{host} has no address")
         return addresses
 
     def _is_allowed(self, address: str) -> bool:

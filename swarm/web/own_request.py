@@ -7,22 +7,22 @@ site or from https to http. They cannot change the crawler's identity or the enc
 from __future__ import annotations
 
 import re
-from base64 import b64encode
 from collections.abc import Mapping
 from typing import Any, Final
-from urllib.parse import unquote, urlsplit
+from urllib.parse import urlsplit
 
 import msgspec
 
 from swarm.errors import MalformedInput
 from swarm.model import Reason
+from swarm.net.proxy import MAX_SOCKS_LOGIN_BYTES, proxy_of
 from swarm.urls.canonical import canonical
 from swarm.web.capture import TaskFailed
 from swarm.web.cookies import Cookies
-from swarm.web.transfer import Hop, Proxy, RequestParts
+from swarm.web.transfer import Hop, RequestParts
 from swarm.wire import RequestOptions
 
-__all__ = ["PLAIN", "RequestBuilder", "check_options", "proxy_of", "read_options"]
+__all__ = ["MAX_SOCKS_LOGIN_BYTES", "PLAIN", "RequestBuilder", "check_options", "proxy_of", "read_options"]
 
 #: The options of a plain GET.
 PLAIN: Final = RequestOptions()
@@ -42,9 +42,6 @@ _IMPERSONATING_HEADER: Final = re.compile("sec-.*|x-forwarded-.*|x-real-ip")
 #: Redirects that browsers follow with GET.
 _SEE_OTHER: Final = frozenset({301, 302, 303})
 _FORM: Final = "application/x-www-form-urlencoded"
-_PROXY_PORTS: Final = {"http": 80, "socks5": 1080}
-#: For the user name and for the password. RFC 1929 has one byte for each length.
-MAX_SOCKS_LOGIN_BYTES: Final = 255
 
 
 def check_options(options: RequestOptions) -> None:
@@ -89,31 +86,6 @@ def read_options(values: Mapping[str, Any]) -> RequestOptions:
         raise MalformedInput(str(exc)) from exc
     check_options(options)
     return options
-
-
-def proxy_of(url: str) -> Proxy:
-    """Parse a proxy URL without resolving its host.
-
-    Raises:
-        MalformedInput: The URL is invalid. The message does not include it.
-    """
-    try:
-        parts = urlsplit(url)
-        host, port = parts.hostname, parts.port or _PROXY_PORTS.get(parts.scheme, 0)
-    except ValueError:
-        host = None
-    if not host or parts.scheme not in _PROXY_PORTS or parts.path not in ("", "/") or parts.query or parts.fragment:
-        raise MalformedInput(
-            "a proxy URL must be http://HOST:PORT or socks5://HOST:PORT, optionally with USER:PASSWORD@ before HOST"
-        )
-    user, password = unquote(parts.username or ""), unquote(parts.password or "")
-    if parts.scheme == "socks5":
-        if max(len(user.encode()), len(password.encode())) > MAX_SOCKS_LOGIN_BYTES:
-            raise MalformedInput(f"the user or password for a SOCKS5 proxy has more than {MAX_SOCKS_LOGIN_BYTES} bytes")
-        return Proxy(host=host, port=port, socks=(user, password))
-    credentials = f"{user}:{password}"
-    authorization = None if credentials == ":" else f"Basic {b64encode(credentials.encode()).decode()}"
-    return Proxy(host=host, port=port, authorization=authorization)
 
 
 class RequestBuilder:

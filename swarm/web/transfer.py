@@ -1,8 +1,7 @@
 """A single HTTP/1.1 exchange with a checked address, within size limits.
 
-It uses only the caller's proxy and cookies, and ignores the environment. Every error is raised as ``TaskFailed`` with a
-reason for the retry policy. The caller handles the overall timeout, redirects and robots.txt. The code runs on both
-trio and asyncio.
+It uses only the caller's proxy and cookies. Every error is raised as ``TaskFailed`` with a reason for the retry policy.
+The caller handles the overall timeout, redirects and robots.txt. The code runs on both trio and asyncio.
 
 Only GET requests use keep-alive. A server may close an idle connection just as a request is sent, and a POST could not
 safely be repeated.
@@ -25,6 +24,7 @@ from swarm.content.manifest import SECRET_HEADERS
 from swarm.errors import MalformedInput
 from swarm.model import Reason
 from swarm.net.certificates import speaks_plain_http
+from swarm.net.proxy import Proxy
 from swarm.urls.canonical import canonical, join_url
 from swarm.web.capture import HostUnreachable, TaskFailed
 from swarm.web.connection import Connection, dial
@@ -42,8 +42,6 @@ from swarm.web.socks import connect_by
 STALL_TIMEOUT_S: Final = 10.0
 #: Applies separately to the TCP connection and to the TLS handshake.
 CONNECT_TIMEOUT_S: Final = 10.0
-#: Time limit for the local DNS lookup of a proxied host. Networks that require a proxy often drop DNS queries.
-_PROXIED_LOOKUP_S: Final = 2.0
 #: Standard reason phrases are shorter than 40 bytes.
 MAX_PHRASE_BYTES: Final = 100
 _REDIRECTS: Final = frozenset({301, 302, 303, 307, 308})
@@ -88,30 +86,6 @@ class RequestParts:
     body: bytes = attrs.field(default=b"", repr=False)
 
 
-@attrs.frozen(kw_only=True)
-class Proxy:
-    """An HTTP or SOCKS5 proxy.
-
-    Args:
-        host: The proxy's host.
-        port: The proxy's port.
-        addresses: Its addresses, once checked by the guard.
-        authorization: The ``Proxy-Authorization`` value for an HTTP proxy.
-        socks: The user name and password for a SOCKS5 proxy. Both may be empty.
-    """
-
-    host: str
-    port: int
-    addresses: Sequence[str] = ()
-    authorization: str | None = attrs.field(default=None, repr=False)
-    socks: tuple[str, str] | None = attrs.field(default=None, repr=False)
-
-    @property
-    def headers(self) -> list[tuple[str, str]]:
-        """The headers that are sent only to the proxy."""
-        return [("Proxy-Authorization", self.authorization)] if self.authorization else []
-
-
 def canonical_or_refused(url: str) -> str:
     """Canonicalize a URL before it is fetched.
 
@@ -138,6 +112,12 @@ def origin_of(url: str) -> str:
 async def resolve_route(guard: Guard, url: str, proxy: Proxy | None) -> tuple[Sequence[str], Proxy | None]:
     """Resolve and check the addresses of a URL's host and of the proxy.
 
+    Args:
+        guard: The address policy.
+        url: A canonical URL.
+        proxy: The job's proxy. If there is none, the environment's applies. The machine's owner chose that one, so it
+            may have a private address.
+
     Returns:
         The host's addresses, and the proxy with its own. A name that does not resolve locally is left to the proxy.
 
@@ -145,17 +125,17 @@ async def resolve_route(guard: Guard, url: str, proxy: Proxy | None) -> tuple[Se
         HostUnreachable: ``dns`` or ``address_refused``.
     """
     host, port = host_and_port(url)
-    if proxy is None:
+    if proxy is not None:
+        with _blame_proxy():
+            proxy = attrs.evolve(proxy, addresses=await guard.vet(proxy.host, proxy.port))
+        return await guard.vet_if_known(host, port) or (host,), proxy
+    if guard.proxies is None or (proxy := guard.proxies(origin_of(url))) is None:
         return await guard.vet(host, port), None
     with _blame_proxy():
-        proxy = attrs.evolve(proxy, addresses=await guard.vet(proxy.host, proxy.port))
-    try:
-        with anyio.move_on_after(_PROXIED_LOOKUP_S):
-            return await guard.vet(host, port), proxy
-    except HostUnreachable as exc:
-        if exc.reason != Reason.DNS:
-            raise
-    return (host,), proxy
+        proxy = attrs.evolve(proxy, addresses=await guard.look_up(proxy.host, proxy.port))
+    if not (addresses := await guard.vet_if_known(host, port)):
+        guard.vet_name(host)
+    return addresses or (host,), proxy
 
 
 @contextlib.contextmanager
@@ -167,7 +147,7 @@ def _blame_proxy() -> Iterator[None]:
 
 
 def _proxy_error(status: int) -> HostUnreachable:
-    hint = "; check the user and password in --proxy" if status == _PROXY_AUTHENTICATION_REQUIRED else ""
+    hint = "; check the user and password in its URL" if status == _PROXY_AUTHENTICATION_REQUIRED else ""
     return HostUnreachable(Reason.CONNECT, f"the proxy returned HTTP {status}{hint}")
 
 

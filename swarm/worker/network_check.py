@@ -15,10 +15,10 @@ from typing import Final
 import trio
 
 from swarm.errors import ApiError, ApiUnreachable
+from swarm.net.proxy import proxy_of
 from swarm.web.capture import TaskFailed
 from swarm.web.guard import Guard
-from swarm.web.own_request import proxy_of
-from swarm.web.transfer import host_and_port, origin_of
+from swarm.web.transfer import host_and_port, origin_of, resolve_route
 from swarm.wire import TaskBody
 from swarm.worker.selfcheck import UNRELATED_HOSTS, host_group
 
@@ -32,7 +32,7 @@ MAX_UNCERTAIN_OUTAGE_S: Final = 300.0
 
 
 async def probe_host(guard: Guard, host: str, port: int) -> bool:
-    """Check that a host resolves and responds to a TCP handshake. No request is sent."""
+    """Check that a host resolves and responds to a TCP handshake, or that its proxy does. No request is sent."""
 
     async def connect(address: str) -> None:
         try:
@@ -45,9 +45,12 @@ async def probe_host(guard: Guard, host: str, port: int) -> bool:
         nursery.cancel_scope.cancel()
 
     try:
-        addresses = await guard.vet(host, port)
+        authority = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+        addresses, proxy = await resolve_route(guard, f"{'https' if port == 443 else 'http'}://{authority}/", None)
     except TaskFailed:
         return False
+    if proxy is not None:
+        addresses, port = proxy.addresses, proxy.port
     async with trio.open_nursery() as nursery:
         for address in addresses:
             nursery.start_soon(connect, address)

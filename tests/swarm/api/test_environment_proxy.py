@@ -1,4 +1,4 @@
-"""The proxy variables apply to connections to the root, and not to requests to sites."""
+"""The proxy variables apply to connections to the root and to requests to sites."""
 
 from __future__ import annotations
 
@@ -9,9 +9,12 @@ import pytest
 
 from swarm.api.proxy import ProxyTransport
 from swarm.api.session import NoWebSocket, run_session
-from swarm.web.environment import find_proxy
+from swarm.net.proxy import find_proxy
+from swarm.web.guard import Guard
+from swarm.worker.network_check import probe_host
 from tests.sites import open_site, reply
-from tests.swarm.web.test_request_options import tried, tunnel
+from tests.swarm.web.test_fetcher import expect_failure, get
+from tests.swarm.web.test_request_options import tunnel
 
 
 @pytest.mark.parametrize(
@@ -54,12 +57,16 @@ async def test_session_is_tunnelled_if_the_proxy_allows_it(
     assert root.paths == paths
 
 
-def test_command_reports_that_the_proxy_is_not_used_for_sites(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
-    with open_site({"/": reply(b"<h1>Tea</h1>")}) as site, open_site({}) as proxy:
-        monkeypatch.setenv("HTTP_PROXY", proxy.url)
-        code, _, err = tried(capsys, site.url)
+async def resolve_few(host: str, _port: int) -> list[str]:
+    return {"127.0.0.1": [host], "printer.example": ["10.0.0.7"]}.get(host, [])
 
-    assert (code, proxy.requests) == (0, [])
-    assert err == 'HTTP_PROXY is not used for requests to sites; to use it, add --proxy "$HTTP_PROXY"\n'
+
+async def test_sites_are_fetched_through_the_proxy_unless_they_are_private(monkeypatch: pytest.MonkeyPatch) -> None:
+    with open_site({"http://shop.example/": reply(b"tea")}) as proxy:
+        monkeypatch.setenv("HTTP_PROXY", proxy.url)
+        assert (await get("http://shop.example/", allow_private=False, resolve=resolve_few)).body == b"tea"
+        for url in ("http://printer.example/", "http://wiki/", "http://db.internal./", proxy.url):
+            failure = await expect_failure(url, allow_private=False, resolve=resolve_few)
+            assert failure.reason == "address_refused"
+        assert proxy.paths == ["http://shop.example/"]
+        assert await probe_host(Guard(resolve=resolve_few), "shop.example", 80)

@@ -134,7 +134,7 @@ async def test_cookies_do_not_leak_between_fetches() -> None:
     assert all("cookie" not in request.headers for request in site.requests)
 
 
-async def test_environment_proxy_is_ignored(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_loopback_bypasses_the_environment_proxy(monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("http_proxy", "HTTP_PROXY", "all_proxy", "ALL_PROXY"):
         monkeypatch.setenv(name, "http://127.0.0.1:1")
     with open_site({"/": reply(b"direct")}) as site:

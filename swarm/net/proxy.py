@@ -1,0 +1,112 @@
+"""HTTP and SOCKS5 proxies, and the settings ``HTTP_PROXY``, ``HTTPS_PROXY``, ``ALL_PROXY`` and ``NO_PROXY``.
+
+The environment applies to connections to the root, and to requests to sites unless the job has a proxy of its own.
+"""
+
+from __future__ import annotations
+
+import functools
+import os
+from base64 import b64encode
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final
+from urllib.parse import unquote, urlsplit
+
+import attrs
+
+from swarm.errors import MalformedInput
+from swarm.urls.canonical import is_this_machine
+
+__all__: list[str] = []
+
+_PROXY_PORTS: Final = {"http": 80, "socks5": 1080}
+#: For the user name and for the password. RFC 1929 has one byte for each length.
+MAX_SOCKS_LOGIN_BYTES: Final = 255
+
+
+@attrs.frozen(kw_only=True)
+class Proxy:
+    """An HTTP or SOCKS5 proxy.
+
+    Args:
+        host: The proxy's host.
+        port: The proxy's port.
+        addresses: Its addresses, once checked by the guard.
+        authorization: The ``Proxy-Authorization`` value for an HTTP proxy.
+        socks: The user name and password for a SOCKS5 proxy. Both may be empty.
+    """
+
+    host: str
+    port: int
+    addresses: Sequence[str] = ()
+    authorization: str | None = attrs.field(default=None, repr=False)
+    socks: tuple[str, str] | None = attrs.field(default=None, repr=False)
+
+    @property
+    def headers(self) -> list[tuple[str, str]]:
+        """The headers that are sent only to the proxy."""
+        return [("Proxy-Authorization", self.authorization)] if self.authorization else []
+
+
+def proxy_of(url: str) -> Proxy:
+    """Parse a proxy URL without resolving its host.
+
+    Raises:
+        MalformedInput: The URL is invalid. The message does not include it.
+    """
+    try:
+        parts = urlsplit(url)
+        host, port = parts.hostname, parts.port or _PROXY_PORTS.get(parts.scheme, 0)
+    except ValueError:
+        host = None
+    if not host or parts.scheme not in _PROXY_PORTS or parts.path not in ("", "/") or parts.query or parts.fragment:
+        raise MalformedInput(
+            "a proxy URL must be http://HOST:PORT or socks5://HOST:PORT, optionally with USER:PASSWORD@ before HOST"
+        )
+    user, password = unquote(parts.username or ""), unquote(parts.password or "")
+    if parts.scheme == "socks5":
+        if max(len(user.encode()), len(password.encode())) > MAX_SOCKS_LOGIN_BYTES:
+            raise MalformedInput(f"the user or password for a SOCKS5 proxy has more than {MAX_SOCKS_LOGIN_BYTES} bytes")
+        return Proxy(host=host, port=port, socks=(user, password))
+    credentials = f"{user}:{password}"
+    authorization = None if credentials == ":" else f"Basic {b64encode(credentials.encode()).decode()}"
+    return Proxy(host=host, port=port, authorization=authorization)
+
+
+def list_proxy_variables(environment: Mapping[str, str]) -> list[str]:
+    """List the variables that name a proxy."""
+    names = ("https_proxy", "HTTPS_PROXY", "http_proxy", "HTTP_PROXY", "all_proxy", "ALL_PROXY")
+    return [name for name in names if environment.get(name)]
+
+
+def exempt_from_proxy(host: str, environment: Mapping[str, str]) -> str:
+    """Return the value of ``no_proxy`` with a host added."""
+    exempt = environment.get("no_proxy") or environment.get("NO_PROXY")
+    return "*" if exempt == "*" else ",".join(filter(None, (exempt, host)))
+
+
+def find_proxy(url: str) -> str | None:
+    """Return the URL of the HTTP proxy for a URL, or None for a direct connection. Loopback is always direct."""
+    if not list_proxy_variables(os.environ) or is_this_machine(urlsplit(url).hostname or ""):
+        return None
+    # Uploads use requests, and all connections to the root have to interpret NO_PROXY in the same way.
+    from requests.utils import get_environ_proxies, select_proxy
+
+    proxy: str | None = select_proxy(url, get_environ_proxies(url))
+    if not proxy:
+        return None
+    proxy = proxy if "://" in proxy else f"http://{proxy}"
+    try:
+        return proxy if proxy_of(proxy).socks is None else None
+    except MalformedInput:
+        return None
+
+
+def read_proxies() -> Callable[[str], Proxy | None] | None:
+    """Return a cached function that selects the proxy for an origin, or None if the environment names no proxy."""
+
+    @functools.lru_cache(maxsize=1_024)
+    def select(origin: str) -> Proxy | None:
+        return proxy_of(url) if (url := find_proxy(origin)) else None
+
+    return select if list_proxy_variables(os.environ) else None
