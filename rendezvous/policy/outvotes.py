@@ -4,8 +4,8 @@ One outvoted fetch proves nothing, because an honest worker may have been served
 pick its victims: if it is to blame, each worker is outvoted in proportion to its number of compared fetches. A worker
 is held responsible only if it has so many more than its share that chance is no plausible explanation.
 
-Fetches are compared with those of the same job, since sites differ, and of the same position, since a page that is
-updated always leaves its first fetch in the minority.
+Fetches are compared with those of the same job and host, since sites differ, and of the same position, since a page
+that is updated always leaves its first fetch in the minority. Hosts that a worker visited only once form a single group.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from collections.abc import Container, Sequence
 from math import exp, lgamma, log
 from typing import Final, NamedTuple
 
-__all__ = ["Fetch", "Verdict", "forfeits_reward", "invents_pages"]
+__all__ = ["Fetch", "Verdict", "forfeits_reward", "has_broken_parser", "invents_pages"]
 
 #: The test uses this many of the worker's latest fetches, and this many by other workers in the same period.
 MAX_OWN_FETCHES: Final = 200
@@ -46,6 +46,7 @@ class Fetch(NamedTuple):
     """A compared fetch. ``is_first`` is true for the first fetch of a page."""
 
     job: int
+    host: int
     is_first: bool
     verdict: str
 
@@ -69,9 +70,16 @@ def has_broken_parser(*, fetches: int, misreads: int) -> bool:
 
 def _measure_excess(own: Sequence[Fetch], others: Sequence[Fetch], counted: Container[str]) -> tuple[float, bool]:
     """Return the probability of at least this many losses by chance, and whether they exceed ``BAN_RATIO``."""
-    own_sizes, other_sizes = (Counter(fetch[:2] for fetch in fetches) for fetches in (own, others))
-    own_losses = [fetch[:2] for fetch in own if fetch.verdict in counted]
-    other_losses = [fetch[:2] for fetch in others if fetch.verdict != Verdict.AGREED and fetch[:2] in own_sizes]
+    visits = Counter(fetch.host for fetch in own)
+
+    def group_of(fetch: Fetch) -> tuple[int, int | None, bool]:
+        return fetch.job, fetch.host if visits[fetch.host] > 1 else None, fetch.is_first
+
+    own_sizes, other_sizes = Counter(map(group_of, own)), Counter(map(group_of, others))
+    own_losses = [group_of(fetch) for fetch in own if fetch.verdict in counted]
+    other_losses = [
+        group for fetch in others if fetch.verdict != Verdict.AGREED and (group := group_of(fetch)) in own_sizes
+    ]
     if not own_losses:
         return 1.0, False
     shares = [own_sizes[group] / (own_sizes[group] + other_sizes[group]) for group in own_losses + other_losses]

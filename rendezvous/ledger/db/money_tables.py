@@ -205,6 +205,7 @@ comparisons = Table(
     metadata,
     Column("fence", Number, primary_key=True, autoincrement=False),
     Column("job", Number, nullable=False),
+    Column("host", Number, nullable=False),
     Column("worker", Number, nullable=False),
     Column("is_first", Integer, nullable=False),
     Column("is_misread", Integer, nullable=False),

@@ -12,8 +12,8 @@ from rendezvous.policy.outvotes import MAX_OTHER_FETCHES, MAX_OWN_FETCHES, Fetch
 __all__ = ["add_fetch", "load_fetches", "misreads_most_pages", "set_verdict"]
 
 INSERT_FETCH: Final = Sql("""
-    INSERT INTO comparisons (fence, job, worker, is_first, is_misread, at)
-    VALUES (:fence, :job, :worker, :is_first, :is_misread, :at)
+    INSERT INTO comparisons (fence, job, host, worker, is_first, is_misread, at)
+    VALUES (:fence, :job, :host, :worker, :is_first, :is_misread, :at)
 """)
 #: One update of a site outvotes all first results that are waiting at the time, so only one of them counts.
 SET_VERDICT: Final = Sql("""
@@ -24,11 +24,11 @@ SET_VERDICT: Final = Sql("""
         WHERE own.verdict <> 'agreed' AND own.decided_at > comparisons.at))
 """)
 OWN_FETCHES: Final = Sql("""
-    SELECT fence, is_misread, job, is_first, verdict FROM comparisons
+    SELECT fence, is_misread, job, host, is_first, verdict FROM comparisons
     WHERE worker = :worker AND verdict IS NOT NULL ORDER BY fence DESC LIMIT :limit
 """)
 OTHER_FETCHES: Final = Sql("""
-    SELECT job, is_first, verdict FROM comparisons
+    SELECT job, host, is_first, verdict FROM comparisons
     WHERE fence >= :since AND worker <> :worker AND verdict IS NOT NULL ORDER BY fence DESC LIMIT :limit
 """)
 
@@ -36,7 +36,7 @@ OTHER_FETCHES: Final = Sql("""
 def add_fetch(tx: Transaction, worker: int, row: TaskRow, *, is_first: bool, is_misread: bool = False) -> None:
     """Record that the task's current fetch takes part in a comparison."""
     flags = {"is_first": int(is_first), "is_misread": int(is_misread)}
-    tx.db.run(INSERT_FETCH, fence=row.fence, job=row.job, worker=worker, at=tx.now, **flags)
+    tx.db.run(INSERT_FETCH, fence=row.fence, job=row.job, host=row.host, worker=worker, at=tx.now, **flags)
 
 
 def set_verdict(tx: Transaction, worker: int, fence: int, verdict: Verdict) -> None:

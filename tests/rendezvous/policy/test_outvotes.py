@@ -7,8 +7,13 @@ import pytest
 from rendezvous.policy.outvotes import Fetch, Verdict, forfeits_reward, invents_pages
 
 
-def record(losses: int, of: int, *, job: int = 1, is_first: bool = True, verdict: str = "overruled") -> list[Fetch]:
-    return [Fetch(job, is_first, verdict if index < losses else Verdict.AGREED) for index in range(of)]
+def record(losses: int, of: int, *, verdict: str = "overruled", **where: int) -> list[Fetch]:
+    where = {"job": 1, "host": 1, "is_first": True} | where
+    return [Fetch(**where, verdict=verdict if index < losses else Verdict.AGREED) for index in range(of)]
+
+
+def scatter(fetches: list[Fetch], first_host: int) -> list[Fetch]:
+    return [fetch._replace(host=host) for host, fetch in enumerate(fetches, first_host)]
 
 
 @pytest.mark.parametrize(
@@ -21,7 +26,9 @@ def record(losses: int, of: int, *, job: int = 1, is_first: bool = True, verdict
         pytest.param(record(14, 50, verdict="outvoted"), record(0, 50), True, False, id="no trusted worker"),
         pytest.param(record(14, 50), record(50, 200, verdict="outvoted"), False, False, id="a changing site"),
         pytest.param(record(100, 200), record(200, 1000), True, False, id="significant but small"),
-        pytest.param(record(50, 50), record(0, 500, job=2), False, False, id="another site"),
+        pytest.param(record(50, 50), record(0, 500, job=2), False, False, id="another job"),
+        pytest.param(record(50, 50), record(0, 500, host=2), False, False, id="another host"),
+        pytest.param(scatter(record(14, 50), 0), scatter(record(0, 50), 50), True, True, id="one page per host"),
         pytest.param(record(50, 50), record(0, 500, is_first=False), False, False, id="updated pages"),
         pytest.param(record(14, 50), record(0, 50) + record(50, 50, job=2), True, True, id="noise elsewhere"),
     ],

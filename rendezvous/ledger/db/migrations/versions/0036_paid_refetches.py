@@ -26,6 +26,7 @@ def upgrade() -> None:
         "comparisons",
         sa.Column("fence", Number, primary_key=True, autoincrement=False),
         sa.Column("job", Number, nullable=False),
+        sa.Column("host", Number, nullable=False),
         sa.Column("worker", Number, nullable=False),
         sa.Column("is_first", sa.Integer(), nullable=False),
         sa.Column("is_misread", sa.Integer(), nullable=False),
