@@ -85,7 +85,7 @@ def _find_flaw(client: Client, job: str, target: Target) -> str | None:
         return f"the run was cancelled with {number_of(cancelled, 'task')} left"
     for warning in client.warnings(job):
         if warning.is_bad_run:
-            return warning.message
+            return warning.message.removeprefix("bad run: ")
     has_data = partial(_has_data, is_archive=target.format in ARCHIVE_FORMATS)
     return None if any(map(has_data, client.results(job))) else "the run produced no rows"
 

@@ -13,9 +13,10 @@ from zoneinfo import ZoneInfo
 import click
 
 from swarm.cli.base import Command, LazyGroup, as_json, connect, is_logged_in
+from swarm.cli.options.output import OPTIONS as COMMON_OUTPUT_OPTIONS
 from swarm.cli.submission_recorder import NO_OUTPUT, SubmissionRecorder, run_recorded
 from swarm.errors import ConfigurationError
-from swarm.outputs.target import DATABASES, FORMAT_NAMES, TABLE
+from swarm.outputs.target import DATABASES
 from swarm.protocol.deliveries import ScheduleOutput, has_placeholders
 from swarm.protocol.schedules import SKIP_DESCRIPTIONS, AfterDowntime, Overlap
 from swarm.wire import REQUEST_DIGEST_KEY
@@ -51,15 +52,7 @@ OUTPUT_OPTIONS: Final = (
         help="Make the root write each run to a file on its machine, s3://BUCKET/KEY or postgresql://HOST/DATABASE. "
         "The operator must allow the location. Put {date} or {time} in a file name to keep every run.",
     ),
-    click.option(
-        "--format",
-        "-f",
-        "output_format",
-        type=click.Choice(FORMAT_NAMES),
-        help="Output format.  [default: from the file extension]",
-    ),
-    click.option("--table", default=TABLE, show_default=True, metavar="NAME", help="Table name for database output."),
-    click.option("--no-ids", is_flag=True, help="Omit the _task and _cid columns. Not supported for databases."),
+    *COMMON_OUTPUT_OPTIONS[1:],  # all but --output
 )
 
 
