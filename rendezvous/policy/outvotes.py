@@ -5,7 +5,7 @@ pick its victims: if it is to blame, each worker is outvoted in proportion to it
 is held responsible only if it has so many more than its share that chance is no plausible explanation.
 
 Fetches are compared with those of the same job and host, since sites differ, and of the same position, since a page
-that is updated always leaves its first fetch in the minority. Hosts that a worker visited only once form a single group.
+that is updated always leaves its first fetch in the minority. Hosts that a worker visited only once form one group.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ FORFEIT_CHANCE: Final = 0.02
 #: The same for a ban.
 BAN_CHANCE: Final = 1e-4
 #: The test is repeated for as long as a worker runs, so a ban also requires this multiple of the other workers' rate.
-BAN_RATIO: Final = 4
+BAN_RATIO: Final = 3
 #: A worker is paid for misread pages, unless it misreads most pages and at least this many.
 MAX_MISREADS: Final = 10
 
