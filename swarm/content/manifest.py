@@ -82,6 +82,8 @@ class UrlOutcome(Response, frozen=True):
     took_s: Seconds = 0.0
     #: The page was not fetched. It is assumed to be unchanged because of its ``lastmod`` in a sitemap.
     is_assumed: bool = False
+    #: The complete response head, encrypted for the requester, if ``answers`` omits part of it (``exchange`` tasks).
+    sealed_head: bytes = b""
 
     def __post_init__(self) -> None:
         """Accept the first release's positional order, too: ``..., record_count, reason, detail, took_s``.
