@@ -112,7 +112,8 @@ def broken_text(view: JobView) -> str:
     if any(warning.is_bad_run for warning in view.warnings):
         return "; bad run"
     fields = ", ".join(warning.field for warning in view.warnings)
-    return f"; broken fields: {fields}" if fields else ""
+    budget = "; stopped at its budget" if view.done and view.crawl and "budget" in view.crawl.left_out else ""
+    return budget + (f"; broken fields: {fields}" if fields else "")
 
 
 def format_size(size_bytes: int | None) -> str | None:

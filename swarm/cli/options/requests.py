@@ -151,21 +151,32 @@ def check_one_site(request: RequestOptions | None, urls: Iterable[str]) -> None:
 def _read_cookie_files(values: Iterable[str], url: str) -> Iterator[str]:
     """Yield the ``--cookie`` values, with each file replaced by its lines or, for a cookie jar, the site's cookies."""
     for text in values:
-        lines = _read_lines("--cookie", text)
-        if not is_cookie_jar(lines):
-            yield from lines
-            continue
-        source = text if text.startswith("@") else "value"
-        cookies, omitted = select_cookies(list(read_cookie_jar(lines, source=source)), url, now=time.time())
-        reasons = ", ".join(f"{count} {reason}" for reason, count in omitted.most_common())
-        if not cookies:
+        lines, source = _read_lines("--cookie", text), text if text.startswith("@") else "value"
+        if not "".join(lines).strip():
+            click.echo(f"warning: --cookie {source} is empty", err=True)
+        yield from _read_jar(lines, url, source=source) if is_cookie_jar(lines) else lines
+
+
+def _read_jar(lines: Iterable[str], url: str, *, source: str) -> Iterator[str]:
+    from swarm.web.own_request import read_options
+
+    cookies, omitted = select_cookies(list(read_cookie_jar(lines, source=source)), url, now=time.time())
+    reasons = ", ".join(f"{count} {reason}" for reason, count in omitted.most_common())
+    if not cookies:
+        raise ConfigurationError(
+            f"--cookie {source} has no cookies for {url}" + (f" (skipped {reasons})" if reasons else ""),
+            hint="log in again and save the cookies; nothing was sent",
+        )
+    if reasons:
+        click.echo(f"--cookie {source}: using {len(cookies)}, skipped {reasons}", err=True)
+    for name, value in cookies.items():
+        try:
+            read_options({"cookies": {name: value}})
+        except MalformedInput as exc:
             raise ConfigurationError(
-                f"--cookie {source} has no cookies for {url}" + (f" (skipped {reasons})" if reasons else ""),
-                hint="log in again and save the cookies; nothing was sent",
-            )
-        if reasons:
-            click.echo(f"--cookie {source}: using {len(cookies)}, skipped {reasons}", err=True)
-        yield from (f"{name}={value}" for name, value in cookies.items())
+                f"--cookie {source}: cannot send {name!r}: {exc}", hint="delete its line from the file"
+            ) from exc
+        yield f"{name}={value}"
 
 
 def _split_pairs(option: str, pairs: Iterable[str], separator: str, example: str) -> Iterator[tuple[str, str]]:

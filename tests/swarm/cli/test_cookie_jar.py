@@ -61,6 +61,7 @@ def test_the_urls_path_decides_between_cookies_of_one_name(tmp_path: Path) -> No
     ("jar", "message"),
     [
         (JAR, r"has no cookies for https://a.example/ \(skipped 5 for other sites\)"),
+        ("a.example\tFALSE\t/\tFALSE\t0\tcity\tZürich", "cannot send 'city'"),
         ("# Netscape HTTP Cookie File\n", "has no cookies"),
         (JAR + "a.example\tFALSE\ts3cret\n", "line 9 is not a valid cookie"),
     ],
