@@ -21,6 +21,9 @@ __all__ = ["format_options", "local_options", "open_swarm"]
 
 Decorated = TypeVar("Decorated", bound=Callable[..., Any])
 
+#: The settings without which another machine would treat the site differently.
+_WORKER_SETTINGS: Final = ("allow_private", "contact", "site_ca_file")
+
 site_ca_option: Final = click.option(
     "--site-ca-file",
     type=click.Path(path_type=Path),
@@ -97,9 +100,7 @@ def open_swarm(local_settings: Mapping[str, Any]) -> Client:
 
     client = open_local(LocalSettings(workers=1, **local_settings), os.environ)
     if "share" in local_settings:
-        options = format_options(
-            {name: local_settings[name] for name in ("allow_private", "contact") if name in local_settings}
-        )
+        options = format_options({name: local_settings[name] for name in _WORKER_SETTINGS if name in local_settings})
         click.echo(f"to add another machine, run: swarm-worker '{client.join_link}'{options}", err=True)
     return client
 
