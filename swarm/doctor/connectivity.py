@@ -27,6 +27,7 @@ from swarm.eth.amounts import show_wei
 from swarm.eth.chain_reader import open_chain_reader
 from swarm.model import RefusalCode
 from swarm.net.error_text import is_untrusted, reason_of
+from swarm.net.proxy import find_proxy
 from swarm.protocol.signing import verify_settings
 from swarm.storage.ipfs import rpc_url
 from swarm.urls.canonical import is_same, is_this_machine
@@ -91,8 +92,10 @@ def check_connectivity(
 def _diagnose_unreachable(url: str, error: ApiUnreachable) -> Finding:
     """Determine whether DNS, TLS or the connection failed."""
     host = urlsplit(url).hostname or ""
+    proxy = find_proxy(url)
     try:
-        socket.getaddrinfo(host, None)
+        if proxy is None:
+            socket.getaddrinfo(host, None)
     except OSError as exc:
         message = f"cannot resolve {host}: {exc.strerror}"
         return wrong("dns", message, f"check the host name with: getent hosts {host}")
@@ -102,6 +105,8 @@ def _diagnose_unreachable(url: str, error: ApiUnreachable) -> Finding:
             str(error),
             "ask the operator to renew the certificate, or trust a private CA with swarm-worker --ca-file",
         )
+    if proxy is not None:
+        return wrong("door", str(error), f"check the root and the proxy in the environment, or add {host} to NO_PROXY")
     if is_this_machine(host):
         is_off = error.reason == os.strerror(errno.ECONNREFUSED)
         step = "start it: swarm-root run" if is_off else "check the root's log, then restart it"
