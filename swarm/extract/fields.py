@@ -6,6 +6,7 @@ keywords that end in a colon, and do not collide with any HTML selector. Filters
     .price::text regex:[0-9.]+              part of the matched text
     .price number:                          the number in the element
     .description text:                      the element's text, including that of its descendants
+    a.tag::text all:                        a list of all matches; the other filters apply to each
     json:items[0].name                      a JMESPath query on a JSON response
     #__NEXT_DATA__::text json:props.title   a query on JSON embedded in the page
     jsonld:Product[0].name                  a query on the page's JSON-LD
@@ -36,6 +37,7 @@ __all__ = [
     "JSON",
     "JSONLD",
     "LINKS",
+    "LISTS",
     "MARKDOWN",
     "VALUES",
     "Field",
@@ -55,18 +57,21 @@ MARKDOWN: Final = "markdown"
 REGEX: Final = "regex"
 TEXT: Final = "text"
 NUMBER: Final = "number"
+ALL: Final = "all"
 #: Worker labels: ``fields`` for support of sources and filters, ``values`` for ``text:`` and ``number:``.
 FIELDS: Final = "fields"
 VALUES: Final = "values"
+#: The label of workers that support ``all:``.
+LISTS: Final = "lists"
 #: The label of workers that accept extended selector syntax (``Selector.is_extended``).
 SELECTORS: Final = "selectors"
 #: A data source, which replaces the selector.
 _SOURCE: Final = re.compile(rf"\s*({JSON}|{JSONLD}|{LINKS}|{MARKDOWN}):")
-#: A filter keyword outside quotes. ``text:`` and ``number:`` count only if their argument is empty or a decimal mark,
-#: so that the same words can appear in a regular expression.
+#: A filter keyword outside quotes. ``text:``, ``number:`` and ``all:`` count only if their argument is empty or a
+#: decimal mark, so that the same words can appear in a regular expression.
 _STEP: Final = re.compile(
-    rf""""[^"]*"|'[^']*'|\s(?:({JSON}|{REGEX}):|({TEXT}|{NUMBER}):"""
-    rf"""(?=[.,]?\s*$|[.,]?\s+(?:{JSON}|{REGEX}|{TEXT}|{NUMBER}):))"""
+    rf""""[^"]*"|'[^']*'|\s(?:({JSON}|{REGEX}):|({TEXT}|{NUMBER}|{ALL}):"""
+    rf"""(?=[.,]?\s*$|[.,]?\s+(?:{JSON}|{REGEX}|{TEXT}|{NUMBER}|{ALL}):))"""
 )
 
 Step = Callable[[Any], Any]
@@ -91,19 +96,21 @@ class Field:
         selector: The selector, or None if the field has a source.
         source: The name of a ``PageData`` property, or "" if the field has a selector.
         steps: The filters, in order. They are never called with None.
-        gives_json: True if the value may be a list or an object.
+        gives_json: True if the last source or filter returns JSON, which may be a list or an object.
+        is_list: True if the field has the ``all:`` filter.
     """
 
     selector: Selector | None = None
     source: str = ""
     steps: tuple[Step, ...] = ()
     gives_json: bool = False
+    is_list: bool = False
 
     def apply_steps(self, value: Any) -> Any:
-        """Apply the filters to a value."""
+        """Apply the filters to a value. For a list field with a selector, that is the list of its matches."""
         for step in self.steps:
             if value is None:
-                return None
+                return [] if self.is_list else None
             value = step(value)
         return value
 
@@ -123,8 +130,12 @@ def read_field(name: str, text: str, *, in_row: bool = False, in_xml: bool = Fal
     source = match[1] if match else ""
     (_, first), *rest = _split(text[match.end() :] if match else text)
     selector = None if source else read_selector(name, first, in_row=in_row)
+    is_list = (ALL, "") in rest
+    rest = [step for step in rest if step != (ALL, "")]
     try:
-        steps = list(_build_steps(rest, _classify_input(selector, source, in_xml=in_xml)))
+        steps = list(_build_steps(rest, _classify_input(selector, source, in_xml=in_xml), is_list=is_list))
+        if is_list:
+            steps = [functools.partial(_apply_to_items, steps)]
         if source and first:
             if source == MARKDOWN:
                 raise ValueError("markdown: takes no argument; use regex: to extract part of the text")
@@ -137,6 +148,7 @@ def read_field(name: str, text: str, *, in_row: bool = False, in_xml: bool = Fal
         source=f"{source}_by_type" if source == JSONLD and first else source,
         steps=tuple(steps),
         gives_json=last in (JSON, JSONLD, LINKS),
+        is_list=is_list,
     )
 
 
@@ -165,6 +177,7 @@ def labels_of(spec: Mapping[str, Any]) -> tuple[str, ...]:
         FIELDS: not is_plain or bool(spec.get("schema")),
         MARKDOWN: wants_markdown(fields),
         VALUES: not keywords.isdisjoint((TEXT, NUMBER)),
+        LISTS: ALL in keywords,
         SELECTORS: any(_has_extended_selector(text) for text in fields if text),
     }
     return tuple(label for label, is_needed in needed.items() if is_needed)
@@ -204,15 +217,26 @@ def _split(text: str) -> list[tuple[str, str]]:
     return [*parts, (keyword, text[start:].strip())]
 
 
-def _build_regex_step(pattern: str) -> Step:
-    """Build a step that returns the first matching group, or else the whole match."""
+def _apply_to_items(steps: Iterable[Step], value: Any) -> list[Any]:
+    """Apply each step to each item of a list, as Scrapy's ``MapCompose`` does: flatten lists, and omit nulls."""
+    items = _list_items(value)
+    for step in steps:
+        items = [result for item in items for result in _list_items(step(item))]
+    return items
+
+
+def _list_items(value: Any) -> list[Any]:
+    return [item for item in (value if isinstance(value, list) else [value]) if item is not None]
+
+
+def _build_regex_step(pattern: str, *, is_list: bool) -> Step:
+    """Build a step that returns the first matching group, or else the whole match. In a list, every match counts."""
     compiled = re.compile(pattern)
 
-    def search(value: Any) -> str | None:
-        match = compiled.search(value if isinstance(value, str) else orjson.dumps(value).decode())
-        if match is None:
-            return None
-        return next((group for group in match.groups() if group is not None), match[0])
+    def search(value: Any) -> list[str] | str | None:
+        matches = compiled.finditer(value if isinstance(value, str) else orjson.dumps(value).decode())
+        texts = (next((group for group in match.groups() if group is not None), match[0]) for match in matches)
+        return list(filter(None, texts)) if is_list else next(texts, None)
 
     return search
 
@@ -264,20 +288,22 @@ def _classify_input(selector: Selector | None, source: str, *, in_xml: bool) -> 
     return _Input.TEXT if selector.gives_text and not in_xml and not selector.names("script") else _Input.MARKUP
 
 
-def _build_steps(steps: Iterable[tuple[str, str]], kind: _Input) -> Iterator[Step]:
+def _build_steps(steps: Iterable[tuple[str, str]], kind: _Input, *, is_list: bool) -> Iterator[Step]:
     """Yield a function per step, tracking the kind of string that each passes to the next."""
     for keyword, argument in steps:
         if keyword == JSON:
             yield _build_json_step(argument)
             kind = _Input.DATA
         elif keyword == REGEX:
-            yield _build_regex_step(argument)
+            yield _build_regex_step(argument, is_list=is_list)
             kind = _Input.MARKUP if kind is _Input.DATA else kind  # a number cut out of prose is not a bare number
         elif keyword == TEXT:
             yield _build_text_step(argument, kind)
             kind = _Input.TEXT if kind is _Input.MARKUP else kind
-        else:
+        elif keyword == NUMBER:
             yield _build_number_step(argument, kind)
+        else:
+            raise ValueError(f"{ALL}: takes no argument")
 
 
 def _build_text_step(argument: str, kind: _Input) -> Step:

@@ -13,7 +13,7 @@ The tree adapts to the selector, so that selectors written for other parsers sti
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from functools import cached_property
 from typing import Final
 
@@ -23,7 +23,7 @@ from parsel import Selector as Node
 from selectolax.lexbor import LexborHTMLParser, LexborNode
 
 from swarm.extract.selectors import ALL_TEXT, ROW, TEXT, Selector, read_selector
-from swarm.extract.xpath import NOT_XML, first_of, nodes_of
+from swarm.extract.xpath import NOT_XML, all_of, first_of, nodes_of
 
 __all__ = ["HtmlPage"]
 
@@ -57,6 +57,10 @@ class HtmlPage:
             MalformedInput: libxml2 rejects the selector.
         """
         return self._tree(selector, selector).page.first(selector, name)
+
+    def all(self, selector: Selector, name: str) -> list[str]:
+        """Return all matches of a selector in document order. Raises the same error as ``first``."""
+        return self._tree(selector, selector).page.all(selector, name)
 
     def elements(self, css: str) -> list[LexborNode]:
         """Return the elements that match a trusted CSS selector."""
@@ -124,14 +128,27 @@ class _Context:
     node: Node | None
 
     def first(self, selector: Selector, name: str) -> str | None:
-        if not selector.html and self.node is not None and (row := self.tree.copy.originals.get(self.node.root)):
-            return _Context(self.tree, row, None).first(selector, name)
-        css = selector.css if self.row is None else selector.css_in_row
-        if css is None or self.node is not None or self.tree.has_templates:
+        matches = self._match(selector)
+        if matches is None:
             value = first_of(self._node(), selector.html, selector, name)
         else:
-            value = _extract_value(self._select(css), selector.take)
+            value = _extract_value(matches, selector.take)
         return value.replace(_TBODY_MARKER, "") if value is not None and self.tree.is_marked else value
+
+    def all(self, selector: Selector, name: str) -> list[str]:
+        matches = self._match(selector)
+        if matches is None:
+            values = all_of(self._node(), selector.html, selector, name)
+        else:
+            values = _extract_values(matches, selector.take)
+        return [value.replace(_TBODY_MARKER, "") for value in values] if self.tree.is_marked else values
+
+    def _match(self, selector: Selector) -> list[LexborNode] | None:
+        """Return the elements that lexbor matches, or None if the selector needs libxml2."""
+        if not selector.html and self.node is not None and (row := self.tree.copy.originals.get(self.node.root)):
+            return _Context(self.tree, row, None)._match(selector)
+        css = selector.css if self.row is None else selector.css_in_row
+        return None if css is None or self.node is not None or self.tree.has_templates else self._select(css)
 
     def _node(self) -> Node:
         if self.node is not None:
@@ -160,12 +177,28 @@ def _extract_value(matches: list[LexborNode], take: str) -> str | None:
     return next((node.attrs[take] or "" for node in matches if take in node.attrs), None)
 
 
+def _extract_values(matches: list[LexborNode], take: str) -> list[str]:
+    if not take:
+        return [node.html or "" for node in matches]
+    if take in (TEXT, ALL_TEXT):
+        return [text or "" for text in _iter_texts(matches, is_own=take == TEXT)]
+    return [node.attrs[take] or "" for node in matches if take in node.attrs]
+
+
 def _first_text(matches: list[LexborNode], *, is_own: bool) -> str | None:
     """Return the first text that is not blank, directly in one of the elements (``is_own``) or anywhere in them."""
     first = matches[0].first_child
     if first is not None and first.is_text_node and (text := first.text_content) and not text.isspace():
         return text
     text = None
+    for text in _iter_texts(matches, is_own=is_own):
+        if text and not text.isspace():
+            break
+    return text
+
+
+def _iter_texts(matches: list[LexborNode], *, is_own: bool) -> Iterator[str | None]:
+    """Yield each text node once, in document order, even if the elements are nested."""
     match_ids = {node.mem_id for node in matches}
     visited: set[int] = set()
     for outer in matches:
@@ -175,10 +208,7 @@ def _first_text(matches: list[LexborNode], *, is_own: bool) -> str | None:
             if not node.is_text_node:
                 visited.add(node.mem_id)
             elif not is_own or (node.parent is not None and node.parent.mem_id in match_ids):
-                text = node.text_content
-                if text and not text.isspace():
-                    return text
-    return text
+                yield node.text_content
 
 
 class _LxmlCopy:

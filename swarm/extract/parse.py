@@ -1,8 +1,9 @@
 """Deterministic extraction of records from a response body.
 
-A record holds the first match of each selector, stripped of whitespace, or None. ``href`` and ``src`` values are made
-absolute, and JSON values keep their type. The running time is unbounded, because some selectors and nestings take cubic
-time, so ``swarm.executors.parser`` runs this code in a subprocess with a deadline.
+A record holds the first match of each selector, stripped of whitespace, or None. A list field holds all matches.
+``href`` and ``src`` values are made absolute, and JSON values keep their type. The running time is unbounded, because
+some selectors and nestings take cubic time, so ``swarm.executors.parser`` runs this code in a subprocess with a
+deadline.
 """
 
 from __future__ import annotations
@@ -143,6 +144,11 @@ def _select_value(field: Field, name: str, context: Any, data: PageData, *, is_j
     """
     if field.selector is None:
         return context if is_json_row and field.source == "json" else getattr(data, field.source)
+    if field.is_list:
+        values = [match.strip() for match in context.all(field.selector, name)]
+        if field.selector.is_url:
+            return [absolute(url, data.base_url) for url in values]
+        return list(filter(None, values)) if field.selector.gives_text else values
     value: str | None = context.first(field.selector, name)
     if value is not None:
         value = value.strip()

@@ -18,7 +18,7 @@ from lxml import etree
 from parsel import Selector as Node
 
 from swarm.extract.selectors import Selector
-from swarm.extract.xpath import NOT_XML, first_of, nodes_of
+from swarm.extract.xpath import NOT_XML, all_of, first_of, nodes_of
 
 __all__ = ["XmlPage", "open_xml"]
 
@@ -116,6 +116,10 @@ class XmlPage:
         """
         return _Context(self, self._root).first(selector, name)
 
+    def all(self, selector: Selector, name: str) -> list[str]:
+        """Return all matches of a selector. Raises the same error as ``first``."""
+        return _Context(self, self._root).all(selector, name)
+
     def elements(self) -> Iterator[tuple[str, str, str, dict[str, str]]]:
         """Yield each element's local name, its parent's local name, its own text and its attributes."""
         for element in self._root.root.iter(etree.Element):
@@ -153,6 +157,9 @@ class _Context:
 
     def first(self, selector: Selector, name: str) -> str | None:
         return first_of(self.node, self.page.spelled(selector.xml), selector, name)
+
+    def all(self, selector: Selector, name: str) -> list[str]:
+        return all_of(self.node, self.page.spelled(selector.xml), selector, name)
 
 
 def _fix_ampersand(match: re.Match[str]) -> str:

@@ -10,7 +10,7 @@ from parsel import Selector as Node
 from swarm.extract.errors import ExtractionError
 from swarm.extract.selectors import Selector, selector_error
 
-__all__ = ["NOT_XML", "check_xpath", "first_of", "nodes_of"]
+__all__ = ["NOT_XML", "all_of", "check_xpath", "first_of", "nodes_of"]
 
 #: Characters that libxml2 rejects.
 NOT_XML: Final = re.compile("[\x00-\x08\x0b\x0c\x0e-\x1f\ud800-\udfff\ufffe\uffff]")
@@ -47,11 +47,19 @@ def first_of(part: Node, xpath: str, selector: Selector, name: str) -> str | Non
     if not nodes:
         return None
     value = nodes[0].root
-    if isinstance(value, float) and value.is_integer():
-        return str(int(value))
     if selector.gives_text and isinstance(value, str):
         return next((text for node in nodes if (text := node.get()).strip()), value)
-    return str(nodes[0].get())
+    return _to_string(nodes[0])
+
+
+def all_of(part: Node, xpath: str, selector: Selector, name: str) -> list[str]:
+    """Return all matches of an XPath as strings. Raises the same error as ``first_of``."""
+    return [_to_string(node) for node in nodes_of(part, xpath, selector, name)]
+
+
+def _to_string(node: Node) -> str:
+    value = node.root
+    return str(int(value) if isinstance(value, float) and value.is_integer() else node.get())
 
 
 def check_xpath(selector: Selector, name: str) -> None:
