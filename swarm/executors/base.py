@@ -7,7 +7,7 @@ Executors do not handle leases: the worker cancels them if the lease is lost or 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import Protocol
+from typing import Any, Protocol
 
 import attrs
 
@@ -21,9 +21,23 @@ __all__ = ["Capture", "Execution", "Executor", "TaskDeferred", "TaskFailed", "To
 Conditions = Mapping[str, Mapping[str, str]]
 
 
+@attrs.define(eq=False)
+class _Variant:
+    """A function that may be used in place of ``base``."""
+
+    function: Callable[..., Awaitable[Any]]
+    base: object
+
+    def __call__(self, *args: Any, **kwargs: Any) -> Awaitable[Any]:
+        return self.function(*args, **kwargs)
+
+
 @attrs.frozen(kw_only=True)
 class Tools:
     """The services available to an executor.
+
+    A plugin can pass on a copy with another ``store`` or ``fetch``, using ``attrs.evolve``. The copy drops the variants
+    of the replaced function (``store_all``, or ``refetch`` and ``download``), so that nothing bypasses the new one.
 
     Args:
         fetch: Fetches a URL, subject to the address guard, robots.txt and size limits. Raises ``TaskFailed`` or
@@ -52,6 +66,15 @@ class Tools:
             return [await self.store(data) for data in contents]
 
         return store_all
+
+    def __attrs_post_init__(self) -> None:
+        for name, base in (("store_all", self.store), ("refetch", self.fetch), ("download", self.fetch)):
+            variant = getattr(self, name)
+            if isinstance(variant, _Variant) and variant.base is not base:
+                variant = self._default_store_all() if name == "store_all" else None
+            if variant is not None and not isinstance(variant, _Variant):
+                variant = _Variant(variant, base)
+            object.__setattr__(self, name, variant)
 
 
 @attrs.frozen(kw_only=True)

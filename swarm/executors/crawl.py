@@ -90,11 +90,12 @@ class Crawl:
             return Execution(outcomes=(msgspec.structs.replace(previous.unchanged(task.urls[0]), is_assumed=True),))
         # A start page is fetched unconditionally, so that its sitemaps are read again.
         conditions = previous.conditions if previous is not None and not spec.sitemaps else {}
+        page_tools = tools
         if (download := tools.download) is not None:
             limits = {"skip_body": partial(_is_unreadable, spec), "is_sitemap": spec.is_sitemap}
-            tools = attrs.evolve(tools, fetch=lambda url: download(url, conditions, **limits))
+            page_tools = attrs.evolve(tools, fetch=lambda url: download(url, conditions, **limits))
         elif conditions and (refetch := tools.refetch) is not None:
-            tools = attrs.evolve(tools, fetch=lambda url: refetch(url, conditions))
+            page_tools = attrs.evolve(tools, fetch=lambda url: refetch(url, conditions))
         async with contextlib.AsyncExitStack() as stack:
             parser = tools.parser
             if parser is None:
@@ -123,7 +124,7 @@ class Crawl:
                 return msgspec.structs.replace(gone, final_url=capture.final_url, links=links)
 
             try:
-                return await each_url(task, tools, process)
+                return await each_url(task, page_tools, process)
             except TaskDeferred as exc:
                 if spec.depth or spec.is_sitemap or not exc.site_held:
                     raise
