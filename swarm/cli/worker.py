@@ -47,6 +47,7 @@ MONEY_COMMANDS: Final = {
 OPTION_SECTIONS: Final[HelpSections] = {
     "Worker": (
         "discover",
+        "name",
         "data",
         "concurrency",
         "host_concurrency",
@@ -57,6 +58,14 @@ OPTION_SECTIONS: Final[HelpSections] = {
         "region",
         "ca_file",
         "grace_s",
+    ),
+    "Limits": (
+        "bandwidth_bytes_per_s",
+        "monthly_traffic_bytes",
+        "hours",
+        "allow_hosts",
+        "deny_hosts",
+        "min_reward_wei",
     ),
     "Crawling": ("contact", "allow_private", "max_body_bytes", "fetch_timeout_s", "site_ca_file"),
     "Peer-to-peer network": ("p2p", "listen", "dht", "mdns", "psk", "serve_to"),
@@ -82,6 +91,10 @@ def _with_settings(command: Callable[..., None]) -> Callable[..., None]:
         (
             "limit resource use and identify yourself to sites",
             "swarm-worker LINK --concurrency 32 --max-disk 2GB --contact mailto:me@example.org",
+        ),
+        (
+            "work at night, within a home connection's limits",
+            "swarm-worker LINK --hours 22:00-07:00 --bandwidth 20Mbit/s --monthly-traffic 50GB",
         ),
         ("send rewards to your own wallet", "swarm-worker LINK --payout 0x71C7656EC7ab88b098defB751B7401B5f6d8976F"),
         ("run a second worker on this machine", "swarm-worker LINK --data ~/second-worker"),

@@ -14,6 +14,7 @@ from swarm.content.manifest import UrlOutcome
 from swarm.executors.base import Capture, Execution, TaskDeferred, TaskFailed, Tools
 from swarm.model import Reason
 from swarm.web.blocked import retry_after
+from swarm.web.capture import TaskDeclined
 from swarm.wire import TaskBody
 
 #: Failure reason: the status is not an HTTP error, but is not in ``ok_status`` either.
@@ -35,7 +36,7 @@ async def each_url(task: TaskBody, tools: Tools, process: ResponseHandler) -> Ex
 
     Raises:
         TaskFailed: All URLs failed. This is the first error.
-        TaskDeferred: A URL was deferred before any had succeeded.
+        TaskDeferred: A URL was deferred before any had succeeded, or the worker declines one.
     """
     outcomes: list[UrlOutcome] = []
     first_error: TaskFailed | None = None
@@ -53,7 +54,7 @@ async def each_url(task: TaskBody, tools: Tools, process: ResponseHandler) -> Ex
             blocked = exc if exc.reason == Reason.BLOCKED else None
             outcomes.append(_failed_outcome(url, capture, exc.reason, exc.detail))
         except TaskDeferred as exc:
-            if not any(outcome.reason is None for outcome in outcomes):
+            if isinstance(exc, TaskDeclined) or not any(outcome.reason is None for outcome in outcomes):
                 raise
             outcomes.append(_failed_outcome(url, capture, Reason.ROBOTS, exc.detail))
     if first_error is not None and all(outcome.reason is not None for outcome in outcomes):

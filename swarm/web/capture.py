@@ -55,6 +55,18 @@ class TaskDeferred(Exception):
         self.reason = reason
 
 
+class TaskDeclined(TaskDeferred):
+    """A limit set by the worker's owner rules out a request. The whole task goes to another worker.
+
+    Attributes:
+        is_temporary: True if the limit applies to every task for now, and False if it applies to this one for good.
+    """
+
+    def __init__(self, detail: str, *, is_temporary: bool = False) -> None:
+        super().__init__(detail, retry_after_s=0.0)
+        self.is_temporary = is_temporary
+
+
 @attrs.frozen(kw_only=True)
 class Capture:
     """The final response to a request, after redirects.

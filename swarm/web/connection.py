@@ -26,6 +26,8 @@ __all__: list[str] = []
 
 #: The head start of each address over the next one (RFC 8305 §5).
 ATTEMPT_DELAY_S: Final = 0.25
+#: The typical size of a server's TLS handshake, mostly certificates. The ``ssl`` module does not report it.
+_HANDSHAKE_BYTES: Final = 4_500
 _READ_BYTES: Final = 64 * 1024
 
 _T = TypeVar("_T")
@@ -36,11 +38,14 @@ class Connection(ByteStream):
 
     def __init__(self, sock: socket.socket) -> None:
         self._socket = sock
+        #: The bytes received outside ``receive``, until a reader has counted them.
+        self.uncounted_bytes = 0
 
     async def start_tls(self, host: str, context: ssl.SSLContext) -> None:
         """Perform a TLS handshake and verify the certificate for ``host``."""
         self._socket = context.wrap_socket(self._socket, server_hostname=host, do_handshake_on_connect=False)
         await self._complete(anyio.wait_readable, self._socket.do_handshake)
+        self.uncounted_bytes += _HANDSHAKE_BYTES
 
     async def send(self, item: bytes) -> None:
         """Send all of ``item``."""

@@ -28,7 +28,7 @@ from swarm.model import AGENT, Address, Reason, RefusalCode
 from swarm.urls.canonical import host_of
 from swarm.web.agent import trusted_cas, user_agent
 from swarm.web.blocked import raise_if_blocked
-from swarm.web.capture import Capture, TaskDeferred, TaskFailed
+from swarm.web.capture import Capture, TaskDeclined, TaskDeferred, TaskFailed
 from swarm.web.cookies import Cookies
 from swarm.web.dns import DnsCache, Resolve, resolve_name
 from swarm.web.gate import OPEN, Gate
@@ -42,6 +42,7 @@ from swarm.web.robots_file import fetch_robots, read_rules
 from swarm.web.signature import RequestSigner
 from swarm.web.transfer import Hop, canonical_or_refused, get_once, origin_of, resolve_route
 from swarm.wire import RequestOptions, RobotsAnswer
+from swarm.wire.workers import TaskFilter
 
 #: The root spends about ten seconds at most on the download. Even under load, a longer wait means it is stuck.
 ROBOTS_TIMEOUT_S: Final = 30.0
@@ -80,6 +81,7 @@ class FetchSettings:
         allow_networks: Non-public networks to allow, such as "10.1.0.0/16".
         contact: A URL or email address for site owners, sent in the User-Agent.
         site_ca_file: A PEM file of additional CA certificates to trust for sites.
+        task_filter: The hosts that may be contacted, as sites or as proxies.
     """
 
     max_bytes: int = _DEFAULT_MAX_BYTES
@@ -90,6 +92,7 @@ class FetchSettings:
     allow_networks: tuple[str, ...] = ()
     contact: str | None = None
     site_ca_file: Path | None = None
+    task_filter: TaskFilter | None = None
 
 
 @contextlib.asynccontextmanager
@@ -220,16 +223,23 @@ class Fetcher:
                 ``too_large``, ``too_many_redirects``, ``bad_redirect`` or ``bad_encoding``. With ``blocked`` for a 429
                 or a challenge page, and ``robots_unavailable`` for a redirect to a site whose robots.txt cannot be
                 fetched.
-            TaskDeferred: The robots.txt of the URL's own site is not available yet.
+            TaskDeferred: The robots.txt of the URL's own site is not available yet, or the worker declines a host.
         """
 
         async def reserve(size_bytes: int) -> None:
             with _pause_deadline(timeout):
                 await gate.reserve(size_bytes)
 
+        async def meter(size_bytes: int) -> None:
+            with _pause_deadline(timeout):
+                await gate.receive(size_bytes)
+
         settings = _extend_for_sitemap(self._settings) if is_sitemap else self._settings
         caps = Caps(
-            max_bytes=settings.max_bytes, max_decompressed_bytes=settings.max_decompressed_bytes, reserve=reserve
+            max_bytes=settings.max_bytes,
+            max_decompressed_bytes=settings.max_decompressed_bytes,
+            reserve=reserve,
+            meter=meter if gate.is_metered else None,
         )
         cookies = cookies or Cookies()
         responses: list[ResponseHead] = []
@@ -247,7 +257,7 @@ class Fetcher:
                         raise
                     # The root paused only the redirect's host, so it would grant a deferred task again immediately.
                     raise TaskFailed(ROBOTS_UNAVAILABLE, exc.detail, retryable=True) from exc
-                responses.append(ResponseHead(url=hop.url, head=hop.head))
+                responses.append(ResponseHead(url=hop.url, head=hop.head, method=request.method))
                 target = hop.location or self._refresh_target(hop)
                 if target is None:
                     return self._build_capture(url, hop, responses, took_s=trio.current_time() - started_at)
@@ -261,6 +271,7 @@ class Fetcher:
     async def _fetch_hop(
         self, url: str, send: Callable[..., Awaitable[Hop]], timeout: trio.CancelScope, proxy: str | None, gate: Gate
     ) -> Hop:
+        self._check_hosts(url, proxy)
         addresses, via = await resolve_route(self._guard, url, proxy_of(proxy) if proxy else None)
         send_request = partial(send, user_agent=self._agent, tls=self._tls, signer=self._signer(), proxy=via)
         with self._pin_origin(origin_of(url), proxy) as origin, contextlib.ExitStack() as stack:
@@ -287,6 +298,17 @@ class Fetcher:
             finally:
                 origin.next_request_at = trio.current_time() + origin.crawl_delay_s
                 origin.lock.release()
+
+    def _check_hosts(self, url: str, proxy: str | None) -> None:
+        """Decline a request that needs a host which the owner excludes, before even its name is resolved."""
+        if (rules := self._settings.task_filter) is None:
+            return
+        if reason := rules.check_host(host_of(url)):
+            raise TaskDeclined(reason)
+        if proxy:
+            name = proxy_of(proxy).host
+            if reason := rules.check_host(host_of(f"http://[{name}]" if ":" in name else f"http://{name}")):
+                raise TaskDeclined(f"the proxy {reason}")
 
     async def sitemaps(self, url: str, *, options: RequestOptions = PLAIN) -> tuple[str, ...]:
         """Return the sitemaps in the robots.txt of a URL's site, or none if it is unavailable."""
@@ -450,7 +472,9 @@ def _trim_heads(responses: Sequence[ResponseHead]) -> tuple[ResponseHead, ...]:
             break
     return tuple(
         ResponseHead(
-            url=response.url, head="\r\n".join(line for line in response.head.split("\r\n") if line not in dropped)
+            url=response.url,
+            method=response.method,
+            head="\r\n".join(line for line in response.head.split("\r\n") if line not in dropped),
         )
         for response in responses
     )

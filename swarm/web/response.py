@@ -35,12 +35,14 @@ class Caps:
         max_decompressed_bytes: The limit on the decompressed body.
         truncate: Truncate an oversized body instead of failing.
         reserve: Waits for memory, like ``Gate.reserve``.
+        meter: Counts received bytes and limits their rate, like ``Gate.receive``.
     """
 
     max_bytes: int
     max_decompressed_bytes: int
     truncate: bool = False
     reserve: Callable[[int], Awaitable[None]] = OPEN.reserve
+    meter: Callable[[int], Awaitable[None]] | None = None
     read_bytes: int = attrs.field(init=False, default=0)
 
     def count(self, size_bytes: int) -> None:
@@ -105,7 +107,8 @@ class ResponseReader:
             if end is None:
                 if len(self._buffer) > MAX_HEADER_BYTES:
                     raise TaskFailed(Reason.TOO_LARGE, f"the response headers exceed {MAX_HEADER_BYTES} bytes")
-                self._buffer += await self._receive()
+                self._buffer += (data := await self._connection.receive())
+                await self._count(data)
                 continue
             head, self._buffer = parse_head(self._buffer[: end.end()]), self._buffer[end.end() :]
             if head.status >= 200:
@@ -154,19 +157,21 @@ class ResponseReader:
                 if is_complete:
                     break
                 with anyio.move_on_after(stall_timeout_s) as stall:
-                    data = await self._receive()
+                    data = await self._connection.receive()
                 if stall.cancelled_caught:
                     raise BodyStalled
+                await self._count(data)
         except anyio.EndOfStream:
             if head.is_chunked or head.content_length is not None:
                 raise
         self.ended_exactly = decoder.ended_exactly
         self.is_misframed = head.is_persistent and not head.is_chunked and not decoder.ended_exactly
 
-    async def _receive(self) -> bytes:
-        data = await self._connection.receive()
+    async def _count(self, data: bytes) -> None:
+        if self._caps.meter is not None:
+            extra_bytes, self._connection.uncounted_bytes = self._connection.uncounted_bytes, 0
+            await self._caps.meter(len(data) + extra_bytes)
         self._caps.count(len(data))
-        return data
 
 
 def _create_decoder(head: Head, write: Callable[[bytes], None]) -> ChunkedDecoder | _LengthDecoder:

@@ -15,13 +15,15 @@ import structlog
 import trio
 
 from swarm.backoff import backoff
+from swarm.errors import SwarmError
 from swarm.model import Status, TaskId
 from swarm.protocol.poll import Done, Failed, Grant, SignedVoucher, Stats
+from swarm.wire.workers import DISK_FULL, Stall, to_line
 from swarm.worker.leasing.effects import Effect, Settled, Shelved, Start, Stop, StopReason, Verdict, VouchersReceived
 from swarm.worker.leasing.executions import Executions
 from swarm.worker.leasing.state_machine import StateMachine
 from swarm.worker.outbox.journal import Journal
-from swarm.worker.outbox.upload import Hooks, Uploads
+from swarm.worker.outbox.upload import HOLD_DISK, Hooks, Uploads
 from swarm.worker.payments.earnings import Earnings
 from swarm.worker.results import Deferred, Executed, Failure
 from swarm.worker.selfcheck import NETWORK_REASONS, REACHED_REASONS, SelfCheck
@@ -45,6 +47,16 @@ UPLOAD_LEAD_S: Final = 0.02
 HOLD_NO_SPACE: Final = "there is no disk space for more results"
 HOLD_DEFERRED: Final = "a task was deferred"
 HOLD_SELF_CHECK: Final = "hosts known to work are unreachable, so this machine's own network is suspected"
+NETWORK_DOWN: Final = Stall(
+    code="network_down",
+    message="it cannot reach hosts that are known to work",
+    hint="check the worker's internet connection and DNS",
+)
+
+
+def _describe_full_disk(detail: str) -> Stall:
+    hint = "free up space for that directory, or raise the worker's --max-disk if it is the limit"
+    return Stall(code=DISK_FULL, message=to_line(detail), hint=hint)
 
 
 class Counters:
@@ -214,7 +226,8 @@ class Dispatch:
             defer=self._defer,
             abandon=self._abandon,
             hold=self._machine.hold,
-            resume=self._resume,
+            resume=self.resume,
+            stalled=self._report_outbox_stall,
             handle_local_failure=self._handle_network_failure,
             succeeded=self._succeeded,
             batch_wait_s=self._batch_wait_s,
@@ -249,9 +262,23 @@ class Dispatch:
     def _restore_lease(self, task: TaskId, fence: int) -> None:
         self._machine.restore_lease(task, fence, self._clock())
 
-    def _resume(self, reason: str) -> None:
+    def stall(self, reason: str, stall: Stall, *, until: float = math.inf) -> None:
+        """Stop requesting tasks, and report the cause to the owner and the root."""
+        if self._machine.stall(reason, stall, until=until):
+            report = log.info if stall.is_planned else log.warning
+            report("worker_stalled", code=stall.code, reason=stall.message, todo=stall.hint)
+            self._wake.notify()
+
+    def resume(self, reason: str) -> None:
+        """Lift a hold or a stall."""
         if self._machine.resume(reason):
             self._wake.notify()
+
+    def _report_outbox_stall(self, reason: str, error: SwarmError) -> None:
+        if reason == HOLD_DISK:
+            self.stall(reason, _describe_full_disk(str(error)))
+        else:
+            self.stall(reason, Stall(code="upload_failed", message=to_line(str(error)), hint=to_line(error.hint or "")))
 
     def _defer(self, deferred: Deferred) -> None:
         """Release a deferred task, and back off so that it is not granted again immediately.
@@ -268,7 +295,10 @@ class Dispatch:
         delay_s = next(self._deferred_delays)
         wait_s = deferred.retry_after_s if deferred.disk_full else min(deferred.retry_after_s, delay_s)
         self._deferred_at = now
-        self._machine.hold(HOLD_NO_SPACE if deferred.disk_full else HOLD_DEFERRED, until=now + wait_s)
+        if deferred.disk_full:
+            self.stall(HOLD_NO_SPACE, _describe_full_disk(deferred.detail), until=now + wait_s)
+        else:
+            self._machine.hold(HOLD_DEFERRED, until=now + wait_s)
         log.info("task_deferred", why=deferred.detail, wait_s=round(wait_s, 3))
         self.apply(self._machine.release(deferred.grant.fence, now))
 
@@ -302,7 +332,7 @@ class Dispatch:
             log.warning("own_network_suspected", hosts=self._check.failed, reason=failure.reason, wait_s=wait_s)
             self._suspected_until = now + wait_s
             self._machine.task_limit = 1
-            self._machine.hold(HOLD_SELF_CHECK, until=self._suspected_until)
+            self.stall(HOLD_SELF_CHECK, NETWORK_DOWN, until=self._suspected_until)
         self.apply(self._machine.release(failure.grant.fence, now))
         self.apply(self._machine.release_unfinished(now))
         return True

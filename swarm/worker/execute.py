@@ -21,6 +21,7 @@ from swarm.logs import working_on
 from swarm.model import Address, Reason, TaskId
 from swarm.protocol.poll import Grant
 from swarm.web.blocked import clamp_retry_after
+from swarm.web.capture import TaskDeclined
 from swarm.wire import REASON_PATTERN
 from swarm.worker.leasing.executions import Executions
 from swarm.worker.results import Deferred, Executed, Failure, Result
@@ -98,6 +99,8 @@ async def run_grant(
         wait_s = None if exc.retry_after_s is None else clamp_retry_after(exc.retry_after_s)
         return failure(exc.reason, exc.detail, retryable=exc.retryable, retry_after_s=wait_s)
     except TaskDeferred as deferred:
+        if isinstance(deferred, TaskDeclined) and not deferred.is_temporary:
+            return failure(Reason.WORKER_DECLINED, deferred.detail)
         return Deferred(
             grant=grant,
             detail=clean(deferred.detail),

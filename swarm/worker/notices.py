@@ -9,7 +9,9 @@ import structlog
 import trio
 
 from swarm.api.client import ApiClient
+from swarm.eth.amounts import show_wei
 from swarm.protocol.identity import Identity
+from swarm.sizes import format_bytes
 from swarm.wire import Settings
 from swarm.worker.leasing.concurrency import resolve_concurrency
 from swarm.worker.leasing.state_machine import StateMachine
@@ -43,8 +45,8 @@ def start_lines(
         concurrency = resolve_concurrency(settings, {})
         cause = "; raise ulimit -n for more" if concurrency.requests < settings.concurrency else ""
         yield f"  requests   at most {concurrency.requests} at once, {concurrency.per_host} per site{cause}"
-    yield f"  disk       at most {_size(settings.max_disk_bytes)}, in {identity.directory}"
-    yield f"  bandwidth  unlimited; at most {_size(settings.max_body_bytes)} per page"
+    yield f"  disk       at most {format_bytes(settings.max_disk_bytes)}, in {identity.directory}"
+    yield from _describe_limits(settings)
     if settings.p2p and swarm.peer is not None:
         addresses = ", ".join(settings.listen) if settings.listen else "a free port"
         others = f" and to {', '.join(settings.serve_to)}" if settings.serve_to else ""
@@ -58,13 +60,18 @@ def start_lines(
     yield f"  stop       Ctrl-C waits up to {settings.grace_s:g} s for running tasks; press it again to stop now"
 
 
-def _size(size_bytes: int) -> str:
-    value = float(size_bytes)
-    for unit in ("bytes", "kB", "MB", "GB"):
-        if value < 1000:
-            return f"{value:.3g} {unit}"
-        value /= 1000
-    return f"{value:g} TB"
+def _describe_limits(settings: WorkerSettings) -> Iterator[str]:
+    rate, cap = settings.bandwidth_bytes_per_s, settings.monthly_traffic_bytes
+    bandwidth = "unlimited" if rate is None else f"{format_bytes(rate)}/s"
+    monthly = "" if cap is None else f" and {format_bytes(cap)} per month"
+    yield f"  bandwidth  {bandwidth}; at most {format_bytes(settings.max_body_bytes)} per page{monthly}"
+    if settings.hours is not None:
+        yield f"  hours      {settings.hours} ({settings.hours.zone or 'local time'})"
+    for rule, hosts in (("only", settings.allow_hosts), ("never", settings.deny_hosts)):
+        if hosts:
+            yield f"  hosts      {rule} {', '.join(hosts)}"
+    if settings.min_reward_wei:
+        yield f"  reward     at least {show_wei(settings.min_reward_wei)} per task"
 
 
 async def log_idle(machine: StateMachine, connected: Callable[[], bool], *, clock: Callable[[], float]) -> None:
@@ -80,6 +87,8 @@ async def log_idle(machine: StateMachine, connected: Callable[[], bool], *, cloc
 def why_idle(machine: StateMachine, *, connected: bool, now: float) -> str:
     if not connected:
         return "the root is not responding"
+    if (stall := machine.find_stall(now)) is not None:
+        return stall.message
     reason = machine.throttle_reason(now)
     if reason is not None:
         return reason

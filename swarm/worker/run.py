@@ -8,6 +8,7 @@ tasks.
 from __future__ import annotations
 
 import random
+import socket
 import ssl
 import time
 import uuid
@@ -16,6 +17,7 @@ from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Protocol
+from urllib.parse import urlsplit
 
 import attrs
 import msgspec
@@ -28,22 +30,25 @@ from swarm.errors import ConfigurationError
 from swarm.executors.base import Capture, Executor
 from swarm.executors.parser import Parser, open_parser
 from swarm.executors.registry import Executors, load_executors
-from swarm.extract.fields import FIELDS, MARKDOWN, SELECTORS, VALUES, has_markdown
+from swarm.extract.fields import FIELDS, LISTS, MARKDOWN, SELECTORS, VALUES, has_markdown
 from swarm.model import Cid
 from swarm.net.certificates import trust_certificates
 from swarm.process.parser_client import ParserProcess
+from swarm.process.platform import boottime
 from swarm.protocol.identity import Identity
 from swarm.protocol.poll import CancelPush, CompletionProof, Grant, GrantPush, PausePush, Stats, WakeUpPush
 from swarm.protocol.signing import JoinLink
 from swarm.storage.blocks import BlockStore
 from swarm.web.guard import Guard
 from swarm.wire import CRAWL_OPTIONS_LABEL, MAX_LABELS, REQUESTS_LABEL, Announcement, Hello, Settings
+from swarm.wire.workers import Stall, to_line
 from swarm.worker.cookies import SaveCookies
 from swarm.worker.dispatch import Counters, Dispatch
+from swarm.worker.duty import Duty
 from swarm.worker.execute import execute
 from swarm.worker.leasing.concurrency import resolve_concurrency
 from swarm.worker.leasing.effects import Effect
-from swarm.worker.leasing.executions import Executions, boottime
+from swarm.worker.leasing.executions import Executions
 from swarm.worker.leasing.limiter import RequestLimiter
 from swarm.worker.leasing.poll import PollClient, expire_leases, handle_pushes, poll_loop
 from swarm.worker.leasing.shutdown import drain_on_stop
@@ -65,6 +70,7 @@ from swarm.worker.settings import WorkerSettings
 from swarm.worker.signing_key import keep_published
 from swarm.worker.site_check import SiteCheck
 from swarm.worker.tools import cache_robots_rules, fetcher_for, tools_for
+from swarm.worker.traffic import TRAFFIC_FILE, MonthlyCap, Traffic
 from swarm.worker.triage import Triage
 from swarm.worker.wake import Wake
 
@@ -86,6 +92,7 @@ FLUSH_TIMEOUT_S: Final = 1.0
 
 HOLD_UNCOVERED: Final = "the payer's collateral does not cover its vouchers, or is being withdrawn"
 HOLD_UNPAID: Final = "too many completed tasks are waiting for a voucher"
+UNPAID_HINT: Final = "the operator should check the root's payments and deposit; swarm-worker wallet shows what is owed"
 
 JOURNAL_FILE: Final = "journal.db"
 BLOCKS_DIRECTORY: Final = "blocks"
@@ -228,6 +235,7 @@ def hello_of(settings: WorkerSettings, identity: Identity, executors: Executors)
             FIELDS,
             SELECTORS,
             VALUES,
+            LISTS,
             REQUESTS_LABEL,
             CRAWL_OPTIONS_LABEL,
             *((MARKDOWN,) if has_markdown() else ()),
@@ -245,8 +253,9 @@ async def work(
     say: Callable[[str], None] = lambda _: None,
     started: Callable[[], None] = lambda: None,
     clock: Callable[[], float] = boottime,
+    wall: Callable[[], float] = time.time,
 ) -> None:
-    """Process tasks until stopped. ``clock`` is the lease clock; see ``run`` for the other arguments."""
+    """Process tasks until stopped. ``clock`` times leases and ``wall`` the owner's limits; see also ``run``."""
     identity, api, journal = means.identity, means.api, means.journal
     max_owed_bytes = int(settings.max_disk_bytes * BACKLOG_SHARE)
     storage = Storage(
@@ -256,7 +265,10 @@ async def work(
         keeps_copies=settings.keep_results,
     )
     counters, wake, leased, p2p, executions = Counters(clock), Wake(), Wake(), PeerHandle(), Executions()
-    hello = hello_of(settings, identity, means.executors)
+    name = settings.name or socket.gethostname() or None
+    hello = msgspec.structs.replace(
+        hello_of(settings, identity, means.executors), name=name and to_line(name)[:64], filter=settings.build_filter()
+    )
     machine = StateMachine(
         boot=uuid.uuid4().hex,
         hello=hello,
@@ -273,9 +285,9 @@ async def work(
         """Stop or resume requesting tasks, depending on whether payments are in order."""
         if is_paying:
             machine.resume(why)
-            wake.notify()
         else:
-            machine.hold(why)
+            machine.stall(why, Stall(code="unpaid", message=why, hint=UNPAID_HINT))
+        wake.notify()
 
     def open_current_earnings() -> AbstractAsyncContextManager[Earnings | None]:
         return open_earnings(
@@ -391,7 +403,22 @@ async def work(
                     config, storage, root=lambda: api.settings.peer, on_announcement=on_announcement, opened=opened
                 )
 
-        limiter = RequestLimiter(machine, executions, apply, clock=clock)
+        cap = None
+        if settings.monthly_traffic_bytes is not None:
+            cap = MonthlyCap(settings.monthly_traffic_bytes, identity.directory / TRAFFIC_FILE, wall=wall)
+            stack.callback(cap.save)
+        duty = Duty(dispatch, settings.hours, cap, wall)
+        duty.update()
+        nursery.start_soon(duty.run)
+        traffic = None
+        if cap is not None or settings.bandwidth_bytes_per_s is not None:
+            traffic = Traffic(
+                bytes_per_s=settings.bandwidth_bytes_per_s,
+                cap=cap,
+                max_body_bytes=settings.max_body_bytes,
+                at_cap=duty.update,
+            )
+        limiter = RequestLimiter(machine, executions, apply, clock=clock, traffic=traffic)
         nursery.start_soon(limiter.run)
         slot = partial(
             execute,
@@ -415,7 +442,7 @@ async def work(
             discard=storage.release,
             clock=clock,
         )
-        triage = Triage(machine, dispatch, means.network, SiteCheck(means.fetch), nursery)
+        triage = Triage(machine, dispatch, means.network, SiteCheck(means.fetch, traffic), nursery)
         for _ in range(machine.max_running):
             nursery.start_soon(slot, grants.clone(), triage.take)
         nursery.start_soon(uploads.run)
@@ -461,4 +488,5 @@ def _open_uploader(api: ApiClient) -> PutBlocks:
 
     address, is_root = ipfs_address(api.settings, api.url)
     api_key = api.api_key if is_root else None
-    return IpfsUploader(address, api_key=api_key, timeout_s=UPLOAD_TIMEOUT_S, is_root=is_root)
+    path = urlsplit(api.url).path if is_root else ""
+    return IpfsUploader(address, api_key=api_key, timeout_s=UPLOAD_TIMEOUT_S, is_root=is_root, path=path)

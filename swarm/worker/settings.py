@@ -2,18 +2,27 @@
 
 from __future__ import annotations
 
+import contextlib
+import re
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import attrs
 
+from swarm.errors import ConfigurationError, MalformedInput
+from swarm.hours import Hours, parse_window
 from swarm.net.bind import Bind, parse_bind
 from swarm.settings import bytes_size, choice, count, directory, duration_s, setting, switch, text
+
+if TYPE_CHECKING:
+    from swarm.wire.workers import TaskFilter
 
 #: The prefix of the root's environment variables, which may be set alongside the worker's.
 ROOT_PREFIX: Final = "SWARM_ROOT_"
 DEFAULT_DATA: Final = Path("~/.local/share/task-swarm/worker")  # expanded when it is used
 MAX_SLOTS: Final = 256
+#: At a lower rate, a large page would outlast its lease.
+MIN_BYTES_PER_S: Final = 10_000
 
 
 class _DefaultSlots(int):
@@ -25,6 +34,42 @@ def _label(value: str) -> str:
     if len(label) > 64:
         raise ValueError("a label of at most 64 characters")
     return label
+
+
+def _name(value: str) -> str:
+    name = text(value)
+    if len(name) > 64 or not name.isprintable():
+        raise ValueError("a name of at most 64 printable characters")
+    return name
+
+
+def _bandwidth(value: str) -> int:
+    in_bits = re.fullmatch(r"(.+)(?:bit(?:/s)?|bps)", value.strip())
+    with contextlib.suppress(ValueError):
+        bytes_per_s = bytes_size(in_bits[1]) // 8 if in_bits else bytes_size(value.strip().removesuffix("/s"))
+        if bytes_per_s >= MIN_BYTES_PER_S and not value.strip().removesuffix("/s").endswith("b"):  # Mb is ambiguous
+            return bytes_per_s
+    raise ValueError("a rate of at least 10kB/s, such as 500kB/s or 20Mbit/s")
+
+
+def _host(value: str) -> str:
+    from swarm.urls.canonical import host_of
+
+    name = value.strip()
+    name = f"[{name}]" if name.count(":") > 1 and not name.startswith("[") else name
+    with contextlib.suppress(MalformedInput):
+        if not re.search(r"[/@?#]|:\d*$", name):
+            return host_of(f"http://{name}")
+    raise ValueError("a host name or IP address without a port, such as example.com (subdomains are included)")
+
+
+def _amount(value: str) -> int:
+    from swarm.eth.amounts import parse_wei
+
+    try:
+        return parse_wei(value)
+    except ConfigurationError:
+        raise ValueError("an amount with a unit, such as 0.001eth or 20gwei") from None
 
 
 @attrs.frozen(kw_only=True)
@@ -132,6 +177,52 @@ class WorkerSettings:
     keep_results: bool = setting(
         "keep a copy of accepted results, from which the root can recover lost ones", default=True, parse=switch
     )
+    name: str | None = setting(
+        "name shown in the dashboard, worker lists and errors", default=None, parse=_name, unit="the host name"
+    )
+    bandwidth_bytes_per_s: int | None = setting(
+        "download rate limit across all sites, such as 500kB/s or 20Mbit/s",
+        option="bandwidth",
+        default=None,
+        parse=_bandwidth,
+    )
+    monthly_traffic_bytes: int | None = setting(
+        "stop taking tasks after downloading this much in a calendar month, such as 50GB",
+        option="monthly-traffic",
+        default=None,
+        parse=bytes_size,
+    )
+    hours: Hours | None = setting(
+        "take tasks only at these times of day, such as 22:00-07:00 or Europe/Berlin,22:00-07:00",
+        default=None,
+        parse=parse_window,
+    )
+    allow_hosts: tuple[str, ...] = setting(
+        "contact only this host and its subdomains", option="allow-host", parse=_host, many=True
+    )
+    deny_hosts: tuple[str, ...] = setting(
+        "never contact this host or its subdomains", option="deny-host", parse=_host, many=True
+    )
+    min_reward_wei: int | None = setting(
+        "take only tasks that pay at least this much, such as 20gwei", option="min-reward", default=None, parse=_amount
+    )
+
+    def build_filter(self) -> TaskFilter | None:
+        """Return the restrictions on tasks, or None if there are none.
+
+        Raises:
+            ConfigurationError: a host is invalid, or there are too many.
+        """
+        from swarm.wire.workers import MAX_HOST_RULES, TaskFilter
+
+        if max(len(self.allow_hosts), len(self.deny_hosts)) > MAX_HOST_RULES:
+            raise ConfigurationError(f"--allow-host and --deny-host can each be given at most {MAX_HOST_RULES} times")
+        try:  # an embedded worker's settings have not been parsed
+            allow, deny = (tuple(map(_host, hosts)) for hosts in (self.allow_hosts, self.deny_hosts))
+        except ValueError as exc:
+            raise ConfigurationError(f"each of allow_hosts and deny_hosts must be {exc}") from None
+        rules = TaskFilter(allow, deny, str(self.min_reward_wei or 0))
+        return None if rules == TaskFilter() else rules
 
     @property
     def fixed_slots(self) -> int | None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Awaitable, Callable
+from functools import partial
 from http import HTTPStatus
 from typing import Final
 
@@ -22,6 +23,7 @@ from swarm.web.capture import Capture, TaskDeferred, TaskFailed
 from swarm.web.cookies import Cookies
 from swarm.web.transfer import origin_of
 from swarm.wire import RequestOptions, TaskBody
+from swarm.worker.traffic import Meter, Traffic
 
 #: A site is checked after this many consecutive 403 responses, and at its first one if it has served pages before.
 CHECK_EVERY: Final = 10
@@ -44,10 +46,12 @@ class SiteCheck:
 
     Args:
         fetch: requests a URL like ``Fetcher.get``.
+        traffic: the owner's limits on downloads, if any.
     """
 
-    def __init__(self, fetch: Callable[..., Awaitable[Capture]]) -> None:
+    def __init__(self, fetch: Callable[..., Awaitable[Capture]], traffic: Traffic | None = None) -> None:
         self._fetch = fetch
+        self._traffic = traffic
         self._sites: LRUCache[tuple[JobId, str], _SiteHistory] = LRUCache(MAX_SITES)
 
     def record_page(self, task: TaskBody, url: str) -> None:
@@ -81,8 +85,9 @@ class SiteCheck:
         return not has_credentials(options) or await self._is_refused(home, RequestOptions(proxy=options.proxy))
 
     async def _is_refused(self, url: str, options: RequestOptions, cookies: Cookies | None = None) -> bool:
+        fetch = self._fetch if self._traffic is None else partial(self._fetch, gate=Meter(self._traffic))
         try:
-            return (await self._fetch(url, options=options, cookies=cookies)).status == HTTPStatus.FORBIDDEN
+            return (await fetch(url, options=options, cookies=cookies)).status == HTTPStatus.FORBIDDEN
         except TaskFailed as exc:
             return exc.reason == Reason.BLOCKED and exc.retry_after_s is None
         except TaskDeferred:

@@ -43,6 +43,7 @@ def fetcher_for(settings: WorkerSettings, identity: Identity, api: ApiClient) ->
         allow_private=settings.allow_private,
         contact=settings.contact,
         site_ca_file=settings.site_ca_file,
+        task_filter=settings.build_filter(),
     )
     return open_fetcher(
         limits,

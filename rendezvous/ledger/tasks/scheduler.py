@@ -266,13 +266,14 @@ class ReadyTasks:
         job: JobId | None,
         rate_limited: bool = True,
     ) -> Refusal | None:
-        if requirements.disputed and (refusal := check_dispute(self._tx, requirements, poll.worker.ref)):
+        name = None if host is None else host.host
+        if requirements.disputed and (refusal := check_dispute(self._tx, requirements, poll.worker.ref, host=name)):
             return refusal
         tx, claimant, facts = self._tx, self._claimants[poll.worker.n], poll.op.facts
         number, slow = 0 if host is None else host.n, host is not None and host.n in self._slow_hosts
         return decide(
             requirements,
-            "" if host is None else host.host,
+            name or "",
             host.bucket if host is not None and rate_limited else _UNLIMITED,
             Candidate(
                 number=poll.worker.n,

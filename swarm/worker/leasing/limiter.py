@@ -20,12 +20,13 @@ import trio
 from swarm.model import TaskId
 from swarm.net.token_bucket import TokenBuckets
 from swarm.protocol.poll import Grant, HostTerms
-from swarm.web.gate import SMALL_BODY_BYTES, Gate
+from swarm.web.gate import OPEN, SMALL_BODY_BYTES, Gate
 from swarm.wire import MAX_SLOTS
 from swarm.worker.leasing.effects import Effect, StopReason
 from swarm.worker.leasing.executions import Executions
 from swarm.worker.leasing.host_limit import HostLimit
 from swarm.worker.leasing.state_machine import StateMachine
+from swarm.worker.traffic import Meter, Traffic
 
 log = structlog.get_logger()
 
@@ -82,6 +83,7 @@ class RequestLimiter:
     Args:
         apply: applies the state machine's effects.
         clock: the lease clock.
+        traffic: the owner's limits on downloads, if any.
     """
 
     def __init__(
@@ -91,7 +93,9 @@ class RequestLimiter:
         apply: Callable[[Iterable[Effect]], None],
         *,
         clock: Callable[[], float],
+        traffic: Traffic | None = None,
     ) -> None:
+        self._traffic = traffic
         self._machine = machine
         self._executions = executions
         self._apply = apply
@@ -108,7 +112,9 @@ class RequestLimiter:
 
     def gate(self, grant: Grant) -> Gate:
         """Return the gate for the requests of a task that is starting."""
-        return _TaskGate(self, grant, is_plugin=grant.task.kind in self._concurrency.plugin_kinds)
+        is_plugin = grant.task.kind in self._concurrency.plugin_kinds
+        meter = OPEN if self._traffic is None else Meter(self._traffic)
+        return _TaskGate(self, grant, is_plugin=is_plugin, meter=meter, is_metered=meter.is_metered)
 
     async def run(self) -> None:
         """Measure the worker's own delays while requests are in flight, until cancelled."""
@@ -135,6 +141,9 @@ class RequestLimiter:
                     with self._executions.pause_limit(fence):
                         await permits.acquire_on_behalf_of(request)
                 stack.callback(permits.release_on_behalf_of, request)
+            if task.is_metered:
+                with self._executions.pause_limit(fence):
+                    stack.callback(await task.meter.enter(name, has_crawl_delay=has_crawl_delay))
             if terms is not None and not terms.exclusive:
                 if can_restart:
                     await self._exchange_if_stale(task.grant, terms, has_crawl_delay=has_crawl_delay)
@@ -150,6 +159,11 @@ class RequestLimiter:
             if self._concurrency.per_host is not None and not has_crawl_delay:
                 stack.callback(self._adapt, task, name, host, trio.current_time(), self._lag.read())
             return stack.pop_all().close
+
+    async def receive(self, task: _TaskGate, size_bytes: int) -> None:
+        """Implement ``Gate.receive``."""
+        with self._executions.pause_limit(task.grant.fence):
+            await task.meter.receive(size_bytes)
 
     def back_off(self, name: str) -> None:
         """Implement ``Gate.back_off``. Without a per-host limit, no tasks are queued behind the response."""
@@ -236,6 +250,8 @@ class _TaskGate(Gate):
     limiter: RequestLimiter
     grant: Grant
     is_plugin: bool
+    meter: Gate
+    is_metered: bool
     has_entered: bool = False
     waited_for_memory: bool = False
     memory: list[trio.Semaphore] = attrs.field(factory=list)
@@ -248,6 +264,9 @@ class _TaskGate(Gate):
 
     async def reserve(self, size_bytes: int) -> None:
         await self.limiter.reserve(self, size_bytes)
+
+    async def receive(self, size_bytes: int) -> None:
+        await self.limiter.receive(self, size_bytes)
 
     def free_memory(self) -> None:
         while self.memory:

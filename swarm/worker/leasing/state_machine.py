@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
 import attrs
+import msgspec
 
 from swarm.model import RefusalCode, TaskId, Via
 from swarm.protocol.poll import (
@@ -29,6 +30,7 @@ from swarm.protocol.poll import (
     Stats,
 )
 from swarm.wire import MAX_INT, MAX_SLOTS, Announcement, ErrorBody, Hello
+from swarm.wire.workers import Stall
 from swarm.worker.leasing.concurrency import SAFE_SLOTS, Concurrency
 from swarm.worker.leasing.demand import Demand
 from swarm.worker.leasing.effects import Effect, Entry, Start, Stop, StopReason, VouchersReceived
@@ -58,6 +60,8 @@ MAX_BATCH_WAIT_S: Final = 0.3
 #: So that other workers get their share of a small job, a worker without fixed slots only doubles its tasks per poll,
 #: and then waits this long.
 RAMP_WAIT_S: Final = 0.05
+
+HOLD_FILTER: Final = "the root must be upgraded to support --allow-host, --deny-host and --min-reward"
 
 
 @attrs.frozen(kw_only=True)
@@ -116,6 +120,10 @@ class StateMachine(LeaseTable):
         #: The number of tasks to hold in addition to the slots, which would otherwise idle during a poll.
         self._prefetch = 0
         self._root_accepts_limits = False
+        self._root_accepts_status = False
+        #: The hello that the root has, and whether a poll must be sent now to check it for changes.
+        self._sent_hello: Hello | None = None
+        self._hello_is_due = False
         self._has_paid_tasks = False
         #: Polls are delayed until this time, while more than ``_low_water`` tasks are unfinished.
         self._batch_until = -math.inf
@@ -132,6 +140,7 @@ class StateMachine(LeaseTable):
         self._catch_up_at = math.inf
         self._announced_at = -math.inf
         self._stats_at = -math.inf
+        self._set_accepts_status(False)
 
     @property
     def settled(self) -> bool:
@@ -216,10 +225,24 @@ class StateMachine(LeaseTable):
         """Stop requesting tasks until the given time, or until ``resume`` is called with the same reason."""
         self._throttle.holds[reason] = until
 
+    def stall(self, reason: str, stall: Stall, *, until: float = math.inf) -> bool:
+        """Hold like ``hold``, and tell the root why. Return False if it has been told already."""
+        self.hold(reason, until=until)
+        previous, _ = self._throttle.stalls.get(reason, (None, None))
+        self._throttle.stalls[reason] = (stall, until)
+        is_new = stall != previous or (until < math.inf and stall != (self._sent_hello or self.hello).stall)
+        self._hello_is_due |= is_new and self._root_accepts_status
+        return is_new
+
+    def find_stall(self, now: float) -> Stall | None:
+        """Return the stall that is reported to the root, if any."""
+        return self._throttle.find_stall(now)
+
     def resume(self, reason: str) -> bool:
         """Lift a hold, and poll soon if it was the last one. Return False if there was no such hold."""
         if self._throttle.holds.pop(reason, None) is None:
             return False
+        self._hello_is_due |= self._throttle.stalls.pop(reason, None) is not None and self._root_accepts_status
         self._poll_soon = True
         return True
 
@@ -326,7 +349,8 @@ class StateMachine(LeaseTable):
         if self._in_flight is not None:
             return self._in_flight.request
         reports = self._reports.next_batch(now)
-        send_hello = self._send_hello and not any(report.alone for report in reports)
+        hello = self._build_hello(now)
+        send_hello = (self._send_hello or hello != self._sent_hello) and not any(report.alone for report in reports)
         wanted = self._tasks_to_request(now)
         want = wanted if self.want_limit is None else min(wanted, self.want_limit)
         # Offers cost the root a lookup each, and most of a large batch would exceed the per-host limits.
@@ -348,7 +372,7 @@ class StateMachine(LeaseTable):
             failed=tuple(report.entry for report in reports if isinstance(report.entry, Failed)),
             released=tuple(report.entry for report in reports if isinstance(report.entry, Released)),
             gossip=self.receives_gossip(now),
-            hello=self.hello if send_hello else None,
+            hello=hello if send_hello else None,
             vouchers_seen=self.vouchers_seen,
             voucher=self._voucher if send_hello else None,
             stats=stats() if stats is not None and (self.draining or now - self._stats_at >= HEARTBEAT_S) else None,
@@ -357,8 +381,8 @@ class StateMachine(LeaseTable):
         if request.stats is not None:
             self._stats_at = now
         if send_hello:
-            self._send_hello = False
-        self._poll_soon = False
+            self._send_hello, self._sent_hello = False, hello
+        self._poll_soon = self._hello_is_due = False
         self._catch_up_at = math.inf
         self._throttle.remove_expired(now)
         self._sent_at = self._send_times[request.n] = now
@@ -367,10 +391,26 @@ class StateMachine(LeaseTable):
         self._in_flight = _InFlightPoll(request=request, sent_at=now, reports=reports)
         return request
 
+    def _build_hello(self, now: float) -> Hello:
+        if not self._root_accepts_status:
+            return msgspec.structs.replace(self.hello, name=None, filter=None)
+        return msgspec.structs.replace(self.hello, stall=self.find_stall(now))
+
+    def _set_accepts_status(self, accepts: bool) -> None:
+        """Record whether the root understands the whole hello. Until it does, a worker with a filter takes no tasks."""
+        self._root_accepts_status = accepts
+        if accepts:
+            self.resume(HOLD_FILTER)
+            self._hello_is_due = bool(self.hello.name or self.hello.filter or self._throttle.stalls)
+        elif self.hello.filter is not None:
+            self.hold(HOLD_FILTER)
+
     def wait_s(self, now: float) -> float:
         """Return the time until the next poll is due, assuming no further events."""
         if self._in_flight is not None:
             return max(0.0, self._resend_at - now)
+        if self._hello_is_due:
+            return 0.0
         if batch_wait_s := self.batch_wait_s(now):
             return batch_wait_s
         due_times = [self._sent_at + HEARTBEAT_S, self._reports.next_due_at, self._next_renewal_at]
@@ -412,6 +452,8 @@ class StateMachine(LeaseTable):
         self._abandon(poll)
         if poll.request.limits is not None:  # the root may have been replaced by an older release
             self._root_accepts_limits, self._sent_at = False, -math.inf
+            if poll.request.hello is not None:
+                self._set_accepts_status(False)
             return []
         if not poll.reports:
             self.hold("malformed", until=now + MAX_RETRY_DELAY_S)
@@ -449,6 +491,8 @@ class StateMachine(LeaseTable):
         if response.accepts_limits and self._poll_number == 1 and not self.concurrency.slots:
             self._poll_soon = True  # a root that pushes tasks needs to know the full capacity
         self._root_accepts_limits = response.accepts_limits
+        if response.accepts_status != self._root_accepts_status:
+            self._set_accepts_status(response.accepts_status)
         self.pause(response.paused)
         self._update_prefetch(poll, now)
         effects = list(self._apply_verdicts(self._reports.apply_outcomes(poll.reports, response.outcomes, now)))

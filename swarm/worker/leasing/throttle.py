@@ -6,8 +6,12 @@ from typing import Final
 
 import attrs
 
+from swarm.wire.workers import Stall
+
 #: The cap on ``retry_after_s``, so that a faulty or malicious root cannot stall a worker indefinitely.
 MAX_RETRY_AFTER_S: Final = 300.0
+#: A timed hold is still reported for this long after it expires, because the next task usually renews it.
+STALL_LINGER_S: Final = 5.0
 
 
 @attrs.define
@@ -19,12 +23,19 @@ class Throttle:
         holds: other local reasons, such as a full disk, with their expiry times.
         paused: the operator's reason for pausing the swarm.
         retry_at: the end of a delay that the root requested.
+        stalls: the explanations of the holds that the root should know about, with their expiry times.
     """
 
     draining: bool = False
     holds: dict[str, float] = attrs.field(factory=dict)
     paused: str | None = None
     retry_at: float | None = None
+    stalls: dict[str, tuple[Stall, float]] = attrs.field(factory=dict)
+
+    def find_stall(self, now: float) -> Stall | None:
+        """Return the stall to report: the oldest problem, or else a planned one."""
+        current = (stall for stall, until in self.stalls.values() if now < until + STALL_LINGER_S)
+        return min(current, key=lambda stall: stall.is_planned, default=None)
 
     def reason(self, now: float) -> str | None:
         """Return the reason not to request tasks, if there is one."""

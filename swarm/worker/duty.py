@@ -1,0 +1,62 @@
+"""The owner's limits that keep a worker idle: working hours and the monthly traffic cap."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from typing import Final
+
+import attrs
+import trio
+
+from swarm.hours import Hours
+from swarm.sizes import format_bytes
+from swarm.wire.workers import Stall
+from swarm.worker.dispatch import Dispatch
+from swarm.worker.traffic import MonthlyCap
+
+__all__: list[str] = []
+
+HOLD_OFF_DUTY: Final = "a limit set by the worker's owner applies"
+#: The wall clock is polled, because it jumps at a change of time zone and after system suspend.
+CHECK_INTERVAL_S: Final = 1.0
+
+
+@attrs.frozen
+class Duty:
+    """The switch that stops a worker from taking tasks while a limit applies. Running tasks may finish."""
+
+    dispatch: Dispatch
+    hours: Hours | None
+    cap: MonthlyCap | None
+    wall: Callable[[], float] = time.time
+
+    async def run(self) -> None:
+        """Call ``update`` periodically, until cancelled."""
+        while self.hours is not None or self.cap is not None:
+            await trio.sleep(CHECK_INTERVAL_S)
+            self.update()
+
+    def update(self) -> None:
+        """Stop or resume taking tasks."""
+        if (stall := self._find_limit()) is None:
+            self.dispatch.resume(HOLD_OFF_DUTY)
+        else:
+            self.dispatch.stall(HOLD_OFF_DUTY, stall)
+
+    def _find_limit(self) -> Stall | None:
+        if self.cap is not None and self.cap.remaining_bytes <= 0:
+            return Stall(
+                code="traffic_cap",
+                message=f"it has reached its monthly traffic cap of {format_bytes(self.cap.limit_bytes)}",
+                hint="it resumes next month, or when its owner raises --monthly-traffic",
+                is_planned=True,
+            )
+        if self.hours is not None and self.hours.opens_in_s(now := self.wall()):
+            return Stall(
+                code="outside_hours",
+                message=f"it works only from {self.hours} ({self.hours.zone or time.localtime(now).tm_zone})",
+                hint="it resumes then, or when its owner changes --hours",
+                is_planned=True,
+            )
+        return None

@@ -1,0 +1,176 @@
+"""The owner's limits on downloads from sites: a bandwidth limit and a monthly cap.
+
+Slow reading alone would not limit what sites send, because the kernel buffers every connection. Requests are therefore
+delayed too: each prepays the size of a typical response, and reserves part of the remaining cap.
+"""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final
+
+import attrs
+import msgspec
+import structlog
+import trio
+
+from swarm.errors import ConfigurationError, MalformedInput
+from swarm.protocol.identity import write_private
+from swarm.web.capture import TaskDeclined
+from swarm.web.gate import Gate
+from swarm.wire import Count, Response, decode
+
+__all__: list[str] = []
+
+log = structlog.get_logger()
+
+TRAFFIC_FILE: Final = "traffic.json"
+#: Unused bandwidth is carried over for this long, which covers the latency of the next request.
+BURST_S: Final = 0.5
+#: About what the kernel receives on a new connection before anything is read.
+MAX_PREPAID_BYTES: Final = 128 * 1024
+#: The weight of the latest response in the typical size.
+SIZE_WEIGHT: Final = 0.25
+RECHECK_INTERVAL_S: Final = 0.02
+#: Usage is saved in advance, in steps of this fraction of the cap. A crash wastes at most one step.
+SAVE_STEP: Final = 0.005
+
+
+class _Usage(Response, frozen=True):
+    month: str
+    used_bytes: Count
+
+
+class MonthlyCap:
+    """The bytes downloaded in the current calendar month, in local time. Call ``save`` before exiting.
+
+    Raises:
+        ConfigurationError: the file is unreadable.
+    """
+
+    def __init__(self, limit_bytes: int, path: Path, *, wall: Callable[[], float] = time.time) -> None:
+        self.limit_bytes: Final = limit_bytes
+        self._path = path
+        self._wall = wall
+        try:
+            usage = decode(path.read_bytes(), _Usage)
+        except FileNotFoundError:
+            usage = _Usage("", 0)
+        except (OSError, MalformedInput) as exc:
+            raise ConfigurationError(f"cannot read {path}: {exc}", hint="delete it to count from zero") from exc
+        self._month, self._used_bytes, self._saved_bytes = usage.month, usage.used_bytes, usage.used_bytes
+
+    @property
+    def remaining_bytes(self) -> int:
+        """The rest of this month's cap, which is negative once it has been exceeded."""
+        month = time.strftime("%Y-%m", time.localtime(self._wall()))
+        if month > self._month:  # a clock that is set back must not renew the cap
+            self._month, self._used_bytes, self._saved_bytes = month, 0, 0
+        return self.limit_bytes - self._used_bytes
+
+    def add(self, size_bytes: int) -> None:
+        """Count received bytes."""
+        self._used_bytes = self.limit_bytes - self.remaining_bytes + size_bytes
+        if self._used_bytes > self._saved_bytes:
+            self.save(ahead_bytes=int(SAVE_STEP * self.limit_bytes))
+
+    def save(self, *, ahead_bytes: int = 0) -> None:
+        """Write the usage to disk."""
+        self._saved_bytes = self._used_bytes + ahead_bytes
+        try:
+            write_private(self._path, msgspec.json.encode(_Usage(self._month, self._saved_bytes)))
+        except OSError as exc:  # a full disk stops the worker anyway
+            log.warning("traffic_not_saved", path=str(self._path), reason=str(exc))
+
+
+class Traffic:
+    """The limits that all requests of a worker share. Each task uses them through its own ``Meter``.
+
+    Args:
+        bytes_per_s: the bandwidth limit, if any.
+        cap: the monthly cap, if any.
+        max_body_bytes: the part of the cap that each request reserves.
+        at_cap: called whenever a request finds that the cap has been reached.
+    """
+
+    def __init__(
+        self, *, bytes_per_s: float | None, cap: MonthlyCap | None, max_body_bytes: int, at_cap: Callable[[], None]
+    ) -> None:
+        self._bytes_per_s = bytes_per_s or math.inf
+        self._cap = cap
+        self._max_body_bytes = max_body_bytes
+        self._at_cap = at_cap
+        self._typical_bytes = float(MAX_PREPAID_BYTES)
+        #: The time at which the bandwidth limit allows all the bytes charged so far.
+        self._free_at = -math.inf
+        self._in_flight = 0
+        self._turn = trio.Lock()
+
+    async def begin(self) -> float:
+        """Wait until a request may be sent, and return the bytes that it has prepaid. Call ``end`` afterwards."""
+        async with self._turn:
+            while not self._has_room():  # noqa: ASYNC110 -- depends on time as well as on other requests
+                await trio.sleep(RECHECK_INTERVAL_S)
+        self._in_flight += 1
+        self._charge(self._typical_bytes)
+        return self._typical_bytes
+
+    async def receive(self, size_bytes: int, *, prepaid_bytes: float) -> None:
+        """Count received bytes, and wait until more may be read."""
+        if self._cap is not None:
+            self._cap.add(size_bytes)
+            self._check_cap(self._cap)
+        if size_bytes > prepaid_bytes and self._bytes_per_s < math.inf:
+            self._charge(size_bytes - prepaid_bytes)
+            await trio.sleep_until(self._free_at)
+
+    def end(self, *, received_bytes: int, unused_bytes: float) -> None:
+        """Refund the part of its prepayment that a request did not use."""
+        self._in_flight -= 1
+        self._free_at -= unused_bytes / self._bytes_per_s
+        self._typical_bytes += SIZE_WEIGHT * (min(received_bytes, MAX_PREPAID_BYTES) - self._typical_bytes)
+
+    def _has_room(self) -> bool:
+        if self._cap is not None and self._check_cap(self._cap) <= self._in_flight * self._max_body_bytes:
+            return False
+        return self._free_at <= trio.current_time()
+
+    def _check_cap(self, cap: MonthlyCap) -> int:
+        if (remaining_bytes := cap.remaining_bytes) > 0:
+            return remaining_bytes
+        self._at_cap()
+        raise TaskDeclined("the monthly traffic cap has been reached", is_temporary=True)
+
+    def _charge(self, size_bytes: float) -> None:
+        self._free_at = max(self._free_at, trio.current_time() - BURST_S) + size_bytes / self._bytes_per_s
+
+
+@attrs.define(eq=False)
+class Meter(Gate):
+    """A gate that applies only the traffic limits. Its methods raise ``TaskDeclined`` at the monthly cap."""
+
+    is_metered = True
+
+    traffic: Traffic
+    _prepaid_bytes: float = attrs.field(default=0.0, init=False)
+    _received_bytes: int = attrs.field(default=0, init=False)
+
+    async def enter(self, host: str, *, has_crawl_delay: bool) -> Callable[[], None]:
+        """Implement ``Gate.enter``."""
+        del host, has_crawl_delay
+        prepaid_bytes = await self.traffic.begin()
+        self._prepaid_bytes += prepaid_bytes
+        return self._end
+
+    async def receive(self, size_bytes: int) -> None:
+        """Implement ``Gate.receive``."""
+        prepaid_bytes, self._prepaid_bytes = self._prepaid_bytes, max(0.0, self._prepaid_bytes - size_bytes)
+        self._received_bytes += size_bytes
+        await self.traffic.receive(size_bytes, prepaid_bytes=prepaid_bytes)
+
+    def _end(self) -> None:
+        self.traffic.end(received_bytes=self._received_bytes, unused_bytes=self._prepaid_bytes)
+        self._prepaid_bytes, self._received_bytes = 0.0, 0

@@ -1,0 +1,188 @@
+"""The limits that a worker's owner can set, and the stalls that a worker reports."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+import trio
+from trio.testing import MockClock
+
+from swarm.errors import ConfigurationError
+from swarm.hours import parse_window
+from swarm.settings import load
+from swarm.testing import MemoryApi, MemoryIpfs
+from swarm.web.capture import TaskDeclined
+from swarm.wire import ErrorBody, RequestOptions
+from swarm.wire.workers import Stall, TaskFilter
+from swarm.worker.leasing.state_machine import HEARTBEAT_S, StateMachine
+from swarm.worker.settings import WorkerSettings
+from swarm.worker.traffic import SAVE_STEP, Meter, MonthlyCap, Traffic
+from tests.sites import open_site, redirect, reply
+from tests.swarm.web.test_fetcher import open_test_fetcher
+from tests.swarm.worker.test_leasing import Harness
+from tests.swarm.worker.test_work import running_worker
+
+FULL = Stall(code="disk_full", message="/data: no space left", hint="free up space")
+
+
+@pytest.mark.parametrize(
+    ("field", "given", "expected"),
+    [
+        ("bandwidth_bytes_per_s", "500kB/s", 500_000),
+        ("bandwidth_bytes_per_s", "2MB", 2_000_000),
+        ("bandwidth_bytes_per_s", "20Mbit/s", 2_500_000),
+        ("bandwidth_bytes_per_s", "8Mbps", 1_000_000),
+        ("deny_hosts", ("Bücher.example.", "::1"), ("xn--bcher-kva.example", "[::1]")),
+        ("min_reward_wei", "2gwei", 2 * 10**9),
+    ],
+)
+def test_limits_are_parsed(field: str, given: Any, expected: Any) -> None:
+    assert getattr(load(WorkerSettings, {field: given}, {}), field) == expected
+
+
+@pytest.mark.parametrize(
+    ("field", "given"),
+    [
+        ("bandwidth_bytes_per_s", "20Mb/s"),
+        ("bandwidth_bytes_per_s", "500"),
+        ("allow_hosts", ("*.example.com",)),
+        ("allow_hosts", ("example.com:8080",)),
+        ("deny_hosts", ("https://example.com/",)),
+        ("hours", "9-5"),
+        ("min_reward_wei", "5"),
+        ("name", "a\nb"),
+    ],
+)
+def test_unclear_limits_are_rejected_with_an_example(field: str, given: Any) -> None:
+    with pytest.raises(ConfigurationError, match=r"such as|at most"):
+        load(WorkerSettings, {field: given}, {})
+
+
+def test_host_rules_include_subdomains_and_ports() -> None:
+    rules = TaskFilter(allow_hosts=("shop.test",), deny_hosts=("ads.shop.test",))
+    hosts = ["shop.test", "www.shop.test:81", "myshop.test", "shop.test.evil.test", "a.ads.shop.test"]
+
+    assert [rules.check_host(host) is None for host in hosts] == [True, True, False, False, False]
+
+
+async def test_denied_host_is_not_contacted_through_a_redirect_or_as_a_proxy() -> None:
+    with open_site({}) as denied, open_site({"/": redirect(f"http://localhost:{denied.port}/")}) as site:
+        async with open_test_fetcher(task_filter=TaskFilter(deny_hosts=("localhost",))) as fetcher:
+            with pytest.raises(TaskDeclined, match="excluded by --deny-host"):
+                await fetcher.get(site.url)
+            with pytest.raises(TaskDeclined, match="the proxy localhost"):
+                await fetcher.get(site.url, options=RequestOptions(proxy=f"http://localhost:{denied.port}"))
+
+    assert (site.paths, denied.paths) == (["/"], [])
+
+
+@pytest.mark.parametrize("page_bytes", [2_000, 100_000, 3_000_000])
+async def test_bandwidth_is_shared_by_concurrent_downloads(autojump_clock: MockClock, page_bytes: int) -> None:
+    traffic = Traffic(bytes_per_s=100_000, cap=None, max_body_bytes=1, at_cap=lambda: None)
+    received = []
+
+    async def download() -> None:
+        while True:
+            meter = Meter(traffic)
+            end = await meter.enter("site.test", has_crawl_delay=False)
+            await trio.sleep(0.2)
+            for start in range(0, page_bytes, 50_000):
+                received.append(min(50_000, page_bytes - start))
+                await meter.receive(received[-1])
+            end()
+
+    with trio.move_on_after(40):
+        async with trio.open_nursery() as nursery:
+            for _ in range(32):
+                nursery.start_soon(download)
+
+    assert sum(received) == pytest.approx(40 * 100_000, rel=0.1)
+
+
+async def test_monthly_cap_stops_downloads_survives_a_crash_and_renews(tmp_path: Path) -> None:
+    now = [datetime(2027, 1, 15, tzinfo=UTC).timestamp()]
+    open_cap = lambda: MonthlyCap(250_000, tmp_path / "traffic.json", wall=lambda: now[0])  # noqa: E731
+    stops: list[None] = []
+    traffic = Traffic(bytes_per_s=None, cap=open_cap(), max_body_bytes=1, at_cap=lambda: stops.append(None))
+    with open_site({"/": reply(bytes(100_000))}) as site:
+        async with open_test_fetcher() as fetcher:
+            for _ in range(2):
+                await fetcher.get(site.url, gate=Meter(traffic))
+            assert 50_000 * (1 - 6 * SAVE_STEP) < open_cap().remaining_bytes < 50_000
+            for _ in range(2):
+                with pytest.raises(TaskDeclined, match="monthly traffic cap"):
+                    await fetcher.get(site.url, gate=Meter(traffic))
+
+    assert (len(site.paths), len(stops)) == (3, 2)
+    assert open_cap().remaining_bytes <= 0
+    now[0] -= 31 * 86_400
+    assert open_cap().remaining_bytes <= 0
+    now[0] += 62 * 86_400
+    assert open_cap().remaining_bytes == 250_000
+
+
+async def test_worker_takes_no_tasks_outside_its_hours(tmp_path: Path, autojump_clock: MockClock) -> None:
+    autojump_clock.autojump_threshold = 0.005
+    hour, ipfs = datetime.now(UTC).hour, MemoryIpfs()
+    api = MemoryApi(clock=trio.current_time, ipfs=ipfs)
+    api.submit("scripted")
+
+    hours = parse_window(f"+00:00,{(hour + 2) % 24:02d}:00-{(hour + 3) % 24:02d}:00")
+    async with running_worker(tmp_path, api, ipfs, hours=hours) as alice:
+        await api.until(lambda: len(api.polls) == 2)
+
+    assert not alice.executor.runs
+    assert not any(poll.free for poll in api.polls)
+
+
+def with_hello(**fields: Any) -> Harness:
+    alice = Harness()
+    hello = msgspec.structs.replace(alice.machine.hello, **fields)
+    alice.machine = StateMachine(boot="boot-one", hello=hello, instance="alice", now=alice.now)
+    return alice
+
+
+def test_worker_with_a_filter_takes_tasks_only_once_the_root_has_it() -> None:
+    rules = TaskFilter(deny_hosts=("site.test",))
+    alice = with_hello(name="attic", filter=rules)
+
+    first, _ = alice.exchange(accepts_status=True)
+    second, _ = alice.exchange(accepts_status=True)
+
+    assert first.hello is not None
+    assert second.hello is not None
+    assert (first.free, first.hello.name, first.hello.filter) == (0, None, None)
+    assert (second.free, second.hello.name, second.hello.filter) == (3, "attic", rules)
+    assert alice.is_idle()
+
+
+def test_stall_is_reported_when_it_begins_and_ends() -> None:
+    alice = with_hello()
+    alice.exchange(accepts_status=True)
+
+    alice.machine.stall("disk", FULL)
+    began, _ = alice.exchange(accepts_status=True)
+    alice.machine.stall("disk", FULL)
+    assert alice.is_idle()
+    alice.machine.resume("disk")
+    ended, _ = alice.exchange(accepts_status=True)
+
+    assert [(poll.free, poll.hello and poll.hello.stall) for poll in (began, ended)] == [(0, FULL), (3, None)]
+    assert ended.hello is not None
+
+
+def test_older_root_gets_no_new_fields() -> None:
+    alice = with_hello(name="attic")
+    plain = msgspec.structs.replace(alice.machine.hello, name=None)
+    alice.exchange(accepts_status=True, accepts_limits=True)
+    alice.next_poll()  # meanwhile, the root was rolled back
+    alice.machine.handle_rejection(ErrorBody("bad_request", "unknown field"), alice.now)
+
+    assert alice.exchange()[0].hello == plain
+    alice.machine.stall("disk", FULL)
+    alice.advance(HEARTBEAT_S)
+    assert alice.exchange()[0].hello is None
