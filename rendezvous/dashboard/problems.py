@@ -90,6 +90,8 @@ def _alert_buttons(alert: Alert, is_running: Callable[[str], bool]) -> Iterator[
         for text, action in (("Run now", "run-schedule"), ("Pause", "pause-schedule")):
             yield Button(text, page_url("do", action, schedule=alert.subject, name=alert.subject))
         yield Button("View schedule", page_url("schedules", alert.subject))
+    elif alert.code in {watch.DELIVERY_FAILED, watch.DELIVERY_INCOMPLETE}:
+        yield Button("View schedule", page_url("schedules", alert.subject))
     elif alert.code in {watch.QUEUE_OLD, watch.EXPIRED}:
         yield _SITES
         yield _WORKERS

@@ -18,6 +18,8 @@ if TYPE_CHECKING:
     from swarm.wire import JobView, TaskView
 
 DEFAULT_LIMIT: Final = 20
+#: A root that does not respond is itself the answer, so ``why`` does not wait long.
+WHY_TIMEOUT_S: Final = 10.0
 
 
 @click.command(
@@ -166,7 +168,7 @@ def why(task: str, as_json: bool) -> None:
     if task.startswith("/"):
         raise ConfigurationError(f"{task} is a path", hint="pass a full URL or a task ID")
     if "://" in task:
-        with connect() as client:
+        with connect(timeout_s=WHY_TIMEOUT_S) as client:
             view = client.address(task)
         if as_json:
             print_json(view)
@@ -174,7 +176,7 @@ def why(task: str, as_json: bool) -> None:
             click.echo(view.message)
             click.echo(f"crawl: {view.job}" + (f"; swarm show {view.task}" if view.task else ""), err=True)
         return
-    with connect() as client, expect_task(client, task):
+    with connect(timeout_s=WHY_TIMEOUT_S) as client, expect_task(client, task):
         response = client.why(task)
     if as_json:
         print_json(response)
@@ -185,12 +187,12 @@ def why(task: str, as_json: bool) -> None:
 
 
 def _why_row(worker: Mapping[str, Any]) -> tuple[object, ...]:
-    refusal = worker.get("refusal")
+    name, refusal = worker.get("name") or worker.get("worker"), worker.get("refusal")
     if refusal is None:
-        return worker.get("worker"), "yes", ""
+        return name, "yes", ""
     retry = f"in {refusal['retry_after_s']:.0f} s" if refusal.get("retry_after_s") else ""
     retry = f"; {retry}" if retry and retry.removeprefix("in ") not in str(refusal.get("message")) else ""
-    return worker.get("worker"), "no", f"{refusal.get('code')}: {refusal.get('message')}{retry}"
+    return name, "no", f"{refusal.get('code')}: {refusal.get('message')}{retry}"
 
 
 @click.command(
@@ -261,10 +263,13 @@ def workers(as_json: bool) -> None:
         return
     rows = (_worker_row(worker) for worker in views)
     print_table(
-        ("worker", "status", "active", "slots", "done", "failed", "failed checks", "last seen", "version"),
+        ("name", "worker", "status", "active", "slots", "done", "failed", "failed checks", "last seen", "version"),
         rows,
         empty="no workers yet",
     )
+    for worker in views:
+        if stall := worker.get("stall"):
+            click.echo(f"{worker.get('name') or worker['address']}: {stall['message']}; {stall['hint']}", err=True)
 
 
 def _worker_row(worker: Mapping[str, Any]) -> tuple[object, ...]:
@@ -273,8 +278,9 @@ def _worker_row(worker: Mapping[str, Any]) -> tuple[object, ...]:
     stats = worker.get("stats") or {}
     seen = worker.get("last_seen_s")
     return (
+        worker.get("name"),
         worker.get("address"),
-        worker.get("status"),
+        stall["code"] if (stall := worker.get("stall")) else worker.get("status"),
         worker.get("active"),
         worker.get("slots"),
         stats.get("tasks_done", 0),

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self
 
 import click
 
+from swarm.cli.bad_runs import report_budget_stop
 from swarm.cli.base import (
     EXIT_FIELD_DROPPED,
     EXIT_INTERRUPTED,
@@ -31,6 +32,7 @@ from swarm.cli.fields import report_warnings
 from swarm.cli.help import OPTION_SECTIONS
 from swarm.cli.local import format_options, local_options, open_swarm
 from swarm.cli.output import counts_text, failure_text, number_of
+from swarm.cli.stalls import open_notices
 from swarm.errors import ApiError, JobPaused, SwarmError
 from swarm.forecast import Forecast, Sample
 from swarm.model import TERMINAL, RefusalCode, Status, TaskId
@@ -52,6 +54,8 @@ POLL_INTERVAL_S: Final = 1.0
 #: Piped output gets the first few updates immediately, then one per interval.
 FIRST_LINES: Final = 5
 LINE_INTERVAL_S: Final = 10.0
+#: The refusals of workers that have no part in the job.
+_ABSTENTIONS: Final = frozenset({RefusalCode.DECLINED, RefusalCode.WORKER_STALLED})
 
 
 @click.command(
@@ -121,6 +125,7 @@ def watch_job(
     if view.counts.get(Status.COMPLETED, 0) and not export:
         click.echo(f"to print the results: swarm results {job}", err=True)
     has_dropped = report_warnings(client, job)
+    report_budget_stop(view)
     if strict and view.counts.get(Status.COMPLETED, 0) < view.total:
         return EXIT_TASKS_FAILED
     return EXIT_FIELD_DROPPED if strict and has_dropped else 0
@@ -148,23 +153,23 @@ def show_progress(client: Client, job: str) -> JobView:
     """
     from swarm.api.job_polling import check_paused
 
-    with _open_display(client, job) as display:
+    with _open_display(client, job) as update:
         for view in client.watch(job):
-            display.update(view)
+            update(view)
             check_paused(view)
     return view
 
 
 @contextlib.contextmanager
-def progress_shown(client: Client, job: str) -> Iterator[None]:
-    """Show a job's progress on stderr from a background thread."""
+def progress_shown(client: Client, job: str, *, only_problems: bool = False) -> Iterator[None]:
+    """Show a job's progress, or only its problems, on stderr from a background thread."""
     stop = threading.Event()
-    with _open_display(client, job) as display:
+    with _open_display(client, job, only_problems=only_problems) as update:
 
         def poll() -> None:
             with contextlib.suppress(SwarmError):  # the main thread gets the same error
                 while not stop.is_set():
-                    display.update(client.job(job))
+                    update(client.job(job))
                     stop.wait(POLL_INTERVAL_S)
 
         thread = threading.Thread(target=poll, name="progress", daemon=True)
@@ -176,9 +181,26 @@ def progress_shown(client: Client, job: str) -> Iterator[None]:
             thread.join(POLL_INTERVAL_S)  # do not wait for an unresponsive root
 
 
-def _open_display(client: Client, job: str) -> _LiveDisplay | _LogDisplay:
+@contextlib.contextmanager
+def _open_display(client: Client, job: str, *, only_problems: bool = False) -> Iterator[Callable[[JobView], None]]:
+    """Yield a function that shows a job's status, and report stalls and the loss of the root.
+
+    Raises:
+        UnreachableError: The root did not come back in time.
+    """
     is_interactive = sys.stderr.isatty() and os.environ.get("TERM") != "dumb"  # Emacs' shell is a dumb terminal
-    return (_LiveDisplay if is_interactive else _LogDisplay)(client, job)
+    with contextlib.ExitStack() as stack:
+        display = None if only_problems else (_LiveDisplay if is_interactive else _LogDisplay)(client, job)
+        if display is not None:
+            stack.enter_context(display)
+        notices = stack.enter_context(open_notices(job))
+
+        def update(view: JobView) -> None:
+            notices.update(view)
+            if display is not None:
+                display.update(view)
+
+        yield update
 
 
 def _forecast(client: Client, job: str) -> Forecast:
@@ -224,7 +246,7 @@ class _LogDisplay:
         if view.counts != self._counts:
             self._counts, self._pause_s = dict(view.counts), STALLED_AFTER_S
             self._stalled_at = now + self._pause_s
-        elif now >= self._stalled_at and not view.done:
+        elif now >= self._stalled_at and not (view.done or view.stalls):
             self._pause_s *= 2
             self._stalled_at = now + self._pause_s
             for site in find_waiting_hosts(self._client, self._job, self._forecast):
@@ -263,7 +285,9 @@ class _LiveDisplay:
         now = time.monotonic()
         self._forecast.add_sample(now, ended=_count_finished(view), total=view.total)
         self._view = view
-        if now >= self._next_check_at and not view.done:
+        if view.stalls:  # already reported
+            self._shown_reasons = []
+        elif now >= self._next_check_at and not view.done:
             self._next_check_at = now + HOST_CHECK_INTERVAL_S
             sites = find_waiting_hosts(self._client, self._job, self._forecast)
             is_stalled = view.counts == self._counts and not view.counts.get(Status.ACTIVE)
@@ -288,7 +312,7 @@ class _LiveDisplay:
         bar = Table.grid(padding=(0, 1), expand=True)
         bar.add_column(ratio=1)
         bar.add_column(no_wrap=True)
-        done = f"{_count_finished(view):,} of {view.total:,} {'pages' if view.crawl else 'tasks'}"
+        done = f"{_count_finished(view):,} of {view.total:,} {'pages found so far' if view.crawl else 'tasks'}"
         # These colours are distinct on both light and dark backgrounds.
         colours: Mapping[str, Any] = {"style": "bright_black", "complete_style": "green", "finished_style": "green"}
         bar.add_row(ProgressBar(total=max(view.total, 1), completed=_count_finished(view), **colours), done)
@@ -345,6 +369,7 @@ def find_waiting_hosts(client: Client, job: str, forecast: Forecast) -> list[Wai
 def _wait_reason(response: Mapping[str, Any]) -> str:
     """Return the rate limit's message if that is the only obstacle, and otherwise the root's summary."""
     refusals = [worker.get("refusal") for worker in response.get("workers") or ()]
+    refusals = [refusal for refusal in refusals if not refusal or refusal["code"] not in _ABSTENTIONS]
     if refusals and all(refusal and refusal["code"] == RefusalCode.HOST_PACED for refusal in refusals):
         return str(refusals[0]["message"]).partition(";")[0]
     return str(response.get("message"))

@@ -37,7 +37,7 @@ def check_account(url: str, key: str) -> Iterator[Finding]:
             yield from _check_swarm(client.status())
         else:  # operators see schedule failures as alerts
             yield from _check_schedules(client)
-        yield _check_jobs(client)
+        yield _check_jobs(client, shows_stalls=account.role != Role.OPERATOR)  # operators see them as alerts
 
 
 def _check_funds(account: AccountView) -> Iterator[Finding]:
@@ -90,12 +90,14 @@ def _check_schedules(client: Client) -> Iterator[Finding]:
             yield wrong("schedule", message, f"fix the cause, then run: swarm schedule run {view.name}")
 
 
-def _check_jobs(client: Client) -> Finding:
+def _check_jobs(client: Client, *, shows_stalls: bool) -> Finding:
     """Report the state of the newest unfinished job."""
     job = next((view for view in itertools.islice(client.jobs(), MAX_RECENT_JOBS) if not view.done), None)
     if job is None:
         return ok("jobs", "no unfinished jobs")
     name = job.name or job.id
+    if shows_stalls and (stalls := client.job(job.id).stalls):
+        return wrong("jobs", f"{name} is held up: {stalls[0].message}", stalls[0].hint)
     if job.counts.get(Status.ACTIVE):
         return ok("jobs", f"{name} is running: {job.counts[Status.ACTIVE]} active tasks")
     return _explain_wait(client, job, name)

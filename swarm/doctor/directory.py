@@ -19,6 +19,7 @@ from swarm.doctor.connectivity import REQUEST_TIMEOUT_S
 from swarm.doctor.eligibility import WorkerDiagnostics, check_diagnostics
 from swarm.doctor.finding import LOW_DISK_BYTES, Finding, from_error, ok, warning, wrong
 from swarm.errors import ApiError, ApiUnreachable, ConfigurationError, MalformedInput
+from swarm.extras import explain_missing_libp2p
 from swarm.model import TERMINAL
 from swarm.protocol.identity import is_locked, read_address, read_private
 from swarm.wire import Response, decode
@@ -27,6 +28,7 @@ __all__ = ["Home", "check_root", "check_worker", "find_home"]
 
 ROOT_FILE: Final = "swarm.json"
 LEDGER_FILE: Final = "ledger.sqlite"
+LAST_START_FILE: Final = "last-start.txt"
 #: Files that only their owner may read, if they exist.
 ROOT_KEYS: Final = ("swarm.key", "operator.key", "peer.key", "wallet.json")
 WORKER_KEYS: Final = ("eth.key", "peer.key", "instance", "membership.json")
@@ -108,7 +110,7 @@ def check_root(home: Home) -> Iterator[Finding]:
         message = f"{home.path} is an outdated copy: the root was restored and now runs at {home.successor}"
         yield warning("root", message, "do not start it; delete it when you no longer need its data")
     else:
-        yield _stopped(home, "root", "swarm-root run")
+        yield _stopped(home, "root", f"swarm-root run {_read_last_options(home.path)}".strip())
         yield from _check_ledger(home.path / LEDGER_FILE)
     yield from _check_files(home.path, ROOT_KEYS)
     yield from _check_peers(home.path)
@@ -142,6 +144,13 @@ def check_worker(home: Home) -> Iterator[Finding]:
         yield from check_diagnostics(diagnostics)
 
 
+def _read_last_options(path: Path) -> str:
+    try:
+        return (path / LAST_START_FILE).read_text(errors="replace")
+    except OSError:
+        return ""
+
+
 def _check_ledger(file: Path) -> Iterator[Finding]:
     """Report a stopped root's unfinished tasks. Only SQLite ledgers are read."""
     if not file.exists():
@@ -159,6 +168,9 @@ def _check_ledger(file: Path) -> Iterator[Finding]:
 
 def _check_peers(path: Path) -> Iterator[Finding]:
     """Report how the known peers were discovered. The list is saved every 30 seconds."""
+    if todo := explain_missing_libp2p():
+        yield warning("libp2p", "not installed; tasks come only from the API", todo)
+        return
     try:
         from swarm.peer.known import KnownPeers  # raises if the installed libp2p version is unsupported
     except ConfigurationError as exc:

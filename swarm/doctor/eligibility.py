@@ -10,6 +10,7 @@ from msgspec import Meta
 from swarm.doctor.finding import Finding, ok, warning, wrong
 from swarm.durations import age
 from swarm.wire import ErrorBody, Response
+from swarm.wire.workers import Stall
 
 __all__ = ["WorkerDiagnostics", "check_diagnostics"]
 
@@ -33,6 +34,7 @@ class _Worker(Response, frozen=True):
     gossip: bool = False
     session: bool = False
     stats: _Stats = _Stats()
+    stall: Stall | None = None
 
 
 class WorkerDiagnostics(Response, frozen=True):
@@ -82,6 +84,9 @@ def _check_gossip(diagnostics: WorkerDiagnostics) -> Finding:
 
 def _check_work(diagnostics: WorkerDiagnostics) -> Finding:
     worker = diagnostics.worker
+    if worker.stall is not None:
+        report = warning if worker.stall.is_planned else wrong
+        return report("work", f"not taking tasks: {worker.stall.message}", worker.stall.hint)
     if worker.active:
         return ok("work", f"{worker.active} tasks running in {worker.slots} slots")
     if not worker.free:
@@ -93,5 +98,7 @@ def _check_work(diagnostics: WorkerDiagnostics) -> Finding:
     reasons = "; ".join(refusal.message for refusal in diagnostics.refusals)
     message = f"this worker is not eligible for the next tasks ({diagnostics.next_tasks}): {reasons}"
     return warning(
-        "work", message, "add any missing --label or plugin; other causes are temporary or set by the operator"
+        "work",
+        message,
+        "check its labels, plugins, hosts and --min-reward; other causes are temporary or set by the operator",
     )

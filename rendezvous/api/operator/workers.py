@@ -29,7 +29,17 @@ log = structlog.get_logger()
 _ID_SEPARATOR: Final = ":"
 
 
-class WorkerView(Response, frozen=True):
+class _OwnerFields(Response, frozen=True, kw_only=True):
+    """The keyword-only fields of ``WorkerView``, which do not move the positional ones of ``WorkerDetail``."""
+
+    name: str | None = None
+    #: The restrictions that its owner has set.
+    filter: TaskFilter | None = None
+    #: The reason why it takes no tasks.
+    stall: Stall | None = None
+
+
+class WorkerView(_OwnerFields, frozen=True):
     """A worker. ``status`` is ready, busy or offline. ``last_seen_s`` is the time since its last contact."""
 
     id: str
@@ -52,11 +62,6 @@ class WorkerView(Response, frozen=True):
     gossip: bool = False
     session: bool = False
     stats: Stats = Stats()
-    name: str | None = None
-    #: The restrictions that its owner has set.
-    filter: TaskFilter | None = None
-    #: The reason why it takes no tasks.
-    stall: Stall | None = None
 
 
 class WorkerDetail(WorkerView, frozen=True):

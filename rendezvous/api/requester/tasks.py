@@ -7,11 +7,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
+import msgspec
+
 from rendezvous.api.dispatch.links import check_start
 from rendezvous.api.http.envelope import copy_as, error_body, outcome_of
 from rendezvous.api.http.request import Call, Posted, Query
 from rendezvous.api.resources import ApiServer
-from rendezvous.api.stalls import explain_stall, find_outages
+from rendezvous.api.stalls import explain_stall, find_outages, find_stalls
 from rendezvous.funding import await_funding, uncovered_tasks
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import Cancel, ChangeRules, Replay, TaskOutcome
@@ -249,7 +251,9 @@ async def job(server: ApiServer, call: Call) -> JobView | Refusal:
     """Get a job and its task counts."""
     job_id, owner = call.path("id"), call.identity.owner_filter
     view = await server.ledger.read(lambda reader: reader.job(job_id, owner), brief=True)
-    return view or _job_not_found(job_id)
+    if view is None:
+        return _job_not_found(job_id)
+    return view if view.done else msgspec.structs.replace(view, stalls=find_stalls(server))
 
 
 async def progress(server: ApiServer, call: Call) -> JobProgress | Refusal:

@@ -3,6 +3,7 @@
 
 const REFRESH_MS = 2000; // minimum delay between a response and the next request
 const BACKOFF_FACTOR = 5; // wait this many times the response time, to limit the load on a slow root
+const TIMEOUT_MS = 10000;
 const TIME_UPDATE_MS = 10000;
 
 const dateFormat = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "short" });
@@ -50,7 +51,7 @@ async function refresh() {
   const startedAt = performance.now();
   try {
     const headers = etag ? { "If-None-Match": etag } : {};
-    const response = await fetch(location.href, { headers, signal: AbortSignal.timeout(30000) });
+    const response = await fetch(location.href, { headers, signal: AbortSignal.timeout(TIMEOUT_MS) });
     const page = response.ok ? new DOMParser().parseFromString(await response.text(), "text/html") : null;
     if (response.status === 401 || page?.getElementById("key")) { // the home page serves the login form with a 200
       staleBanner.textContent = "You are logged out. Reload this page to log in.";
@@ -66,7 +67,8 @@ async function refresh() {
     lastUpdated = new Date();
     staleBanner.hidden = true;
   } catch {
-    staleBanner.textContent = `The root is not responding. Last updated at ${lastUpdated.toLocaleTimeString()}.`;
+    staleBanner.textContent = `The root is not responding. Last updated at ${lastUpdated.toLocaleTimeString()}. `
+      + "Run swarm doctor on the root's machine. Jobs resume when it is back.";
     staleBanner.hidden = false;
   }
   scheduleRefresh(Math.max(REFRESH_MS, BACKOFF_FACTOR * (performance.now() - startedAt)));
