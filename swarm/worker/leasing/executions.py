@@ -1,4 +1,4 @@
-"""The lease clock, and the cancel scopes that tie executions to their leases."""
+"""The cancel scopes that tie executions to their leases."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 import attrs
 import trio
 
-from swarm.process.platform import boottime as boottime  # noqa: PLC0414
+from swarm.process.platform import boottime as boottime  # noqa: PLC0414 -- released under this module
 from swarm.worker.leasing.effects import StopReason
 
 
