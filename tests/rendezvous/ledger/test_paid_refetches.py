@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 import uuid_utils
+from msgspec.structs import replace
 
 from rendezvous.api.dispatch.spot_checks import cross_check
 from rendezvous.ledger.models.admin_ops import SetAllowance
@@ -18,6 +19,7 @@ from rendezvous.money.ops import AdoptVoucher
 from rendezvous.policy.outvotes import MAX_MISREADS
 from swarm.content.cid import raw_cid
 from swarm.model import RefusalCode, Settle, Status
+from tests.rendezvous.endless_site import EndlessSite
 from tests.rendezvous.ledger.test_allowances import check_charges
 from tests.rendezvous.ledger_harness import ALICE, BOB, CAROL, DAVE, World, check_consistency, new_task
 
@@ -124,6 +126,16 @@ def test_submission_must_leave_room_for_refetches(world: World, limit: str) -> N
     refusal = world.apply(Submit(tasks=tasks, acceptance="spot-check", **job, **limits))
     assert refusal.code == f"{limit}_exceeded"
     assert "the rewards total 0.002eth and spot checks may need another 0.002eth" in refusal.message
+
+
+def test_crawl_leaves_room_for_refetches(world: World) -> None:
+    site = EndlessSite(hosts=1, pages=60)
+    submission = site.build_submission()
+    tasks = tuple(replace(task, reward_wei=1) for task in submission.tasks)
+    world.apply(replace(submission, tasks=tasks, budget_wei=126, acceptance="spot-check"))
+    granted = world.apply(site.build_poll(ALICE, (), want=5)).granted
+    world.apply_group(*(item.follow for item in site.build_poll(ALICE, granted, want=0).done if item.follow))
+    assert world.value("SELECT pages FROM crawls") == 63
 
 
 @pytest.mark.parametrize("limit", ["budget", "allowance"])
