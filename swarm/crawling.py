@@ -10,7 +10,12 @@ from contextlib import AbstractContextManager, nullcontext, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
+import msgspec
+
 from swarm.errors import BadRun, MalformedInput, SwarmError
+from swarm.jobs.crawls import MAX_TIME_S, build_rules, build_submission, normalize_start_urls, submission_of
+from swarm.jobs.definition import JobDefinition
+from swarm.jobs.options import OPTIONS, Part, options_of
 from swarm.model import DISCARDED, Settle
 from swarm.resume import ResumeFile, rules_key
 
@@ -20,8 +25,8 @@ if TYPE_CHECKING:
 
 __all__ = ["acrawl", "crawl", "normalize_start_urls", "start_crawl", "submission_of"]
 
-#: The default time limit for a crawl: one week.
-MAX_TIME_S = 604_800.0
+#: Keyword arguments that are probably misplaced rules, not fields. Extending this list would break existing calls.
+_RESERVED_RULES: Final = ("scope", "include", "exclude", "depth", "max_pages", "since", "follow_nofollow")
 _END: Final[Any] = object()
 
 _log = logging.getLogger(__name__)
@@ -45,6 +50,7 @@ def crawl(
     extract_from: str | Sequence[str] = (),
     concurrency: int | None = None,
     host_concurrency: int | None = None,
+    options: Mapping[str, Any] | None = None,
     **fields: str | bool,
 ) -> Rows:
     """Crawl a site and yield the extracted rows as pages finish.
@@ -73,6 +79,8 @@ def crawl(
         extract_from: Globs for the pages to extract rows from. Other pages are only crawled for links.
         concurrency: The maximum number of requests in flight across all sites: 256 by default, and at most.
         host_concurrency: The same for one site, 16 by default. It is lowered while the site slows down.
+        options: Other options of ``swarm crawl``, named as in a job file: ``{"name": "shop", "on-drop": "pause"}``.
+            They take precedence over the arguments above. Output and request options are not accepted here.
         fields: Field names and their selectors. ``markdown=True``, ``jsonld=True`` and ``links=True`` need none.
 
     Returns:
@@ -91,63 +99,56 @@ def crawl(
                 print(row["title"], row["price"])
     """
     from swarm.extract.fields import check_dependencies
-    from swarm.extract.parse import check_selectors
-    from swarm.extract.row_schema import read_schema
     from swarm.local import LocalSettings, open_local
     from swarm.web.own_request import read_options
-    from swarm.wire import MAX_SLOTS, CrawlRules
 
-    limits: dict[str, Any] = {"concurrency": concurrency, "host_concurrency": host_concurrency}
-    for name, limit in list(limits.items()):
-        if isinstance(limit, str):  # a field with this name
-            fields[name] = limits.pop(name)
-        elif limit is not None and (type(limit) is not int or not 1 <= limit <= MAX_SLOTS):
-            raise MalformedInput(f"{name}={limit!r} is not an integer from 1 to {MAX_SLOTS}")
-    selectors = dict(extract or {})
-    rule_names = [name for name in CrawlRules.__struct_fields__ if name != "start"]
+    # These parameters are newer than fields of the same name.
+    newer: dict[str, Any] = {"concurrency": concurrency, "host_concurrency": host_concurrency, "options": options}
+    fields |= {name: newer.pop(name) for name, value in list(newer.items()) if isinstance(value, str)}
+    other_options = newer.pop("options", None) or {}
+    rule_names = [option.name for option in options_of("crawl", Part.RULES)]
     for name, text in fields.items():
-        if name in rule_names or not isinstance(text, str | bool):
+        if name in _RESERVED_RULES or not isinstance(text, str | bool):
             raise MalformedInput(
                 f"{name}={text!r} is not a field selector; pass crawl rules in rules=, headers and "
                 "cookies in request=, or a field with this name in extract="
             )
-    selectors |= {name: f"{name}:" if text is True else str(text) for name, text in fields.items() if text is not False}
-    if selectors:
-        check_selectors(selectors, each=each)
-        if client is None:
-            check_dependencies(selectors.values())
-    if schema:
-        read_schema(schema)
-    spec = {
-        "extract": selectors,
-        "each": each,
-        "require": [require] if isinstance(require, str) else list(require),
-        "schema": schema,
-        "extract_from": [extract_from] if isinstance(extract_from, str) else list(extract_from),
-    }
     if unknown := [name for name in rules or () if name not in rule_names]:
         raise MalformedInput(f"unknown rule {unknown[0]}; valid rules are {', '.join(rule_names)}")
-    crawl_rules = CrawlRules(start=normalize_start_urls(urls), **(rules or {}))
-    options = read_options(request) if request else None
-    settings = LocalSettings(
-        workers=1,
-        rate_per_s=rate_per_s,
-        allow_private=allow_private,
-        contact=contact,
-        site_ca_file=Path(site_ca_file) if site_ca_file else None,
-        **limits,
-    )
+    selectors = {name: f"{name}:" if text is True else text for name, text in fields.items() if text is not False}
+    values = {
+        "extract": {**(extract or {}), **selectors},
+        "each": each,
+        "require": require,
+        "schema": schema,
+        "extract_from": extract_from,
+        "max_time": f"{max_time_s:f}",
+        "rate_per_s": rate_per_s,
+        "allow_private": bool(allow_private),
+        "contact": contact,
+        "site_ca_file": site_ca_file and str(site_ca_file),
+    }
+    job = JobDefinition("crawl", urls, {**values, **newer, **(rules or {}), **other_options}, interface="python")
+    if unsupported := [*job.select(Part.COMMAND), *job.select(Part.REQUEST)]:
+        hint = "pass it in request=" if OPTIONS[unsupported[0]].part is Part.REQUEST else "use swarm crawl"
+        raise MalformedInput(f"the option {unsupported[0]} is not accepted in options=; {hint}")
+    if client is None:
+        check_dependencies(job["extract"].values())
+    submission = build_submission(job, read_options(request) if request else None)
 
     def open_swarm() -> AbstractContextManager[Client]:
-        return open_local(settings, os.environ) if client is None else nullcontext(client)
+        if client is not None:
+            return nullcontext(client)
+        return open_local(LocalSettings(workers=1, **job.select(Part.LOCAL)), os.environ)
 
-    spec = {name: value for name, value in spec.items() if value}
-    resume_file = (
-        ResumeFile.of(("crawl()", rules_key(crawl_rules), repr(spec), repr(request)), os.environ) if resumable else None
+    # The key has the rules as they were passed: lists stay lists.
+    key = (
+        "crawl()",
+        rules_key(msgspec.structs.replace(build_rules(job), **rules or {})),
+        repr(job.spec),
+        repr(request),
     )
-    return Rows(
-        _run_crawl(open_swarm, crawl_rules, spec, max_time_s=max_time_s, request=options, resume_file=resume_file)
-    )
+    return Rows(_run_crawl(open_swarm, submission, ResumeFile.of(key, os.environ) if resumable else None))
 
 
 class Rows(Iterator[dict[str, Any]]):
@@ -172,21 +173,17 @@ class Rows(Iterator[dict[str, Any]]):
 
 def _run_crawl(
     open_swarm: Callable[[], AbstractContextManager[Client]],
-    rules: CrawlRules,
-    spec: Mapping[str, Any],
-    *,
-    max_time_s: float,
-    request: RequestOptions | None,
+    submission: Submission,
     resume_file: ResumeFile | None,
 ) -> Generator[dict[str, Any] | None]:
     with open_swarm() as client:
         job, is_complete = None if resume_file is None else resume_file.job(client), False
         if job is None:
-            job = start_crawl(client, rules, spec, max_time_s=max_time_s, request=request)
+            job = submit_crawl(client, submission)
         if resume_file is not None:
             resume_file.save(job)
         try:
-            yield from _iter_rows(client, job, has_fields="extract" in spec)
+            yield from _iter_rows(client, job, has_fields="extract" in submission.tasks[0].spec)
             is_complete = True
             _log_skips(client, job)
             _report_warnings(client, job)
@@ -281,19 +278,6 @@ async def acrawl(*urls: str, **options: Any) -> AsyncIterator[dict[str, Any]]:
             await anyio.to_thread.run_sync(steps.close)
 
 
-def normalize_start_urls(urls: Iterable[str]) -> tuple[str, ...]:
-    """Normalise and deduplicate start URLs, adding a scheme if one is missing.
-
-    Raises:
-        MalformedInput: A URL is invalid.
-    """
-    from swarm.urls.canonical import canonical, with_scheme
-    from swarm.urls.scope import strip_visitor_parameters
-
-    starts = (canonical(url if "://" in url else with_scheme(url)) for url in urls)
-    return tuple(dict.fromkeys(strip_visitor_parameters(url, keep_session=True) for url in starts))
-
-
 class Submitter(Protocol):
     """A receiver of jobs: a client, or the recorder that ``swarm schedule`` uses."""
 
@@ -322,47 +306,15 @@ def start_crawl(
     request: RequestOptions | None = None,
     on_drop: OnDrop | None = None,
     acceptance: AcceptedBy | None = None,
-    labels: Sequence[str] = (),
-    reward_wei: int = 0,
-    budget_wei: int | None = None,
-    settle: Settle | None = None,
 ) -> str:
     """Submit a crawl's start URLs and return the job ID."""
-    submission = submission_of(
-        rules, spec, name=name, max_time_s=max_time_s, request=request, labels=labels, reward_wei=reward_wei
-    )
-    job_options: dict[str, Any] = {"crawl": submission.crawl, "request": submission.request, "on_drop": on_drop}
-    if reward_wei:
-        job_options |= {"budget_wei": budget_wei, "settle": settle}
-    return client.submit(submission.tasks, name=submission.name, **job_options, acceptance=acceptance).job
+    submission = submission_of(rules, spec, name=name, max_time_s=max_time_s, request=request)
+    return submit_crawl(client, msgspec.structs.replace(submission, on_drop=on_drop, acceptance=acceptance))
 
 
-def submission_of(
-    rules: CrawlRules,
-    spec: Mapping[str, Any],
-    *,
-    name: str | None = None,
-    max_time_s: float = MAX_TIME_S,
-    request: RequestOptions | None = None,
-    labels: Sequence[str] = (),
-    reward_wei: int = 0,
-) -> Submission:
-    """Build the submission that starts a crawl. Linked pages inherit the labels and the reward."""
-    import msgspec
-
-    from swarm.extract.fields import labels_of
-    from swarm.urls.canonical import host_of
-    from swarm.wire import CRAWL_OPTIONS_LABEL, NewTask, Requires, Submission
-
-    task_spec = {**spec, "sitemaps": rules.scope != "page"}
-    has_options = spec.get("extract_from") or rules.follow_nofollow or rules.disabled_guards
-    requires = Requires(labels=(*labels, *labels_of(spec), *([CRAWL_OPTIONS_LABEL] if has_options else [])))
-    template: dict[str, Any] = {"spec": task_spec, "requires": requires, "expires_in_s": max_time_s}
-    if reward_wei:
-        template["reward_wei"] = str(reward_wei)
-    return Submission(
-        tasks=tuple(NewTask(kind="crawl-page", urls=(url,), **template) for url in rules.start),
-        name=(name or host_of(rules.start[0]))[:64],
-        crawl=rules,
-        request=None if request is None else msgspec.structs.replace(request, sites=rules.start),
-    )
+def submit_crawl(client: Submitter, submission: Submission) -> str:
+    """Submit a crawl and return the job ID."""
+    options = {name: getattr(submission, name) for name in ("name", "crawl", "request", "on_drop", "acceptance")}
+    if int(submission.tasks[0].reward_wei):
+        options |= {"budget_wei": submission.budget_wei and int(submission.budget_wei), "settle": submission.settle}
+    return client.submit(submission.tasks, **options).job

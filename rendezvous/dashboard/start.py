@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import hashlib
 import secrets
 from collections.abc import Mapping, Sequence
@@ -14,15 +15,18 @@ import msgspec
 from rendezvous.api.requester.submit import submit
 from rendezvous.api.requester.tasks import change_rules as change
 from rendezvous.api.resources import ApiServer
-from rendezvous.dashboard.jobs import crawl_command, job_not_found
+from rendezvous.dashboard.jobs import job_not_found
 from rendezvous.dashboard.page import Page, PageRequest, Redirect, page_url
 from rendezvous.dashboard.schedules import schedule_crawl
+from rendezvous.dashboard.submissions import read_submission
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.policy.pauses import check_paused, pauses_of
 from rendezvous.policy.rate_limit import check_host
 from rendezvous.preview import Preview
-from swarm.crawling import normalize_start_urls, submission_of
 from swarm.errors import MalformedInput
+from swarm.jobs.crawls import build_rules, build_submission, format_command, normalize_start_urls, read_values
+from swarm.jobs.definition import JobDefinition, format_value
+from swarm.jobs.options import Kind, Option, Part, options_of
 from swarm.model import Refusal, RefusalCode
 from swarm.urls.canonical import host_of
 from swarm.wire import REQUEST_DIGEST_KEY, CrawlRules, JobView, Submission, encode
@@ -37,6 +41,15 @@ SCOPES: Final = {
     "domain": "the site and its subdomains",
     "page": "no other pages",
 }
+
+#: The rules that can be edited while a crawl runs.
+_EDITABLE_RULES: Final = ("scope", "include", "exclude", "depth", "max_pages")
+#: The options that have no input of their own in ``start.html``. Their inputs are generated.
+MORE_OPTIONS: Final = [
+    option
+    for option in options_of("crawl", Part.SPEC, Part.RULES, Part.JOB)
+    if option.name not in (*_EDITABLE_RULES, "extract", "each", "name", "on_drop", "acceptance")
+]
 
 
 @attrs.frozen(kw_only=True)
@@ -61,6 +74,25 @@ class CrawlForm:
     checks: str = ""
     #: A nonce that identifies this instance of the form.
     once: str = attrs.field(factory=lambda: secrets.token_urlsafe(12))
+    #: The text of the inputs for ``MORE_OPTIONS``, by option name.
+    more: Mapping[str, str] = attrs.field(factory=dict)
+
+    @classmethod
+    def of(cls, values: Mapping[str, Any], **inputs: Any) -> CrawlForm:
+        """Fill in the form with a job's options, and with other ``inputs``."""
+        texts = {
+            option.name: "\n".join(format_value(option, values[option.name]))
+            for option in options_of("crawl")
+            if option.name in values
+        }
+        return cls(
+            fields=list(values.get("extract", {}).items()),
+            pauses="on" * ("on_drop" in values),
+            checks="on" * ("acceptance" in values),
+            more={option.name: texts[option.name] for option in MORE_OPTIONS if option.name in texts},
+            **{name: texts[name] for name in (*_EDITABLE_RULES, "each") if name in texts},
+            **inputs,
+        )
 
     @property
     def rows(self) -> list[tuple[str, str]]:
@@ -68,68 +100,53 @@ class CrawlForm:
         blanks = max(INITIAL_FIELDS - len(self.fields), 1)
         return [*self.fields, *[("", "")] * blanks]
 
-    def spec(self) -> dict[str, Any]:
-        """Build the extraction spec.
-
-        Raises:
-            MalformedInput: A field or selector is invalid.
-        """
-        from swarm.extract.parse import check_selectors  # a slow import that most roots never need
-
-        entries = [(name, selector) for name, selector in self.fields if name or selector]
-        for name, selector in entries:
-            if not (name and selector):
-                raise MalformedInput(f"the field {name or selector!r} needs a name and a selector")
-            if name.startswith("_"):
-                raise MalformedInput(f"{name}: field names that start with _ are reserved")
-        selectors = dict(entries)
-        if len(selectors) < len(entries):
+    def job(self) -> JobDefinition:
+        """Return the job that the form defines. This and the following methods raise ``MalformedInput``."""
+        fields = [(name, selector) for name, selector in self.fields if name or selector]
+        if incomplete := [name or selector for name, selector in fields if not (name and selector)]:
+            raise MalformedInput(f"the field {incomplete[0]!r} needs a name and a selector")
+        if len(dict(fields)) < len(fields):
             raise MalformedInput("two fields have the same name")
-        if self.each and not selectors:
-            raise MalformedInput("a row selector requires at least one field")
-        if selectors:
-            check_selectors(selectors, each=self.each or None)
-        return {**({"extract": selectors} if selectors else {}), **({"each": self.each} if self.each else {})}
+        texts = {name: getattr(self, name) for name in (*_EDITABLE_RULES, "each", "name")} | dict(self.more)
+        values = {
+            "extract": dict(fields),
+            **{one.name: _parse_input(one, text) for one in options_of("crawl") if (text := texts.get(one.name))},
+            "on_drop": "pause" if self.pauses else None,
+            "acceptance": "spot-check" if self.checks else None,
+        }
+        return JobDefinition("crawl", self.url.split(), values, interface="form")
+
+    def spec(self) -> dict[str, Any]:
+        """Build the extraction spec."""
+        return self.job().spec
 
     def submission(self) -> Submission:
-        """Build the crawl submission.
-
-        Raises:
-            MalformedInput: A value is invalid.
-        """
-        if not self.url:
-            raise MalformedInput("enter a start URL, such as https://example.com/")
-        submission = submission_of(
-            self.rules(normalize_start_urls(self.url.split())), self.spec(), name=self.name or None
-        )
-        return msgspec.structs.replace(
-            submission,
-            on_drop="pause" if self.pauses else None,
-            acceptance="spot-check" if self.checks else None,
-        )
+        """Build the crawl submission."""
+        return build_submission(self.job())
 
     def rules(self, start: Sequence[str]) -> CrawlRules:
-        """Build the crawl rules for these start URLs.
+        """Build the crawl rules for these start URLs."""
+        return build_rules(attrs.evolve(self, url=" ".join(start)).job())
 
-        Raises:
-            MalformedInput: A value is invalid.
-        """
-        values = {
-            "include": tuple(self.include.split()),
-            "exclude": tuple(self.exclude.split()),
-            **({"depth": self.depth} if self.depth else {}),
-            **({"max_pages": self.max_pages} if self.max_pages else {}),
-        }
-        try:
-            return msgspec.convert({"start": start, "scope": self.scope, **values}, CrawlRules, strict=False)
-        except msgspec.ValidationError as exc:
-            raise MalformedInput(str(exc)) from exc
+
+def _parse_input(option: Option, text: str) -> Any:
+    """Convert an input's text to the option's type. Invalid text is left for the job definition to reject."""
+    match option.kind:
+        case Kind.FLAG | Kind.SWITCH:
+            return True
+        case Kind.LIST | Kind.PAIRS:
+            return text.split() if option.metavar == "GLOB" else list(filter(None, map(str.strip, text.splitlines())))
+        case Kind.INTEGER | Kind.NUMBER:
+            with contextlib.suppress(ValueError):
+                return int(text) if option.kind is Kind.INTEGER else float(text)
+    return text
 
 
 def _parse_form(form: Mapping[str, str]) -> CrawlForm:
     values: dict[str, Any] = {name: form[name].strip() for name in attrs.fields_dict(CrawlForm) if name in form}
     pairs = [(form.get(f"name-{n}", "").strip(), form.get(f"selector-{n}", "").strip()) for n in range(MAX_FIELDS)]
-    return CrawlForm(**{**values, "fields": [pair for pair in pairs if any(pair)]})
+    more = {option.name: form.get(option.key, "").strip() for option in MORE_OPTIONS}
+    return CrawlForm(**{**values, "fields": [pair for pair in pairs if any(pair)], "more": more})
 
 
 async def form(server: ApiServer, request: PageRequest) -> Page | Refusal:
@@ -137,33 +154,17 @@ async def form(server: ApiServer, request: PageRequest) -> Page | Refusal:
     if not request.query("like"):
         return _start_page(CrawlForm(url=request.query("url")))
     job_id = request.query("like")
-    job, first = await server.ledger.read(
-        lambda reader: (reader.job(job_id), reader.tasks(None, job_id, limit=1).items)
-    )
-    if job is None or job.crawl is None or not first:
+    submission = await server.ledger.read(lambda reader: read_submission(reader, job_id))
+    if submission is None or submission.crawl is None:
         return job_not_found(job_id)
-    rules, spec = job.crawl.rules, first[0].spec
+    values = read_values(submission)
+    if len(values.get("extract", ())) > MAX_FIELDS:
+        return Refusal(RefusalCode.BAD_REQUEST, f"the form holds only {MAX_FIELDS} fields; use the job's command line")
+    has_secrets = REQUEST_DIGEST_KEY in submission.tasks[0].spec
     return _start_page(
-        CrawlForm(
-            url=" ".join(rules.start),
-            fields=list(spec.get("extract", {}).items()),
-            each=spec.get("each", ""),
-            name=job.name or "",
-            checks="on" if job.acceptance == "spot-check" else "",
-            **_rules_to_form(rules),
-        ),
-        error="Headers and cookies were not copied. Use swarm crawl to set them." if REQUEST_DIGEST_KEY in spec else "",
+        CrawlForm.of(values, url=" ".join(submission.crawl.start), name=submission.name or ""),
+        error="Headers and cookies were not copied. Use swarm crawl to set them." if has_secrets else "",
     )
-
-
-def _rules_to_form(rules: CrawlRules) -> dict[str, Any]:
-    return {
-        "scope": rules.scope,
-        "include": "\n".join(rules.include),
-        "exclude": "\n".join(rules.exclude),
-        "depth": "" if rules.depth is None else str(rules.depth),
-        "max_pages": str(rules.max_pages),
-    }
 
 
 async def start(server: ApiServer, request: PageRequest) -> Page | Redirect | Refusal:
@@ -204,8 +205,7 @@ async def _preview_page(server: ApiServer, crawl_form: CrawlForm, submission: Su
     )
     if isinstance(preview, Refusal):
         return _start_page(crawl_form, error=preview.message, status=400)
-    command = crawl_command(rules, spec, acceptance=submission.acceptance, on_drop=submission.on_drop)
-    return _start_page(crawl_form, preview=preview, preview_url=url, command=command)
+    return _start_page(crawl_form, preview=preview, preview_url=url, command=format_command(submission))
 
 
 async def _check_host_available(server: ApiServer, host: str) -> Refusal | None:
@@ -231,7 +231,9 @@ def _start_page(
 ) -> Page:
     columns = [] if preview is None else list(dict.fromkeys(name for row in preview.rows for name in row))
     context = {"form": crawl_form, "scopes": SCOPES, "error": error, "preview_url": preview_url, "command": command}
-    return Page("start.html", {**context, "preview": preview, "columns": columns}, status=status)
+    return Page(
+        "start.html", {**context, "preview": preview, "columns": columns, "more_options": MORE_OPTIONS}, status=status
+    )
 
 
 # ── editing an existing crawl's rules ────────────────────────────────────────────────────────────────────────────
@@ -243,7 +245,8 @@ async def rules_form(server: ApiServer, request: PageRequest) -> Page | Refusal:
     job = await server.ledger.read(lambda reader: reader.job(job_id))
     if job is None or job.crawl is None:
         return job_not_found(job_id)
-    return _rules_page(job, CrawlForm(**_rules_to_form(job.crawl.rules)))
+    values = {name: value for name in _EDITABLE_RULES if (value := getattr(job.crawl.rules, name)) is not None}
+    return _rules_page(job, CrawlForm.of(values))
 
 
 async def change_rules(server: ApiServer, request: PageRequest) -> Page | Redirect | Refusal:
@@ -258,7 +261,7 @@ async def change_rules(server: ApiServer, request: PageRequest) -> Page | Redire
     except MalformedInput as exc:
         return _rules_page(job, crawl_form, error=str(exc))
     # Keep the rules that the form has no inputs for.
-    rules = msgspec.structs.replace(job.crawl.rules, **{name: getattr(rules, name) for name in _rules_to_form(rules)})
+    rules = msgspec.structs.replace(job.crawl.rules, **{name: getattr(rules, name) for name in _EDITABLE_RULES})
     response = await change(server, request.call(rules))
     if isinstance(response, Refusal):
         return _rules_page(job, crawl_form, error=response.message)

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
+from swarm.cli.flags import add_flags
 from swarm.cli.help import COMMAND_SECTIONS
 from swarm.errors import (
     ApiError,
@@ -249,8 +250,4 @@ def expect_task(client: Client, id_: str) -> contextlib.AbstractContextManager[N
 
 job_argument = click.argument("job", required=False)
 as_json = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
-acceptance_option = click.option(
-    "--acceptance",
-    type=click.Choice(["trust", "spot-check"]),
-    help="Trust workers' rows, or check a sample against the stored pages before accepting them.  [default: trust]",
-)
+acceptance_option = add_flags(["acceptance"])

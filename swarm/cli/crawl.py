@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import contextlib
 import os
 import shlex
 import sys
 import time
-from collections.abc import Iterable, Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING
 
 import click
 
@@ -23,25 +21,23 @@ from swarm.cli.base import (
     is_logged_in,
     print_error,
 )
-from swarm.cli.crawl_rules import DEFAULTS, check_globs, check_rule_limits, rules_options
 from swarm.cli.fields import print_warnings
 from swarm.cli.help import OPTION_SECTIONS
-from swarm.cli.local import local_options, open_swarm
-from swarm.cli.options.extraction import extraction_options, task_spec
-from swarm.cli.options.job import JobOptions, job_options
-from swarm.cli.options.limits import check_limit, field_constraints
-from swarm.cli.options.output import output_options, target_of
-from swarm.cli.options.requests import RequestArguments, request_options
+from swarm.cli.local import open_swarm
+from swarm.cli.options.job import job_options
+from swarm.cli.options.output import target_of
+from swarm.cli.options.payment import check_account, check_budget
+from swarm.cli.options.requests import RequestArguments
 from swarm.cli.options.sources import is_file
 from swarm.cli.results import write_rows
-from swarm.errors import BadRun, ConfigurationError, JobPaused, MalformedInput
+from swarm.errors import BadRun, ConfigurationError, JobPaused
+from swarm.jobs.options import Part
 
 if TYPE_CHECKING:
     from swarm.cli.crawl_summary import CrawlStats
+    from swarm.jobs.definition import JobDefinition
     from swarm.resume import ResumeFile
     from swarm.wire import CrawlRules, RequestOptions
-
-DEFAULT_MAX_TIME: Final = "7d"
 
 
 @click.command(
@@ -74,54 +70,8 @@ DEFAULT_MAX_TIME: Final = "7d"
     ],
 )
 @click.argument("urls", nargs=-1, required=True, metavar="URL...")
-@extraction_options
-@click.option(
-    "--extract-from",
-    multiple=True,
-    metavar="GLOB",
-    callback=check_globs,
-    help="Extract rows only from matching paths or URLs, such as '/products/*'. Other pages are still crawled "
-    "for links.",
-)
-@request_options(has_body=False)
-@rules_options(DEFAULTS)
-@click.option(
-    "--since",
-    metavar="last|JOB",
-    help="Compare with the last crawl of URL, or with JOB. The _change column is new, changed, unchanged or gone.",
-)
-@click.option(
-    "--max-time",
-    default=DEFAULT_MAX_TIME,
-    show_default=True,
-    metavar="TIME",
-    help="Time limit for the crawl, such as 30m or 12h. At most 30d.",
-)
-@click.option("--name", metavar="TEXT", help="Job name.  [default: the host]")
-@click.option("--strict", is_flag=True, help="Exit with code 4 if a page failed or a heuristic skipped a link.")
-@job_options
-@output_options
-@local_options
-def crawl(
-    *,
-    urls: tuple[str, ...],
-    extract: tuple[str, ...],
-    each: str | None,
-    require: tuple[str, ...],
-    schema: dict[str, Any] | None,
-    request_arguments: RequestArguments,
-    max_time: str,
-    name: str | None,
-    options: JobOptions,
-    output: str | None,
-    output_format: str | None,
-    table: str,
-    no_ids: bool,
-    extract_from: tuple[str, ...] = (),
-    strict: bool = False,
-    local_settings: Mapping[str, Any],
-    **rules: Any,
-) -> int:
+@job_options("crawl")
+def crawl(definition: JobDefinition) -> int:
     """Crawl a site starting at URL, and print the extracted rows.
 
     Follows links, sitemaps and feeds, and obeys robots.txt. Pages where no selector matches produce no row.
@@ -133,31 +83,31 @@ def crawl(
     from swarm.cli.output import number_of
     from swarm.cli.submission_recorder import active_recorder
     from swarm.cli.watch import progress_shown, show_progress
-    from swarm.crawling import start_crawl
+    from swarm.crawling import submit_crawl
+    from swarm.jobs.crawls import build_rules, build_submission
     from swarm.outputs import save
     from swarm.outputs.outfile import clean_up_on_signals
 
-    spec = task_spec(extract, each, require, None, schema) | (
-        {"extract_from": list(extract_from)} if extract_from else {}
-    )
-    crawl_rules, max_time_s = _build_rules(urls, rules), _parse_max_time(max_time)
+    _reject_files(definition.urls)
+    crawl_rules, extract, strict = build_rules(definition), definition["extract"], definition["strict"]
+    output_format, no_ids = definition["output_format"], definition["no_ids"]
     recorder = active_recorder()
     if recorder is not None:
         recorder.refuse(strict=strict)
-    target = target_of(output, output_format, table, no_ids=no_ids)
-    request = request_arguments.for_urls(lambda: crawl_rules.start)
-    _check_payment(options, crawl_rules)
-    resume_file = _find_resume_file(crawl_rules, spec, request, options)
-    arguments = {"max_time_s": max_time_s, "request": request, **options._asdict()}
-    with open_swarm(local_settings) as client:
+    target = target_of(definition["output"], output_format, definition["table"], no_ids=no_ids)
+    request = RequestArguments(**definition.select(Part.REQUEST)).for_urls(lambda: crawl_rules.start)
+    submission = build_submission(definition, request, default_name=recorder.name if recorder else None)
+    _check_payment(definition, crawl_rules)
+    resume_file = _find_resume_file(definition, crawl_rules, request)
+    with open_swarm(definition.select(Part.LOCAL)) as client:
         if recorder is not None:
-            start_crawl(recorder, crawl_rules, spec, name=name or recorder.name, **arguments)
+            submit_crawl(recorder, submission)
             return 0
         job = resume_file.job(client)
         if job is None:
-            if options.reward_wei:
-                options.check_account(client.account(), len(crawl_rules.start))
-            job = start_crawl(client, crawl_rules, spec, name=name, **arguments)
+            if definition["reward"]:
+                check_account(definition, client.account(), len(crawl_rules.start))
+            job = submit_crawl(client, submission)
             resume_file.save(job)
         else:
             click.echo("resuming the crawl", err=True)
@@ -169,7 +119,7 @@ def crawl(
             if to_terminal and output_format not in (None, "jsonl"):
                 show_progress(client, job)  # this format is printed only after the crawl has finished
             # A progress bar is redundant while rows stream to the terminal.
-            with contextlib.nullcontext() if to_terminal else progress_shown(client, job), clean_up_on_signals():
+            with progress_shown(client, job, only_problems=to_terminal), clean_up_on_signals():
                 if target is None:
                     written = write_rows(stats.rows(client.results(job, follow=True)), output_format or "jsonl", None)
                 else:
@@ -198,10 +148,10 @@ def crawl(
             click.echo(f"{target.name} was left unchanged", err=True)
         has_nofollow = view.crawl is not None and "nofollow" in view.crawl.left_out  # the likelier cause
         if extract and not written and stats.pages and not (stats.broken or is_bad or has_nofollow):
+            extract_from, field = definition["extract_from"], "=".join(next(iter(extract.items())))
             limit = f" on pages that match --extract-from {shlex.join(extract_from)}" if extract_from else ""
             click.echo(
-                f"no selector matched{limit}; debug it with: swarm try {crawl_rules.start[0]} -e "
-                f"{shlex.quote(extract[0])}",
+                f"no selector matched{limit}; debug it with: swarm try {crawl_rules.start[0]} -e {shlex.quote(field)}",
                 err=True,
             )
         print_warnings(warnings)
@@ -215,32 +165,28 @@ def crawl(
     return EXIT_TASKS_FAILED if (strict and not check_strict(view, stats)) or is_cut_short else 0
 
 
-def _check_payment(options: JobOptions, rules: CrawlRules) -> None:
+def _check_payment(job: JobDefinition, rules: CrawlRules) -> None:
     from swarm.eth.amounts import show_wei
 
-    if not options.reward_wei and (options.budget_wei is not None or options.settle):
-        raise ConfigurationError("--budget and --settle require --reward", hint="example: --reward 20gwei")
-    options.check_budget(len(rules.start))
-    if options.reward_wei and options.budget_wei is None:
+    check_budget(job, len(rules.start))
+    if job["reward"] and job["budget"] is None:
         click.echo(
             f"warning: without --budget, this crawl may pay for {rules.max_pages:,} pages, which would cost "
-            f"{show_wei(rules.max_pages * options.reward_wei)}",
+            f"{show_wei(rules.max_pages * job['reward'])}",
             err=True,
         )
 
 
-def _find_resume_file(
-    rules: CrawlRules, spec: Mapping[str, Any], request: RequestOptions | None, options: JobOptions
-) -> ResumeFile:
+def _find_resume_file(job: JobDefinition, rules: CrawlRules, request: RequestOptions | None) -> ResumeFile:
     """Return the command's resume file. Unset options are not part of its key, which older releases share."""
     from swarm.resume import ResumeFile, rules_key
     from swarm.wire import encode
 
-    key: list[object] = [rules_key(rules), repr(spec)]
+    key: list[object] = [rules_key(rules), repr(job.spec)]
     if request is not None:
         key.append(encode(request))
-    if options.labels or options.reward_wei:
-        key.append(encode((options.labels, str(options.reward_wei), str(options.budget_wei), options.settle)))
+    if job["label"] or job["reward"]:
+        key.append(encode((job["label"], str(job["reward"] or 0), str(job["budget"]), job["settle"])))
     return ResumeFile.of(key, os.environ)
 
 
@@ -258,35 +204,9 @@ def _print_changes(stats: CrawlStats, *, written: int) -> None:
         )
 
 
-def _build_rules(urls: Iterable[str], rules: Mapping[str, Any]) -> CrawlRules:
-    from swarm.crawling import normalize_start_urls
-    from swarm.wire import CrawlRules
-
+def _reject_files(urls: tuple[str, ...]) -> None:
     if files := [url for url in urls if is_file(url) and Path(url).is_file()]:
         raise ConfigurationError(
             f"{files[0]} is a file, but a crawl starts from URLs",
             hint=f"to fetch the URLs in it, run: swarm submit {files[0]}",
         )
-    try:
-        start = normalize_start_urls(urls)
-    except MalformedInput as exc:
-        raise ConfigurationError(str(exc), hint="example: https://example.com/") from exc
-    check_limit("URL", start, CrawlRules, "start")
-    check_rule_limits(rules)
-    return CrawlRules(start=start, **rules)
-
-
-def _parse_max_time(max_time: str) -> float:
-    from swarm.settings import duration_s
-    from swarm.wire import NewTask
-
-    try:
-        max_time_s = duration_s(max_time)
-    except ValueError as exc:
-        raise ConfigurationError(f"--max-time must be {exc}, not {max_time!r}") from exc
-    limit_s = field_constraints(NewTask, "expires_in_s").le
-    if max_time_s > limit_s:
-        raise ConfigurationError(f"--max-time can be at most {limit_s / duration_s('1d'):g}d")
-    if max_time_s <= 0:
-        raise ConfigurationError("--max-time must be greater than 0")
-    return max_time_s

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 import click
 
 from swarm.cli.base import Command, as_json, connect, expect_job, job_argument, latest_job
+from swarm.cli.flags import add_flags
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -16,11 +17,7 @@ if TYPE_CHECKING:
 
 __all__ = ["fields", "on_drop_option", "report_warnings", "warning_lines"]
 
-on_drop_option = click.option(
-    "--on-drop",
-    type=click.Choice(["warn", "pause"]),
-    help="What to do when a selector stops matching: warn, or also pause the job.  [default: warn]",
-)
+on_drop_option = add_flags(["on_drop"])
 
 
 @click.command(

@@ -10,32 +10,27 @@ from collections.abc import Iterable, Iterator, Mapping
 from functools import partial
 from itertools import chain
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
 from swarm.cli.base import EXIT_INTERRUPTED, Command, as_json, is_logged_in
 from swarm.cli.help import OPTION_SECTIONS
-from swarm.cli.local import local_options, open_swarm
-from swarm.cli.options.extraction import extraction_options, split_pairs, task_spec
-from swarm.cli.options.job import JobOptions, job_options
-from swarm.cli.options.job import check_paid as check_paid  # noqa: PLC0414 -- a released name
-from swarm.cli.options.limits import check_limit
-from swarm.cli.options.output import output_options, target_of
-from swarm.cli.options.requests import RequestArguments, request_options
-from swarm.cli.options.sources import (
-    STDIN,
-    InputOptions,
-    Urls,
-    columns_option,
-    encoding_option,
-    is_file,
-    open_urls,
-    sheet_option,
-    url_column_option,
-)
+from swarm.cli.local import open_swarm
+from swarm.cli.options.extraction import split_pairs as split_pairs  # noqa: PLC0414 -- a released name
+from swarm.cli.options.extraction import task_spec as task_spec  # noqa: PLC0414 -- a released name
+from swarm.cli.options.job import job_options
+from swarm.cli.options.output import target_of
+from swarm.cli.options.payment import check_account, check_budget
+from swarm.cli.options.payment import check_paid as check_paid  # noqa: PLC0414 -- a released name
+from swarm.cli.options.requests import RequestArguments
+from swarm.cli.options.sources import STDIN, InputOptions, Urls, is_file, open_urls
 from swarm.errors import ConfigurationError, SwarmError
+from swarm.jobs.options import Part
 from swarm.outputs.target import TABLE
+
+if TYPE_CHECKING:
+    from swarm.jobs.definition import JobDefinition
 
 MIN_TASKS_FOR_PROGRESS: Final = 2_000
 
@@ -58,67 +53,10 @@ MIN_TASKS_FOR_PROGRESS: Final = 2_000
         ("submit now and export later", "job=$(swarm submit urls.txt --detach) && swarm results $job -o out.jsonl"),
     ],
 )
-@click.argument("sources", nargs=-1, required=True, metavar="FILE|URL|-...")
-@extraction_options
-@request_options(has_body=True)
-@click.option(
-    "--kind",
-    metavar="KIND",
-    help="Task kind: fetch, scrape, noop or a plugin's.  [default: scrape with --extract, otherwise fetch]",
-)
-@click.option("--spec", metavar="JSON", help="Parameters for the task kind, as a JSON object.")
-@click.option("--name", metavar="TEXT", help="Job name.  [default: the file name or host]")
-@click.option(
-    "--priority",
-    type=click.IntRange(0, 9),
-    default=5,
-    show_default=True,
-    help="Task priority. Higher values run first.",
-)
-@click.option("--tier", default="bulk", show_default=True, help="Capacity tier: interactive or bulk.")
-@click.option("--meta", multiple=True, metavar="KEY=VALUE", help="Attach metadata that is returned with each result.")
-@url_column_option
-@columns_option
-@sheet_option
-@encoding_option
-@click.option("--detach", "-d", is_flag=True, help="Print the job ID and exit without watching.")
-@click.option(
-    "--wait",
-    is_flag=True,
-    help="Wait for the job even without a terminal. Exit with code 4 if a task failed, or 6 if a selector broke.",
-)
-@job_options
-@output_options
-@local_options
+@click.argument("urls", nargs=-1, required=True, metavar="FILE|URL|-...")
+@job_options("submit")
 @as_json
-def submit(
-    *,
-    sources: tuple[str, ...],
-    extract: tuple[str, ...],
-    each: str | None,
-    require: tuple[str, ...],
-    schema: dict[str, Any] | None,
-    request_arguments: RequestArguments,
-    kind: str | None,
-    spec: str | None,
-    name: str | None,
-    priority: int,
-    tier: str,
-    meta: tuple[str, ...],
-    url_column: str | None,
-    columns: str | None,
-    sheet: str | None,
-    encoding: str | None,
-    detach: bool,
-    wait: bool,
-    options: JobOptions,
-    local_settings: Mapping[str, Any],
-    as_json: bool,
-    output: str | None = None,
-    output_format: str | None = None,
-    table: str = TABLE,
-    no_ids: bool = False,
-) -> int:
+def submit(definition: JobDefinition, *, as_json: bool) -> int:
     """Submit a job with one task per URL, from files, stdin (-) or arguments.
 
     A file has one URL per line, with # starting a comment, or is a table (CSV, TSV, .xlsx, JSON or JSON Lines).
@@ -132,12 +70,13 @@ def submit(
     from swarm.cli.results import URL_FIELDS, write_job
     from swarm.cli.submission_recorder import active_recorder
     from swarm.cli.watch import watch_job
-    from swarm.extract.fields import labels_of
     from swarm.outputs.columns import COLUMNS_KEY, with_columns
     from swarm.outputs.outfile import clean_up_on_signals
     from swarm.resume import ResumeFile
-    from swarm.wire import MAX_META_BYTES, NewTask, Requires, encode
+    from swarm.wire import MAX_META_BYTES, NewTask, encode
 
+    sources, name, detach, wait = definition.urls, definition["name"], definition["detach"], definition["wait"]
+    output, output_format, table, no_ids = (definition[key] for key in ("output", "output_format", "table", "no_ids"))
     recorder = active_recorder()
     if recorder is not None:
         recorder.refuse(detach=detach, wait=wait, json=as_json)
@@ -155,44 +94,24 @@ def submit(
             "--detach requires a running root, but you are not logged in",
             hint="start one with 'swarm-root run', or log in with 'swarm login URL'",
         )
-    check_limit("--kind", kind or None, NewTask, "kind", hint="use fetch, scrape, noop or a plugin's kind")
-    check_limit("--tier", tier, NewTask, "tier", hint="example: --tier interactive")
-    full_spec = task_spec(extract, each, require, spec, schema)
-    task_kind = kind or ("scrape" if extract else "fetch")
-    if kind is not None or spec is not None:
-        _check_spec(task_kind, full_spec)
-    metadata = dict(split_pairs("--meta", meta, example="batch=2026-11"))
-    if len(encode(metadata)) > MAX_META_BYTES:
-        raise ConfigurationError(f"--meta can be at most {MAX_META_BYTES} bytes in total")
-    template: dict[str, Any] = {
-        "kind": task_kind,
-        "spec": full_spec,
-        "meta": metadata,
-        "priority": priority,
-        "tier": tier,
-        "requires": Requires(labels=(*options.labels, *(labels_of(full_spec) if extract else ()))),
-    }
-    input_options = InputOptions(
-        url_column=url_column,
-        columns=columns,
-        sheet=sheet,
-        encoding=encoding,
-        reserved_names=full_spec.get("extract", ()) if task_kind == "scrape" else URL_FIELDS,
+    template, metadata, local_settings = _build_template(definition), definition["meta"], definition.select(Part.LOCAL)
+    input_options = InputOptions.of(
+        definition,
+        reserved_names=definition.spec.get("extract", ()) if template["kind"] == "scrape" else URL_FIELDS,
         max_columns_bytes=MAX_META_BYTES - len(encode({**metadata, COLUMNS_KEY: []})),
     )
     with open_urls(sources, input_options) as urls, open_swarm(local_settings) as client:
         total = len(urls)
-        options.check_budget(total)
-        if options.reward_wei:
-            template["reward_wei"] = str(options.reward_wei)
-        request = request_arguments.for_urls(lambda: (url for url, _ in urls.texts()))
+        check_budget(definition, total)
+        request = RequestArguments(**definition.select(Part.REQUEST)).for_urls(lambda: (url for url, _ in urls.texts()))
         tasks = (NewTask(urls=(url,), **{**template, "meta": with_columns(metadata, rows)}) for url, rows in urls)
-        arguments = {"request": request, **options.submit_arguments()}
+        arguments = {key: definition[key] for key in ("on_drop", "acceptance", "settle")}
+        arguments |= {"request": request, "budget_wei": definition["budget"]}
         if recorder is not None:
             recorder.submit(tasks, name=name or recorder.name, **arguments)
             return 0
         name = name or next((Path(source).name for source in sources if is_file(source)), None)
-        choices = [repr(template), str(options.budget_wei), *([options.settle] if options.settle else [])]
+        choices = [repr(template), str(definition["budget"]), *filter(None, [definition["settle"]])]
         choices += [] if request is None else [encode(request).decode()]
         token = Token.of(name, chain(_url_fingerprints(urls), choices), os.environ)
         resume_file = ResumeFile.of((token.path.name, output), os.environ)
@@ -211,9 +130,9 @@ def submit(
             click.echo(unfinished, err=target.is_stream)
             click.echo("resuming the job", err=True)
             return export(unfinished)
-        if options.reward_wei and not token.is_resumed:
+        if definition["reward"] and not token.is_resumed:
             try:
-                options.check_account(client.account(), total)
+                check_account(definition, client.account(), total)
             except SwarmError:
                 token.delete()
                 raise
@@ -238,6 +157,29 @@ def submit(
         if is_logged_in() and not wait and (as_json or detach or not sys.stderr.isatty()):
             return 0
         return watch_job(client, receipt.job, local_settings, strict=wait)
+
+
+def _build_template(job: JobDefinition) -> dict[str, Any]:
+    """Return the fields that all tasks share. Their order is part of the resume token."""
+    from swarm.jobs.crawls import list_worker_labels
+    from swarm.wire import MAX_META_BYTES, Requires, encode
+
+    kind = job["kind"] or ("scrape" if job["extract"] else "fetch")
+    if job["kind"] is not None or job["spec"] is not None:
+        _check_spec(kind, job.spec)
+    if len(encode(job["meta"])) > MAX_META_BYTES:
+        raise ConfigurationError(f"--meta can be at most {MAX_META_BYTES} bytes in total")
+    # The keys of --spec belong to the task kind, even if they have the names of options.
+    labels = list_worker_labels(job.spec if job["extract"] else job.select(Part.SPEC))
+    return {
+        "kind": kind,
+        "spec": job.spec,
+        "meta": job["meta"],
+        "priority": job["priority"],
+        "tier": job["tier"],
+        "requires": Requires(labels=(*job["label"], *labels)),
+        **({"reward_wei": str(job["reward"])} if job["reward"] else {}),
+    }
 
 
 def _default_name(sources: tuple[str, ...], urls: Urls) -> str | None:

@@ -19,6 +19,7 @@ COMMANDS: Final = {
     "login": "swarm.cli.login:login",
     "logout": "swarm.cli.login:logout",
     "submit": "swarm.cli.submit:submit",
+    "run": "swarm.cli.run:run",
     "schedule": "swarm.cli.schedule:schedule",
     "quote": "swarm.cli.quote:quote",
     "watch": "swarm.cli.watch:watch",

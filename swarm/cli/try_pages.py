@@ -5,30 +5,24 @@ It applies the same robots.txt rules, SSRF guard, size limits and parser as a wo
 
 from __future__ import annotations
 
+import contextlib
 import shlex
 import sys
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from itertools import islice
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import click
 
 from swarm.cli.base import EXIT_REFUSED, Command, is_logged_in, print_error
 from swarm.cli.help import OPTION_SECTIONS
-from swarm.cli.local import site_ca_option
-from swarm.cli.options.extraction import extraction_options, report_invalid_rows, task_spec, valid_rows
-from swarm.cli.options.requests import RequestArguments, request_options
-from swarm.cli.options.sources import (
-    InputOptions,
-    columns_option,
-    encoding_option,
-    is_file,
-    open_urls,
-    sheet_option,
-    url_column_option,
-)
+from swarm.cli.options.extraction import report_invalid_rows, valid_rows
+from swarm.cli.options.job import job_options
+from swarm.cli.options.requests import RequestArguments
+from swarm.cli.options.sources import InputOptions, is_file, open_urls
+from swarm.jobs.definition import JobDefinition, format_arguments
+from swarm.jobs.options import OPTIONS, Part
 from swarm.web.capture import TaskDeferred, TaskFailed
 
 if TYPE_CHECKING:
@@ -55,51 +49,21 @@ FORMATS: Final = ("jsonl", "csv", "tsv", "json")
         ("extract without selectors", "swarm try https://example.com/ --markdown --jsonld --links"),
         ("extract an HTML table", "swarm try https://example.com/list --each 'tr:has(td)' -e name='td text:'"),
         ("test the first five URLs of a list", "swarm try urls.txt --pages 5 -e title=h1::text"),
+        ("test a job file", "swarm try shop.toml"),
         ("then run the whole list", "swarm submit urls.txt -e title=h1::text"),
     ],
 )
-@click.argument("sources", nargs=-1, required=True, metavar="FILE|URL|-...")
-@extraction_options
-@request_options(has_body=True)
+@click.argument("urls", nargs=-1, required=True, metavar="FILE|URL|-...")
+@job_options("try")
 @click.option("--pages", type=click.IntRange(1, 100), default=3, show_default=True, help="Number of URLs to fetch.")
 @click.option(
     "--format",
     "-f",
-    "output_format",
+    "row_format",
     type=click.Choice(FORMATS),
     help="Output format.  [default: text, or jsonl if piped]",
 )
-@url_column_option
-@columns_option
-@sheet_option
-@encoding_option
-@click.option(
-    "--allow-private",
-    type=click.BOOL,
-    default=False,
-    metavar="on|off",
-    help="Allow requests to localhost and private networks.",
-)
-@click.option("--contact", metavar="URL|MAIL", help="Contact details for site owners, sent in the User-Agent header.")
-@site_ca_option
-def try_pages(
-    *,
-    sources: tuple[str, ...],
-    extract: tuple[str, ...],
-    each: str | None,
-    require: tuple[str, ...],
-    schema: dict[str, Any] | None,
-    request_arguments: RequestArguments,
-    pages: int,
-    output_format: str | None,
-    url_column: str | None,
-    columns: str | None,
-    sheet: str | None,
-    encoding: str | None,
-    allow_private: bool,
-    contact: str | None,
-    site_ca_file: Path | None,
-) -> int:
+def try_pages(job: JobDefinition, *, pages: int, row_format: str | None) -> int:
     """Fetch the first few URLs from this machine and print the extracted rows.
 
     No root or worker is needed. The same extraction options work with swarm crawl and swarm submit.
@@ -110,40 +74,37 @@ def try_pages(
     from swarm.web.fetcher import FetchSettings
     from swarm.web.own_request import PLAIN
 
-    spec = task_spec(extract, each, require, None, schema, here=True)
-    input_options = InputOptions(
-        url_column=url_column,
-        columns=columns,
-        sheet=sheet,
-        encoding=encoding,
-        reserved_names=spec.get("extract", ()) or URL_FIELDS,
-    )
-    with open_urls(sources, input_options) as urls:
+    spec = job.spec
+    with open_urls(job.urls, InputOptions.of(job, reserved_names=job["extract"] or URL_FIELDS)) as urls:
         total, sample = len(urls), list(islice(urls, pages))
-    request = request_arguments.for_urls(lambda: [url for url, _ in sample])
-    limits = FetchSettings(allow_private=allow_private, contact=contact, site_ca_file=site_ca_file)
+    request = RequestArguments(**job.select(Part.REQUEST)).for_urls(lambda: [url for url, _ in sample])
+    limits = FetchSettings(**job.select(Part.LOCAL))
     rows, failures = trio.run(partial(_try_all, sample, spec, limits, request or PLAIN))
     broken: list[str] = []
     rows = [*valid_rows(rows, broken)]
-    if output_format or not sys.stdout.isatty():
-        write_rows(rows, output_format or "jsonl", None)
+    if row_format or not sys.stdout.isatty():
+        write_rows(rows, row_format or "jsonl", None)
     else:
         _print_rows(rows)
     report_invalid_rows(broken)
     if total > len(sample):
         click.echo(f"fetched {len(sample)} of {total} URLs; use --pages to fetch more", err=True)
-    if extract and sys.stderr.isatty() and not failures:
-        arguments = [*sources, *(part for field in extract for part in ("-e", field))]
-        arguments += ["--each", each] if each else []
-        arguments += [part for name in require for part in ("--require", name)]
-        arguments += ["--schema", "FILE"] if schema else []
-        suffix = " and the same --header, --cookie, …" if request else ""  # the values may be secret
-        suffix += " --allow-private on" if allow_private and not is_logged_in() else ""
-        suffix += f" --site-ca-file {shlex.quote(str(site_ca_file))}" if site_ca_file and not is_logged_in() else ""
-        click.echo(f"\nto run it as a job: swarm submit {shlex.join(arguments)}{suffix}", err=True)
-        if not request and not any(map(is_file, sources)) and "-" not in sources:
-            click.echo(f"to crawl the site: swarm crawl {shlex.join(arguments)}{suffix}", err=True)
+    if job["extract"] and sys.stderr.isatty() and not failures:
+        _suggest_commands(job)
     return EXIT_REFUSED if failures else 0
+
+
+def _suggest_commands(job: JobDefinition) -> None:
+    """Print the commands that run a job in full. Request options are omitted, because they may be secret."""
+    omitted = (Part.REQUEST, Part.LOCAL) if is_logged_in() else (Part.REQUEST,)
+    values = {name: value for name, value in job.values.items() if OPTIONS[name].part not in omitted}
+    arguments = shlex.join([*job.urls, *format_arguments(values)])
+    flags = ", ".join(OPTIONS[name].flag for name in job.select(Part.REQUEST))
+    click.echo(
+        f"\nto run it as a job: swarm submit {arguments}" + (f" and the same {flags}" if flags else ""), err=True
+    )
+    if not flags and not any(map(is_file, job.urls)) and "-" not in job.urls:
+        click.echo(f"to crawl the site: swarm crawl {arguments}", err=True)
 
 
 async def _try_all(
@@ -208,6 +169,7 @@ async def _try_one(
         return records
     if each and records:
         await _warn_of_row_traps(capture, parser, spec["extract"], each)
+    await _report_further_matches(capture, parser, spec["extract"], each)
     if not all(records and any(is_found(record[name]) for record in records) for name in spec["extract"]):
         _warn_if_javascript(url, page)
     if each and not records:
@@ -244,6 +206,22 @@ async def _warn_of_row_traps(capture: Capture, parser: Parser, fields: Mapping[s
     for warning in probes:
         if any(row[warning] == "1" for row in rows):
             click.echo(f"{capture.url}: {warning}", err=True)
+
+
+async def _report_further_matches(
+    capture: Capture, parser: Parser, fields: Mapping[str, str], each: str | None
+) -> None:
+    """Report the fields whose selector has different matches, of which only the first is extracted."""
+    from swarm.extract.fields import ALL, read_field, selector_of
+
+    parsed = {name: read_field(name, text) for name, text in fields.items()}
+    for name in (name for name, field in parsed.items() if field.selector is not None and not field.is_list):
+        with contextlib.suppress(TaskFailed):  # all matches together may exceed the parser's limits
+            rows = await _extract(capture, {name: f"{selector_of(fields[name])} {ALL}:"}, parser, each=each)
+            if count := max((len(row[name]) for row in rows if len(set(row[name])) > 1), default=0):
+                matches = f"up to {count} matches per row" if each else f"{count} matches"
+                option = shlex.quote(f"{name}={fields[name]} {ALL}:")
+                click.echo(f"{capture.url}: {name} has {matches}, showing the first; for a list: -e {option}", err=True)
 
 
 def _warn_if_javascript(url: str, page: str) -> None:

@@ -46,6 +46,16 @@ class PreviousPageRow:
 class CrawlReader(Reader):
     """The crawl queries of the ledger reader."""
 
+    def crawl_settings(self, job: JobId) -> dict[str, Any]:
+        """Return the fields of a crawl's submission that its ``JobView`` lacks."""
+        sql = """
+            SELECT on_drop, budget_wei FROM jobs
+            LEFT JOIN job_fields ON job_fields.job = jobs.n LEFT JOIN budgets ON budgets.job = jobs.n
+            WHERE jobs.id = :job
+        """
+        row = self._database.row(sql, job=job)
+        return {} if row is None else {"on_drop": row.on_drop, "budget_wei": row.budget_wei}
+
     def _crawls_of(self, jobs: Iterable[int]) -> dict[int, CrawlView]:
         """Return the crawls among these job numbers."""
         sql = """

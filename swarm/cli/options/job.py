@@ -1,126 +1,111 @@
-"""The options that ``crawl`` and ``submit`` share for the job as a whole: workers, verification and payment."""
+"""The flags that define a job in ``crawl``, ``submit`` and ``try``, and ``--save``."""
 
 from __future__ import annotations
 
 import functools
+import os
+import shlex
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
 
 import click
+from click.core import ParameterSource
 
-from swarm.cli.base import acceptance_option
-from swarm.cli.fields import on_drop_option
-from swarm.cli.options.limits import check_limit
-from swarm.errors import ApiError, ConfigurationError
-from swarm.model import Settle
+from swarm.cli.base import is_logged_in
+from swarm.cli.flags import add_flags
+from swarm.cli.options.payment import check_paid as check_paid  # noqa: PLC0414 -- for quote
+from swarm.errors import ConfigurationError
+from swarm.jobs.options import OPTIONS, options_of
 
 if TYPE_CHECKING:
-    from swarm.wire import AcceptedBy, AccountView, OnDrop
+    from swarm.jobs.definition import JobDefinition
+    from swarm.jobs.files import JobFile
 
-settle_option: Final = click.option(
-    "--settle",
-    type=click.Choice(["task", "channel"]),
-    help="Pay each task on chain, or use vouchers on a payment channel, which costs far less gas.  [default: task]",
-)
-_OPTIONS: Final = (
-    click.option("--label", multiple=True, metavar="LABEL", help="Run only on workers with this label."),
-    on_drop_option,
-    acceptance_option,
-    click.option("--reward", metavar="AMOUNT", help="Reward per task (one page), such as 0.001eth, 20gwei or 5000wei."),
-    click.option("--budget", metavar="AMOUNT", help="Maximum total of the job's rewards."),
-    settle_option,
+JOB_FILE_SUFFIX: Final = ".toml"
+
+settle_option: Final = add_flags(["settle"])
+_save_option: Final = click.option(
+    "--save",
+    type=click.Path(dir_okay=False, path_type=Path),
+    metavar="FILE.toml",
+    help="Also save the job, without its secrets, so that `swarm run` can repeat it.",
 )
 
 
-class JobOptions(NamedTuple):
-    """The parsed values of the job options."""
+def job_options(name: str) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
+    """Add the job options of the named command, and pass them and the ``urls`` argument to it as a definition."""
+    options = options_of(name)
+    names = {"urls", *(option.name for option in options)}
 
-    labels: tuple[str, ...]
-    on_drop: OnDrop | None
-    acceptance: AcceptedBy | None
-    reward_wei: int
-    budget_wei: int | None
-    settle: Settle | None
+    def decorate(command: Callable[..., Any]) -> Callable[..., Any]:
+        @functools.wraps(command)
+        def with_job(*, save: Path | None = None, **parameters: Any) -> Any:
+            job = _define_job(name, given_values(click.get_current_context()))
+            if save is not None:
+                _save_job(job, save)
+            return command(job, **{key: value for key, value in parameters.items() if key not in names})
 
-    def submit_arguments(self) -> dict[str, Any]:
-        """Return the options that are keyword arguments of ``Client.submit``. The others belong to each task."""
-        return {name: getattr(self, name) for name in ("on_drop", "acceptance", "budget_wei", "settle")}
+        return add_flags(options)(with_job if name == "try" else _save_option(with_job))
 
-    def check_budget(self, tasks: int) -> None:
-        """Raise ``ConfigurationError`` if the budget does not cover this many tasks."""
-        from swarm.eth.amounts import show_wei
-
-        total_wei, cost = self._estimate_cost(tasks)
-        if self.budget_wei is not None and total_wei > self.budget_wei:
-            raise ConfigurationError(
-                f"budget_exceeded: {cost}, but the budget is {show_wei(self.budget_wei)}",
-                hint="nothing was submitted; raise --budget, or lower --reward",
-            )
-
-    def check_account(self, account: AccountView, tasks: int) -> None:
-        """Check the allowance up front, so that a large job is not rejected after part of it was submitted."""
-        from swarm.eth.amounts import show_wei
-
-        check_paid(account)
-        if account.allowance_wei is None:
-            return
-        total_wei, cost = self._estimate_cost(tasks)
-        left_wei = max(0, int(account.allowance_wei) - int(account.spent_wei or 0))
-        if total_wei > left_wei:
-            raise ApiError(
-                "allowance_exceeded",
-                f"{cost}, but your allowance has {show_wei(left_wei)} left; submit fewer tasks, lower --reward, or "
-                "ask the operator for more",
-                status=402,
-            )
-
-    def _estimate_cost(self, tasks: int) -> tuple[int, str]:
-        """Return the total reward in wei, and a clause that states it."""
-        from swarm.cli.output import number_of
-        from swarm.eth.amounts import show_wei
-        from swarm.protocol.refetches import estimate_refetches
-
-        checks = estimate_refetches(tasks) if self.acceptance == "spot-check" else 0
-        work = number_of(tasks, "task") + (f" and {number_of(checks, 'spot check')}" if checks else "")
-        total_wei = (tasks + checks) * self.reward_wei
-        return total_wei, f"the rewards for {work} total {show_wei(total_wei)}"
+    return decorate
 
 
-def job_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Add the job options, and pass them to the command as ``options``."""
+def given_values(context: click.Context) -> dict[str, Any]:
+    """Return the job options and ``urls`` that are on the command line, in their order there."""
+    given = (name for name in context.params if context.get_parameter_source(name) is ParameterSource.COMMANDLINE)
+    return {name: context.params[name] for name in given if name in OPTIONS or name == "urls"}
 
-    @functools.wraps(command)
-    def wrapper(
-        *,
-        label: tuple[str, ...],
-        on_drop: OnDrop | None,
-        acceptance: AcceptedBy | None,
-        reward: str | None,
-        budget: str | None,
-        settle: str | None,
-        **others: Any,
-    ) -> Any:
-        from swarm.eth.amounts import parse_wei
-        from swarm.wire import Requires
 
-        check_limit("--label", label, Requires, "labels")
-        options = JobOptions(
-            labels=label,
-            on_drop=on_drop,
-            acceptance=acceptance,
-            reward_wei=parse_wei(reward) if reward else 0,
-            budget_wei=parse_wei(budget) if budget else None,
-            settle=Settle(settle) if settle else None,
+def open_job_file(path: Path) -> JobFile:
+    """Read a job file and print its warnings."""
+    from swarm.jobs.files import JobFile
+
+    file = JobFile(path)
+    for warning in file.warnings:
+        click.echo(f"warning: {warning}", err=True)
+    return file
+
+
+def warn_of_unmatchable_globs(job: JobDefinition) -> None:
+    """Warn about globs that no path or URL can match."""
+    for option in (option for option in OPTIONS.values() if option.metavar == "GLOB"):
+        for glob in job[option.name]:
+            start = glob.partition("*")[0]
+            if not start.startswith(("/", "http")) and not "http".startswith(start):
+                hint = f"paths start with /; use '/{glob}', or '*{glob}' to match any prefix"
+                click.echo(f"warning: {option.flag} {glob} matches nothing: {hint}", err=True)
+
+
+def _define_job(command: str, values: dict[str, Any]) -> JobDefinition:
+    from swarm.extract.fields import check_dependencies
+    from swarm.jobs.definition import JobDefinition
+
+    first, *others = urls = values.pop("urls")
+    if not (first.endswith(JOB_FILE_SUFFIX) and os.path.isfile(first)):
+        job = JobDefinition(command, urls, values)
+    elif command == "try":
+        overrides = values | ({"urls": others} if others else {})
+        job = open_job_file(Path(first)).build_job(overrides, os.environ, command=command)
+    else:
+        raise ConfigurationError(f"{first} is a job file", hint=f"run it with: swarm run {shlex.quote(first)}")
+    warn_of_unmatchable_globs(job)
+    if command == "try" or not is_logged_in():
+        check_dependencies(job["extract"].values())
+    return job
+
+
+def _save_job(job: JobDefinition, path: Path) -> None:
+    from swarm.cli.submission_recorder import active_recorder
+    from swarm.jobs.files import write_job_file
+
+    if (recorder := active_recorder()) is not None:
+        recorder.refuse(save=path)
+    if path.suffix != JOB_FILE_SUFFIX:
+        raise ConfigurationError(
+            f"--save {path}: the name of a job file must end in {JOB_FILE_SUFFIX}", hint="to save the rows, use -o"
         )
-        return command(options=options, **others)
-
-    decorated: Callable[..., Any] = wrapper
-    for option in reversed(_OPTIONS):
-        decorated = option(decorated)
-    return decorated
-
-
-def check_paid(account: AccountView) -> None:
-    """Raise ``ApiError``, as the root would, if the swarm does not support payments."""
-    if account.ethereum is None:
-        raise ApiError("unpaid_swarm", "this swarm has no payment contract; omit --reward")
+    variables = write_job_file(job, path)
+    click.echo(f"saved the job; to repeat it, run: swarm run {shlex.quote(str(path))}", err=True)
+    for variable, secret in variables.items():
+        click.echo(f"  {secret} was left out; set it in the environment variable {variable}", err=True)

@@ -6,11 +6,10 @@ import sys
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final, TypeVar
 
-import click
-
+from swarm.cli.flags import add_flags
 from swarm.errors import ConfigurationError
 from swarm.outputs.formats import FORMATS
-from swarm.outputs.target import DATABASES, FORMAT_NAMES, TABLE, Target, read_target
+from swarm.outputs.target import DATABASES, Target, read_target
 
 __all__ = ["output_options", "target_of", "without_ids"]
 
@@ -19,30 +18,12 @@ Decorated = TypeVar("Decorated", bound=Callable[..., Any])
 #: The columns that link a row to its task and result.
 ID_COLUMNS: Final = frozenset({"_task", "_cid"})
 
-OPTIONS: Final = (
-    click.option(
-        "--output",
-        "-o",
-        metavar="FILE|URL",
-        help="Write to a file, postgresql://HOST/DATABASE or s3://BUCKET/KEY instead of stdout.",
-    ),
-    click.option(
-        "--format",
-        "-f",
-        "output_format",
-        type=click.Choice(FORMAT_NAMES),
-        help="Output format.  [default: from the file extension, or jsonl]",
-    ),
-    click.option("--table", default=TABLE, show_default=True, metavar="NAME", help="Table name for database output."),
-    click.option("--no-ids", is_flag=True, help="Omit the _task and _cid columns. Not supported for databases."),
-)
+OPTIONS: Final = [add_flags([name]) for name in ("output", "output_format", "table", "no_ids")]
 
 
 def output_options(command: Decorated) -> Decorated:
     """Add ``--output``, ``--format``, ``--table`` and ``--no-ids`` to a command."""
-    for option in reversed(OPTIONS):
-        command = option(command)
-    return command
+    return add_flags(("output", "output_format", "table", "no_ids"))(command)
 
 
 def target_of(output: str | None, output_format: str | None, table: str, *, no_ids: bool) -> Target | None:

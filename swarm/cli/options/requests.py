@@ -15,9 +15,11 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 import click
 
+from swarm.cli.flags import add_flags
 from swarm.cli.options.cookie_jar import is_cookie_jar, read_cookie_jar, select_cookies
-from swarm.cli.options.limits import check_limit
 from swarm.errors import ConfigurationError, MalformedInput
+from swarm.jobs.limits import check_limit
+from swarm.jobs.options import Part, options_of
 
 if TYPE_CHECKING:
     from swarm.wire import RequestOptions
@@ -31,43 +33,14 @@ _SECRET: Final = re.compile("auth|key|token|secret|session", re.IGNORECASE)
 
 _COOKIE_PREFIX: Final = re.compile(r"\s*cookie:", re.IGNORECASE)
 
-HEADER: Final = click.option(
-    "--header",
-    "-H",
-    "headers",
-    multiple=True,
-    metavar="'NAME: VALUE'",
-    help="Add a request header. It is sent only to the sites of the given URLs. @FILE reads one header per line.",
-)
-COOKIE: Final = click.option(
-    "--cookie",
-    "cookies",
-    multiple=True,
-    metavar="NAME=VALUE",
-    help="Send a cookie to the site of the given URLs. Separate several with semicolons. @FILE reads a Cookie "
-    "header or a cookie jar from curl -c.",
-)
-_NO_COOKIE_JAR: Final = click.option(
-    "--no-cookie-jar", is_flag=True, help="Do not send cookies that one page sets with requests for other pages."
-)
-PROXY: Final = click.option(
-    "--proxy", metavar="URL", help="Send requests through a proxy: http://USER:PASSWORD@HOST:PORT or socks5://…"
-)
-METHOD: Final = click.option(
-    "--method", type=click.Choice(["GET", "POST"]), help="HTTP method.  [default: POST with --body, otherwise GET]"
-)
-BODY: Final = click.option(
-    "--body", metavar="TEXT|@FILE", help="Request body: JSON, or form data such as 'q=tea&page=1'."
-)
-
 
 class RequestArguments(NamedTuple):
     """The values of the request options, before their files are read."""
 
-    headers: tuple[str, ...]
-    cookies: tuple[str, ...]
-    proxy: str | None
-    no_cookie_jar: bool
+    headers: tuple[str, ...] = ()
+    cookies: tuple[str, ...] = ()
+    proxy: str | None = None
+    no_cookie_jar: bool = False
     method: str | None = None
     body: str | None = None
 
@@ -124,10 +97,7 @@ def request_options(*, has_body: bool) -> Callable[[Decorated], Callable[..., An
             values = {name: options.pop(name) for name in RequestArguments._fields if name in options}
             return command(request_arguments=RequestArguments(**values), **options)
 
-        decorated: Callable[..., Any] = with_request
-        for option in (PROXY, *((BODY, METHOD) if has_body else ()), _NO_COOKIE_JAR, COOKIE, HEADER):
-            decorated = option(decorated)
-        return decorated
+        return add_flags(options_of("submit" if has_body else "crawl", Part.REQUEST))(with_request)
 
     return decorate
 

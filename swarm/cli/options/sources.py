@@ -19,9 +19,11 @@ import attrs
 import click
 import orjson
 
+from swarm.cli.flags import add_flags
 from swarm.errors import ConfigurationError, MalformedInput, SwarmError
 
 if TYPE_CHECKING:
+    from swarm.jobs.definition import JobDefinition
     from swarm.urls.lists import InvalidLine, UrlList
 
 __all__ = ["Urls", "columns_option", "encoding_option", "is_file", "open_urls", "url_column_option"]
@@ -36,18 +38,10 @@ CACHE_KIB: Final = 64 * 1024
 MAX_SHOWN_ERRORS: Final = 5
 MAX_SHOWN_CHARS: Final = 80
 
-url_column_option = click.option(
-    "--url-column",
-    metavar="NAME",
-    help="Name or number of the column, or JSON key, that holds the URLs.  [default: auto-detect]",
-)
-columns_option = click.option(
-    "--columns", metavar="NAME,...", help="Input columns to copy to the results, or 'none'.  [default: all]"
-)
-sheet_option = click.option("--sheet", metavar="NAME", help="The sheet of an .xlsx file to read.  [default: the first]")
-encoding_option = click.option(
-    "--encoding", metavar="NAME", help="Encoding of the input files, such as windows-1252.  [default: auto-detect]"
-)
+url_column_option = add_flags(["url_column"])
+columns_option = add_flags(["columns"])
+sheet_option = add_flags(["sheet"])
+encoding_option = add_flags(["encoding"])
 
 
 @attrs.frozen(kw_only=True)
@@ -69,6 +63,11 @@ class InputOptions:
     reserved_names: Collection[str] = ()
     max_columns_bytes: int | None = None
     sheet: str | None = None
+
+    @classmethod
+    def of(cls, job: JobDefinition, **limits: Any) -> InputOptions:
+        """Return a job's input options, with ``reserved_names`` and ``max_columns_bytes`` from ``limits``."""
+        return cls(**{name: job[name] for name in ("url_column", "columns", "sheet", "encoding")}, **limits)
 
 
 class Urls:

@@ -8,10 +8,13 @@ from html import unescape
 from pathlib import Path
 
 import aiohttp
+import lxml.html
 import msgspec
 import pytest
 
-from swarm.crawling import submission_of
+from rendezvous.dashboard.start import _parse_form
+from swarm.jobs.crawls import build_submission, submission_of
+from swarm.jobs.definition import JobDefinition
 from swarm.wire import CrawlRules
 from tests.rendezvous.api_harness import running_api
 from tests.rendezvous.dashboard.test_login import log_in
@@ -104,3 +107,31 @@ async def test_editing_rules_keeps_those_that_the_form_lacks(tmp_path: Path) -> 
             saved = (await stage.operator.get(f"/v1/jobs/{job}")).data["crawl"]["rules"]
 
     assert msgspec.convert(saved, CrawlRules) == msgspec.structs.replace(rules, max_pages=5)
+
+
+async def test_clone_keeps_every_option(tmp_path: Path) -> None:
+    values = {
+        "extract": {"title": "h1::text", "tags": "a::text all:"},
+        "require": ["title", "tags"],
+        "schema": {"required": ["title"]},
+        "extract_from": ["/p/*"],
+        "depth": 0,
+        "follow_nofollow": True,
+        "disabled_guards": ["traps", "logout"],
+        "max_time": "90m",
+        "label": ["trusted"],
+        "on_drop": "pause",
+        "acceptance": "spot-check",
+    }
+    original = build_submission(JobDefinition("crawl", ["https://tea.example/"], values))
+    async with running_api(tmp_path) as stage, await log_in(stage, stage.operator.key) as browser:
+        job = (await stage.operator.post("/v1/tasks", msgspec.to_builtins(original))).data["job"]
+        async with browser.get("/start", params={"like": job}) as response:
+            inputs = dict(lxml.html.fromstring(await response.text()).forms[-1].form_values())
+        _, path, _ = await send(browser, **inputs, do="start")
+        async with browser.get("/start", params={"like": path.rpartition("/")[2]}) as response:
+            cloned = dict(lxml.html.fromstring(await response.text()).forms[-1].form_values())
+
+    assert path.startswith("/jobs/")
+    assert job not in path
+    assert _parse_form(cloned).submission() == original

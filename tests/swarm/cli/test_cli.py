@@ -339,7 +339,7 @@ def test_submit_reads_stdin(swarm: Swarm, api: FakeApi, tmp_path: Path, monkeypa
             ["http://site/1", "--kind", "noop", "--spec", '{"sleep_s": "x"}'],
             "invalid spec for kind noop: Expected `float`, got `str`",
         ),
-        (["http://site/1", "--priority", "10"], "invalid value for '--priority'"),
+        (["http://site/1", "--priority", "10"], "--priority can be at most 9"),
         ([], "missing argument"),
     ],
 )

@@ -41,6 +41,8 @@ def _find_violation(value: Any, constraints: Type) -> str | None:
             return next(filter(None, (_find_violation(item, inner) for item in items)), None)
         case inspect.IntType(le=int(limit)) if value > limit:
             return f"can be at most {limit}"
+        case inspect.IntType(ge=int(limit)) if value < limit:
+            return f"must be at least {limit}"
         case inspect.BytesType(max_length=int(limit)) if len(value) > limit:
             return f"can be at most {limit} bytes long"
         case inspect.StrType(max_length=int(limit)) if len(value) > limit:

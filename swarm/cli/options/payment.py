@@ -1,0 +1,59 @@
+"""Checks of a job's rewards, made before it is submitted."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from swarm.errors import ApiError, ConfigurationError
+
+if TYPE_CHECKING:
+    from swarm.jobs.definition import JobDefinition
+    from swarm.wire import AccountView
+
+
+def check_budget(job: JobDefinition, tasks: int) -> None:
+    """Raise ``ConfigurationError`` if the budget does not cover this many tasks."""
+    from swarm.eth.amounts import show_wei
+
+    total_wei, cost = _estimate_cost(job, tasks)
+    if job["budget"] is not None and total_wei > job["budget"]:
+        raise ConfigurationError(
+            f"budget_exceeded: {cost}, but the budget is {show_wei(job['budget'])}",
+            hint="nothing was submitted; raise --budget, or lower --reward",
+        )
+
+
+def check_account(job: JobDefinition, account: AccountView, tasks: int) -> None:
+    """Check the allowance up front, so that a large job is not rejected after part of it was submitted."""
+    from swarm.eth.amounts import show_wei
+
+    check_paid(account)
+    if account.allowance_wei is None:
+        return
+    total_wei, cost = _estimate_cost(job, tasks)
+    left_wei = max(0, int(account.allowance_wei) - int(account.spent_wei or 0))
+    if total_wei > left_wei:
+        raise ApiError(
+            "allowance_exceeded",
+            f"{cost}, but your allowance has {show_wei(left_wei)} left; submit fewer tasks, lower --reward, or "
+            "ask the operator for more",
+            status=402,
+        )
+
+
+def check_paid(account: AccountView) -> None:
+    """Raise ``ApiError``, as the root would, if the swarm does not support payments."""
+    if account.ethereum is None:
+        raise ApiError("unpaid_swarm", "this swarm has no payment contract; omit --reward")
+
+
+def _estimate_cost(job: JobDefinition, tasks: int) -> tuple[int, str]:
+    """Return the total reward in wei, and a clause that states it."""
+    from swarm.cli.output import number_of
+    from swarm.eth.amounts import show_wei
+    from swarm.protocol.refetches import estimate_refetches
+
+    checks = estimate_refetches(tasks) if job["acceptance"] == "spot-check" else 0
+    work = number_of(tasks, "task") + (f" and {number_of(checks, 'spot check')}" if checks else "")
+    total_wei = (tasks + checks) * (job["reward"] or 0)
+    return total_wei, f"the rewards for {work} total {show_wei(total_wei)}"

@@ -1,0 +1,77 @@
+"""The ``swarm run`` command."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Collection, Sequence
+from pathlib import Path
+
+import click
+
+from swarm.cli.base import Command, is_logged_in
+from swarm.cli.options.job import JOB_FILE_SUFFIX, given_values, open_job_file
+from swarm.errors import ConfigurationError
+from swarm.jobs.definition import format_arguments
+from swarm.jobs.options import OPTIONS, Part
+
+
+@click.command(
+    cls=Command,
+    short_help="Run a job file.",
+    context_settings={"ignore_unknown_options": True},
+    examples=[
+        ("run a crawl, and save it", "swarm crawl https://shop.example/ -e title=h1::text --save shop.toml"),
+        ("run it again", "swarm run shop.toml"),
+        ("override some options", "swarm run shop.toml --max-pages 10 -o sample.csv"),
+        ("test its selectors", "swarm try shop.toml"),
+        ("run it every night", "swarm schedule add shop @daily run shop.toml"),
+    ],
+)
+@click.argument("arguments", nargs=-1, required=True, type=click.UNPROCESSED, metavar="FILE.toml [JOB OPTIONS]")
+@click.pass_context
+def run(context: click.Context, arguments: tuple[str, ...]) -> int:
+    """Run a job that `crawl` or `submit` saved with --save, or that you wrote in TOML.
+
+    The file's keys are the options of that command, without their dashes. Options and URLs on the command line replace
+    those in the file; a field, header or cookie replaces only the one with the same name.
+
+    Secrets are not saved. The file refers to them as ${VARIABLE} or @FILE, and the job does not start if one is
+    missing.
+    """
+    command, job_arguments = expand_job_file(arguments)
+    with command.make_context(command.name, job_arguments, parent=context.parent) as job_context:
+        code: int = command.invoke(job_context)
+    return code
+
+
+def expand_job_file(arguments: Sequence[str], *, ignore: Collection[str] = ()) -> tuple[click.Command, list[str]]:
+    """Translate a job file's name and overriding flags to the job's command and its arguments.
+
+    Args:
+        arguments: The arguments of ``swarm run``.
+        ignore: The names of options to ignore in the file.
+    """
+    from swarm.cli.crawl import crawl
+    from swarm.cli.submit import submit
+
+    name = next((word for word in arguments if word.endswith(JOB_FILE_SUFFIX)), None)
+    if name is None:
+        raise ConfigurationError(
+            f"expected a job file, whose name ends in {JOB_FILE_SUFFIX}",
+            hint="create one by adding --save job.toml to a crawl or submit command",
+        )
+    file, flags = open_job_file(Path(name)), list(arguments)
+    flags.remove(name)
+    command = crawl if file.command == "crawl" else submit
+    # The default only makes the URLs optional.
+    with command.make_context(f"swarm {command.name}", flags, default_map={"urls": [name]}) as context:
+        overrides, parameters = given_values(context), context.params
+    if parameters["save"]:
+        raise ConfigurationError("--save cannot be used with a job file", hint=f"copy and edit {name} instead")
+    local = [option for option in OPTIONS.values() if option.part is Part.LOCAL and option.name in file.values]
+    if local and is_logged_in():
+        keys = ", ".join(option.key for option in local)
+        click.echo(f"warning: {name}: ignoring {keys}: the operator of your swarm controls these settings", err=True)
+        ignore = [*ignore, *(option.name for option in local)]
+    job = file.build_job(overrides, os.environ, ignore=ignore)
+    return command, [*job.urls, *format_arguments(job.values), *["--json"] * parameters.get("as_json", False)]

@@ -1,0 +1,165 @@
+"""Job files: ``--save``, ``swarm run`` and ``swarm try FILE.toml``."""
+
+from __future__ import annotations
+
+import codecs
+from pathlib import Path
+
+import pytest
+
+from swarm.cli.run import expand_job_file
+from swarm.errors import ConfigurationError, MalformedInput
+from swarm.jobs.definition import JobDefinition, format_arguments
+from swarm.jobs.files import JobFile, write_job_file
+from swarm.jobs.options import Kind, Part, options_of
+from swarm.outputs.target import TABLE
+from swarm.wire import CrawlRules
+
+URLS = 'urls = ["https://shop.example/"]\n'
+SAMPLES = {"require": ("title",), "reward": "1gwei", "budget": "1eth", "max_time": "2h", "extract": {"title": "h1"}}
+
+
+@pytest.fixture(autouse=True)
+def directory(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+def load(text, environment=(), **overrides):
+    Path("job.toml").write_text(text)
+    return JobFile(Path("job.toml")).build_job(overrides, dict(environment))
+
+
+def sample_value(option):
+    if option.kind in (Kind.FLAG, Kind.SWITCH, Kind.INTEGER, Kind.NUMBER):
+        return True if option.kind in (Kind.FLAG, Kind.SWITCH) else 2
+    text = next(iter(option.list_choices()), option.example or "a")
+    if option.kind is Kind.PAIRS:
+        return dict([text.split("=", 1)])
+    return (text,) if option.kind is Kind.LIST else text
+
+
+@pytest.mark.parametrize("command", ["crawl", "submit"])
+def test_every_option_survives_a_job_file(command):
+    options = [option for option in options_of(command) if not option.is_secret]
+    job = JobDefinition(
+        command, ["https://shop.example/"], {o.name: SAMPLES.get(o.name) or sample_value(o) for o in options}
+    )
+    write_job_file(job, Path("job.toml"))
+
+    assert expand_job_file(["job.toml"])[1] == [*job.urls, *format_arguments(job.values)]
+
+
+def test_declared_defaults_equal_those_of_the_api():
+    job, rules = JobDefinition("crawl", (), {}), CrawlRules(start=())
+    assert all(job[option.name] == getattr(rules, option.name) for option in options_of("crawl", Part.RULES))
+    assert job["table"] == TABLE
+
+
+@pytest.mark.parametrize("text", ['a\\d+ "b"', "it's \\ \x7f\n", "${HOME} $${HOME} $", "é 茶 🍵"])
+def test_special_characters_survive(text):
+    job = JobDefinition("submit", ["urls.txt"], {"name": text, "meta": {text: text}})
+    write_job_file(job, Path("job.toml"))
+
+    assert JobFile(Path("job.toml")).build_job({}, {}).values == job.values
+
+
+def test_saved_job_submits_the_same_tasks(swarm, api):
+    arguments = ("http://site/1", "--each", "li", "-e", r"n=a::text regex:\d+ all:", "--links", "--priority", "7")
+    assert swarm("submit", *arguments, "--save", "job.toml").code == 0
+    assert swarm("run", "job.toml").code == 0
+
+    first, second = api.tasks.values()
+    assert first["job"] != second["job"]
+    assert all(first[key] == second[key] for key in ("urls", "spec", "priority"))
+
+
+@pytest.mark.parametrize(
+    "values",
+    [
+        {"headers": ["Authorization: Bearer hunter2", "Accept: text/html"]},
+        {"headers": ["X-Shop: hunter2"]},
+        {"cookies": ["sid=hunter2; other=hunter2"]},
+        {"cookies": ["Cookie: sid=hunter2"]},
+        {"proxy": "http://hunter2:@proxy.example:8011"},
+        {"proxy": "me:a/hunter2@proxy.example"},
+        {"output": "postgresql://me:hunter2@db.example/shop"},
+        {"output": "postgresql://me@db.example/shop?password=hunter2"},
+        {"body": "user=me&password=hunter2"},
+        {"body": '{"q": "tea", "apiKey": "hunter2"}'},
+        {"meta": {"token": "hunter2"}},
+        {"urls": ["https://shop.example/?q=tea&api_key=hunter2"]},
+    ],
+)
+def test_secrets_are_left_out_and_required(values):
+    job = JobDefinition("submit", values.pop("urls", ["urls.txt"]), values)
+    variables = write_job_file(job, Path("shop.toml"))
+
+    assert "hunter2" not in Path("shop.toml").read_text()
+    with pytest.raises(ConfigurationError, match=r"shop.toml, line \d+: the environment variable SHOP_\w+ is not set"):
+        JobFile(Path("shop.toml")).build_job({}, dict.fromkeys(variables, ""))
+    assert "changed" in repr(vars(JobFile(Path("shop.toml")).build_job({}, dict.fromkeys(variables, "changed"))))
+
+
+def test_flags_replace_options_and_named_entries():
+    text = (
+        URLS + 'depth = 3\nexclude = "/a"\nextract = {a = "h1", b = "h2"}\nheader = {X-Key = "${KEY}", X-Id = "${ID}"}'
+    )
+    job = load(text, {"ID": "7"}, depth=0, exclude=("/b",), extract=("a=h3", "c=h4"), headers=("x-key: 1",))
+
+    assert (job["depth"], job["exclude"], job["headers"]) == (0, ("/b",), ("X-Id:7", "x-key: 1"))
+    assert list(job["extract"].items()) == [("a", "h3"), ("b", "h2"), ("c", "h4")]
+
+
+def test_paths_are_relative_to_the_file(monkeypatch, tmp_path):
+    Path("jobs").mkdir()
+    write_job_file(JobDefinition("submit", ["urls.txt"], {"output": "a.csv", "cookies": "@jar"}), Path("jobs/a.toml"))
+    monkeypatch.chdir(tmp_path.parent)
+    job = JobFile(tmp_path / "jobs" / "a.toml").build_job({}, {})
+
+    paths = [job.urls[0], job["output"], job["cookies"][0].removeprefix("@")]
+    assert [Path(path).resolve() for path in paths] == [tmp_path / name for name in ("urls.txt", "a.csv", "jar")]
+
+
+@pytest.mark.parametrize(
+    ("line", "message"),
+    [
+        ("max-page = 5", "line 2: unknown option max-page; did you mean max-pages?"),
+        ("[extarct]\na = 'h1'", "line 2: unknown option extarct; did you mean extract?"),
+        ("priority = 5", "line 2: priority applies to submit, not to crawl"),
+        ('depth = "two"', "line 2: depth must be an integer"),
+        ("depth = -1", "line 2: --depth must be at least 0"),
+        ('scope = "all"', "line 2: --scope must be one of page, prefix"),
+        ("max_pages = 1\nmax-pages = 2", "line 3: max-pages repeats max_pages"),
+        ("extract.a = 'h1['", "line 2: --extract: selector 'a'"),
+        ('command = "rm"', "line 2: command must be"),
+        ("each = .quote", "at line 2"),
+    ],
+)
+def test_errors_name_the_line(swarm, line, message):
+    Path("job.toml").write_text(URLS + line)
+    result = swarm("run", "job.toml")
+
+    assert result.code == 2
+    assert message in result.err
+
+
+def test_option_below_a_table_header_is_reported():
+    Path("job.toml").write_text(URLS + '[extract]\nname = "h2"\neach = ".item"')
+    (warning,) = JobFile(Path("job.toml")).warnings
+    assert warning.startswith("job.toml, line 4: each is an entry of [extract]")
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_files_from_windows_are_read(encoding):
+    Path("job.toml").write_bytes(codecs.encode(f'{URLS}name = "thé"\n'.replace("\n", "\r\n"), encoding))
+    assert JobFile(Path("job.toml")).values["name"] == "thé"
+
+
+@pytest.mark.parametrize("interface", ["form", "python"])
+def test_only_the_command_line_reads_files(interface):
+    Path("row.json").write_text('{"type": "object"}')
+    values = {"extract": "a=h1", "schema": "row.json"}
+
+    assert JobDefinition("crawl", (), values)["schema"] == {"type": "object"}
+    with pytest.raises(MalformedInput, match="not valid JSON"):
+        JobDefinition("crawl", (), values, interface=interface)
