@@ -146,4 +146,5 @@ async def test_command_sends_test_alert_and_reports_response(
         assert await asyncio.to_thread(run, command) == 1
         assert "not delivered: the webhook returned HTTP 429" in capsys.readouterr().err
     async with running_api(tmp_path) as api:
-        assert "--alert-webhook" in (await api.operator.post("/v1/alerts/test")).body["error"]["message"]
+        assert await asyncio.to_thread(run, ["alerts", "--test", "--url", api.url, "--key-file", key_file]) == 1
+        assert "this root has no webhook" in capsys.readouterr().err

@@ -138,7 +138,7 @@ async def alerts(server: ApiServer, call: Call) -> Page:
 async def send_test_alert(server: ApiServer, call: Call) -> WebhookTestView | Refusal:
     """Post a test alert to the webhook and report its response."""
     if server.webhook is None:
-        return Refusal(RefusalCode.BAD_REQUEST, "this root has no webhook; start it with --alert-webhook URL")
+        return Refusal(RefusalCode.WRONG_STATUS, "this root has no webhook; start it with --alert-webhook URL")
     attempt = await server.webhook.send_test(call.identity.owner)
     return WebhookTestView(is_delivered=attempt.is_delivered, message=str(attempt), status=attempt.status)
 

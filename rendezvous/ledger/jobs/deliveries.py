@@ -160,7 +160,7 @@ def redeliver(tx: Transaction, op: Redeliver) -> Refusal | None:
         return Refusal(RefusalCode.NOT_FOUND, "the schedule no longer exists")
     ((name, output, _, latest),) = schedules
     if output is None:
-        return Refusal(RefusalCode.BAD_REQUEST, f"{name} has no output; set one with: swarm schedule change {name} -o")
+        return Refusal(RefusalCode.WRONG_STATUS, f"{name} has no output; set one with: swarm schedule change {name} -o")
     runs = tx.db.rows(RUN, schedule=op.schedule, id=op.job or "", latest=0 if op.job else latest or 0)
     if not runs:
         return Refusal(RefusalCode.NOT_FOUND, f"{op.job} is not a run of {name}" if op.job else f"{name} has not run")
