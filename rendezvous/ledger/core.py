@@ -23,6 +23,7 @@ from rendezvous.ledger import accounts, admin, progress, sweep
 from rendezvous.ledger.db.writer import open_writer
 from rendezvous.ledger.jobs import crawl, deletion, deliveries, field_stats, reviews, schedules
 from rendezvous.ledger.jobs.frontier.pages import Page, prepare_pages
+from rendezvous.ledger.jobs.open_jobs import CloseJob, close_job
 from rendezvous.ledger.models import admin_ops, ops
 from rendezvous.ledger.models.ops import LedgerEvent, Op
 from rendezvous.ledger.robots import SaveRobots, save_robots
@@ -100,6 +101,7 @@ HANDLERS: Final[Mapping[type, Callable[[Transaction, Any], Any]]] = {
     ops.Rearm: lambda tx, _: sweep.rearm(tx),
     ops.Sweep: lambda tx, op: sweep.sweep(tx, reaps=op.reaps),
     ops.Submit: submit,
+    CloseJob: close_job,
     ops.ChangeRules: crawl.change_rules,
     schedules.AddSchedule: schedules.add,
     schedules.ChangeSchedule: schedules.change,

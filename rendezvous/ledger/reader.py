@@ -7,12 +7,13 @@ in the ``readers`` package; those here concern ready tasks and who may get them.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 from sqlalchemy.engine import Engine
 
 from rendezvous.ledger.db.tables import TERM
 from rendezvous.ledger.models.base import WorkerFacts, WorkerRef
+from rendezvous.ledger.readers.completions import CompletionReader
 from rendezvous.ledger.readers.deletion import DeletionReader
 from rendezvous.ledger.readers.hosts import SiteReader
 from rendezvous.ledger.readers.results import ResultReader
@@ -30,7 +31,9 @@ from swarm.model import Refusal, TaskId
 __all__ = ["KeyRow", "LedgerReader"]
 
 
-class LedgerReader(TaskReader, DeletionReader, WorkerReader, RuleReader, ResultReader, RobotsReader, SiteReader):
+class LedgerReader(
+    TaskReader, CompletionReader, DeletionReader, WorkerReader, RuleReader, ResultReader, RobotsReader, SiteReader
+):
     """All queries on a ledger.
 
     Each call borrows a pooled connection, and raises ``LedgerUnavailable`` if the database can't be read.
@@ -38,7 +41,7 @@ class LedgerReader(TaskReader, DeletionReader, WorkerReader, RuleReader, ResultR
 
     def __init__(self, engine: Engine, *, settings: LedgerSettings | None = None) -> None:
         super().__init__(engine)
-        self._settings: Final = settings or LedgerSettings()
+        self._settings = settings or LedgerSettings()
 
     if not TYPE_CHECKING:  # type-checked code should use ``MoneyReader(reader)``
 

@@ -14,6 +14,9 @@ MAX_ROBOTS_ORIGINS: Final = 256
 MAX_COOKIES: Final = 180
 #: Longer than any job. Also the lifetime of a session cookie.
 MAX_COOKIE_AGE_S: Final = 365 * 86_400
+#: The limit on a request's body, and the higher one for an exchange.
+MAX_BODY_BYTES: Final = 64 * 1024
+MAX_EXCHANGE_BODY_BYTES: Final = 1024 * 1024
 #: Any short string, because an invalid origin gets its own error instead of failing its batch.
 _Origin = Annotated[str, Meta(max_length=512)]
 #: Header characters other than the semicolon.
@@ -44,22 +47,25 @@ class CookieUpdate(Request, frozen=True):
 
 
 class RequestOptions(Request, frozen=True):
-    """The HTTP options for a job's requests.
+    """The HTTP options for the requests of a job or a task.
 
     They may contain secrets, so the root returns them only to workers, as part of a grant.
     """
 
-    method: Literal["GET", "POST"] = "GET"
+    #: Methods other than GET and POST require ``is_exchange``.
+    method: Literal["GET", "POST", "HEAD", "PUT", "PATCH", "DELETE", "OPTIONS"] = "GET"
     headers: Annotated[dict[str, Annotated[str, Meta(max_length=8_192)]], Meta(max_length=32)] = {}
     cookies: Annotated[dict[str, Annotated[str, Meta(max_length=4_096)]], Meta(max_length=32)] = {}
-    #: For POST only.
-    body: Annotated[bytes, Meta(max_length=64 * 1024)] = b""
+    #: For POST only and up to 64 KiB, unless ``is_exchange`` is set.
+    body: Annotated[bytes, Meta(max_length=MAX_EXCHANGE_BODY_BYTES)] = b""
     #: ``http://[user:password@]host:port``; all requests of the job go through it.
     proxy: Url | None = None
     #: One URL per site that may receive these options. Defaults to the site of the task's URL.
     sites: Annotated[tuple[Url, ...], Meta(max_length=100)] = ()
     #: Whether cookies that sites set are sent with the job's later requests.
     cookie_jar: bool = True
+    #: For ``exchange`` tasks only: send one request exactly as given, without a cookie jar, and follow no redirect.
+    is_exchange: bool = False
 
     def __repr__(self) -> str:
         return "RequestOptions(…)"

@@ -91,6 +91,8 @@ class JobView(Response, frozen=True):
     is_scheduled: bool = False
     #: The outages and stalled workers that may be holding up an unfinished job. Omitted from lists.
     stalls: tuple[Stall, ...] = ()
+    #: True while the job's owner may still add tasks. An open job is never ``done``.
+    is_open: bool = False
 
 
 class DeletionView(Response, frozen=True):

@@ -61,6 +61,8 @@ class NewTask(Request, frozen=True):
     not_before_s: Annotated[float, Meta(ge=0, le=2_592_000)] = 0.0
     expires_in_s: Annotated[float, Meta(gt=0, le=2_592_000)] = 604_800.0
     dedupe: Dedupe | None = None
+    #: The HTTP options for this task, in place of the submission's. Not supported in schedules and queues.
+    request: RequestOptions | None = None
 
 
 #: The value of ``CrawlRules.since`` that selects the latest complete crawl with the same start URLs.
@@ -91,6 +93,8 @@ class CrawlRules(Request, frozen=True):
 REQUEST_DIGEST_KEY: Final = "_request"
 #: A key in the ``meta`` of a recheck task: the ID of the task that already fetched the page.
 RECHECK_KEY: Final = "_again"
+#: The kind of task that sends one request and returns the response as it is.
+EXCHANGE_KIND: Final = "exchange"
 #: The label of workers that support ``RequestOptions``.
 REQUESTS_LABEL: Final = "requests"
 #: The label of workers that support ``extract_from`` and report ``nofollow`` and rewritten links.
@@ -119,6 +123,14 @@ class Submission(Request, frozen=True):
     on_drop: OnDrop | None = None
     #: How a new job's results are accepted. Workers are trusted by default. Cannot be changed later.
     acceptance: AcceptedBy | None = None
+
+
+class NewJob(Request, frozen=True):
+    """An open job. It starts without tasks, and is not done until it has been closed."""
+
+    name: NameText | None = None
+    budget_wei: WeiText | None = None
+    settle: Settle | None = None
 
 
 class SubmittedTask(Response, frozen=True):
@@ -206,6 +218,18 @@ class ResultView(Response, frozen=True):
     reason: str | None = None
     detail: str | None = None
     finished_at: float | None = None
+
+
+class Completions(Response, frozen=True):
+    """Finished tasks in the order in which they finished."""
+
+    items: tuple[ResultView, ...]
+    #: Pass this to the next request.
+    cursor: Count
+    #: True if more results can be read without waiting.
+    has_more: bool = False
+    #: True if the job is done and all its results have been listed.
+    done: bool = False
 
 
 class EventView(Response, frozen=True):

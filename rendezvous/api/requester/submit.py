@@ -40,11 +40,13 @@ from swarm.wire import (
     REQUEST_DIGEST_KEY,
     REQUESTS_LABEL,
     NewTask,
+    RequestOptions,
     Submission,
     Submitted,
     SubmittedTask,
     encode,
 )
+from swarm.wire.tasks import EXCHANGE_KIND
 
 MAX_IDEMPOTENCY_KEY: Final = 128
 IDEMPOTENCY_KEY: Final = Query(
@@ -85,7 +87,8 @@ async def submit(
         return Refusal(RefusalCode.BAD_REQUEST, "acceptance can only be set when a job is created")
     paid = server.publisher.charter.ethereum is not None
     charged = paid and call.identity.role is Role.REQUESTER
-    marked = mark_request(submission, key=call.request.headers.get("Authorization", ""))
+    api_key = call.request.headers.get("Authorization", "")
+    marked = mark_request(submission, key=api_key)
     if isinstance(marked, Refusal):
         return marked
     submission, request = marked
@@ -96,6 +99,7 @@ async def submit(
         paid=paid,
         ledger=server.ledger,
         review=server.fields.review,
+        key=api_key,
     )
     if isinstance(op, Refusal):
         return op
@@ -123,9 +127,16 @@ def idempotency_key(call: Call) -> str | Refusal | None:
 
 
 async def validate_submission(
-    submission: Submission, *, owner: str, charged: bool, paid: bool, ledger: Ledger, review: Review | None = None
+    submission: Submission,
+    *,
+    owner: str,
+    charged: bool,
+    paid: bool,
+    ledger: Ledger,
+    review: Review | None = None,
+    key: str | None = None,
 ) -> Submit | Refusal:
-    """Validate a submission and build its ledger operation, without the request options.
+    """Validate a submission and build its ledger operation, without the submission's request options.
 
     Args:
         submission: a submission returned by ``mark_request``.
@@ -134,11 +145,12 @@ async def validate_submission(
         paid: whether the swarm has an escrow contract.
         ledger: used to find the baseline of an incremental crawl.
         review: checks that the baseline was a good run.
+        key: the requester's API key, as for ``mark_request``. Without it, tasks cannot have their own request options.
     """
     job: JobId = submission.job or str(uuid7())
     prepared: list[PreparedTask] = []
     for index, task in enumerate(submission.tasks):
-        result = prepare(task, job=job)
+        result = _prepare_with_request(task, job=job, key=key)
         if isinstance(result, Refusal):
             return Refusal(result.code, f"tasks[{index}]: {result.message}", details=result.details)
         reward_error = check_reward(result, paid=paid)
@@ -182,27 +194,50 @@ def mark_request(submission: Submission, *, key: str) -> tuple[Submission, tuple
     if submission.request is None:
         return submission, None
     try:
-        check_options(submission.request)
+        stored = _encode_options(submission.request, key)
+        tasks = tuple(
+            task if task.request else _mark_task(task, submission.request, stored[0]) for task in submission.tasks
+        )
     except MalformedInput as exc:
         return Refusal(RefusalCode.BAD_REQUEST, f"request: {exc}")
-    if any(len(task.requires.labels) == MAX_REQUIRED_LABELS for task in submission.tasks):
-        limit = MAX_REQUIRED_LABELS - 1
-        return Refusal(
-            RefusalCode.BAD_REQUEST, f"request: tasks with request options can require at most {limit} labels"
-        )
-    options = encode(submission.request)
-    digest = hashlib.blake2b(options, digest_size=16, key=hashlib.sha256(key.encode()).digest()).hexdigest()
-    if not has_credentials(submission.request):
-        digest += ANONYMOUS
-    tasks = tuple(
-        msgspec.structs.replace(
-            task,
-            spec={**task.spec, REQUEST_DIGEST_KEY: digest},
-            requires=msgspec.structs.replace(task.requires, labels=(*task.requires.labels, REQUESTS_LABEL)),
-        )
-        for task in submission.tasks
+    return msgspec.structs.replace(submission, tasks=tasks, request=None), stored
+
+
+def _encode_options(options: RequestOptions, key: str) -> tuple[str, str]:
+    """Validate request options, and return their digest and their JSON."""
+    check_options(options)
+    encoded = encode(options)
+    digest = hashlib.blake2b(encoded, digest_size=16, key=hashlib.sha256(key.encode()).digest()).hexdigest()
+    return digest if has_credentials(options) else digest + ANONYMOUS, encoded.decode()
+
+
+def _mark_task(task: NewTask, options: RequestOptions, digest: str) -> NewTask:
+    """Make a task refer to stored request options, and require a worker that supports them."""
+    if len(task.requires.labels) == MAX_REQUIRED_LABELS:
+        raise MalformedInput(f"tasks with request options can require at most {MAX_REQUIRED_LABELS - 1} labels")
+    # The kind keeps these options from older workers, which cannot decode them.
+    if options.is_exchange != (task.kind == EXCHANGE_KIND):
+        raise MalformedInput(f"is_exchange must be set for {EXCHANGE_KIND} tasks, and only for them")
+    return msgspec.structs.replace(
+        task,
+        spec={**task.spec, REQUEST_DIGEST_KEY: digest},
+        requires=msgspec.structs.replace(task.requires, labels=(*task.requires.labels, REQUESTS_LABEL)),
+        request=None,
     )
-    return msgspec.structs.replace(submission, tasks=tasks, request=None), (digest, options.decode())
+
+
+def _prepare_with_request(task: NewTask, *, job: JobId, key: str | None) -> PreparedTask | Refusal:
+    """Prepare a task that may have request options of its own."""
+    if task.request is None or key is None:
+        return prepare(task, job=job)
+    if task.kind == crawl.KIND:
+        return Refusal(RefusalCode.BAD_REQUEST, "request: the options of a crawl must be set on the submission")
+    try:
+        stored = _encode_options(task.request, key)
+        prepared = prepare(_mark_task(task, task.request, stored[0]), job=job)
+    except MalformedInput as exc:
+        return Refusal(RefusalCode.BAD_REQUEST, f"request: {exc}")
+    return prepared if isinstance(prepared, Refusal) else msgspec.structs.replace(prepared, request=stored)
 
 
 def check_reward(task: PreparedTask, *, paid: bool) -> Refusal | None:
@@ -219,6 +254,8 @@ def check_reward(task: PreparedTask, *, paid: bool) -> Refusal | None:
 
 def prepare(task: NewTask, *, job: JobId) -> PreparedTask | Refusal:
     """Validate a task and convert it to the form that the ledger stores."""
+    if task.request is not None:
+        return Refusal(RefusalCode.BAD_REQUEST, "request: per-task options are only supported by POST /v1/tasks")
     size_bytes = len(encode(task))
     if size_bytes > MAX_TASK_BYTES:
         return Refusal(RefusalCode.BODY_TOO_LARGE, f"the task is {size_bytes} bytes; the limit is {MAX_TASK_BYTES}")

@@ -50,6 +50,8 @@ jobs = Table(
     Column("acceptance", String),
     #: 1 if a schedule started the job because it was due.
     Column("is_scheduled", Integer),
+    #: 1 while the job is open for more tasks (``jobs.open_jobs``).
+    Column("is_open", Integer),
     Index("jobs_of_owner", "owner", "n"),
 )
 

@@ -45,6 +45,8 @@ class PreparedTask(Value, frozen=True, kw_only=True):
     dedupe_ttl_s: float
     #: For an imported task, the digest of its key in the source ledger. Takes the place of ``dedupe_key``.
     kept_digest: str | None = None
+    #: The task's own request options, in the same form as ``Submit.request``.
+    request: tuple[str, str] | None = None
 
 
 class Submit(Operation["SubmitResult | Refusal"], frozen=True, kw_only=True):
@@ -74,6 +76,8 @@ class Submit(Operation["SubmitResult | Refusal"], frozen=True, kw_only=True):
     on_drop: str | None = None
     #: ``spot-check`` to verify some of the new job's results before accepting them.
     acceptance: str | None = None
+    #: Keep the new job open for more tasks until it is closed.
+    is_open: bool = False
     idempotency_key: str | None = None
     #: The SHA-256 of the request. Reusing an idempotency key with a different body is rejected.
     body_digest: bytes = b""

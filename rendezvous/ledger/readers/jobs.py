@@ -129,7 +129,7 @@ class JobReader(RunReader):
         crawls, warnings = self._crawls_of(counts), self._warnings_of(counts)
         # This query runs last, so that a job that was deleted in the meantime does not look empty.
         sql = """
-            SELECT n, id, owner, name, created_at, settle, acceptance, is_scheduled FROM jobs
+            SELECT n, id, owner, name, created_at, settle, acceptance, is_scheduled, is_open FROM jobs
             WHERE n IN (SELECT value FROM json_each(:jobs))
         """
         jobs = {row.n: row for row in self._database.rows(sql, jobs=job_numbers)}
@@ -140,7 +140,8 @@ class JobReader(RunReader):
                 created_at=jobs[number].created_at,
                 total=sum(tasks.values()),
                 counts=tasks,
-                done=tasks.keys() <= TERMINAL and not (number in crawls and crawls[number].looks_back),
+                done=tasks.keys() <= TERMINAL
+                and not (jobs[number].is_open or (number in crawls and crawls[number].looks_back)),
                 name=jobs[number].name,
                 settle=Settle(jobs[number].settle or Settle.TASK),
                 crawl=crawls.get(number),
@@ -148,6 +149,7 @@ class JobReader(RunReader):
                 acceptance=jobs[number].acceptance or "trust",
                 size_bytes=sizes.get(number, 0),
                 is_scheduled=bool(jobs[number].is_scheduled),
+                is_open=bool(jobs[number].is_open),
             )
             for number, tasks in counts.items()
             if number in jobs

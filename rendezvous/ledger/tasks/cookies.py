@@ -72,7 +72,7 @@ def prefetch_cookies(tx: Transaction, grants: Iterable[tuple[TaskRow, str]]) -> 
 def attach_secrets(tx: Transaction, row: TaskRow, task: TaskBody) -> TaskBody:
     """Add the job's request options and the cookies for the task's host to a granted task."""
     request = request_of(tx, row.job, task.spec)
-    if request is not None and not request.cookie_jar:
+    if request is not None and (request.is_exchange or not request.cookie_jar):
         # Older workers reject this field, and its default is not transmitted.
         return msgspec.structs.replace(task, request=msgspec.structs.replace(request, cookie_jar=True))
     cookies = _load(tx, row.job, _get_digest(task), _list_domains(_get_host(row))) if tx.counter(COOKIE_WRITES) else ()

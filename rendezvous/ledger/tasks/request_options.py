@@ -1,4 +1,4 @@
-"""Storage for a job's request options, such as headers, cookies and proxies.
+"""Storage for the request options of jobs and tasks, such as headers, cookies and proxies.
 
 The options may be secret. They are sent only in grants, never in views, events or exports, and are deleted when the job
 finishes. They are encrypted with a key that copies of the ledger do not include. A task's ``spec`` holds only their
@@ -29,16 +29,25 @@ SAVE_REQUEST: Final = Sql("""
 """)
 LOAD_REQUEST: Final = Sql("SELECT options FROM job_requests WHERE job = :job AND digest = :digest")
 #: A page's links are queued before its task completes, so a job without unfinished tasks has finished. The exception is
-#: a crawl that has yet to revisit the pages of a previous crawl.
+#: a crawl that has yet to revisit the pages of a previous crawl. An open job keeps only its cookies between
+#: submissions, because each submission brings its own options. The recursion skips from job to job in the index, since
+#: a job may have a row per task.
 DELETE_REQUESTS, _DELETE_COOKIES = (
     Sql(f"""
         DELETE FROM {table} WHERE job IN (
-            SELECT job FROM (SELECT DISTINCT job FROM {table}) AS stored WHERE NOT EXISTS (
+            WITH RECURSIVE stored(job) AS (
+                SELECT min(job) FROM {table}
+                UNION ALL SELECT (SELECT min(job) FROM {table} WHERE job > stored.job) FROM stored
+                WHERE stored.job IS NOT NULL)
+            SELECT job FROM stored WHERE NOT EXISTS (
                 SELECT 1 FROM job_counts WHERE job_counts.job = stored.job AND tasks > 0
                 AND status IN ('pending', 'waiting', 'active'))
-            AND job NOT IN (SELECT job FROM crawls WHERE asked_to IS NOT NULL))
-    """)  # noqa: S608 -- constant table names
-    for table in ("job_requests", "job_cookies")
+            AND job NOT IN (SELECT job FROM crawls WHERE asked_to IS NOT NULL) {condition})
+    """)  # noqa: S608 -- only constants are interpolated
+    for table, condition in (
+        ("job_requests", ""),
+        ("job_cookies", "AND NOT EXISTS (SELECT 1 FROM jobs WHERE n = stored.job AND is_open = 1)"),
+    )
 )
 _ANY_COOKIES: Final = Sql("SELECT 1 FROM job_cookies LIMIT 1")
 #: A counter that is 0 while no job has cookies, so that grants can skip the lookup.

@@ -32,8 +32,8 @@ __all__ = ["Job", "dedupe_digest", "holders_of", "jobs_by_id", "stored_responses
 
 JOBS: Final = Sql("SELECT n, jobs.id, owner, settle FROM json_each(:ids) AS j JOIN jobs ON jobs.id = j.value")
 INSERT_JOB: Final = Sql("""
-    INSERT INTO jobs (n, id, owner, name, created_at, settle, acceptance)
-    VALUES (:n, :id, :owner, :name, :created_at, :settle, :acceptance)
+    INSERT INTO jobs (n, id, owner, name, created_at, settle, acceptance, is_open)
+    VALUES (:n, :id, :owner, :name, :created_at, :settle, :acceptance, :is_open)
 """)
 #: The counter of jobs that use spot checks.
 SPOT_CHECKED: Final = "spot_checked"
@@ -257,7 +257,7 @@ def _resolve_jobs(
             settle = op.settle.value if op.settle is Settle.CHANNEL else None
             job = existing[op.job] = Job(tx.next("job"), op.job, op.owner, settle)
             acceptance = None if op.acceptance in (None, "trust") else op.acceptance
-            rows[INSERT_JOB].append((job.n, job.id, job.owner, op.name, tx.now, settle, acceptance))
+            rows[INSERT_JOB].append((job.n, job.id, job.owner, op.name, tx.now, settle, acceptance, int(op.is_open)))
             if acceptance is not None:
                 tx.next(SPOT_CHECKED)
             if op.crawl is not None:
@@ -334,6 +334,8 @@ def _create_tasks(tx: Transaction, new_tasks: Sequence[_NewTask], rows: _Rows) -
         tx.add(row)
         rows[INSERT_TASKS].append((*_first_columns(row), rank(task.priority, tx.now)))
         rows[INSERT_BODIES].append((row.seq, encode_body(task), item.digest, task.dedupe_ttl_s))
+        if task.request is not None:
+            rows[SAVE_REQUEST].append(build_request_row(tx, job.n, *task.request))
 
 
 def _requirements_key(tier: str, kind: str, requires: bytes, owner: str | None) -> str:

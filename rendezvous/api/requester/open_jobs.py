@@ -1,0 +1,124 @@
+"""Endpoints for requesters that add tasks to a job as its results arrive."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import hashlib
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+from uuid_utils import uuid7
+
+from rendezvous.api.http.request import Call, Posted, Query
+from rendezvous.api.requester.submit import idempotency_key
+from rendezvous.api.requester.tasks import LIMIT
+from rendezvous.api.resources import ApiServer
+from rendezvous.ledger.jobs.open_jobs import CloseJob
+from rendezvous.ledger.models.ops import Submit
+from swarm.model import TERMINAL, JobId, Refusal, RefusalCode, Settle
+from swarm.wire import MAX_INT, JobView
+from swarm.wire.tasks import Completions, NewJob
+
+if TYPE_CHECKING:
+    from rendezvous.ledger.reader import LedgerReader
+
+QUERIES: Final = (
+    Query(name="cursor", help="The `cursor` value of the previous response.", at_most=MAX_INT),
+    # Clients and reverse proxies time out after 30 s or more.
+    Query(name="wait_s", help="Seconds to wait for a result if there is none yet.", default=0, at_most=20),
+    LIMIT,
+)
+#: Scanning this many events is faster than switching to a reader thread.
+_BRIEF_EVENTS: Final = 1_000
+
+
+async def open_job(server: ApiServer, call: Posted[NewJob]) -> JobView | Refusal:
+    """Create an open job.
+
+    The job starts empty and is not done until you close or cancel it. Add tasks with `POST /v1/tasks`.
+    """
+    key, job = idempotency_key(call), call.body
+    if isinstance(key, Refusal):
+        return key
+    paid = server.publisher.charter.ethereum is not None
+    result = await server.ledger.call(
+        Submit(
+            owner=call.identity.owner,
+            job=str(uuid7()),
+            job_named=False,
+            name=job.name,
+            tasks=(),
+            budget_wei=int(job.budget_wei) if paid and job.budget_wei is not None else None,
+            settle=job.settle or Settle.TASK,
+            is_open=True,
+            idempotency_key=key,
+            body_digest=hashlib.sha256(call.raw).digest(),
+        )
+    )
+    return result if isinstance(result, Refusal) else await _find_job(server, call, result.job)
+
+
+async def close_job(server: ApiServer, call: Call) -> JobView | Refusal:
+    """Close an open job.
+
+    It is done as soon as its remaining tasks have finished. Closing a job again has no effect.
+    """
+    await server.ledger.call(CloseJob(job=call.path("id"), owner=call.identity.owner_filter))
+    return await _find_job(server, call, call.path("id"))
+
+
+async def completions(server: ApiServer, call: Call) -> Completions | Refusal:
+    """List a job's finished tasks in the order in which they finished.
+
+    With `wait_s`, the response is delayed until there is a result. A failed task appears again if it is retried.
+    """
+    with server.stream.reading(call.identity.digest) as is_admitted:
+        if not is_admitted:
+            return Refusal(RefusalCode.RATE_LIMITED, "too many requests are waiting for events", 1.0)
+        page = await _read_completions(server, call, call.queries["cursor"])
+        if isinstance(page, Refusal) or page.items or page.has_more or page.done or not call.queries["wait_s"]:
+            return page
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(call.queries["wait_s"]):
+                await _wait_for_completion(server, call.path("id"), page.cursor)
+        return await _read_completions(server, call, page.cursor)
+
+
+async def _wait_for_completion(server: ApiServer, job: JobId, cursor: int) -> None:
+    """Wait until one of a job's tasks may have finished after the cursor, without querying the ledger."""
+    while server.stream.covers(cursor) and not server.is_stopping():
+        if not (events := server.stream.after(cursor)):
+            await server.stream.more().wait()
+        elif any(event.job == job and event.event.to in TERMINAL for event in events):
+            return
+        else:
+            cursor = events[-1].id
+
+
+async def _read_completions(server: ApiServer, call: Call, cursor: int | None) -> Completions | Refusal:
+    job, owner = call.path("id"), call.identity.owner_filter
+
+    def read(reader: LedgerReader) -> Completions | Refusal:
+        view = reader.job(job, owner)  # read first, so that the last result cannot be missed
+        if view is None:
+            return _job_not_found(job)
+        newest = reader.last_event_id()
+        start = reader.first_completion_cursor(job, newest=newest) if cursor is None else cursor
+        if start is None:
+            message = f"job {job} has archived tasks, whose order is no longer known; list its results instead"
+            return Refusal(RefusalCode.WRONG_STATUS, message)
+        page = reader.completions(job, start, newest=newest, limit=call.queries["limit"])
+        return msgspec.structs.replace(page, done=view.done and not page.has_more)
+
+    is_brief = cursor is not None and server.stream.last_id - cursor < _BRIEF_EVENTS
+    return await server.ledger.read(read, brief=is_brief)
+
+
+async def _find_job(server: ApiServer, call: Call, job: JobId) -> JobView | Refusal:
+    owner = call.identity.owner_filter
+    return await server.ledger.read(lambda reader: reader.job(job, owner), brief=True) or _job_not_found(job)
+
+
+def _job_not_found(job: JobId) -> Refusal:
+    return Refusal(RefusalCode.NOT_FOUND, f"job {job[:40]} not found")

@@ -1,0 +1,54 @@
+"""A job's finished tasks in the order in which they finished.
+
+A task's last event ID gives that order, so the cursor is an event ID and no index is needed.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from rendezvous.ledger.db.reading import Reader
+from rendezvous.ledger.models.views import result_view
+from swarm.model import JobId
+from swarm.wire.tasks import Completions
+
+__all__: list[str] = []
+
+#: The number of events, of all jobs, that one query scans.
+EVENT_WINDOW: Final = 50_000
+
+
+class CompletionReader(Reader):
+    """The completion queries of the ledger reader."""
+
+    def first_completion_cursor(self, job: JobId, *, newest: int) -> int | None:
+        """Return the cursor before a job's first result, or None if some of its tasks have been archived.
+
+        Args:
+            job: the job ID.
+            newest: the ID of the last event, read before this call.
+        """
+        sql = """
+            SELECT (SELECT min(last_event + 0) FROM tasks WHERE job = n) AS first,
+                (SELECT min(seq) FROM archive WHERE job = n) AS archived
+            FROM jobs WHERE id = :job
+        """
+        row = self._database.row(sql, job=job)
+        if row is None:
+            return newest
+        return None if row.archived is not None else newest if row.first is None else min(newest, row.first - 1)
+
+    def completions(self, job: JobId, cursor: int, *, newest: int, limit: int) -> Completions:
+        """Return the tasks that finished after event ``cursor``, up to event ``newest``."""
+        # "+ 0" keeps the planner from scanning the job's tasks instead of the events.
+        sql = """
+            SELECT events.id AS event, tasks.id, status, result, tasks.reason, tasks.detail, finished_at, body
+            FROM events JOIN tasks ON tasks.seq = events.seq JOIN task_bodies ON task_bodies.seq = tasks.seq
+            WHERE events.id > :cursor AND events.id <= :through AND target IN ('completed', 'failed', 'cancelled')
+                AND tasks.last_event + 0 = events.id + 0 AND tasks.job + 0 = (SELECT n FROM jobs WHERE id = :job)
+            ORDER BY events.id LIMIT :limit
+        """
+        through = min(newest, cursor + EVENT_WINDOW)
+        rows = self._database.rows(sql, job=job, cursor=cursor, through=through, limit=limit)
+        cursor = rows[-1].event if len(rows) == limit else through
+        return Completions(items=tuple(map(result_view, rows)), cursor=cursor, has_more=cursor < newest)

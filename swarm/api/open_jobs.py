@@ -1,0 +1,165 @@
+"""The client's methods for jobs that grow as their results arrive, such as those of ``swarm runspider``."""
+
+from __future__ import annotations
+
+import functools
+import uuid
+from base64 import b64encode
+from collections.abc import Iterable, Iterator, Mapping
+from typing import TYPE_CHECKING, Any, Final
+
+import attrs
+
+from swarm.api.connection import UNSUPPORTED_STATUSES, Connection
+from swarm.api.content import ContentReader, Page
+from swarm.api.results import Result
+from swarm.errors import ApiError, MalformedInput
+from swarm.model import JobId, Settle, Status
+from swarm.wire import JobView, NewTask, ResultView, encode
+from swarm.wire.tasks import EXCHANGE_KIND, Completions, NewJob
+
+if TYPE_CHECKING:
+    from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
+
+__all__ = ["ExchangeResponse"]
+
+#: Closing a job ends ``as_completed`` within this time.
+_WAIT_S: Final = 2
+_PAGE_SIZE: Final = 500
+#: They describe the transfer, whereas a stored body is complete and decompressed.
+_TRANSFER_HEADERS: Final = frozenset({"content-encoding", "transfer-encoding"})
+
+
+@attrs.frozen(kw_only=True)
+class ExchangeResponse:
+    """The outcome of an ``exchange`` task.
+
+    Attributes:
+        result: The task's result. It has a ``reason`` if the task failed, and a ``problem`` if it cannot be read.
+        status: The HTTP status, or None if there is no response.
+        headers: The response headers in their original order, including ``Set-Cookie``.
+        body: The decompressed body.
+        took_s: The time that the worker spent on the request.
+    """
+
+    result: Result
+    status: int | None = None
+    headers: tuple[tuple[str, str], ...] = attrs.field(default=(), repr=False)
+    body: bytes = attrs.field(default=b"", repr=False)
+    took_s: float = 0.0
+
+
+class OpenJobCalls:
+    """The methods of ``Client`` for open jobs, exchanges and results in completion order."""
+
+    _connection: Connection
+    _reader: ContentReader
+    _api_key: str
+
+    def open_job(
+        self, name: str | None = None, *, budget_wei: int | None = None, settle: Settle | None = None
+    ) -> JobId:
+        """Create an empty job that is not done until ``close_job``. Add tasks with ``submit(tasks, job=job)``.
+
+        The arguments are those of ``submit``.
+        """
+        body = encode(NewJob(name=name, budget_wei=None if budget_wei is None else str(budget_wei), settle=settle))
+        headers = {"Idempotency-Key": uuid.uuid4().hex}
+        try:
+            return self._connection.call("POST", "/v1/jobs", JobView, body=body, headers=headers).id
+        except ApiError as exc:
+            if exc.status in UNSUPPORTED_STATUSES:
+                exc.hint = "this root is too old for open jobs; ask its operator to upgrade it"
+            raise
+
+    def close_job(self, job: JobId) -> JobView:
+        """Close an open job. It is done as soon as its remaining tasks have finished."""
+        return self._connection.call("POST", f"/v1/jobs/{job}/close", JobView)
+
+    def completions(self, job: JobId, cursor: int | None = None, *, wait_s: int = 0) -> Completions:
+        """List a job's finished tasks in the order in which they finished, without downloading their results.
+
+        Args:
+            job: The job ID.
+            cursor: The ``cursor`` of the previous call. By default, the list starts with the first finished task.
+            wait_s: The number of seconds to wait if there is nothing new, up to 20.
+        """
+        query = {"limit": _PAGE_SIZE, "wait_s": wait_s, "cursor": cursor}
+        params = {name: str(value) for name, value in query.items() if value is not None}
+        return self._connection.call("GET", f"/v1/jobs/{job}/completions", Completions, params=params)
+
+    def as_completed(self, job: JobId) -> Iterator[Result]:
+        """Yield each of a job's results as soon as its task finishes, until the job is done.
+
+        A failed task appears again if it is retried. Tasks may be submitted while iterating.
+        """
+        cursor = None
+        while True:
+            page = self.completions(job, cursor, wait_s=_WAIT_S)
+            yield from self._reader.read_results(page.items)
+            if page.done:
+                return
+            cursor = page.cursor
+
+    def exchange_task(
+        self,
+        url: str,
+        *,
+        method: str = "GET",
+        headers: Mapping[str, str] | None = None,
+        body: bytes = b"",
+        proxy: str | None = None,
+        **task_fields: Any,
+    ) -> NewTask:
+        """Build a task that sends one request, follows no redirect and keeps no cookies.
+
+        Read its response with ``responses_of``, using the same API key.
+
+        Args:
+            url: The URL.
+            method: GET, HEAD, POST, PUT, PATCH, DELETE or OPTIONS.
+            headers: The request headers, which may include ``Cookie``, ``Range`` and ``If-*``.
+            body: The request body, up to 1 MiB.
+            proxy: The URL of an HTTP or SOCKS5 proxy.
+            task_fields: Other fields of ``NewTask``, such as ``meta`` or ``max_attempts``.
+
+        Raises:
+            MalformedInput: The request is invalid, or has a header that requesters may not set.
+        """
+        from swarm.web.own_request import read_options
+
+        options = {"method": method, "headers": headers or {}, "body": body, "proxy": proxy, "is_exchange": True}
+        spec = {"public_key": b64encode(self._private_key.public_key().public_bytes_raw()).decode()}
+        return NewTask(kind=EXCHANGE_KIND, urls=(url,), spec=spec, request=read_options(options), **task_fields)
+
+    def responses_of(self, finished: Iterable[Result | ResultView]) -> list[ExchangeResponse]:
+        """Download the responses of finished ``exchange`` tasks as one batch, and return them in the same order."""
+        items = list(finished)
+        loaded = iter(self._reader.read_results([item for item in items if isinstance(item, ResultView)]))
+        results = [item if isinstance(item, Result) else next(loaded) for item in items]
+        pages = {page.result.task: page for page in self._reader.read_pages(results)}
+        return [self._build_response(result, pages.get(result.task)) for result in results]
+
+    def _build_response(self, result: Result, page: Page | None) -> ExchangeResponse:
+        from swarm.content.sealing import unseal
+
+        if result.status is not Status.COMPLETED or result.problem:
+            return ExchangeResponse(result=result)
+        try:
+            if page is None or page.problem or not page.outcome.answers or page.outcome.status is None:
+                raise MalformedInput((page and page.problem) or "the result contains no response")
+            sealed = page.outcome.sealed_head
+            head = unseal(sealed, self._private_key).decode("latin-1") if sealed else page.outcome.answers[-1].head
+        except MalformedInput as exc:
+            return ExchangeResponse(result=attrs.evolve(result, problem=str(exc)))
+        fields = (line.partition(": ") for line in head.split("\r\n")[1:])
+        headers = tuple((name, value) for name, _, value in fields if name.lower() not in _TRANSFER_HEADERS)
+        return ExchangeResponse(
+            result=result, status=page.outcome.status, headers=headers, body=page.body, took_s=page.outcome.took_s
+        )
+
+    @functools.cached_property
+    def _private_key(self) -> X25519PrivateKey:
+        from swarm.content.sealing import derive_private_key
+
+        return derive_private_key(self._api_key)
