@@ -22,7 +22,7 @@ LAST_START_FILE: Final = "last-start.txt"
 
 def save_options(data: Path, given: Mapping[str, Any], environment: Mapping[str, str]) -> None:
     """Save the unparsed options, by field name, and those from the environment. Secrets become placeholders."""
-    options = []
+    options = ["--share"] if given.get("share") else []
     for setting in declared(RootSettings, prefix=ENV_PREFIX):
         values = given.get(setting.field) or environment.get(setting.variable) or ()
         if isinstance(values, str):

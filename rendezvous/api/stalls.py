@@ -25,7 +25,7 @@ _LASTING_REFUSALS: Final = frozenset({RefusalCode.DECLINED, RefusalCode.KIND_UNS
 def find_outages(server: ApiServer) -> tuple[Stall, ...]:
     """Return the root's own outages, which stall every job."""
     return tuple(
-        Stall(code=alert.code, message=to_line(alert.message), hint=alert.hint)
+        Stall(code=alert.code, message=to_line(f"the root is stalled: {alert.message}"), hint=alert.hint)
         for alert in server.alerts.active
         if alert.code in _OUTAGES
     )

@@ -49,7 +49,8 @@ async def test_outage_of_the_root_reaches_the_job_and_why(tmp_path: Path) -> Non
         api.server.alerts.begin("store_full", "the store is full", hint="add space")
 
         assert (await api.operator.get(f"/v1/jobs/{job}")).data["stalls"][0]["hint"] == "add space"
-        assert (await api.operator.get(f"/v1/tasks/{task}/why")).data["message"] == "the store is full; add space"
+        why = (await api.operator.get(f"/v1/tasks/{task}/why")).data
+        assert why["message"] == "the root is stalled: the store is full; add space"
 
 
 async def test_why_says_that_every_worker_declines_a_task(tmp_path: Path) -> None:
