@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import shlex
 from collections.abc import Mapping
 from functools import partial
 from typing import Any, Final
+
+import msgspec
 
 from rendezvous.api.requester.tasks import WhyView, explain_task
 from rendezvous.api.resources import ApiServer
@@ -14,13 +15,15 @@ from rendezvous.api.stalls import find_stalls
 from rendezvous.dashboard.failures import EXPLANATIONS
 from rendezvous.dashboard.page import Page, PageRequest
 from rendezvous.dashboard.progress import chart_of, forecasts
+from rendezvous.dashboard.submissions import read_submission
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.ledger.readers.jobs import slowest_s
 from rendezvous.policy.pauses import Scope
 from swarm.forecast import Forecast
+from swarm.jobs.crawls import format_command, submission_of
 from swarm.model import Refusal, RefusalCode
 from swarm.urls.skips import explain
-from swarm.wire import REQUEST_DIGEST_KEY, AcceptedBy, CrawlRules, JobView, OnDrop
+from swarm.wire import AcceptedBy, CrawlRules, JobView, OnDrop
 
 PAGE_SIZE: Final = 25
 #: Maximum number of jobs scanned to fill one page of a filtered list.
@@ -67,7 +70,9 @@ async def job(server: ApiServer, request: PageRequest) -> Page | Refusal:
         samples = reader.samples(view, now=now)
         sites = [] if view.done else reader.sites_of(job_id)
         first = reader.tasks(None, job_id, limit=1).items
+        submission = read_submission(reader, job_id)
         return {
+            "command": submission and format_command(submission),
             "job": view,
             "forecast": Forecast(samples, slowest_s=slowest_s(sites)),
             "chart": chart_of(samples),
@@ -94,9 +99,6 @@ async def job(server: ApiServer, request: PageRequest) -> Page | Refusal:
             "stalls": () if view.done else find_stalls(server),
             "explanations": EXPLANATIONS,
             "explain_skip": explain,
-            "command": None
-            if view.crawl is None
-            else crawl_command(view.crawl.rules, context["spec"], acceptance=view.acceptance),
         },
     )
 
@@ -113,24 +115,4 @@ def crawl_command(
     rules: CrawlRules, spec: Mapping[str, Any], *, acceptance: AcceptedBy | None, on_drop: OnDrop | None = None
 ) -> str:
     """Return the equivalent ``swarm crawl`` command. Request options are omitted because they may contain secrets."""
-    options = [
-        *(("-e", f"{name}={selector}") for name, selector in spec.get("extract", {}).items()),
-        *((("--each", spec["each"]),) if spec.get("each") else ()),
-        *(("--require", name) for name in spec.get("require", ())),
-        *((("--scope", rules.scope),) if rules.scope != "host" else ()),
-        *(("--include", glob) for glob in rules.include),
-        *(("--exclude", glob) for glob in rules.exclude),
-        *(("--extract-from", glob) for glob in spec.get("extract_from", ())),
-        *((("--follow-nofollow",),) if rules.follow_nofollow else ()),
-        *(("--disable-guard", guard) for guard in rules.disabled_guards),
-        *((("--depth", str(rules.depth)),) if rules.depth is not None else ()),
-        *(
-            (("--max-pages", str(rules.max_pages)),)
-            if rules.max_pages != CrawlRules(start=rules.start).max_pages
-            else ()
-        ),
-        *((("--on-drop", on_drop),) if on_drop == "pause" else ()),
-        *((("--acceptance", acceptance),) if acceptance == "spot-check" else ()),
-        *((("--header", "@FILE"),) if REQUEST_DIGEST_KEY in spec else ()),
-    ]
-    return shlex.join(["swarm", "crawl", *rules.start, *(part for option in options for part in option)])
+    return format_command(msgspec.structs.replace(submission_of(rules, spec), acceptance=acceptance, on_drop=on_drop))

@@ -6,13 +6,14 @@ import functools
 import os
 import shlex
 from collections.abc import Callable, Mapping
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
 from swarm.cli.base import connect, is_logged_in
+from swarm.cli.flags import add_flags
 from swarm.errors import ConfigurationError
+from swarm.jobs.options import OPTIONS, Part, options_of
 
 if TYPE_CHECKING:
     from swarm.client import Client
@@ -24,58 +25,19 @@ Decorated = TypeVar("Decorated", bound=Callable[..., Any])
 #: The settings without which another machine would treat the site differently.
 _WORKER_SETTINGS: Final = ("allow_private", "contact", "site_ca_file")
 
-site_ca_option: Final = click.option(
-    "--site-ca-file",
-    type=click.Path(path_type=Path),
-    metavar="FILE",
-    help="Also trust the CAs in this PEM file for sites.",
-)
-OPTIONS: Final = (
-    click.option(
-        "--rate",
-        "rate_per_s",
-        type=click.FloatRange(0),
-        metavar="N",
-        help="Maximum requests per second per site, or 0 for no limit.  [default: 1]",
-    ),
-    click.option(
-        "--allow-private", type=click.BOOL, metavar="on|off", help="Allow requests to localhost and private networks."
-    ),
-    click.option(
-        "--contact", metavar="URL|MAIL", help="Contact details for site owners, sent in the User-Agent header."
-    ),
-    click.option(
-        "--share", is_flag=True, default=None, help="Let other machines join as workers, and print the command to run."
-    ),
-    site_ca_option,
-    click.option(
-        "--concurrency",
-        type=click.IntRange(1, 256),
-        metavar="N",
-        help="Maximum requests in flight across all sites.  [default: 256]",
-    ),
-    click.option(
-        "--host-concurrency",
-        type=click.IntRange(1, 256),
-        metavar="N",
-        help="Maximum requests in flight per site, lowered while the site slows down.  [default: 16]",
-    ),
-)
-
 
 def local_options(command: Decorated) -> Callable[..., Any]:
     """Add the local crawl options, and pass those that were set to the command as ``local_settings``."""
+    declared = options_of("crawl", Part.LOCAL)
 
     @functools.wraps(command)
     def wrapper(**options: Any) -> Any:
-        names = ("rate_per_s", "allow_private", "contact", "share", "site_ca_file", "concurrency", "host_concurrency")
-        settings = {name: value for name in names if (value := options.pop(name)) is not None}
-        return command(local_settings=settings, **options)
+        from swarm.jobs.definition import JobDefinition
 
-    decorated: Callable[..., Any] = wrapper
-    for option in reversed(OPTIONS):
-        decorated = option(decorated)
-    return decorated
+        job = JobDefinition("crawl", (), {option.name: options.pop(option.name) for option in declared})
+        return command(local_settings=job.select(Part.LOCAL), **options)
+
+    return add_flags(declared, has_defaults=False)(wrapper)
 
 
 def open_swarm(local_settings: Mapping[str, Any]) -> Client:
@@ -117,4 +79,4 @@ def format_options(local_settings: Mapping[str, Any]) -> str:
 
 
 def _flag(setting: str) -> str:
-    return f"--{setting.removesuffix('_per_s').replace('_', '-')}"
+    return OPTIONS[setting].flag

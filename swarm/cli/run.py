@@ -3,16 +3,21 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Collection, Sequence
+from collections.abc import Iterable, Sequence
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 
 from swarm.cli.base import Command, is_logged_in
-from swarm.cli.options.job import JOB_FILE_SUFFIX, given_values, open_job_file
+from swarm.cli.options.job import given_values, is_job_file, open_job_file
+from swarm.cli.submission_recorder import NO_OUTPUT, SubmissionRecorder
 from swarm.errors import ConfigurationError
 from swarm.jobs.definition import format_arguments
-from swarm.jobs.options import OPTIONS, Part
+from swarm.jobs.options import OPTIONS, Part, options_of
+
+if TYPE_CHECKING:
+    from swarm.jobs.files import JobFile
 
 
 @click.command(
@@ -44,20 +49,22 @@ def run(context: click.Context, arguments: tuple[str, ...]) -> int:
     return code
 
 
-def expand_job_file(arguments: Sequence[str], *, ignore: Collection[str] = ()) -> tuple[click.Command, list[str]]:
+def expand_job_file(
+    arguments: Sequence[str], *, schedule: SubmissionRecorder | None = None
+) -> tuple[click.Command, list[str]]:
     """Translate a job file's name and overriding flags to the job's command and its arguments.
 
     Args:
         arguments: The arguments of ``swarm run``.
-        ignore: The names of options to ignore in the file.
+        schedule: The recorder, if the job is being scheduled.
     """
     from swarm.cli.crawl import crawl
     from swarm.cli.submit import submit
 
-    name = next((word for word in arguments if word.endswith(JOB_FILE_SUFFIX)), None)
+    name = next((word for word in arguments if is_job_file(word)), None)
     if name is None:
         raise ConfigurationError(
-            f"expected a job file, whose name ends in {JOB_FILE_SUFFIX}",
+            "expected a job file, whose name ends in .toml",
             hint="create one by adding --save job.toml to a crawl or submit command",
         )
     file, flags = open_job_file(Path(name)), list(arguments)
@@ -68,10 +75,25 @@ def expand_job_file(arguments: Sequence[str], *, ignore: Collection[str] = ()) -
         overrides, parameters = given_values(context), context.params
     if parameters["save"]:
         raise ConfigurationError("--save cannot be used with a job file", hint=f"copy and edit {name} instead")
-    local = [option for option in OPTIONS.values() if option.part is Part.LOCAL and option.name in file.values]
-    if local and is_logged_in():
-        keys = ", ".join(option.key for option in local)
-        click.echo(f"warning: {name}: ignoring {keys}: the operator of your swarm controls these settings", err=True)
-        ignore = [*ignore, *(option.name for option in local)]
+    ignore = []
+    if is_logged_in():
+        local = (option.name for option in options_of(file.command, Part.LOCAL))
+        ignore += _ignore(file, local, "the operator of your swarm controls the settings for local crawls")
+    if schedule is not None:
+        ignore += _ignore(file, ("strict", "wait", "detach"), "scheduled jobs run on the root")
+        output = file.values.get("output", "")
+        if schedule.output_options["output"] is not None:
+            ignore += NO_OUTPUT
+        elif "output" not in overrides and not (output.startswith(("/", "$")) or "://" in output):
+            ignore += _ignore(file, NO_OUTPUT, "the root writes only to an absolute path or a URL")
     job = file.build_job(overrides, os.environ, ignore=ignore)
     return command, [*job.urls, *format_arguments(job.values), *["--json"] * parameters.get("as_json", False)]
+
+
+def _ignore(file: JobFile, names: Iterable[str], reason: str) -> list[str]:
+    """Return the names that the file sets, after warning that they have no effect."""
+    ignored = [name for name in names if name in file.values]
+    if ignored:
+        keys = ", ".join(OPTIONS[name].key for name in ignored)
+        click.echo(f"warning: {file.path}: ignoring {keys}, because {reason}", err=True)
+    return ignored

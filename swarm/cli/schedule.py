@@ -13,7 +13,8 @@ from zoneinfo import ZoneInfo
 import click
 
 from swarm.cli.base import Command, LazyGroup, as_json, connect, is_logged_in
-from swarm.cli.options.output import OPTIONS as COMMON_OUTPUT_OPTIONS
+from swarm.cli.flags import add_flags
+from swarm.cli.options.job import is_job_file
 from swarm.cli.submission_recorder import NO_OUTPUT, SubmissionRecorder, run_recorded
 from swarm.errors import ConfigurationError
 from swarm.outputs.target import DATABASES
@@ -27,7 +28,7 @@ if TYPE_CHECKING:
 Decorated = TypeVar("Decorated", bound=Callable[..., Any])
 
 #: The commands that can be scheduled.
-JOB_COMMANDS: Final = ("crawl", "submit")
+JOB_COMMANDS: Final = ("crawl", "submit", "run")
 MAX_SHOWN_RUNS: Final = 20
 
 OPTIONS: Final = (
@@ -52,20 +53,25 @@ OUTPUT_OPTIONS: Final = (
         help="Make the root write each run to a file on its machine, s3://BUCKET/KEY or postgresql://HOST/DATABASE. "
         "The operator must allow the location. Put {date} or {time} in a file name to keep every run.",
     ),
-    *COMMON_OUTPUT_OPTIONS[1:],  # all but --output
+    add_flags(("output_format", "table", "no_ids")),
 )
 
 
 class JobCommand(Command):
-    """A command whose arguments end with a complete ``crawl`` or ``submit`` command line."""
+    """A command whose arguments end with a complete ``crawl``, ``submit`` or ``run`` command line."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Leave everything from the nested command's name onwards unparsed."""
         words = enumerate(itertools.pairwise(args), 1)
-        index = next((index for index, (last, word) in words if word in JOB_COMMANDS and last != "--table"), len(args))
+        starts = (index for index, (last, word) in words if last != "--table" and _starts_job(word))
+        index = next(starts, len(args))
         if "--" not in args[:index]:
             args = [*args[:index], "--", *args[index:]]
         return super().parse_args(ctx, args)
+
+
+def _starts_job(word: str) -> bool:
+    return word in JOB_COMMANDS or is_job_file(word)
 
 
 def timing_options(command: Decorated) -> Callable[..., Any]:
@@ -128,6 +134,7 @@ schedule = Schedules(
             "swarm schedule add shop '0 6 * * 1' crawl https://shop.example/ -e price=.price::text --since last",
         ),
         ("fetch a URL list every midnight", "swarm schedule add prices @daily submit urls.txt -e price=.price::text"),
+        ("schedule a job file", "swarm schedule add shop @daily run shop.toml"),
         ("use another time zone", "swarm schedule add news '30 8 * * *' --timezone America/New_York submit feeds.txt"),
         ("write a file for each run", "swarm schedule add shop @daily submit urls.txt -o '/srv/exports/{date}.csv'"),
         ("keep a table up to date", "swarm schedule add shop @daily submit urls.txt -o postgresql://db.example/shop"),
@@ -135,15 +142,15 @@ schedule = Schedules(
 )
 @click.argument("name")
 @click.argument("cron", metavar="CRON")
-@click.argument("job", nargs=-1, type=click.UNPROCESSED, metavar="crawl|submit ...")
+@click.argument("job", nargs=-1, type=click.UNPROCESSED, metavar="crawl|submit|run ...")
 @output_options
 @timing_options
 def add_(name: str, cron: str, job: tuple[str, ...], timing: dict[str, Any], **output: Any) -> None:
     """Create a schedule that runs a job periodically.
 
     CRON is a quoted cron expression (minute, hour, day of month, month, day of week), or one of @hourly, @daily,
-    @weekly, @monthly and @yearly. Follow it with a `crawl` or `submit` command and its options. A URL list is read
-    once, when the schedule is created.
+    @weekly, @monthly and @yearly. Follow it with a `crawl`, `submit` or `run` command and its options. A URL list or
+    job file is read once, when the schedule is created.
     """
     if not job:
         raise ConfigurationError("no job specified", hint="end the command with: crawl URL …, or submit FILE …")
@@ -275,7 +282,7 @@ def resume_(name: str) -> None:
     ],
 )
 @click.argument("name")
-@click.argument("job", nargs=-1, type=click.UNPROCESSED, metavar="[crawl|submit ...]")
+@click.argument("job", nargs=-1, type=click.UNPROCESSED, metavar="[crawl|submit|run ...]")
 @click.option("--cron", metavar="CRON", help="Cron expression: minute, hour, day of month, month, day of week.")
 @output_options
 @click.option("--no-output", is_flag=True, help="Stop writing runs to an output.")
@@ -334,10 +341,13 @@ def _warn_of_abandoned_runs(count: int) -> None:
 
 
 def _record_job(job: tuple[str, ...], recorder: SubmissionRecorder) -> None:
+    from swarm.cli.run import expand_job_file
     from swarm.cli.swarm import cli
 
     word, *arguments = job
     command = cli.get_command(click.get_current_context(), word) if word in JOB_COMMANDS else None
+    if word == "run" or is_job_file(word):
+        command, arguments = expand_job_file(arguments if word == "run" else job, schedule=recorder)
     if command is None:
         raise ConfigurationError(
             f"{word} cannot be scheduled",

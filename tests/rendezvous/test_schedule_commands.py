@@ -127,3 +127,16 @@ async def test_schedule_requires_login(swarm: Commands, monkeypatch: pytest.Monk
     assert result.code == 2
     assert "schedules require a running root" in result.err
     assert "start one with 'swarm-root run'" in result.err
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("words", [("run", "shop.toml"), ("shop.toml",)])
+async def test_job_file_can_be_scheduled(swarm: Commands, words: tuple[str, ...], tmp_path: Path) -> None:
+    text = 'urls = "https://a.example/"\nrate = 5\noutput = "a.csv"\nextract.title = "h1"'
+    (tmp_path / "shop.toml").write_text(text)
+    added = await swarm("schedule", "add", "shop", "@daily", *words, "-e", "price=.price")
+
+    assert added.code == 0
+    assert "ignoring rate" in added.err
+    assert "ignoring output" in added.err
+    assert '{"title":"h1","price":".price"}' in (await swarm("schedule", "show", "shop")).out

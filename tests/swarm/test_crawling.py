@@ -62,3 +62,20 @@ def test_unreadable_result_raises_after_rows() -> None:
 def test_unknown_package_attribute_raises() -> None:
     with pytest.raises(AttributeError, match="no_such"):
         _ = swarm.no_such
+
+
+def test_options_are_those_of_the_command_line() -> None:
+    api = FakeApi()
+    api.on_job_request = lambda job: api.finish(next(iter(api.tasks)), {"name": "Tea"})
+    with api.served() as url, Client(url, KEY) as client:
+        options = {"label": "trusted", "extract-from": ["/p/*"]}
+        assert [row["name"] for row in swarm.crawl("http://site/", name="h1", client=client, options=options)] == [
+            "Tea"
+        ]
+
+    (task,) = api.tasks.values()
+    assert task["spec"]["extract_from"] == ["/p/*"]
+    with pytest.raises(MalformedInput, match="did you mean max-pages"):
+        swarm.crawl("http://site/", options={"maxpages": 1})
+    with pytest.raises(MalformedInput, match="request="):
+        swarm.crawl("http://site/", options={"header": "A: 1"})

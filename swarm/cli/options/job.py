@@ -22,8 +22,6 @@ if TYPE_CHECKING:
     from swarm.jobs.definition import JobDefinition
     from swarm.jobs.files import JobFile
 
-JOB_FILE_SUFFIX: Final = ".toml"
-
 settle_option: Final = add_flags(["settle"])
 _save_option: Final = click.option(
     "--save",
@@ -49,6 +47,11 @@ def job_options(name: str) -> Callable[[Callable[..., Any]], Callable[..., Any]]
         return add_flags(options)(with_job if name == "try" else _save_option(with_job))
 
     return decorate
+
+
+def is_job_file(name: str) -> bool:
+    """Return whether an argument is the name of a job file."""
+    return name.lower().endswith(".toml") and "://" not in name
 
 
 def given_values(context: click.Context) -> dict[str, Any]:
@@ -82,7 +85,7 @@ def _define_job(command: str, values: dict[str, Any]) -> JobDefinition:
     from swarm.jobs.definition import JobDefinition
 
     first, *others = urls = values.pop("urls")
-    if not (first.endswith(JOB_FILE_SUFFIX) and os.path.isfile(first)):
+    if not (is_job_file(first) and os.path.isfile(first)):
         job = JobDefinition(command, urls, values)
     elif command == "try":
         overrides = values | ({"urls": others} if others else {})
@@ -101,9 +104,9 @@ def _save_job(job: JobDefinition, path: Path) -> None:
 
     if (recorder := active_recorder()) is not None:
         recorder.refuse(save=path)
-    if path.suffix != JOB_FILE_SUFFIX:
+    if not is_job_file(path.name):
         raise ConfigurationError(
-            f"--save {path}: the name of a job file must end in {JOB_FILE_SUFFIX}", hint="to save the rows, use -o"
+            f"--save {path}: the name of a job file must end in .toml", hint="to save the rows, use -o"
         )
     variables = write_job_file(job, path)
     click.echo(f"saved the job; to repeat it, run: swarm run {shlex.quote(str(path))}", err=True)

@@ -18,8 +18,6 @@ Decorated = TypeVar("Decorated", bound=Callable[..., Any])
 #: The columns that link a row to its task and result.
 ID_COLUMNS: Final = frozenset({"_task", "_cid"})
 
-OPTIONS: Final = [add_flags([name]) for name in ("output", "output_format", "table", "no_ids")]
-
 
 def output_options(command: Decorated) -> Decorated:
     """Add ``--output``, ``--format``, ``--table`` and ``--no-ids`` to a command."""

@@ -257,3 +257,18 @@ def test_a_markdown_response_is_returned_unchanged(site: Site, capsys: pytest.Ca
     _, [row], _ = run_try(capsys, f"{site.url}/notes", "--markdown")
 
     assert row["markdown"] == "# Tea\n\nList<T>"
+
+
+def test_further_matches_are_reported(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
+    fields = ("-e", "size=.size::text", "-e", "sizes=.size number: all:", "-e", "price=.product-price::text")
+    _, (row,), messages = run_try(capsys, f"{site.url}/tea", *fields)
+
+    assert (row["size"], row["sizes"]) == ("50 g", [50, 100])
+    assert messages == (
+        f"{site.url}/tea: size has 2 matches, showing the first; for a list: -e 'size=.size::text all:'\n"
+    )
+
+
+def test_job_file_is_tried_without_its_other_options(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
+    Path("a.toml").write_text('urls = "https://a.example/"\ndepth = 2\noutput = "${UNSET}"\nextract.t = "a::text"')
+    assert run_try(capsys, "a.toml", f"{site.url}/tea")[:2] == (0, [{"_url": f"{site.url}/tea", "t": "Green tea"}])
