@@ -62,12 +62,13 @@ class RequestArguments(NamedTuple):
     def _build(self, url: str) -> RequestOptions:
         from swarm.web.own_request import read_options
         from swarm.wire import RequestOptions
+        from swarm.wire.fetching import MAX_BODY_BYTES
 
         lines = (line for text in self.headers for line in _read_lines("--header", text) if line.strip())
         headers = dict(_split_pairs("--header", lines, ":", "'Accept-Language: de'"))
         cookie_headers = [headers.pop(name) for name in [*headers] if name.lower() == "cookie"]
         cookies = _split_cookies([*_read_cookie_files(self.cookies, url), *cookie_headers])
-        values = {
+        values: dict[str, Any] = {
             "method": self.method or ("GET" if self.body is None else "POST"),
             "headers": headers,
             "cookies": dict(_split_pairs("--cookie", cookies, "=", "session=4f2a")),
@@ -75,7 +76,9 @@ class RequestArguments(NamedTuple):
             "proxy": _read_value("--proxy", self.proxy).decode().strip() if self.proxy else None,
             "cookie_jar": not self.no_cookie_jar,
         }
-        for field in ("headers", "cookies", "body", "proxy"):
+        if len(values["body"]) > MAX_BODY_BYTES:
+            raise ConfigurationError(f"--body can be at most {MAX_BODY_BYTES} bytes long", hint="nothing was sent")
+        for field in ("headers", "cookies", "proxy"):
             check_limit(f"--{field.removesuffix('s')}", values[field], RequestOptions, field, hint="nothing was sent")
         try:
             return read_options(values)
