@@ -21,6 +21,7 @@ from swarm.api.connection import UNSUPPORTED_STATUSES, Connection
 from swarm.api.content import ContentReader, Page, prefetch
 from swarm.api.http import ApiHttp
 from swarm.api.job_polling import poll_finished_tasks, poll_job
+from swarm.api.open_jobs import OpenJobCalls
 from swarm.api.results import MAX_CONTENT_BYTES, Result
 from swarm.api.schedules import ScheduleCalls
 from swarm.api.submissions import chunks, new_job_fields
@@ -76,7 +77,7 @@ class Receipt:
     tasks: tuple[TaskId, ...] = ()
 
 
-class Client(ScheduleCalls):
+class Client(ScheduleCalls, OpenJobCalls):
     """A client for submitting jobs to a swarm and reading their results.
 
     Requests are retried without creating duplicate tasks, and all content is verified against its CID. The client is
@@ -127,6 +128,7 @@ class Client(ScheduleCalls):
         self._connection = Connection(http, patience_s=patience_s, sleep=sleep, clock=clock, rng=rng)
         self._reader = ContentReader(self._connection)
         self._sleep = sleep
+        self._api_key = key
 
     def __enter__(self) -> Self:
         return self
