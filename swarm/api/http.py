@@ -65,7 +65,7 @@ def parse_error_response(status: int, body: bytes | None) -> ApiError | None:
 def parse_proxy_error(url: str, status: int) -> RejectedByProxy | ApiUnreachable | None:
     """Interpret an error status that did not come from a root. Return None unless it is typical of a reverse proxy."""
     if status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE:
-        return RejectedByProxy(f"a proxy in front of the root rejected a request to {url} as too large (HTTP 413)")
+        return RejectedByProxy("a proxy in front of the root rejected the request as too large (HTTP 413)")
     if status in {HTTPStatus.BAD_GATEWAY, HTTPStatus.GATEWAY_TIMEOUT}:
         return ApiUnreachable(url, f"a proxy cannot reach the root (HTTP {status})")
     return None

@@ -275,6 +275,16 @@ def test_a_root_behind_a_local_reverse_proxy_requires_an_invite_by_default() -> 
     assert RootSettings(public_url="http://root.test:8080", admission="open").effective_admission == "open"
 
 
+def test_a_root_behind_a_reverse_proxy_does_not_advertise_its_loopback_node() -> None:
+    assert RootSettings(rpc="http://127.0.0.1:8545", public_url="https://root.example").advertised_rpc is None
+
+
+def test_sharing_listens_on_all_interfaces_and_keeps_an_explicit_url() -> None:
+    shared = RootSettings(bind=Bind(host="127.0.0.1", port=9000), public_url="http://root.test:9000").with_sharing()
+    assert (str(shared.bind), shared.url) == ("0.0.0.0:9000", "http://root.test:9000")
+    assert shared.effective_admission == "invite"
+
+
 @pytest.mark.parametrize(
     ("host", "public_url", "is_missing"),
     [

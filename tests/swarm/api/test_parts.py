@@ -7,7 +7,10 @@ import pytest
 
 from swarm.api.http import ApiHttp
 from swarm.api.parts import UPLOAD_LOST
-from swarm.errors import ApiError, ApiUnreachable
+from swarm.content.cid import raw_cid
+from swarm.errors import ApiError, ApiUnreachable, IpfsUnreachable
+from swarm.storage.ipfs import IpfsUploader
+from tests.sites import open_site, reply
 
 BODY = bytes(range(256)) * 4_000
 
@@ -46,3 +49,13 @@ def test_error_names_the_proxy_setting_if_parts_cannot_help(limit_bytes: int, er
 def test_lost_upload_can_be_retried() -> None:
     with pytest.raises(ApiUnreachable):
         post(limit_bytes=100_000, error={"code": "bad_request", "message": "", "details": {UPLOAD_LOST: True}})
+
+
+def test_upload_to_an_older_root_keeps_the_sub_path_and_names_the_proxy_setting() -> None:
+    path = "/swarm/api/v0/dag/import?stream-channels=true&pin-roots=false&stats=true"
+    with (
+        open_site({path: reply(status=413)}) as proxy,
+        IpfsUploader(f"/ip4/127.0.0.1/tcp/{proxy.port}", api_key="key", is_root=True, path="/swarm") as uploader,
+        pytest.raises(IpfsUnreachable, match="client_max_body_size"),
+    ):
+        uploader.put_blocks([(raw_cid(b"tea"), b"tea")])
