@@ -171,6 +171,7 @@ def _uvloop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
 async def _run(settings: RootSettings) -> None:
     import msgspec
 
+    from rendezvous.last_start import save_options
     from rendezvous.root import Ready, serve
     from swarm.process.sd_notify import notify_ready
     from swarm.protocol.identity import write_private
@@ -189,6 +190,7 @@ async def _run(settings: RootSettings) -> None:
         loop.add_signal_handler(number, request_stop)
 
     def ready(info: Ready) -> None:
+        save_options(settings.data, click.get_current_context().params, os.environ)
         login = _create_profile(info, os.environ)
         click.echo(f"the root is running at {info.door}; the operator key is in {info.operator_key_file}")
         click.echo("open that URL in a browser for the dashboard; swarm-root dashboard prints a login link")
