@@ -21,6 +21,7 @@ from swarm.web.capture import TaskFailed
 from swarm.web.cookies import Cookies
 from swarm.web.transfer import Hop, RequestParts
 from swarm.wire import RequestOptions
+from swarm.wire.fetching import MAX_BODY_BYTES
 
 __all__ = ["MAX_SOCKS_LOGIN_BYTES", "PLAIN", "RequestBuilder", "check_options", "proxy_of", "read_options"]
 
@@ -39,6 +40,8 @@ _RESERVED_HEADER: Final = re.compile(
 )
 #: Headers that would impersonate a browser or a proxy's client.
 _IMPERSONATING_HEADER: Final = re.compile("sec-.*|x-forwarded-.*|x-real-ip")
+#: Headers that only an exchange may set, because its requester handles cookies, caching and partial responses.
+_EXCHANGE_HEADER: Final = re.compile("cookie|if-.*|range")
 #: Redirects that browsers follow with GET.
 _SEE_OTHER: Final = frozenset({301, 302, 303})
 _FORM: Final = "application/x-www-form-urlencoded"
@@ -55,23 +58,38 @@ def check_options(options: RequestOptions) -> None:
             raise MalformedInput("a header name contains invalid characters")
         if name.lower() == "user-agent":
             raise MalformedInput("the User-Agent header cannot be changed; identify yourself with the contact setting")
-        if name.lower() == "cookie":
+        if name.lower() == "cookie" and not options.is_exchange:
             raise MalformedInput("the Cookie header cannot be set; use the cookie option instead")
-        if _RESERVED_HEADER.fullmatch(name.lower()) or _IMPERSONATING_HEADER.fullmatch(name.lower()):
+        if is_reserved_header(name, is_exchange=options.is_exchange):
             raise MalformedInput(f"the {name} header cannot be set")
         if not _VALUE.fullmatch(value) or value != value.strip():
             raise MalformedInput(f"the {name} header contains invalid characters")
     for name, value in options.cookies.items():
         if not (_NAME.fullmatch(name) and _COOKIE_VALUE.fullmatch(value)):
             raise MalformedInput("a cookie contains invalid characters")
-    if options.body and options.method != "POST":
+    if options.is_exchange:
+        if options.cookies or options.sites:
+            raise MalformedInput("an exchange cannot have cookies or sites; set the Cookie header instead")
+    elif options.method not in ("GET", "POST"):
+        raise MalformedInput(f"only exchange tasks support the {options.method} method")
+    elif options.body and options.method != "POST":
         raise MalformedInput(f"a {options.method} request cannot have a body")
+    elif len(options.body) > MAX_BODY_BYTES:
+        raise MalformedInput(f"the body can be at most {MAX_BODY_BYTES} bytes long")
     if options.sites and options.method != "GET":
         raise MalformedInput(f"sites cannot be set for a {options.method}, which is sent only to its task's site")
     for site in options.sites:
         canonical(site)
     if options.proxy is not None:
         proxy_of(options.proxy)
+
+
+def is_reserved_header(name: str, *, is_exchange: bool = False) -> bool:
+    """Return whether requesters are not allowed to set a header."""
+    name = name.lower()
+    if is_exchange and _EXCHANGE_HEADER.fullmatch(name):
+        return False
+    return name == "user-agent" or bool(_RESERVED_HEADER.fullmatch(name) or _IMPERSONATING_HEADER.fullmatch(name))
 
 
 def read_options(values: Mapping[str, Any]) -> RequestOptions:
@@ -110,6 +128,8 @@ class RequestBuilder:
             url: The hop's canonical URL.
             headers: Additional headers from the fetcher.
         """
+        if self._options.is_exchange:
+            return RequestParts(method=self._method, headers=self._options.headers, body=self._body, is_exchange=True)
         if self._options is PLAIN or not any(_is_same_site(site, url) for site in self._sites):
             return RequestParts(headers=headers)
         jar_names = {

@@ -66,6 +66,7 @@ class Hop:
         location: The canonical redirect target, or None.
         body: The decompressed body. Empty for a redirect or if it was skipped.
         head: The status line and headers as received, without secret headers.
+        full_head: The same with secret headers, for an exchange only.
     """
 
     url: str
@@ -74,6 +75,7 @@ class Hop:
     location: str | None
     body: bytes
     head: str = ""
+    full_head: str = attrs.field(default="", repr=False)
 
 
 @attrs.frozen(kw_only=True)
@@ -84,6 +86,8 @@ class RequestParts:
     headers: Mapping[str, str] = attrs.field(factory=dict, repr=False)
     cookies: tuple[str, ...] = attrs.field(default=(), repr=False)
     body: bytes = attrs.field(default=b"", repr=False)
+    #: Treat a redirect like any other response, and keep the secret headers.
+    is_exchange: bool = False
 
 
 def canonical_or_refused(url: str) -> str:
@@ -323,7 +327,7 @@ class _Exchange:
             raise _proxy_error(head.status)
         if self.cookies is not None:
             self.cookies.extract(self.url, head.get_all("set-cookie"))
-        location = _redirect_target(self.url, head)
+        location = None if self.sent.is_exchange else _redirect_target(self.url, head)
         body = b""
         if location is None and self._needs_body(head):
             body = await reader.read_body(head, stall_timeout_s=STALL_TIMEOUT_S if keep_alive else math.inf)
@@ -336,10 +340,11 @@ class _Exchange:
             location=location,
             body=body,
             head=_format_head(head),
+            full_head=_format_head(head, omit=()) if self.sent.is_exchange else "",
         )
 
     def _needs_body(self, head: Head) -> bool:
-        if head.status in WITHOUT_BODY or head.status not in self.body_of:
+        if head.status in WITHOUT_BODY or head.status not in self.body_of or self.sent.method == "HEAD":
             return False
         return self.skip_body is None or head.status >= 300 or not self.skip_body(head.headers.get("content-type", ""))
 
@@ -378,9 +383,9 @@ def _describe_tls_error(exc: Exception) -> str:
     return str(exc)
 
 
-def _format_head(head: Head) -> str:
-    """Format a response head for the manifest, without secret headers."""
-    lines = [f"{name}: {value}" for name, value in head.fields if name.lower() not in SECRET_HEADERS]
+def _format_head(head: Head, omit: Container[str] = SECRET_HEADERS) -> str:
+    """Format a response head, by default without secret headers."""
+    lines = [f"{name}: {value}" for name, value in head.fields if name.lower() not in omit]
     return "\r\n".join([f"HTTP/{head.version} {head.status} {head.phrase[:MAX_PHRASE_BYTES]}", *lines])
 
 
