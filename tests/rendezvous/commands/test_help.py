@@ -59,7 +59,7 @@ def test_run_help_lists_each_setting_once(capsys: pytest.CaptureFixture[str]) ->
 
     settings = [setting for setting in declared(RootSettings, prefix=ENV_PREFIX) if not setting.hidden]
     listed = [name for section in OPTION_SECTIONS.values() for name in section]
-    assert sorted(listed) == sorted({setting.field for setting in settings} - UNSECTIONED)
+    assert sorted(listed) == sorted({"share", *(setting.field for setting in settings)} - UNSECTIONED)
     assert all(len(re.findall(rf"^  --{setting.option} ", output, re.MULTILINE)) == 1 for setting in settings)
     assert all(f"\n{title}:\n" in output for title in OPTION_SECTIONS)
 
