@@ -148,7 +148,7 @@ def test_killed_worker_resubmits_results_accepted_after_backup(scene: Scene) -> 
         )["job"]
         swarm_root("backup", scene.directory / "backup", "--data", root.data)
         swarm_root("resume", "--data", root.data)
-        root.api.wait_done(job)
+        until(lambda: len(alice.process.events("task_completed")) == PAGES, "alice to see her results accepted")
         alice.kill()
         root.kill()
         swarm_root("restore", scene.directory / "backup", "--data", scene.directory / "second-data")
