@@ -1,0 +1,98 @@
+"""Steps: the requests that a crawl's options ask for, as opposed to the links that it discovers.
+
+A worker reports a page's steps beside its links: the next page, and each row's detail page and files. The root turns
+them into tasks without applying its heuristics. Readers then join the results (``swarm.api.joins``).
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Annotated, Any, Final, Literal
+
+from msgspec import Meta
+
+from swarm.errors import MalformedInput
+from swarm.urls.canonical import canonical, join_url
+from swarm.wire import Response, Url
+
+__all__: list[str] = []
+
+#: The label of workers that support steps.
+STEPS_LABEL: Final = "steps"
+#: The spec keys that make a crawl report steps.
+STEP_OPTIONS: Final = ("next", "next_param", "detail", "download")
+#: The field that holds a row's link to its detail page.
+DETAIL_URL: Final = "_detail_url"
+#: A key in the ``meta`` of every task of a crawl whose rows need joining. Its value is a ``Join``.
+JOIN_KEY: Final = "_join"
+
+_COUNTER: Final = re.compile(r"\+([1-9][0-9]{0,8})")
+
+Role = Literal["next", "detail", "file"]
+
+
+class Step(Response, frozen=True, kw_only=True):
+    """A request that a page leads to. The root puts it in the new task's spec."""
+
+    role: Role
+    url: Url
+    #: The first page of the pagination, or the page with the row.
+    origin: Url
+    #: The values that ``next_param`` sets in the request body. None removes a parameter.
+    body_params: Annotated[dict[str, Any], Meta(max_length=100)] = {}
+    #: The previous page said that this one exists.
+    is_expected: bool = False
+    #: The first page had no number, so this page may be the same one.
+    is_probe: bool = False
+
+
+class Join(Response, frozen=True, kw_only=True):
+    """The instructions for assembling a crawl's rows, or the role of a task that only contributes to them."""
+
+    role: Role | None = None
+    detail_fields: tuple[str, ...] = ()
+    download: tuple[str, ...] = ()
+    unique: tuple[str, ...] = ()
+
+
+def is_paginated(spec: Mapping[str, Any]) -> bool:
+    """Return whether a task is a page of an explicit pagination."""
+    return bool(spec.get("next") or spec.get("next_param"))
+
+
+def read_increment(value: str) -> int | None:
+    """Return the increment of a ``next_param`` value such as ``+1``, or None if the value is a selector."""
+    match = _COUNTER.fullmatch(value)
+    return int(match[1]) if match else None
+
+
+def is_counted(spec: Mapping[str, Any]) -> bool:
+    """Return whether a pagination only counts, so that nothing but an empty or repeated page ends it."""
+    values = spec.get("next_param")
+    return isinstance(values, dict) and bool(values) and all(read_increment(str(value)) for value in values.values())
+
+
+def selectors_of(spec: Mapping[str, Any]) -> dict[str, str]:
+    """Return the selectors of a task's records."""
+    return {**spec.get("extract", {}), **({DETAIL_URL: spec["detail"]} if spec.get("detail") else {})}
+
+
+def resolve_link(value: object, base_url: str) -> str | None:
+    """Return the canonical URL that a field's value links to, or None if it is not an HTTP link."""
+    if not isinstance(value, str) or not value.strip() or value.lstrip().startswith("<"):
+        return None
+    try:
+        return canonical(join_url(base_url, value.strip()))
+    except (MalformedInput, ValueError):
+        return None
+
+
+def list_links(record: Mapping[str, Any], download: Iterable[str], base_url: str) -> Iterator[tuple[Role, str]]:
+    """Yield the role and URL of a record's detail page and files."""
+    if url := resolve_link(record.get(DETAIL_URL), base_url):
+        yield "detail", url
+    for value in map(record.get, download):
+        for link in value if isinstance(value, list) else [value]:
+            if url := resolve_link(link, base_url):
+                yield "file", url
