@@ -37,6 +37,10 @@ SIZE_WEIGHT: Final = 0.25
 RECHECK_INTERVAL_S: Final = 0.02
 #: Usage is saved in advance, in steps of this fraction of the cap. A crash wastes at most one step.
 SAVE_STEP: Final = 0.005
+#: The most that Linux buffers for a connection by default. These bytes have arrived, but are not counted yet.
+MAX_BUFFERED_BYTES: Final = 6 * 1024**2
+#: The fraction of the cap that may be in such buffers, which bounds what a crash leaves uncounted.
+MAX_BUFFERED_SHARE: Final = 0.05
 
 
 class _Usage(Response, frozen=True):
@@ -92,7 +96,7 @@ class Traffic:
     Args:
         bytes_per_s: the bandwidth limit, if any.
         cap: the monthly cap, if any.
-        max_body_bytes: the part of the cap that each request reserves.
+        max_body_bytes: the size limit per page.
         at_cap: called whenever a request finds that the cap has been reached.
     """
 
@@ -101,7 +105,7 @@ class Traffic:
     ) -> None:
         self._bytes_per_s = bytes_per_s or math.inf
         self._cap = cap
-        self._max_body_bytes = max_body_bytes
+        self._reserved_bytes = min(max_body_bytes, MAX_BUFFERED_BYTES)
         self._at_cap = at_cap
         self._typical_bytes = float(MAX_PREPAID_BYTES)
         #: The time at which the bandwidth limit allows all the bytes charged so far.
@@ -134,8 +138,10 @@ class Traffic:
         self._typical_bytes += SIZE_WEIGHT * (min(received_bytes, MAX_PREPAID_BYTES) - self._typical_bytes)
 
     def _has_room(self) -> bool:
-        if self._cap is not None and self._check_cap(self._cap) <= self._in_flight * self._max_body_bytes:
-            return False
+        if self._cap is not None:
+            room_bytes = min(self._check_cap(self._cap), MAX_BUFFERED_SHARE * self._cap.limit_bytes)
+            if room_bytes <= self._in_flight * self._reserved_bytes:
+                return False
         return self._free_at <= trio.current_time()
 
     def _check_cap(self, cap: MonthlyCap) -> int:
