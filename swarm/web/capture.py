@@ -80,6 +80,7 @@ class Capture:
         charset: The Python codec name for the charset of the Content-Type header.
         took_s: The time from the first request to the last byte.
         answers: The response heads of the whole redirect chain, in order.
+        full_head: For an exchange, the complete response head, including secret headers.
     """
 
     url: str
@@ -90,3 +91,4 @@ class Capture:
     charset: str | None
     took_s: float
     answers: tuple[ResponseHead, ...] = ()
+    full_head: str = attrs.field(default="", repr=False)

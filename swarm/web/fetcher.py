@@ -259,7 +259,7 @@ class Fetcher:
                     raise TaskFailed(ROBOTS_UNAVAILABLE, exc.detail, retryable=True) from exc
                 responses.append(ResponseHead(url=hop.url, head=hop.head, method=request.method))
                 target = hop.location or self._refresh_target(hop)
-                if target is None:
+                if target is None or options.is_exchange:
                     return self._build_capture(url, hop, responses, took_s=trio.current_time() - started_at)
                 builder.follow(hop, target)
                 next_url = target
@@ -435,6 +435,7 @@ class Fetcher:
             charset=charset_of(hop.headers.get("content-type", "")),
             took_s=took_s,
             answers=_trim_heads(responses),
+            full_head=hop.full_head,
         )
 
 

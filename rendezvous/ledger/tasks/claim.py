@@ -30,6 +30,8 @@ from swarm.wire import TaskBody
 
 __all__ = ["assign", "build_poll_result", "grant"]
 
+#: Request bodies grow by a third in JSON, and a worker accepts 4 MiB per response.
+_MAX_BODY_BYTES_PER_POLL: Final = 2 * 1024 * 1024
 _VIA: Final = {via.value: via for via in Via}
 
 BODIES: Final = Sql("SELECT seq, body FROM json_each(:seqs) AS j JOIN task_bodies ON task_bodies.seq = j.value")
@@ -176,18 +178,26 @@ def build_poll_result(tx: Transaction, poll: PollState) -> PollResult:
 
 
 def _build_grants(tx: Transaction, poll: PollState) -> tuple[Granted, ...]:
-    return tuple(
-        Granted(
-            task=_build_task_body(tx, row, body),
-            host=row.host_name,
-            fence=row.fence,
-            lease_s=lease_s,
-            via=_VIA[row.via or Via.WANT.value],
-            again=again,
-            terms=_build_terms(tx, row),
+    """Build as many grants as fit in a response. The others are resent like grants that were lost in transit."""
+    grants: list[Granted] = []
+    body_bytes = 0
+    for row, body, lease_s, again in poll.granted:
+        task = _build_task_body(tx, row, body)
+        body_bytes += 0 if task.request is None else len(task.request.body)
+        if body_bytes > _MAX_BODY_BYTES_PER_POLL:
+            break
+        grants.append(
+            Granted(
+                task=task,
+                host=row.host_name,
+                fence=row.fence,
+                lease_s=lease_s,
+                via=_VIA[row.via or Via.WANT.value],
+                again=again,
+                terms=_build_terms(tx, row),
+            )
         )
-        for row, body, lease_s, again in poll.granted
-    )
+    return tuple(grants)
 
 
 def _build_terms(tx: Transaction, row: TaskRow) -> HostTerms:
