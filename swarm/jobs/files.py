@@ -60,7 +60,7 @@ class JobFile:
                 option = _URLS if key == "urls" else resolve_option(key, self.command, other_keys=("command", "urls"))
                 if self._keys.setdefault(option.name, key) != key:
                     raise ConfigurationError(f"{key} repeats {self._keys[option.name]}")
-                self.values[option.name] = normalize_value(option, value, key)
+                self.values[option.name] = _split_cookies(option, normalize_value(option, value, key))
         self.warnings = list(self._find_misplaced_options(table))
 
     def build_job(
@@ -175,7 +175,7 @@ def write_job_file(job: JobDefinition, path: Path) -> dict[str, str]:
                 entry = prepare(f"{name}={text}").partition("=")[2]
                 yield f"{option.key}.{name if _BARE_KEY.fullmatch(name) else _format(name)} = {_format(entry)}"
         else:
-            yield f"{option.key} = {_format(_map_strings(value, prepare))}"
+            yield f"{option.key} = {_format(_map_strings(_split_cookies(option, value), prepare))}"
 
     values = [(_URLS, job.urls), *((OPTIONS[name], value) for name, value in job.values.items())]
     lines = [f'command = "{job.command}"', *(line for pair in values for line in format_lines(*pair))]
@@ -196,6 +196,14 @@ def _decode(path: Path) -> str:
         line = data.count(b"\n", 0, exc.start) + 1
         raise ConfigurationError(f"{path}, line {line}: the text is not UTF-8", hint="save the file as UTF-8") from exc
     return re.sub(r"\r+\n?", "\n", text).removesuffix("\x1a")
+
+
+def _split_cookies(option: Option, value: Any) -> Any:
+    """Give each cookie its own entry, so that supplying or overriding one cannot drop another."""
+    if option.key != "cookie":
+        return value
+    entries = (part for text in value for part in ([text] if text.startswith("@") else text.split(";")))
+    return tuple(entry.strip() for entry in entries if entry.strip())
 
 
 def _name_of(option: Option, entry: str) -> str:

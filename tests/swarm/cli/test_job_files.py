@@ -100,6 +100,12 @@ def test_secrets_are_left_out_and_required(values):
     assert "changed" in repr(vars(JobFile(Path("shop.toml")).build_job({}, dict.fromkeys(variables, "changed"))))
 
 
+def test_each_cookie_is_a_separate_secret():
+    job = JobDefinition("crawl", ["https://shop.example/"], {"cookies": "sid=1; cart=2"})
+    assert list(write_job_file(job, Path("shop.toml"))) == ["SHOP_SID", "SHOP_CART"]
+    assert load(URLS + 'cookie = "sid=1; cart=2"', cookies=("sid=3",))["cookies"] == ("cart=2", "sid=3")
+
+
 def test_flags_replace_options_and_named_entries():
     text = (
         URLS + 'depth = 3\nexclude = "/a"\nextract = {a = "h1", b = "h2"}\nheader = {X-Key = "${KEY}", X-Id = "${ID}"}'
