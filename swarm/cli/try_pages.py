@@ -220,7 +220,7 @@ async def _report_further_matches(
             rows = await _extract(capture, {name: f"{selector_of(fields[name])} {ALL}:"}, parser, each=each)
             if count := max((len(row[name]) for row in rows if len(set(row[name])) > 1), default=0):
                 matches = f"up to {count} matches per row" if each else f"{count} matches"
-                option = shlex.quote(f"{name}={fields[name]} {ALL}:")
+                option = f"{name}=" + shlex.quote(f"{fields[name]} {ALL}:")
                 click.echo(f"{capture.url}: {name} has {matches}, showing the first; for a list: -e {option}", err=True)
 
 

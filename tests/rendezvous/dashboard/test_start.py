@@ -12,8 +12,8 @@ import lxml.html
 import msgspec
 import pytest
 
-from rendezvous.dashboard.start import _parse_form
-from swarm.jobs.crawls import build_submission, submission_of
+from rendezvous.dashboard.start import CrawlForm, _parse_form
+from swarm.jobs.crawls import build_submission, read_values, submission_of
 from swarm.jobs.definition import JobDefinition
 from swarm.wire import CrawlRules
 from tests.rendezvous.api_harness import running_api
@@ -107,6 +107,13 @@ async def test_editing_rules_keeps_those_that_the_form_lacks(tmp_path: Path) -> 
             saved = (await stage.operator.get(f"/v1/jobs/{job}")).data["crawl"]["rules"]
 
     assert msgspec.convert(saved, CrawlRules) == msgspec.structs.replace(rules, max_pages=5)
+
+
+def test_form_keeps_the_payment_options_of_a_submission() -> None:
+    values = {"reward": "20gwei", "budget": "0.001eth", "settle": "channel"}
+    original = build_submission(JobDefinition("crawl", ["https://tea.example/"], values))
+
+    assert CrawlForm.of(read_values(original), url="https://tea.example/").submission() == original
 
 
 async def test_clone_keeps_every_option(tmp_path: Path) -> None:

@@ -265,7 +265,7 @@ def test_further_matches_are_reported(site: Site, capsys: pytest.CaptureFixture[
 
     assert (row["size"], row["sizes"]) == ("50 g", [50, 100])
     assert messages == (
-        f"{site.url}/tea: size has 2 matches, showing the first; for a list: -e 'size=.size::text all:'\n"
+        f"{site.url}/tea: size has 2 matches, showing the first; for a list: -e size='.size::text all:'\n"
     )
 
 
