@@ -10,6 +10,7 @@ from collections.abc import Callable, Collection
 from typing import Final
 
 from rendezvous.ledger.db.writer import Sql
+from rendezvous.ledger.jobs.open_jobs import CloseJob, close_job
 from rendezvous.ledger.models.admin_ops import (
     ApproveVersion,
     FailByHand,
@@ -298,6 +299,8 @@ def cancel(tx: Transaction, op: Cancel) -> tuple[TaskOutcome, ...]:
         tx.transition(row, Transition.CANCEL, Status.CANCELLED, _actor(op.owner), who=_operator(op))
         return row.status
 
+    if op.job is not None:
+        close_job(tx, CloseJob(job=op.job, owner=op.owner))
     return _apply_to_selection(tx, op, handle, LIVE_OF_JOB)
 
 
