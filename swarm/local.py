@@ -7,6 +7,7 @@ logs. A later command can therefore resume a job, and other machines can join.
 from __future__ import annotations
 
 import os
+import shutil
 import socket
 import time
 from collections.abc import Mapping
@@ -32,6 +33,9 @@ __all__ = ["LocalClient", "LocalSettings", "local_swarm_exists", "open_local"]
 START_TIMEOUT_S: Final = 60.0
 POLL_INTERVAL_S: Final = 0.01
 SHARED_PORT: Final = 8765
+#: The free space without which the swarm does not start, and the space below which a failure is blamed on the disk.
+MIN_FREE_BYTES: Final = 2 * 1024**2
+LOW_DISK_BYTES: Final = 64 * 1024**2
 #: Slow modules that both the root and the worker use. They are imported once, before the fork.
 _SHARED_MODULES: Final = (
     "swarm.logs",
@@ -87,10 +91,12 @@ class LocalClient(Client):
         """Return a job's status, and resume the job if this client has workers.
 
         Raises:
-            SwarmError: The root or a worker has exited.
+            SwarmError: The root or a worker has exited, or the disk is full.
         """
         _check_running(self._programs)
         view = super().job(job)
+        if view.stalls and self.join_link is not None:
+            _check_space(data_directory(os.environ), LOW_DISK_BYTES)
         awaits_repair = any(warning.is_paused for warning in view.warnings)
         if self.join_link is not None and job not in self._unfinished and not awaits_repair:
             with suppress(ApiError):  # the job was not paused
@@ -108,6 +114,8 @@ class LocalClient(Client):
     def close(self) -> None:
         """Pause unfinished jobs, then stop the workers, which release their tasks, and the root."""
         with suppress(SwarmError):
+            if self._unfinished:  # on a full disk, the next command pauses them
+                _check_space(data_directory(os.environ), MIN_FREE_BYTES)
             for job in self._unfinished:
                 if not self.job(job).done:
                     self._pause(job)
@@ -140,6 +148,8 @@ def open_local(settings: LocalSettings, environment: Mapping[str, str]) -> Local
         trusted_cas(settings.site_ca_file)  # report a bad file here instead of in a log
     directory = data_directory(environment)
     directory.mkdir(parents=True, exist_ok=True, mode=0o700)
+    if settings.workers:
+        _check_space(directory, MIN_FREE_BYTES)
     ready = directory / "ready.json"
     running = _find_running(ready)
     if running is not None:
@@ -185,8 +195,18 @@ def open_local(settings: LocalSettings, environment: Mapping[str, str]) -> Local
 
 def _check_running(programs: ChildProcesses) -> None:
     if programs.any_exited:
+        _check_space(data_directory(os.environ), LOW_DISK_BYTES)
         hint = f"see the logs in {data_directory(os.environ)}; rerun this command to resume"
         raise SwarmError("the local swarm stopped unexpectedly", hint=hint)
+
+
+def _check_space(directory: Path, needed_bytes: int) -> None:
+    if shutil.disk_usage(directory).free < needed_bytes:
+        raise SwarmError(
+            f"no space left on the disk for {directory}",
+            hint="free up space and rerun this command to resume; finished pages are kept\n"
+            "to start again on another disk, set XDG_DATA_HOME",
+        )
 
 
 def _preload(*modules: str) -> None:
