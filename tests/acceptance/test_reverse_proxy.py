@@ -11,7 +11,7 @@ from swarm.errors import ApiUnreachable
 from swarm.wire import NewTask
 from tests.acceptance.harness import Scene, noop, until
 from tests.free_port import free_port
-from tests.proxies import nginx_command
+from tests.nginx import nginx_command
 
 
 def is_listening(port: int) -> bool:

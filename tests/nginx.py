@@ -1,4 +1,4 @@
-"""Command lines for real nginx and tinyproxy processes that keep their files in one directory."""
+"""The command line for a real nginx process that keeps its files in one directory."""
 
 from __future__ import annotations
 
@@ -14,10 +14,3 @@ def nginx_command(directory: Path, servers: str) -> list[str]:
         f"http {{ access_log access.log; {paths}\n{servers}\n}}"
     )
     return ["nginx", "-e", "stderr", "-p", str(directory), "-c", "nginx.conf"]
-
-
-def tinyproxy_command(directory: Path, host: str, port: int, *, password: str) -> list[str]:
-    """Configure tinyproxy for the user ``alice``. It logs each request to standard output."""
-    file = directory / "tinyproxy.conf"
-    file.write_text(f"Listen {host}\nPort {port}\nBasicAuth alice {password}\nLogLevel Connect\nTimeout 600\n")
-    return ["tinyproxy", "-d", "-c", str(file)]
