@@ -5,8 +5,9 @@ from __future__ import annotations
 import click
 
 from swarm.cli.base import Command, acceptance_option, as_json, connect
-from swarm.cli.options.job import check_paid, settle_option
-from swarm.cli.options.sources import InputOptions, encoding_option, open_urls, sheet_option, url_column_option
+from swarm.cli.flags import add_flags
+from swarm.cli.options.payment import check_paid
+from swarm.cli.options.sources import InputOptions, encoding_option, open_urls, url_column_option
 
 
 @click.command(
@@ -27,7 +28,7 @@ from swarm.cli.options.sources import InputOptions, encoding_option, open_urls, 
 @click.argument("sources", nargs=-1, required=True, metavar="FILE|URL|-...")
 @click.option("--reward", required=True, metavar="AMOUNT", help="Reward per task, such as 0.001eth, 20gwei or 5000wei.")
 @acceptance_option
-@settle_option
+@add_flags(["settle"])
 @click.option(
     "--workers",
     type=click.IntRange(min=1),
@@ -37,7 +38,7 @@ from swarm.cli.options.sources import InputOptions, encoding_option, open_urls, 
     help="Expected number of workers, which determines the gas for payment channels.",
 )
 @url_column_option
-@sheet_option
+@add_flags(["sheet"])
 @encoding_option
 @as_json
 def quote(

@@ -14,7 +14,6 @@ from click.core import ParameterSource
 
 from swarm.cli.base import is_logged_in
 from swarm.cli.flags import add_flags
-from swarm.cli.options.payment import check_paid as check_paid  # noqa: PLC0414 -- for quote
 from swarm.errors import ConfigurationError
 from swarm.jobs.options import OPTIONS, options_of
 
@@ -22,7 +21,6 @@ if TYPE_CHECKING:
     from swarm.jobs.definition import JobDefinition
     from swarm.jobs.files import JobFile
 
-settle_option: Final = add_flags(["settle"])
 _save_option: Final = click.option(
     "--save",
     type=click.Path(dir_okay=False, path_type=Path),

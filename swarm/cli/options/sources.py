@@ -40,7 +40,6 @@ MAX_SHOWN_CHARS: Final = 80
 
 url_column_option = add_flags(["url_column"])
 columns_option = add_flags(["columns"])
-sheet_option = add_flags(["sheet"])
 encoding_option = add_flags(["encoding"])
 
 
