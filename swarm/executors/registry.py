@@ -20,6 +20,7 @@ GROUP: Final = "swarm.executors"
 #: Listed here so that they also work in a source tree that is not installed.
 BUILT_IN: Final[Mapping[str, str]] = {
     "crawl-page": "swarm.executors.crawl:Crawl",
+    "exchange": "swarm.executors.exchange:Exchange",
     "fetch": "swarm.executors.fetch:Fetch",
     "noop": "swarm.executors.noop:Noop",
     "scrape": "swarm.executors.scrape:Scrape",
