@@ -8,7 +8,7 @@ from swarm.jobs.options import SECTIONS
 from swarm.process.command_line import HelpSections
 
 COMMAND_SECTIONS: Final[HelpSections] = {
-    "Crawling": ("try", "crawl", "submit", "run", "schedule"),
+    "Crawling": ("try", "crawl", "submit", "run", "runspider", "schedule"),
     "Results": ("results", "parse", "fields"),
     "Jobs and tasks": ("ls", "show", "watch", "why", "change", "pause", "resume", "cancel", "retry", "rm"),
     "Swarm": ("login", "logout", "status", "workers", "doctor"),

@@ -20,6 +20,7 @@ COMMANDS: Final = {
     "logout": "swarm.cli.login:logout",
     "submit": "swarm.cli.submit:submit",
     "run": "swarm.cli.run:run",
+    "runspider": "swarm.cli.runspider:runspider",
     "schedule": "swarm.cli.schedule:schedule",
     "quote": "swarm.cli.quote:quote",
     "watch": "swarm.cli.watch:watch",
