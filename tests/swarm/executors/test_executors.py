@@ -375,7 +375,7 @@ def test_built_in_kinds_have_versions() -> None:
 
 
 def test_the_built_in_kinds_need_no_installed_distribution() -> None:
-    assert set(load_executors(plugins=[])) == {"crawl-page", "fetch", "noop", "scrape"}
+    assert set(load_executors(plugins=[])) == {"crawl-page", "exchange", "fetch", "noop", "scrape"}
 
 
 def test_a_plugin_adds_a_kind() -> None:
@@ -407,9 +407,9 @@ def test_explicit_executor_overrides_built_in() -> None:
 def test_broken_plugin_is_skipped(broken: EntryPoint) -> None:
     executors = load_executors(plugins=[broken, plugin("echo", "Echo")])
 
-    assert set(executors.kinds()) == {"crawl-page", "echo", "fetch", "noop", "scrape"}
+    assert set(executors.kinds()) == {"crawl-page", "echo", "exchange", "fetch", "noop", "scrape"}
     assert executors.get("broken") is None
-    assert set(executors) == {"crawl-page", "echo", "fetch", "noop", "scrape"}
+    assert set(executors) == {"crawl-page", "echo", "exchange", "fetch", "noop", "scrape"}
 
 
 def test_a_plugin_cannot_take_the_name_of_a_built_in_kind() -> None:
