@@ -1,6 +1,7 @@
 """Paginated and streamed access to a job's extracted rows, including while the job is running.
 
-The rows are the same as those of ``swarm results``, in task order. Memory use does not grow with the size of the job.
+The rows are the same as those of ``swarm results``, in task order. Memory use does not grow with the size of the job,
+unless its rows need joining.
 """
 
 from __future__ import annotations
@@ -19,10 +20,12 @@ import attrs
 from rendezvous.api.http.envelope import copy_as
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.store import RootStore
+from swarm.api.joins import Joiner
 from swarm.api.results import MAX_CONTENT_BYTES, Result, result_of
 from swarm.content.manifest import decode_manifest
+from swarm.content.steps import JOIN_KEY
 from swarm.errors import ClosedError, ContentMismatch, MalformedInput, SwarmError
-from swarm.model import Cid, JobId, Status, TaskId
+from swarm.model import TERMINAL, Cid, JobId, Status, TaskId
 from swarm.outputs.formats import FORMATS
 from swarm.outputs.rows import rows_of
 from swarm.wire import ResultView
@@ -95,12 +98,33 @@ def _extracted_rows(result: Result) -> list[Row]:
 async def _result_batches(
     ledger: Ledger, store: RootStore, job: JobId, *, at: RowCursor | None
 ) -> AsyncGenerator[list[Result]]:
-    cursor = None if at is None else await ledger.read(lambda reader: reader.cursor_at(at.task))
+    """Yield a job's results from ``at``. Rows that need joining depend on earlier and failed tasks too."""
+    first = await ledger.read(lambda reader: reader.tasks(None, job, None, None, 1))
+    if not any(JOIN_KEY in view.meta for view in first.items):
+        cursor = None if at is None else await ledger.read(lambda reader: reader.cursor_at(at.task))
+        async for batch in _read_batches(ledger, store, job, Status.COMPLETED, cursor):
+            yield batch
+        return
+
+    def select(results: list[Result]) -> list[Result]:
+        return [result for result in results if result.role == "list" and (at is None or result.task >= at.task)]
+
+    joiner = Joiner()
+    async for batch in _read_batches(ledger, store, job, None, None):
+        yield select(
+            [result for result in await asyncio.to_thread(joiner.add, batch) if result.records or result.problem]
+        )
+    yield select(await asyncio.to_thread(joiner.finish))
+
+
+async def _read_batches(
+    ledger: Ledger, store: RootStore, job: JobId, status: Status | None, cursor: str | None
+) -> AsyncGenerator[list[Result]]:
     while True:
         page = await ledger.read(
-            lambda reader, cursor=cursor: reader.tasks(None, job, Status.COMPLETED, cursor, BATCH_SIZE)  # type: ignore[misc]
+            lambda reader, cursor=cursor: reader.tasks(None, job, status, cursor, BATCH_SIZE)  # type: ignore[misc]
         )
-        views = [copy_as(ResultView, view, task=view.id) for view in page.items]
+        views = [copy_as(ResultView, view, task=view.id) for view in page.items if view.status in TERMINAL]
         contents = await _load_contents(store, [view.result for view in views if view.result is not None])
         yield await asyncio.to_thread(lambda: [result_of(view, partial(_get_content, contents)) for view in views])  # noqa: B023 -- awaited at once
         cursor = page.next

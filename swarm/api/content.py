@@ -17,6 +17,7 @@ from swarm.api.results import MAX_CONTENT_BYTES, Result, result_of
 from swarm.content.car import CarReader
 from swarm.content.cid import is_raw, verify_block
 from swarm.content.manifest import UrlOutcome, decode_manifest
+from swarm.content.steps import JOIN_KEY
 from swarm.content.walk import FileWalk
 from swarm.errors import ApiError, ContentMismatch, MalformedInput
 from swarm.model import Cid, TaskId
@@ -74,7 +75,11 @@ class ContentReader:
             yield from (self.read(cid, blocks=blocks) for cid in batch)
 
     def read_results(self, views: Sequence[ResultView], known: Container[TaskId] = ()) -> list[Result]:
-        """Download a batch's manifests in one request and its records in another, except those of ``known`` tasks."""
+        """Download a batch's manifests in one request and its records in another, except those of ``known`` tasks.
+
+        Results that need joining are always downloaded, because other tasks' rows depend on them.
+        """
+        known = {view.task for view in views if view.task in known and JOIN_KEY not in view.meta}
         blocks = self._fetch_blocks(
             [view.result for view in views if view.result is not None and view.task not in known]
         )

@@ -38,6 +38,10 @@ class Result:
         broken: The records that failed the job's schema. Each has the validation error in ``_detail``.
         problem: An error message if the result could not be read or did not match its CID.
         finished_at: The Unix time at which the task finished. None if the root is too old to report it.
+        role: ``list``, ``detail`` or ``file`` in a crawl with detail pages, downloads or unique rows. Only list pages
+            have records, which include the fields of their detail pages.
+        files: The CID of each downloaded file that the records refer to, by relative path.
+        repeated_rows: The number of records that were removed because they are not unique.
     """
 
     task: TaskId
@@ -52,6 +56,9 @@ class Result:
     broken: tuple[dict[str, Any], ...] = ()
     problem: str | None = None
     finished_at: float | None = None
+    role: str | None = None
+    files: dict[str, Cid] = attrs.field(factory=dict)
+    repeated_rows: int = 0
 
 
 def result_of(view: ResultView, content: Callable[[Cid, int], bytes] | None) -> Result:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import itertools
 import os
 import sys
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
@@ -62,6 +63,7 @@ def parse(
     where no selector matches produce no row.
     """
     from swarm.cli.output import number_of
+    from swarm.content.steps import JOIN_KEY
     from swarm.outputs.guard import check_empty_run, check_verdict
     from swarm.outputs.outfile import clean_up_on_signals
     from swarm.outputs.output import open_output
@@ -82,6 +84,11 @@ def parse(
         job = latest_job(client, job)
         with expect_job(client, job):
             client.job(job)
+        if any(JOIN_KEY in task.meta for task in itertools.islice(client.tasks(job=job), 1)):
+            raise ConfigurationError(
+                f"{job} used --detail, --download or --unique, whose rows cannot be rebuilt page by page",
+                hint="run the crawl again with the new selectors",
+            )
         warnings = client.warnings(job)
         repairs = _RepairTracker(warnings, spec["extract"])
         if target is None or target.is_stream:

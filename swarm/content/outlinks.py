@@ -6,6 +6,7 @@ from typing import Annotated, Final
 
 from msgspec import Meta, field
 
+from swarm.content.steps import Step
 from swarm.wire import Count, Response, Url
 
 __all__ = ["MAX_LINKS", "MAX_NAMES", "Outlinks"]
@@ -64,3 +65,5 @@ class Outlinks(Response, frozen=True, kw_only=True):
     actions: _Urls = ()
     #: Links and link lists that couldn't be read: URL → ``swarm.urls.skips.Skip``.
     problems: Annotated[dict[Url, _Digest], Meta(max_length=2 * MAX_PROBLEMS)] = field(default_factory=dict)
+    #: The next page, if any, then the detail pages and files of the rows.
+    steps: Annotated[tuple[Step, ...], Meta(max_length=MAX_LINKS)] = ()

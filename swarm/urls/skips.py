@@ -25,14 +25,31 @@ class Skip(StrEnum):
     REWRITTEN = "rewritten"
     INVALID = "invalid_url"
     INCOMPLETE = "incomplete"
+    PAGINATED = "paginated"
+    NO_NEXT_PAGE = "no_next_page"
+    BAD_NEXT_LINK = "bad_next_link"
+    EMPTY_PAGE = "empty_page"
+    PAST_LAST_PAGE = "past_last_page"
+    REPEATED_PAGE = "repeated_page"
+    PAGE_LOOP = "page_loop"
 
 
+#: The ways in which a pagination can end without a clear last page. Each is recorded for the page where it ended.
+PAGINATION_ENDS: Final[dict[str, str]] = {
+    Skip.PAGINATED: "the response says that there are more pages, but no next page was found",
+    Skip.NO_NEXT_PAGE: "the selector for the next page matched nothing on the first page",
+    Skip.BAD_NEXT_LINK: "the link to the next page is not an HTTP URL",
+    Skip.EMPTY_PAGE: "the page has no rows, although the previous page announced it",
+    Skip.PAST_LAST_PAGE: "the site rejected the page number, which was taken to be past the last page",
+    Skip.REPEATED_PAGE: "the page repeats the rows of an earlier page",
+    Skip.PAGE_LOOP: "the next page has already been requested",
+}
 #: Skips that may have lost rows although neither the user nor the site asked for them. ``--strict`` fails on these.
-HEURISTIC_SKIPS: Final = frozenset({Skip.FILE_TYPE, Skip.TRAP, Skip.ACTION, Skip.INCOMPLETE})
+HEURISTIC_SKIPS: Final = frozenset({Skip.FILE_TYPE, Skip.TRAP, Skip.ACTION, Skip.INCOMPLETE, Skip.PAGINATED})
 #: Recorded for ``/sitemap.xml``, which is fetched with the start page and has no task. It isn't counted as a skip.
 DEFAULT_SITEMAP: Final = "default_sitemap"
 #: Reported by workers in ``Found.problems``. No change of rules makes these links followable.
-PROBLEMS: Final = frozenset({Skip.INVALID, Skip.INCOMPLETE, DEFAULT_SITEMAP})
+PROBLEMS: Final = frozenset({Skip.INVALID, Skip.INCOMPLETE, DEFAULT_SITEMAP, *PAGINATION_ENDS})
 
 DESCRIPTIONS: Final[dict[str, str]] = {
     Skip.SCOPE: "outside the crawl's scope",
@@ -49,6 +66,7 @@ DESCRIPTIONS: Final[dict[str, str]] = {
     Skip.REWRITTEN: "replaced by the URL without session and tracking parameters",
     Skip.INVALID: "not a valid URL",
     Skip.INCOMPLETE: "read only in part, because it is truncated or has over 50,000 links",
+    **PAGINATION_ENDS,
 }
 _OVERRIDES: Final[dict[str, str]] = {
     Skip.SCOPE: "a wider --scope, or another start URL",
@@ -61,6 +79,7 @@ _OVERRIDES: Final[dict[str, str]] = {
     Skip.ACTION: "--disable-guard actions",
     Skip.LOGOUT: "--disable-guard logout --disable-guard actions",
     Skip.REWRITTEN: "--disable-guard parameters",
+    Skip.PAGINATED: "--next-param page=+1, or --next-param NAME=json:PATH",
 }
 
 

@@ -1,0 +1,46 @@
+"""The part of a summary that concerns detail pages, downloads and repeated rows."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from swarm.client import Result
+
+__all__: list[str] = []
+
+
+class JoinStats:
+    """Counts of what joining did to a crawl's rows."""
+
+    def __init__(self) -> None:
+        self.is_joined = False
+        self.incomplete_rows = 0
+        self._first_error = ""
+        self._repeated_rows = 0
+        self._files: set[str] = set()
+
+    def record(self, result: Result) -> None:
+        """Count one result."""
+        if result.role is None:
+            return
+        errors = [record["_error"] for record in result.records if record.get("_error")]
+        self.is_joined = True
+        self.incomplete_rows += len(errors)
+        self._first_error = self._first_error or next(iter(errors), "")
+        self._repeated_rows += result.repeated_rows
+        self._files.update(result.files)
+
+    def describe(self) -> Iterator[str]:
+        """Yield the lines of the summary."""
+        from swarm.api.downloads import DIRECTORY
+        from swarm.cli.output import number_of
+
+        if self._files:
+            yield f"{number_of(len(self._files), 'file')} in {DIRECTORY}/"
+        if self._repeated_rows:
+            yield f"{number_of(self._repeated_rows, 'repeated row')} removed by --unique"
+        if self.incomplete_rows:
+            yield f"{number_of(self.incomplete_rows, 'row')} incomplete, with the reason in _error"
+            yield f"    such as {self._first_error}"

@@ -1,0 +1,192 @@
+"""The ``crawl-page`` tasks that belong to steps: pages of a pagination, detail pages and files.
+
+They report only further steps, and none of their other links. See ``swarm.content.steps``.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Mapping
+from functools import partial
+from typing import Annotated, Any, Final
+
+import attrs
+import msgspec
+import orjson
+from msgspec import Meta
+from msgspec.structs import replace
+
+from swarm.content.manifest import UrlOutcome
+from swarm.content.outlinks import MAX_LINKS, Outlinks
+from swarm.content.steps import DETAIL_URL, Step, list_links, read_increment, resolve_link
+from swarm.errors import MalformedInput
+from swarm.executors.base import Capture, TaskFailed, Tools
+from swarm.executors.each_url import MAX_DETAIL_CHARS, check_status, outcome_of
+from swarm.executors.login import check_login
+from swarm.executors.pagination import ERROR_PAGE, OUT_OF_RANGE, announces_more, build_next_step, find_error, is_cursor
+from swarm.executors.parser import Parser
+from swarm.executors.scrape import FieldName, ScrapeSpec, Selector
+from swarm.extract.fields import JSON, source_of
+from swarm.extract.parse import check_selectors
+from swarm.extract.required import describe_missing
+from swarm.model import Reason
+from swarm.urls.scope import clean_url
+from swarm.urls.skips import Skip
+from swarm.web.parameters import update_body
+from swarm.wire import TaskBody
+
+__all__: list[str] = []
+
+_NEXT: Final = "next"
+
+_Selectors = Annotated[dict[FieldName, Selector], Meta(max_length=100)]
+_Names = Annotated[tuple[FieldName, ...], Meta(max_length=100)]
+
+
+class StepSpec(ScrapeSpec, frozen=True, kw_only=True):
+    """The part of a ``crawl-page`` spec that concerns steps.
+
+    Args:
+        next: The selector of the link to the next page.
+        next_param: The parameters of the next page's request: a selector, or an increment such as ``+1``.
+        detail: The selector of each row's link to its detail page.
+        detail_extract: The selectors for detail pages. The root passes them to those tasks as ``extract``.
+        download: The fields that link to files.
+        unique: The fields that identify a row. Readers remove the repeated rows.
+        step: The step that led to this task. Set by the root.
+    """
+
+    next: Selector | None = None
+    next_param: _Selectors = msgspec.field(default_factory=dict)
+    detail: Selector | None = None
+    detail_extract: _Selectors = msgspec.field(default_factory=dict)
+    download: _Names = ()
+    unique: _Names = ()
+    step: Step | None = None
+
+    @property
+    def is_step(self) -> bool:
+        """True if ``process_step`` handles the task's response."""
+        return bool(self.step or self.next or self.next_param)
+
+    @property
+    def selectors(self) -> Mapping[str, str]:
+        """The selectors of the task's records."""
+        return {**self.extract, DETAIL_URL: self.detail} if self.detail else self.extract
+
+    @property
+    def cursor_selectors(self) -> dict[str, str]:
+        """The selectors that lead to the next page."""
+        if self.next:
+            return {_NEXT: self.next}
+        return {name: text for name, text in self.next_param.items() if not read_increment(text)}
+
+    def check_steps(self) -> None:
+        """Raise ``TaskFailed`` with reason ``bad_spec`` if a selector is invalid."""
+        try:
+            if self.cursor_selectors:
+                check_selectors(self.cursor_selectors)
+            if self.detail:
+                check_selectors(self.selectors, each=self.each)
+        except MalformedInput as exc:
+            raise TaskFailed(Reason.BAD_SPEC, str(exc)) from exc
+
+
+def prepare_fetch(task: TaskBody, spec: StepSpec, tools: Tools) -> Tools:
+    """Return tools that send a step's own request. Only list pages are requested with the job's body."""
+    step, options = spec.step, task.request
+    if step is None or options is None or options.method == "GET":
+        return tools
+    if step.role == "next":
+        options = replace(options, body=update_body(options.body, step.body_params))
+    else:
+        options = replace(options, method="GET", body=b"")
+    if tools.download is None:
+        raise TaskFailed(Reason.BAD_SPEC, "this worker's fetch function cannot change the request body")
+    return attrs.evolve(tools, fetch=partial(tools.download, options=replace(options, sites=(step.origin,))))
+
+
+async def process_step(capture: Capture, task: TaskBody, spec: StepSpec, tools: Tools, parser: Parser) -> UrlOutcome:
+    """Store a response with its rows and steps."""
+    page = spec.step or Step(role="next", url=capture.url, origin=capture.url)
+    may_be_past_end = (
+        spec.step is not None and bool(spec.next_param) and not (spec.cursor_selectors or page.is_expected)
+    )
+    if may_be_past_end and capture.status in OUT_OF_RANGE:
+        return await _end_pagination(capture, tools)
+    check_status(capture, spec.ok_status)
+    check_login(capture, task.request)
+    if page.role == "file":
+        return outcome_of(capture, body=await tools.store(capture.body))
+
+    parsed = await parser.extract(capture, spec.selectors, each=spec.each, schema=spec.schema)
+    missing = describe_missing(spec.require, parsed.found)
+    records = parsed.records if parsed.found and not missing else b""
+    steps, problem = _list_row_steps(records, spec, capture), None
+    if page.role == "next":
+        needs_json = source_of(spec.each or next(iter(spec.extract.values()), "")) == JSON
+        if not parsed.found and (error := find_error(capture, needs_json=needs_json)):
+            raise TaskFailed(ERROR_PAGE, error, retryable=True)
+        following = await _find_next_page(capture, page, task, spec, parser, has_rows=bool(parsed.found))
+        if isinstance(following, Step):
+            steps = (following, *steps)
+        else:
+            problem = following
+    outlinks = Outlinks(
+        rows=hashlib.blake2b(parsed.records, digest_size=16).hexdigest() if parsed.found else "",
+        steps=steps,
+        problems={capture.url: problem} if problem else {},
+    )
+    contents = {"body": capture.body, "links": msgspec.json.encode(outlinks)} | (
+        {"records": records} if records else {}
+    )
+    refs = dict(zip(contents, await tools.store_all(*contents.values()), strict=True))
+    return outcome_of(capture, record_count=parsed.count if records else 0, detail=missing[:MAX_DETAIL_CHARS], **refs)
+
+
+def add_row_steps(outlinks: Outlinks, records: bytes, spec: StepSpec, capture: Capture) -> Outlinks:
+    """Add the steps of an ordinary page's rows, in place of its links to the same URLs."""
+    if not (steps := _list_row_steps(records, spec, capture)):
+        return outlinks
+    urls = {url for step in steps for url in (step.url, clean_url(step.url))}
+    lists = {name: getattr(outlinks, name) for name in ("links", "nofollow", "originals")}
+    others = {name: tuple(url for url in links if url not in urls) for name, links in lists.items()}
+    return replace(outlinks, steps=steps, **others)
+
+
+def _list_row_steps(records: bytes, spec: StepSpec, capture: Capture) -> tuple[Step, ...]:
+    if not (spec.detail or spec.download):
+        return ()
+    rows = (row for row in map(orjson.loads, records.splitlines()) if "_reason" not in row)
+    links = dict.fromkeys(link for row in rows for link in list_links(row, spec.download, capture.final_url))
+    if len(links) >= MAX_LINKS:
+        raise TaskFailed(Reason.TOO_LARGE, f"the page's rows link to {len(links)} pages and files")
+    origin = spec.step.origin if spec.step else capture.url
+    return tuple(Step(role=role, url=url, origin=origin) for role, url in links)
+
+
+async def _end_pagination(capture: Capture, tools: Tools) -> UrlOutcome:
+    """Report an error response as the end of the pagination. Its body is not a page, so it is not stored."""
+    links = await tools.store(msgspec.json.encode(Outlinks(problems={capture.url: Skip.PAST_LAST_PAGE})))
+    return outcome_of(capture, links=links, record_count=0)
+
+
+async def _find_next_page(
+    capture: Capture, page: Step, task: TaskBody, spec: StepSpec, parser: Parser, *, has_rows: bool
+) -> Step | Skip | None:
+    """Return the next page or, if the pagination ends in a way that the user should check, a description of that."""
+    cursors: dict[str, Any] = {}
+    if selectors := spec.cursor_selectors:
+        cursors = orjson.loads((await parser.extract(capture, selectors)).records)
+    has_more = announces_more(capture, is_first=spec.step is None)
+    if not (any(map(is_cursor, cursors.values())) if selectors else has_rows):
+        if has_more and has_rows:
+            return Skip.PAGINATED
+        if selectors and spec.step is None:
+            return Skip.NO_NEXT_PAGE
+        return Skip.EMPTY_PAGE if not has_rows and (spec.next or page.is_expected) else None
+    if spec.next:
+        url = resolve_link(cursors[_NEXT], capture.final_url)
+        return Step(role="next", url=url, origin=page.origin) if url else Skip.BAD_NEXT_LINK
+    step = build_next_step(page, task.request.body if task.request else b"", spec.next_param, cursors)
+    return replace(step, is_expected=has_more)
