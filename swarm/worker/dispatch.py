@@ -212,7 +212,7 @@ class Dispatch:
 
     def _shelve(self, shelved: Shelved) -> None:
         log.info("result_kept", task_id=shelved.entry.task, fence=shelved.entry.fence, why="the lease has ended")
-        self._nursery.start_soon(self.uploads.shelve, shelved.entry)
+        self._nursery.start_soon(self._shelve_and_reclaim, shelved.entry)
 
     # Callbacks from the upload step
 

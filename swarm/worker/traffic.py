@@ -32,6 +32,8 @@ TRAFFIC_FILE: Final = "traffic.json"
 BURST_S: Final = 0.5
 #: About what the kernel receives on a new connection before anything is read.
 MAX_PREPAID_BYTES: Final = 128 * 1024
+#: Beyond their prepayments, the responses in flight may need this long to be read.
+BACKLOG_S: Final = 1.0
 #: The weight of the latest response in the typical size.
 SIZE_WEIGHT: Final = 0.25
 RECHECK_INTERVAL_S: Final = 0.02
@@ -107,7 +109,7 @@ class Traffic:
         self._cap = cap
         self._reserved_bytes = min(max_body_bytes, MAX_BUFFERED_BYTES)
         self._at_cap = at_cap
-        self._typical_bytes = float(MAX_PREPAID_BYTES)
+        self._typical_bytes = min(self._bytes_per_s, MAX_BUFFERED_BYTES)
         #: The time at which the bandwidth limit allows all the bytes charged so far.
         self._free_at = -math.inf
         self._in_flight = 0
@@ -119,8 +121,8 @@ class Traffic:
             while not self._has_room():  # noqa: ASYNC110 -- depends on time as well as on other requests
                 await trio.sleep(RECHECK_INTERVAL_S)
         self._in_flight += 1
-        self._charge(self._typical_bytes)
-        return self._typical_bytes
+        self._charge(prepaid_bytes := min(self._typical_bytes, MAX_PREPAID_BYTES))
+        return prepaid_bytes
 
     async def receive(self, size_bytes: int, *, prepaid_bytes: float) -> None:
         """Count received bytes, and wait until more may be read."""
@@ -135,14 +137,15 @@ class Traffic:
         """Refund the part of its prepayment that a request did not use."""
         self._in_flight -= 1
         self._free_at -= unused_bytes / self._bytes_per_s
-        self._typical_bytes += SIZE_WEIGHT * (min(received_bytes, MAX_PREPAID_BYTES) - self._typical_bytes)
+        self._typical_bytes += SIZE_WEIGHT * (min(received_bytes, MAX_BUFFERED_BYTES) - self._typical_bytes)
 
     def _has_room(self) -> bool:
         if self._cap is not None:
             room_bytes = min(self._check_cap(self._cap), MAX_BUFFERED_SHARE * self._cap.limit_bytes)
             if room_bytes <= self._in_flight * self._reserved_bytes:
                 return False
-        return self._free_at <= trio.current_time()
+        unpaid_bytes = self._in_flight * (self._typical_bytes - MAX_PREPAID_BYTES)
+        return self._free_at <= trio.current_time() and unpaid_bytes < self._bytes_per_s * BACKLOG_S
 
     def _check_cap(self, cap: MonthlyCap) -> int:
         if (remaining_bytes := cap.remaining_bytes) > 0:
