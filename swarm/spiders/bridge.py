@@ -69,6 +69,7 @@ class _Request(msgspec.Struct, tag="request"):
     method: str
     headers: dict[str, str]
     proxy: str | None
+    needs_browser: bool
 
 
 class _Finish(msgspec.Struct, tag="finish"):
@@ -215,6 +216,8 @@ class Bridge:
         self._outcome.put(None)
 
     def _build_task(self, request: _Request, body: bytes) -> NewTask:
+        if request.needs_browser:
+            raise MalformedInput("the request needs scrapy-playwright, but workers have no browser")
         url, headers = canonical(request.url), {}
         for name, value in request.headers.items():
             if not is_reserved_header(name, is_exchange=True):

@@ -151,8 +151,6 @@ class Connection:
         deferred: Deferred[Response] = Deferred()
         if self._is_interrupted:
             _abandon(request, deferred)
-        elif request.meta.get("playwright"):
-            deferred.errback(SwarmDownloadError("swarm runspider cannot render pages with scrapy-playwright"))
         else:
             self._pending[key] = (request, deferred)
             self._send({"type": "request", "key": key, **_describe_request(request)}, request.body)
@@ -250,7 +248,13 @@ def _describe_request(request: Request) -> dict[str, Any]:
         proxy = f"http://{proxy}"
     if proxy and "@" not in proxy and authorization.startswith("Basic "):
         proxy = proxy.replace("://", f"://{quote(b64decode(authorization[6:]), safe=':')}@", 1)
-    return {"url": request.url, "method": request.method, "headers": headers, "proxy": proxy or None}
+    return {
+        "url": request.url,
+        "method": request.method,
+        "headers": headers,
+        "proxy": proxy or None,
+        "needs_browser": bool(request.meta.get("playwright")),
+    }
 
 
 def _build_response(request: Request, fields: dict[str, Any], body: bytes) -> Response:

@@ -41,8 +41,8 @@ async def test_open_job_is_done_only_after_its_owner_ends_it(tmp_path: Path, act
         assert (await carol.get(f"{path}/completions?wait_s=20")).data["done"]
 
 
-async def test_completions_are_listed_once_in_the_order_of_finishing(tmp_path: Path) -> None:
-    async with running_api(tmp_path) as api:
+async def test_completions_are_listed_once_in_the_order_of_finishing(tmp_path: Path, database: str) -> None:
+    async with running_api(tmp_path, ledger=database) as api:
         carol, alice = await api.requester("carol"), await api.worker("alice")
         job = (await carol.post("/v1/jobs")).data["id"]
         await carol.post("/v1/tasks", {"job": job, "tasks": [task(name) for name in "abc"]})
@@ -64,6 +64,7 @@ async def test_completions_are_listed_once_in_the_order_of_finishing(tmp_path: P
         names, cursor = await read(f"cursor={cursor}&limit=1")
         assert (names, (await read(f"cursor={cursor}"))[0]) == ("a", "b")
         assert (await read(""))[0] == "cab"
+        assert (await carol.post(f"/v1/jobs/{job}/close")).data["done"]
 
 
 async def test_each_task_gets_its_own_request_which_stays_private(tmp_path: Path) -> None:
