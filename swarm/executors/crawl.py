@@ -22,19 +22,20 @@ from swarm.content.previous import GONE_STATUS, PreviousPage
 from swarm.executors.base import Capture, Execution, TaskDeferred, TaskFailed, Tools
 from swarm.executors.each_url import MAX_DETAIL_CHARS, check_status, each_url, outcome_of
 from swarm.executors.login import check_login, flag_login_form
+from swarm.executors.pagination import NEXT_LINK_HEADER, announces_more
 from swarm.executors.parser import Parser, open_parser
-from swarm.executors.scrape import FieldName, ScrapeSpec, Selector, check_fields
+from swarm.executors.scrape import FieldName, Selector, check_fields
 from swarm.executors.sitemaps import add_sitemaps, resolve_all
 from swarm.executors.spec import read_spec
+from swarm.executors.steps import StepSpec, add_row_steps, prepare_fetch, process_step
 from swarm.extract.fields import JSON, source_of
 from swarm.extract.required import describe_missing
 from swarm.model import Reason, is_retryable
 from swarm.urls.scope import clean_url, matches
+from swarm.urls.skips import Skip
 from swarm.wire import Count, Glob, TaskBody
 
 NOT_MODIFIED: Final = 304
-#: An API's pagination header: ``Link: <https://…?page=2>; rel="next"``.
-_NEXT_LINK_HEADER: Final = re.compile(r'^link:.*<([^<>]+)>[^<\r\n]*;\s*rel="?next\b', re.IGNORECASE | re.MULTILINE)
 #: A gzip file may be a sitemap. The word boundaries exclude "openxmlformats", which are Office documents.
 _MARKUP_TYPE: Final = re.compile(r"html|\bxml\b|gzip")
 #: Text without markup, which is read only if it is a start URL.
@@ -44,7 +45,7 @@ _BAD_SITEMAP: Final = "bad_sitemap"
 _FILE: Final = msgspec.json.encode(Outlinks(fingerprint=Fingerprint(is_file=True)))
 
 
-class CrawlSpec(ScrapeSpec, frozen=True):
+class CrawlSpec(StepSpec, frozen=True):
     """The spec of a ``crawl-page`` task.
 
     Args:
@@ -80,6 +81,7 @@ class Crawl:
         parsed = read_spec(spec, CrawlSpec)
         if parsed.extract or parsed.require:
             check_fields(parsed)
+        parsed.check_steps()
         return parsed
 
     async def run(self, task: TaskBody, tools: Tools) -> Execution:
@@ -91,7 +93,9 @@ class Crawl:
         # A start page is fetched unconditionally, so that its sitemaps are read again.
         conditions = previous.conditions if previous is not None and not spec.sitemaps else {}
         page_tools = tools
-        if (download := tools.download) is not None:
+        if spec.is_step:
+            page_tools = prepare_fetch(task, spec, tools)
+        elif (download := tools.download) is not None:
             limits = {"skip_body": partial(_is_unreadable, spec), "is_sitemap": spec.is_sitemap}
             page_tools = attrs.evolve(tools, fetch=lambda url: download(url, conditions, **limits))
         elif conditions and (refetch := tools.refetch) is not None:
@@ -104,6 +108,8 @@ class Crawl:
             reader = parser
 
             async def process(capture: Capture) -> UrlOutcome:
+                if spec.is_step:
+                    return await process_step(capture, task, spec, tools, reader)
                 if previous is not None and capture.status == NOT_MODIFIED:
                     return previous.unchanged(capture.url)
                 if previous is not None and capture.status in GONE_STATUS and capture.status not in spec.ok_status:
@@ -141,7 +147,7 @@ async def _parse_and_store(capture: Capture, spec: CrawlSpec, tools: Tools, pars
     is_wanted = not spec.extract_from or matches(capture.final_url, spec.extract_from)
     if not (spec.is_sitemap or _is_text(capture) or (_is_json(capture) and _wants_json(spec))):
         return outcome_of(capture, body=await tools.store(capture.body), record_count=None if is_wanted else 0)
-    selectors = spec.extract if is_wanted and not spec.is_sitemap else {}
+    selectors = spec.selectors if is_wanted and not spec.is_sitemap else {}
     link_options = {"url": capture.final_url, "is_sitemap": spec.is_sitemap}
     parsed = await parser.extract(capture, selectors, each=spec.each, links=link_options, schema=spec.schema)
     outlinks = _add_next_page(msgspec.json.decode(parsed.links, type=Outlinks), capture)
@@ -154,6 +160,9 @@ async def _parse_and_store(capture: Capture, spec: CrawlSpec, tools: Tools, pars
     contents, count = {"body": capture.body}, None
     if is_source and parsed.found and not missing:
         contents["records"], count = parsed.records, parsed.count
+        outlinks = add_row_steps(outlinks, parsed.records, spec, capture)
+        if _is_json(capture) and not outlinks.links and announces_more(capture, is_first=not spec.depth):
+            outlinks = msgspec.structs.replace(outlinks, problems={capture.url: Skip.PAGINATED})
     elif spec.extract or not is_source:
         outlinks, count = _without_rows(outlinks, capture), 0
     contents["links"] = msgspec.json.encode(outlinks)
@@ -163,7 +172,7 @@ async def _parse_and_store(capture: Capture, spec: CrawlSpec, tools: Tools, pars
 
 def _add_next_page(outlinks: Outlinks, capture: Capture) -> Outlinks:
     """Add the next page of a JSON API, from the ``Link`` header."""
-    if not _is_json(capture) or not (match := _NEXT_LINK_HEADER.search(capture.answers[-1].head)):
+    if not _is_json(capture) or not (match := NEXT_LINK_HEADER.search(capture.answers[-1].head)):
         return outlinks
     links = (*outlinks.links[: MAX_LINKS - 1], *resolve_all(capture.final_url, [match[1]]))
     return msgspec.structs.replace(outlinks, links=tuple(dict.fromkeys(links)))

@@ -26,6 +26,7 @@ import trio
 
 import swarm
 from swarm.api.client import ApiClient, open_api_client
+from swarm.content.steps import STEPS_LABEL
 from swarm.errors import ConfigurationError
 from swarm.executors.base import Capture, Executor
 from swarm.executors.parser import Parser, open_parser
@@ -238,6 +239,7 @@ def hello_of(settings: WorkerSettings, identity: Identity, executors: Executors)
             LISTS,
             REQUESTS_LABEL,
             CRAWL_OPTIONS_LABEL,
+            STEPS_LABEL,
             *((MARKDOWN,) if has_markdown() else ()),
         )[:MAX_LABELS],
         region=settings.region,
