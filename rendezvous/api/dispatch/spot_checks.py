@@ -31,6 +31,7 @@ from rendezvous.policy.spot_checks import check_rate, compare, refetch_rate
 from rendezvous.store import RootStore
 from swarm.api.results import MAX_CONTENT_BYTES
 from swarm.content.manifest import UrlOutcome, decode_manifest
+from swarm.content.steps import is_counted, selectors_of
 from swarm.errors import ContentMismatch, MalformedInput
 from swarm.extract.encodings import charset_of
 from swarm.extract.mentions import leaves
@@ -212,6 +213,8 @@ class SpotChecks:
             return None  # reused from a previous crawl, which had its own checks
         if records is None and (task.kind == SCRAPE or "html" not in content_type):
             return None if task.kind == CRAWL else Difference("the result has no rows")
+        if records is None and is_counted(task.spec) and (outcome.status or 0) >= 400:
+            return None  # past the last page
         if outcome.body is None:
             return None if outcome.change == "gone" else Difference(f"the page {outcome.url} was not stored")
         page = await self._store.read(outcome.body.cid, MAX_CONTENT_BYTES)
@@ -223,7 +226,7 @@ class SpotChecks:
         decoding = {"charset": charset_of(content_type), "content_type": content_type or None}
         request: dict[str, Any] = {
             **decoding,
-            "selectors": spec["extract"],
+            "selectors": selectors_of(spec),
             "base_url": final_url,
             "each": spec.get("each"),
             **({"schema": spec["schema"]} if spec.get("schema") is not None else {}),
