@@ -41,6 +41,8 @@ def _result_rows(result: Result, meta: dict[str, Any]) -> Iterator[dict[str, Any
             "_detail": result.detail,
         }
         return
+    if result.role in ("detail", "file"):  # part of another task's rows
+        return
     metadata["_cid"] = result.cid
     if result.manifest.change is not None:
         metadata["_change"] = result.manifest.change

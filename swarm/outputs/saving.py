@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from attrs import evolve
 
 from swarm.model import DISCARDED, Status
+from swarm.outputs.downloads import save_files
 from swarm.outputs.formats import write_rows
 from swarm.outputs.guard import check_empty_run, check_verdict, has_values
 from swarm.outputs.output import open_output
@@ -40,6 +42,7 @@ def save(
     chosen: str = "",
     each: Callable[[Result], object] = lambda result: None,
     force: bool = False,
+    save_downloads: bool = True,
 ) -> int:
     """Export a job's rows or pages, waiting for the job to finish.
 
@@ -56,6 +59,8 @@ def save(
         chosen: A label for a custom ``rows`` function. A call resumes only an export with the same label.
         each: Called with every ``Result``. Results that an earlier call wrote have no manifest or records.
         force: Replace existing data even if the run is bad or empty.
+        save_downloads: Save the files of a crawl with ``download`` in ``files/``, which is next to the output if that
+            is a file, and otherwise in the current directory.
 
     Returns:
         The total number of rows, or of pages for a web archive. It is 0 if every task failed.
@@ -72,17 +77,26 @@ def save(
             save(client, job, "pages.parquet")
     """
     target = output if isinstance(output, Target) else read_target(output, table=table)
+    is_file = not (target.is_stream or "://" in target.location)
+    directory = Path(target.location).parent if is_file else Path()
+
+    def on_result(result: Result) -> None:
+        if save_downloads and target.format not in ARCHIVE_FORMATS:
+            save_files(client, result, directory)
+        each(result)
+
     if target.is_stream:
-        return write_rows(_stream_rows(client, job, each, rows), target.format, target.location)
+        return write_rows(_stream_rows(client, job, on_result, rows), target.format, target.location)
 
     load = partial(_with_pages, client) if target.format in ARCHIVE_FORMATS else partial(_with_rows, rows)
     with open_output(target, f"{job}+{chosen}" if chosen else job) as writer:
         has_data, pages = bool(writer.known), 0
         for batch in client.results_together(job, known=writer.known):
             for result, items in load(batch):
-                each(result)
+                on_result(result)
                 pages += result.status != Status.FAILED
-                if result.problem is None and result.task not in writer.known:
+                # Joined rows are written again, because a detail page may have been retried since.
+                if result.problem is None and (result.task not in writer.known or result.role):
                     is_extracted = result.records and target.format not in ARCHIVE_FORMATS
                     has_data = has_data or (has_values(result.records) if is_extracted else bool(items))
                     # Nothing is final before there is data, so a known task proves that the run is not empty.
@@ -103,6 +117,10 @@ def save(
 
 def _list_emptied_urls(result: Result) -> Sequence[str]:
     """Return the URLs that were read successfully and have no rows of their own."""
+    if result.role in ("detail", "file"):
+        return ()
+    if result.repeated_rows and not result.records:
+        return result.urls
     if result.reason in DISCARDED:
         return () if RECHECK_KEY in result.meta else result.urls
     outcomes = result.manifest.outcomes if result.manifest else ()
