@@ -30,6 +30,7 @@ from rendezvous.robots_outages import Outages
 from rendezvous.robots_store import RobotsStore
 from swarm.backoff import backoff_delay
 from swarm.model import Reason, Refusal, RefusalCode
+from swarm.web.access import SiteAccess
 from swarm.web.blocked import retry_after
 from swarm.web.capture import HostUnreachable, TaskFailed
 from swarm.web.dns import Resolve, resolve_name
@@ -119,16 +120,15 @@ class RobotsCache:
         store: RobotsStore | None = None,
     ) -> None:
         self._store = store
-        self._agent = agent
-        self._tls = tls
-        self._guard = Guard(allow_private=allow_private, allow_networks=allow_networks, resolve=resolve)
+        guard = Guard(allow_private=allow_private, allow_networks=allow_networks, resolve=resolve)
+        #: Also used for the root's other requests to sites.
+        self.access: Final = SiteAccess(agent=agent, guard=guard, tls=tls, signer=signer)
         self._timeout_s = timeout_s
         self._answer_within_s = answer_within_s
         self._clock = clock
         self._wall_clock = wall_clock
         self._max_origins = max_origins
         self._outages = outages or Outages()
-        self._signer = signer
         self._origins: OrderedDict[str, _CacheEntry] = OrderedDict()
         self._fetches = asyncio.Semaphore(limit_to_descriptors(MAX_FETCHES))
 
@@ -212,11 +212,11 @@ class RobotsCache:
         try:
             hop = await fetch_robots(
                 name,
-                agent=self._agent,
-                guard=self._guard,
-                tls=self._tls,
+                agent=self.access.agent,
+                guard=self.access.guard,
+                tls=self.access.tls,
                 timeout_s=self._timeout_s,
-                signer=self._signer,
+                signer=self.access.signer,
                 proxy=entry.proxy,
             )
             if hop is not None and asks_to_wait(hop):

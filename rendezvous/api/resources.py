@@ -33,6 +33,7 @@ from rendezvous.cache import AsyncCache
 from rendezvous.cleanup import Cleanup
 from rendezvous.fleet import Fleet
 from rendezvous.ledger.ledger import Ledger
+from rendezvous.logins import Logins
 from rendezvous.policy.outputs import AllowedOutput
 from rendezvous.preview import Previews
 from rendezvous.robots import RobotsCache
@@ -139,6 +140,7 @@ class ApiServer:
     allowed_outputs: tuple[AllowedOutput, ...] = ()
     webhook: Webhook | None = None
     uploads: PendingUploads = attrs.field(factory=PendingUploads)
+    logins: Logins = attrs.Factory(lambda self: Logins(self.ledger, self.robots), takes_self=True)
 
     def step_down(self, successor: str, *, term: int) -> None:
         """Shut down because a root with a higher term has taken over at the URL ``successor``."""

@@ -200,6 +200,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     Route("POST", "/v1/blocks", uploads.upload_bundle, roles=_WORKER, raw=True, max_body_bytes=MAX_BUNDLE_BYTES),
     Route("POST", "/v1/tasks/{id}/claim", leases.claim, roles=_WORKER, body_optional=True),
     Route("POST", "/v1/tasks/{id}/complete", leases.complete, roles=_WORKER),
+    Route("POST", "/v1/tasks/{id}/session", cookies.login_session, roles=_WORKER),
     Route("POST", "/v1/tasks/{id}/cookies", cookies.save_cookies, roles=_WORKER, max_body_bytes=MAX_POLL_BYTES),
     Route("POST", "/v1/tasks/{id}/fail", leases.fail, roles=_WORKER),
     Route("POST", "/v1/tasks/{id}/release", leases.release, roles=_WORKER),

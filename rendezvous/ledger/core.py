@@ -31,7 +31,7 @@ from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.ledger.state.live_workers import LiveWorkers
 from rendezvous.ledger.state.shared_rate_limit import SharedRateLimiter, Tokens, TokensWanted
 from rendezvous.ledger.state.transaction import Transaction, load_money
-from rendezvous.ledger.tasks import archive
+from rendezvous.ledger.tasks import archive, logins
 from rendezvous.ledger.tasks.claim import assign, build_poll_result, grant
 from rendezvous.ledger.tasks.cookies import SaveCookies, prefetch_cookies, save_cookies
 from rendezvous.ledger.tasks.report import process_reports
@@ -88,6 +88,8 @@ HANDLERS: Final[Mapping[type, Callable[[Transaction, Any], Any]]] = {
     ops.SeeWorkers: accounts.save_worker_status,
     ops.KeepSigningKey: accounts.save_signing_key,
     SaveCookies: save_cookies,
+    logins.RequestSession: logins.request_session,
+    logins.FinishLogin: logins.finish_login,
     SaveRobots: save_robots,
     HoldsProxy: holds_proxy,
     ops.SetHostPace: _set_rate_limit,

@@ -39,8 +39,10 @@ from swarm.wire import (
     CookieUpdate,
     ErrorBody,
     Hello,
+    LoginSession,
     ProxiedRobotsRequest,
     RobotsAnswer,
+    SessionRequest,
     SigningKey,
     encode,
 )
@@ -268,6 +270,15 @@ class ApiClient(ApiMember):
             ApiUnreachable: the root does not respond.
         """
         await self._post(f"/v1/tasks/{task}/cookies", encode(update))
+
+    async def get_login_session(self, task: str, request: SessionRequest) -> LoginSession:
+        """Get the login session of a task's job.
+
+        Raises:
+            ApiError: the root is still logging in, or this worker no longer holds the lease.
+            ApiUnreachable: the root does not respond.
+        """
+        return self._decode(await self._post(f"/v1/tasks/{task}/session", encode(request)), LoginSession)
 
     async def publish_signing_key(self, key: SigningKey) -> None:
         """Ask the root to publish the public key that verifies this worker's requests to sites.

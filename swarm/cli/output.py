@@ -54,7 +54,7 @@ ADVICE: Final = {
     "address_refused": "pass --allow-private on to crawl localhost and private networks",
     "blocked": "the site is blocking or rate-limiting the crawler",
     "forbidden": "if the page needs a login, pass --cookie or --header",
-    "login_required": "pass a current login with --cookie or --header",
+    "login_required": "log in with --login, or pass a current session with --cookie or --header",
     "robots_unavailable": "a site is not crawled while its robots.txt is unreadable",
     "robots": "workers always obey robots.txt",
 }

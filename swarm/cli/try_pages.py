@@ -116,12 +116,15 @@ async def _try_all(
     from swarm.cli.output import ADVICE
     from swarm.executors.parser import open_parser
     from swarm.outputs.columns import merge_columns
-    from swarm.web.cookies import Cookies
-    from swarm.web.direct import open_direct_fetcher
+    from swarm.web.direct import log_in_directly, open_direct_fetcher
 
     rows: list[dict[str, Any]] = []
     failures = 0
-    jar = Cookies() if request.cookie_jar else None
+    try:
+        jar = await log_in_directly(limits, request, role="try") if request.cookie_jar else None
+    except TaskFailed as exc:
+        print_error(exc.detail, None)
+        return [], len(urls)
     async with open_direct_fetcher(limits, role="try") as fetcher, open_parser(max_processes=1) as parser:
         for number, (url, input_rows) in enumerate(urls):
             if number:

@@ -19,6 +19,8 @@ __all__: list[str] = []
 
 #: The failure reason of a page that is behind a login.
 LOGIN_REQUIRED: Final = "login_required"
+#: The failure reason of a task whose job could not log in.
+LOGIN_FAILED: Final = "login_failed"
 #: Only the start of a page is searched.
 MAX_SCANNED_BYTES: Final = 512 * 1024
 #: A page with more text than this has content of its own, whatever its heading says.
@@ -90,8 +92,10 @@ def _extract_text(markup: str) -> str:
 
 
 def has_credentials(request: RequestOptions | None) -> bool:
-    """Check whether a job's requests carry cookies, or a header that may authenticate them."""
-    return request is not None and (bool(request.cookies) or not all(map(_HARMLESS_HEADER.fullmatch, request.headers)))
+    """Check whether a job's requests carry cookies, a login, or a header that may authenticate them."""
+    if request is None:
+        return False
+    return bool(request.cookies or request.login) or (not all(map(_HARMLESS_HEADER.fullmatch, request.headers)))
 
 
 def is_moved(responses: Sequence[ResponseHead]) -> bool:

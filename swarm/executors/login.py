@@ -27,6 +27,12 @@ def check_login(capture: Capture, request: RequestOptions | None) -> None:
     Raises:
         TaskFailed: ``login_required``.
     """
+    if (detail := describe_login_prompt(capture, request)) is not None:
+        raise TaskFailed(LOGIN_REQUIRED, detail, retryable=False)
+
+
+def describe_login_prompt(capture: Capture, request: RequestOptions | None) -> str | None:
+    """Describe how a response asks for a login, or return None if it does not."""
     if capture.final_url.rstrip("/") != capture.url.rstrip("/"):
         is_hidden = _redirects_to_login(capture)
         # The query is left out because it may contain tokens.
@@ -34,8 +40,7 @@ def check_login(capture: Capture, request: RequestOptions | None) -> None:
     else:
         is_hidden = has_credentials(request) and is_login_page(capture.body, capture.charset)
         detail = SHOWS_LOGIN_FORM
-    if is_hidden and not is_login_url(capture.url):
-        raise TaskFailed(LOGIN_REQUIRED, detail, retryable=False)
+    return detail if is_hidden and not is_login_url(capture.url) else None
 
 
 def flag_login_form(outcome: UrlOutcome, capture: Capture, request: RequestOptions | None) -> UrlOutcome:

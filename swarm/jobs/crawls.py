@@ -13,7 +13,16 @@ from swarm.extract.fields import labels_of
 from swarm.jobs.definition import InvalidOption, JobDefinition, format_arguments
 from swarm.jobs.limits import check_limit
 from swarm.jobs.options import OPTIONS, Part, options_of
-from swarm.wire import REQUEST_DIGEST_KEY, REQUESTS_LABEL, CrawlRules, NewTask, RequestOptions, Requires, Submission
+from swarm.wire import (
+    LOGIN_LABEL,
+    REQUEST_DIGEST_KEY,
+    REQUESTS_LABEL,
+    CrawlRules,
+    NewTask,
+    RequestOptions,
+    Requires,
+    Submission,
+)
 
 #: The default time limit for a crawl.
 MAX_TIME_S: Final[float] = JobDefinition("crawl", (), {})["max_time"]
@@ -108,7 +117,7 @@ def read_values(submission: Submission) -> dict[str, Any]:
     from swarm.eth.amounts import show_wei
 
     rules, task = submission.crawl, submission.tasks[0]
-    implied_labels = {REQUESTS_LABEL, *list_worker_labels(task.spec, rules)}
+    implied_labels = {REQUESTS_LABEL, LOGIN_LABEL, *list_worker_labels(task.spec, rules)}
     values = {
         **{option.name: task.spec.get(option.name) for option in options_of("crawl", Part.SPEC)},
         **{option.name: getattr(rules, option.name) for option in options_of("crawl", Part.RULES)},

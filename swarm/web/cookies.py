@@ -68,6 +68,11 @@ class Cookies:
                     changes.append(_to_wire(cookie, max_age_s=_remaining_s(cookie)))
         return tuple(changes[:MAX_COOKIES])
 
+    def list_all(self) -> tuple[Cookie, ...]:
+        """Return the valid cookies in the jar."""
+        self._saved = {}
+        return self.take_changes()
+
     def _snapshot(self) -> dict[tuple[str, str, str], cookiejar.Cookie]:
         return {(cookie.domain, cookie.path, cookie.name): cookie for cookie in self._jar}
 

@@ -7,11 +7,14 @@ import time
 from collections.abc import AsyncIterator
 from typing import Final
 
+from swarm.web.access import SiteAccess
 from swarm.web.agent import trusted_cas, user_agent
+from swarm.web.cookies import Cookies
 from swarm.web.fetcher import Fetcher, FetchSettings
 from swarm.web.guard import Guard
+from swarm.web.login import log_in
 from swarm.web.robots_file import fetch_robots, read_rules
-from swarm.wire import RobotsAnswer
+from swarm.wire import RequestOptions, RobotsAnswer
 
 __all__ = ["open_direct_fetcher"]
 
@@ -29,11 +32,36 @@ async def open_direct_fetcher(settings: FetchSettings, *, role: str) -> AsyncIte
         settings: The fetch limits.
         role: The program's role, shown in the User-Agent.
     """
-    agent, tls = user_agent(settings.contact, role=role), trusted_cas(settings.site_ca_file)
-    guard = Guard(allow_private=settings.allow_private, allow_networks=settings.allow_networks)
+    access = _build_access(settings, role)
 
     async def robots(origin: str) -> RobotsAnswer:
-        download = fetch_robots(origin, agent=agent, guard=guard, tls=tls, timeout_s=ROBOTS_TIMEOUT_S)
-        return RobotsAnswer(origin=origin, rules=await read_rules(origin, download), fresh_s=FRESH_S)
+        return RobotsAnswer(origin=origin, rules=await _fetch_rules(access, None, origin), fresh_s=FRESH_S)
 
-    yield Fetcher(settings, robots=robots, agent=agent, guard=guard, tls=tls, clock=time.time)
+    yield Fetcher(settings, robots=robots, agent=access.agent, guard=access.guard, tls=access.tls, clock=time.time)
+
+
+async def log_in_directly(settings: FetchSettings, options: RequestOptions, *, role: str) -> Cookies:
+    """Log in from this machine, like ``swarm.web.login.log_in``."""
+    access = _build_access(settings, role)
+    rules: dict[str, str] = {}
+
+    async def get_rules(origin: str) -> str:
+        if origin not in rules:
+            rules[origin] = await _fetch_rules(access, options.proxy, origin)
+        return rules[origin]
+
+    return await log_in(options, access, get_rules)
+
+
+def _build_access(settings: FetchSettings, role: str) -> SiteAccess:
+    guard = Guard(allow_private=settings.allow_private, allow_networks=settings.allow_networks)
+    return SiteAccess(
+        agent=user_agent(settings.contact, role=role), guard=guard, tls=trusted_cas(settings.site_ca_file)
+    )
+
+
+async def _fetch_rules(access: SiteAccess, proxy: str | None, origin: str) -> str:
+    download = fetch_robots(
+        origin, agent=access.agent, guard=access.guard, tls=access.tls, timeout_s=ROBOTS_TIMEOUT_S, proxy=proxy
+    )
+    return await read_rules(origin, download)

@@ -80,6 +80,12 @@ def check_options(options: RequestOptions) -> None:
         raise MalformedInput(f"sites cannot be set for a {options.method}, which is sent only to its task's site")
     for site in options.sites:
         canonical(site)
+    if options.login is not None:
+        canonical(options.login.url)
+        if not options.login.fields:
+            raise MalformedInput("a login needs fields, such as the user name and the password")
+        if options.is_exchange or not options.cookie_jar:
+            raise MalformedInput("a login needs the cookie jar")
     if options.proxy is not None:
         proxy_of(options.proxy)
 
@@ -130,7 +136,7 @@ class RequestBuilder:
         """
         if self._options.is_exchange:
             return RequestParts(method=self._method, headers=self._options.headers, body=self._body, is_exchange=True)
-        if self._options is PLAIN or not any(_is_same_site(site, url) for site in self._sites):
+        if self._options is PLAIN or not any(is_same_site(site, url) for site in self._sites):
             return RequestParts(headers=headers)
         jar_names = {
             pair.partition("=")[0] for cookies in self._cookies.headers_for(url) for pair in cookies.split("; ")
@@ -153,11 +159,11 @@ class RequestBuilder:
             return
         if hop.status in _SEE_OTHER or hop.location is None:
             self._method, self._body = "GET", b""
-        elif not any(_is_same_site(site, target) for site in self._sites):
+        elif not any(is_same_site(site, target) for site in self._sites):
             raise TaskFailed(Reason.BAD_REDIRECT, f"a {self._method} is redirected to another site, {target[:200]}")
 
 
-def _is_same_site(site: str, url: str) -> bool:
+def is_same_site(site: str, url: str) -> bool:
     """Return whether a URL has a site's host (ignoring ``www.``) and port, and is no downgrade to http."""
     allowed, target = urlsplit(canonical(site)), urlsplit(url)
     if (allowed.hostname or "").removeprefix("www.") != (target.hostname or "").removeprefix("www."):

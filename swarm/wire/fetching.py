@@ -19,6 +19,7 @@ MAX_BODY_BYTES: Final = 64 * 1024
 MAX_EXCHANGE_BODY_BYTES: Final = 1024 * 1024
 #: Any short string, because an invalid origin gets its own error instead of failing its batch.
 _Origin = Annotated[str, Meta(max_length=512)]
+_FormText = Annotated[str, Meta(max_length=4_096)]
 #: Header characters other than the semicolon.
 _CookieText = Annotated[str, Meta(max_length=4_096, pattern=r"^[\t\x20-\x3a\x3c-\x7e\x80-\xff]*$(?!\n)")]
 
@@ -46,6 +47,35 @@ class CookieUpdate(Request, frozen=True):
     cookies: Annotated[tuple[Cookie, ...], Meta(max_length=MAX_COOKIES)]
 
 
+class Login(Request, frozen=True):
+    """A login form and the values to fill in. Only the root reads the values."""
+
+    url: Url
+    fields: Annotated[dict[_FormText, _FormText], Meta(max_length=32)] = {}
+    #: In a grant, instead of the fields: the number of the session that its cookies belong to, or 0 if there is none.
+    session: Count = 0
+
+    def __repr__(self) -> str:
+        return "Login(…)"
+
+
+class SessionRequest(Request, frozen=True):
+    """A worker's request for a login session that is newer than the one numbered ``expired``."""
+
+    fence: Fence
+    expired: Count = 0
+
+
+class LoginSession(Response, frozen=True, kw_only=True):
+    """A job's login session, or the reason that it has none. The number is unchanged if the root kept the session."""
+
+    number: Count = 0
+    cookies: tuple[Cookie, ...] = ()
+    error: str | None = None
+    #: Set if the error is temporary.
+    retry_after_s: Seconds | None = None
+
+
 class RequestOptions(Request, frozen=True):
     """The HTTP options for the requests of a job or a task.
 
@@ -66,6 +96,8 @@ class RequestOptions(Request, frozen=True):
     cookie_jar: bool = True
     #: For ``exchange`` tasks only: send one request exactly as given, without a cookie jar, and follow no redirect.
     is_exchange: bool = False
+    #: Makes the root log in before the first page, and again when the session expires.
+    login: Login | None = None
 
     def __repr__(self) -> str:
         return "RequestOptions(…)"

@@ -99,6 +99,8 @@ RECHECK_KEY: Final = "_again"
 EXCHANGE_KIND: Final = "exchange"
 #: The label of workers that support ``RequestOptions``.
 REQUESTS_LABEL: Final = "requests"
+#: The label of workers that support ``RequestOptions.login``.
+LOGIN_LABEL: Final = "form-login"
 #: The label of workers that support ``extract_from`` and report ``nofollow`` and rewritten links.
 CRAWL_OPTIONS_LABEL: Final = "crawl-options"
 

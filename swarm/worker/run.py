@@ -41,9 +41,9 @@ from swarm.protocol.poll import CancelPush, CompletionProof, Grant, GrantPush, P
 from swarm.protocol.signing import JoinLink
 from swarm.storage.blocks import BlockStore
 from swarm.web.guard import Guard
-from swarm.wire import CRAWL_OPTIONS_LABEL, MAX_LABELS, REQUESTS_LABEL, Announcement, Hello, Settings
+from swarm.wire import CRAWL_OPTIONS_LABEL, LOGIN_LABEL, MAX_LABELS, REQUESTS_LABEL, Announcement, Hello, Settings
 from swarm.wire.workers import Stall, to_line
-from swarm.worker.cookies import SaveCookies
+from swarm.worker.cookies import GetSession, SaveCookies
 from swarm.worker.dispatch import Counters, Dispatch
 from swarm.worker.duty import Duty
 from swarm.worker.execute import execute
@@ -127,6 +127,7 @@ class Resources:
         sitemaps: returns the sitemaps listed in the robots.txt of a URL's site.
         on_announcement: called with each announcement, which includes the roots' URLs.
         save_cookies: updates the cookie jar of a task's job.
+        get_session: returns the login session of a task's job.
         network: checks the worker's own network after a connection failure.
         send_bundle: sends compressed results to the root.
     """
@@ -147,6 +148,7 @@ class Resources:
     network: NetworkCheck = attrs.field(factory=lambda: NetworkCheck(partial(probe_host, Guard())))
     save_cookies: SaveCookies | None = None
     send_bundle: SendBundle | None = None
+    get_session: GetSession | None = None
 
 
 async def run(
@@ -218,6 +220,7 @@ async def run(
             rng=rng,
             on_announcement=api.on_announcement,
             save_cookies=api.save_cookies,
+            get_session=api.get_login_session,
             network=NetworkCheck(partial(probe_host, Guard(allow_private=settings.allow_private)), api.robots),
         )
         await work(settings, means, stops=stops, say=say, started=started)
@@ -238,6 +241,7 @@ def hello_of(settings: WorkerSettings, identity: Identity, executors: Executors)
             VALUES,
             LISTS,
             REQUESTS_LABEL,
+            LOGIN_LABEL,
             CRAWL_OPTIONS_LABEL,
             STEPS_LABEL,
             *((MARKDOWN,) if has_markdown() else ()),
@@ -436,6 +440,7 @@ async def work(
                 check_lease=check_lease,
                 sitemaps=means.sitemaps,
                 save_cookies=means.save_cookies,
+                get_session=means.get_session,
                 gate_for=limiter.gate,
             ),
             versions={"swarm": swarm.__version__},

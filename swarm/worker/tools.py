@@ -20,7 +20,7 @@ from swarm.protocol.poll import Grant
 from swarm.web.fetcher import Fetcher, FetchSettings, open_fetcher
 from swarm.web.gate import Gate
 from swarm.wire import REQUEST_DIGEST_KEY
-from swarm.worker.cookies import SaveCookies, share_cookies
+from swarm.worker.cookies import GetSession, SaveCookies, share_cookies
 from swarm.worker.dispatch import Counters
 from swarm.worker.outbox.storage import Storage
 from swarm.worker.settings import WorkerSettings
@@ -74,6 +74,7 @@ def tools_for(
     save_cookies: SaveCookies | None = None,
     stop_overdue: Callable[[], None] = lambda: None,
     gate_for: Callable[[Grant], Gate] | None = None,
+    get_session: GetSession | None = None,
 ) -> Callable[[Grant], Tools]:
     """Return a factory that builds the tools for a grant.
 
@@ -90,6 +91,7 @@ def tools_for(
         stop_overdue: the older form of ``check_lease``, called without a fence.
         sitemaps: returns the sitemaps listed in the robots.txt of a URL's site.
         save_cookies: updates the cookie jar of a task's job.
+        get_session: returns the login session of a task's job.
         gate_for: returns the gate that limits a grant's requests.
     """
 
@@ -126,7 +128,7 @@ def tools_for(
         if gate_for is not None:
             grant_fetch = partial(grant_fetch, gate=gate_for(grant))
         if save_cookies is not None and grant.task.cookies is not None:
-            grant_fetch = share_cookies(grant_fetch, grant, save_cookies)
+            grant_fetch = share_cookies(grant_fetch, grant, save_cookies, get_session)
         return Tools(
             fetch=grant_fetch,
             store=partial(store, grant.fence),

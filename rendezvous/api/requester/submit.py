@@ -34,6 +34,7 @@ from swarm.urls.canonical import canonical
 from swarm.web.own_request import check_options
 from swarm.wire import (
     DEFAULT_TIER,
+    LOGIN_LABEL,
     MAX_META_BYTES,
     MAX_REQUIRED_LABELS,
     MAX_TASK_BYTES,
@@ -215,13 +216,14 @@ def _mark_task(task: NewTask, options: RequestOptions, digest: str) -> NewTask:
     """Make a task refer to stored request options, and require a worker that supports them."""
     if len(task.requires.labels) == MAX_REQUIRED_LABELS:
         raise MalformedInput(f"tasks with request options can require at most {MAX_REQUIRED_LABELS - 1} labels")
+    label = REQUESTS_LABEL if options.login is None else LOGIN_LABEL
     # The kind keeps these options from older workers, which cannot decode them.
     if options.is_exchange != (task.kind == EXCHANGE_KIND):
         raise MalformedInput(f"is_exchange must be set for {EXCHANGE_KIND} tasks, and only for them")
     return msgspec.structs.replace(
         task,
         spec={**task.spec, REQUEST_DIGEST_KEY: digest},
-        requires=msgspec.structs.replace(task.requires, labels=(*task.requires.labels, REQUESTS_LABEL)),
+        requires=msgspec.structs.replace(task.requires, labels=(*task.requires.labels, label)),
         request=None,
     )
 

@@ -89,6 +89,7 @@ _BY_HANDLER: Final[Mapping[str, frozenset[RefusalCode]]] = {
     "robots": frozenset({_C.HOST_BUSY, _C.ROBOTS_UNAVAILABLE}),
     "run_now": _SUBMISSION | {_C.IDEMPOTENCY_MISMATCH, _C.WRONG_STATUS},
     "save_cookies": _NOT_HELD,
+    "login_session": _NOT_HELD,
     "successor": frozenset({_C.SIGNATURE_INVALID, _C.WRONG_STATUS}),
     "submit": _SUBMISSION | {_C.IDEMPOTENCY_MISMATCH},
     "tasks": frozenset({_C.NOT_FOUND}),

@@ -64,6 +64,7 @@ BODIES: Final[Mapping[str, Any]] = {
     "keep": {"key": "A" * 43 + "=", "created": 1_767_225_600, "expires": 1_767_312_000, "signature": "A" * 86 + "=="},
     "robots_batch": {"origins": ["https://example.com", "https://example.org"]},
     "proxied_robots": {"origin": "https://example.com", "proxy": "http://proxy.example:3128"},
+    "login_session": {"fence": 4711, "expired": 1},
     "save_cookies": {
         "fence": 1,
         "cookies": [{"name": "region", "value": "eu", "domain": "example.com", "path": "/", "max_age_s": 3600}],

@@ -1,22 +1,36 @@
-"""The endpoint through which workers update a job's cookie jar."""
+"""The endpoints through which workers update a job's cookie jar and obtain its login session."""
 
 from __future__ import annotations
+
+from typing import Final
 
 from rendezvous.api.http.request import Empty, Posted
 from rendezvous.api.resources import ApiServer
 from rendezvous.ledger.tasks.cookies import SaveCookies
+from rendezvous.ledger.tasks.logins import RequestSession
 from swarm.model import Refusal, RefusalCode
-from swarm.wire import CookieUpdate
+from swarm.wire import CookieUpdate, LoginSession, SessionRequest
 
 __all__: list[str] = []
+
+_NOT_A_WORKER: Final = Refusal(RefusalCode.FORBIDDEN, "this API key does not belong to a worker; enrol first")
 
 
 async def save_cookies(server: ApiServer, call: Posted[CookieUpdate]) -> Empty | Refusal:
     """Save the cookies that a site set during a task, before you report its result."""
     worker, update = call.identity.worker, call.body
     if worker is None:
-        return Refusal(RefusalCode.FORBIDDEN, "this API key does not belong to a worker; enrol first")
+        return _NOT_A_WORKER
     refusal = await server.ledger.call(
         SaveCookies(worker=worker, task=call.path("id"), fence=update.fence, cookies=update.cookies)
     )
     return Empty() if refusal is None else refusal
+
+
+async def login_session(server: ApiServer, call: Posted[SessionRequest]) -> LoginSession | Refusal:
+    """Get the cookies of a job's login. While the root logs in, the response is 429."""
+    worker, body = call.identity.worker, call.body
+    if worker is None:
+        return _NOT_A_WORKER
+    request = RequestSession(worker=worker, task=call.path("id"), fence=body.fence, expired=body.expired)
+    return await server.logins.get_session(request)

@@ -11,17 +11,18 @@ import re
 from collections.abc import Iterable
 from typing import Final
 
+import attrs
 import msgspec
 import structlog
 
 from rendezvous.ledger.db.writer import Sql
-from rendezvous.ledger.models.base import Operation, WorkerRef
+from rendezvous.ledger.models.base import Operation, Value, WorkerRef
 from rendezvous.ledger.models.rows import TaskRow, task_body
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.assignee import check_lease, not_found
 from rendezvous.ledger.tasks.request_options import COOKIE_WRITES, decrypt, encrypt, request_of
 from swarm.model import Refusal, TaskId
-from swarm.wire import MAX_COOKIES, REQUEST_DIGEST_KEY, Cookie, TaskBody
+from swarm.wire import MAX_COOKIES, REQUEST_DIGEST_KEY, Cookie, Login, TaskBody
 
 __all__: list[str] = []
 
@@ -33,7 +34,10 @@ MAX_DOMAINS: Final = 10_000
 MAX_BYTES: Final = 7 * 1024
 #: This many cookies are kept whatever their size: some sites split a login across several cookies of 4 KiB.
 MIN_COOKIES: Final = 8
+#: The row that holds the login state. No domain has this name.
+_LOGIN_ROW: Final = "#login"
 
+_CLEAR: Final = Sql("DELETE FROM job_cookies WHERE job = :job AND digest = :digest")
 _BODY: Final = Sql("SELECT body FROM task_bodies WHERE seq = :seq")
 _LOAD: Final = Sql("""
     SELECT domain, cookies, saved_at FROM json_each(:domains) AS j
@@ -48,6 +52,16 @@ _SAVE: Final = Sql("""
     VALUES (:job, :digest, :domain, :cookies, :saved_at)
     ON CONFLICT (job, digest, domain) DO UPDATE SET cookies = excluded.cookies, saved_at = excluded.saved_at
 """)
+
+
+class LoginState(Value, frozen=True, kw_only=True):
+    """The outcome of a job's latest login. ``number`` counts the successful ones."""
+
+    number: int = 0
+    changed_at: float = 0.0
+    is_pending: bool = False
+    error: str | None = None
+    is_retryable: bool = False
 
 
 class SaveCookies(Operation[Refusal | None], frozen=True, kw_only=True):
@@ -75,39 +89,78 @@ def attach_secrets(tx: Transaction, row: TaskRow, task: TaskBody) -> TaskBody:
     if request is not None and (request.is_exchange or not request.cookie_jar):
         # Older workers reject this field, and its default is not transmitted.
         return msgspec.structs.replace(task, request=msgspec.structs.replace(request, cookie_jar=True))
-    cookies = _load(tx, row.job, _get_digest(task), _list_domains(_get_host(row))) if tx.counter(COOKIE_WRITES) else ()
-    return msgspec.structs.replace(task, request=request, cookies=cookies)
+    jar = Jar(tx, row.job, _get_digest(task), _get_host(row))
+    if request is not None and request.login is not None:  # the password never leaves the root
+        request = msgspec.structs.replace(request, login=Login(request.login.url, session=jar.load_login().number))
+    return msgspec.structs.replace(task, request=request, cookies=jar.load() if tx.counter(COOKIE_WRITES) else ())
 
 
 def save_cookies(tx: Transaction, op: SaveCookies) -> Refusal | None:
     """Merge a lease holder's cookies into the jar, ignoring those for hosts unrelated to its task."""
-    row = tx.tasks_by_id([op.task]).get(op.task)
-    if row is None:
-        return not_found(op.task)
-    (worker,) = tx.workers([op.worker])
-    if (refusal := check_lease(row, worker.n, op.fence, now=tx.now)) is not None:
-        return refusal
-    digest = _get_digest(task_body(row, tx.db.rows(_BODY, seq=row.seq)[0][0], signed=False))
-    host = _get_host(row)
-    for domain in dict.fromkeys(cookie.domain.lstrip(".") for cookie in op.cookies):
-        if domain in _list_domains(host) or ("." in host and domain.endswith(f".{host}")):
-            changes = [cookie for cookie in op.cookies if cookie.domain.lstrip(".") == domain]
-            _merge(tx, row.job, digest, domain, changes)
+    jar = open_jar(tx, op.worker, op.task, op.fence)
+    if isinstance(jar, Refusal):
+        return jar
+    jar.merge(cookie for cookie in op.cookies if _is_related(cookie.domain.lstrip("."), jar.host))
     return None
 
 
-def _merge(tx: Transaction, job: int, digest: str, domain: str, changes: Iterable[Cookie]) -> None:
-    key = {"job": job, "digest": digest, "domain": domain}
-    if not tx.db.rows(_HAS_CAPACITY, **key, limit=MAX_DOMAINS):
-        log.warning("cookie_jar_full", domain=domain, limit=MAX_DOMAINS)
-        return
-    merged = {
-        (cookie.domain, cookie.path, cookie.name): cookie for cookie in (*_load(tx, job, digest, [domain]), *changes)
-    }
-    cookies = encrypt(tx, msgspec.json.encode(_trim(merged.values())).decode())
-    tx.db.write(_SAVE, [{**key, "cookies": cookies, "saved_at": tx.now}])
-    tx.cookie_jars[job, digest, domain] = (cookies, tx.now)
-    tx.next(COOKIE_WRITES)
+def _is_related(domain: str, host: str) -> bool:
+    return domain in _list_domains(host) or ("." in host and domain.endswith(f".{host}"))
+
+
+def open_jar(tx: Transaction, holder: WorkerRef, task: TaskId, fence: int) -> Jar | Refusal:
+    """Return the jar of a task, provided that this worker holds its lease."""
+    row = tx.tasks_by_id([task]).get(task)
+    if row is None:
+        return not_found(task)
+    (worker,) = tx.workers([holder])
+    if (refusal := check_lease(row, worker.n, fence, now=tx.now)) is not None:
+        return refusal
+    digest = _get_digest(task_body(row, tx.db.rows(_BODY, seq=row.seq)[0][0], signed=False))
+    return Jar(tx, row.job, digest, _get_host(row))
+
+
+@attrs.frozen
+class Jar:
+    """The cookies and the login state for one set of a job's request options. ``host`` selects the cookies to load."""
+
+    tx: Transaction
+    job: int
+    digest: str
+    host: str = ""
+
+    def load(self) -> tuple[Cookie, ...]:
+        return _load(self.tx, self.job, self.digest, _list_domains(self.host))
+
+    def merge(self, cookies: Iterable[Cookie]) -> None:
+        by_domain: dict[str, list[Cookie]] = {}
+        for cookie in cookies:
+            by_domain.setdefault(cookie.domain.lstrip("."), []).append(cookie)
+        for domain, changes in by_domain.items():
+            if not self.tx.db.rows(_HAS_CAPACITY, job=self.job, digest=self.digest, domain=domain, limit=MAX_DOMAINS):
+                log.warning("cookie_jar_full", domain=domain, limit=MAX_DOMAINS)
+                continue
+            saved = _load(self.tx, self.job, self.digest, [domain])
+            merged = {(cookie.domain, cookie.path, cookie.name): cookie for cookie in (*saved, *changes)}
+            self._save(domain, _trim(merged.values()))
+
+    def clear(self) -> None:
+        self.tx.db.run(_CLEAR, job=self.job, digest=self.digest)
+        self.tx.cookie_jars.clear()
+
+    def load_login(self) -> LoginState:
+        rows = _read_rows(self.tx, self.job, self.digest, [_LOGIN_ROW])
+        return msgspec.json.decode(decrypt(self.tx, rows[0][0]), type=LoginState) if rows else LoginState()
+
+    def save_login(self, state: LoginState) -> None:
+        self._save(_LOGIN_ROW, state)
+
+    def _save(self, domain: str, value: object) -> None:
+        tx, secret = self.tx, encrypt(self.tx, msgspec.json.encode(value).decode())
+        key = {"job": self.job, "digest": self.digest, "domain": domain}
+        tx.db.write(_SAVE, [{**key, "cookies": secret, "saved_at": tx.now}])
+        tx.cookie_jars[self.job, self.digest, domain] = (secret, tx.now)
+        tx.next(COOKIE_WRITES)
 
 
 def _read_rows(tx: Transaction, job: int, digest: str, domains: list[str]) -> list[tuple[str, float]]:

@@ -43,6 +43,8 @@ class RequestArguments(NamedTuple):
     no_cookie_jar: bool = False
     method: str | None = None
     body: str | None = None
+    login: str | None = None
+    login_fields: tuple[str, ...] = ()
 
     def for_urls(self, urls: Callable[[], Iterable[str]]) -> RequestOptions | None:
         """Build the options for a job's URLs, or return None if no option is set.
@@ -75,6 +77,7 @@ class RequestArguments(NamedTuple):
             "body": _read_value("--body", self.body) if self.body else b"",
             "proxy": _read_value("--proxy", self.proxy).decode().strip() if self.proxy else None,
             "cookie_jar": not self.no_cookie_jar,
+            "login": self._read_login(),
         }
         if len(values["body"]) > MAX_BODY_BYTES:
             raise ConfigurationError(f"--body can be at most {MAX_BODY_BYTES} bytes long", hint="nothing was sent")
@@ -85,6 +88,19 @@ class RequestArguments(NamedTuple):
         except MalformedInput as exc:
             hint = "use --contact to identify yourself" if "User-Agent" in str(exc) else "nothing was sent"
             raise ConfigurationError(str(exc), hint=hint) from exc
+
+    def _read_login(self) -> dict[str, Any] | None:
+        from swarm.urls.canonical import with_scheme
+
+        if not (self.login or self.login_fields):
+            return None
+        if not (self.login and self.login_fields):
+            raise ConfigurationError(
+                "--login and --login-field must be used together",
+                hint="example: --login https://shop.example/login --login-field user=me --login-field password=@FILE",
+            )
+        fields = dict(pair for text in self.login_fields for pair in _read_login_fields(text))
+        return {"url": self.login if "://" in self.login else with_scheme(self.login), "fields": fields}
 
 
 def request_options(*, has_body: bool) -> Callable[[Decorated], Callable[..., Any]]:
@@ -107,7 +123,7 @@ def request_options(*, has_body: bool) -> Callable[[Decorated], Callable[..., An
 
 def check_one_site(request: RequestOptions | None, urls: Iterable[str]) -> None:
     """Raise ``ConfigurationError`` if credentials would be sent to more than one site."""
-    if request is None or not (request.cookies or any(map(_SECRET.search, request.headers))):
+    if request is None or not (request.cookies or request.login or any(map(_SECRET.search, request.headers))):
         return
     from swarm.urls.canonical import host_of
 
@@ -119,6 +135,20 @@ def check_one_site(request: RequestOptions | None, urls: Iterable[str]) -> None:
             + (", …" if len(sites) > 2 else ""),
             hint="nothing was sent; run a separate command for each site",
         )
+
+
+def _read_login_fields(text: str) -> Iterator[tuple[str, str]]:
+    """Yield the names and values of one ``--login-field``. Values are not stripped: a password may end in a space."""
+    for line in filter(str.strip, _read_lines("--login-field", text)):
+        ((name, _),) = _split_pairs("--login-field", [line], "=", "password=@FILE")
+        value = line.partition("=")[2]
+        if value.startswith("@") and not text.startswith("@"):
+            if not Path(value[1:]).exists():  # do not print the value, which may be a password
+                raise ConfigurationError(
+                    f"--login-field {name}=@…: no such file", hint="put a value that starts with @ in a file"
+                )
+            value = next(iter(_read_lines("--login-field", value)), "")
+        yield name, value
 
 
 def _read_cookie_files(values: Iterable[str], url: str) -> Iterator[str]:

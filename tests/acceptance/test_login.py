@@ -1,0 +1,80 @@
+"""Form logins in a swarm of real processes."""
+
+from urllib.parse import parse_qs
+
+from tests.acceptance.harness import Scene
+from tests.sites import open_site, redirect, reply
+
+LOCAL = ("--p2p", "off", "--allow-private", "on")
+PASSWORD = "hunter2-&-more"
+FORM = "<title>Log in</title><form method=post action='{}'><input type=hidden name=csrf value=t0ken>"
+FIELDS = "<input name=user><input type=password name=pw></form>"
+
+
+class Shop:
+    """A site whose orders need a login. A session lasts for 15 pages."""
+
+    def __init__(self, action=""):
+        self.form = (FORM.format(action) + FIELDS).encode()
+        self.posts = self.pages_left = 0
+        self.routes = {"/login": self.log_in, "/": reply(b"Welcome"), "/staff": redirect("/login")}
+        self.routes |= {f"/order/{number}": self.order for number in range(40)}
+
+    def log_in(self, request):
+        if request.method == "POST":
+            self.posts += 1
+            values = parse_qs(request.body.decode())
+            if (
+                values == {"csrf": ["t0ken"], "user": ["ada"], "pw": [PASSWORD]}
+                and "csrf=1" in request.headers["cookie"]
+            ):
+                self.pages_left = 15
+                return reply(b"", status=302, headers={"Location": "/", "Set-Cookie": f"sid=s3cret{self.posts}"})
+        return reply(self.form, headers={"Set-Cookie": "csrf=1"})
+
+    def order(self, request):
+        if self.pages_left > 0 and f"sid=s3cret{self.posts}" in request.headers.get("cookie", ""):
+            self.pages_left -= 1
+            return reply(f"<h1>{request.target}</h1>".encode())
+        return reply(b"", status=302, headers={"Location": "/login", "Set-Cookie": "sid=anonymous"})
+
+
+def test_root_logs_in_for_all_workers(scene: Scene):
+    root = scene.root(*LOCAL, "--host-rate", "0")
+    workers = [worker.process for worker in scene.workers(root, *LOCAL, "--slots", "2", names=("alice", "bob"))]
+
+    def run(shop, paths, password=PASSWORD):
+        with open_site(shop.routes) as site:
+            spec = {"extract": {"title": "h1::text"}}
+            tasks = [{"kind": "scrape", "urls": [site.url + path], "spec": spec} for path in paths]
+            login = {"url": f"{site.url}/login", "fields": {"user": "ada", "pw": password}}
+            job = root.api.submit(tasks, request={"login": login})["job"]
+            root.api.wait_done(job, guard=workers)
+        assert all("root" in request.headers["user-agent"] for request in site.requests if request.method == "POST")
+        return [(result.get("reason"), result.get("detail") or None) for result in root.api.tasks_of(job)]
+
+    orders = [f"/order/{number}" for number in range(40)]
+    shop = Shop()
+    assert run(shop, orders) == [(None, None)] * 40
+    assert shop.posts == 3
+
+    shop = Shop()
+    ((reason, detail),) = set(run(shop, orders, password="wrong"))
+    assert (reason, shop.posts) == ("login_failed", 1)
+    assert "check the user name and password" in detail
+
+    shop = Shop()
+    assert [reason for reason, _ in run(shop, ["/staff"])] == ["login_required"]
+    assert shop.posts == 1
+
+    shop = Shop(action="http://localhost:1/collect")
+    ((reason, detail),) = run(shop, orders[:1])
+    assert "would send the password to http://localhost:1" in detail
+
+    shop = Shop()
+    shop.routes["/robots.txt"] = reply(b"User-agent: *\nDisallow: /login")
+    ((reason, detail),) = run(shop, orders[:1])
+    assert "robots.txt disallows" in detail
+
+    files = [path for path in scene.directory.rglob("*") if path.is_file()]
+    assert not [path for path in files for secret in (b"s3cret", b"hunter2") if secret in path.read_bytes()]
