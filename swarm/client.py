@@ -21,6 +21,7 @@ from swarm.api.connection import UNSUPPORTED_STATUSES, Connection
 from swarm.api.content import ContentReader, Page, prefetch
 from swarm.api.http import ApiHttp
 from swarm.api.job_polling import poll_finished_tasks, poll_job
+from swarm.api.joins import join_batches
 from swarm.api.open_jobs import OpenJobCalls
 from swarm.api.results import MAX_CONTENT_BYTES, Result
 from swarm.api.schedules import ScheduleCalls
@@ -398,7 +399,7 @@ class Client(ScheduleCalls, OpenJobCalls):
             for batch in self.results_together(job):
                 yield from batch
         else:
-            for batch in prefetch(self._list_results(job), self._reader.read_results):
+            for batch in join_batches(prefetch(self._list_results(job), self._reader.read_results)):
                 yield from batch
 
     def results_together(self, job: JobId, *, known: Container[TaskId] = ()) -> Iterator[list[Result]]:
@@ -419,8 +420,8 @@ class Client(ScheduleCalls, OpenJobCalls):
             JobPaused: A field warning paused the job.
         """
         get_page = partial(self._connection.get_page, f"/v1/jobs/{job}/results", ResultView)
-        for views in poll_finished_tasks(partial(self.job, job), get_page, self._sleep):
-            yield self._reader.read_results(views, known)
+        batches = poll_finished_tasks(partial(self.job, job), get_page, self._sleep)
+        yield from join_batches(self._reader.read_results(views, known) for views in batches)
 
     def pages(self, job: JobId) -> Iterator[list[Page]]:
         """Iterate over a job's stored pages in batches, in task order. No requests are sent to the sites."""

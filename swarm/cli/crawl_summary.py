@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 import click
 
 from swarm.api.results import MAX_CONTENT_BYTES
+from swarm.cli.joins import JoinStats
 from swarm.cli.options.extraction import report_invalid_rows, valid_rows
 from swarm.cli.options.output import without_ids
 from swarm.cli.output import failure_text, number_of
@@ -20,7 +21,7 @@ from swarm.content.manifest import Manifest, decode_manifest
 from swarm.content.outlinks import Outlinks
 from swarm.errors import SwarmError
 from swarm.model import DISCARDED, DUPLICATE, OUT_OF_SCOPE, Cid, Reason
-from swarm.urls.skips import HEURISTIC_SKIPS, Skip, explain
+from swarm.urls.skips import HEURISTIC_SKIPS, PAGINATION_ENDS, Skip, explain
 from swarm.urls.suggestions import CrawledPage, group_by_pattern, suggest_options
 from swarm.wire import RECHECK_KEY, decode
 
@@ -58,6 +59,7 @@ class CrawlStats:
         self.changes: Counter[str] = Counter()
         self.pages = 0
         self.assumed = 0
+        self.joins = JoinStats()
         #: Completed tasks whose pages were dropped, and one of their URLs, by reason.
         self.discarded: Counter[str] = Counter()
         self.examples: dict[str, str] = {}
@@ -85,6 +87,7 @@ class CrawlStats:
 
     def record(self, result: Result) -> None:
         """Count one result."""
+        self.joins.record(result)
         self.failed.pop(result.task, None)  # the task was retried manually
         if result.problem is not None:
             self.problems.append(f"{result.urls[0]}: {result.problem}")
@@ -99,7 +102,7 @@ class CrawlStats:
                 self.pages += 1
             for outcome in result.manifest.outcomes if result.manifest else ():
                 self.assumed += outcome.is_assumed
-                if outcome.body is None and outcome.change != "gone":
+                if outcome.body is None and outcome.change != "gone" and (outcome.status or 0) < 400:
                     self._discard(_NOT_DOWNLOADED, outcome.url)
             if len(self.manifests) <= MAX_ANALYSED_PAGES:
                 self.manifests[result.cid] = result.reason not in DISCARDED
@@ -117,10 +120,10 @@ def print_summary(client: Client, job: JobView, stats: CrawlStats, *, has_fields
         click.echo(f"error: {problem}", err=True)
     report_invalid_rows(stats.broken, f"; list them with: swarm results {job.id} --failed")
     pages: dict[str, CrawledPage] = {}
-    if has_fields and len(stats.manifests) <= MAX_ANALYSED_PAGES:
+    if has_fields and not stats.joins.is_joined and len(stats.manifests) <= MAX_ANALYSED_PAGES:
         with contextlib.suppress(SwarmError):  # the rows are written; the analysis is only advice
             pages = _load_link_graph(client, stats)
-    lines = [*_describe_rows(pages), *_describe_failures(stats), *_describe_discarded(stats)]
+    lines = [*_describe_rows(pages), *_describe_failures(stats), *_describe_discarded(stats), *stats.joins.describe()]
     if job.crawl is not None:
         lines += [*_describe_skips(job.crawl), *_suggest(job.crawl, pages, stats)]
     lines.append(f"Run 'swarm why URL' to see what happened to a URL, or 'swarm results {job.id}' to print the rows.")
@@ -149,6 +152,8 @@ def _load_link_graph(client: Client, stats: CrawlStats) -> dict[str, CrawledPage
     pages = {}
     for (page, is_kept), body in zip(stored, client.contents([page.links for page, _ in stored]), strict=True):
         outlinks = decode(body, Outlinks, max_bytes=MAX_CONTENT_BYTES)
+        if outlinks.steps:  # the options chose the pages, so there is nothing to suggest
+            return {}
         count = page.record_count if outlinks.rows and is_kept else 0
         pages[page.url] = CrawledPage(
             links=tuple(map(sys.intern, (*outlinks.links, *outlinks.sitemaps, *outlinks.originals))),
@@ -202,6 +207,12 @@ def _describe_discarded(stats: CrawlStats) -> Iterator[str]:
 def _describe_skips(crawl: CrawlView) -> Iterator[str]:
     for reason, count in Counter(crawl.left_out).most_common():
         description, override = explain(reason, crawl.rules)
+        if reason in PAGINATION_ENDS:
+            others = f" and {number_of(count - 1, 'other page')}" if count > 1 else ""
+            yield f"{'warning: ' if override else ''}pagination ended at {crawl.examples.get(reason)}{others}:"
+            yield f"    {description}"
+            yield from [f"    to follow them, use {override}"] if override else []
+            continue
         subject = (
             number_of(count, "link list") if reason == Skip.INCOMPLETE else f"{number_of(count, 'link')} not followed:"
         )
