@@ -73,7 +73,7 @@ def test_migration_keeps_unscoped_session_on_its_worker(tmp_path: Path) -> None:
         old.execute("UPDATE contexts SET name = 'basket-7'")
         tables = "invited archive crawls crawl_names crawl_patterns job_requests job_samples job_fields field_warnings"
         tables += " schedules schedule_parts schedule_runs refutations first_results job_cookies robots"
-        tables += " deleted_jobs pack_bucket pack_blocks packs"
+        tables += " deleted_jobs pack_bucket pack_blocks packs deliveries held_payments comparisons"
         for newer_object in (
             *(f"TABLE {table}" for table in tables.split()),
             "INDEX tasks_failed",
@@ -86,6 +86,9 @@ def test_migration_keeps_unscoped_session_on_its_worker(tmp_path: Path) -> None:
             "workers DROP COLUMN signing_key",
             "workers DROP COLUMN found_right",
             "jobs DROP COLUMN acceptance",
+            "jobs DROP COLUMN is_scheduled",
+            "jobs DROP COLUMN is_open",
+            "transactions DROP COLUMN fee_wei",
             "lanes DROP COLUMN task_count",
             "lanes DROP COLUMN ready_count",
             "job_counts DROP COLUMN result_bytes",
