@@ -16,6 +16,7 @@ from swarm.api.results import Result
 from swarm.errors import ApiError, MalformedInput
 from swarm.model import JobId, Settle, Status
 from swarm.wire import JobView, NewTask, ResultView, encode
+from swarm.wire.fetching import MAX_EXCHANGE_BODY_BYTES
 from swarm.wire.tasks import EXCHANGE_KIND, Completions, NewJob
 
 if TYPE_CHECKING:
@@ -128,6 +129,8 @@ class OpenJobCalls:
         """
         from swarm.web.own_request import read_options
 
+        if len(body) > MAX_EXCHANGE_BODY_BYTES:
+            raise MalformedInput(f"the request body is {len(body)} bytes; the limit is {MAX_EXCHANGE_BODY_BYTES}")
         options = {"method": method, "headers": headers or {}, "body": body, "proxy": proxy, "is_exchange": True}
         spec = {"public_key": b64encode(self._private_key.public_key().public_bytes_raw()).decode()}
         return NewTask(kind=EXCHANGE_KIND, urls=(url,), spec=spec, request=read_options(options), **task_fields)
