@@ -187,7 +187,7 @@ class Dispatch:
                 self._counters.tasks_done += 1
                 log.info("task_completed", **context, result=entry.cid, ran_s=round(entry.ran_s, 3))
             else:
-                self._counters.tasks_failed += 1
+                self._counters.tasks_failed += settled.status != Status.PENDING  # unless it was handed over
                 log.info("task_failed", **context, why=entry.reason, detail=entry.detail, now=settled.status)
             self.uploads.settled(entry, taken=isinstance(entry, Done))
         elif settled.verdict is Verdict.UNREADABLE and isinstance(entry, Done):

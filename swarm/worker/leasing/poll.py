@@ -25,7 +25,7 @@ from swarm.protocol.poll import (
     WakeUpPush,
 )
 from swarm.worker.leasing.effects import Effect
-from swarm.worker.leasing.state_machine import StateMachine
+from swarm.worker.leasing.state_machine import HOLD_FILTER, StateMachine
 from swarm.worker.wake import Wake
 
 log = structlog.get_logger()
@@ -88,6 +88,8 @@ async def poll_loop(
             log.warning("turn_refused", n=request.n, code=error.code, reason=error.message)
             apply(machine.handle_rejection(error, clock()))
         else:
+            if request.hello is not None and machine.hello.filter is not None and not response.accepts_status:
+                log.warning("worker_stalled", reason=HOLD_FILTER)
             boot = machine.boot
             apply(machine.handle_response(response, clock()))
             if machine.boot != boot:
