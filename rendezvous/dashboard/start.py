@@ -42,6 +42,9 @@ SCOPES: Final = {
     "page": "no other pages",
 }
 
+_REQUEST_NOT_COPIED: Final = (
+    "Request options, such as headers, cookies and the login, were not copied. Use swarm crawl to set them."
+)
 #: The rules that can be edited while a crawl runs.
 _EDITABLE_RULES: Final = ("scope", "include", "exclude", "depth", "max_pages")
 #: The options that have no input of their own in ``start.html``. Their inputs are generated.
@@ -163,7 +166,7 @@ async def form(server: ApiServer, request: PageRequest) -> Page | Refusal:
     has_secrets = REQUEST_DIGEST_KEY in submission.tasks[0].spec
     return _start_page(
         CrawlForm.of(values, url=" ".join(submission.crawl.start), name=submission.name or ""),
-        error="Headers and cookies were not copied. Use swarm crawl to set them." if has_secrets else "",
+        error=_REQUEST_NOT_COPIED if has_secrets else "",
     )
 
 

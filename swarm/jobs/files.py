@@ -165,6 +165,8 @@ def write_job_file(job: JobDefinition, path: Path) -> dict[str, str]:
 
     def format_lines(option: Option, value: Any) -> Iterator[str]:
         def prepare(text: str) -> str:
+            if option.is_secret and not os.path.exists(text.partition("@")[2]):  # a password may start with @
+                return redactor.redact_entry(option, text)
             rebased = _map_path(option, text, rebase, command=job.command)
             return (
                 escape(rebased or text) if rebased or option.part is Part.SPEC else redactor.redact_entry(option, text)
@@ -222,7 +224,9 @@ def _map_strings(value: Any, function: Callable[[str], str]) -> Any:
 def _map_path(option: Option, text: str, function: Callable[[str], str], *, command: str) -> str | None:
     """Apply a function to the file name in a value. Return None if the value names no file."""
     if option.part is Part.REQUEST:
-        return "@" + function(text[1:]) if text.startswith("@") else None
+        prefix, at, name = text.partition("@")
+        is_file = not prefix or (option.key == "login-field" and re.fullmatch("[^=]+=", prefix))
+        return f"{prefix}@{function(name)}" if at and is_file else None
     is_path = option.is_path or (option is _URLS and command != "crawl")
     is_inline = text == "-" or "://" in text or (option.kind is Kind.OBJECT and text.lstrip().startswith("{"))
     return function(text) if is_path and not is_inline else None

@@ -81,6 +81,7 @@ def test_saved_job_submits_the_same_tasks(swarm, api):
         {"cookies": ["sid=hunter2; other=hunter2"]},
         {"cookies": ["Cookie: sid=hunter2"]},
         {"proxy": "http://hunter2:@proxy.example:8011"},
+        {"login_fields": ["password=hunter2", "pin=@hunter2"]},
         {"proxy": "me:a/hunter2@proxy.example"},
         {"output": "postgresql://me:hunter2@db.example/shop"},
         {"output": "postgresql://me@db.example/shop?password=hunter2"},
@@ -118,10 +119,13 @@ def test_flags_replace_options_and_named_entries():
 
 def test_paths_are_relative_to_the_file(monkeypatch, tmp_path):
     Path("jobs").mkdir()
-    write_job_file(JobDefinition("submit", ["urls.txt"], {"output": "a.csv", "cookies": "@jar"}), Path("jobs/a.toml"))
+    Path("jar").touch()
+    values = {"output": "a.csv", "cookies": "@jar", "login_fields": "password=@jar"}
+    write_job_file(JobDefinition("submit", ["urls.txt"], values), Path("jobs/a.toml"))
     monkeypatch.chdir(tmp_path.parent)
     job = JobFile(tmp_path / "jobs" / "a.toml").build_job({}, {})
 
+    assert job["login_fields"] == (f"password={job['cookies'][0]}",)
     paths = [job.urls[0], job["output"], job["cookies"][0].removeprefix("@")]
     assert [Path(path).resolve() for path in paths] == [tmp_path / name for name in ("urls.txt", "a.csv", "jar")]
 
