@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import csv
+import os
 import re
 import shlex
 import signal
@@ -125,7 +126,9 @@ def test_another_machine_joins_with_printed_command(scene: Scene) -> None:
     pages = scene.directory / "pages"
     pages.mkdir()
     names = [f"{number}.html" for number in range(1_000)]
-    for name in names:
+    # A site stays with a connected worker that can keep up, so block the local worker's only request on a pipe.
+    os.mkfifo(pages / names[0])
+    for name in names[1:]:
         (pages / name).write_text(f"<h1>{name}</h1>")
     (pages / "index.html").write_text("".join(f"<a href={name}>{name}</a>" for name in names))
     with two_machines() as (here, address, there, other_address):
@@ -134,6 +137,7 @@ def test_another_machine_joins_with_printed_command(scene: Scene) -> None:
         until(lambda: "Serving" in site.out.read_text(), "the site", guard=[site])
         homes = {f"XDG_{name}_HOME": str(scene.directory / name.lower()) for name in ("CONFIG", "DATA", "STATE")}
         options = ["--rate", "10", "--allow-private", "on", "--share", "-o", str(scene.directory / "pages.csv")]
+        options += ["--concurrency", "1"]
         crawl = scene.start("crawl", ["swarm", "crawl", f"http://{address}:8000/", *options], netns=here, env=homes)
         line = until(
             lambda: re.search(r"to add another machine, run: (.+)", crawl.log.read_text()), "how to join", guard=[crawl]
@@ -147,6 +151,7 @@ def test_another_machine_joins_with_printed_command(scene: Scene) -> None:
 
         requests = re.compile(rf"^{re.escape(other_address)} .+ 200 ", re.MULTILINE)
         until(lambda: requests.search(site.log.read_text()), "the other machine to fetch a page", guard=[crawl, bob])
+        site.kill()
         crawl.signal(signal.SIGINT)
         assert crawl.wait(TEST_TIMEOUT_S) == 130
 
