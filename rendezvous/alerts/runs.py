@@ -100,6 +100,8 @@ class RunReviewer:
         baseline = (await load(previous) if previous else None) or Run()
         new_warnings: list[StoredWarning] = []
         name, verdict = ACCESS_LOST, check_access(run, baseline)
+        if verdict is None and (verdict := await self._check_pagination(job)):
+            name = ROWS_LOST
         names = fields.counts.asked.get("extract", ())
         if verdict is None and not (names and job.accepted.issuperset(names)):
             if fields.is_crawl or _repeats_urls(run, baseline):
@@ -119,6 +121,15 @@ class RunReviewer:
             new_warnings.append(StoredWarning(job=job.n, field=name, warning=encode(warning).decode()))
         if new_warnings or job.warnings.keys() & RUN_WARNINGS:
             await self._ledger.call(SaveReview(job=job.n, run=fields.run, warnings=tuple(new_warnings)))
+
+    async def _check_pagination(self, job: FinishedJob) -> Verdict | None:
+        """Reject a run whose pagination stopped at a failed page."""
+        if not (job.failed and job.rules is not None and job.rules.has_steps):
+            return None
+        if (page := await self._ledger.read(lambda reader: reader.find_failed_page(job.n))) is None:
+            return None
+        cause = f"{page.reason}: {page.detail}" if page.detail else page.reason
+        return Verdict(f"the pagination is incomplete, because a page failed ({cause})", [page.url])
 
     async def _find_vanished_fields(self, fields: FieldRun) -> list[StoredWarning]:
         """Warn of fields that went from all pages to none in a run too small for the field guard's statistics."""

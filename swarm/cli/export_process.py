@@ -14,6 +14,7 @@ from typing import Any, Final
 
 import attrs
 
+from swarm.api.joins import ERROR
 from swarm.cli.options.extraction import valid_rows
 from swarm.cli.options.output import without_ids
 from swarm.cli.output import number_of
@@ -54,7 +55,8 @@ def export(request: ExportRequest) -> DeliveryView:
             if not request.force and (flaw := _find_flaw(client, request.job, target)):
                 return outcome(state=DeliveryState.WITHHELD, detail=flaw)
             gaps = _Gaps(request)
-            rows = save(client, request.job, target, rows=gaps.select_rows, each=gaps.record, force=request.force)
+            write = partial(save, rows=gaps.select_rows, each=gaps.record, force=request.force, save_downloads=False)
+            rows = write(client, request.job, target)
             _sync(target)
             missing, notes = gaps.describe(client.job(request.job))
     except BadRun as exc:
@@ -110,6 +112,8 @@ class _Gaps:
         self._invalid: list[str] = []
         self._unreadable = 0
         self._dead_links = 0
+        self._incomplete_rows = 0
+        self._files: set[str] = set()
 
     def select_rows(self, result: Result) -> Iterator[dict[str, Any]]:
         return without_ids(valid_rows(rows_of(result), self._invalid), self._request.output.no_ids)
@@ -117,6 +121,8 @@ class _Gaps:
     def record(self, result: Result) -> None:
         if result.problem is not None and not self._request.force:
             raise _Unreadable(_describe_problem(result))
+        self._incomplete_rows += sum(bool(record.get(ERROR)) for record in result.records if result.role)
+        self._files.update(result.files)
         self._unreadable += result.problem is not None
         self._dead_links += result.status is Status.FAILED and result.reason in _DEAD_LINKS
 
@@ -128,6 +134,9 @@ class _Gaps:
             (job.counts.get(Status.CANCELLED, 0), "task", "cancelled"),
             (self._unreadable, "result", "unreadable"),
             (len(self._invalid), "row", "rejected by the schema"),
+            (self._incomplete_rows, "row", "without a detail page or file"),
+            (len(self._files), "file", "not written to the output"),
+            (job.crawl.left_out.get(Skip.PAGINATED, 0) if job.crawl else 0, "page", "with unfollowed pagination"),
             *((job.crawl.left_out.get(limit, 0), "link", DESCRIPTIONS[limit]) for limit in _LIMITS if job.crawl),
         ]
         missing = [f"{number_of(count, noun)} {text}" for count, noun, text in counts if count]

@@ -28,10 +28,12 @@ from swarm.cli.base import (
 )
 from swarm.cli.fields import print_warnings, report_warnings
 from swarm.cli.help import OPTION_SECTIONS
+from swarm.cli.joins import JoinStats
 from swarm.cli.options.extraction import report_invalid_rows, valid_rows
 from swarm.cli.options.output import output_options, target_of, without_ids
 from swarm.errors import ApiError, ApiUnreachable, BadRun, ConfigurationError, PeerError
 from swarm.model import DISCARDED
+from swarm.outputs.downloads import save_files
 from swarm.outputs.formats import write_rows
 from swarm.outputs.outfile import clean_up_on_signals, open_outfile
 from swarm.outputs.rows import URL_FIELDS, rows_of
@@ -188,7 +190,8 @@ def write_job(
     save_body = partial(save_bodies, client, directory=Path(bodies), by_url=by_url) if bodies else None
     collector = _ResultCollector(save_body, failed=failed, changed=changed, no_ids=no_ids)
     if target is None:
-        write_rows(collector.collect_rows(client.results(job)), output_format or "jsonl", None)
+        saved = (save_files(client, result) for result in client.results(job))
+        write_rows(collector.collect_rows(saved), output_format or "jsonl", None)
     else:
         output_existed = target.has_content
         try:
@@ -211,6 +214,8 @@ def write_job(
         click.echo(
             f"{number_of(len(collector.empty_urls), 'page')} had 0 rows, such as {collector.empty_urls[0]}", err=True
         )
+    for line in collector.joins.describe():
+        click.echo(line, err=True)
     failed_count = view.counts.get(Status.FAILED, 0)
     if failed_count and not failed:
         click.echo(f"{number_of(failed_count, 'task')} failed; to see why, run: swarm results {job} --failed", err=True)
@@ -288,6 +293,7 @@ class _ResultCollector:
         self.empty_urls: list[str] = []
         #: A message for each row that failed schema validation.
         self.broken: list[str] = []
+        self.joins = JoinStats()
 
     def collect_rows(self, results: Iterable[Result]) -> Iterator[dict[str, Any]]:
         """Record each result and yield its rows."""
@@ -314,6 +320,7 @@ class _ResultCollector:
         if result.problem is not None:
             self.problems.append(f"task {result.task} ({result.urls[0]}): {result.problem}; omitted from the output")
             return
+        self.joins.record(result)
         if self._save is not None and result.cid is not None and result.reason not in DISCARDED:
             try:
                 self._save(result)

@@ -68,7 +68,7 @@ async def follow_all(
             if body is not None and capacity > 0:
                 first, *more = _build_follows(item, body, worker)
                 if not more:
-                    capacity -= len(first.links) + len(first.sitemaps)
+                    capacity -= len(first.links) + len(first.sitemaps) + len(first.steps)
                     results[index] = msgspec.structs.replace(item, follow=first)
                     continue
         separate[index] = _follow_separately(item, item.links, body, worker=worker, store=store, ledger=ledger)
@@ -113,12 +113,13 @@ def _build_follows(item: DoneItem, body: bytes, worker: WorkerRef) -> Iterator[F
     for url in filter(is_canonical, outlinks.originals):
         originals.setdefault(strip_visitor_parameters(url), []).append(url)
     lists = (outlinks.sitemaps, outlinks.links, outlinks.nofollow)
-    for start in range(0, max(1, *map(len, lists)), LINK_BATCH_SIZE):
+    for start in range(0, max(1, len(outlinks.steps), *map(len, lists)), LINK_BATCH_SIZE):
         sitemaps, links, nofollow = (urls[start : start + LINK_BATCH_SIZE] for urls in lists)
         yield page(
             sitemaps=sitemaps,
             links=links,
             nofollow=nofollow,
+            steps=outlinks.steps[start : start + LINK_BATCH_SIZE],
             modified=tuple(modified_at.get(url, 0) for url in links) if modified_at else (),
             originals=tuple(url for link in (*links, *nofollow) for url in originals.get(link, ()))
             if originals

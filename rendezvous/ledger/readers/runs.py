@@ -17,6 +17,7 @@ from rendezvous.ledger.jobs.field_stats import FieldReader
 from rendezvous.ledger.models.views import unpack
 from rendezvous.ledger.readers.crawls import CrawlReader
 from rendezvous.policy.field_counts import FieldCounts
+from swarm.content.steps import is_paginated
 from swarm.model import Cid, JobId, TaskId
 from swarm.wire import LAST, RECHECK_KEY, RUN_WARNINGS, CrawlRules, FieldWarning, decode
 
@@ -150,6 +151,22 @@ class RunReader(CrawlReader, FieldReader):
             WHERE id IN (SELECT value FROM json_each(:tasks)) AND status IN ('completed', 'failed')
         """
         return dict(self._database.rows(sql, tasks=list(tasks)))
+
+    def find_failed_page(self, job: int) -> FinishedTask | None:
+        """Return the first page of an explicit pagination that failed, so that the pages after it were not fetched."""
+        sql = """
+            SELECT tasks.seq, reason, detail, body FROM tasks JOIN task_bodies ON task_bodies.seq = tasks.seq
+            WHERE job = :job AND status = 'failed' AND tasks.seq > :after ORDER BY tasks.seq LIMIT :limit
+        """
+        after = 0
+        while rows := self._database.rows(sql, job=job, after=after, limit=SAMPLE_PAGES):
+            for row in rows:
+                body = orjson.loads(row.body)
+                if is_paginated(spec := body.get("spec", {})):
+                    url, detail = body["urls"][0], row.detail or ""
+                    return FinishedTask(url=url, spec=spec, result=None, reason=row.reason, detail=detail)
+            after = rows[-1].seq
+        return None
 
     def sample_tasks(self, job: int) -> list[FinishedTask]:
         """Return a repeatable sample of a job's pages, archived or not, in the order in which they were queued."""

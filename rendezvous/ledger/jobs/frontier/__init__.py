@@ -9,4 +9,6 @@ pages share, so that it is read and written once.
 2. ``guards`` flags links that may lead into a crawler trap.
 3. ``quotas`` limits the number of requests for flagged links.
 4. ``queue`` turns each link into a task, or records why it was skipped.
+
+The requests that a crawl's options ask for go from ``steps`` straight to ``queue``.
 """

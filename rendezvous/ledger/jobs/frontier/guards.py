@@ -15,6 +15,7 @@ from typing import Final
 import msgspec
 
 from rendezvous.ledger.jobs.frontier.quotas import Quota, kind_of, shorten, terms_of
+from swarm.content.steps import Step
 from swarm.urls.scope import extension_of, is_variant, pattern_of, strip_visitor_parameters
 
 #: This many consecutive unproductive pages count as a loop even if they do not resemble each other.
@@ -47,6 +48,8 @@ class Trail(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     quotas: tuple[str, ...] = ()
     #: Its task's priority is one below the job's.
     is_demoted: bool = False
+    #: Set if the crawl's options asked for this request.
+    step: Step | None = None
 
     @property
     def trap_quotas(self) -> tuple[str, ...]:

@@ -20,9 +20,11 @@ from rendezvous.ledger.models.ops import PreparedTask
 from rendezvous.ledger.models.rows import TaskRow
 from rendezvous.ledger.tasks.request_options import request_of
 from swarm.content.login import has_credentials
+from swarm.content.steps import JOIN_KEY, Join, Step
 from swarm.extract.actions import is_action_url, is_logout_url
+from swarm.urls.scope import matches
 from swarm.urls.skips import DEFAULT_SITEMAP, PROBLEMS, Skip
-from swarm.wire import CrawlGuard
+from swarm.wire import REQUEST_DIGEST_KEY, CrawlGuard
 
 #: Keys of a page's ``spec``: the job it is compared with, and its sitemap ``lastmod``. Workers receive that job's
 #: stored result instead.
@@ -139,6 +141,8 @@ class Frontier:
         """Return the link with the quotas that apply to it, and the rule that rejects it, if any."""
         if link.is_sitemap:
             return link, Skip.DEPTH if self.spec.get("listed", 0) >= MAX_NESTED_SITEMAPS else None
+        if link.trail.step is not None:
+            return link, Skip.EXCLUDED if matches(link.url, self.crawl.rules.exclude) else self._check_depth(link)
         reason = self.crawl.scope.refuses(link.url)
         is_media, has_fields = reason == Skip.MEDIA, bool(self.spec.get("extract"))
         # Without selectors a sampled file would be downloaded and become a result, so its extension decides.
@@ -159,6 +163,9 @@ class Frontier:
                 return Skip.ACTION
         if link.trail.is_nofollow and not self.crawl.rules.follow_nofollow:
             return Skip.NOFOLLOW
+        return self._check_depth(link)
+
+    def _check_depth(self, link: Link) -> Skip | None:
         return Skip.DEPTH if self.crawl.rules.depth is not None and link.trail.depth > self.crawl.rules.depth else None
 
     @cached_property
@@ -194,6 +201,11 @@ class Frontier:
         spec = {
             key: value for key, value in self.spec.items() if key not in ("sitemaps", "is_sitemap", "listed", MODIFIED)
         }
+        meta = self._meta
+        if (step := link.trail.step) is not None:
+            spec = _build_step_spec(spec, step)
+            if step.role != "next":
+                meta = {**meta, JOIN_KEY: msgspec.to_builtins(Join(role=step.role))}
         if link.is_sitemap:
             spec |= {"is_sitemap": True, "listed": self.spec.get("listed", 0) + 1}
         else:
@@ -206,7 +218,7 @@ class Frontier:
             urls=(link.url,),
             host=link.url.split("/", 3)[2],
             spec=spec,
-            meta=self._meta,
+            meta=meta,
             priority=self._priority - link.trail.is_demoted,
             tier=parent.requirements.tier,
             requires=parent.requirements.requires,
@@ -219,3 +231,11 @@ class Frontier:
             dedupe_ttl_s=parent.expires_at - parent.created_at,
             kept_digest=link.digest,
         )
+
+
+def _build_step_spec(parent: Mapping[str, Any], step: Step) -> dict[str, Any]:
+    """Return the spec of a step's task. Only a next page is read like its parent."""
+    spec = {key: value for key, value in parent.items() if step.role == "next" or key == REQUEST_DIGEST_KEY}
+    if step.role == "detail":
+        spec |= {"extract": parent.get("detail_extract", {}), "download": parent.get("download", ())}
+    return spec | {"step": msgspec.to_builtins(step)}

@@ -16,6 +16,8 @@ from rendezvous.ledger.jobs.frontier.guards import Trail
 from rendezvous.ledger.jobs.frontier.pages import Candidate, Page
 from rendezvous.ledger.jobs.frontier.queue import Frontier, Link
 from rendezvous.ledger.jobs.frontier.quotas import Quota, kind_of
+from rendezvous.ledger.jobs.frontier.steps import admit_steps, visit_step
+from swarm.content.steps import is_paginated
 from swarm.model import TERMINAL, TaskId
 from swarm.urls.scope import strip_visitor_parameters
 from swarm.urls.skips import Skip
@@ -41,6 +43,8 @@ class Visit:
     def process(self) -> TaskId | None:
         """Record the page and admit its links. See ``Follow`` for the return value."""
         frontier, report = self._frontier, self._report
+        if frontier.trail.step is not None or is_paginated(frontier.spec):
+            return visit_step(frontier, report, self._page.origin.body["urls"][0])
         if self._page.is_redirected and not frontier.spec.get("is_sitemap"):
             if self._depth == 0:
                 frontier.crawl.add_start(self._final_url)
@@ -51,6 +55,8 @@ class Visit:
         self._verify_guesses(is_duplicate=original is not None)
         if report.problems:
             frontier.add_problems(report.problems)
+        if report.steps:
+            admit_steps(frontier, report)
         is_productive, is_repetition = self._evaluate_content()
         if links := self._classify_links(is_productive=is_productive, is_repetition=is_repetition):
             frontier.admit(links)
