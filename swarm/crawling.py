@@ -72,7 +72,7 @@ def crawl(
         rules: Fields of ``swarm.wire.CrawlRules``: ``scope``, ``include``, ``exclude``, ``depth``, ``max_pages``,
             ``follow_nofollow``, ``disabled_guards``, and ``since`` to compare with an earlier crawl.
         request: HTTP options: ``headers`` and ``cookies``, which are dictionaries sent only to the sites of ``urls``,
-            and ``proxy``.
+            and ``proxy``. With the ``next-param`` option, also ``method`` and ``body``.
         resumable: If iteration stops early or the program crashes, let an identical call resume the crawl. That call
             yields the stored rows again, then the rest. By default, stopping early cancels the crawl.
         site_ca_file: A PEM file with additional CA certificates to trust for sites.
@@ -220,7 +220,9 @@ def _report_warnings(client: Client, job: str) -> None:
 
 def _iter_rows(client: Client, job: str, *, has_fields: bool) -> Iterator[dict[str, Any] | None]:
     """Yield a job's rows as its pages finish, and None after each poll."""
-    pages, failure = 0, None
+    from swarm.outputs.downloads import save_files
+
+    pages, failure, repeated_rows = 0, None, 0
     unreadable: list[str] = []
     for batch in client.results_together(job):
         yield None
@@ -234,6 +236,7 @@ def _iter_rows(client: Client, job: str, *, has_fields: bool) -> Iterator[dict[s
                     _log.warning("Page failed: %s: %s: %s", result.urls[0], result.reason, result.detail)
                 continue
             pages += 1
+            repeated_rows += save_files(client, result).repeated_rows
             change = result.manifest.change
             base = {"_url": result.urls[0]} | ({"_change": change} if change else {})
             if has_fields:
@@ -242,6 +245,8 @@ def _iter_rows(client: Client, job: str, *, has_fields: bool) -> Iterator[dict[s
             for outcome in result.manifest.outcomes:
                 if outcome.record_count is None:  # otherwise it is a sitemap or feed
                     yield base | {"_body": None if outcome.body is None else client.content(outcome.body.cid)}
+    if repeated_rows:
+        _log.info("Repeated rows removed: %d", repeated_rows)
     if unreadable:
         raise SwarmError(f"unreadable results: {len(unreadable)}, such as {unreadable[0]}")
     if not pages and failure is not None:

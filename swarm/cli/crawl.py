@@ -53,6 +53,15 @@ if TYPE_CHECKING:
             "extract one row per product in a listing",
             "swarm crawl https://shop.example/ --each .product -e name=h2::text",
         ),
+        (
+            "follow a Next link, and add a field from each product's page",
+            "swarm crawl https://shop.example/ --each .product -e name=h2::text --next a.next --detail a "
+            "--detail-extract sku=.sku::text",
+        ),
+        (
+            "page through a JSON API",
+            "swarm crawl https://api.example/items --each json:items -e name=json:name --next-param page=+1",
+        ),
         ("save page text as Markdown", "swarm crawl https://docs.example/ --markdown -o docs.jsonl"),
         ("crawl one section", "swarm crawl https://docs.example/guide/ --scope prefix -e title=h1::text"),
         ("skip some pages", "swarm crawl https://shop.example/ --exclude '*/reviews/*' -e title=h1::text"),
@@ -86,6 +95,7 @@ def crawl(definition: JobDefinition) -> int:
     from swarm.crawling import submit_crawl
     from swarm.jobs.crawls import build_rules, build_submission
     from swarm.outputs import save
+    from swarm.outputs.downloads import save_files
     from swarm.outputs.outfile import clean_up_on_signals
 
     _reject_files(definition.urls)
@@ -94,6 +104,11 @@ def crawl(definition: JobDefinition) -> int:
     recorder = active_recorder()
     if recorder is not None:
         recorder.refuse(strict=strict)
+        if definition["download"] and recorder.output_options.get("output"):
+            raise ConfigurationError(
+                "a schedule cannot write the files of --download to its output",
+                hint=f"omit -o, and save each run with: swarm results {recorder.name} --follow -o FILE",
+            )
     target = target_of(definition["output"], output_format, definition["table"], no_ids=no_ids)
     request = RequestArguments(**definition.select(Part.REQUEST)).for_urls(lambda: crawl_rules.start)
     submission = build_submission(definition, request, default_name=recorder.name if recorder else None)
@@ -121,7 +136,8 @@ def crawl(definition: JobDefinition) -> int:
             # A progress bar is redundant while rows stream to the terminal.
             with progress_shown(client, job, only_problems=to_terminal), clean_up_on_signals():
                 if target is None:
-                    written = write_rows(stats.rows(client.results(job, follow=True)), output_format or "jsonl", None)
+                    results = (save_files(client, result) for result in client.results(job, follow=True))
+                    written = write_rows(stats.rows(results), output_format or "jsonl", None)
                 else:
                     written = save(client, job, target, rows=stats.rows_in, chosen=chosen, each=stats.record)
         except KeyboardInterrupt:

@@ -8,11 +8,13 @@ from typing import Any, Final
 
 import msgspec
 
+from swarm.content.steps import STEP_OPTIONS
 from swarm.errors import ConfigurationError, MalformedInput
 from swarm.extract.fields import labels_of
 from swarm.jobs.definition import InvalidOption, JobDefinition, format_arguments
 from swarm.jobs.limits import check_limit
 from swarm.jobs.options import OPTIONS, Part, options_of
+from swarm.jobs.steps import build_meta, check_steps, list_selectors
 from swarm.wire import (
     LOGIN_LABEL,
     REQUEST_DIGEST_KEY,
@@ -50,7 +52,7 @@ def build_rules(job: JobDefinition) -> CrawlRules:
         check_limit("URL", start, CrawlRules, "start")
     except (MalformedInput, ConfigurationError) as exc:
         raise InvalidOption("urls", str(exc), hint="example: https://example.com/") from exc
-    return CrawlRules(start=start, **job.select(Part.RULES))
+    return CrawlRules(start=start, has_steps=any(job[name] for name in STEP_OPTIONS), **job.select(Part.RULES))
 
 
 def build_submission(
@@ -60,6 +62,7 @@ def build_submission(
     if not job["reward"] and (job["budget"] is not None or job["settle"]):
         budget, settle, reward = (job.spell(OPTIONS[name]) for name in ("budget", "settle", "reward"))
         raise InvalidOption("reward", f"{budget} and {settle} require {reward}", hint=f"example: {reward} 20gwei")
+    check_steps(job, request)
     submission = submission_of(
         build_rules(job),
         job.spec,
@@ -93,15 +96,18 @@ def submission_of(
 
     template: dict[str, Any] = {
         "spec": {**spec, "sitemaps": rules.scope != "page"},
+        "meta": build_meta(spec),
         "requires": Requires(labels=(*labels, *list_worker_labels(spec, rules))),
         "expires_in_s": max_time_s,
         "reward_wei": str(reward_wei),
     }
+    if request is not None and request.method == "GET":  # a POST is sent only to its task's site
+        request = msgspec.structs.replace(request, sites=rules.start)
     return Submission(
         tasks=tuple(NewTask(kind="crawl-page", urls=(url,), **template) for url in rules.start),
         name=(name or host_of(rules.start[0]))[:64],
         crawl=rules,
-        request=None if request is None else msgspec.structs.replace(request, sites=rules.start),
+        request=request,
     )
 
 
@@ -109,7 +115,7 @@ def list_worker_labels(spec: Mapping[str, Any], rules: CrawlRules | None = None)
     """Return the labels of the workers that support a job's fields and options."""
     values = {**spec, **(msgspec.structs.asdict(rules) if rules else {})}
     labels = (option.worker_label for name, option in OPTIONS.items() if values.get(name))
-    return tuple(dict.fromkeys((*labels_of(spec), *filter(None, labels))))
+    return tuple(dict.fromkeys((*labels_of({**spec, "extract": list_selectors(spec)}), *filter(None, labels))))
 
 
 def read_values(submission: Submission) -> dict[str, Any]:

@@ -157,6 +157,12 @@ def _parse_max_time(text: str) -> float:
     return max_time_s
 
 
+def _parse_link_selector(text: str) -> str:
+    from swarm.extract.pagination import parse_link_selector
+
+    return parse_link_selector(text)
+
+
 # The order of the SPEC options is part of resume keys: add new ones after the existing ones.
 _EXTRACTION: Final = (
     Option(
@@ -213,6 +219,74 @@ _EXTRACTION: Final = (
         metavar="GLOB",
         commands=CRAWL,
         worker_label="crawl-options",
+    ),
+)
+_STEPS: Final = (
+    Option(
+        "next",
+        Kind.TEXT,
+        Part.SPEC,
+        "Follow only this link to the next page, such as 'li.next a' or json:next_url.",
+        metavar="SELECTOR",
+        commands=CRAWL,
+        parse=_parse_link_selector,
+        example="li.next a",
+        requires="extract",
+        worker_label="steps",
+    ),
+    Option(
+        "next-param",
+        Kind.PAIRS,
+        Part.SPEC,
+        "Request the next page by setting a parameter of the URL or of --body. page=+1 counts until a page is empty or "
+        "repeats. cursor=json:next_cursor copies a value from each response until there is none.",
+        metavar="NAME=+N|SELECTOR",
+        commands=CRAWL,
+        example="page=+1",
+        requires="extract",
+        worker_label="steps",
+    ),
+    Option(
+        "detail",
+        Kind.TEXT,
+        Part.SPEC,
+        "Fetch the page that each row links to, and add the --detail-extract fields to the row.",
+        metavar="SELECTOR",
+        commands=CRAWL,
+        parse=_parse_link_selector,
+        example="a::attr(href)",
+        requires="detail_extract",
+        worker_label="steps",
+    ),
+    Option(
+        "detail-extract",
+        Kind.PAIRS,
+        Part.SPEC,
+        "Extract a field from the detail page. If that page fails, the field is null and _error has the reason.",
+        metavar="NAME=SELECTOR",
+        commands=CRAWL,
+        example="sku=.sku::text",
+        requires="detail",
+    ),
+    Option(
+        "download",
+        Kind.LIST,
+        Part.SPEC,
+        "Save the files that this field links to in files/, next to the output, and add their paths as FIELD_path.",
+        metavar="FIELD",
+        commands=CRAWL,
+        requires="extract",
+        worker_label="steps",
+    ),
+    Option(
+        "unique",
+        Kind.LIST,
+        Part.SPEC,
+        "Keep only the first row with each value of this field. Repeat the option to combine fields.",
+        metavar="FIELD",
+        commands=CRAWL,
+        requires="extract",
+        worker_label="steps",
     ),
 )
 _INPUT: Final = (
@@ -404,9 +478,9 @@ _REQUESTS: Final = (
         "body",
         Kind.TEXT,
         Part.REQUEST,
-        "Request body: JSON, or form data such as 'q=tea&page=1'.",
+        "Request body: JSON, or form data such as 'q=tea&page=1'. In a crawl, it requires --next-param.",
         metavar="TEXT|@FILE",
-        commands=("submit", "try"),
+        commands=ALL,
     ),
     Option(
         "proxy",
@@ -599,6 +673,7 @@ _LOCAL_CRAWLS: Final = (
 #: The options by the title of their help section.
 SECTIONS: Final[Mapping[str, tuple[Option, ...]]] = {
     "Extraction": _EXTRACTION,
+    "Pagination and detail pages": _STEPS,
     "Input": _INPUT,
     "Output": _OUTPUT,
     "Link following": _LINK_FOLLOWING,
