@@ -1,0 +1,249 @@
+"""Pagination, detail pages, downloads and unique rows, crawled by a real root and worker."""
+
+import json
+import sqlite3
+import threading
+from collections import Counter
+from contextlib import closing
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from urllib.parse import parse_qsl
+
+import pytest
+
+from swarm import crawl
+from swarm.cli.base import run
+from swarm.cli.swarm import cli
+from swarm.client import Client
+from swarm.errors import BadRun
+from swarm.outputs import save
+from tests.acceptance.harness import Scene
+from tests.command import CommandResult
+from tests.patience import TEST_TIMEOUT_S
+
+pytestmark = [pytest.mark.acceptance, pytest.mark.xdist_group("steps")]
+
+ITEMS = [{"n": n} for n in range(7)]
+API = {"each": "json:items", "n": "json:n"}
+LIST = {"each": "li", "name": "b::text"}
+
+
+class Site(ThreadingHTTPServer):
+    """A server whose pages are HTML, JSON values, bytes, statuses, or functions of the request's parameters."""
+
+    def __init__(self):
+        super().__init__(("127.0.0.1", 0), Handler)
+        self.url = f"http://127.0.0.1:{self.server_port}"
+        self.pages = {"/robots.txt": "User-agent: *\nDisallow: /private"}
+        self.requests = Counter()
+
+
+class Handler(BaseHTTPRequestHandler):
+    def do_GET(self):
+        path, _, query = self.path.partition("?")
+        body = self.rfile.read(int(self.headers.get("content-length", 0))).decode()
+        self.server.requests[self.command, self.path] += 1
+        page = self.server.pages.get(path, 404)
+        if callable(page):
+            page = page(json.loads(body) if body.startswith("{") else dict(parse_qsl(body or query)))
+        content_type, content = "application/json", b"" if isinstance(page, bytes) else json.dumps(page).encode()
+        if isinstance(page, str | bytes):
+            content_type, content = ("text/html", page.encode()) if isinstance(page, str) else ("image/png", page)
+        self.send_response(page if isinstance(page, int) else 200)
+        self.send_header("Content-Type", content_type)
+        self.send_header("Content-Length", str(len(content)))
+        self.end_headers()
+        self.wfile.write(content)
+
+    do_POST = do_GET
+
+    def log_message(self, *_):
+        pass
+
+
+@pytest.fixture(scope="module")
+def root(tmp_path_factory):
+    with Scene(tmp_path_factory.mktemp("steps")) as scene:
+        limits = ("--host-rate", "0", "--newcomer-budget", "0", "--first-lease", f"{TEST_TIMEOUT_S:g}")
+        root = scene.root("--p2p", "off", "--allow-private", "on", *limits)
+        scene.worker(root, "--p2p", "off", "--allow-private", "on", name="alice")
+        yield root
+
+
+@pytest.fixture
+def client(root, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    with Client(root.url, root.operator_key) as client:
+        yield client
+
+
+@pytest.fixture
+def swarm(root, client, tmp_path, monkeypatch, capsys):
+    env = {"SWARM_URL": root.url, "SWARM_KEY": root.operator_key, "XDG_STATE_HOME": str(tmp_path)}
+    for name, value in env.items():
+        monkeypatch.setenv(name, value)
+
+    def call(*arguments):
+        code = run(cli, arguments, program="swarm")
+        out, err = capsys.readouterr()
+        return CommandResult(code=code, out=out, err=err)
+
+    return call
+
+
+@pytest.fixture
+def site():
+    with Site() as site:
+        thread = threading.Thread(target=site.serve_forever, args=(0.01,))
+        thread.start()
+        yield site
+        site.shutdown()
+        thread.join()
+
+
+def listing(*names, next_link=None):
+    items = "".join(f'<li><b>{name}</b><a href="/p/{name}">more</a></li>' for name in names)
+    return f'<ul>{items}</ul><a href="/tags">tags</a>' + (f'<a class=next href="{next_link}">' if next_link else "")
+
+
+def items(start):
+    return {"items": ITEMS[start : start + 3]}
+
+
+def last_job(client):
+    return next(client.jobs())
+
+
+def numbers(client, url, params, request=None):
+    return [row["n"] for row in crawl(url, client=client, options={"next-param": params}, request=request, **API)]
+
+
+def test_next_link_is_the_only_link_followed_and_no_guard_ends_the_chain(client, site):
+    def page(query):
+        number = int(query.get("day", 1))
+        names = ["a"] if number < 3 else ["z"] if number == 40 else []
+        return listing(*names, next_link=number < 40 and f"/logout.zip?day={number + 1}&sid={number:032}")
+
+    site.pages["/logout.zip"] = page
+    rows = crawl(f"{site.url}/logout.zip", client=client, options={"next": ".next"}, **LIST)
+    assert [row["name"] for row in rows] == ["a", "a", "z"]
+    assert site.requests.total() == 41  # with robots.txt
+    assert last_job(client).crawl.left_out == {}
+
+
+def test_loop_back_to_a_copy_of_the_first_page_is_reported_and_adds_no_rows(client, site):
+    first = listing("a", next_link="/2")
+    site.pages |= {"/": first, "/1": first, "/2": listing("b", next_link="/1")}
+    assert [row["name"] for row in crawl(site.url, client=client, options={"next": ".next"}, **LIST)] == ["a", "b"]
+    assert last_job(client).crawl.left_out == {"page_loop": 1}
+
+
+@pytest.mark.parametrize(
+    ("first", "past_end", "ending"),
+    [(1, {"items": []}, {}), (0, 400, {"past_last_page": 1}), (1, items(0), {"repeated_page": 1})],
+)
+def test_counter_gets_every_page_whether_numbering_starts_at_0_or_1(client, site, first, past_end, ending):
+    def page(query):
+        index = int(query.get("page", first)) - first
+        return items(3 * index) if index < 3 else past_end
+
+    site.pages["/"] = page
+    assert numbers(client, site.url, "page=+1") == [*range(7)]
+    assert last_job(client).crawl.left_out == ending
+
+
+def test_cursor_is_set_in_a_nested_json_body_and_details_are_fetched_with_get(client, site):
+    def page(body):
+        start = body["variables"].get("after", 0)
+        return items(start) | {"end": start < 6 and start + 3} if body["query"] == "q" else 400
+
+    site.pages |= {"/": page, "/item": lambda query: {"square": int(query["n"]) ** 2}}
+    options = {
+        "next-param": "variables.after=json:end",
+        "detail": "json:join('', ['item?n=', to_string(n)])",
+        "detail-extract": "square=json:square",
+    }
+    request = {"method": "POST", "body": b'{"query": "q", "variables": {}}'}
+    rows = crawl(site.url, client=client, options=options, request=request, **API)
+    assert [row["square"] for row in rows] == [n**2 for n in range(7)]
+    assert {path for method, path in site.requests if method == "POST"} == {"/"}
+
+
+def test_parameters_that_a_response_omits_are_not_sent_again(client, site):
+    responses = {(): items(0) | {"continue": {"a": "x&y"}}, (("a", "x&y"),): items(3) | {"continue": {"b": 0}}}
+    site.pages["/"] = lambda query: (responses | {(("b", "0"),): items(6)}).get(tuple(query.items()), 400)
+    assert numbers(client, site.url, "*=json:continue") == [*range(7)]
+
+
+@pytest.mark.parametrize(("params", "hint"), [("page=+1", {"total_pages": 3}), ("page=json:more", {"more": 2})])
+def test_failed_page_that_was_announced_makes_the_run_bad(client, site, params, hint):
+    site.pages["/"] = lambda query: items(0) | hint if query["page"] == "1" else 404
+    with pytest.raises(BadRun, match=r"pagination is incomplete.*page=2 returned HTTP 404"):
+        numbers(client, f"{site.url}/?page=1", params)
+
+
+def test_crawl_without_pagination_options_warns_of_further_pages(swarm, site):
+    site.pages["/"] = items(0) | {"has_next": True}
+    result = swarm("crawl", site.url, "--each", "json:items", "-e", "n=json:n", "--strict")
+    assert f"warning: pagination ended at {site.url}/:" in result.err
+    assert "--next-param" in result.err
+    assert result.code == 4
+
+
+def test_rows_get_their_details_and_files_or_a_reason_in_every_command(swarm, client, site, tmp_path):
+    site.pages |= {
+        "/": listing("a", "gone", "a", next_link="/2"),
+        "/2": '<li><b>plain</b></li><li><b>hidden</b><a href="/private">x</a></li><li><b>b</b><a href="/p/a#b">x</a>',
+        "/p/a": '<i>A1</i><img src="/..%2F..%2Fcon.png"><img src="/lost.png">',
+        "/..%2F..%2Fcon.png": b"PNG",
+    }
+    options = ("--each", "li", "-e", "name=b::text", "--next", ".next", "--detail", "a", "--unique", "name")
+    details = ("--detail-extract", "sku=i::text", "--detail-extract", "images=img::attr(src) all:")
+    (tmp_path / "out").mkdir()
+    result = swarm("crawl", site.url, *options, *details, "--download", "images", "-o", "out/rows.json")
+    rows = json.loads((tmp_path / "out/rows.json").read_text())
+    assert [(row["name"], row["sku"], row["_error"].partition(":")[0]) for row in rows] == [
+        ("a", "A1", "http_4xx"),
+        ("gone", None, "http_4xx"),
+        ("plain", None, "no_link"),
+        ("hidden", None, "robots"),
+        ("b", "A1", "http_4xx"),
+    ]
+    path, lost = rows[0]["images_path"]
+    assert ((tmp_path / "out" / path).read_bytes(), lost) == (b"PNG", None)
+    assert path.startswith("files/con-")
+    assert set(site.requests.values()) == {1}
+    assert "1 repeated row removed" in result.err
+    assert "5 rows incomplete" in result.err
+    assert [json.loads(line) for line in swarm("results").out.splitlines()] == rows
+    assert swarm("parse", "-e", "title=h1::text").code == 2
+
+
+def test_ordinary_crawl_fetches_a_detail_page_once_and_a_retry_completes_the_table(client, site):
+    site.pages |= {"/": listing("a", "b"), "/tags": listing("c"), "/p/a": "<i>1</i>", "/p/c": "<i>3</i>"}
+    rows = crawl(site.url, client=client, options={"detail": "a", "detail-extract": "sku=i::text"}, **LIST)
+    assert [row["sku"] for row in rows] == ["1", None, "3"]
+    assert site.requests["GET", "/p/a"] == 1
+    job = last_job(client).id
+    save(client, job, "rows.sqlite")
+    site.pages["/p/b"] = "<i>2</i>"
+    client.retry_job(job)
+    save(client, job, "rows.sqlite")
+    with closing(sqlite3.connect("rows.sqlite")) as database:
+        assert database.execute("SELECT sku FROM pages ORDER BY name").fetchall() == [("1",), ("2",), ("3",)]
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        (("--next", "a", "--since", "last"), "--since cannot be used with --next"),
+        (("--next", "a", "--next-param", "page=+1"), "--next-param cannot be used with --next"),
+        (("--next-param", "page=+x"), "--next-param: "),
+        (("--body", "q=tea"), "requires --next-param"),
+        (("--detail", "a", "--detail-extract", "name=i::text"), "already in use"),
+        (("--download", "image"), "--download image is not an extracted field"),
+    ],
+)
+def test_unsupported_combination_is_refused_before_any_request(swarm, site, options, message):
+    result = swarm("crawl", site.url, "-e", "name=b::text", *options)
+    assert message in result.err
+    assert (result.code, site.requests) == (2, {})
