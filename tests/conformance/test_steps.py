@@ -6,6 +6,7 @@ import threading
 from collections import Counter
 from contextlib import closing
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
 from urllib.parse import parse_qsl
 
 import pytest
@@ -179,6 +180,27 @@ def test_failed_page_that_was_announced_makes_the_run_bad(client, site, params, 
     site.pages["/"] = lambda query: items(0) | hint if query["page"] == "1" else 404
     with pytest.raises(BadRun, match=r"pagination is incomplete.*page=2 returned HTTP 404"):
         numbers(client, f"{site.url}/?page=1", params)
+
+
+@pytest.mark.parametrize("params", ["wrong=+1", "wrong=json:next_cursor"])
+def test_parameter_that_the_site_ignores_is_a_warning(client, site, caplog, params):
+    site.pages["/"] = items(0) | {"next_cursor": "c2"}
+    assert numbers(client, site.url, params) == [0, 1, 2]
+    assert "there are more pages" in caplog.text
+
+
+def test_scheduled_run_passes_spot_checks_and_is_exported_with_its_details(swarm, client, site):
+    site.pages |= {"/": lambda query: listing("a") if query["page"] == "1" else 404, "/p/a": "<i>1</i>"}
+    job = ("crawl", f"{site.url}/?page=1", "--each", "li", "-e", "name=b::text", "--next-param", "page=+1")
+    details = ("--detail", "a", "--detail-extract", "sku=i::text", "--acceptance", "spot-check")
+    assert swarm("schedule", "add", "shop", "@yearly", *job, *details).code == 0
+    assert swarm("schedule", "run", "shop").code == 0
+    assert swarm("results", last_job(client).id, "--no-ids", "-o", "rows.csv").code == 0
+    assert Path("rows.csv").read_text().split() == [
+        "_url,name,sku,_detail_url,_error",
+        f"{site.url}/?page=1,a,1,{site.url}/p/a,",
+    ]
+    assert set(site.requests.values()) == {1}
 
 
 def test_crawl_without_pagination_options_warns_of_further_pages(swarm, site):

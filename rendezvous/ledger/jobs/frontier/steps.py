@@ -36,13 +36,16 @@ def visit_step(frontier: Frontier, report: Follow, url: str) -> TaskId | None:
         following = None
     elif following is not None:
         original = _find_same_rows(frontier, report.rows, following.origin)
+        step = frontier.trail.step
+        # If a page was announced but repeats an earlier one, the site has probably ignored the parameter.
+        is_ignored = original is not None and step is not None and step.is_expected
         if is_counted(spec) and original is not None:
-            if not (frontier.trail.step and frontier.trail.step.is_probe):
+            if step is None or not step.is_probe:
                 following = None
-                frontier.add_problems({url: Skip.REPEATED_PAGE})
+                frontier.add_problems({url: Skip.PAGINATED if is_ignored else Skip.REPEATED_PAGE})
         elif _is_loop(frontier, following):
             following = None
-            frontier.add_problems({url: Skip.PAGE_LOOP})
+            frontier.add_problems({url: Skip.PAGINATED if is_ignored else Skip.PAGE_LOOP})
         else:
             original = None  # the site links to this page, so equal rows are its real content
     admit_steps(frontier, report, following)
