@@ -10,7 +10,7 @@ import re
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Annotated, Any, Final, Literal
 
-from msgspec import Meta
+from msgspec import Meta, field
 
 from swarm.errors import MalformedInput
 from swarm.urls.canonical import canonical, join_url
@@ -40,7 +40,7 @@ class Step(Response, frozen=True, kw_only=True):
     #: The first page of the pagination, or the page with the row.
     origin: Url
     #: The values that ``next_param`` sets in the request body. None removes a parameter.
-    body_params: Annotated[dict[str, Any], Meta(max_length=100)] = {}
+    body_params: Annotated[dict[str, Any], Meta(max_length=100)] = field(default_factory=dict)
     #: The previous page said that this one exists.
     is_expected: bool = False
     #: The first page had no number, so this page may be the same one.
