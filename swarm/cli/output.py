@@ -104,7 +104,7 @@ def _text(value: object) -> str:
 def counts_text(view: JobView) -> str:
     """Format a job's task counts, as in ``20 completed, 1 failed, 3 active``."""
     parts = [f"{view.counts[status]} {status}" for status in STATUS_ORDER if view.counts.get(status)]
-    return ", ".join(parts) or "no tasks"
+    return (", ".join(parts) or "no tasks") + (", open" if view.is_open else "")
 
 
 def broken_text(view: JobView) -> str:

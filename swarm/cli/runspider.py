@@ -14,6 +14,7 @@ from swarm.cli.base import EXIT_INTERRUPTED, EXIT_REFUSED, EXIT_TASKS_FAILED, Co
 from swarm.cli.flags import add_flags
 from swarm.cli.help import OPTION_SECTIONS
 from swarm.cli.local import local_options, open_swarm
+from swarm.cli.options.payment import check_paid
 from swarm.errors import ConfigurationError, SwarmError
 from swarm.jobs.limits import check_limit
 from swarm.model import Reason, Settle
@@ -94,6 +95,8 @@ def runspider(
     identity = _build_arguments(spider, {**scrapy_values, "loglevel": ()}, scrapy_options)
     state_file = ResumeFile.of(["runspider", os.getcwd(), identity, label, budget, settle], os.environ).path
     with open_swarm(local_settings) as client, start_spider(python, arguments) as (process, connection):
+        if reward:
+            check_paid(client.account())
         messages = read_messages(connection)
         start, _ = next(messages, (None, b""))
         if start is None:  # Scrapy has printed the error

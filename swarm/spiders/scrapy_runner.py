@@ -8,10 +8,14 @@ FD is a socket to ``swarm.spiders.bridge``, which documents the messages.
 
 from __future__ import annotations
 
+import importlib.util
 import sys
 
-if __name__ == "__main__":  # this directory's modules must not shadow the project's
+if __name__ == "__main__":
+    # This directory's modules must not shadow the project's.
     sys.path[:] = [entry for entry in sys.path if not entry.endswith("/swarm/spiders")]
+    if importlib.util.find_spec("scrapy") is None:
+        sys.exit(f"error: Scrapy is not installed for {sys.executable}; choose another interpreter with --python")
 
 import asyncio
 import hashlib
