@@ -1,0 +1,198 @@
+"""Tests that run real Scrapy spiders with ``swarm runspider``, including the commands in ``docs/scrapy.md``."""
+
+from __future__ import annotations
+
+import contextlib
+import gzip
+import hashlib
+import itertools
+import json
+import os
+import re
+import shlex
+import signal
+import subprocess
+import sys
+import threading
+from collections import Counter
+from collections.abc import Iterator
+from functools import partial
+from pathlib import Path
+from urllib.parse import parse_qs
+
+import pytest
+
+from swarm.client import Client
+from tests.acceptance.harness import PROJECT, ChildProcess, Root, Scene, command, until
+from tests.patience import TEST_TIMEOUT_S
+from tests.sites import Page, ReceivedRequest, open_site, redirect, reply
+
+FEATURES = Path(__file__).with_name("spiders") / "features.py"
+DOCS = (PROJECT / "docs/scrapy.md").read_text()
+HTML = {"Content-Type": "text/html; charset=utf-8"}
+PAGES = 6
+
+
+@pytest.fixture(scope="module")
+def root(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Root]:
+    with Scene(tmp_path_factory.mktemp("swarm")) as scene:
+        options = ("--p2p", "off", "--allow-private", "on")
+        root = scene.root(*options, "--host-rate", "0", "--log-level", "debug")
+        scene.worker(root, *options, "--log-level", "debug", name="alice")
+        yield root
+
+
+def start(root: Root, directory: Path, *arguments: str) -> ChildProcess:
+    (directory / "runspider.log").unlink(missing_ok=True)
+    env = {"SWARM_PROFILE": str(root.scene.directory / "profile.json"), "XDG_STATE_HOME": str(directory / "state")}
+    argv = ["swarm", "runspider", *arguments, "--python", sys.executable]
+    process = ChildProcess("runspider", argv, log=directory / "runspider.log", env=env)
+    root.scene.running.append(process)
+    return process
+
+
+def finish(process: ChildProcess, code: int = 0) -> str:
+    assert process.wait(TEST_TIMEOUT_S) == code, process.log.read_text()
+    return process.log.read_text()
+
+
+def read_items(path: Path) -> list[dict[str, object]]:
+    return [json.loads(line) for line in sorted(path.read_text().splitlines())]
+
+
+def feature_pages() -> dict[str, Page]:
+    attempts = itertools.count()
+
+    def log_in(request: ReceivedRequest) -> bytes:
+        (user,) = parse_qs(request.body.decode())["user"]
+        return reply(status=302, headers={"Location": f"/account/{user}", "Set-Cookie": f"id=hunter2-{user}"})
+
+    def echo(request: ReceivedRequest) -> bytes:
+        headers = [request.headers.get(name) for name in ("authorization", "content-type", "cookie", "range")]
+        return reply(hashlib.sha256(repr((request.method, headers, request.body)).encode()).hexdigest().encode())
+
+    long_headers = "".join(f"X-Tag: {letter * 4000}\r\n" for letter in "abc")
+    return {
+        "/login": log_in,
+        **dict.fromkeys(("/echo", "/account/alice", "/account/bob"), echo),
+        "/moved": reply(b"see other", 301, {"Location": "/target"}),
+        "/target": reply(b"<p>here</p>", headers=HTML),
+        "/refresh": reply(b'<html><meta http-equiv="refresh" content="0; url=/refreshed">', headers=HTML),
+        "/refreshed": redirect("/target?again"),
+        "/target?again": reply(b"{}", headers={"Content-Type": "application/json"}),
+        "/gzip": reply(gzip.compress("té".encode()), headers={"Content-Encoding": "gzip", **HTML}),
+        "/flaky": lambda _: reply(b"try", 200 if next(attempts) % 3 == 2 else 503),
+        "/forbidden": reply(status=403),
+        "/hangs-up": b"",
+        "/long-headers": f"HTTP/1.1 200 OK\r\n{long_headers}Content-Length: 0\r\n\r\n".encode(),
+    }
+
+
+def test_spider_yields_the_same_items_as_plain_scrapy_and_leaks_no_secret(root: Root, tmp_path: Path) -> None:
+    with open_site(feature_pages()) as site:
+        arguments = [str(FEATURES), "-a", f"site={site.url}", "-L", "INFO", "-O"]
+        plain = [sys.executable, "-m", "scrapy", "runspider", *arguments, str(tmp_path / "plain.jsonl")]
+        subprocess.run(plain, check=True, capture_output=True, cwd=tmp_path)
+        site.requests.clear()
+        arguments += [str(tmp_path / "swarm.jsonl"), "-a", "unsupported=1", "--strict"]
+        log = finish(start(root, tmp_path, *arguments), code=4)
+
+    assert read_items(tmp_path / "swarm.jsonl") == read_items(tmp_path / "plain.jsonl")
+    assert len(read_items(tmp_path / "swarm.jsonl")) == 20
+    assert all("task-swarm" in request.headers["user-agent"] for request in site.requests)
+    assert {request.headers.get("cookie") for request in site.requests} == {None, "id=hunter2-alice", "id=hunter2-bob"}
+    assert "USER_AGENT is overruled" in log
+    assert "the Sec-Fetch-Mode header is not sent" in log
+    assert "2 requests failed: bad_request" in log
+    assert f"1 request failed: connect, such as {site.url}/hangs-up" in log
+
+    with Client(root.url, root.operator_key) as client:
+        job = next(client.jobs())
+        assert (job.name, job.done) == ("features", True)
+        results = list(client.as_completed(job.id))
+        public = [*client.contents([result.cid for result in results if result.cid]), repr([*client.tasks()]).encode()]
+        cookies = [
+            value for item in client.responses_of(results) for name, value in item.headers if name == "Set-Cookie"
+        ]
+    assert sorted(cookies) == ["id=hunter2-alice", "id=hunter2-bob"]
+    files = [path.read_bytes() for path in root.scene.directory.rglob("*") if path.is_file()]
+    assert not [data for data in (*public, *files, log.encode()) if b"hunter2" in data]
+
+
+@contextlib.contextmanager
+def quotes_site(directory: Path, held: dict[int, threading.Event]) -> Iterator[tuple[list[str], str]]:
+    """Serve a chain of pages, some only after an event, and write the spider from the documentation."""
+    paths = []
+
+    def page(request: ReceivedRequest) -> bytes:
+        paths.append(request.target)
+        number = int(request.target.rpartition("/")[2])
+        if number in held:
+            held[number].wait(TEST_TIMEOUT_S)
+        link = f'<a class="next" href="/page/{number + 1}">next</a>'
+        return reply(f'<div class="quote"><p class="text">{number}</p></div>{link}'.encode(), headers=HTML)
+
+    pages: dict[str, Page] = {f"/page/{number}": page for number in range(1, PAGES + 2)}
+    with open_site(pages | {"/robots.txt": reply(f"User-agent: *\nDisallow: /page/{PAGES + 1}".encode())}) as site:
+        source = re.findall(r"```python\n(.*?)```", DOCS, re.DOTALL)[0]
+        (directory / "quotes.py").write_text(source.replace("https://quotes.example", site.url))
+        yield paths, site.url
+
+
+@pytest.mark.parametrize("stop", ["kill the spider", "kill the command", "interrupt"])
+def test_resumed_spider_loses_no_item_and_fetches_no_page_twice(root: Root, tmp_path: Path, stop: str) -> None:
+    output, release = tmp_path / "quotes.jsonl", threading.Event()
+    output.write_text('{"text": "0"}\n')
+    with quotes_site(tmp_path, {4: release}) as (paths, _):
+        arguments = (str(tmp_path / "quotes.py"), "-o", str(output), "-s", f"JOBDIR={tmp_path / 'jobdir'}")
+        first = start(root, tmp_path, *arguments)
+        until(lambda: "/page/4" in paths, "the fourth page", guard=[first])
+        spider = int(Path(f"/proc/{first.pid}/task/{first.pid}/children").read_text())
+        if stop == "kill the spider":
+            os.kill(spider, signal.SIGKILL)
+            assert "rerun this command to resume" in finish(first, code=1)
+        elif stop == "kill the command":
+            first.kill()
+            until(lambda: "rerun it to resume" in first.log.read_text(), "the spider to exit")
+        else:
+            first.signal(signal.SIGINT)
+            finish(first, code=130)
+            assert len(read_items(output)) == 4
+        release.set()
+        log = finish(start(root, tmp_path, *arguments))
+
+    assert read_items(output) == [{"text": str(number)} for number in range(PAGES + 1)]
+    assert Counter(paths) == {f"/page/{number}": 1 for number in range(1, PAGES + 1)}
+    assert re.search(rf"{PAGES} responses, [34] of them replayed", log)
+    assert "1 request skipped: robots" in log
+    assert "JOBDIR is overruled" in log
+    assert not list((tmp_path / "state").rglob("crawls/*"))
+
+
+def test_examples_in_the_documentation(root: Root, tmp_path: Path) -> None:
+    (tmp_path / "scrapy.cfg").write_text("[settings]\ndefault = settings\n")
+    (tmp_path / "settings.py").write_text("SPIDER_MODULES = ['quotes']\n")
+    env = {"SWARM_URL": root.url, "SWARM_KEY": root.operator_key, "XDG_STATE_HOME": str(tmp_path / "state")}
+    env = os.environ | env | {"PYTHONPATH": str(PROJECT)}
+    run = partial(subprocess.run, cwd=tmp_path, env=env, capture_output=True, text=True, timeout=TEST_TIMEOUT_S)
+    with quotes_site(tmp_path, {}) as (_, url):
+        docs = DOCS.replace("https://quotes.example", url)
+        for line in re.findall(r"^    swarm (.*)", docs, re.MULTILINE):
+            result = run([*command("swarm"), *shlex.split(line)])
+            assert result.returncode == 0, result.stderr
+        result = run([sys.executable, "-c", re.findall(r"```python\n(.*?)```", docs, re.DOTALL)[1]])
+
+    assert [line.split()[1] for line in result.stdout.splitlines()] == ["200"] * PAGES + ["robots"], result.stderr
+    for name in ("quotes.jsonl", "more-quotes.jsonl", "crawled.jsonl"):
+        assert [item["text"] for item in read_items(tmp_path / name)] == [str(number + 1) for number in range(PAGES)]
+    assert "Spider closed (finished)" in (tmp_path / "quotes.log").read_text()
+
+
+def test_cancelling_the_job_stops_the_spider(root: Root, tmp_path: Path) -> None:
+    release = threading.Event()
+    with quotes_site(tmp_path, {1: release}) as (paths, _), Client(root.url, root.operator_key) as client:
+        process = start(root, tmp_path, str(tmp_path / "quotes.py"))
+        until(lambda: paths, "the first page", guard=[process])
+        client.cancel_job(next(client.jobs()).id)
+        assert "was cancelled" in finish(process, code=1)
+        release.set()
