@@ -42,12 +42,16 @@ class Logins:
     async def _log_in(self, order: LoginOrder) -> None:
         from swarm.web.login import log_in
 
-        finish = partial(FinishLogin, job=order.job, digest=order.digest)
+        finish = partial(FinishLogin, job=order.job, digest=order.digest, host=order.host)
         try:
             cookies = await log_in(order.options, self._robots.access, partial(self._get_rules, order.options.proxy))
         except TaskFailed as exc:
             log.warning("login_failed", reason=exc.detail)
             outcome = finish(error=exc.detail, is_retryable=bool(exc.retryable))
+        except Exception as exc:
+            # Supervision boundary: without an outcome, the job's tasks would wait and request new logins forever.
+            log.exception("login_failed")
+            outcome = finish(error=f"cannot log in: unexpected {type(exc).__name__}; see the root's log")
         else:
             outcome = finish(cookies=cookies.list_all())
             log.info("logged_in", domain=outcome.cookies[0].domain)

@@ -32,6 +32,7 @@ __all__: list[str] = []
 TIMEOUT_S: Final = 60.0
 MAX_REDIRECTS: Final = 10
 _TRANSIENT_REASONS: Final = frozenset({Reason.DNS, Reason.CONNECT, Reason.TIMEOUT, Reason.HTTP_5XX})
+_BUSY_STATUSES: Final = frozenset({408, 429})
 _FORM_HEADERS: Final = frozenset({"content-type", "origin", "referer"})
 
 
@@ -71,6 +72,8 @@ async def _submit_form(client: _Client, login: Login) -> None:
     page = await client.open(client.url, client.options)
     if page.location is not None:
         raise MalformedInput(f"it redirects to {page.location.partition('?')[0][:200]}, which cannot be requested")
+    if page.status in _BUSY_STATUSES:  # no password has been sent yet, so trying again cannot lock the account
+        raise TaskDeferred(f"the site returned HTTP {page.status}", retry_after_s=0.0)
     _check_status(page)
     charset = charset_of(page.headers.get("content-type", ""))
     form, base = await anyio.to_thread.run_sync(find_login_form, decode(page.body, charset), login.fields)

@@ -68,6 +68,10 @@ class _FormParser(HTMLParser):
         self._has_button = False
         self._select: str | None = None
 
+    def parse_marked_section(self, i: int, report: bool = True) -> int:
+        """Treat ``<![…]>`` as a comment, as browsers do. The base class raises an error for unknown keywords."""
+        return self.parse_bogus_comment(i, report)
+
     def handle_starttag(self, tag: str, attributes: list[tuple[str, str | None]]) -> None:
         values = {name: value or "" for name, value in reversed(attributes)}
         if tag == "base":

@@ -43,11 +43,12 @@ def test_root_logs_in_for_all_workers(scene: Scene):
     root = scene.root(*LOCAL, "--host-rate", "0")
     workers = [worker.process for worker in scene.workers(root, *LOCAL, "--slots", "2", names=("alice", "bob"))]
 
-    def run(shop, paths, password=PASSWORD):
+    def run(shop, paths, password=PASSWORD, login_host="127.0.0.1"):
         with open_site(shop.routes) as site:
             spec = {"extract": {"title": "h1::text"}}
             tasks = [{"kind": "scrape", "urls": [site.url + path], "spec": spec} for path in paths]
-            login = {"url": f"{site.url}/login", "fields": {"user": "ada", "pw": password}}
+            url = f"{site.url}/login".replace("127.0.0.1", login_host)
+            login = {"url": url, "fields": {"user": "ada", "pw": password}}
             job = root.api.submit(tasks, request={"login": login})["job"]
             root.api.wait_done(job, guard=workers)
         assert all("root" in request.headers["user-agent"] for request in site.requests if request.method == "POST")
@@ -75,6 +76,11 @@ def test_root_logs_in_for_all_workers(scene: Scene):
     shop.routes["/robots.txt"] = reply(b"User-agent: *\nDisallow: /login")
     ((reason, detail),) = run(shop, orders[:1])
     assert "robots.txt disallows" in detail
+
+    # The page is public, so without this error its anonymous version would pass for the member's.
+    ((reason, detail),) = run(Shop(), ["/"], login_host="localhost")
+    assert reason == "login_failed"
+    assert "no cookie for 127.0.0.1" in detail
 
     files = [path for path in scene.directory.rglob("*") if path.is_file()]
     assert not [path for path in files for secret in (b"s3cret", b"hunter2") if secret in path.read_bytes()]

@@ -43,6 +43,8 @@ class LoginOrder(Value, frozen=True, kw_only=True):
 
     job: int
     digest: str
+    #: The host of the task that needs the session.
+    host: str
     options: RequestOptions
 
 
@@ -60,6 +62,7 @@ class FinishLogin(Operation[None], frozen=True, kw_only=True):
 
     job: int
     digest: str
+    host: str
     cookies: tuple[Cookie, ...] = ()
     error: str | None = None
     is_retryable: bool = False
@@ -81,7 +84,7 @@ def request_session(tx: Transaction, op: RequestSession) -> LoginSession | Login
     if state.number > op.expired or (state.number and age_s < COOLDOWN_S and not _is_login_useful(tx, jar.job)):
         return LoginSession(number=state.number, cookies=jar.load())
     jar.save_login(LoginState(number=state.number, changed_at=tx.now, is_pending=True))
-    return LoginOrder(job=jar.job, digest=jar.digest, options=options)
+    return LoginOrder(job=jar.job, digest=jar.digest, host=jar.host, options=options)
 
 
 def _is_login_useful(tx: Transaction, job: int) -> bool:
@@ -91,10 +94,14 @@ def _is_login_useful(tx: Transaction, job: int) -> bool:
 
 
 def finish_login(tx: Transaction, op: FinishLogin) -> None:
-    jar = Jar(tx, op.job, op.digest)
+    jar = Jar(tx, op.job, op.digest, op.host)
     state = replace(jar.load_login(), changed_at=tx.now, is_pending=False, error=op.error, is_retryable=op.is_retryable)
     if op.error is None:
         jar.clear()
         jar.merge(op.cookies)
-        state = replace(state, number=state.number + 1)
+        if state.number or jar.load():
+            state = replace(state, number=state.number + 1)
+        else:  # public pages would silently be scraped as an anonymous visitor
+            error = f"the login set no cookie for {op.host}; use a login page on that host, or pass --cookie"
+            state = replace(state, error=error)
     jar.save_login(state)

@@ -6,7 +6,7 @@ from swarm.errors import MalformedInput
 from swarm.web.login_form import find_login_form
 
 PAGE = """
-<form action=/search><input name=q></form>
+<![invalid]><![ if IE]><form action=/search><input name=q></form>
 <form action=/join method=post><input name=user><input name=pw type=password><input name=again type=password></form>
 <form action=/in method=POST>
   <input type=hidden name=token value="a&amp;b"><input name=user value=old><input name=pw type=PASSWORD>
