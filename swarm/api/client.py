@@ -29,7 +29,7 @@ from swarm.content.bundle import BUNDLE_TYPE
 from swarm.errors import ApiError, ApiUnreachable, IpfsUnreachable, UntrustedSettings
 from swarm.model import FATAL_REFUSALS, Address, Cid, RefusalCode
 from swarm.net.certificates import trust_certificates
-from swarm.net.proxy import find_proxy, list_proxy_variables
+from swarm.net.proxy import describe_ignored_proxy, find_proxy, list_proxy_variables
 from swarm.process.exception_groups import single_exception
 from swarm.protocol.identity import Identity
 from swarm.protocol.poll import PollRejected, PollRequest, PollResponse, WakeUpPush
@@ -463,6 +463,8 @@ async def open_api_client(
     context = trust_certificates() if tls is None else tls
     if variables := list_proxy_variables(os.environ):
         log.info("proxy_variables_found", names=variables, used_for_root=bool(find_proxy(link.url)))
+    if warning := describe_ignored_proxy(os.environ):
+        log.warning("proxy_ignored", reason=warning)
     async with httpx.AsyncClient(transport=ProxyTransport(context), timeout=None) as http:  # noqa: S113 -- fail_after
         api = ApiClient(
             link,

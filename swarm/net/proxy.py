@@ -93,9 +93,21 @@ def find_proxy(url: str) -> str | None:
     from requests.utils import get_environ_proxies, select_proxy
 
     proxy: str | None = select_proxy(url, get_environ_proxies(url))
-    if not proxy:
-        return None
-    proxy = proxy if "://" in proxy else f"http://{proxy}"
+    return _read_http_proxy(proxy) if proxy else None
+
+
+def describe_ignored_proxy(environment: Mapping[str, str]) -> str | None:
+    """Return a warning if a variable that applies names an unsupported proxy. It omits the value, which is secret."""
+    names = list_proxy_variables(environment)
+    for scheme in ("https", "http"):
+        name = next((name for name in names if name.lower() in (f"{scheme}_proxy", "all_proxy")), None)
+        if name is not None and _read_http_proxy(environment[name]) is None:
+            return f"{name} is ignored because it is not an http:// proxy; for a SOCKS5 proxy, use the job's --proxy"
+    return None
+
+
+def _read_http_proxy(value: str) -> str | None:
+    proxy = value if "://" in value else f"http://{value}"
     try:
         return proxy if proxy_of(proxy).socks is None else None
     except MalformedInput:

@@ -9,7 +9,7 @@ import pytest
 
 from swarm.api.proxy import ProxyTransport
 from swarm.api.session import NoWebSocket, run_session
-from swarm.net.proxy import find_proxy
+from swarm.net.proxy import describe_ignored_proxy, find_proxy
 from swarm.web.guard import Guard
 from swarm.worker.network_check import probe_host
 from tests.sites import open_site, reply
@@ -34,6 +34,21 @@ def test_proxy_is_selected_by_url(
     for name, value in variables.items():
         monkeypatch.setenv(name, value)
     assert find_proxy(url) == proxy
+
+
+@pytest.mark.parametrize(
+    ("variables", "name"),
+    [
+        ({"ALL_PROXY": "socks5h://ada:hunter2@proxy.example"}, "ALL_PROXY"),
+        ({"https_proxy": "proxy.example:3128", "HTTP_PROXY": "https://proxy.example"}, "HTTP_PROXY"),
+        ({"https_proxy": "proxy.example", "http_proxy": "proxy.example", "all_proxy": "socks5://proxy.example"}, ""),
+        ({}, ""),
+    ],
+)
+def test_unsupported_proxy_is_reported(variables: dict[str, str], name: str) -> None:
+    warning = describe_ignored_proxy(variables) or ""
+    assert warning.partition(" ")[0] == name
+    assert "hunter2" not in warning
 
 
 async def test_api_calls_use_the_proxy(monkeypatch: pytest.MonkeyPatch) -> None:
