@@ -197,8 +197,8 @@ def test_scheduled_run_passes_spot_checks_and_is_exported_with_its_details(swarm
     assert swarm("schedule", "run", "shop").code == 0
     assert swarm("results", last_job(client).id, "--no-ids", "-o", "rows.csv").code == 0
     assert Path("rows.csv").read_text().split() == [
-        "_url,name,sku,_detail_url,_error",
-        f"{site.url}/?page=1,a,1,{site.url}/p/a,",
+        "_url,_detail_url,_error,name,sku",
+        f"{site.url}/?page=1,{site.url}/p/a,,a,1",
     ]
     assert set(site.requests.values()) == {1}
 
