@@ -98,7 +98,8 @@ class CrawlReader(Reader):
             ORDER BY n DESC LIMIT :limit
         """
         for row in self._database.rows(sql, owner=owner, before=before, bad=list(RUN_WARNINGS), limit=CRAWLS_COMPARED):
-            if set(msgspec.json.decode(row.rules, type=CrawlRules).start) == set(rules.start):
+            previous = msgspec.json.decode(row.rules, type=CrawlRules)
+            if set(previous.start) == set(rules.start) and previous.has_steps == rules.has_steps:
                 return str(row.id)
         return None
 
