@@ -18,7 +18,7 @@ from swarm.jobs.options import OPTIONS, Part, options_of
 if TYPE_CHECKING:
     from swarm.client import Client
 
-__all__ = ["format_options", "local_options", "open_swarm"]
+__all__ = ["format_options", "local_options", "open_swarm", "warn_of_ignored_proxy"]
 
 Decorated = TypeVar("Decorated", bound=Callable[..., Any])
 
@@ -60,11 +60,20 @@ def open_swarm(local_settings: Mapping[str, Any]) -> Client:
         return connect()
     from swarm.local import LocalSettings, open_local
 
+    warn_of_ignored_proxy()
     client = open_local(LocalSettings(workers=1, **local_settings), os.environ)
     if "share" in local_settings:
         options = format_options({name: local_settings[name] for name in _WORKER_SETTINGS if name in local_settings})
         click.echo(f"to add another machine, run: swarm-worker '{client.join_link}'{options}", err=True)
     return client
+
+
+def warn_of_ignored_proxy() -> None:
+    """Warn if requests from this machine bypass a proxy that the environment names."""
+    from swarm.net.proxy import describe_ignored_proxy
+
+    if warning := describe_ignored_proxy(os.environ):
+        click.echo(f"warning: {warning}", err=True)
 
 
 def format_options(local_settings: Mapping[str, Any]) -> str:

@@ -17,6 +17,7 @@ import click
 
 from swarm.cli.base import EXIT_REFUSED, Command, is_logged_in, print_error
 from swarm.cli.help import OPTION_SECTIONS
+from swarm.cli.local import warn_of_ignored_proxy
 from swarm.cli.options.extraction import report_invalid_rows, valid_rows
 from swarm.cli.options.job import job_options
 from swarm.cli.options.requests import RequestArguments
@@ -79,6 +80,7 @@ def try_pages(job: JobDefinition, *, pages: int, row_format: str | None) -> int:
         total, sample = len(urls), list(islice(urls, pages))
     request = RequestArguments(**job.select(Part.REQUEST)).for_urls(lambda: [url for url, _ in sample])
     limits = FetchSettings(**job.select(Part.LOCAL))
+    warn_of_ignored_proxy()
     rows, failures = trio.run(partial(_try_all, sample, spec, limits, request or PLAIN))
     broken: list[str] = []
     rows = [*valid_rows(rows, broken)]
