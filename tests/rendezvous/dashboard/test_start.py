@@ -116,15 +116,19 @@ def test_form_keeps_the_payment_options_of_a_submission() -> None:
     assert CrawlForm.of(read_values(original), url="https://tea.example/").submission() == original
 
 
-async def test_clone_keeps_every_option(tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    "more",
+    [
+        {"extract_from": ["/p/*"], "depth": 0, "follow_nofollow": True, "disabled_guards": ["traps", "logout"]},
+        {"next": "a.next", "detail": "h2 a", "detail_extract": {"sku": ".sku::text"}},
+    ],
+)
+async def test_clone_keeps_every_option(more: Mapping[str, object], tmp_path: Path) -> None:
     values = {
         "extract": {"title": "h1::text", "tags": "a::text all:"},
         "require": ["title", "tags"],
         "schema": {"required": ["title"]},
-        "extract_from": ["/p/*"],
-        "depth": 0,
-        "follow_nofollow": True,
-        "disabled_guards": ["traps", "logout"],
+        **more,
         "max_time": "90m",
         "label": ["trusted"],
         "on_drop": "pause",
