@@ -55,6 +55,7 @@ _BY_HANDLER: Final[Mapping[str, frozenset[RefusalCode]]] = {
     "content": frozenset({_C.IPFS_UNAVAILABLE}),
     "contents": frozenset({_C.IPFS_UNAVAILABLE}),
     "delete_job": frozenset({_C.WRONG_STATUS}),
+    "deliver": frozenset({_C.WRONG_STATUS}),
     "directory": frozenset({_C.LEDGER_UNAVAILABLE, _C.NOT_FOUND}),
     "end_rule": frozenset({_C.NOT_FOUND}),
     "enrol": frozenset(
@@ -90,6 +91,7 @@ _BY_HANDLER: Final[Mapping[str, frozenset[RefusalCode]]] = {
     "run_now": _SUBMISSION | {_C.IDEMPOTENCY_MISMATCH, _C.WRONG_STATUS},
     "save_cookies": _NOT_HELD,
     "login_session": _NOT_HELD,
+    "send_test_alert": frozenset({_C.WRONG_STATUS}),
     "successor": frozenset({_C.SIGNATURE_INVALID, _C.WRONG_STATUS}),
     "submit": _SUBMISSION | {_C.IDEMPOTENCY_MISMATCH},
     "tasks": frozenset({_C.NOT_FOUND}),
