@@ -44,6 +44,12 @@ def _fill_disk(root: Root) -> None:
     resource.prlimit(root.process.pid, resource.RLIMIT_FSIZE, (log.stat().st_size, hard))
 
 
+def restart_command(root: Root) -> str:
+    """Return the command that starts a root with the options that the harness gave it."""
+    options = " ".join([*root.options, "--mdns", "off", "--ready-file", str(root.scene.directory / "root.ready")])
+    return f"swarm-root run --bind 127.0.0.1:{root.port} {options} --data {root.data}"
+
+
 def test_healthy_swarm_passes_for_every_role(scene: Scene) -> None:
     assert _doctor(scene)[1]["login"]["next_step"].startswith("swarm login URL")
     root = scene.root("--p2p", "off")
@@ -101,7 +107,7 @@ def test_each_problem_is_reported_with_a_fix(scene: Scene) -> None:
 
     root.kill()
     code, findings = _doctor(scene, "--data", str(root.data))
-    assert (code, findings["root"]["next_step"]) == (1, f"swarm-root run --data {root.data}")
+    assert (code, findings["root"]["next_step"]) == (1, restart_command(root))
     assert "Connection refused" in findings["door"]["says"]
     assert findings["door"]["next_step"] == "start it: swarm-root run"
 
@@ -116,7 +122,7 @@ def test_replaced_root_reports_its_successor(scene: Scene) -> None:
         result = run("swarm-root", command[0], str(scene.directory / "backup"), *map(str, command[1:]))
         assert result.returncode == 0, result.stderr
     code, findings = _doctor(scene, "--data", str(root.data))
-    assert (code, findings["root"]["next_step"]) == (1, f"swarm-root run --data {root.data}")
+    assert (code, findings["root"]["next_step"]) == (1, restart_command(root))
 
     second = scene.root(name="second")
     alice.root = second
