@@ -81,7 +81,7 @@ def save(
     directory = Path(target.location).parent if is_file else Path()
 
     def on_result(result: Result) -> None:
-        if save_downloads and target.format not in ARCHIVE_FORMATS:
+        if save_downloads:
             save_files(client, result, directory)
         each(result)
 
