@@ -76,10 +76,8 @@ class DeletionReader(ScheduleReader):
         sql = """
             SELECT id FROM tasks
             WHERE job = (SELECT n FROM jobs WHERE id = :job) AND reward_wei <> '0' AND (
-                status = 'cancelled' AND lease_until > :now OR EXISTS (
-                    SELECT 1 FROM intents
-                    WHERE slot IN ('create', 'settle') AND key = tasks.id || ':' || tasks.funding_generation
-                        AND state IN ('queued', 'signed', 'parked')))
+                status = 'cancelled' AND lease_until > :now OR id IN (
+                    SELECT task FROM intents WHERE slot = 'settle' AND state IN ('queued', 'signed', 'parked')))
             LIMIT 1
         """
         row = self._database.row(sql, job=job, now=now)
