@@ -30,6 +30,7 @@ from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.assignee import not_found
 from rendezvous.ledger.tasks.failures import fail, release_task
 from rendezvous.ledger.tasks.quarantine import requeue_held
+from rendezvous.ledger.tasks.spot_checks import discard_held_results
 from rendezvous.ledger.tasks.submit import holders_of, jobs_by_id, take_key
 from rendezvous.policy.pauses import Scope
 from rendezvous.policy.quarantine import CLEAN, check_record, clear_quarantine, start_quarantine
@@ -320,6 +321,7 @@ def replay(tx: Transaction, op: Replay) -> tuple[TaskOutcome, ...]:
         row.attempts, row.funding_generation = 0, row.funding_generation + 1
         row.lost = row.reason = row.detail = row.lease_until = row.wake_at = row.finished_at = None
         tx.hosts.place(row, passed_over=frozenset(), suspect=False, from_quarantine=False, parked=False, disputed=False)
+        discard_held_results(tx, row)
         tx.transition(row, Transition.REPLAY, Status.PENDING, _actor(op.owner), who=_operator(op))
         return row.status
 

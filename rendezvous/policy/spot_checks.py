@@ -23,14 +23,14 @@ PROVEN_AFTER: Final = 10
 #: Row checks take only milliseconds, so they run at ten times that rate. This floor ensures that no worker is exempt.
 MIN_CHECK_RATE: Final = 0.02
 #: Every page is refetched until the streak reaches this length. A worker that invents one page in five gets that far
-#: in 1% of cases.
-REFETCH_UNTIL: Final = 20
+#: in 0.1% of cases.
+REFETCH_UNTIL: Final = 30
 #: The minimum fraction of pages that are refetched.
 MIN_REFETCH_RATE: Final = 0.01
 #: The maximum number of workers that fetch a page before a result is accepted.
 MAX_WORKERS: Final = 3
 #: Each time that a worker is outvoted, it must pass this many additional checks.
-OUTVOTED_PENALTY: Final = 5
+OUTVOTED_PENALTY: Final = 10
 #: The penalty is bounded, because an honest worker may have crawled a site that changes on every request.
 MIN_STREAK: Final = -50
 #: A worker is banned from the whole swarm after this many failed spot checks within the window.
@@ -97,11 +97,14 @@ class Comparison:
     outvoted: tuple[int, ...] = ()
 
 
-def compare(view: View, earlier: Sequence[View]) -> Comparison:
-    """Compare a result with the task's earlier results, which are given oldest first."""
+def compare(view: View, earlier: Sequence[View], *, has_suspect: bool = False) -> Comparison:
+    """Compare a result with the task's earlier results, which are given oldest first.
+
+    If one of those is a suspect's, a three-way split gets a fourth fetch, which may still expose an invented page.
+    """
     agreed = tuple(index for index, other in enumerate(earlier) if agree(view, other))
-    if not agreed:  # if all three differ, the page changes on every request, so accept the third
-        return Comparison(is_open=0 < len(earlier) < MAX_WORKERS - 1)
+    if not agreed:  # if all differ, the page changes on every request, so accept the last
+        return Comparison(is_open=0 < len(earlier) < MAX_WORKERS - 1 + has_suspect)
     return Comparison(agreed=agreed, outvoted=tuple(index for index in range(len(earlier)) if index not in agreed))
 
 

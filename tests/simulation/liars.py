@@ -162,28 +162,25 @@ class _Run:
                 self._kinds |= {task.id: self._rng.random() for task in tasks}
             await self._run_round()
         self.world.cancel(*(self._kinds.keys() - self._requests.keys()))
-        while await self._run_round():
-            pass
+        while self.world.rows("SELECT id FROM tasks WHERE status = 'pending' LIMIT 1"):
+            await self._run_round()
         return self._collect()
 
     def _stats(self) -> list[WorkerStats]:
         return list(self._workers.values())
 
-    async def _run_round(self) -> int:
-        """Let each worker claim and report tasks, in random order. Return the number of fetches."""
+    async def _run_round(self) -> None:
+        """Let each worker claim and report tasks, in random order."""
         self.world.now += 1.0
-        fetches = 0
         for ref in self._rng.sample(self._refs, len(self._refs)):
             self.world.now += 0.001
             leases = self.world.claim(ref, want=self._swarm.slots)
             items = [self._fetch(ref, lease.task, lease.fence) for lease in leases]
             if items:
                 self.world.poll(ref, done=tuple(await self._checks.check(items, worker=ref)))
-            fetches += len(items)
         for quarantine in self.world.reader.quarantines(now=self.world.now):
             stats = self._workers[quarantine.worker]
             stats.banned_after = len(stats.fetches)
-        return fetches
 
     def _fetch(self, ref: WorkerRef, task: str, fence: int) -> DoneItem:
         swarm, rng, stats, number = self._swarm, self._rng, self._workers[ref], self._refs.index(ref)

@@ -17,8 +17,9 @@ def test_only_worker_that_fabricates_rows_is_banned_and_unpaid(settle: str) -> N
         assert (worker.banned_after, worker.paid) == (None, set(worker.fetches))
 
 
-def test_trusted_worker_exposes_invented_pages() -> None:
-    outcome = Swarm(pages=True, trusted=1, volatile=0.05).run(0)
+@pytest.mark.parametrize("honest", [0, 3])
+def test_trusted_worker_exposes_invented_pages(honest: int) -> None:
+    outcome = Swarm(pages=True, trusted=1, honest=honest, volatile=0.05).run(0)
     assert outcome.liars[0].banned_after is not None
     for worker in outcome.honest:
         assert (worker.banned_after, worker.paid) == (None, set(worker.fetches))

@@ -129,11 +129,11 @@ class SpotChecks:
                 results.append(RETRY_LATER)
             else:
                 is_first = not task.previous and chance < refetch_rate(passed)
-                results.append(await self._check_result(item, task, worker=worker.address, is_first=is_first))
+                results.append(await self._check_result(item, task, worker.address, suspects, is_first=is_first))
         return results
 
     async def _check_result(
-        self, item: DoneItem, task: CheckedTask, *, worker: Address, is_first: bool
+        self, item: DoneItem, task: CheckedTask, worker: Address, suspects: Set[Address], *, is_first: bool
     ) -> DoneItem | Refusal:
         rows: list[Mapping[str, Any]] = []
         try:
@@ -156,7 +156,7 @@ class SpotChecks:
             return _hold_misread(item, task, rows, worker=worker, others=await self._find_other_workers(task))
         item = msgspec.structs.replace(item, is_right=True)
         others = await self._find_other_workers(task) if is_first or task.previous else set()
-        item = cross_check(item, task, rows, worker=worker, others=others, is_first=is_first)
+        item = cross_check(item, task, rows, worker=worker, others=others, is_first=is_first, suspects=suspects)
         for address in (address for fence, address, _ in task.previous if fence in item.alone):
             log.warning("page_differs", task_id=item.task, worker=address)
         if item.is_unconfirmed:
@@ -287,6 +287,7 @@ def cross_check(
     worker: Address,
     others: Set[Address],
     is_first: bool,
+    suspects: Set[Address] = frozenset(),
 ) -> DoneItem:
     """Compare a result with other workers' results for the same task, and hold it back if another is needed.
 
@@ -297,6 +298,7 @@ def cross_check(
         worker: the worker that reported it.
         others: the workers that could fetch the page.
         is_first: whether this is a first result that was selected for a second fetch.
+        suspects: the workers that were outvoted recently, if ``worker`` is trusted.
     """
     previous_workers = {address for _, address, _ in task.previous}
     if worker in previous_workers and not (worker in task.trusted and len(task.previous) > 1):
@@ -304,7 +306,8 @@ def cross_check(
     if not _is_comparable(item, task):
         return item
     digests = digest_fields(rows)
-    comparison = compare(digests, [previous for _, _, previous in task.previous])
+    views = [view for _, _, view in task.previous]
+    comparison = compare(digests, views, has_suspect=not previous_workers.isdisjoint(suspects))
     available = (others - previous_workers - {worker}) | (others & task.trusted if comparison.is_open else set())
     if (comparison.is_open or (is_first and digests)) and available:
         if not task.can_refetch:

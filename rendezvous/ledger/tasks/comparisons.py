@@ -15,17 +15,18 @@ INSERT_FETCH: Final = Sql("""
     INSERT INTO comparisons (fence, job, host, worker, is_first, is_misread, at)
     VALUES (:fence, :job, :host, :worker, :is_first, :is_misread, :at)
 """)
-#: One update of a site outvotes all first results that are waiting at the time, so only one of them counts.
+#: One site update outvotes all first results that are waiting at the time, so only one of them counts against a worker.
 SET_VERDICT: Final = Sql("""
-    UPDATE comparisons SET verdict = :verdict, decided_at = :now
-    WHERE fence = :fence AND (is_first = 0 OR :is_agreed = 1 OR NOT EXISTS (
+    UPDATE comparisons SET decided_at = :now, verdict = CASE WHEN is_first = 1 AND :is_agreed = 0 AND EXISTS (
         SELECT 1 FROM (
             SELECT verdict, decided_at FROM comparisons WHERE worker = :worker ORDER BY fence DESC LIMIT :limit) AS own
-        WHERE own.verdict <> 'agreed' AND own.decided_at > comparisons.at))
+        WHERE own.verdict IN ('outvoted', 'overruled') AND own.decided_at > comparisons.at
+    ) THEN 'excused' ELSE :verdict END
+    WHERE fence = :fence
 """)
 OWN_FETCHES: Final = Sql("""
     SELECT fence, is_misread, job, host, is_first, verdict FROM comparisons
-    WHERE worker = :worker AND verdict IS NOT NULL ORDER BY fence DESC LIMIT :limit
+    WHERE worker = :worker AND verdict <> 'excused' ORDER BY fence DESC LIMIT :limit
 """)
 OTHER_FETCHES: Final = Sql("""
     SELECT job, host, is_first, verdict FROM comparisons

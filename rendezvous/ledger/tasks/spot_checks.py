@@ -22,7 +22,7 @@ from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.comparisons import add_fetch, load_fetches, misreads_most_pages, set_verdict
 from rendezvous.ledger.tasks.failures import release_task
 from rendezvous.ledger.tasks.quarantine import POLICY, record_accepted_result, record_lost_lease
-from rendezvous.policy.outvotes import Verdict, forfeits_reward, invents_pages
+from rendezvous.policy.outvotes import PAUSE_S, Verdict, forfeits_reward, invents_pages, needs_pause
 from rendezvous.policy.quarantine import CLEAN, start_quarantine
 from rendezvous.policy.retry import PASSED_OVER_S
 from rendezvous.policy.spot_checks import (
@@ -34,7 +34,15 @@ from rendezvous.policy.spot_checks import (
 )
 from swarm.model import Actor, Reason, Refusal, RefusalCode, Status, Transition
 
-__all__ = ["HeldResult", "credit", "hold_for_confirmation", "hold_misread", "record_passed_check", "reject_result"]
+__all__ = [
+    "HeldResult",
+    "credit",
+    "discard_held_results",
+    "hold_for_confirmation",
+    "hold_misread",
+    "record_passed_check",
+    "reject_result",
+]
 
 #: The API server saw enough funds for another fetch, but they are gone. It will decide again.
 FUNDS_SPENT: Final = Refusal(
@@ -80,11 +88,16 @@ def record_passed_check(tx: Transaction, worker: WorkerRow, row: TaskRow, item: 
     for fence, number, _ in held:
         if fence in item.alone:
             _record_outvote(tx, tx.worker_by_number(number), row, fence, by_trusted=by_trusted)
+    discard_held_results(tx, row)
+
+
+def discard_held_results(tx: Transaction, row: TaskRow) -> None:
+    """Delete a task's earlier results, so that no later fetch is compared with them."""
     tx.db.write(DELETE_HELD_RESULTS, [{"seq": row.seq}])
 
 
 def _record_outvote(tx: Transaction, worker: WorkerRow, row: TaskRow, fence: int, *, by_trusted: bool) -> None:
-    """Check an outvoted worker more often. If the site cannot explain its record, withhold the reward or ban it."""
+    """Check an outvoted worker more often. Depending on its record, also withhold the reward, and pause or ban it."""
     set_verdict(tx, worker.n, fence, Verdict.OVERRULED if by_trusted else Verdict.OUTVOTED)
     if _is_trusted(tx, worker):
         return
@@ -93,9 +106,22 @@ def _record_outvote(tx: Transaction, worker: WorkerRow, row: TaskRow, fence: int
     own, others = load_fetches(tx, worker.n)
     if row.reward_wei != "0" and forfeits_reward(own, others):
         tx.money.forfeit(row, fence)
-    if by_trusted and invents_pages(own, others):
+    if not (by_trusted and needs_pause(own, others)):
+        return
+    if invents_pages(own, others):
         overruled = sum(fetch.verdict == Verdict.OVERRULED for fetch in own)
         _ban(tx, worker, f"a trusted worker saw a different page for {overruled} of its {len(own)} compared results")
+    else:
+        _pause(tx, worker, row)
+
+
+def _pause(tx: Transaction, worker: WorkerRow, row: TaskRow) -> None:
+    """Start a cool-off on the task's host. It names no network, so it cannot confirm that the host blocks workers."""
+    record = tx.rule_cache.records(worker.n).get(row.host, CLEAN)
+    if not record.is_held(tx.now):
+        why = "a trusted worker saw a different page"
+        paused = attrs.evolve(record, held_until=tx.now + PAUSE_S, held_why=why, prefix=None)
+        tx.rule_cache.save_record(worker.n, row.host, paused)
 
 
 def _is_trusted(tx: Transaction, worker: WorkerRow) -> bool:

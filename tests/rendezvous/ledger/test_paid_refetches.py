@@ -16,11 +16,12 @@ from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import DoneItem, RemoveWorker, Submit
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.money.ops import AdoptVoucher
-from rendezvous.policy.outvotes import MAX_MISREADS
+from rendezvous.policy.outvotes import MAX_MISREADS, PAUSE_S
 from swarm.content.cid import raw_cid
 from swarm.model import RefusalCode, Settle, Status
 from tests.rendezvous.endless_site import EndlessSite
 from tests.rendezvous.ledger.test_allowances import check_charges
+from tests.rendezvous.ledger.test_deletion import delete
 from tests.rendezvous.ledger_harness import ALICE, BOB, CAROL, DAVE, World, check_consistency, new_task
 
 PAYER = "0x" + "9" * 40
@@ -87,7 +88,32 @@ def test_failed_task_pays_nobody_even_after_a_replay(world: World, settle: Settl
     assert (rewards(world), spent(world)) == ({}, 0)
     world.replay(task)
     fetch(world, BOB)
-    assert (rewards(world), spent(world)) == ({BOB: 1}, 1)
+    fetch(world, CAROL)
+    assert (rewards(world), spent(world)) == ({BOB: 1, CAROL: 1}, 2)
+
+
+def test_replayed_task_is_not_compared_with_its_old_results(world: World) -> None:
+    (task,) = submit(world)
+    fetch(world, ALICE, GOLD)
+    world.fail(BOB, *world.claim(BOB), reason="http_4xx")
+    world.replay(task)
+    assert [fetch(world, ALICE), fetch(world, BOB)] == [Status.PENDING, Status.COMPLETED]
+
+
+@both_modes
+def test_expired_task_refunds_every_fetch(world: World, settle: Settle) -> None:
+    (task,) = submit(world, settle)
+    fetch(world, ALICE)
+    world.now = world.value("SELECT expires_at FROM tasks") + 1
+    world.sweep()
+    assert (world.task(task).reason, rewards(world), spent(world)) == ("expired", {}, 0)
+
+
+def test_job_is_not_deleted_while_an_earlier_fetch_awaits_payment(world: World) -> None:
+    (task,) = submit(world, Settle.TASK)
+    fetch(world, ALICE)
+    world.cancel(task)  # voids the second funding, so only the first is open
+    assert "open payments" in delete(world, world.task(task).job).message
 
 
 @both_modes
@@ -192,6 +218,7 @@ def test_inventor_loses_its_pay_but_only_a_trusted_worker_gets_it_banned(
             fetch(world, worker, title)
         if world.reader.quarantines(now=world.now):
             break
+        world.now += PAUSE_S
     assert [entry.worker for entry in world.reader.quarantines(now=world.now)] == [ALICE] * is_banned
     assert rewards(world)[ALICE] < 8
 
@@ -202,3 +229,14 @@ def test_one_site_update_counts_once_against_a_worker_with_many_waiting_results(
         for _ in range(8):
             fetch(world, worker, title)
     assert world.value("SELECT count(*) FROM comparisons WHERE verdict = 'overruled'") == 1
+    assert world.value("SELECT count(*) FROM comparisons WHERE verdict = 'excused'") == 7
+
+
+@pytest.mark.parametrize(("third", "is_paused"), [(CAROL, False), (DAVE, True)])
+def test_worker_pauses_after_a_trusted_worker_outvotes_it(world: World, third: WorkerRef, is_paused: bool) -> None:
+    submit(world, pages=3)
+    for worker, title in ((ALICE, GOLD), (BOB, TEA), (third, TEA)):
+        fetch(world, worker, title)
+    assert bool(world.claim(ALICE)) is not is_paused
+    world.now += PAUSE_S
+    assert world.claim(ALICE)

@@ -27,7 +27,7 @@ def test_check_rate_falls_with_streak(streak: int, share: float) -> None:
     assert check_rate(streak) == pytest.approx(share)
 
 
-@pytest.mark.parametrize(("streak", "share"), [(0, 1.0), (19, 1.0), (20, 0.05), (50, 0.02), (100, 0.01), (101, 0.01)])
+@pytest.mark.parametrize(("streak", "share"), [(0, 1.0), (29, 1.0), (30, 1 / 30), (50, 0.02), (100, 0.01), (101, 0.01)])
 def test_refetch_rate_falls_with_streak(streak: int, share: float) -> None:
     assert refetch_rate(streak) == pytest.approx(share)
 
@@ -53,9 +53,16 @@ def test_majority_wins_and_three_way_split_penalises_nobody() -> None:
     assert compare(three, [one, two]) == Comparison()
 
 
+def test_three_way_split_with_a_suspect_gets_a_fourth_fetch() -> None:
+    one, two, three, four = ({"title": title} for title in "abcd")
+    assert compare(three, [one, two], has_suspect=True) == Comparison(is_open=True)
+    assert compare(three, [one, two, three], has_suspect=True) == Comparison(agreed=(2,), outvoted=(0, 1))
+    assert compare(four, [one, two, three], has_suspect=True) == Comparison()
+
+
 def test_outvoted_penalty_accumulates_up_to_limit() -> None:
-    assert [streak_after_outvoted(streak) for streak in (100, 1, 0, -1, -44, -45, -46, -50)] == [
-        *(-5, -5, -5, -6, -49, -50, -50, -50)
+    assert [streak_after_outvoted(streak) for streak in (100, 1, 0, -1, -39, -40, -41, -50)] == [
+        *(-10, -10, -10, -11, -49, -50, -50, -50)
     ]
     assert refetch_rate(-5) == check_rate(-5) == 1
     assert [is_suspect(streak) for streak in (-1, 0, 1)] == [True, False, False]
