@@ -120,6 +120,7 @@ def test_form_keeps_the_payment_options_of_a_submission() -> None:
     "more",
     [
         {"extract_from": ["/p/*"], "depth": 0, "follow_nofollow": True, "disabled_guards": ["traps", "logout"]},
+        {"schema": {"required": ["title"]}},
         {"next": "a.next", "detail": "h2 a", "detail_extract": {"sku": ".sku::text"}},
     ],
 )
@@ -127,7 +128,6 @@ async def test_clone_keeps_every_option(more: Mapping[str, object], tmp_path: Pa
     values = {
         "extract": {"title": "h1::text", "tags": "a::text all:"},
         "require": ["title", "tags"],
-        "schema": {"required": ["title"]},
         **more,
         "max_time": "90m",
         "label": ["trusted"],
