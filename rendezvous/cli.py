@@ -242,10 +242,13 @@ def _create_profile(info: Any, environment: Mapping[str, str]) -> str | None:
         path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
         descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
     except FileExistsError:
+        login = shlex.join(["swarm", "login", info.door, "--key-file", str(info.operator_key_file)])
         with contextlib.suppress(OSError):
-            if key not in path.read_text(errors="replace"):
-                login = shlex.join(["swarm", "login", info.door, "--key-file", str(info.operator_key_file)])
+            saved = path.read_text(errors="replace")
+            if key not in saved:
                 return f"the swarm command is logged in with another key; to use this root, run: {login}"
+            if f'"{info.door}"' not in saved:
+                return f"the swarm command is logged in to this root at another URL; to update it, run: {login}"
         return None
     except OSError:  # the root does not need a writable home directory
         return None

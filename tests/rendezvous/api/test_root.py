@@ -114,6 +114,14 @@ async def test_root_keeps_existing_login_and_prints_hint(tmp_path: Path) -> None
     assert json.loads(profile.read_text())["key"] == "another"
 
 
+async def test_root_prints_login_hint_after_its_url_changes(tmp_path: Path) -> None:
+    options = ("--bind", f"127.0.0.1:{free_port()}", "--p2p", "off")
+    async with root(tmp_path, *options) as running:
+        assert await running.stop() == 0
+    async with root(tmp_path, *options, "--public-url", "https://root.example/swarm") as running:
+        assert "to update it, run: swarm login https://root.example/swarm --key-file" in running.log.read_text()
+
+
 async def test_second_signal_forces_exit_when_database_hangs(
     tmp_path: Path, postgres: Postgres, postgres_database: str
 ) -> None:
