@@ -261,6 +261,10 @@ class ApiMember:
         if is_reusable and not again and member is not None and member.api_key is not None:
             self.api_key, self._issuer_url = member.api_key, member.url
             if await self._reach_trusted_url(url):
+                if url == self._link.url != member.url and self._is_trusted(url):  # the root has a new URL
+                    self._issuer_url = url
+                    moved = msgspec.structs.replace(member, url=url)
+                    await trio.to_thread.run_sync(save_membership, self._directory, moved)
                 return
             log.warning(
                 "door_not_named", url=url, instead="enrolling there, because the saved key belongs to other URLs"
@@ -341,7 +345,8 @@ class ApiMember:
                 return
             except ApiUnreachable as exc:
                 if self.load_saved_settings():
-                    log.warning("door_unreachable", url=exc.address, reason=exc.reason)
+                    hint = exc.hint or _unreachable_hint(exc.address)
+                    log.warning("door_unreachable", url=exc.address, reason=exc.reason, hint=hint)
                     return
                 if exc.hint is not None:
                     raise  # an error with a hint needs a configuration change, not a retry

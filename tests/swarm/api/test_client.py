@@ -223,6 +223,17 @@ async def test_worker_enrols_once_at_unlisted_url_of_moved_root(
         assert moved.received_keys == {"key-2"}
 
 
+async def test_worker_saves_the_listed_url_of_a_new_link(server: StubServer, alice: Identity, tmp_path: Path) -> None:
+    async with connect(server, alice, tmp_path):
+        pass
+    async with open_stub_server() as moved:
+        moved.seed, moved.keys = server.seed, server.keys
+        async with connect(moved, alice, tmp_path):
+            pass
+        assert msgspec.json.decode((tmp_path / "membership.json").read_bytes())["url"] == moved.url
+        assert not moved.enrolments
+
+
 async def test_issuer_url_is_trusted_without_being_listed(server: StubServer, alice: Identity, tmp_path: Path) -> None:
     server.lists_itself = False
     async with connect(server, alice, tmp_path):
