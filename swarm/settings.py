@@ -133,13 +133,16 @@ class Declared:
             ConfigurationError: The value is invalid.
         """
         texts = [given] if isinstance(given, str) else list(given)
+        if self.many:
+            return tuple(self._parse_one(text, source) for text in texts)
+        (single,) = texts
+        return self._parse_one(single, source)
+
+    def _parse_one(self, text: str, source: str) -> Any:
         try:
-            if self.many:
-                return tuple(self.parse(text) for text in texts)
-            (single,) = texts
-            return self.parse(single)
+            return self.parse(text)
         except ValueError as exc:
-            display = "the secret value" if self.secret else f"{given!r}"
+            display = "the secret value" if self.secret else repr(text)
             raise ConfigurationError(f"{source}: {display} is not {exc}", hint=self.help) from exc
 
 

@@ -98,6 +98,11 @@ def test_invalid_value_error_describes_valid_input() -> None:
         load(Section, {"slots": "300"}, {})
 
 
+def test_error_for_a_repeated_option_names_only_the_invalid_value() -> None:
+    with pytest.raises(ConfigurationError, match=r"--deny-host: 'b.example/x' is not a host name"):
+        load(WorkerSettings, {"deny_hosts": ("a.example", "b.example/x")}, {})
+
+
 @pytest.mark.parametrize("option", ["public_url", "rpc", "alert_webhook"])
 @pytest.mark.parametrize("url", ["http://root.example:99999", "http://[::1", "root.example", "http://"])
 def test_invalid_url_is_rejected(option: str, url: str) -> None:
