@@ -18,6 +18,8 @@ from swarm.errors import ConfigurationError
 from swarm.eth.amounts import parse_wei, show_wei
 
 if TYPE_CHECKING:
+    from collections.abc import Sized
+
     from rendezvous.money.channels import ChannelRow
     from rendezvous.money.ops import AddIntent
 
@@ -91,7 +93,7 @@ def pay(settings: RootSettings, workers: tuple[str, ...], every: bool, least: st
     due_wei = sum(row.due_wei for row in rows)
     _confirm(settings, rows, yes=yes)
     apply(settings, *map(payout_of, rows))
-    click.echo(f"queued: the root will pay {show_wei(due_wei)} to {len(rows)} workers")
+    click.echo(f"queued: the root will pay {show_wei(due_wei)} to {_count_workers(rows)}")
 
 
 def payout_of(row: ChannelRow) -> AddIntent:
@@ -128,7 +130,7 @@ def _confirm(settings: RootSettings, rows: list[ChannelRow], *, yes: bool) -> No
         ]
     gas, cost_wei = sum(plan.gas for plan in plans), sum(plan.cost_wei for plan in plans)
     cost = f"{gas:,} gas will cost {payer} at most {show_wei(cost_wei)}"
-    click.echo(f"{show_wei(due_wei)} for {len(rows)} workers; {cost}", err=True)
+    click.echo(f"{show_wei(due_wei)} for {_count_workers(rows)}; {cost}", err=True)
     if plans[0].balance_wei < cost_wei:
         raise ConfigurationError(f"{payer} has only {show_wei(plans[0].balance_wei)}", hint="send it ether first")
     if yes:
@@ -198,3 +200,7 @@ def _read_channels(settings: RootSettings) -> list[ChannelRow]:
 
 def _format_time(timestamp: int) -> str:
     return datetime.datetime.fromtimestamp(timestamp, tz=datetime.UTC).strftime("%Y-%m-%d %H:%M UTC")
+
+
+def _count_workers(rows: Sized) -> str:
+    return f"{len(rows)} worker{'' if len(rows) == 1 else 's'}"

@@ -244,9 +244,8 @@ def start_workers(supervisor: Supervisor, client: Client, join_link: str, report
     names: dict[str, str] = {}
     for name in WORKERS:
         data = supervisor.directory / name
-        supervisor.start(
-            name, "swarm-worker", join_link, "--data", str(data), "--slots", SLOTS, "--allow-private", "on"
-        )
+        options = ("--name", name, "--data", str(data), "--slots", SLOTS, "--allow-private", "on")
+        supervisor.start(name, "swarm-worker", join_link, *options)
     for name in WORKERS:
         address = supervisor.wait_for(
             functools.partial(address_of, supervisor, name), START_TIMEOUT_S, f"address of {name}"

@@ -65,7 +65,7 @@ async def test_small_balances_can_be_skipped(
     work(world, 2, who=BOB)
     await covered(world)
     assert run([*command, "--all", "--least", "0.003eth", "--yes"]) == 0
-    assert "will pay 0.003eth to 1 workers" in capsys.readouterr().out
+    assert "will pay 0.003eth to 1 worker" in capsys.readouterr().out
     assert run([*command, BOB.address, "--yes"]) == 0
     await covered(world)
     assert (await world.channel(ALICE.address)).settled_wei == 3 * REWARD
