@@ -116,6 +116,9 @@ def crawl(
     if unknown := [name for name in rules or () if name not in rule_names]:
         raise MalformedInput(f"unknown rule {unknown[0]}; valid rules are {', '.join(rule_names)}")
     selectors = {name: f"{name}:" if text is True else text for name, text in fields.items() if text is not False}
+    if (each or schema) and not (extract or selectors or other_options):  # released versions accept this
+        warnings.warn("each and schema are ignored without fields", stacklevel=2)
+        each = schema = None
     values = {
         "extract": {**(extract or {}), **selectors},
         "each": each,

@@ -66,8 +66,10 @@ READY_QUEUES: Final = Sql(_READY_QUEUES.format(""))
 #: The same for the hosts that pass a ``TaskFilter``. Unlike the other queries, this may scan every open queue.
 _ACCEPTED_QUEUES: Final = Sql(
     _READY_QUEUES.format("""
-    AND EXISTS (SELECT 1 FROM json_each(:allow) AS j WHERE '.' || hosts.host || ':' LIKE j.value ESCAPE '!')
-    AND NOT EXISTS (SELECT 1 FROM json_each(:deny) AS j WHERE '.' || hosts.host || ':' LIKE j.value ESCAPE '!')
+    AND EXISTS (
+        SELECT 1 FROM json_each(:allow) AS j WHERE '.' || hosts.host || ':' LIKE CAST(j.value AS TEXT) ESCAPE '!')
+    AND NOT EXISTS (
+        SELECT 1 FROM json_each(:deny) AS j WHERE '.' || hosts.host || ':' LIKE CAST(j.value AS TEXT) ESCAPE '!')
     """)
 )
 #: The first tasks of each queue.
