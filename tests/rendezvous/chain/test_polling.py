@@ -138,7 +138,5 @@ async def test_node_without_the_final_state_is_refused(root: Root) -> None:
     await root.reconciler.check_node()
 
     root.chain.history = FINALITY_BLOCKS
-    with pytest.raises(
-        ConfigurationError, match="state of the latest final block, which is 3 blocks"
-    ):
+    with pytest.raises(ConfigurationError, match="state of the latest final block, which is 3 blocks"):
         await root.reconciler.check_node()
