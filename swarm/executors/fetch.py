@@ -1,7 +1,8 @@
 """The ``fetch`` executor, which stores response bodies.
 
 Every response is a result, including a 404 or 500, unless ``ok_status`` restricts the statuses. A 429 or a challenge
-page always fails, and a 403 fails unless ``ok_status`` lists it.
+page always fails, and a 403 fails unless ``ok_status`` lists it. In a job with a login, a page that stays hidden
+behind the login form fails too.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from msgspec import Meta
 from swarm.content.manifest import UrlOutcome
 from swarm.executors.base import Capture, Execution, Tools
 from swarm.executors.each_url import check_status, each_url, outcome_of
+from swarm.executors.login import check_login
 from swarm.executors.spec import HttpStatus, Spec, read_spec
 from swarm.wire import TaskBody
 
@@ -47,6 +49,8 @@ class Fetch:
 
         async def process(capture: Capture) -> UrlOutcome:
             check_status(capture, ok_status)
+            if task.request is not None and task.request.login is not None:
+                check_login(capture, task.request)
             return outcome_of(capture, body=await tools.store(capture.body))
 
         return await each_url(task, tools, process)

@@ -90,6 +90,8 @@ async def _submit_form(client: _Client, login: Login) -> None:
     headers = {name: value for name, value in client.options.headers.items() if name.lower() not in _FORM_HEADERS}
     headers |= {"Referer": page.url, "Origin": origin_of(page.url)}
     response = await client.open(action, replace(client.options, method="POST", body=body.encode(), headers=headers))
+    if response.status in (401, 403) and client.requests == 1:
+        raise MalformedInput(f"the site returned HTTP {response.status}; check the user name and password")
     if response.status >= 500 or (response.status >= 400 and client.requests == 1):
         _check_status(response)  # an error after a redirect concerns only the page that follows the login
     if is_login_url(response.location) if response.location else has_login_form(response.body):

@@ -43,10 +43,10 @@ def test_root_logs_in_for_all_workers(scene: Scene):
     root = scene.root(*LOCAL, "--host-rate", "0")
     workers = [worker.process for worker in scene.workers(root, *LOCAL, "--slots", "2", names=("alice", "bob"))]
 
-    def run(shop, paths, password=PASSWORD, login_host="127.0.0.1"):
+    def run(shop, paths, password=PASSWORD, login_host="127.0.0.1", kind="scrape"):
         with open_site(shop.routes) as site:
-            spec = {"extract": {"title": "h1::text"}}
-            tasks = [{"kind": "scrape", "urls": [site.url + path], "spec": spec} for path in paths]
+            spec = {"extract": {"title": "h1::text"}} if kind == "scrape" else {}
+            tasks = [{"kind": kind, "urls": [site.url + path], "spec": spec} for path in paths]
             url = f"{site.url}/login".replace("127.0.0.1", login_host)
             login = {"url": url, "fields": {"user": "ada", "pw": password}}
             job = root.api.submit(tasks, request={"login": login})["job"]
@@ -64,9 +64,10 @@ def test_root_logs_in_for_all_workers(scene: Scene):
     assert (reason, shop.posts) == ("login_failed", 1)
     assert "check the user name and password" in detail
 
-    shop = Shop()
-    assert [reason for reason, _ in run(shop, ["/staff"])] == ["login_required"]
-    assert shop.posts == 1
+    for kind in ("scrape", "fetch"):
+        shop = Shop()
+        assert [reason for reason, _ in run(shop, ["/staff"], kind=kind)] == ["login_required"]
+        assert shop.posts == 1
 
     shop = Shop(action="http://localhost:1/collect")
     ((reason, detail),) = run(shop, orders[:1])

@@ -53,3 +53,15 @@ async def test_failed_login_is_recorded(status, error, message, is_retryable):
     assert message in outcome.error
     assert "hunter2" not in outcome.error
     assert outcome.is_retryable == is_retryable
+
+
+@pytest.mark.asyncio
+async def test_forbidden_form_suggests_a_wrong_password():
+    def show_form(request):
+        return reply(b"<form method=post><input type=password name=pw>", status=403 if request.body else 200)
+
+    with open_site({"/login": show_form}) as site:
+        ledger = Ledger(f"{site.url}/login")
+        await Logins(ledger, Robots()).get_session(None)
+        outcome = await asyncio.wait_for(ledger.outcome, 10)
+    assert outcome.error.endswith("HTTP 403; check the user name and password")
