@@ -14,7 +14,7 @@ import msgspec
 
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.readers.runs import SAMPLE_PAGES, FinishedJob, FinishedTask
-from rendezvous.policy.runs import FEW_PAGES, Page, Run
+from rendezvous.policy.runs import FEW_PAGES, LOGIN_REJECTED, Page, Run
 from rendezvous.store import RootStore
 from swarm.content.login import (
     ANONYMOUS,
@@ -126,7 +126,7 @@ def _describe_result(task: FinishedTask, outcome: UrlOutcome, obstacle: str) -> 
 
 def _describe_failure(task: FinishedTask) -> Page:
     if task.reason == LOGIN_FAILED:  # any status in the message is the login form's, not the page's
-        return Page(url=task.url, depth=_read_depth(task), obstacle="did not complete the login", is_failed=True)
+        return Page(url=task.url, depth=_read_depth(task), obstacle=LOGIN_REJECTED, is_failed=True)
     status = int(match[1]) if (match := _STATUS.search(task.detail)) else None
     obstacle = ""
     if task.reason == LOGIN_REQUIRED:

@@ -17,6 +17,7 @@ from rendezvous.policy.fields import url_pattern
 
 __all__: list[str] = []
 
+LOGIN_REJECTED: Final = "did not complete the login"
 #: Up to this many affected pages can be a coincidence.
 FEW_PAGES: Final = 4
 #: Each item may link to several members-only actions, such as "edit", "report" and "add to wish list".
@@ -100,7 +101,8 @@ def check_access(run: Run, baseline: Run) -> Verdict | None:
     ((obstacle, _),) = Counter(page.obstacle for page in blocked).most_common(1)
     urls = [page.url for page in run.pages if page.obstacle == obstacle]
     cause = "the login may have expired" if run.has_credentials else "the site may need a login or a cookie (--cookie)"
-    return Verdict(f"for {len(urls)} of {_count_pages(len(run.pages), run)}, the site {obstacle}; {cause}", urls)
+    message = f"for {len(urls)} of {_count_pages(len(run.pages), run)}, the site {obstacle}"
+    return Verdict(message if obstacle == LOGIN_REJECTED else f"{message}; {cause}", urls)
 
 
 def check_rows(run: Run, baseline: Run) -> Verdict | None:

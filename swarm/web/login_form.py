@@ -67,6 +67,8 @@ class _FormParser(HTMLParser):
         self._form: Form | None = None
         self._has_button = False
         self._select: str | None = None
+        #: The field whose value is the text that follows.
+        self._text_field: str | None = None
 
     def parse_marked_section(self, i: int, report: bool = True) -> int:
         """Treat ``<![…]>`` as a comment, as browsers do. The base class raises an error for unknown keywords."""
@@ -74,6 +76,7 @@ class _FormParser(HTMLParser):
 
     def handle_starttag(self, tag: str, attributes: list[tuple[str, str | None]]) -> None:
         values = {name: value or "" for name, value in reversed(attributes)}
+        self._text_field = None
         if tag == "base":
             self.base = self.base or values.get("href", "")
         elif tag == "form" and self._form is None:
@@ -82,7 +85,12 @@ class _FormParser(HTMLParser):
         elif self._form is not None and "disabled" not in values:
             self._add_control(self._form, tag, values)
 
+    def handle_data(self, data: str) -> None:
+        if self._form is not None and self._text_field is not None:
+            self._form.values = self._form.fill({self._text_field: data.strip()})
+
     def handle_endtag(self, tag: str) -> None:
+        self._text_field = None
         if tag == "form":
             self._form = None
         if tag in ("form", "select"):
@@ -96,6 +104,10 @@ class _FormParser(HTMLParser):
         elif tag == "option" and self._select is not None:
             if "selected" in attributes or all(self._select != other for other, _ in form.values):
                 form.values = form.fill({self._select: value})
+                self._text_field = None if "value" in attributes else self._select
+        elif tag == "textarea" and name:
+            self._text_field, form.types[name] = name, tag
+            form.values.append((name, ""))
         elif tag in ("input", "button") and kind not in _NEVER_SENT:
             is_sent = "checked" in attributes if kind in _CHECKABLE else not (kind in _BUTTONS and self._has_button)
             self._has_button |= kind in _BUTTONS  # pressing Enter clicks the first button

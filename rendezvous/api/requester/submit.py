@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import hmac
 from collections.abc import Iterable, Sequence
 from itertools import islice
 from typing import Any, Final
@@ -104,7 +105,9 @@ async def submit(
     )
     if isinstance(op, Refusal):
         return op
-    digest = hashlib.sha256(call.raw).digest()
+    # The digest outlives the job. Without the API key, a copy of the ledger could be used to test password guesses.
+    has_login = any(part.request and part.request.login for part in (call.body, *call.body.tasks))
+    digest = hmac.digest(api_key.encode(), call.raw, "sha256") if has_login else hashlib.sha256(call.raw).digest()
     result: SubmitResult | Refusal = await server.ledger.call(
         msgspec.structs.replace(op, request=request, idempotency_key=key, body_digest=digest)
     )

@@ -11,7 +11,7 @@ PAGE = """
 <form action=/in method=POST>
   <input type=hidden name=token value="a&amp;b"><input name=user value=old><input name=pw type=PASSWORD>
   <input type=checkbox name=remember><input type=checkbox name=terms checked><input name=off disabled>
-  <select name=realm><option value=a><option value=b selected></select>
+  <select name=realm><option value=a>A<option selected>b</select><textarea name=note>hi</textarea>
   <button name=do value=login>Log in</button><input type=submit name=cancel value=Cancel>
 </form>
 """
@@ -21,7 +21,14 @@ def test_login_form_is_filled_in_as_a_browser_would():
     fields = {"user": "ada", "pw": "secret"}
     form, _ = find_login_form(PAGE, fields)
     assert (form.action, form.method) == ("/in", "post")
-    assert dict(form.fill(fields)) == {"token": "a&b", "terms": "on", "realm": "b", "do": "login", **fields}
+    assert dict(form.fill(fields)) == {
+        "token": "a&b",
+        "terms": "on",
+        "realm": "b",
+        "note": "hi",
+        "do": "login",
+        **fields,
+    }
 
 
 @pytest.mark.parametrize(
