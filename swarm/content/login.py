@@ -35,6 +35,12 @@ _LOGIN_URL: Final = re.compile(rf"[/=:](?:wp-|user)?{_LOG_IN}(?:\.\w+)?/?(?:$|[?
 _LOGIN_HEADING: Final = re.compile(
     rf"(?:^|[^\w\s] )(?:\w+ )?(?:{_LOG_IN}|session expired)(?:$| ?[^\w\s]| (?:to|required|again)\b)", re.IGNORECASE
 )
+#: Matches a heading that only denies access. It must be the whole heading, unlike "Fixing permission denied errors".
+_DENIAL_HEADING: Final = re.compile(
+    r"(?:40[13]\W*)?(?:(?:access|permission) denied|forbidden|(?:not |un)authori[sz]ed|(?:zugang|zugriff) verweigert"
+    r"|(?:accès|autorisation) refusée?|(?:acceso|permiso) denegado|accesso negato|acesso negado|permissão negada"
+    r"|toegang geweigerd|brak dostępu|доступ запрещ[её]н|アクセスが拒否されました|拒绝(?:访问|授权)|권한 거절)\W*"
+)
 _INPUT: Final = re.compile(rb"<input\b[^<>]*")
 _IS_PASSWORD: Final = re.compile(rb"""\stype\s*=\s*["']?password\b""")
 _HEADING: Final = re.compile(r"<(title|h1|h2)\b[^<>]*>(.*?)(?:</\1|\Z)", re.DOTALL)
@@ -70,7 +76,10 @@ def is_login_page(body: bytes, charset: str | None) -> bool:
         return False
     headings: dict[str, list[bool]] = {}
     for tag, content in _HEADING.findall(page):
-        headings.setdefault(tag, []).append(bool(_LOGIN_HEADING.search(_extract_text(content))))
+        text = _extract_text(content)
+        if tag != "h2" and _DENIAL_HEADING.fullmatch(text):
+            return True
+        headings.setdefault(tag, []).append(bool(_LOGIN_HEADING.search(text)))
     is_bare_form = not _extract_text(_HEADING.sub(" ", _FORM.sub(" ", page)))
     return any(headings.get("title", ())) or all(headings.get("h1") or [is_bare_form, *headings.get("h2", ())])
 

@@ -38,6 +38,9 @@ def check(body: str, target: str = "", status: int = 302, *, path: str = "/order
         (f"<title>Log in | Shop</title><h1>Shop</h1>{FORM}", ""),
         (f"<h1>Please sign in</h1>{FORM}<form><input type=password><input type=password></form>", ""),
         (f"<h1>Anmelden</h1>{FORM}", "/konto"),
+        (f"<title>Order 3</title><h1>Wiki</h1><h1>Permission Denied</h1><h1>Login</h1>{FORM}", ""),
+        (f"<title>403 Forbidden</title><h1>Shop</h1>{FORM}", ""),
+        (f"<h1>Wiki</h1><h1>Zugang verweigert</h1>{FORM}", ""),
         (FORM, ""),
     ],
 )
@@ -54,11 +57,12 @@ def test_a_login_page_fails_the_page_that_it_hides(body: str, target: str) -> No
         f"<aside><h1>Log in</h1>{FORM}</aside><p>Order 3</p>",
         f"<h1>How to log in</h1>{FORM}",
         f"<h1>Login problems</h1>{FORM}",
+        f"<h1>Forbidden Planet</h1>{FORM}",
         f"<h1>Log in</h1>{FORM}" + "A long article. " * 200,
         "<h1>Login</h1><form><input type=password name=old><input type=password name=new></form>",
         "<h1>Login</h1><form><input type=password autocomplete=new-password></form>",
     ],
-    ids=range(8),
+    ids=range(9),
 )
 @pytest.mark.parametrize("target", ["", "/order-3"])
 def test_a_password_field_does_not_make_a_login_page(body: str, target: str) -> None:
