@@ -166,6 +166,9 @@ class FakeApi:
                 return self._page([{**event, "move": "submitted"}], query)
             case ["GET", "v1", "tasks", task, "receipt"] if task in self.receipts:
                 return _data(self.receipts[task])
+            case ["GET", "v1", "addresses"] if self.tasks:
+                page = {"url": "http://site/1", "job": next(iter(self.jobs)), "task": next(iter(self.tasks))}
+                return _data({**page, "status": "pending", "message": "it is pending"})
             case ["GET", "v1", "tasks", task, "why"] if task in self.tasks:
                 rate_limited = {"code": "host_paced", "message": "site is limited to 1 request/s", "retry_after_s": 3.0}
                 cooling_off = {"code": "cooling_off", "message": "retry in 31 s", "retry_after_s": 31.2}

@@ -172,10 +172,12 @@ def why(task: str, as_json: bool) -> None:
             view = client.address(task)
         if as_json:
             print_json(view)
-        else:
-            click.echo(view.message)
-            click.echo(f"crawl: {view.job}" + (f"; swarm show {view.task}" if view.task else ""), err=True)
-        return
+            return
+        click.echo(view.message)
+        click.echo(f"crawl: {view.job}" + (f"; swarm show {view.task}" if view.task else ""), err=True)
+        if view.task is None or view.status not in (Status.PENDING, Status.WAITING):
+            return
+        task = view.task
     with connect(timeout_s=WHY_TIMEOUT_S) as client, expect_task(client, task):
         response = client.why(task)
     if as_json:

@@ -510,6 +510,12 @@ def test_why_lists_reason_per_worker(swarm: Swarm, api: FakeApi) -> None:
     assert result.out.count("in 31 s") == 1
 
 
+def test_why_explains_the_task_of_a_pending_url(swarm: Swarm) -> None:
+    swarm("submit", "http://site/1")
+
+    assert "host_paced: site is limited" in swarm("why", "http://site/1").out
+
+
 def test_empty_job_argument_is_rejected(swarm: Swarm) -> None:
     result = swarm("ls", "")
 
