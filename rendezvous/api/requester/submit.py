@@ -106,7 +106,8 @@ async def submit(
     if isinstance(op, Refusal):
         return op
     # The digest outlives the job. Without the API key, a copy of the ledger could be used to test password guesses.
-    has_login = any(part.request and part.request.login for part in (call.body, *call.body.tasks))
+    sent = (call.body.request, *(task.request for task in call.body.tasks))
+    has_login = any(options and options.login for options in sent)
     digest = hmac.digest(api_key.encode(), call.raw, "sha256") if has_login else hashlib.sha256(call.raw).digest()
     result: SubmitResult | Refusal = await server.ledger.call(
         msgspec.structs.replace(op, request=request, idempotency_key=key, body_digest=digest)
