@@ -87,7 +87,13 @@ def _define_job(command: str, values: dict[str, Any]) -> JobDefinition:
         job = JobDefinition(command, urls, values)
     elif command == "try":
         overrides = values | ({"urls": others} if others else {})
-        job = open_job_file(Path(first)).build_job(overrides, os.environ, command=command)
+        file = open_job_file(Path(first))
+        job = file.build_job(overrides, os.environ, command=command)
+        if untested := [
+            option.flag for name, option in OPTIONS.items() if option.worker_label == "steps" and name in file.values
+        ]:
+            hint = f"swarm run {shlex.quote(first)} --max-pages 5 -o sample.jsonl"
+            click.echo(f"note: try does not test {', '.join(untested)}; for a short crawl, run: {hint}", err=True)
     else:
         raise ConfigurationError(f"{first} is a job file", hint=f"run it with: swarm run {shlex.quote(first)}")
     warn_of_unmatchable_globs(job)

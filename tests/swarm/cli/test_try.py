@@ -272,3 +272,8 @@ def test_further_matches_are_reported(site: Site, capsys: pytest.CaptureFixture[
 def test_job_file_is_tried_without_its_other_options(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
     Path("a.toml").write_text('urls = "https://a.example/"\ndepth = 2\noutput = "${UNSET}"\nextract.t = "a::text"')
     assert run_try(capsys, "a.toml", f"{site.url}/tea")[:2] == (0, [{"_url": f"{site.url}/tea", "t": "Green tea"}])
+
+
+def test_job_file_options_that_are_not_tested_are_named(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
+    Path("a.toml").write_text(f'urls = "{site.url}/tea"\nnext = "a.next"\nextract.t = "a::text"')
+    assert "note: try does not test --next; for a short crawl, run: swarm run a.toml" in run_try(capsys, "a.toml")[2]
