@@ -166,10 +166,9 @@ def crawl(definition: JobDefinition) -> int:
         if extract and not written and stats.pages and not (stats.broken or is_bad or has_nofollow):
             extract_from, field = definition["extract_from"], "=".join(next(iter(extract.items())))
             limit = f" on pages that match --extract-from {shlex.join(extract_from)}" if extract_from else ""
-            click.echo(
-                f"no selector matched{limit}; debug it with: swarm try {crawl_rules.start[0]} -e {shlex.quote(field)}",
-                err=True,
-            )
+            each = ["--each", definition["each"]] if definition["each"] else []
+            command = shlex.join(["swarm", "try", crawl_rules.start[0], *each, "-e", field])
+            click.echo(f"no selector matched{limit}; debug it with: {command}", err=True)
         print_warnings(warnings)
         is_cut_short = report_budget_stop(view)
         if rejection and target:

@@ -191,7 +191,7 @@ def _explain(
     if status is Status.WAITING:
         delay_s = max(0.0, (view.not_before or now) - now)
         cause = ": ".join(part for part in (view.reason, view.detail) if part)
-        failed = f" after {cause}" if cause else ""
+        failed = f" to be retried ({cause})" if cause else ""
         return f"the task is waiting{failed}; it will be ready in {delay_s:.0f} s"
     if status in TERMINAL:
         cause = ": ".join(part for part in (view.reason, view.detail) if part)
