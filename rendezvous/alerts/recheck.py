@@ -32,8 +32,9 @@ PRIORITY: Final = 9
 #: Give up early if the site is unavailable.
 EXPIRES_S: Final = 600.0
 MAX_RUN_S: Final = 60.0
-#: The ``spec`` keys that a recheck copies from the original task.
-_COPIED_KEYS: Final = ("extract", "each", "schema", REQUEST_DIGEST_KEY)
+#: The ``spec`` keys that a recheck copies from the original task. ``step`` determines the request's method and body,
+#: and the site that may receive the job's headers.
+_COPIED_KEYS: Final = ("extract", "each", "schema", "step", REQUEST_DIGEST_KEY)
 
 
 class Rechecks:

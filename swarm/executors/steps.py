@@ -93,16 +93,20 @@ class StepSpec(ScrapeSpec, frozen=True, kw_only=True):
 
 
 def prepare_fetch(task: TaskBody, spec: StepSpec, tools: Tools) -> Tools:
-    """Return tools that send a step's own request. Only list pages are requested with the job's body."""
+    """Return tools that send a step's own request.
+
+    Only list pages are requested with the job's body. A step may lead to any site, so options that name no sites are
+    limited to the site of its origin.
+    """
     step, options = spec.step, task.request
-    if step is None or options is None or options.method == "GET":
+    if step is None or options is None or options.sites:
         return tools
     if step.role == "next":
         options = replace(options, body=update_body(options.body, step.body_params))
     else:
         options = replace(options, method="GET", body=b"")
     if tools.download is None:
-        raise TaskFailed(Reason.BAD_SPEC, "this worker's fetch function cannot change the request body")
+        raise TaskFailed(Reason.BAD_SPEC, "this worker's fetch function cannot change the request options")
     return attrs.evolve(tools, fetch=partial(tools.download, options=replace(options, sites=(step.origin,))))
 
 
@@ -184,7 +188,7 @@ async def _find_next_page(
             return Skip.PAGINATED
         if selectors and spec.step is None:
             return Skip.NO_NEXT_PAGE
-        return Skip.EMPTY_PAGE if not has_rows and (spec.next or page.is_expected) else None
+        return Skip.EMPTY_PAGE if not has_rows and (selectors or page.is_expected) else None
     if spec.next:
         url = resolve_link(cursors[_NEXT], capture.final_url)
         return Step(role="next", url=url, origin=page.origin) if url else Skip.BAD_NEXT_LINK

@@ -66,6 +66,7 @@ class Frontier:
         self._meta = origin.body.get("meta", {})
         self.tx = batch.tx
         self.task = task
+        self.url: str = origin.body["urls"][0]
         self.spec: Mapping[str, Any] = origin.body.get("spec", {})
         self.trail = origin.trail
         self.digests = origin.digests

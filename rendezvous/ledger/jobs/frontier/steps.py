@@ -7,10 +7,11 @@ The user asked for these requests, so the scope and the guards do not apply. Eac
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 import orjson
+from msgspec.structs import replace
 
 from rendezvous.ledger.jobs.frontier.deduplication import Identity
 from rendezvous.ledger.jobs.frontier.guards import Trail
@@ -26,11 +27,11 @@ from swarm.urls.skips import Skip
 _OPTIONS: Final = {"detail": "detail", "file": "download"}
 
 
-def visit_step(frontier: Frontier, report: Follow, url: str) -> TaskId | None:
+def visit_step(frontier: Frontier, report: Follow) -> TaskId | None:
     """Record a page of a pagination or a detail page, and admit its steps. See ``Follow`` for the return value."""
-    spec = frontier.spec
+    spec, url = frontier.spec, frontier.url
     frontier.add_problems(report.problems)
-    following = next((step for step in report.steps if step.role == "next" and is_canonical(step.url)), None)
+    following = next((step for step in _read_steps(frontier, report) if step.role == "next"), None)
     original = None
     if not is_paginated(spec):
         following = None
@@ -54,7 +55,7 @@ def visit_step(frontier: Frontier, report: Follow, url: str) -> TaskId | None:
 
 def admit_steps(frontier: Frontier, report: Follow, following: Step | None = None) -> None:
     """Queue the unseen detail pages and files of a page's rows, and then its next page."""
-    steps = [step for step in report.steps if frontier.spec.get(_OPTIONS.get(step.role, "")) and is_canonical(step.url)]
+    steps = [step for step in _read_steps(frontier, report) if frontier.spec.get(_OPTIONS.get(step.role, ""))]
     by_digest = {frontier.digests[_name(step)]: step for step in (*steps, *filter(None, [following]))}
     for seen in frontier.names.look_up(by_digest):
         by_digest.pop(seen.digest, None)
@@ -65,6 +66,12 @@ def admit_steps(frontier: Frontier, report: Follow, following: Step | None = Non
             for digest, step in by_digest.items()
         ]
     )
+
+
+def _read_steps(frontier: Frontier, report: Follow) -> Iterator[Step]:
+    """Yield the valid steps. Their origin's site receives the job's headers, so the worker's value is not trusted."""
+    origin = frontier.url if frontier.trail.step is None else frontier.trail.step.origin
+    return (replace(step, origin=origin) for step in report.steps if is_canonical(step.url))
 
 
 def _find_same_rows(frontier: Frontier, rows: str, origin: str) -> TaskRow | None:

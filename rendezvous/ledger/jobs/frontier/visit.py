@@ -44,7 +44,7 @@ class Visit:
         """Record the page and admit its links. See ``Follow`` for the return value."""
         frontier, report = self._frontier, self._report
         if frontier.trail.step is not None or is_paginated(frontier.spec):
-            return visit_step(frontier, report, self._page.origin.body["urls"][0])
+            return visit_step(frontier, report)
         if self._page.is_redirected and not frontier.spec.get("is_sitemap"):
             if self._depth == 0:
                 frontier.crawl.add_start(self._final_url)
