@@ -199,10 +199,13 @@ def _run_crawl(
 
 
 def _log_skips(client: Client, job: str) -> None:
-    from swarm.urls.skips import HEURISTIC_SKIPS, Skip, explain
+    from swarm.urls.skips import HEURISTIC_SKIPS, PAGINATION_ENDS, Skip, explain
 
     if (view := client.job(job).crawl) is not None:
         for reason, count in view.left_out.items():
+            if reason in PAGINATION_ENDS:
+                _log.warning("Pagination ended at %s: %s", view.examples.get(reason), PAGINATION_ENDS[reason])
+                continue
             level = (
                 logging.WARNING
                 if reason in {*HEURISTIC_SKIPS, Skip.NOFOLLOW, Skip.MAX_PAGES, Skip.BUDGET}

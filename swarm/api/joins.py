@@ -95,13 +95,14 @@ class Joiner:
         rows, files = [], dict[str, Cid]()
         for record in page.records:
             row, parts = self._join_row(record, join, _base_url(page))
-            if not self._is_repeated(row, join):
+            has_partial_key = any(name in join.detail_fields for name in join.unique) and parts[0].error
+            if has_partial_key or not self._is_repeated(row, join):
                 rows.append(row)
                 files |= {part.path: part.cid for part in parts if part.path}
         return attrs.evolve(page, records=tuple(rows), files=files, repeated_rows=len(page.records) - len(rows))
 
     def _join_row(self, record: Record, join: Join, base_url: str) -> tuple[Record, list[_Part]]:
-        """Return a complete row, and the parts that it uses."""
+        """Return a complete row, and the parts that it uses: its detail page, if any, and then its files."""
         row = {name: value for name, value in record.items() if name != DETAIL_URL}
         detail, parts, extra = _Part(), [], {}
         if join.detail_fields:

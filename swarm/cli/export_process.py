@@ -29,7 +29,7 @@ from swarm.outputs.saving import default_rows
 from swarm.outputs.target import ARCHIVE_FORMATS, Target, read_target
 from swarm.process.platform import exit_with_parent
 from swarm.protocol.deliveries import DeliveryState, DeliveryView, ExportRequest
-from swarm.urls.skips import DESCRIPTIONS, Skip
+from swarm.urls.skips import DESCRIPTIONS, PAGINATION_ENDS, Skip
 from swarm.wire import JobView, decode, encode
 
 __all__: list[str] = []
@@ -143,7 +143,9 @@ class _Gaps:
         missing += [warning.message for warning in job.warnings]
         if self._request.is_truncated:
             missing.append("part of the URL list was not submitted")
-        return missing, [f"{number_of(dead_links, 'link')} broken or disallowed"] if dead_links else []
+        notes = [f"{number_of(dead_links, 'link')} broken or disallowed"] if dead_links else []
+        ends = [end for end in PAGINATION_ENDS if end != Skip.PAGINATED and job.crawl and job.crawl.left_out.get(end)]
+        return missing, notes + [f"pagination ended because {PAGINATION_ENDS[end]}" for end in ends]
 
 
 def main() -> None:

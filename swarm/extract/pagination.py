@@ -29,8 +29,10 @@ def parse_link_selector(text: str) -> str:
     if field.is_list:
         raise ValueError("must select one link, so all: cannot be used")
     selector = field.selector
-    if selector is None or field.steps or selector.attribute or selector.gives_text or "," in text:
+    if selector is None or field.steps or selector.attribute or selector.gives_text:
         return text
+    if "," in text and selector.html:  # a pseudo-element would apply only to the last selector of a group
+        return f"({selector.html})/@href"
     try:
         check_selectors({"link": f"{text}::attr(href)"})
     except MalformedInput:

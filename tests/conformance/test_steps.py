@@ -4,7 +4,7 @@ import json
 import sqlite3
 import threading
 from collections import Counter
-from contextlib import closing
+from contextlib import closing, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from urllib.parse import parse_qsl
@@ -13,10 +13,14 @@ import pytest
 
 from swarm import crawl
 from swarm.cli.base import run
+from swarm.cli.export_process import export
 from swarm.cli.swarm import cli
 from swarm.client import Client
 from swarm.errors import BadRun
+from swarm.jobs.crawls import submission_of
 from swarm.outputs import save
+from swarm.protocol.deliveries import ExportRequest, ScheduleOutput
+from swarm.wire import CrawlRules, RequestOptions
 from tests.acceptance.harness import Scene
 from tests.command import CommandResult
 from tests.patience import TEST_TIMEOUT_S
@@ -36,6 +40,7 @@ class Site(ThreadingHTTPServer):
         self.url = f"http://127.0.0.1:{self.server_port}"
         self.pages = {"/robots.txt": "User-agent: *\nDisallow: /private"}
         self.requests = Counter()
+        self.tokens = set()
 
 
 class Handler(BaseHTTPRequestHandler):
@@ -43,6 +48,7 @@ class Handler(BaseHTTPRequestHandler):
         path, _, query = self.path.partition("?")
         body = self.rfile.read(int(self.headers.get("content-length", 0))).decode()
         self.server.requests[self.command, self.path] += 1
+        self.server.tokens.update(self.headers.get_all("x-token", ()))
         page = self.server.pages.get(path, 404)
         if callable(page):
             page = page(json.loads(body) if body.startswith("{") else dict(parse_qsl(body or query)))
@@ -91,14 +97,17 @@ def swarm(root, client, tmp_path, monkeypatch, capsys):
     return call
 
 
-@pytest.fixture
-def site():
+def serve():
     with Site() as site:
         thread = threading.Thread(target=site.serve_forever, args=(0.01,))
         thread.start()
         yield site
         site.shutdown()
         thread.join()
+
+
+site = pytest.fixture(serve, name="site")
+other_site = pytest.fixture(serve, name="other_site")
 
 
 def listing(*names, next_link=None):
@@ -189,7 +198,54 @@ def test_parameter_that_the_site_ignores_is_a_warning(client, site, caplog, para
     assert "there are more pages" in caplog.text
 
 
-def test_scheduled_run_passes_spot_checks_and_is_exported_with_its_details(swarm, client, site):
+@pytest.mark.parametrize(
+    ("next_link", "detail"), [("//a[contains(@class, 'next')]", ".//a[contains(., 'more')]"), (".x, .next", "a, i")]
+)
+def test_link_selectors_may_contain_commas(client, site, next_link, detail):
+    site.pages |= {"/": listing("a", next_link="/2"), "/2": listing("b"), "/p/a": "<i>1</i>", "/p/b": "<i>2</i>"}
+    options = {"next": next_link, "detail": detail, "detail-extract": "sku=i::text"}
+    assert [row["sku"] for row in crawl(site.url, client=client, options=options, **LIST)] == ["1", "2"]
+
+
+def test_cursor_that_leads_to_a_page_without_rows_is_a_warning(client, site, caplog):
+    site.pages["/"] = lambda query: {"message": "Try again later"} if query else items(0) | {"end": "c2"}
+    assert numbers(client, site.url, "after=json:end") == [0, 1, 2]
+    assert f"Pagination ended at {site.url}/?after=c2: the page has no rows" in caplog.text
+
+
+def test_unique_key_that_lacks_its_detail_field_removes_no_row(client, site):
+    site.pages["/"] = "<li><b>tea</b><a href=/green>x</a></li><li><b>tea</b><a href=/black>x</a></li>"
+    options = {"detail": "a", "detail-extract": "sku=i::text", "unique": ["name", "sku"]}
+    rows = crawl(site.url, client=client, options=options | {"scope": "page"}, **LIST)
+    assert [row["_detail_url"] for row in rows] == [f"{site.url}/green", f"{site.url}/black"]
+
+
+def test_headers_without_sites_are_not_sent_to_a_detail_page_on_another_site(client, site, other_site):
+    site.pages["/"] = {"items": [{"n": f"{other_site.url}/"}]}
+    other_site.pages["/"] = "<i>1</i>"
+    spec = {"each": "json:items", "extract": {"n": "json:n"}, "detail": "json:n", "detail_extract": {"sku": "i::text"}}
+    crawl = submission_of(CrawlRules(start=(f"{site.url}/",), scope="page", has_steps=True), spec)
+    job = client.submit(crawl.tasks, crawl=crawl.crawl, request=RequestOptions(headers={"X-Token": "secret"})).job
+    assert [row["sku"] for result in client.results(job, follow=True) for row in result.records] == ["1"]
+    assert (site.tokens, other_site.tokens) == ({"secret"}, set())
+
+
+def test_recheck_of_a_detail_page_sends_neither_the_body_nor_the_headers_to_another_site(client, site, other_site):
+    def detail(_):
+        return "<i>1</i>" if other_site.requests.total() <= 40 else "<b>1</b>"
+
+    links = [{"n": f"{other_site.url}/p?n={n}"} for n in range(80)]
+    site.pages["/"] = lambda form: {"items": links if form["page"] == "1" else []}
+    other_site.pages["/p"] = detail
+    options = {"next-param": "page=+1", "detail": "json:n", "detail-extract": "sku=i::text"}
+    request = {"method": "POST", "body": b"page=1", "headers": {"X-Token": "secret"}}
+    with pytest.warns(UserWarning, match="sku"), suppress(BadRun):
+        list(crawl(site.url, client=client, options=options, request=request, **API))
+    assert ({method for method, _ in other_site.requests}, other_site.tokens) == ({"GET"}, set())
+    assert other_site.requests.total() > 81  # with robots.txt
+
+
+def test_scheduled_run_passes_spot_checks_and_is_exported_with_its_details(root, swarm, client, site):
     site.pages |= {"/": lambda query: listing("a") if query["page"] == "1" else 404, "/p/a": "<i>1</i>"}
     job = ("crawl", f"{site.url}/?page=1", "--each", "li", "-e", "name=b::text", "--next-param", "page=+1")
     details = ("--detail", "a", "--detail-extract", "sku=i::text", "--acceptance", "spot-check")
@@ -201,6 +257,10 @@ def test_scheduled_run_passes_spot_checks_and_is_exported_with_its_details(swarm
         f"{site.url}/?page=1,{site.url}/p/a,,a,1",
     ]
     assert set(site.requests.values()) == {1}
+    job, output = last_job(client).id, ScheduleOutput(location=str(Path.cwd() / "delivered.csv"))
+    options = {"name": "delivered.csv", "force": False, "is_truncated": False}
+    delivery = export(ExportRequest(url=root.url, key=root.operator_key, job=job, output=output, **options))
+    assert "pagination ended because the site rejected the page number" in delivery.detail
 
 
 def test_crawl_without_pagination_options_warns_of_further_pages(swarm, site):
