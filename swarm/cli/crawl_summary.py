@@ -213,6 +213,10 @@ def _describe_skips(crawl: CrawlView) -> Iterator[str]:
             yield f"    {description}"
             yield from [f"    to follow them, use {override}"] if override else []
             continue
+        if reason == Skip.WRONG_INCREMENT:
+            yield f"warning: {description}"
+            yield f"    for example, between the previous page and {crawl.examples.get(reason)}"
+            continue
         subject = (
             number_of(count, "link list") if reason == Skip.INCOMPLETE else f"{number_of(count, 'link')} not followed:"
         )

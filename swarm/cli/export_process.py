@@ -144,6 +144,8 @@ class _Gaps:
         if self._request.is_truncated:
             missing.append("part of the URL list was not submitted")
         notes = [f"{number_of(dead_links, 'link')} broken or disallowed"] if dead_links else []
+        if job.crawl and job.crawl.left_out.get(Skip.WRONG_INCREMENT):
+            notes.append(DESCRIPTIONS[Skip.WRONG_INCREMENT])
         ends = [end for end in PAGINATION_ENDS if end != Skip.PAGINATED and job.crawl and job.crawl.left_out.get(end)]
         return missing, notes + [f"pagination ended because {PAGINATION_ENDS[end]}" for end in ends]
 

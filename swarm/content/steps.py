@@ -45,6 +45,8 @@ class Step(Response, frozen=True, kw_only=True):
     is_expected: bool = False
     #: The first page had no number, so this page may be the same one.
     is_probe: bool = False
+    #: The offset grew by more or less than the number of rows on the previous page.
+    is_misaligned: bool = False
 
 
 class Join(Response, frozen=True, kw_only=True):

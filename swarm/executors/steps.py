@@ -131,7 +131,7 @@ async def process_step(capture: Capture, task: TaskBody, spec: StepSpec, tools: 
         needs_json = source_of(spec.each or next(iter(spec.extract.values()), "")) == JSON
         if not parsed.found and (error := find_error(capture, needs_json=needs_json)):
             raise TaskFailed(ERROR_PAGE, error, retryable=True)
-        following = await _find_next_page(capture, page, task, spec, parser, has_rows=bool(parsed.found))
+        following = await _find_next_page(capture, page, task, spec, parser, rows=parsed.count if parsed.found else 0)
         if isinstance(following, Step):
             steps = (following, *steps)
         else:
@@ -176,9 +176,10 @@ async def _end_pagination(capture: Capture, tools: Tools) -> UrlOutcome:
 
 
 async def _find_next_page(
-    capture: Capture, page: Step, task: TaskBody, spec: StepSpec, parser: Parser, *, has_rows: bool
+    capture: Capture, page: Step, task: TaskBody, spec: StepSpec, parser: Parser, *, rows: int
 ) -> Step | Skip | None:
     """Return the next page or, if the pagination ends in a way that the user should check, a description of that."""
+    has_rows = rows > 0
     cursors: dict[str, Any] = {}
     if selectors := spec.cursor_selectors:
         cursors = orjson.loads((await parser.extract(capture, selectors)).records)
@@ -193,4 +194,6 @@ async def _find_next_page(
         url = resolve_link(cursors[_NEXT], capture.final_url)
         return Step(role="next", url=url, origin=page.origin) if url else Skip.BAD_NEXT_LINK
     step = build_next_step(page, task.request.body if task.request else b"", spec.next_param, cursors)
-    return replace(step, is_expected=has_more)
+    page_sizes = set(map(read_increment, spec.next_param.values())) - {None, 1}  # +1 counts pages, not rows
+    is_misaligned = bool(spec.each and page_sizes) and rows not in page_sizes
+    return replace(step, is_misaligned=is_misaligned, is_expected=has_more)

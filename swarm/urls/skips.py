@@ -32,12 +32,13 @@ class Skip(StrEnum):
     PAST_LAST_PAGE = "past_last_page"
     REPEATED_PAGE = "repeated_page"
     PAGE_LOOP = "page_loop"
+    WRONG_INCREMENT = "wrong_increment"
 
 
 #: The ways in which a pagination can end without a clear last page. Each is recorded for the page where it ended.
 PAGINATION_ENDS: Final[dict[str, str]] = {
     Skip.PAGINATED: "the response says that there are more pages, but no next page was found",
-    Skip.NO_NEXT_PAGE: "the selector for the next page matched nothing on the first page",
+    Skip.NO_NEXT_PAGE: "the selector for the next page found no link or value on the first page",
     Skip.BAD_NEXT_LINK: "the link to the next page is not an HTTP URL",
     Skip.EMPTY_PAGE: "the page has no rows, although the previous page announced it",
     Skip.PAST_LAST_PAGE: "the site rejected the page number, which was taken to be past the last page",
@@ -45,11 +46,13 @@ PAGINATION_ENDS: Final[dict[str, str]] = {
     Skip.PAGE_LOOP: "the next page has already been requested",
 }
 #: Skips that may have lost rows although neither the user nor the site asked for them. ``--strict`` fails on these.
-HEURISTIC_SKIPS: Final = frozenset({Skip.FILE_TYPE, Skip.TRAP, Skip.ACTION, Skip.INCOMPLETE, Skip.PAGINATED})
+HEURISTIC_SKIPS: Final = frozenset(
+    {Skip.FILE_TYPE, Skip.TRAP, Skip.ACTION, Skip.INCOMPLETE, Skip.WRONG_INCREMENT, Skip.PAGINATED}
+)
 #: Recorded for ``/sitemap.xml``, which is fetched with the start page and has no task. It isn't counted as a skip.
 DEFAULT_SITEMAP: Final = "default_sitemap"
 #: Reported by workers in ``Found.problems``. No change of rules makes these links followable.
-PROBLEMS: Final = frozenset({Skip.INVALID, Skip.INCOMPLETE, DEFAULT_SITEMAP, *PAGINATION_ENDS})
+PROBLEMS: Final = frozenset({Skip.INVALID, Skip.INCOMPLETE, Skip.WRONG_INCREMENT, DEFAULT_SITEMAP, *PAGINATION_ENDS})
 
 DESCRIPTIONS: Final[dict[str, str]] = {
     Skip.SCOPE: "outside the crawl's scope",
@@ -66,6 +69,7 @@ DESCRIPTIONS: Final[dict[str, str]] = {
     Skip.REWRITTEN: "replaced by the URL without session and tracking parameters",
     Skip.INVALID: "not a valid URL",
     Skip.INCOMPLETE: "read only in part, because it is truncated or has over 50,000 links",
+    Skip.WRONG_INCREMENT: "the --next-param increment is not the page size, so rows may be missing or repeated",
     **PAGINATION_ENDS,
 }
 _OVERRIDES: Final[dict[str, str]] = {
@@ -79,7 +83,7 @@ _OVERRIDES: Final[dict[str, str]] = {
     Skip.ACTION: "--disable-guard actions",
     Skip.LOGOUT: "--disable-guard logout --disable-guard actions",
     Skip.REWRITTEN: "--disable-guard parameters",
-    Skip.PAGINATED: "--next-param page=+1, or --next-param NAME=json:PATH",
+    Skip.PAGINATED: "--next with the path of the next URL, or --next-param with a parameter that the API supports",
 }
 
 

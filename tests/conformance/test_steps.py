@@ -161,6 +161,22 @@ def test_counter_gets_every_page_whether_numbering_starts_at_0_or_1(client, site
     assert last_job(client).crawl.left_out == ending
 
 
+@pytest.mark.parametrize(("increment", "code"), [(2, 4), (3, 0), (4, 4)])
+@pytest.mark.parametrize("last_offset", [6, 100], ids=["repeats-last-page", "ends-with-empty-page"])
+def test_offset_increment_that_is_not_the_page_size_is_a_warning(swarm, site, increment, code, last_offset):
+    site.pages["/"] = lambda query: items(min(int(query.get("offset", 0)), last_offset))
+    options = ("--each", "json:items", "-e", "n=json:n", "--next-param", f"offset=+{increment}", "--strict")
+    result = swarm("crawl", site.url, *options)
+    assert ("warning: the --next-param increment is not the page size" in result.err) == bool(code)
+    assert result.code == code
+
+
+def test_suggested_try_command_includes_each(swarm, site):
+    site.pages["/"] = items(0)
+    result = swarm("crawl", site.url, "--each", "json:results", "-e", "n=json:n")
+    assert f"swarm try {site.url}/ --each json:results -e n=json:n" in result.err
+
+
 def test_cursor_is_set_in_a_nested_json_body_and_details_are_fetched_with_get(client, site):
     def page(body):
         start = body["variables"].get("after", 0)

@@ -38,6 +38,8 @@ def visit_step(frontier: Frontier, report: Follow) -> TaskId | None:
     elif following is not None:
         original = _find_same_rows(frontier, report.rows, following.origin)
         step = frontier.trail.step
+        if original is None and report.rows and step is not None and step.is_misaligned:
+            frontier.add_problems({url: Skip.WRONG_INCREMENT})
         # If a page was announced but repeats an earlier one, the site has probably ignored the parameter.
         is_ignored = original is not None and step is not None and step.is_expected
         if is_counted(spec) and original is not None:
