@@ -20,6 +20,8 @@ class JoinStats:
         self._first_error = ""
         self._repeated_rows = 0
         self._files: set[str] = set()
+        self._row_hashes: set[int] = set()
+        self._identical_rows = 0
 
     def record(self, result: Result) -> None:
         """Count one result."""
@@ -31,6 +33,10 @@ class JoinStats:
         self._first_error = self._first_error or next(iter(errors), "")
         self._repeated_rows += result.repeated_rows
         self._files.update(result.files)
+        for record in result.records:  # a detail URL often differs only in the list page that it returns to
+            row_hash = hash(repr([value for name, value in record.items() if not name.startswith("_")]))
+            self._identical_rows += row_hash in self._row_hashes
+            self._row_hashes.add(row_hash)
 
     def describe(self) -> Iterator[str]:
         """Yield the lines of the summary."""
@@ -41,6 +47,8 @@ class JoinStats:
             yield f"{number_of(len(self._files), 'file')} in {DIRECTORY}/"
         if self._repeated_rows:
             yield f"{number_of(self._repeated_rows, 'repeated row')} removed by --unique"
+        if self._identical_rows:
+            yield f"{number_of(self._identical_rows, 'row')} identical to an earlier one; --unique FIELD removes these"
         if self.incomplete_rows:
             yield f"{number_of(self.incomplete_rows, 'row')} incomplete, with the reason in _error"
             yield f"    such as {self._first_error}"

@@ -47,7 +47,8 @@ PAGINATION_ENDS: Final[dict[str, str]] = {
 }
 #: Skips that may have lost rows although neither the user nor the site asked for them. ``--strict`` fails on these.
 HEURISTIC_SKIPS: Final = frozenset(
-    {Skip.FILE_TYPE, Skip.TRAP, Skip.ACTION, Skip.INCOMPLETE, Skip.WRONG_INCREMENT, Skip.PAGINATED}
+    {Skip.FILE_TYPE, Skip.TRAP, Skip.ACTION, Skip.INCOMPLETE}
+    | {Skip.PAGINATED, Skip.WRONG_INCREMENT, Skip.NO_NEXT_PAGE, Skip.BAD_NEXT_LINK, Skip.EMPTY_PAGE}
 )
 #: Recorded for ``/sitemap.xml``, which is fetched with the start page and has no task. It isn't counted as a skip.
 DEFAULT_SITEMAP: Final = "default_sitemap"

@@ -236,6 +236,15 @@ def test_unique_key_that_lacks_its_detail_field_removes_no_row(client, site):
     assert [row["_detail_url"] for row in rows] == [f"{site.url}/green", f"{site.url}/black"]
 
 
+def test_summary_reports_identical_rows_and_an_unmatched_next_selector(swarm, site):
+    site.pages["/"] = "<li><b>tea</b><a href=/tea?a>x</a></li><li><b>tea</b><a href=/tea?b>x</a></li>"
+    site.pages["/tea"] = "<i>1</i>"
+    detail = ("--detail", "a", "--detail-extract", "sku=i::text")
+    result = swarm("crawl", site.url, "--each", "li", "-e", "name=b::text", *detail, "--next", ".next", "--strict")
+    assert "1 row identical to an earlier one" in result.err
+    assert result.code == 4
+
+
 def test_headers_without_sites_are_not_sent_to_a_detail_page_on_another_site(client, site, other_site):
     site.pages["/"] = {"items": [{"n": f"{other_site.url}/"}]}
     other_site.pages["/"] = "<i>1</i>"
