@@ -42,7 +42,7 @@ def test_worker_killed_during_upload_reports_result_after_restart(scene: Scene) 
     uploading = threading.Event()
 
     def hold_first_upload(chunk: bytes) -> Verdict:
-        if b"POST /api/v0/" not in chunk or uploading.is_set():
+        if b"POST /v1/blocks" not in chunk or uploading.is_set():
             return Verdict.FORWARD
         uploading.set()
         return Verdict.HOLD

@@ -36,7 +36,7 @@ def options(chain: Chain, hardhat: Hardhat, tmp_path: Path) -> dict[str, Any]:
     for file in (keystore, passphrase):
         file.chmod(0o600)
     paying = {"rpc": hardhat.url, "contract": chain.contract, "chain_key": keystore, "passphrase_file": passphrase}
-    return {**paying, "finality": 1, "host_rate": 0.0}
+    return {**paying, "finality": 1, "host_rate": 0.0, "rpc_interval": 1.0}
 
 
 @asynccontextmanager
