@@ -265,13 +265,13 @@ class StateMachine(LeaseTable):
         if self.concurrency.slots:
             limit = min(self.slots + self._prefetch, MAX_SLOTS)
         elif self._root_accepts_limits:
-            limit = min(self.slots + self.demand.count_recent(now), MAX_SLOTS)
+            limit = self.slots + self.demand.count_recent(now)
             if self._has_paid_tasks:
                 limit = min(limit, self.concurrency.paid_slots)
         else:
             limit = min(self.slots, SAFE_SLOTS)
         limit = limit if self.task_limit is None else min(limit, self.task_limit)
-        return max(0, min(limit - self.working, MAX_HELD - len(self._leases)))
+        return max(0, min(limit - self.working, MAX_HELD - len(self._leases), MAX_SLOTS))
 
     def _advertised_capacity(self, now: float) -> int:
         """Return the capacity to send to the root. Reports that are being retried reduce it, as backpressure."""
