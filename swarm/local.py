@@ -164,7 +164,7 @@ def open_local(settings: LocalSettings, environment: Mapping[str, str]) -> Local
     if settings.share:
         child_env["no_proxy"] = exempt_from_proxy(find_lan_address(), environment)  # the root is on this machine
     child_env["SWARM_PROFILE"] = str(directory / "root" / "profile.json")  # keep the root from logging the user in
-    programs = ChildProcesses()
+    programs, client = ChildProcesses(), None
     try:
         _preload(*_SHARED_MODULES)
         root = programs.start(directory / "root.log", _root_command(settings, directory, ready), child_env)
@@ -189,6 +189,8 @@ def open_local(settings: LocalSettings, environment: Mapping[str, str]) -> Local
             _wait_for_workers(client, programs, settings.workers)
         return client
     except BaseException:
+        if client is not None:
+            client.close()
         programs.stop()
         raise
 

@@ -7,6 +7,7 @@ import os
 import sys
 import uuid
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import ExitStack
 from functools import partial
 from itertools import chain
 from pathlib import Path
@@ -100,10 +101,11 @@ def submit(definition: JobDefinition, *, as_json: bool) -> int:
         reserved_names=definition.spec.get("extract", ()) if template["kind"] == "scrape" else URL_FIELDS,
         max_columns_bytes=MAX_META_BYTES - len(encode({**metadata, COLUMNS_KEY: []})),
     )
-    with open_urls(sources, input_options) as urls, open_swarm(local_settings) as client:
+    with open_urls(sources, input_options) as urls, ExitStack() as stack:
         total = len(urls)
         check_budget(definition, total)
         request = RequestArguments(**definition.select(Part.REQUEST)).for_urls(lambda: (url for url, _ in urls.texts()))
+        client = stack.enter_context(open_swarm(local_settings))
         tasks = (NewTask(urls=(url,), **{**template, "meta": with_columns(metadata, rows)}) for url, rows in urls)
         arguments = {key: definition[key] for key in ("on_drop", "acceptance", "settle")}
         arguments |= {"request": request, "budget_wei": definition["budget"]}
