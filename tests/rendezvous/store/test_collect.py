@@ -225,7 +225,7 @@ async def test_all_blocks_of_a_large_result_are_kept(tmp_path: Path) -> None:
 
 
 async def test_blocks_are_kept_while_the_data_directory_has_another_ledger(tmp_path: Path) -> None:
-    with open_directory(tmp_path / "root") as directory:
+    with open_directory(tmp_path / "café") as directory:
         for location in (directory.ledger_url, str(tmp_path / "other.sqlite")):
             engine = open_engine(location)
             migrate(engine)
