@@ -1,0 +1,1 @@
+"""Rendering of pages in Chromium, which is controlled over a pipe and never opens a connection itself."""
