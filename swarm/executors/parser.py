@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import contextlib
 import math
-from collections.abc import AsyncIterator, Mapping
-from typing import Final
+from collections.abc import AsyncIterator, Mapping, Sequence
+from typing import Any, Final
 
 import attrs
 import orjson
@@ -18,7 +18,15 @@ import trio
 
 from swarm.extract.fields import has_markdown, wants_markdown
 from swarm.model import Reason
-from swarm.process.parser_client import PARSE_TIMEOUT_S, ParserDied, ParserProcess, ParserRetired, diagnose_startup
+from swarm.process.parser_client import (
+    PARSE_TIMEOUT_S,
+    PageSource,
+    ParserDied,
+    ParserProcess,
+    ParserRetired,
+    diagnose_startup,
+    encode_analysis,
+)
 from swarm.process.platform import count_cores
 from swarm.web.capture import Capture, TaskFailed
 
@@ -121,23 +129,7 @@ class Parser:
             request["links"] = links
         if schema is not None:
             request["schema"] = schema
-        self.backlog += 1
-        try:
-            head, body = await self._parse(orjson.dumps(request), page.body)
-        except TimeoutError as exc:
-            detail = f"{page.final_url[:300]} took longer than {self._deadline_s:g} s to parse"
-            raise TaskFailed(PARSE_TOO_LONG, detail, retryable=False) from exc
-        except ParserDied as exc:
-            if error := await diagnose_startup(self._deadline_s):
-                raise TaskFailed(_PARSER_UNAVAILABLE, f"the parser cannot start: {error}", retryable=True) from exc
-            raise TaskFailed(Reason.TOO_LARGE, f"{page.final_url[:300]} crashed the parser") from exc
-        finally:
-            self.backlog -= 1
-        response = orjson.loads(head)
-        if "reason" in response:
-            raise TaskFailed(response["reason"], response["error"], retryable=False)
-        if "error" in response:
-            raise TaskFailed(Reason.TOO_LARGE, response["error"])
+        response, body = await self._call(orjson.dumps(request), page.body, page.final_url)
         records_bytes = len(body) - response.get("links_bytes", 0)
         return Parsed(
             records=body[:records_bytes],
@@ -145,6 +137,38 @@ class Parser:
             found=frozenset(response["found"]),
             links=body[records_bytes:],
         )
+
+    async def analyze(self, function: str, pages: Sequence[Capture], **arguments: object) -> Any:
+        """Call a function of ``swarm.extract.auto`` on one or more pages, and return its result as JSON values.
+
+        See ``encode_analysis`` for the arguments. Raises the same errors as ``extract``.
+        """
+        sources = [
+            PageSource(page.final_url, page.body, page.charset, page.headers.get("content-type")) for page in pages
+        ]
+        _, body = await self._call(*encode_analysis(function, sources, arguments), pages[0].final_url)
+        return orjson.loads(body)
+
+    async def _call(self, head: bytes, body: bytes, url: str) -> tuple[dict[str, Any], bytes]:
+        """Send a request, and convert its errors to ``TaskFailed``."""
+        self.backlog += 1
+        try:
+            head, body = await self._parse(head, body)
+        except TimeoutError as exc:
+            detail = f"{url[:300]} took longer than {self._deadline_s:g} s to parse"
+            raise TaskFailed(PARSE_TOO_LONG, detail, retryable=False) from exc
+        except ParserDied as exc:
+            if error := await diagnose_startup(self._deadline_s):
+                raise TaskFailed(_PARSER_UNAVAILABLE, f"the parser cannot start: {error}", retryable=True) from exc
+            raise TaskFailed(Reason.TOO_LARGE, f"{url[:300]} crashed the parser") from exc
+        finally:
+            self.backlog -= 1
+        response = orjson.loads(head)
+        if "reason" in response:
+            raise TaskFailed(response["reason"], response["error"], retryable=False)
+        if "error" in response:
+            raise TaskFailed(Reason.TOO_LARGE, response["error"])
+        return response, body
 
     async def _parse(self, head: bytes, body: bytes) -> tuple[bytes, bytes]:
         """Parse a page. If the process dies, retry once in a new one while no other page is being parsed.

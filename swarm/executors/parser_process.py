@@ -9,12 +9,15 @@ Requests and responses are frames (``swarm.process.frames``) with a JSON head. A
 ``links``, the options for link extraction. The response's head is ``{count, found, links_bytes}`` or ``{error}``. Its
 body holds the records as JSON Lines, followed by the links as JSON.
 
-A request with ``values`` only checks that those occur in the page. Its response is ``{mentions}``.
+A request with ``values`` only checks that those occur in the page. Its response is ``{mentions}``. A request with
+``function`` runs an analysis (see ``swarm.process.parser_client.encode_analysis``).
 """
 
 from __future__ import annotations
 
 import contextlib
+import importlib
+import io
 import resource
 import signal
 import sys
@@ -59,6 +62,8 @@ def _parse(head: bytes, page: bytes) -> tuple[bytes, bytes]:
     request = orjson.loads(head)
     link_options, schema = request.pop("links", None), request.pop("schema", None)
     try:
+        if "function" in request:
+            return b"{}", _analyze(page, **request)
         charset, content_type = request.pop("charset"), request.pop("content_type") or ""
         tree, text = open_page(page, charset, content_type)
         if "values" in request:
@@ -85,6 +90,18 @@ def _parse(head: bytes, page: bytes) -> tuple[bytes, bytes]:
         return orjson.dumps({"error": "parsing the page exceeded the memory limit"}), b""
     response = {"count": count, "found": found_fields, "links_bytes": len(links)}
     return orjson.dumps(response), lines + links
+
+
+def _analyze(bodies: bytes, function: str, pages: list[list[Any]], arguments: Mapping[str, Any]) -> bytes:
+    import msgspec
+
+    stream, parsed = io.BytesIO(bodies), []
+    for url, size_bytes, charset, content_type in pages:
+        tree, text = open_page(stream.read(size_bytes), charset, content_type)
+        parsed.append((tree, PageData(tree, text, url, content_type)))
+    module, _, name = function.rpartition(".")
+    analyze = getattr(importlib.import_module(f"swarm.extract.auto.{module}"), name)
+    return msgspec.json.encode(analyze(parsed, **arguments))
 
 
 def _mentions(text: str, values: list[str]) -> bool:

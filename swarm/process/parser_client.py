@@ -10,12 +10,14 @@ import math
 import os
 import socket
 import sys
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from subprocess import DEVNULL, Popen, TimeoutExpired
-from typing import Final
+from typing import Final, NamedTuple
 
 import anyio
 import attrs
+import orjson
 import structlog
 
 import swarm
@@ -47,6 +49,29 @@ class ParserDied(Exception):
 
 class ParserRetired(Exception):
     """The process was retired before it reached this request, which can be sent to another one."""
+
+
+class PageSource(NamedTuple):
+    """A response body, and what is needed to parse it."""
+
+    url: str
+    body: bytes
+    charset: str | None
+    content_type: str | None
+
+
+def encode_analysis(function: str, pages: Sequence[PageSource], arguments: Mapping[str, object]) -> tuple[bytes, bytes]:
+    """Return the head and body of a request that calls a function in the parser process.
+
+    Args:
+        function: Its name relative to ``swarm.extract.auto``, such as ``suggest.suggest_types``. It receives a list of
+            ``(tree, PageData)`` pairs, and its result is sent back as JSON in the body of the response.
+        pages: The pages to parse.
+        arguments: The function's keyword arguments, as JSON values.
+    """
+    sources = [(page.url, len(page.body), page.charset, page.content_type) for page in pages]
+    head = orjson.dumps({"function": function, "pages": sources, "arguments": arguments})
+    return head, b"".join(page.body for page in pages)
 
 
 @attrs.define(eq=False)
