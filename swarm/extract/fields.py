@@ -11,6 +11,7 @@ keywords that end in a colon, and do not collide with any HTML selector. Filters
     #__NEXT_DATA__::text json:props.title   a query on JSON embedded in the page
     jsonld:Product[0].name                  a query on the page's JSON-LD
     links:, markdown:                       all links, or the main content
+    auto:Price number:                      a column of a row that ``--each auto:TYPE`` found
 """
 
 from __future__ import annotations
@@ -33,6 +34,7 @@ if TYPE_CHECKING:
     from swarm.extract.selectors import Selector
 
 __all__ = [
+    "AUTO",
     "FIELDS",
     "JSON",
     "JSONLD",
@@ -50,6 +52,8 @@ __all__ = [
     "wants_markdown",
 ]
 
+#: A source, and the label of the workers that support it.
+AUTO: Final = "auto"
 JSON: Final = "json"
 JSONLD: Final = "jsonld"
 LINKS: Final = "links"
@@ -66,7 +70,7 @@ LISTS: Final = "lists"
 #: The label of workers that accept extended selector syntax (``Selector.is_extended``).
 SELECTORS: Final = "selectors"
 #: A data source, which replaces the selector.
-_SOURCE: Final = re.compile(rf"\s*({JSON}|{JSONLD}|{LINKS}|{MARKDOWN}):")
+_SOURCE: Final = re.compile(rf"\s*({JSON}|{JSONLD}|{LINKS}|{MARKDOWN}|{AUTO}):")
 #: A filter keyword outside quotes. ``text:``, ``number:`` and ``all:`` count only if their argument is empty or a
 #: decimal mark, so that the same words can appear in a regular expression.
 _STEP: Final = re.compile(
@@ -94,7 +98,8 @@ class Field:
 
     Args:
         selector: The selector, or None if the field has a source.
-        source: The name of a ``PageData`` property, or "" if the field has a selector.
+        source: The name of a ``PageData`` property, ``auto``, or "" if the field has a selector.
+        argument: The text after ``auto:``.
         steps: The filters, in order. They are never called with None.
         gives_json: True if the last source or filter returns JSON, which may be a list or an object.
         is_list: True if the field has the ``all:`` filter.
@@ -102,6 +107,7 @@ class Field:
 
     selector: Selector | None = None
     source: str = ""
+    argument: str = ""
     steps: tuple[Step, ...] = ()
     gives_json: bool = False
     is_list: bool = False
@@ -136,7 +142,7 @@ def read_field(name: str, text: str, *, in_row: bool = False, in_xml: bool = Fal
         steps = list(_build_steps(rest, _classify_input(selector, source, in_xml=in_xml), is_list=is_list))
         if is_list:
             steps = [functools.partial(_apply_to_items, steps)]
-        if source and first:
+        if source not in ("", AUTO) and first:
             if source == MARKDOWN:
                 raise ValueError("markdown: takes no argument; use regex: to extract part of the text")
             steps.insert(0, _compile_jmespath(first))
@@ -146,6 +152,7 @@ def read_field(name: str, text: str, *, in_row: bool = False, in_xml: bool = Fal
     return Field(
         selector=selector,
         source=f"{source}_by_type" if source == JSONLD and first else source,
+        argument=first if source == AUTO else "",
         steps=tuple(steps),
         gives_json=last in (JSON, JSONLD, LINKS),
         is_list=is_list,
@@ -178,6 +185,7 @@ def labels_of(spec: Mapping[str, Any]) -> tuple[str, ...]:
         MARKDOWN: wants_markdown(fields),
         VALUES: not keywords.isdisjoint((TEXT, NUMBER)),
         LISTS: ALL in keywords,
+        AUTO: any(source_of(text) == AUTO for text in fields),
         SELECTORS: any(_has_extended_selector(text) for text in fields if text),
     }
     return tuple(label for label, is_needed in needed.items() if is_needed)

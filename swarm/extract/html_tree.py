@@ -66,6 +66,10 @@ class HtmlPage:
         """Return the elements that match a trusted CSS selector."""
         return self._document.css(css)
 
+    def context_of(self, element: LexborNode) -> _Context:
+        """Return a row for one of the results of ``elements``."""
+        return _Context(self._tree(_BASE), element, None)
+
     @cached_property
     def _document(self) -> LexborHTMLParser:
         return self._tree(_BASE).lexbor

@@ -41,13 +41,13 @@ class PageData:
     def __init__(self, page: HtmlPage | XmlPage, text: str, url: str, content_type: str | None = None) -> None:
         self._page = page
         self._text = text
-        self._url = url
+        self.url = url
         self._content_type = content_type or ""
 
     @cached_property
     def base_url(self) -> str:
         """The URL that relative links are resolved against."""
-        return absolute(self._page.base or "", self._url)
+        return absolute(self._page.base or "", self.url)
 
     @property
     def is_pdf(self) -> bool:

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Final
 import orjson
 
 from swarm.errors import MalformedInput
+from swarm.extract.auto.page_types import GUESSED, PAGE_TYPES, find_rows
 from swarm.extract.encodings import decode
 from swarm.extract.page_data import PageData, absolute
 
@@ -99,23 +100,30 @@ def records_of(
     page: HtmlPage | XmlPage, data: PageData, selectors: Mapping[str, str], *, each: str | None = None
 ) -> list[ExtractedRecord]:
     """Extract the records of a parsed page. See ``extract``."""
+    from swarm.extract.fields import AUTO
     from swarm.extract.xml_tree import XmlPage
 
     row, fields = _read_fields(selectors, each, in_xml=isinstance(page, XmlPage))
     if data.is_pdf:
         return [dict.fromkeys(fields)] if row is None else []
-    contexts: Sequence[Any] = [page]
-    if row is not None:
-        contexts = _select_rows(page, data, row, fields)
-    if len(contexts) > MAX_RECORDS:
-        raise MalformedInput(f"{len(contexts)} records exceed the limit of {MAX_RECORDS} per page")
+    rows: list[tuple[Any, Mapping[str, Any]]] = [(page, {})]
+    if row is not None and row.source == AUTO:
+        rows = _find_auto_rows(page, data, row, fields)
+    elif row is not None:
+        rows = [(context, {}) for context in _select_rows(page, data, row, fields)]
+    if len(rows) > MAX_RECORDS:
+        raise MalformedInput(f"{len(rows)} records exceed the limit of {MAX_RECORDS} per page")
     is_json_row = row is not None and row.gives_json
     records: list[ExtractedRecord] = []
     characters = 0
-    for context in contexts:
-        record: ExtractedRecord = {}
+    for context, columns in rows:
+        record = dict(columns)
+        characters += _json_length(columns) if columns else 0
         for name, field in fields.items():
-            value = field.apply_steps(_select_value(field, name, context, data, is_json_row=is_json_row))
+            if field.source == AUTO:
+                value = field.apply_steps(columns.get(field.argument))
+            else:
+                value = field.apply_steps(_select_value(field, name, context, data, is_json_row=is_json_row))
             if isinstance(value, str):
                 characters += len(value)
             elif value is not None:
@@ -125,6 +133,22 @@ def records_of(
             record[name] = value
         records.append(record)
     return records
+
+
+def _find_auto_rows(
+    page: HtmlPage | XmlPage, data: PageData, row: Field, fields: Mapping[str, Field]
+) -> list[tuple[Any, Mapping[str, Any]]]:
+    """Return the search context and the columns of each row that ``auto:TYPE`` finds."""
+    from swarm.extract.html_tree import HtmlPage
+
+    if not isinstance(page, HtmlPage):
+        return []
+    page_type, tables = _read_auto(row)
+    rows = find_rows(page_type, page, data, **({"within": page.elements(tables)} if tables else {}))
+    if not PAGE_TYPES[page_type].is_whole_page:
+        return [(page if one.element is None else page.context_of(one.element), one.values) for one in rows]
+    overridden = {name for name, field in fields.items() if field.argument != name}
+    return [(page, {**one.values, GUESSED: [name for name in one.guessed if name not in overridden]}) for one in rows]
 
 
 def _select_rows(page: HtmlPage | XmlPage, data: PageData, row: Field, fields: Mapping[str, Field]) -> Sequence[Any]:
@@ -195,10 +219,17 @@ def _read_fields(
     Raises:
         MalformedInput: A selector is invalid or cannot be applied to the rows.
     """
-    from swarm.extract.fields import JSON, read_field
+    from swarm.extract.fields import AUTO, JSON, read_field
 
-    fields = {name: read_field(name, text, in_row=each is not None, in_xml=in_xml) for name, text in selectors.items()}
     row = None if each is None else read_field("each", each)
+    is_auto = row is not None and row.source == AUTO
+    in_row = row is not None and not (is_auto and PAGE_TYPES[_read_auto(row)[0]].is_whole_page)
+    fields = {name: read_field(name, text, in_row=in_row, in_xml=in_xml) for name, text in selectors.items()}
+    if is_auto:
+        return row, fields
+    for name, field in fields.items():
+        if field.source == AUTO:
+            raise MalformedInput(f"selector {name!r} ({selectors[name][:200]}) requires the option 'auto'")
     if row is None or each is None:
         return None, fields
     if not row.gives_json and (row.selector is None or row.steps):
@@ -210,6 +241,19 @@ def _read_fields(
                 f"use {JSON}:{name}"
             )
     return row, fields
+
+
+def _read_auto(row: Field) -> tuple[str, str | None]:
+    """Return the page type of the row selector ``auto:TYPE``, and the CSS that may follow ``auto:table``."""
+    from swarm.extract.selectors import read_selector
+
+    page_type, _, tables = row.argument.partition(" ")
+    if page_type not in PAGE_TYPES or row.steps or (tables and page_type != "table"):
+        raise MalformedInput(f"selector 'each': auto: must be followed by one of {', '.join(PAGE_TYPES)}")
+    selector = read_selector("each", tables) if tables else None
+    if selector is not None and (selector.css is None or selector.take):
+        raise MalformedInput(f"selector 'each' ({tables[:200]}) must be a CSS selector for tables")
+    return page_type, None if selector is None else selector.css
 
 
 def is_found(value: Any) -> bool:

@@ -11,6 +11,7 @@ import msgspec
 from swarm.content.steps import STEP_OPTIONS
 from swarm.errors import ConfigurationError, MalformedInput
 from swarm.extract.fields import labels_of
+from swarm.jobs.auto import collapse_auto
 from swarm.jobs.definition import InvalidOption, JobDefinition, format_arguments
 from swarm.jobs.limits import check_limit
 from swarm.jobs.options import OPTIONS, Part, options_of
@@ -125,7 +126,7 @@ def read_values(submission: Submission) -> dict[str, Any]:
     rules, task = submission.crawl, submission.tasks[0]
     implied_labels = {REQUESTS_LABEL, LOGIN_LABEL, *list_worker_labels(task.spec, rules)}
     values = {
-        **{option.name: task.spec.get(option.name) for option in options_of("crawl", Part.SPEC)},
+        **collapse_auto({option.name: task.spec.get(option.name) for option in options_of("crawl", Part.SPEC)}),
         **{option.name: getattr(rules, option.name) for option in options_of("crawl", Part.RULES)},
         "max_time": _format_duration(task.expires_in_s),
         "label": [label for label in task.requires.labels if label not in implied_labels],

@@ -122,8 +122,11 @@ class JobDefinition:
                 raise ConfigurationError(f"{self.spell(OPTIONS['extract'])}: {repeated[0]} is given twice")
         if page_fields:
             self._parsed["extract"] = self["extract"] | {name: f"{name}:" for name in page_fields}
+        if self["auto"]:
+            self._expand_auto()
         for name, value in self._parsed.items():
-            if value and (required := OPTIONS[name].requires) and not self[required]:
+            required = OPTIONS[name].requires
+            if value and required and not self[required] and not (required == "extract" and self["example"]):
                 other = OPTIONS[required]
                 hint = other.example and f"example: {self.spell(other)} {shlex.quote(other.example)}"
                 raise InvalidOption(name, f"{self.spell(OPTIONS[name])} requires {self.spell(other)}", hint=hint)
@@ -132,13 +135,28 @@ class JobDefinition:
         values = {name: value for name, value in self.select(Part.SPEC).items() if value}
         return (self["spec"] or {}) | {name: list(one) if type(one) is tuple else one for name, one in values.items()}
 
+    def _expand_auto(self) -> None:
+        from swarm.jobs.auto import expand_auto
+
+        auto = f"{self.spell(OPTIONS['auto'])} {self['auto']}"
+        for name in ("example", "each") if self["auto"] != "table" else ("example",):
+            if self[name]:
+                raise InvalidOption(name, f"{self.spell(OPTIONS[name])} cannot be used with {auto}")
+        used = [
+            name
+            for name in (*self["require"], *self["unique"], *self["download"])
+            if name not in self["detail_extract"]
+        ]
+        self._parsed |= expand_auto(self["auto"], self["extract"], self["each"], used)
+
     def _check_fields(self, fields: Mapping[str, str], each: str | None) -> None:
         """Reject invalid fields early, because they would fail every task of the job."""
         from swarm.extract.parse import check_selectors
 
         extract, row, require = (self.spell(OPTIONS[name]) for name in ("extract", "each", "require"))
         # swarm.crawl() has always accepted names such as _id.
-        if self._interface != "python" and (reserved := [name for name in fields if name.startswith("_")]):
+        reserved = [name for name, text in fields.items() if name.startswith("_") and text != f"auto:{name}"]
+        if reserved and self._interface != "python":
             raise InvalidOption(
                 "extract",
                 f"{extract} {reserved[0]}: names that start with _ are reserved for columns such as _url and _reason",
@@ -156,7 +174,7 @@ class JobDefinition:
         except MalformedInput as exc:
             hint = "use XPath, or CSS such as title=h1::text ('title=h1 text:' includes nested text)"
             raise InvalidOption("extract", f"{extract}: {exc}", hint=hint) from exc
-        if unknown := [name for name in self["require"] if name not in fields]:
+        if unknown := [name for name in self["require"] if name not in fields and name not in self["example"]]:
             message = f"{require} {unknown[0]} is not an extracted field"
             raise InvalidOption("require", message, hint=f"available fields: {', '.join(fields)}")
 

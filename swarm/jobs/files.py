@@ -169,7 +169,9 @@ def write_job_file(job: JobDefinition, path: Path) -> dict[str, str]:
                 return redactor.redact_entry(option, text)
             rebased = _map_path(option, text, rebase, command=job.command)
             return (
-                escape(rebased or text) if rebased or option.part is Part.SPEC else redactor.redact_entry(option, text)
+                escape(rebased or text)
+                if rebased or option.part in (Part.SPEC, Part.DERIVED)
+                else redactor.redact_entry(option, text)
             )
 
         if option.kind is Kind.PAIRS:  # dotted keys, so that lines added at the end of the file are options

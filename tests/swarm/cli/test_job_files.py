@@ -32,15 +32,16 @@ def load(text, environment=(), **overrides):
 def sample_value(option):
     if option.kind in (Kind.FLAG, Kind.SWITCH, Kind.INTEGER, Kind.NUMBER):
         return True if option.kind in (Kind.FLAG, Kind.SWITCH) else 2
-    text = next(iter(option.list_choices()), option.example or "a")
+    text = option.example or next(iter(option.list_choices()), "a")
     if option.kind is Kind.PAIRS:
         return dict([text.split("=", 1)])
     return (text,) if option.kind is Kind.LIST else text
 
 
+@pytest.mark.parametrize("omitted", [("auto",), ("each", "example")])
 @pytest.mark.parametrize("command", ["crawl", "submit"])
-def test_every_option_survives_a_job_file(command):
-    options = [option for option in options_of(command) if not option.is_secret]
+def test_every_option_survives_a_job_file(command, omitted):
+    options = [option for option in options_of(command) if not option.is_secret and option.name not in omitted]
     job = JobDefinition(
         command, ["https://shop.example/"], {o.name: SAMPLES.get(o.name) or sample_value(o) for o in options}
     )
