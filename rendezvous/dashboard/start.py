@@ -41,7 +41,18 @@ SCOPES: Final = {
     "domain": "the site and its subdomains",
     "page": "no other pages",
 }
+#: The value of ``auto`` → label.
+_PAGE_TYPES: Final = {
+    "": "only the fields below",
+    "product": "products: name, price, SKU, availability and more",
+    "article": "articles: title, author, date and text",
+    "list": "the items of each page's main list",
+    "table": "the rows of tables",
+}
+#: The value of the ``pauses`` input → label.
+_DROP_ACTIONS: Final = {"": "warn", "on": "pause the crawl", "repair": "repair the selector and the rows"}
 
+_NOT_RENDERED: Final = "The preview does not run JavaScript. To test rendering, use swarm try --render always."
 _REQUEST_NOT_COPIED: Final = (
     "Request options, such as headers, cookies and the login, were not copied. Use swarm crawl to set them."
 )
@@ -71,7 +82,7 @@ class CrawlForm:
     sample: str = ""
     cron: str = ""
     timezone: str = ""
-    #: Checkbox: pause the crawl if a field's selector stops matching.
+    #: What to do if a field's selector stops matching: a key of ``_DROP_ACTIONS``.
     pauses: str = ""
     #: Checkbox: spot-check results before accepting them.
     checks: str = ""
@@ -79,6 +90,9 @@ class CrawlForm:
     once: str = attrs.field(factory=lambda: secrets.token_urlsafe(12))
     #: The text of the inputs for ``MORE_OPTIONS``, by option name.
     more: Mapping[str, str] = attrs.field(factory=dict)
+    auto: str = ""
+    #: ``NAME=VALUE`` lines, from which the preview learns fields.
+    example: str = ""
 
     @classmethod
     def of(cls, values: Mapping[str, Any], **inputs: Any) -> CrawlForm:
@@ -90,10 +104,10 @@ class CrawlForm:
         }
         return cls(
             fields=list(values.get("extract", {}).items()),
-            pauses="on" * ("on_drop" in values),
+            pauses=values.get("on_drop", "").replace("pause", "on"),
             checks="on" * ("acceptance" in values),
             more={option.name: texts[option.name] for option in MORE_OPTIONS if option.name in texts},
-            **{name: texts[name] for name in (*_EDITABLE_RULES, "each") if name in texts},
+            **{name: texts[name] for name in (*_EDITABLE_RULES, "each", "auto") if name in texts},
             **inputs,
         )
 
@@ -110,11 +124,12 @@ class CrawlForm:
             raise MalformedInput(f"the field {incomplete[0]!r} needs a name and a selector")
         if len(dict(fields)) < len(fields):
             raise MalformedInput("two fields have the same name")
-        texts = {name: getattr(self, name) for name in (*_EDITABLE_RULES, "each", "name")} | dict(self.more)
+        texts = {name: getattr(self, name) for name in (*_EDITABLE_RULES, "each", "name", "auto", "example")}
+        texts |= self.more
         values = {
             "extract": dict(fields),
             **{one.name: _parse_input(one, text) for one in options_of("crawl") if (text := texts.get(one.name))},
-            "on_drop": "pause" if self.pauses else None,
+            "on_drop": "repair" if self.pauses == "repair" else "pause" if self.pauses else None,
             "acceptance": "spot-check" if self.checks else None,
         }
         return JobDefinition("crawl", self.url.split(), values, interface="form")
@@ -208,6 +223,8 @@ async def _preview_page(server: ApiServer, crawl_form: CrawlForm, submission: Su
     )
     if isinstance(preview, Refusal):
         return _start_page(crawl_form, error=preview.message, status=400)
+    if spec.get("render"):
+        preview = attrs.evolve(preview, remarks=(_NOT_RENDERED, *preview.remarks))
     return _start_page(crawl_form, preview=preview, preview_url=url, command=format_command(submission))
 
 
@@ -234,9 +251,8 @@ def _start_page(
 ) -> Page:
     columns = [] if preview is None else list(dict.fromkeys(name for row in preview.rows for name in row))
     context = {"form": crawl_form, "scopes": SCOPES, "error": error, "preview_url": preview_url, "command": command}
-    return Page(
-        "start.html", {**context, "preview": preview, "columns": columns, "more_options": MORE_OPTIONS}, status=status
-    )
+    choices = {"more_options": MORE_OPTIONS, "page_types": _PAGE_TYPES, "drop_actions": _DROP_ACTIONS}
+    return Page("start.html", {**context, **choices, "preview": preview, "columns": columns}, status=status)
 
 
 # ── editing an existing crawl's rules ────────────────────────────────────────────────────────────────────────────

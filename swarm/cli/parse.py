@@ -34,6 +34,7 @@ _TaskRows = tuple[str, list[dict[str, Any]], list[str]]
     short_help="Extract fields from stored pages without refetching.",
     examples=[
         ("extract another field from the latest job", "swarm parse -e price=.price::text -o prices.csv"),
+        ("extract products without selectors", "swarm parse --auto product -o products.csv"),
         ("convert the pages to Markdown", "swarm parse --markdown -o pages.jsonl"),
         ("write to a second database table", "swarm parse -e price=.price::text -o shop.sqlite --table prices"),
         (
@@ -71,7 +72,7 @@ def parse(
     from swarm.wire import ACCESS_LOST
 
     if not extract:
-        raise ConfigurationError("--extract is required", hint="example: --extract title=h1::text")
+        raise ConfigurationError("--extract or --auto is required", hint="example: --extract title=h1::text")
     spec = task_spec(extract, each, require, None, schema, here=True)
     target = target_of(output, output_format, table, no_ids=no_ids)
     if target is not None and target.format in ARCHIVE_FORMATS:

@@ -14,6 +14,7 @@ from typing import Any, Final
 import orjson
 
 from swarm.errors import MalformedInput
+from swarm.extract.auto.page_types import GUESSED
 
 __all__ = ["SCHEMA_VIOLATION", "RowSchema", "read_schema"]
 
@@ -52,6 +53,7 @@ class RowSchema:
             if isinstance(text, str) and _NUMBER.fullmatch(text):
                 row[name] = orjson.loads(text)
         instance = {name: value for name, value in row.items() if value is not None or name in self._required}
+        instance.pop(GUESSED, None)
         errors = []
         for error in self._validator.iter_errors(instance):
             path = ".".join(map(str, error.instance_path))

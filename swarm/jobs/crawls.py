@@ -130,7 +130,7 @@ def read_values(submission: Submission) -> dict[str, Any]:
         **{option.name: getattr(rules, option.name) for option in options_of("crawl", Part.RULES)},
         "max_time": _format_duration(task.expires_in_s),
         "label": [label for label in task.requires.labels if label not in implied_labels],
-        "on_drop": submission.on_drop == "pause" and submission.on_drop,
+        "on_drop": submission.on_drop != "warn" and submission.on_drop,
         "acceptance": submission.acceptance == "spot-check" and submission.acceptance,
     }
     if reward_wei := int(task.reward_wei):

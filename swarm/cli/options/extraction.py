@@ -16,16 +16,18 @@ __all__ = ["extraction_options", "report_invalid_rows", "split_pairs", "task_spe
 
 
 def extraction_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Add the extraction options to a command. Flags such as ``--links`` are passed as part of ``extract``."""
+    """Add the extraction options to a command. ``--auto``, ``--links`` and the like are passed as selectors."""
     page_fields = ("markdown", "jsonld", "links")
 
     @functools.wraps(command)
     def wrapper(*, extract: tuple[str, ...], schema: str | None, **options: Any) -> Any:
         extract += tuple(f"{name}={name}:" for name in [*options] if name in page_fields and options.pop(name))
-        parsed = JobDefinition("try", (), {"extract": extract, "schema": schema})["schema"]
-        return command(extract=extract, schema=parsed, **options)
+        values = {name: options[name] for name in ("each", "require")} | {"auto": options.pop("auto")}
+        job = JobDefinition("try", (), {"extract": extract, "schema": schema, **values})
+        options |= {"extract": tuple(f"{name}={text}" for name, text in job["extract"].items()), "each": job["each"]}
+        return command(schema=job["schema"], **options)
 
-    return add_flags(("extract", "each", *page_fields, "require", "schema"))(wrapper)
+    return add_flags(("extract", "each", "auto", *page_fields, "require", "schema"))(wrapper)
 
 
 def task_spec(

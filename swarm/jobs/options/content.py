@@ -227,7 +227,7 @@ RENDERING: Final = (
         "Click at most N times per page.",
         metavar="N",
         commands=ALL,
-        default=20,
+        default=50,
         bounds=(1, 1_000),
         requires="click",
     ),

@@ -71,8 +71,9 @@ JOB: Final = (
         "on-drop",
         Kind.TEXT,
         Part.JOB,
-        "What to do when a selector stops matching: warn, or also pause the job.  [default: warn]",
-        choices=("warn", "pause"),
+        "What to do when a selector stops matching: warn, also pause the job, or repair the selector and the rows.  "
+        "[default: warn]",
+        choices=("warn", "pause", "repair"),
     ),
     Option(
         "acceptance",

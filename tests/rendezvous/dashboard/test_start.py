@@ -121,6 +121,7 @@ def test_form_keeps_the_payment_options_of_a_submission() -> None:
     [
         {"extract_from": ["/p/*"], "depth": 0, "follow_nofollow": True, "disabled_guards": ["traps", "logout"]},
         {"schema": {"required": ["title"]}},
+        {"auto": "product", "render": "auto", "click": "button.more"},
         {"next": "a.next", "detail": "h2 a", "detail_extract": {"sku": ".sku::text"}},
     ],
 )
@@ -128,11 +129,11 @@ async def test_clone_keeps_every_option(more: Mapping[str, object], tmp_path: Pa
     values = {
         "extract": {"title": "h1::text", "tags": "a::text all:"},
         "require": ["title", "tags"],
-        **more,
         "max_time": "90m",
         "label": ["trusted"],
         "on_drop": "pause",
         "acceptance": "spot-check",
+        **more,
     }
     original = build_submission(JobDefinition("crawl", ["https://tea.example/"], values))
     async with running_api(tmp_path) as stage, await log_in(stage, stage.operator.key) as browser:
