@@ -56,6 +56,8 @@ class Join(Response, frozen=True, kw_only=True):
     detail_fields: tuple[str, ...] = ()
     download: tuple[str, ...] = ()
     unique: tuple[str, ...] = ()
+    #: The job renders pages, so its links keep their hash routes.
+    keeps_routes: bool = False
 
 
 def is_paginated(spec: Mapping[str, Any]) -> bool:
@@ -80,19 +82,21 @@ def selectors_of(spec: Mapping[str, Any]) -> dict[str, str]:
     return {**spec.get("extract", {}), **({DETAIL_URL: spec["detail"]} if spec.get("detail") else {})}
 
 
-def resolve_link(value: object, base_url: str) -> str | None:
+def resolve_link(value: object, base_url: str, *, keep_route: bool = False) -> str | None:
     """Return the canonical URL that a field's value links to, or None if it is not an HTTP link."""
     if not isinstance(value, str) or not value.strip() or value.lstrip().startswith("<"):
         return None
     try:
-        return canonical(join_url(base_url, value.strip()))
+        return canonical(join_url(base_url, value.strip()), keep_route=keep_route)
     except (MalformedInput, ValueError):
         return None
 
 
-def list_links(record: Mapping[str, Any], download: Iterable[str], base_url: str) -> Iterator[tuple[Role, str]]:
+def list_links(
+    record: Mapping[str, Any], download: Iterable[str], base_url: str, *, keep_route: bool = False
+) -> Iterator[tuple[Role, str]]:
     """Yield the role and URL of a record's detail page and files."""
-    if url := resolve_link(record.get(DETAIL_URL), base_url):
+    if url := resolve_link(record.get(DETAIL_URL), base_url, keep_route=keep_route):
         yield "detail", url
     for value in map(record.get, download):
         for link in value if isinstance(value, list) else [value]:

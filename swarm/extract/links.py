@@ -20,7 +20,7 @@ from swarm.extract.actions import is_action_label
 from swarm.extract.fingerprint import fingerprint
 from swarm.extract.html_tree import HtmlPage
 from swarm.extract.xml_tree import XmlPage
-from swarm.urls.canonical import canonical, join_url
+from swarm.urls.canonical import MAX_URL_CHARACTERS, canonical, host_of, join_url, route_of
 from swarm.urls.scope import strip_visitor_parameters
 from swarm.urls.skips import Skip
 
@@ -28,12 +28,15 @@ __all__ = ["extract_links"]
 
 _LINKS: Final = "a[href], area[href], iframe[src], frame[src], link[href]"
 _FEED_TYPE: Final = re.compile(r"(?:application|text)/(?:(?:rss|atom|rdf)\+)?xml\s*(?:;|$)", re.IGNORECASE)
-_NOT_HTTP: Final = re.compile(r"#|(?!https?:)[a-z][a-z0-9+.-]*:", re.IGNORECASE)
+_NOT_HTTP: Final = re.compile(r"#(?![/!])|(?!https?:)[a-z][a-z0-9+.-]*:", re.IGNORECASE)
 _NON_ASCII: Final = re.compile(r"[^\x00-\x7f]+")
 _URL_LINE: Final = re.compile(r"^[ \t\ufeff]*(https?://[^\s<>\"]+)[ \t]*\r?$", re.MULTILINE)
 #: Rails, Turbo and Yii send such links as POST or DELETE requests.
 _ACTION_ATTRIBUTES: Final = frozenset({"data-method", "data-turbo-method", "data-confirm"})
 _MAX_INVALID_URL_CHARS: Final = 200
+_HEADINGS: Final = "h1[id], h2[id], h3[id], h4[id], h5[id], h6[id]"
+#: A hash route that may name a heading, such as ``#/guide?id=install``.
+_ROUTE_ID: Final = re.compile(r"(#[^?#]*)\?id=[^&]*$")
 
 
 class _Reference(NamedTuple):
@@ -53,6 +56,7 @@ def extract_links(
     url: str,
     is_sitemap: bool = False,
     encoding: Callable[[], str] = lambda: "utf-8",
+    keep_routes: bool = False,
 ) -> Outlinks:
     """Extract the links and the fingerprint of a response.
 
@@ -63,28 +67,53 @@ def extract_links(
         url: Its final URL.
         is_sitemap: Accept a plain list of URLs as a sitemap.
         encoding: Returns the Python name of the page's encoding.
+        keep_routes: Treat hash routes as separate pages. Otherwise they are reported as problems.
     """
+    add_links = functools.partial(_add_links, url=url, keep_routes=keep_routes)
     if isinstance(page, XmlPage):
         outlinks = Outlinks(problems={url: Skip.INCOMPLETE} if page.is_truncated else {})
-        return _add_links(outlinks, _xml_references(page), url=url, base=url)
+        return add_links(outlinks, _xml_references(page), base=url)
     if is_sitemap and (lines := _URL_LINE.findall(text)):
-        return _add_links(Outlinks(), map(_Reference, lines), url=url, base=url)
+        return add_links(Outlinks(), map(_Reference, lines), base=url)
     directives = {
         word
         for meta in page.elements('meta[name="robots" i][content]')
         for word in re.split(r"[\s,]+", (meta.attributes.get("content") or "").lower())
     }
     base = _resolve(url, page.base) or url
-    canonicals = (_resolve(base, link.attributes.get("href")) for link in page.elements("link[rel=canonical][href]"))
+    canonicals = (
+        _resolve(base, link.attributes.get("href"), keep_route=keep_routes)
+        for link in page.elements("link[rel=canonical][href]")
+    )
     noindex = bool(directives & {"noindex", "none"})
-    outlinks = fingerprint(page, text, records, url=canonical(url), canonical=next(canonicals, None), noindex=noindex)
+    name = canonical(url, keep_route=keep_routes)
+    outlinks = fingerprint(page, text, records, url=name, canonical=next(canonicals, None), noindex=noindex)
     if is_sitemap:
         return outlinks
+    references: Iterable[_Reference]
     references = _html_references(page, functools.cache(encoding), nofollow=bool(directives & {"nofollow", "none"}))
-    return _add_links(outlinks, references, url=url, base=base)
+    if keep_routes:
+        references = _drop_heading_ids(list(references), page, url=name)
+    return add_links(outlinks, references, base=base)
 
 
-def _add_links(outlinks: Outlinks, references: Iterable[_Reference], *, url: str, base: str) -> Outlinks:
+def _drop_heading_ids(references: list[_Reference], page: HtmlPage, *, url: str) -> list[_Reference]:
+    """Remove ``?id=`` from hash routes if the page links to one of its own headings in that way.
+
+    Other applications use the same parameter to select an item, so the URL alone does not tell.
+    """
+    route = route_of(url)
+    own_path = route.partition("?")[0] or "#/"
+    ids = (node.attributes["id"] or "" for node in page.elements(_HEADINGS))
+    anchors = {route_of(f"{own_path}?id={name}") for name in ids if not name.isdigit()} - {route, ""}
+    if anchors.isdisjoint(route_of(reference.href) for reference in references):
+        return references
+    return [reference._replace(href=_ROUTE_ID.sub(r"\1", reference.href)) for reference in references]
+
+
+def _add_links(
+    outlinks: Outlinks, references: Iterable[_Reference], *, url: str, base: str, keep_routes: bool
+) -> Outlinks:
     """Resolve references and sort them into the fields of ``outlinks``."""
     links: dict[str, int] = {}
     lists: dict[str, dict[str, None]] = {name: {} for name in ("sitemaps", "nofollow", "originals", "feeds", "actions")}
@@ -94,11 +123,16 @@ def _add_links(outlinks: Outlinks, references: Iterable[_Reference], *, url: str
         href = reference.href.strip()
         if not href or _NOT_HTTP.match(href):
             continue
-        original = _resolve(base, href)
+        original = _resolve(base, href, keep_route=keep_routes)
         if original is None:
             if len(problems) < MAX_PROBLEMS:
                 problems[quote(href, safe="%/:?#[]@&=", errors="replace")[:_MAX_INVALID_URL_CHARS]] = Skip.INVALID
             continue
+        if not keep_routes and "#" in href:
+            if (route := route_of(href)) and len(problems) < MAX_PROBLEMS and host_of(original) == host_of(url):
+                problems[(original + route)[:MAX_URL_CHARACTERS]] = Skip.ROUTE
+            if href.startswith("#"):
+                continue
         seen.add(original)
         if len(seen) > MAX_LINKS:
             problems[url] = Skip.INCOMPLETE
@@ -123,9 +157,9 @@ def _add_links(outlinks: Outlinks, references: Iterable[_Reference], *, url: str
     return replace(outlinks, links=tuple(links), modified=modified, problems=problems, **fields)
 
 
-def _resolve(base: str, href: str | None) -> str | None:
+def _resolve(base: str, href: str | None, *, keep_route: bool = False) -> str | None:
     try:
-        return canonical(join_url(base, href or ""))
+        return canonical(join_url(base, href or ""), keep_route=keep_route)
     except MalformedInput:
         return None
 
@@ -138,12 +172,12 @@ def _html_references(page: HtmlPage, encoding: Callable[[], str], *, nofollow: b
         is_translation = "alternate" in rel and "hreflang" in attributes
         if node.tag != "link" or is_feed or is_translation or "next" in rel or "prev" in rel:
             # Links to the sections of one page are then equal, and are resolved only once.
-            target, mark, _ = (attributes.get("href") or attributes.get("src") or "").partition("#")
-            if not target:
+            target, mark, fragment = (attributes.get("href") or attributes.get("src") or "").partition("#")
+            route = fragment if fragment.startswith(("/", "!")) else ""
+            if not (target or route):
                 continue
-            href = target + mark
             yield _Reference(
-                _encode_query(href, encoding) if "?" in href else href,
+                (_encode_query(target, encoding) if "?" in target else target) + mark + route,
                 is_nofollow=nofollow or "nofollow" in rel,
                 is_feed=is_feed,
                 is_action=is_action_label(node.text()) or not _ACTION_ATTRIBUTES.isdisjoint(attributes),

@@ -3,6 +3,9 @@
 Canonical URLs are stored in tasks, compared for deduplication and rate limiting, and sent to sites verbatim. The rules
 are those of RFC 3986 §6.2.2 and §6.2.3, except that backslashes and surrounding whitespace are treated as in browsers.
 Query parameters are not reordered, because their order may matter to the site.
+
+Fragments are dropped. The exception is a *hash route*, such as ``#/guide`` or ``#!/guide``, in a job that renders
+pages: the page's scripts show different content for each one. A route is never sent to the site.
 """
 
 from __future__ import annotations
@@ -32,6 +35,8 @@ HOST_LABEL: Final = re.compile(r"[a-z0-9_](?:[a-z0-9_-]{0,61}[a-z0-9_])?")
 PLAIN: Final = re.compile(
     r"(https?)://([a-z0-9.:-]+)(/[A-Za-z0-9\-._~!$&'()*+,;=:@/]*(?:\?[A-Za-z0-9\-._~!$&()*+,;=:@/?]+)?)(?:#[!-~]*)?"
 )
+#: A bare ``#/`` is the page itself, and a bare ``#!`` is a link that does nothing. A second ``#`` starts an anchor.
+_ROUTE: Final = re.compile(r"(?:!/?+|/)[^#]+")
 CONTROL: Final = re.compile(r"[\x00-\x1f\x7f]")
 NUMBER: Final = re.compile(r"[0-9]+|0x[0-9a-f]*")
 MAX_HOST_CHARACTERS: Final = 253
@@ -61,12 +66,18 @@ def with_scheme(text: str) -> str:
     return f"{'http' if is_this_machine(bare) else 'https'}://{rest}"
 
 
-def canonical(url: str) -> str:
+def canonical(url: str, *, keep_route: bool = False) -> str:
     """Return the canonical form of an http or https URL. The function is idempotent.
+
+    Args:
+        url: An absolute URL.
+        keep_route: Keep the fragment if it is a hash route.
 
     Raises:
         MalformedInput: The URL is invalid, is too long or contains credentials.
     """
+    if keep_route and "#" in url:
+        return _check_length(canonical(url) + route_of(url))
     if len(url) > MAX_URL_CHARACTERS:
         raise MalformedInput(f"the URL has {len(url)} characters; the limit is {MAX_URL_CHARACTERS}")
     if "/." not in url and (plain := PLAIN.fullmatch(url)):
@@ -84,9 +95,24 @@ def canonical(url: str) -> str:
     text = f"{scheme}://{_normalize_authority(authority, scheme)}{_normalize_path(path)}"
     if query:
         text += "?" + _escape(query, TO_ESCAPE_IN_QUERY)
-    if len(text) > MAX_URL_CHARACTERS:
-        raise MalformedInput(f"the escaped URL has {len(text)} characters; the limit is {MAX_URL_CHARACTERS}")
-    return text
+    return _check_length(text)
+
+
+def route_of(url: str) -> str:
+    """Return the canonical hash route of a URL or link, including the ``#``, or an empty string if it has none.
+
+    Raises:
+        MalformedInput: The route contains a lone surrogate.
+    """
+    match = _ROUTE.match(url.partition("#")[2].rstrip(" \t\r\n"))
+    route = _escape(match[0], TO_ESCAPE_IN_QUERY).rstrip("?") if match else ""
+    return f"#{route}" if _ROUTE.match(route) else ""
+
+
+def _check_length(url: str) -> str:
+    if len(url) > MAX_URL_CHARACTERS:
+        raise MalformedInput(f"the escaped URL has {len(url)} characters; the limit is {MAX_URL_CHARACTERS}")
+    return url
 
 
 def join_url(base: str, reference: str) -> str:

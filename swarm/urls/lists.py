@@ -103,6 +103,8 @@ class ListedUrl:
     url: str
     columns: dict[str, str] = attrs.field(factory=dict)
     assumed: Assumption | None = None
+    #: The hash route, such as ``#/guide``, which is not part of ``url``.
+    route: str = ""
 
 
 @attrs.frozen(kw_only=True)
@@ -277,7 +279,8 @@ def _build_entry(
     url: str, text: str, line: int, columns: dict[str, str], assumed: Assumption | None = None
 ) -> ListedUrl | InvalidLine:
     try:
-        return ListedUrl(line=line, url=canonical(url), columns=columns, assumed=assumed)
+        document, mark, route = canonical(url, keep_route=True).partition("#")
+        return ListedUrl(line=line, url=document, columns=columns, assumed=assumed, route=mark + route)
     except MalformedInput as exc:
         return InvalidLine(line=line, text=text, why=str(exc))
 

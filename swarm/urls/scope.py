@@ -11,7 +11,7 @@ from functools import lru_cache
 from typing import Final
 from urllib.parse import quote
 
-from swarm.urls.canonical import canonical
+from swarm.urls.canonical import canonical, route_of
 from swarm.urls.skips import Skip
 from swarm.wire import CrawlRules
 
@@ -44,16 +44,19 @@ _DIGITS: Final = re.compile(r"\d+")
 
 
 def clean_url(url: str) -> str:
-    """Canonicalise a URL and strip its session and tracking parameters.
+    """Canonicalise a URL and strip its session and tracking parameters. A hash route is kept.
 
     Raises:
         MalformedInput: It isn't an http or https URL.
     """
-    return strip_visitor_parameters(canonical(url))
+    return strip_visitor_parameters(canonical(url, keep_route=True))
 
 
 def strip_visitor_parameters(url: str, *, keep_session: bool = False) -> str:
     """Strip session and tracking parameters from a canonical URL. The root verifies this on a sample of pages."""
+    if "#" in url:
+        document, route = (strip_visitor_parameters(part, keep_session=keep_session) for part in url.split("#", 1))
+        return document + route_of(f"#{route}")
     head, mark, query = url.partition("?")
     if not keep_session and (";" in head or "(" in head):
         head = _SESSION_IN_PATH.sub("", head)
@@ -66,20 +69,24 @@ def strip_visitor_parameters(url: str, *, keep_session: bool = False) -> str:
 def extension_of(url: str) -> str:
     """Return the lower-case file extension of a canonical URL, or an empty string."""
     _, dot, extension = url.partition("?")[0].rpartition("/")[2].rpartition(".")
-    return extension.lower() if dot else ""
+    return extension.lower() if dot and "#" not in url else ""
 
 
 def matches(url: str, globs: tuple[str, ...]) -> bool:
-    """Check whether a canonical URL, or its path with the query, matches one of the globs."""
+    """Check whether a canonical URL, its path with the query, or its hash route matches one of the globs."""
     if not globs:
         return False
     expression = _compile(globs)
+    if "#" in url and expression.fullmatch(url.partition("#")[2].removeprefix("!")):
+        return True
     return bool(expression.fullmatch(url) or expression.fullmatch("/" + url.split("/", 3)[-1]))
 
 
 @lru_cache(maxsize=4_096)
 def pattern_of(url: str) -> str:
     """Generalise a URL by replacing numbers with 0 and dropping parameter values."""
+    if "#" in url:
+        return "#".join(map(pattern_of, url.split("#")))
     head, _, query = url.partition("?")
     names = sorted({part.partition("=")[0] for part in query.split("&") if part})
     return f"{_DIGITS.sub('0', head)}?{'&'.join(names)}"

@@ -25,6 +25,7 @@ class Skip(StrEnum):
     REWRITTEN = "rewritten"
     INVALID = "invalid_url"
     INCOMPLETE = "incomplete"
+    ROUTE = "hash_route"
     PAGINATED = "paginated"
     NO_NEXT_PAGE = "no_next_page"
     BAD_NEXT_LINK = "bad_next_link"
@@ -47,13 +48,15 @@ PAGINATION_ENDS: Final[dict[str, str]] = {
 }
 #: Skips that may have lost rows although neither the user nor the site asked for them. ``--strict`` fails on these.
 HEURISTIC_SKIPS: Final = frozenset(
-    {Skip.FILE_TYPE, Skip.TRAP, Skip.ACTION, Skip.INCOMPLETE}
+    {Skip.FILE_TYPE, Skip.TRAP, Skip.ACTION, Skip.INCOMPLETE, Skip.ROUTE}
     | {Skip.PAGINATED, Skip.WRONG_INCREMENT, Skip.NO_NEXT_PAGE, Skip.BAD_NEXT_LINK, Skip.EMPTY_PAGE}
 )
 #: Recorded for ``/sitemap.xml``, which is fetched with the start page and has no task. It isn't counted as a skip.
 DEFAULT_SITEMAP: Final = "default_sitemap"
 #: Reported by workers in ``Found.problems``. No change of rules makes these links followable.
-PROBLEMS: Final = frozenset({Skip.INVALID, Skip.INCOMPLETE, Skip.WRONG_INCREMENT, DEFAULT_SITEMAP, *PAGINATION_ENDS})
+PROBLEMS: Final = frozenset(
+    {Skip.INVALID, Skip.INCOMPLETE, Skip.ROUTE, Skip.WRONG_INCREMENT, DEFAULT_SITEMAP, *PAGINATION_ENDS}
+)
 
 DESCRIPTIONS: Final[dict[str, str]] = {
     Skip.SCOPE: "outside the crawl's scope",
@@ -70,6 +73,7 @@ DESCRIPTIONS: Final[dict[str, str]] = {
     Skip.REWRITTEN: "replaced by the URL without session and tracking parameters",
     Skip.INVALID: "not a valid URL",
     Skip.INCOMPLETE: "read only in part, because it is truncated or has over 50,000 links",
+    Skip.ROUTE: "a #/ route, which only a browser can open",
     Skip.WRONG_INCREMENT: "the --next-param increment is not the page size, so rows may be missing or repeated",
     **PAGINATION_ENDS,
 }
@@ -84,6 +88,7 @@ _OVERRIDES: Final[dict[str, str]] = {
     Skip.ACTION: "--disable-guard actions",
     Skip.LOGOUT: "--disable-guard logout --disable-guard actions",
     Skip.REWRITTEN: "--disable-guard parameters",
+    Skip.ROUTE: "--render auto",
     Skip.PAGINATED: "--next with the path of the next URL, or --next-param with a parameter that the API supports",
 }
 

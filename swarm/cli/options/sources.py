@@ -54,6 +54,7 @@ class InputOptions:
         reserved_names: Names that result fields already use. Columns with these names are renamed.
         max_columns_bytes: The size limit for one URL's extra columns, as JSON.
         sheet: The workbook sheet, or None for the first visible one that is not empty.
+        keep_routes: Treat hash routes as separate URLs.
     """
 
     url_column: str | None = None
@@ -62,11 +63,13 @@ class InputOptions:
     reserved_names: Collection[str] = ()
     max_columns_bytes: int | None = None
     sheet: str | None = None
+    keep_routes: bool = False
 
     @classmethod
     def of(cls, job: JobDefinition, **limits: Any) -> InputOptions:
         """Return a job's input options, with ``reserved_names`` and ``max_columns_bytes`` from ``limits``."""
-        return cls(**{name: job[name] for name in ("url_column", "columns", "sheet", "encoding")}, **limits)
+        options = {name: job[name] for name in ("url_column", "columns", "sheet", "encoding")}
+        return cls(**options, keep_routes=bool(job.spec.get("render")), **limits)
 
 
 class Urls:
@@ -130,7 +133,7 @@ def open_urls(sources: Sequence[str], options: InputOptions) -> Iterator[Urls]:
             if is_file(source) or source == STDIN:
                 urls.add(_read_source(source, options, errors, urls))
             else:
-                urls.add(_read_argument(source, urls))
+                urls.add(_read_argument(source, options, urls))
         errors.raise_if_any()
         url, size_bytes = urls.longest()
         if options.max_columns_bytes is not None and size_bytes > options.max_columns_bytes:
@@ -155,11 +158,13 @@ def is_file(source: str) -> bool:
     return source != STDIN and SCHEME not in source
 
 
-def _read_argument(source: str, urls: Urls) -> Iterator[tuple[str, str]]:
-    from swarm.urls.canonical import canonical
+def _read_argument(source: str, options: InputOptions, urls: Urls) -> Iterator[tuple[str, str]]:
+    from swarm.urls.canonical import canonical, route_of
 
     try:
-        yield canonical(source), ""
+        yield canonical(source, keep_route=options.keep_routes), ""
+        if not options.keep_routes and route_of(source):
+            click.echo(f"warning: ignored the #/ route of {source}; to open it, use --render auto", err=True)
     except MalformedInput as exc:
         raise ConfigurationError(f"invalid URL {source!r}: {exc}") from exc
     urls.listed += 1
@@ -188,9 +193,12 @@ def _read_source(source: str, options: InputOptions, errors: _LineErrors, urls: 
             else:
                 if isinstance(entry.assumed, Assumption):
                     notes.count(f"URLs {entry.assumed.what}", entry.line, entry.url)
+                if entry.route and not options.keep_routes:
+                    notes.count("URLs without their #/ route, which needs --render auto", entry.line, entry.url)
                 urls.listed += 1
                 cells = {names[name]: cell for name, cell in entry.columns.items() if name in names}
-                yield entry.url, orjson.dumps(cells).decode() if cells else ""
+                url = entry.url + entry.route if options.keep_routes else entry.url
+                yield url, orjson.dumps(cells).decode() if cells else ""
     if (urls.listed, errors.count) == before:
         raise ConfigurationError(f"{source_name} contains no URLs")
     if url_list.has_commas:

@@ -156,6 +156,6 @@ def _list_urls(report: Follow) -> tuple[str, ...]:
 def is_canonical(url: str) -> bool:
     """Check whether a URL is valid and in canonical form."""
     try:
-        return canonical(url) == url
+        return canonical(url, keep_route=True) == url
     except MalformedInput:
         return False
