@@ -16,24 +16,12 @@ import attrs
 import trafilatura
 from selectolax.lexbor import LexborHTMLParser, LexborNode
 
+from swarm.extract.boilerplate import BOILERPLATE, COMMENTS, MAIN, NEVER_CONTENT, describe
 from swarm.extract.visible_text import BLOCK, is_hidden
 
-_MAIN: Final = "main, [role=main]"
-_NEVER_CONTENT: Final = (
-    ":is(script, style, template, iframe, svg, select, textarea, dialog, video, audio, annotation, nav,"
-    " [role=navigation]):not(body)"
-)
 _ARTICLE_META: Final = 'meta[property="og:type"][content=article i]'
 _ARTICLE_TYPE: Final = re.compile(r'(?:NewsArticle|BlogPosting)"')
 _FORUM_TYPE: Final = re.compile(r'(?:DiscussionForumPosting|QAPage)"')
-#: Words in the tag, class or ID of elements that surround content.
-_BOILERPLATE: Final = re.compile(
-    r"(?<![a-z])(?:ads?|advert\w*|aside|author\w*|banner|breadcrumbs?|button|byline|consent|cookies?|copyright|credits?"
-    r"|footer|form|gallery|hidden|menu|meta|modal|nav\w*|newsletter|noscript|pager|pagination|popup|promo\w*"
-    r"|recommend\w*|related\w*|shar(?:e|ing)\w*|sidebar|signup|slideshow|social\w*|sponsor\w*|subscri\w+|tags|toolbar"
-    r"|widget)(?![a-z])"
-)
-_COMMENTS: Final = re.compile(r"comments?(?![a-z])")
 _NOTE: Final = re.compile(r"admonition|callout|caution|danger|important|note|\btip|warning")
 _NOT_LETTER: Final = re.compile(r"[\W_]+")
 #: Text is compared in pieces of this many letters, so that a dropped word does not disqualify its paragraph.
@@ -76,10 +64,10 @@ def select_content(page: str) -> LexborNode | None:
         return None
     is_article = bool(tree.css_first(_ARTICLE_META) or _ARTICLE_TYPE.search(page)) and not _FORUM_TYPE.search(page)
     # Where nothing else is marked as content, the "comments" may be the posts of a forum.
-    has_posts = not is_article and not body.css_first(f"{_MAIN}, article")
+    has_posts = not is_article and not body.css_first(f"{MAIN}, article")
     evidence = trafilatura.extract(page, fast=is_article, favor_recall=not is_article, include_comments=has_posts) or ""
-    for element in reversed(body.css(_NEVER_CONTENT)):
-        if not element.css_first(_MAIN):  # an unclosed nav swallows the rest of the page
+    for element in reversed(body.css(NEVER_CONTENT)):
+        if not element.css_first(MAIN):  # an unclosed nav swallows the rest of the page
             element.decompose()
     headings = body.css("h1")
     title = " ".join(headings[0].text().split()) if len(headings) == 1 else ""
@@ -146,7 +134,7 @@ def _cut(text: str, *, step: int) -> Iterator[str]:
 def _find_container(body: LexborNode, counts: dict[int, _Letters], *, is_article: bool) -> LexborNode:
     page_kept = counts[body.mem_id].kept
     # Of nested candidates, the innermost that is not implausibly small.
-    for main in reversed(body.css(_MAIN)):
+    for main in reversed(body.css(MAIN)):
         letters = counts[main.mem_id]
         if 2 * letters.total > page_kept and (letters.code or not is_article):
             return main
@@ -164,23 +152,16 @@ def _prune(root: LexborNode, is_unwanted: Callable[[LexborNode], bool]) -> None:
         element = pending.pop()
         if not element.is_element_node or element.tag in ("pre", "code"):
             continue
-        if is_unwanted(element) and not element.css_first(_MAIN):
+        if is_unwanted(element) and not element.css_first(MAIN):
             element.decompose()
         else:
             pending += element.iter()
 
 
-def _describe(element: LexborNode) -> str:
-    """Return the words in an element's tag, class and role. Except on a ``div``, an ID usually repeats a heading."""
-    attributes = element.attributes
-    names = (element.tag, attributes.get("class"), attributes.get("role"), element.id if element.tag == "div" else "")
-    return re.sub(r"(?<=[a-z])(?=[A-Z])", " ", " ".join(filter(None, names))).lower()
-
-
 def _is_boilerplate(element: LexborNode, letters: _Letters, page_kept: int, *, is_article: bool) -> bool:
-    names = _describe(element)
+    names = describe(element)
     is_kept = letters.kept > min(letters.total / 2, page_kept / 5)
-    if is_article and not is_kept and _COMMENTS.search(names):
+    if is_article and not is_kept and COMMENTS.search(names):
         return True
     if letters.code or element.tag in ("tr", "td", "th") or "tabpanel" in names:
         return False
@@ -188,7 +169,7 @@ def _is_boilerplate(element: LexborNode, letters: _Letters, page_kept: int, *, i
         return letters.kept <= 0.75 * page_kept
     if is_kept or _NOTE.search(names) or (not is_article and (letters.tabular or element.tag in ("a", "span"))):
         return False
-    return _BOILERPLATE.search(names) is not None
+    return BOILERPLATE.search(names) is not None
 
 
 def _is_teaser(element: LexborNode, letters: _Letters) -> bool:
@@ -197,7 +178,7 @@ def _is_teaser(element: LexborNode, letters: _Letters) -> bool:
         return (
             letters.kept < letters.total / 5
             and not element.css_first("table, figcaption, math")
-            and not _NOTE.search(f"{_describe(element)} {_describe(element.parent or element)}")
+            and not _NOTE.search(f"{describe(element)} {describe(element.parent or element)}")
         )
     if element.tag in ("p", "ul", "ol") and element.parent and element.parent.tag not in ("td", "th", "li"):
         return letters.linked > 0.8 * letters.total and not element.text(deep=False).rstrip().endswith(".")

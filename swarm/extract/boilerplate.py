@@ -1,0 +1,29 @@
+"""Tags and class names of the elements that surround a page's content."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from selectolax.lexbor import LexborNode
+
+MAIN: Final = "main, [role=main]"
+NEVER_CONTENT: Final = (
+    ":is(script, style, template, iframe, svg, select, textarea, dialog, video, audio, annotation, nav,"
+    " [role=navigation]):not(body)"
+)
+#: Words in the tag, class or ID of elements that surround content.
+BOILERPLATE: Final = re.compile(
+    r"(?<![a-z])(?:ads?|advert\w*|aside|author\w*|banner|breadcrumbs?|button|byline|consent|cookies?|copyright|credits?"
+    r"|footer|form|gallery|hidden|menu|meta|modal|nav\w*|newsletter|noscript|pager|pagination|popup|promo\w*"
+    r"|recommend\w*|related\w*|shar(?:e|ing)\w*|sidebar|signup|slideshow|social\w*|sponsor\w*|subscri\w+|tags|toolbar"
+    r"|widget)(?![a-z])"
+)
+COMMENTS: Final = re.compile(r"comments?(?![a-z])")
+
+
+def describe(element: LexborNode) -> str:
+    """Return the words in an element's tag, class and role. Except on a ``div``, an ID usually repeats a heading."""
+    attributes = element.attributes
+    names = (element.tag, attributes.get("class"), attributes.get("role"), element.id if element.tag == "div" else "")
+    return re.sub(r"(?<=[a-z])(?=[A-Z])", " ", " ".join(filter(None, names))).lower()
