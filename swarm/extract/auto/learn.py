@@ -1,0 +1,168 @@
+"""Field expressions learned from example values.
+
+``locate`` finds the places that hold a value, and ``paths`` proposes selectors for them. Every proposal is then run
+with the ordinary extraction code, so a learned expression behaves exactly like a written one.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from itertools import islice
+from typing import TYPE_CHECKING, Any, Final
+
+import attrs
+
+from swarm.errors import MalformedInput
+from swarm.extract.auto.locate import find_matches, find_queries, is_same
+from swarm.extract.auto.paths import iter_ancestors, list_selectors
+from swarm.extract.fields import read_field, selector_of
+from swarm.extract.parse import is_found, records_of
+
+if TYPE_CHECKING:
+    from selectolax.lexbor import LexborNode
+
+    from swarm.extract.html_tree import HtmlPage
+    from swarm.extract.page_data import PageData
+
+#: How many values proposals are made from. The others only verify them.
+MAX_SEEDS: Final = 4
+#: Limits on the proposals that are run, in total and for one place, and on the results.
+MAX_PROPOSALS: Final = 400
+MAX_PER_MATCH: Final = 3
+MAX_CANDIDATES: Final = 24
+#: The selector also matches elements with other values, so it relies on their order.
+AMBIGUITY_COST: Final = 2.5
+#: Menus and sidebars mention values that belong to other pages.
+BOILERPLATE_COST: Final = 3.0
+#: The expression contains a word of the field's name.
+NAME_BONUS: Final = 2.0
+#: For the share of rows in which a field is empty.
+EMPTY_ROWS_COST: Final = 8.0
+_SYNONYMS: Final = dict.fromkeys(("name", "title"), r"name(?!=)|title|headline|\bh1\b")
+_BOILERPLATE: Final = re.compile(r"(?<![a-z])(?:nav|aside|footer|menu|sidebar|related|comments?)(?![a-z])")
+
+
+@attrs.frozen
+class Sample:
+    """A page and the known values of one field: one value, or one per row. None stands for an unknown value."""
+
+    page: HtmlPage
+    data: PageData
+    values: Sequence[Any]
+
+
+@attrs.frozen
+class Candidate:
+    """A verified field expression.
+
+    Args:
+        expression: The expression, as for ``-e``.
+        cost: An estimate of how likely it is to fail on other pages.
+        hits: The number of known values that it returns.
+    """
+
+    expression: str
+    cost: float
+    hits: int
+
+
+def learn_field(
+    name: str, samples: Sequence[Sample], *, each: str | None = None, exact: bool = False
+) -> list[Candidate]:
+    """Return the expressions that give at least one known value: those with the most hits first, then the cheapest.
+
+    Args:
+        name: The field's name. Selectors that mention it are preferred.
+        samples: The pages. A value is a string, a number, or a list of these for ``all:``.
+        each: The row selector, which the expressions are relative to.
+        exact: Compare strings exactly, instead of ignoring case, spacing and whether a URL is absolute.
+    """
+    proposals: dict[str, tuple[float, str]] = {}
+    seeds = ((sample, index) for sample in samples for index, value in enumerate(sample.values) if is_found(value))
+    for found in islice(filter(None, (list(_propose(name, *seed, each)) for seed in seeds)), MAX_SEEDS):
+        for expression, cost, place in found:
+            proposals[expression] = min((cost, place), proposals.get(expression, (cost, place)))
+    candidates = []
+    verified: list[tuple[str, int]] = []
+    ranked = sorted(proposals, key=lambda expression: (proposals[expression][0], len(expression), expression))
+    known = sum(is_found(value) for sample in samples for value in sample.values)
+    for expression in ranked[:MAX_PROPOSALS] + [one for one in ranked[MAX_PROPOSALS:] if one.startswith(_LAST_RESORT)]:
+        cost, place = proposals[expression]
+        if sum(one.hits == known and one.cost <= cost for one in candidates) >= MAX_CANDIDATES:
+            break
+        if verified.count((place, known)) < MAX_PER_MATCH and (one := _verify(expression, cost, samples, each, exact)):
+            candidates.append(one)
+            if one.cost < cost + AMBIGUITY_COST:
+                verified.append((place, one.hits))
+    return sorted(candidates, key=lambda one: (-one.hits, one.cost, len(one.expression)))[:MAX_CANDIDATES]
+
+
+#: Complete paths, which always find their element.
+_LAST_RESORT: Final = ("body > ", "/html/", ":scope", "./")
+
+
+def list_rows(page: HtmlPage, each: str) -> list[LexborNode]:
+    """Return the elements that a row selector matches."""
+    selector = read_field("each", each).selector
+    rows = [] if selector is None else page.rows(selector, [])
+    return [row.row if row.node is None else row.tree.copy.originals.get(row.node.root) for row in rows]  # type: ignore[misc]
+
+
+def is_boilerplate(element: LexborNode) -> bool:
+    """Return whether an element is in a menu, a sidebar or a similar part of the page."""
+    return any(
+        _BOILERPLATE.search(f"{node.tag} {node.id} {(node.attributes.get('class') or '').partition(' ')[0]}".lower())
+        for node in iter_ancestors(element)
+        if node.tag != "body"
+    )
+
+
+def _propose(name: str, sample: Sample, index: int, each: str | None) -> Iterator[tuple[str, float, str]]:
+    """Yield expressions that may give a value, each with its cost and an ID of the place that it reads."""
+    value = sample.values[index]
+    value, suffix = (value[0], " all:") if isinstance(value, list) else (value, "")
+    rows = [None] if each is None else list_rows(sample.page, each)
+    if index >= len(rows) or not isinstance(value, str | int | float):
+        return
+    row = rows[index]
+    if each is None:
+        for query, cost in find_queries(sample.page, sample.data, value):
+            expression = re.sub(r"\[0\](?!.*\[)", "[]", query) if suffix else query
+            yield expression + suffix, cost + _rate_name(name, query), expression
+    for match in find_matches(row or sample.page.elements("html")[0], value, sample.data.base_url):
+        cost = match.cost + BOILERPLATE_COST * (row is None and is_boilerplate(match.element))
+        for selector, selector_cost in list_selectors(match, name, row):
+            expression = selector + match.filters + suffix
+            yield expression, cost + selector_cost + _rate_name(name, selector), str(match.element.mem_id)
+
+
+def _rate_name(name: str, expression: str) -> float:
+    words = [word.removesuffix("s") for word in re.findall(r"[^\W_]{3,}", name.lower())]
+    found = sum(re.search(_SYNONYMS.get(word, word), expression.lower()) is not None for word in words)
+    return -NAME_BONUS * found / max(len(words), 1)
+
+
+def _verify(expression: str, cost: float, samples: Sequence[Sample], each: str | None, exact: bool) -> Candidate | None:
+    hits, rows, empty, is_ambiguous = 0, 0, 0, False
+    try:
+        field = read_field("field", expression, in_row=each is not None)
+        for sample in samples:
+            found = _extract(sample, expression, each)
+            rows, empty = rows + len(found), empty + sum(not is_found(value) for value in found)
+            hits += sum(
+                is_found(wanted) and (value == wanted if exact else is_same(value, wanted, sample.data.base_url))
+                for value, wanted in zip(found, sample.values, strict=False)
+            )
+        if hits and field.selector is not None and not field.is_list:
+            matches = _extract(samples[0], f"{selector_of(expression)} all:", each)
+            is_ambiguous = any(len(set(row)) > 1 for row in matches)
+    except MalformedInput:  # a name in the page is not valid in a selector, or the matches exceed a limit
+        return None
+    if not hits:
+        return None
+    return Candidate(expression, cost + AMBIGUITY_COST * is_ambiguous + EMPTY_ROWS_COST * empty / rows, hits)
+
+
+def _extract(sample: Sample, expression: str, each: str | None) -> list[Any]:
+    return [row["field"] for row in records_of(sample.page, sample.data, {"field": expression}, each=each)]
