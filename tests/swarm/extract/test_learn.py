@@ -64,9 +64,9 @@ def test_a_second_page_rules_out_a_coincidence():
 
 @pytest.mark.parametrize("each", ["li", "//li"])
 def test_fields_are_learned_inside_rows(each):
-    page = parse('<li><b>1</b><i class="n">2</i><li><i class="n">3</i><li><i class="n">4</i>')
+    page = parse('<li><b>1</b><i class="qty">2</i><li><i class="qty">3</i><li><i class="qty">4</i>')
     best = learn_field("x", [Sample(*page, [None, 3, 4])], each=each)[0]
-    assert (best.expression, best.hits) == (".n number:", 2)
+    assert (best.expression, best.hits) == (".qty number:", 2)
 
 
 def test_a_list_value_gives_a_list_field():
