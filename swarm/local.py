@@ -18,6 +18,7 @@ from typing import IO, Any, Final, cast
 import attrs
 import orjson
 
+from swarm.browser.program import find_browser
 from swarm.client import Client
 from swarm.errors import ApiError, SwarmError
 from swarm.model import JobId
@@ -58,6 +59,7 @@ class LocalSettings:
         site_ca_file: A PEM file with additional CA certificates to trust for sites.
         concurrency: The maximum number of requests in flight across all sites. The default is the worker's.
         host_concurrency: The same for one site.
+        render: Let the workers render pages, in the browser that ``SWARM_BROWSER`` names or else the installed one.
     """
 
     workers: int = 0
@@ -68,6 +70,7 @@ class LocalSettings:
     site_ca_file: Path | None = None
     concurrency: int | None = None
     host_concurrency: int | None = None
+    render: bool = False
 
 
 class LocalClient(Client):
@@ -143,9 +146,11 @@ def open_local(settings: LocalSettings, environment: Mapping[str, str]) -> Local
 
     Raises:
         SwarmError: The swarm failed to start, or workers are needed while another command is running it.
+        ConfigurationError: Rendering needs a browser, and none is installed.
     """
     if settings.site_ca_file is not None:
         trusted_cas(settings.site_ca_file)  # report a bad file here instead of in a log
+    browser = find_browser(environment.get("SWARM_BROWSER")) if settings.render else None
     directory = data_directory(environment)
     directory.mkdir(parents=True, exist_ok=True, mode=0o700)
     if settings.workers:
@@ -161,6 +166,9 @@ def open_local(settings: LocalSettings, environment: Mapping[str, str]) -> Local
         return LocalClient(running["door"], _read_operator_key(running), ChildProcesses(), None)
     ready.unlink(missing_ok=True)
     child_env = {name: value for name, value in environment.items() if not name.startswith("SWARM_")}
+    if browser is not None:
+        child_env |= {"SWARM_RENDER": "on", "SWARM_BROWSER": str(browser)}
+        child_env |= {name: environment[name] for name in ("SWARM_RENDER_TABS",) if name in environment}
     if settings.share:
         child_env["no_proxy"] = exempt_from_proxy(find_lan_address(), environment)  # the root is on this machine
     child_env["SWARM_PROFILE"] = str(directory / "root" / "profile.json")  # keep the root from logging the user in

@@ -6,10 +6,12 @@ from itertools import islice
 from typing import Final
 
 from rendezvous.alerts.watch import LEDGER_UNAVAILABLE, STORE_FULL, STORE_UNAVAILABLE
-from rendezvous.api.operator.workers import id_of
+from rendezvous.api.operator.workers import id_of, sync_remote_workers
 from rendezvous.api.resources import ApiServer
 from rendezvous.fleet import Worker
-from swarm.model import Refusal, RefusalCode
+from swarm.content.manifest import RENDER_LABEL
+from swarm.model import Refusal, RefusalCode, Status
+from swarm.wire import JobView
 from swarm.wire.workers import Stall, to_line
 
 __all__: list[str] = []
@@ -20,6 +22,11 @@ WORKER_STALLED: Final = RefusalCode.WORKER_STALLED.value
 MAX_LISTED_WORKERS: Final = 3
 _OUTAGES: Final = frozenset({LEDGER_UNAVAILABLE, STORE_FULL, STORE_UNAVAILABLE})
 _LASTING_REFUSALS: Final = frozenset({RefusalCode.DECLINED, RefusalCode.KIND_UNSUPPORTED, RefusalCode.REQUIRES_UNMET})
+_NO_RENDERER: Final = Stall(
+    code="no_renderer",
+    message="this job needs a browser, but no live worker renders pages",
+    hint="start one with: swarm-worker LINK --render on",
+)
 
 
 def find_outages(server: ApiServer) -> tuple[Stall, ...]:
@@ -34,6 +41,25 @@ def find_outages(server: ApiServer) -> tuple[Stall, ...]:
 def find_stalls(server: ApiServer) -> tuple[Stall, ...]:
     """Return the root's outages or, if there are none, the problems of the first few stalled workers."""
     return find_outages(server) or tuple(islice(_find_worker_problems(server).values(), MAX_LISTED_WORKERS))
+
+
+async def find_job_stalls(server: ApiServer, job: JobView) -> tuple[Stall, ...]:
+    """Return the conditions that may be holding up a job."""
+    if job.done:
+        return ()
+    return (*find_stalls(server), *((_NO_RENDERER,) if await _lacks_renderer(server, job) else ()))
+
+
+async def _lacks_renderer(server: ApiServer, job: JobView) -> bool:
+    def has_renderer() -> bool:
+        return any(RENDER_LABEL in worker.facts.labels for worker in server.fleet.live())
+
+    if job.counts.get(Status.ACTIVE) or not job.counts.get(Status.PENDING) or has_renderer():
+        return False
+    first = await server.ledger.read(lambda reader: reader.tasks(None, job.id, limit=1).items, brief=True)
+    if not (first and RENDER_LABEL in first[0].requires.labels):
+        return False
+    return not (await sync_remote_workers(server) and has_renderer())
 
 
 def update_stall_alerts(server: ApiServer) -> None:

@@ -11,7 +11,7 @@ import msgspec
 
 from rendezvous.api.requester.tasks import WhyView, explain_task
 from rendezvous.api.resources import ApiServer
-from rendezvous.api.stalls import find_stalls
+from rendezvous.api.stalls import find_job_stalls
 from rendezvous.dashboard.failures import EXPLANATIONS
 from rendezvous.dashboard.page import Page, PageRequest
 from rendezvous.dashboard.progress import chart_of, forecasts
@@ -96,7 +96,7 @@ async def job(server: ApiServer, request: PageRequest) -> Page | Refusal:
             "wait_reasons": {
                 diagnosis.task: _describe_wait(diagnosis) for diagnosis in diagnoses if isinstance(diagnosis, WhyView)
             },
-            "stalls": () if view.done else find_stalls(server),
+            "stalls": await find_job_stalls(server, view),
             "explanations": EXPLANATIONS,
             "explain_skip": explain,
         },

@@ -11,7 +11,9 @@ from rendezvous.dashboard.rows import columns_of
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.stored_rows import RowCursor, read_rows
 from swarm import wire
-from swarm.model import TERMINAL, Refusal, RefusalCode, Status
+from swarm.content.manifest import Rendering, decode_manifest
+from swarm.errors import ContentMismatch, MalformedInput
+from swarm.model import TERMINAL, Cid, Refusal, RefusalCode, Status
 from swarm.wire import TaskView
 
 PAGE_SIZE = 50
@@ -31,10 +33,12 @@ async def task(server: ApiServer, request: PageRequest) -> Page | Refusal:
         return Refusal(RefusalCode.NOT_FOUND, f"task {task_id[:40]} not found")
     view, history = loaded
     diagnosis = None if Status(view.status) in TERMINAL else await explain_task(server, task_id, None)
-    rows = []
+    rows, renderings = [], []
     if view.status == Status.COMPLETED and view.result is not None:
         page = await read_rows(server.ledger, server.store, view.job, at=RowCursor(task_id), limit=MAX_ROWS)
         rows = [row for row in page.rows if row["_task"] == task_id]
+        if view.spec.get("render"):
+            renderings = await _load_renderings(server, view.result)
     return Page(
         "task.html",
         {
@@ -42,10 +46,19 @@ async def task(server: ApiServer, request: PageRequest) -> Page | Refusal:
             "history": history,
             "diagnosis": diagnosis if isinstance(diagnosis, WhyView) else None,
             "rows": rows,
+            "renderings": renderings,
             "columns": columns_of(rows),
             "is_finished": Status(view.status) in TERMINAL,
         },
     )
+
+
+async def _load_renderings(server: ApiServer, result: Cid) -> list[Rendering]:
+    try:
+        manifest = decode_manifest(await server.store.read(result, wire.MAX_MANIFEST_BYTES) or b"")
+    except (ContentMismatch, MalformedInput):  # the result is lost or damaged, so the page has no rows either
+        return []
+    return [outcome.rendering for outcome in manifest.outcomes if outcome.rendering is not None]
 
 
 async def tasks(server: ApiServer, request: PageRequest) -> Page:

@@ -1,9 +1,11 @@
-"""The limits that a worker sets on its own tasks, per host and for plugins."""
+"""The limits that a worker sets on its own tasks, per host, for plugins and for its browser."""
 
 from __future__ import annotations
 
+from collections.abc import Container
 from typing import Final
 
+from swarm.content.manifest import RENDER_LABEL
 from swarm.model import Refusal, RefusalCode
 from swarm.protocol.poll import ClaimLimits
 
@@ -20,6 +22,19 @@ def is_connected(limits: ClaimLimits | None, host: str) -> bool:
 def are_plugins_full(limits: ClaimLimits | None, kind: str, held: int) -> bool:
     """Return whether a worker that holds this many plugin tasks accepts no more of this kind."""
     return limits is not None and kind in limits.plugin_kinds and held >= limits.plugin_slots
+
+
+def is_browser_full(limits: ClaimLimits | None, labels: Container[str], held: int) -> bool:
+    """Return whether a worker that holds this many tasks for its browser accepts no more with these labels."""
+    return limits is not None and RENDER_LABEL in labels and held >= limits.render_slots
+
+
+def check_browser(limits: ClaimLimits | None, labels: Container[str], *, held: int) -> Refusal | None:
+    """Reject a task that would wait long for one of the worker's tabs."""
+    if not is_browser_full(limits, labels, held):
+        return None
+    message = f"this worker already holds {held} tasks for its browser; its limit follows --render-tabs"
+    return Refusal(RefusalCode.CONCURRENCY_LIMIT, message)
 
 
 def is_host_full(limits: ClaimLimits | None, host: str, held: int) -> bool:

@@ -13,7 +13,7 @@ import msgspec
 
 from rendezvous.policy.affinity import Context, check_profile, check_session, session_of
 from rendezvous.policy.budget import check_budget
-from rendezvous.policy.claim_limits import check_claim_limits
+from rendezvous.policy.claim_limits import check_browser, check_claim_limits
 from rendezvous.policy.egress import Flag, check_anti_affinity, check_egress
 from rendezvous.policy.hours import Hours, check_hours
 from rendezvous.policy.pauses import Pauses, check_paused
@@ -121,6 +121,7 @@ class Candidate(msgspec.Struct, frozen=True, kw_only=True, gc=False):  # built p
         others: work for a host that is not slow is available to it now or soon.
         host_held: the number of tasks that it holds for the host.
         plugins_held: the number of tasks that it holds for plugin executors.
+        renders_held: the number of tasks that it holds for its browser.
     """
 
     number: int
@@ -137,6 +138,7 @@ class Candidate(msgspec.Struct, frozen=True, kw_only=True, gc=False):  # built p
     others: bool = False
     host_held: int = 0
     plugins_held: int = 0
+    renders_held: int = 0
 
 
 @attrs.frozen(kw_only=True)
@@ -296,6 +298,7 @@ def decide(
         or check_claim_limits(
             facts.limits, host, requirements.kind, host_held=candidate.host_held, plugins_held=candidate.plugins_held
         )
+        or check_browser(facts.limits, requirements.requires.labels, held=candidate.renders_held)
         or (None if swarm is None else check_swarm(swarm, now=now))
         or check_host(host, bucket, now=now)
     )

@@ -38,14 +38,16 @@ class Page:
     Attributes:
         result: The result of the task that fetched the page.
         outcome: The page's URL, HTTP status and headers.
-        body: The response body. Empty if ``problem`` is set.
+        body: The response body, or the DOM of a rendered page. Empty if ``problem`` is set.
         problem: An error message if the body could not be read or verified.
+        response: The body that the site sent for a rendered page. Loaded only for web archives.
     """
 
     result: Result
     outcome: UrlOutcome
     body: bytes
     problem: str | None = None
+    response: bytes | None = None
 
 
 class ContentReader:

@@ -14,7 +14,7 @@ import msgspec
 import orjson
 
 from swarm.api.downloads import name_file
-from swarm.api.results import Result
+from swarm.api.results import SCREENSHOT, WARNING, Result
 from swarm.content.steps import DETAIL_URL, JOIN_KEY, Join, Role, list_links, resolve_link
 from swarm.model import Cid
 
@@ -24,6 +24,7 @@ __all__: list[str] = []
 ERROR: Final = "_error"
 #: Appended to the name of a downloaded field.
 PATH_SUFFIX: Final = "_path"
+DETAIL_SCREENSHOT: Final = "_detail_screenshot"
 
 Record = dict[str, Any]
 
@@ -88,11 +89,13 @@ class Joiner:
         return not join.unique and all(self._has_parts(record, join, _base_url(page)) for record in page.records)
 
     def _has_parts(self, record: Record, join: Join, base_url: str) -> bool:
-        parts = (self._parts.get(link) for link in list_links(record, join.download, base_url))
+        parts = (
+            self._parts.get(link) for link in list_links(record, join.download, base_url, keep_route=join.keeps_routes)
+        )
         return all(part and self._has_parts(part.record, join, part.base_url) for part in parts)
 
     def _join_page(self, page: Result, join: Join) -> Result:
-        rows, files = [], dict[str, Cid]()
+        rows, files = [], dict(page.files)
         for record in page.records:
             row, parts = self._join_row(record, join, _base_url(page))
             has_partial_key = any(name in join.detail_fields for name in join.unique) and parts[0].error
@@ -107,10 +110,14 @@ class Joiner:
         detail, parts, extra = _Part(), [], {}
         if join.detail_fields:
             link = record.get(DETAIL_URL)
-            detail = self._get_part("detail", link, base_url)
+            detail = self._get_part("detail", link, base_url, keep_route=join.keeps_routes)
             parts.append(detail)
             row |= {name: detail.record.get(name) for name in join.detail_fields}
-            extra[DETAIL_URL] = resolve_link(link, base_url)
+            extra[DETAIL_URL] = resolve_link(link, base_url, keep_route=join.keeps_routes)
+            if SCREENSHOT in detail.record:
+                extra[DETAIL_SCREENSHOT] = detail.record[SCREENSHOT]
+            if WARNING in detail.record:
+                extra[WARNING] = "; ".join(filter(None, [row.get(WARNING), f"detail page: {detail.record[WARNING]}"]))
         for name in join.download:
             value, page_url = row.get(name), detail.base_url if name in join.detail_fields else base_url
             links = value if isinstance(value, list) else [value] if value else []
@@ -122,10 +129,10 @@ class Joiner:
             extra[ERROR] = "; ".join(dict.fromkeys(part.error for part in parts if part.error)) or None
         return row | extra, parts
 
-    def _get_part(self, role: Role, link: object, base_url: str) -> _Part:
+    def _get_part(self, role: Role, link: object, base_url: str, *, keep_route: bool = False) -> _Part:
         if not link:
             return _Part(error="no_link: the row has no link to a detail page")
-        if (url := resolve_link(link, base_url)) is None:
+        if (url := resolve_link(link, base_url, keep_route=keep_route)) is None:
             return _Part(error=f"invalid_url: {str(link)[:100]} is not an HTTP link")
         return self._parts.get((role, url)) or _Part(error=f"not_fetched: the crawl skipped or has not reached {url}")
 

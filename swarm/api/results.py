@@ -9,7 +9,8 @@ from typing import Any, Final
 import attrs
 import orjson
 
-from swarm.content.manifest import Manifest, decode_manifest
+from swarm.api.downloads import name_file
+from swarm.content.manifest import Manifest, UrlOutcome, decode_manifest
 from swarm.errors import ApiError, ContentMismatch, PeerError
 from swarm.extract.row_schema import SCHEMA_VIOLATION
 from swarm.model import DISCARDED, Cid, Status, TaskId
@@ -19,6 +20,9 @@ __all__ = ["MAX_CONTENT_BYTES", "Result", "result_of"]
 
 #: The size limit for reading one file into memory. A worker's limit per page is much lower.
 MAX_CONTENT_BYTES: Final = 256 * 1024 * 1024
+#: The fields that rendering adds to a page's rows: the path of its screenshot, and why it may be incomplete.
+SCREENSHOT: Final = "_screenshot"
+WARNING: Final = "_warning"
 
 
 @attrs.frozen(kw_only=True)
@@ -40,7 +44,7 @@ class Result:
         finished_at: The Unix time at which the task finished. None if the root is too old to report it.
         role: ``list``, ``detail`` or ``file`` in a crawl with detail pages, downloads or unique rows. Only list pages
             have records, which include the fields of their detail pages.
-        files: The CID of each downloaded file that the records refer to, by relative path.
+        files: The CID of each downloaded file or screenshot, by relative path.
         repeated_rows: The number of records that were removed because they are not unique.
     """
 
@@ -85,13 +89,39 @@ def result_of(view: ResultView, content: Callable[[Cid, int], bytes] | None) -> 
         manifest = decode_manifest(content(view.result, MAX_MANIFEST_BYTES))
         if manifest.task != view.task:
             raise ContentMismatch(view.result, f"the manifest belongs to task {manifest.task}, not {view.task}")
-        record_cids = [outcome.records.cid for outcome in manifest.outcomes if outcome.records]
-        contents = [content(cid, MAX_CONTENT_BYTES) for cid in record_cids]
-        records = [orjson.loads(line) for content in contents for line in content.splitlines() if line]
+        records = [record for outcome in manifest.outcomes for record in _read_records(outcome, content)]
     except (PeerError, ApiError, ValueError) as exc:
         return result(problem=str(exc))
     broken = tuple(record for record in records if record.get("_reason") == SCHEMA_VIOLATION)
     valid = (
         tuple(record for record in records if record.get("_reason") != SCHEMA_VIOLATION) if broken else tuple(records)
     )
-    return result(manifest=manifest, records=valid, broken=broken)
+    files = {
+        _name_screenshot(outcome, image.cid): image.cid
+        for outcome in manifest.outcomes
+        if outcome.rendering and (image := outcome.rendering.screenshot)
+    }
+    return result(manifest=manifest, records=valid, broken=broken, files=files)
+
+
+def describe_rendering(outcome: UrlOutcome) -> dict[str, str]:
+    """Return the fields that rendering adds to a page's rows."""
+    fields = {}
+    if (rendering := outcome.rendering) is not None:
+        if rendering.screenshot is not None:
+            fields[SCREENSHOT] = _name_screenshot(outcome, rendering.screenshot.cid)
+        if rendering.warnings:
+            fields[WARNING] = "; ".join(rendering.warnings)
+    return fields
+
+
+def _name_screenshot(outcome: UrlOutcome, cid: Cid) -> str:
+    return name_file(outcome.url.partition("?")[0].rstrip("/#") + ".png", "image/png", cid)
+
+
+def _read_records(outcome: UrlOutcome, content: Callable[[Cid, int], bytes]) -> list[dict[str, Any]]:
+    if outcome.records is None:
+        return []
+    records = [orjson.loads(line) for line in content(outcome.records.cid, MAX_CONTENT_BYTES).splitlines() if line]
+    fields = describe_rendering(outcome)
+    return [record | fields for record in records] if fields else records

@@ -8,6 +8,7 @@ import sys
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import AbstractContextManager, nullcontext
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -48,7 +49,7 @@ def doctor(url: str | None, data: Path | None, as_json: bool) -> int:
     from swarm.api.address import normalize_root_url
     from swarm.cli.output import print_json_lines
     from swarm.doctor.finding import Verdict, from_error, warning
-    from swarm.doctor.plan import plan
+    from swarm.doctor.plan import check_browser, plan
     from swarm.errors import ConfigurationError
     from swarm.profile import profile_path, read_profile
 
@@ -70,6 +71,8 @@ def doctor(url: str | None, data: Path | None, as_json: bool) -> int:
                 "login", "not logged in, and no root or worker found on this machine", "swarm login URL, or --url URL"
             )
         )
+    if url is None:
+        checks["the browser"] = partial(check_browser, os.environ)
     verdicts = set()
     for finding in [*findings, *_run_checks(checks)] if as_json else _print_findings(findings, checks):
         verdicts.add(finding.verdict)

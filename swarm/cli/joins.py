@@ -1,4 +1,4 @@
-"""The part of a summary that concerns detail pages, downloads and repeated rows."""
+"""The part of a summary that concerns detail pages, files, repeated rows and rendering warnings."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ __all__: list[str] = []
 
 
 class JoinStats:
-    """Counts of what joining did to a crawl's rows."""
+    """Counts of what joining and rendering added to a job's rows."""
 
     def __init__(self) -> None:
         self.is_joined = False
@@ -22,9 +22,16 @@ class JoinStats:
         self._files: set[str] = set()
         self._row_hashes: set[int] = set()
         self._identical_rows = 0
+        self._warned_pages = 0
+        self._first_warning = ""
 
     def record(self, result: Result) -> None:
         """Count one result."""
+        self._files.update(result.files)
+        for outcome in result.manifest.outcomes if result.manifest else ():
+            if outcome.rendering is not None and outcome.rendering.warnings:
+                self._warned_pages += 1
+                self._first_warning = self._first_warning or f"{outcome.url}: {outcome.rendering.warnings[0]}"
         if result.role is None:
             return
         errors = [record["_error"] for record in result.records if record.get("_error")]
@@ -32,7 +39,6 @@ class JoinStats:
         self.incomplete_rows += len(errors)
         self._first_error = self._first_error or next(iter(errors), "")
         self._repeated_rows += result.repeated_rows
-        self._files.update(result.files)
         for record in result.records:  # a detail URL often differs only in the list page that it returns to
             row_hash = hash(repr([value for name, value in record.items() if not name.startswith("_")]))
             self._identical_rows += row_hash in self._row_hashes
@@ -52,3 +58,6 @@ class JoinStats:
         if self.incomplete_rows:
             yield f"{number_of(self.incomplete_rows, 'row')} incomplete, with the reason in _error"
             yield f"    such as {self._first_error}"
+        if self._warned_pages:
+            yield f"{number_of(self._warned_pages, 'rendered page')} may be incomplete, with the reason in _warning"
+            yield f"    such as {self._first_warning}"

@@ -40,11 +40,15 @@ def local_options(command: Decorated) -> Callable[..., Any]:
     return add_flags(declared, has_defaults=False)(wrapper)
 
 
-def open_swarm(local_settings: Mapping[str, Any]) -> Client:
+def open_swarm(local_settings: Mapping[str, Any], *, render: bool | None = False) -> Client:
     """Connect to the configured root, or start a local swarm with one worker.
 
+    Args:
+        local_settings: The local crawl options that were given.
+        render: Whether the job needs a browser. If it is not known yet, the worker gets one if one is installed.
+
     Raises:
-        ConfigurationError: Local crawl options were given while logged in.
+        ConfigurationError: Local crawl options were given while logged in, or no browser is installed.
     """
     if is_logged_in():
         if local_settings:
@@ -61,11 +65,23 @@ def open_swarm(local_settings: Mapping[str, Any]) -> Client:
     from swarm.local import LocalSettings, open_local
 
     warn_of_ignored_proxy()
-    client = open_local(LocalSettings(workers=1, **local_settings), os.environ)
+    render = _has_browser() if render is None else render
+    client = open_local(LocalSettings(workers=1, render=render, **local_settings), os.environ)
     if "share" in local_settings:
         options = format_options({name: local_settings[name] for name in _WORKER_SETTINGS if name in local_settings})
+        options += " --render on" if render else ""
         click.echo(f"to add another machine, run: swarm-worker '{client.join_link}'{options}", err=True)
     return client
+
+
+def _has_browser() -> bool:
+    from swarm.browser.program import find_browser
+
+    try:
+        find_browser(os.environ.get("SWARM_BROWSER"))
+    except ConfigurationError:
+        return False
+    return True
 
 
 def warn_of_ignored_proxy() -> None:

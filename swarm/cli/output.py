@@ -55,6 +55,10 @@ ADVICE: Final = {
     "blocked": "the site is blocking or rate-limiting the crawler",
     "forbidden": "if the page needs a login, pass --cookie or --header",
     "login_required": "log in with --login, or pass a current session with --cookie or --header",
+    "render_crash": "check the worker's log and free memory; fewer --render-tabs need less",
+    "render_incomplete": "a request that the page's scripts need was refused or failed",
+    "render_memory": "lower --scroll or --max-clicks, or --exclude the page",
+    "render_timeout": "the page's scripts never finished; try it without --render, or --exclude it",
     "robots_unavailable": "a site is not crawled while its robots.txt is unreadable",
     "robots": "workers always obey robots.txt",
 }

@@ -105,7 +105,7 @@ def submit(definition: JobDefinition, *, as_json: bool) -> int:
         total = len(urls)
         check_budget(definition, total)
         request = RequestArguments(**definition.select(Part.REQUEST)).for_urls(lambda: (url for url, _ in urls.texts()))
-        client = stack.enter_context(open_swarm(local_settings))
+        client = stack.enter_context(open_swarm(local_settings, render=bool(definition["render"])))
         tasks = (NewTask(urls=(url,), **{**template, "meta": with_columns(metadata, rows)}) for url, rows in urls)
         arguments = {key: definition[key] for key in ("on_drop", "acceptance", "settle")}
         arguments |= {"request": request, "budget_wei": definition["budget"]}

@@ -78,7 +78,7 @@ def watch(job: str | None, local_settings: Mapping[str, Any], as_json: bool) -> 
 
     If you are not logged in to a swarm, this resumes the job locally, using the options under "Local crawls".
     """
-    with open_swarm(local_settings) as client:
+    with open_swarm(local_settings, render=None) as client:
         job = latest_job(client, job)
         with expect_job(client, job):
             if as_json:

@@ -37,6 +37,10 @@ STORED_HEADERS: Final = frozenset(
 SECRET_HEADERS: Final = frozenset({"set-cookie", "set-cookie2", "authentication-info", "proxy-authentication-info"})
 #: The total for one URL's response heads, including redirects. A typical head has 1,000 characters.
 MAX_HEADS_CHARS: Final = 8 * 1024
+#: The label of workers that render pages.
+RENDER_LABEL: Final = "render"
+#: Per page. A page that loads many scripts from a refused host has a warning for each.
+MAX_RENDER_WARNINGS: Final = 5
 
 
 Change = Literal["new", "changed", "unchanged", "gone"]
@@ -57,6 +61,17 @@ class ResponseHead(Response, frozen=True):
     head: Annotated[str, Meta(max_length=MAX_HEADS_CHARS)]
     #: The request's method. Older versions did not record it.
     method: Annotated[str, Meta(pattern=r"\A[A-Z]{1,16}\Z")] = "GET"
+
+
+class Rendering(Response, frozen=True):
+    """The details of a rendered page, whose DOM is stored as the body of its outcome."""
+
+    #: The body that the site sent.
+    response: ContentRef
+    #: A PNG image.
+    screenshot: ContentRef | None = None
+    #: The reasons why the DOM may be incomplete.
+    warnings: Annotated[tuple[DetailText, ...], Meta(max_length=MAX_RENDER_WARNINGS)] = ()
 
 
 class UrlOutcome(Response, frozen=True):
@@ -84,6 +99,8 @@ class UrlOutcome(Response, frozen=True):
     is_assumed: bool = False
     #: The complete response head, encrypted for the requester, if ``answers`` omits part of it (``exchange`` tasks).
     sealed_head: bytes = b""
+    #: Set if a browser ran the page's scripts. ``body``, ``final_url`` and the content type then describe its DOM.
+    rendering: Rendering | None = None
 
     def __post_init__(self) -> None:
         """Accept the first release's positional order, too: ``..., record_count, reason, detail, took_s``.
@@ -116,13 +133,12 @@ class Manifest(Response, frozen=True, kw_only=True):
 
     def content_refs(self) -> tuple[ContentRef, ...]:
         """Return all content references, in order and without duplicates."""
-        refs = [
-            ref
-            for outcome in self.outcomes
-            for ref in (outcome.body, outcome.records, outcome.links)
-            if ref is not None
-        ]
-        return tuple(dict.fromkeys(refs))
+        refs: list[ContentRef | None] = []
+        for outcome in self.outcomes:
+            refs += (outcome.body, outcome.records, outcome.links)
+            if outcome.rendering is not None:
+                refs += (outcome.rendering.response, outcome.rendering.screenshot)
+        return tuple(dict.fromkeys(ref for ref in refs if ref is not None))
 
     def new_content_refs(self) -> tuple[ContentRef, ...]:
         """Return the content references that were not reused from a previous result."""

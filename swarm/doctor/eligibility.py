@@ -7,6 +7,7 @@ from typing import Annotated, Final
 
 from msgspec import Meta
 
+from swarm.content.manifest import RENDER_LABEL
 from swarm.doctor.finding import Finding, ok, warning, wrong
 from swarm.durations import age
 from swarm.wire import ErrorBody, Response
@@ -35,6 +36,7 @@ class _Worker(Response, frozen=True):
     session: bool = False
     stats: _Stats = _Stats()
     stall: Stall | None = None
+    labels: tuple[str, ...] = ()
 
 
 class WorkerDiagnostics(Response, frozen=True):
@@ -67,6 +69,8 @@ def check_diagnostics(diagnostics: WorkerDiagnostics) -> Iterator[Finding]:
             "the root; otherwise its session is with another root",
         )
     yield _check_gossip(diagnostics)
+    if RENDER_LABEL in worker.labels:
+        yield ok("render", "on; this worker runs sites' JavaScript in a browser")
     yield _check_work(diagnostics)
 
 

@@ -10,10 +10,11 @@ from typing import Any, Final
 
 import attrs
 
+from swarm.browser.program import find_browser
 from swarm.doctor.account import check_account
 from swarm.doctor.connectivity import check_connectivity
 from swarm.doctor.directory import Home, check_root, check_worker, find_home
-from swarm.doctor.finding import Finding, wrong
+from swarm.doctor.finding import Finding, from_error, ok, wrong
 from swarm.doctor.moved import successor_of
 from swarm.errors import ConfigurationError
 from swarm.protocol.identity import is_locked
@@ -90,6 +91,15 @@ def plan(
     for home in homes:
         checks[str(home.path)] = partial(check_root if home.is_root else check_worker, home)
     return checks
+
+
+def check_browser(environment: Mapping[str, str]) -> Iterator[Finding]:
+    """Report the browser that ``--render`` would use. Having none is a problem only if the settings ask for one."""
+    path = environment.get(f"{ENVIRONMENT_PREFIX}BROWSER")
+    try:
+        yield ok("browser", f"{find_browser(path)} is available for --render")
+    except ConfigurationError as exc:
+        yield from_error("browser", exc) if path else ok("browser", f"none; only --render needs one; {exc.hint}")
 
 
 def _follow_moved_roots(homes: list[Home], login: tuple[str, str] | None) -> tuple[list[Home], tuple[str, str] | None]:

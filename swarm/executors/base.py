@@ -7,14 +7,18 @@ Executors do not handle leases: the worker cancels them if the lease is lost or 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 import attrs
 
 from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.executors.parser import Parser
 from swarm.web.capture import Capture, TaskDeferred, TaskFailed
-from swarm.wire import TaskBody
+from swarm.wire import RequestOptions, TaskBody
+
+if TYPE_CHECKING:
+    from swarm.browser.model import RenderedPage
+    from swarm.executors.adaptive import AdaptivePolicy
 
 __all__ = ["Capture", "Execution", "Executor", "TaskDeferred", "TaskFailed", "Tools"]
 
@@ -30,6 +34,25 @@ class _Variant:
 
     def __call__(self, *args: Any, **kwargs: Any) -> Awaitable[Any]:
         return self.function(*args, **kwargs)
+
+
+@attrs.frozen(kw_only=True)
+class Renderer:
+    """A task's access to the browser. Use it through ``swarm.executors.render.read_page``.
+
+    Args:
+        render: Renders a response, given ``RenderOptions`` and the keyword argument ``request``.
+        policy: Decides which pages need the browser in a job with ``render: auto``.
+        parser: The parser pool, for the policy's comparisons.
+        job: The ID of the task's job.
+        request: The options for the requests that a page makes.
+    """
+
+    render: Callable[..., Awaitable[RenderedPage]]
+    policy: AdaptivePolicy
+    parser: Parser
+    job: str
+    request: RequestOptions
 
 
 @attrs.frozen(kw_only=True)
@@ -49,6 +72,7 @@ class Tools:
         store_all: Like ``store``, for several items at little extra cost. Returns the references in order.
         refetch: Like ``fetch``, with conditional request headers by URL. The response may be a 304.
         download: Like ``refetch``, with the ``skip_body`` and ``is_sitemap`` arguments of ``Fetcher.get``.
+        renderer: The browser, if the worker's owner has turned rendering on.
     """
 
     fetch: Callable[[str], Awaitable[Capture]]
@@ -59,6 +83,7 @@ class Tools:
     refetch: Callable[[str, Conditions], Awaitable[Capture]] | None = None
     store_all: Callable[..., Awaitable[Sequence[ContentRef]]] = attrs.field()
     download: Callable[..., Awaitable[Capture]] | None = None
+    renderer: Renderer | None = None
 
     @store_all.default
     def _default_store_all(self) -> Callable[..., Awaitable[Sequence[ContentRef]]]:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import re
-from collections.abc import Mapping
+from collections.abc import Awaitable, Mapping
 from functools import partial
 from typing import Annotated, Any, Final
 
@@ -20,10 +20,11 @@ from swarm.content.manifest import UrlOutcome
 from swarm.content.outlinks import MAX_LINKS, Fingerprint, Outlinks
 from swarm.content.previous import GONE_STATUS, PreviousPage
 from swarm.executors.base import Capture, Execution, TaskDeferred, TaskFailed, Tools
-from swarm.executors.each_url import MAX_DETAIL_CHARS, check_status, each_url, outcome_of
+from swarm.executors.each_url import MAX_DETAIL_CHARS, check_status, each_url, outcome_of, store_page
 from swarm.executors.login import check_login, flag_login_form
 from swarm.executors.pagination import NEXT_LINK_HEADER, announces_more
-from swarm.executors.parser import Parser, open_parser
+from swarm.executors.parser import Parsed, Parser, open_parser
+from swarm.executors.render import read_page
 from swarm.executors.scrape import FieldName, Selector, check_fields
 from swarm.executors.sitemaps import add_sitemaps, resolve_all
 from swarm.executors.spec import read_spec
@@ -65,6 +66,10 @@ class CrawlSpec(StepSpec, frozen=True):
     listed: Count = 0
     extract_from: Annotated[tuple[Glob, ...], Meta(max_length=100)] = ()
 
+    def extracts_from(self, url: str) -> bool:
+        """Return whether the page at a final URL may yield rows."""
+        return not self.extract_from or matches(url, self.extract_from)
+
 
 class Crawl:
     """The executor for ``crawl-page`` tasks."""
@@ -88,6 +93,8 @@ class Crawl:
         """Fetch the task's URLs and store their bodies, records and links."""
         spec = self.read(task.spec)
         previous = None if task.earlier is None else msgspec.convert(task.earlier, PreviousPage)
+        if previous is not None and spec.render:  # the root decides the same, unless it is an older release
+            previous = msgspec.structs.replace(previous, is_asked_alike=False)
         if previous is not None and previous.is_unmodified:
             return Execution(outcomes=(msgspec.structs.replace(previous.unchanged(task.urls[0]), is_assumed=True),))
         # A start page is fetched unconditionally, so that its sitemaps are read again.
@@ -109,7 +116,7 @@ class Crawl:
 
             async def process(capture: Capture) -> UrlOutcome:
                 if spec.is_step:
-                    return await process_step(capture, task, spec, tools, reader)
+                    return await process_step(capture, task, spec, page_tools, reader)
                 if previous is not None and capture.status == NOT_MODIFIED:
                     return previous.unchanged(capture.url)
                 if previous is not None and capture.status in GONE_STATUS and capture.status not in spec.ok_status:
@@ -125,9 +132,9 @@ class Crawl:
                 gone = previous.gone(capture.url, capture.status) if is_gone else None
                 if gone is None:
                     return previous.compared(outcome)
-                target = Outlinks(links=(clean_url(capture.final_url),))  # crawled as a separate page
+                target = Outlinks(links=(clean_url(outcome.final_url or capture.url),))  # crawled as a separate page
                 links = await tools.store(msgspec.json.encode(target))
-                return msgspec.structs.replace(gone, final_url=capture.final_url, links=links)
+                return msgspec.structs.replace(gone, final_url=outcome.final_url, links=links)
 
             try:
                 return await each_url(task, page_tools, process)
@@ -144,12 +151,23 @@ async def _parse_and_store(capture: Capture, spec: CrawlSpec, tools: Tools, pars
     if _is_unreadable(spec, capture.headers.get("content-type", "")):
         detail = "not downloaded: the selectors cannot read this content type"
         return outcome_of(capture, links=await tools.store(_FILE), record_count=0, detail=detail)
-    is_wanted = not spec.extract_from or matches(capture.final_url, spec.extract_from)
+    is_wanted = spec.extracts_from(capture.final_url)
     if not (spec.is_sitemap or _is_text(capture) or (_is_json(capture) and _wants_json(spec))):
         return outcome_of(capture, body=await tools.store(capture.body), record_count=None if is_wanted else 0)
-    selectors = spec.selectors if is_wanted and not spec.is_sitemap else {}
-    link_options = {"url": capture.final_url, "is_sitemap": spec.is_sitemap}
-    parsed = await parser.extract(capture, selectors, each=spec.each, links=link_options, schema=spec.schema)
+
+    def parse(page: Capture) -> Awaitable[Parsed]:
+        selectors = spec.selectors if spec.extracts_from(page.final_url) and not spec.is_sitemap else {}
+        link_options = {"url": page.final_url, "is_sitemap": spec.is_sitemap}
+        if spec.render:
+            link_options["keep_routes"] = True
+        return parser.extract(page, selectors, each=spec.each, links=link_options, schema=spec.schema)
+
+    if spec.is_sitemap or not spec.render:
+        parsed = await parse(capture)
+    else:
+        fields = spec.selectors if is_wanted else {}
+        capture, parsed = await read_page(capture, spec, tools.renderer, parse, fields=fields, wants_rows=is_wanted)
+        is_wanted = spec.extracts_from(capture.final_url)
     outlinks = _add_next_page(msgspec.json.decode(parsed.links, type=Outlinks), capture)
     if spec.is_sitemap and outlinks.names:
         raise TaskFailed(_BAD_SITEMAP, "the response is neither XML nor a list of URLs", retryable=False)
@@ -157,7 +175,7 @@ async def _parse_and_store(capture: Capture, spec: CrawlSpec, tools: Tools, pars
         outlinks = await add_sitemaps(outlinks, capture.final_url, tools, parser)
     is_source = is_wanted and bool(outlinks.names)  # sitemaps and feeds have no names
     missing = describe_missing(spec.require, parsed.found) if is_source else ""
-    contents, count = {"body": capture.body}, None
+    contents, count = {}, None
     if is_source and parsed.found and not missing:
         contents["records"], count = parsed.records, parsed.count
         outlinks = add_row_steps(outlinks, parsed.records, spec, capture)
@@ -166,8 +184,7 @@ async def _parse_and_store(capture: Capture, spec: CrawlSpec, tools: Tools, pars
     elif spec.extract or not is_source:
         outlinks, count = _without_rows(outlinks, capture), 0
     contents["links"] = msgspec.json.encode(outlinks)
-    refs = dict(zip(contents, await tools.store_all(*contents.values()), strict=True))
-    return outcome_of(capture, record_count=count, detail=missing[:MAX_DETAIL_CHARS], **refs)
+    return await store_page(capture, tools, contents, record_count=count, detail=missing[:MAX_DETAIL_CHARS])
 
 
 def _add_next_page(outlinks: Outlinks, capture: Capture) -> Outlinks:

@@ -7,11 +7,12 @@ URLs share a host, so after a block the remaining ones are skipped.
 from __future__ import annotations
 
 import time
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from typing import Final
 
-from swarm.content.manifest import UrlOutcome
+from swarm.content.manifest import MAX_RENDER_WARNINGS, Rendering, UrlOutcome
 from swarm.executors.base import Capture, Execution, TaskDeferred, TaskFailed, Tools
+from swarm.executors.render import RenderedCapture
 from swarm.model import Reason
 from swarm.web.blocked import retry_after
 from swarm.web.capture import TaskDeclined
@@ -97,6 +98,25 @@ def outcome_of(capture: Capture, **fields: object) -> UrlOutcome:
         "took_s": round(capture.took_s, 3),
     }
     return UrlOutcome(**(metadata | fields))  # type: ignore[arg-type]
+
+
+async def store_page(page: Capture, tools: Tools, extracted: Mapping[str, bytes], **fields: object) -> UrlOutcome:
+    """Store a page with the content extracted from it, given by field name, and build its outcome."""
+    contents = {"body": page.body, **extracted}
+    if isinstance(page, RenderedCapture):
+        contents["response"] = page.response.body
+        if page.page.screenshot is not None:
+            contents["screenshot"] = page.page.screenshot
+    refs = dict(zip(contents, await tools.store_all(*contents.values()), strict=True))
+    if isinstance(page, RenderedCapture):
+        warnings = tuple(map(clean, page.page.warnings[:MAX_RENDER_WARNINGS]))
+        fields["rendering"] = Rendering(refs.pop("response"), refs.pop("screenshot", None), warnings)
+    return outcome_of(page, **refs, **fields)
+
+
+def clean(detail: str) -> str:
+    """Make a message safe to store: replace NUL and lone surrogates, and truncate it to 500 characters."""
+    return detail.replace("\0", "�").encode("utf-8", "replace").decode()[:MAX_DETAIL_CHARS]
 
 
 def _failed_outcome(url: str, capture: Capture | None, reason: str, detail: str) -> UrlOutcome:

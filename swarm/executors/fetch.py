@@ -14,15 +14,17 @@ from msgspec import Meta
 
 from swarm.content.manifest import UrlOutcome
 from swarm.executors.base import Capture, Execution, Tools
-from swarm.executors.each_url import check_status, each_url, outcome_of
+from swarm.executors.each_url import check_status, each_url, outcome_of, store_page
 from swarm.executors.login import check_login
-from swarm.executors.spec import HttpStatus, Spec, read_spec
+from swarm.executors.parser import Parsed
+from swarm.executors.render import RenderSpec, read_page
+from swarm.executors.spec import HttpStatus, read_spec
 from swarm.wire import TaskBody
 
 _ANY_BUT_BLOCKED = frozenset(range(100, 600)) - {403}
 
 
-class FetchSpec(Spec, frozen=True):
+class FetchSpec(RenderSpec, frozen=True):
     """The spec of a ``fetch`` task. ``ok_status`` defaults to all statuses that do not indicate a block."""
 
     ok_status: Annotated[frozenset[HttpStatus], Meta(min_length=1)] | None = None
@@ -51,6 +53,13 @@ class Fetch:
             check_status(capture, ok_status)
             if task.request is not None and task.request.login is not None:
                 check_login(capture, task.request)
-            return outcome_of(capture, body=await tools.store(capture.body))
+            if spec.render is None:
+                return outcome_of(capture, body=await tools.store(capture.body))
+            page, _ = await read_page(capture, spec, tools.renderer, _extract_nothing)
+            return await store_page(page, tools, {})
 
         return await each_url(task, tools, process)
+
+
+async def _extract_nothing(_: Capture) -> Parsed:
+    return Parsed(records=b"", count=0, found=frozenset())

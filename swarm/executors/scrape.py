@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Mapping
+from functools import partial
 from typing import Annotated, Any
 
 from msgspec import Meta
@@ -15,10 +16,11 @@ from msgspec import Meta
 from swarm.content.manifest import UrlOutcome
 from swarm.errors import MalformedInput
 from swarm.executors.base import Capture, Execution, TaskFailed, Tools
-from swarm.executors.each_url import check_status, each_url, outcome_of
+from swarm.executors.each_url import check_status, each_url, store_page
 from swarm.executors.login import check_login
 from swarm.executors.parser import open_parser
-from swarm.executors.spec import HttpStatus, Spec, read_spec
+from swarm.executors.render import RenderSpec, read_page
+from swarm.executors.spec import HttpStatus, read_spec
 from swarm.extract.parse import check_selectors
 from swarm.extract.required import describe_missing
 from swarm.extract.row_schema import read_schema
@@ -31,7 +33,7 @@ FieldName = Annotated[str, Meta(min_length=1, max_length=64)]
 DEFAULT_OK_STATUS = frozenset(range(200, 300))
 
 
-class ScrapeSpec(Spec, frozen=True):
+class ScrapeSpec(RenderSpec, frozen=True):
     """The spec of a ``scrape`` task.
 
     Args:
@@ -90,16 +92,15 @@ class Scrape:
             if parser is None:
                 parser = await stack.enter_async_context(open_parser(max_processes=1))
             await parser.warm_up()
-            extract = parser.extract
+            parse = partial(parser.extract, selectors=spec.extract, each=spec.each, schema=spec.schema)
 
             async def process(capture: Capture) -> UrlOutcome:
                 check_status(capture, spec.ok_status)
                 if task.request is not None:
                     check_login(capture, task.request)
-                parsed = await extract(capture, spec.extract, each=spec.each, schema=spec.schema)
+                page, parsed = await read_page(capture, spec, tools.renderer, parse, fields=spec.extract)
                 if missing := describe_missing(spec.require, parsed.found):
                     raise TaskFailed(Reason.SELECTOR_MISSING, missing)
-                body, records = await tools.store_all(capture.body, parsed.records)
-                return outcome_of(capture, body=body, records=records, record_count=parsed.count)
+                return await store_page(page, tools, {"records": parsed.records}, record_count=parsed.count)
 
             return await each_url(task, tools, process)

@@ -21,10 +21,11 @@ from swarm.content.outlinks import MAX_LINKS, Outlinks
 from swarm.content.steps import DETAIL_URL, Step, list_links, read_increment, resolve_link
 from swarm.errors import MalformedInput
 from swarm.executors.base import Capture, TaskFailed, Tools
-from swarm.executors.each_url import MAX_DETAIL_CHARS, check_status, outcome_of
+from swarm.executors.each_url import MAX_DETAIL_CHARS, check_status, outcome_of, store_page
 from swarm.executors.login import check_login
 from swarm.executors.pagination import ERROR_PAGE, OUT_OF_RANGE, announces_more, build_next_step, find_error, is_cursor
 from swarm.executors.parser import Parser
+from swarm.executors.render import read_page
 from swarm.executors.scrape import FieldName, ScrapeSpec, Selector
 from swarm.extract.fields import JSON, source_of
 from swarm.extract.parse import check_selectors
@@ -107,7 +108,9 @@ def prepare_fetch(task: TaskBody, spec: StepSpec, tools: Tools) -> Tools:
         options = replace(options, method="GET", body=b"")
     if tools.download is None:
         raise TaskFailed(Reason.BAD_SPEC, "this worker's fetch function cannot change the request options")
-    return attrs.evolve(tools, fetch=partial(tools.download, options=replace(options, sites=(step.origin,))))
+    options = replace(options, sites=(step.origin,))
+    renderer = tools.renderer and attrs.evolve(tools.renderer, request=options)
+    return attrs.evolve(tools, fetch=partial(tools.download, options=options), renderer=renderer)
 
 
 async def process_step(capture: Capture, task: TaskBody, spec: StepSpec, tools: Tools, parser: Parser) -> UrlOutcome:
@@ -123,7 +126,8 @@ async def process_step(capture: Capture, task: TaskBody, spec: StepSpec, tools: 
     if page.role == "file":
         return outcome_of(capture, body=await tools.store(capture.body))
 
-    parsed = await parser.extract(capture, spec.selectors, each=spec.each, schema=spec.schema)
+    parse = partial(parser.extract, selectors=spec.selectors, each=spec.each, schema=spec.schema)
+    capture, parsed = await read_page(capture, spec, tools.renderer, parse, fields=spec.selectors)
     missing = describe_missing(spec.require, parsed.found)
     records = parsed.records if parsed.found and not missing else b""
     steps, problem = _list_row_steps(records, spec, capture), None
@@ -141,11 +145,9 @@ async def process_step(capture: Capture, task: TaskBody, spec: StepSpec, tools: 
         steps=steps,
         problems={capture.url: problem} if problem else {},
     )
-    contents = {"body": capture.body, "links": msgspec.json.encode(outlinks)} | (
-        {"records": records} if records else {}
-    )
-    refs = dict(zip(contents, await tools.store_all(*contents.values()), strict=True))
-    return outcome_of(capture, record_count=parsed.count if records else 0, detail=missing[:MAX_DETAIL_CHARS], **refs)
+    contents = {"links": msgspec.json.encode(outlinks)} | ({"records": records} if records else {})
+    count = parsed.count if records else 0
+    return await store_page(capture, tools, contents, record_count=count, detail=missing[:MAX_DETAIL_CHARS])
 
 
 def add_row_steps(outlinks: Outlinks, records: bytes, spec: StepSpec, capture: Capture) -> Outlinks:
@@ -162,7 +164,10 @@ def _list_row_steps(records: bytes, spec: StepSpec, capture: Capture) -> tuple[S
     if not (spec.detail or spec.download):
         return ()
     rows = (row for row in map(orjson.loads, records.splitlines()) if "_reason" not in row)
-    links = dict.fromkeys(link for row in rows for link in list_links(row, spec.download, capture.final_url))
+    list_row_links = partial(
+        list_links, download=spec.download, base_url=capture.final_url, keep_route=bool(spec.render)
+    )
+    links = dict.fromkeys(link for row in rows for link in list_row_links(row))
     if len(links) >= MAX_LINKS:
         raise TaskFailed(Reason.TOO_LARGE, f"the page's rows link to {len(links)} pages and files")
     origin = spec.step.origin if spec.step else capture.url
@@ -191,7 +196,7 @@ async def _find_next_page(
             return Skip.NO_NEXT_PAGE
         return Skip.EMPTY_PAGE if not has_rows and (selectors or page.is_expected) else None
     if spec.next:
-        url = resolve_link(cursors[_NEXT], capture.final_url)
+        url = resolve_link(cursors[_NEXT], capture.final_url, keep_route=bool(spec.render))
         return Step(role="next", url=url, origin=page.origin) if url else Skip.BAD_NEXT_LINK
     step = build_next_step(page, task.request.body if task.request else b"", spec.next_param, cursors)
     page_sizes = set(map(read_increment, spec.next_param.values())) - {None, 1}  # +1 counts pages, not rows

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, Final
 
+from swarm.api.results import describe_rendering
 from swarm.outputs.columns import columns_of, merge_columns
 
 if TYPE_CHECKING:
@@ -60,4 +61,4 @@ def _result_rows(result: Result, meta: dict[str, Any]) -> Iterator[dict[str, Any
             row |= {"body": outcome.body.cid, "size_bytes": outcome.body.size_bytes}
         if outcome.reason is not None:
             row |= {"_reason": outcome.reason, "_detail": outcome.detail}
-        yield row
+        yield row | describe_rendering(outcome)

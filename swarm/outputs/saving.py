@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from attrs import evolve
 
+from swarm.errors import ApiError, ContentMismatch, MalformedInput
 from swarm.model import DISCARDED, Status
 from swarm.outputs.downloads import save_files
 from swarm.outputs.formats import write_rows
@@ -139,11 +140,20 @@ def _with_pages(client: Client, results: Sequence[Result]) -> Iterator[tuple[Res
         batch = results[start : start + PAGE_BATCH_SIZE]
         pages: dict[str, list[Page]] = {}
         for page in client.pages_of(batch):
-            pages.setdefault(page.result.task, []).append(page)
+            pages.setdefault(page.result.task, []).append(_with_response(client, page))
         for result in batch:
             items = pages.get(result.task, [])
             problem = next((page.problem for page in items if page.problem is not None), result.problem)
             yield evolve(result, problem=problem), items
+
+
+def _with_response(client: Client, page: Page) -> Page:
+    if page.outcome.rendering is None:
+        return page
+    try:
+        return evolve(page, response=client.content(page.outcome.rendering.response.cid))
+    except (ContentMismatch, MalformedInput, ApiError) as exc:
+        return evolve(page, problem=str(exc))
 
 
 def _stream_rows(

@@ -60,7 +60,7 @@ class IndexEntry(msgspec.Struct, array_like=True):
     #: The page redirected with a ``<meta>`` tag or a ``Refresh`` header.
     is_refresh: bool = False
     method: str = "GET"
-    #: The size of the request record that follows the response, if any.
+    #: The size of the request and conversion records that follow the response, if any.
     request_length: int = 0
 
 
@@ -73,9 +73,9 @@ def records_of(pages: Sequence[Page], *, packed: bool = True) -> bytes:
         # Older roots do not report the finish time, so fall back to the creation time in the task's UUIDv7.
         finished_at = page.result.finished_at or int(page.result.task.replace("-", "")[:12], 16) / 1_000
         captured_at = datetime.fromtimestamp(finished_at, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
-        responses = _list_responses(page)
+        responses, final_body = _list_responses(page), page.body if page.response is None else page.response
         for response, following in itertools.zip_longest(responses, responses[1:]):
-            start, url, body = buffer.tell(), response.url, b"" if following else page.body
+            start, url, body = buffer.tell(), response.url, b"" if following else final_body
             headers = _headers(response.head, len(body))
             warc_headers = {"WARC-Date": captured_at}
             is_refresh = following is not None and not headers.get_statuscode().startswith("3")
@@ -94,6 +94,8 @@ def records_of(pages: Sequence[Page], *, packed: bool = True) -> bytes:
             end = buffer.tell()
             if response.method != "GET":
                 _write_request(writer, response, record.rec_headers)
+            if page.response is not None and following is None:
+                _write_dom(writer, page, record.rec_headers)
             index.append(
                 IndexEntry(
                     url=url,
@@ -124,6 +126,22 @@ def _write_request(writer: WARCWriter, response: ResponseHead, response_headers:
     writer.write_record(
         writer.create_warc_record(response.url, "request", http_headers=head, warc_headers_dict=warc_headers)
     )
+
+
+def _write_dom(writer: WARCWriter, page: Page, response_headers: StatusAndHeaders) -> None:
+    """Write a rendered page's DOM as a conversion of its response."""
+    record = writer.create_warc_record(
+        page.outcome.final_url or page.outcome.url,
+        "conversion",
+        payload=io.BytesIO(page.body),
+        length=len(page.body),
+        warc_content_type=page.outcome.headers.get("content-type", "text/html"),
+        warc_headers_dict={
+            "WARC-Date": response_headers.get_header("WARC-Date"),
+            "WARC-Refers-To": response_headers.get_header("WARC-Record-ID"),
+        },
+    )
+    writer.write_record(record)
 
 
 def _list_responses(page: Page) -> Sequence[ResponseHead]:

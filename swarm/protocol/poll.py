@@ -143,6 +143,8 @@ class ClaimLimits(Request, frozen=True):
     #: The task kinds that share ``plugin_slots``.
     plugin_kinds: Annotated[tuple[KindText, ...], Meta(max_length=64)] = ()
     plugin_slots: _TaskLimit = MAX_SLOTS
+    #: The limit for tasks that may need the browser. Sent only after a response with ``accepts_rendering``.
+    render_slots: _TaskLimit = MAX_SLOTS
 
 
 class PollRequest(Request, frozen=True):
@@ -236,6 +238,8 @@ class PollResponse(Response, frozen=True, tag="turn", tag_field="frame"):
     accepts_limits: bool = False
     #: True if a hello may include ``name``, ``filter`` and ``stall``.
     accepts_status: bool = False
+    #: True if the root supports rendered pages, and ``limits`` may include ``render_slots``.
+    accepts_rendering: bool = False
 
 
 class PollRejected(Response, frozen=True, tag="refused", tag_field="frame"):

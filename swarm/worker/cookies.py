@@ -33,50 +33,59 @@ _RETRY_S: Final = 1.0
 _MAX_RENEWALS: Final = 2
 
 
-def share_cookies(
-    fetch: Callable[..., Awaitable[Capture]], grant: Grant, save: SaveCookies, get_session: GetSession | None = None
-) -> Callable[..., Awaitable[Capture]]:
-    """Wrap ``fetch`` so that it sends the grant's cookies, saves the changes, and renews an expired login."""
-    task, request = grant.task.id, grant.task.request
-    login = None if request is None else request.login
-    jar, session = Cookies(grant.task.cookies or ()), login.session if login else 0
+class SharedCookies:
+    """The cookies of a grant, with which pages are fetched and rendered."""
 
-    async def save_changes() -> None:
-        if changes := jar.take_changes():
-            await _call_with_retries(partial(save, task, CookieUpdate(fence=grant.fence, cookies=changes)))
+    def __init__(self, grant: Grant, save: SaveCookies, get_session: GetSession | None = None) -> None:
+        self._task, self._fence, self._request = grant.task.id, grant.fence, grant.task.request
+        self._login = None if self._request is None else self._request.login
+        self._save, self._get_session = save, get_session
+        self._jar = Cookies(grant.task.cookies or ())
+        self._session = self._login.session if self._login else 0
 
-    async def renew_session() -> bool:
+    async def fetch(self, fetch: Callable[..., Awaitable[Capture]], *args: object, **kwargs: object) -> Capture:
+        """Call ``fetch`` with the cookies, save the changes, and renew an expired login."""
+        fetch_once = partial(self._call, fetch, *args, **kwargs)
+        if self._login is not None and not self._session:
+            await self._renew_session()
+        capture, renewals = await fetch_once(), 0
+        # A login page's cookies are never saved: they could overwrite a session that has just been created.
+        while self._login is not None and describe_login_prompt(capture, self._request):
+            if renewals == _MAX_RENEWALS or not await self._renew_session():
+                return capture
+            capture, renewals = await fetch_once(), renewals + 1
+        await self._save_changes()
+        return capture
+
+    async def render(self, render: Callable[..., Awaitable[_T]], *args: object, **kwargs: object) -> _T:
+        """Call ``render`` with the cookies, and save the changes."""
+        page = await self._call(render, *args, **kwargs)
+        await self._save_changes()
+        return page
+
+    async def _call(self, send: Callable[..., Awaitable[_T]], *args: object, **kwargs: object) -> _T:
+        try:
+            return await send(*args, **kwargs, cookies=self._jar)
+        except (TaskFailed, TaskDeferred):
+            await self._save_changes()  # a response before the failure may have rotated the session
+            raise
+
+    async def _save_changes(self) -> None:
+        if changes := self._jar.take_changes():
+            await _call_with_retries(partial(self._save, self._task, CookieUpdate(fence=self._fence, cookies=changes)))
+
+    async def _renew_session(self) -> bool:
         """Replace the jar with the root's, and return whether it holds a newer session."""
-        nonlocal jar, session
-        if get_session is None:
+        if self._get_session is None:
             raise TaskFailed(LOGIN_FAILED, "this worker cannot request a login session", retryable=True)
-        new = await _call_with_retries(partial(get_session, task, SessionRequest(grant.fence, expired=session)))
+        request = SessionRequest(self._fence, expired=self._session)
+        new = await _call_with_retries(partial(self._get_session, self._task, request))
         if new.error is not None:
             is_retryable = new.retry_after_s is not None
             raise TaskFailed(LOGIN_FAILED, new.error, retryable=is_retryable, retry_after_s=new.retry_after_s)
-        jar, is_newer, session = Cookies(new.cookies), new.number > session, new.number
+        is_newer = new.number > self._session
+        self._jar, self._session = Cookies(new.cookies), new.number
         return is_newer
-
-    async def fetch_once(*args: object, **kwargs: object) -> Capture:
-        try:
-            return await fetch(*args, **kwargs, cookies=jar)
-        except (TaskFailed, TaskDeferred):
-            await save_changes()  # a redirect before the failure may have rotated the session
-            raise
-
-    async def fetch_with_jar(*args: object, **kwargs: object) -> Capture:
-        if login is not None and not session:
-            await renew_session()
-        capture, renewals = await fetch_once(*args, **kwargs), 0
-        # A login page's cookies are never saved: they could overwrite a session that has just been created.
-        while login is not None and describe_login_prompt(capture, request):
-            if renewals == _MAX_RENEWALS or not await renew_session():
-                return capture
-            capture, renewals = await fetch_once(*args, **kwargs), renewals + 1
-        await save_changes()
-        return capture
-
-    return fetch_with_jar
 
 
 async def _call_with_retries(call: Callable[[], Awaitable[_T]]) -> _T:

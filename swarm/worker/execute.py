@@ -17,6 +17,7 @@ import trio
 from swarm.content.manifest import Manifest, UrlOutcome
 from swarm.errors import StoreFull
 from swarm.executors.base import Execution, Executor, TaskDeferred, TaskFailed, Tools
+from swarm.executors.each_url import clean
 from swarm.logs import working_on
 from swarm.model import Address, Reason, TaskId
 from swarm.protocol.poll import Grant
@@ -142,8 +143,3 @@ def manifest_of(grant: Grant, execution: Execution, *, worker: Address, versions
 
 def _sanitize_outcome(outcome: UrlOutcome) -> UrlOutcome:
     return msgspec.structs.replace(outcome, detail=clean(outcome.detail)) if outcome.detail else outcome
-
-
-def clean(detail: str) -> str:
-    """Make a message safe to store: replace NUL and lone surrogates, and truncate it to 500 characters."""
-    return detail.replace("\0", "�").encode("utf-8", "replace").decode()[:500]

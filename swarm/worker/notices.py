@@ -9,6 +9,7 @@ import structlog
 import trio
 
 from swarm.api.client import ApiClient
+from swarm.browser.program import find_browser
 from swarm.eth.amounts import show_wei
 from swarm.protocol.identity import Identity
 from swarm.sizes import format_bytes
@@ -56,6 +57,8 @@ def start_lines(
     else:
         yield "  inbound    none; the worker only connects to the root's API"
     yield f"  private    tasks may {'' if settings.allow_private else 'not '}reach private addresses"
+    if settings.render:
+        yield f"  render     at most {settings.render_tabs} pages at once, in {find_browser(settings.browser)}"
     yield f"  payout     {settings.payout or identity.address}"
     yield f"  stop       Ctrl-C waits up to {settings.grace_s:g} s for running tasks; press it again to stop now"
 

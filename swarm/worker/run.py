@@ -26,12 +26,13 @@ import trio
 
 import swarm
 from swarm.api.client import ApiClient, open_api_client
+from swarm.content.manifest import RENDER_LABEL
 from swarm.content.steps import STEPS_LABEL
 from swarm.errors import ConfigurationError
 from swarm.executors.base import Capture, Executor
 from swarm.executors.parser import Parser, open_parser
 from swarm.executors.registry import Executors, load_executors
-from swarm.extract.fields import FIELDS, LISTS, MARKDOWN, SELECTORS, VALUES, has_markdown
+from swarm.extract.fields import AUTO, FIELDS, LISTS, MARKDOWN, SELECTORS, VALUES, has_markdown
 from swarm.model import Cid
 from swarm.net.certificates import trust_certificates
 from swarm.process.parser_client import ParserProcess
@@ -67,6 +68,7 @@ from swarm.worker.payments.channel_watch import watch_channel
 from swarm.worker.payments.earnings import Earnings, open_earnings
 from swarm.worker.payments.sign import prove
 from swarm.worker.payments.voucher_store import VOUCHERS_FILE
+from swarm.worker.rendering import SharedBrowser, open_shared_browser
 from swarm.worker.settings import WorkerSettings
 from swarm.worker.signing_key import keep_published
 from swarm.worker.site_check import SiteCheck
@@ -130,6 +132,7 @@ class Resources:
         get_session: returns the login session of a task's job.
         network: checks the worker's own network after a connection failure.
         send_bundle: sends compressed results to the root.
+        browser: renders pages, if the owner has turned that on.
     """
 
     identity: Identity
@@ -149,6 +152,7 @@ class Resources:
     save_cookies: SaveCookies | None = None
     send_bundle: SendBundle | None = None
     get_session: GetSession | None = None
+    browser: SharedBrowser | None = None
 
 
 async def run(
@@ -200,6 +204,7 @@ async def run(
         ) as api,
         fetcher_for(settings, identity, api) as fetcher,
         open_parser(first=parser_process) as parser,
+        open_shared_browser(settings, fetcher) as browser,
         trio.open_nursery() as notices,
     ):
         notices.start_soon(partial(print_joined, api, settings, identity, link_url=link.url, say=say))
@@ -221,6 +226,7 @@ async def run(
             on_announcement=api.on_announcement,
             save_cookies=api.save_cookies,
             get_session=api.get_login_session,
+            browser=browser,
             network=NetworkCheck(partial(probe_host, Guard(allow_private=settings.allow_private)), api.robots),
         )
         await work(settings, means, stops=stops, say=say, started=started)
@@ -236,6 +242,7 @@ def hello_of(settings: WorkerSettings, identity: Identity, executors: Executors)
         slots=settings.fixed_slots or resolve_concurrency(settings, executors).requests,
         labels=(
             *settings.labels,
+            *((RENDER_LABEL,) if settings.render else ()),
             FIELDS,
             SELECTORS,
             VALUES,
@@ -244,6 +251,7 @@ def hello_of(settings: WorkerSettings, identity: Identity, executors: Executors)
             LOGIN_LABEL,
             CRAWL_OPTIONS_LABEL,
             STEPS_LABEL,
+            AUTO,
             *((MARKDOWN,) if has_markdown() else ()),
         )[:MAX_LABELS],
         region=settings.region,
@@ -442,6 +450,7 @@ async def work(
                 save_cookies=means.save_cookies,
                 get_session=means.get_session,
                 gate_for=limiter.gate,
+                browser=means.browser,
             ),
             versions={"swarm": swarm.__version__},
             executions=executions,

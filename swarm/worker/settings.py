@@ -206,6 +206,15 @@ class WorkerSettings:
     min_reward_wei: int | None = setting(
         "take only tasks that pay at least this much, such as 20gwei", option="min-reward", default=None, parse=_amount
     )
+    render: bool = setting(
+        "accept jobs that need a browser, which runs the sites' JavaScript on this machine", default=False, parse=switch
+    )
+    browser: Path | None = setting(
+        "Chromium or Chrome executable for --render", default=None, parse=directory, unit="found on PATH"
+    )
+    render_tabs: int = setting(
+        "maximum number of pages rendered at once; each needs about 100 MB", default=4, parse=count(1, 64), unit="tabs"
+    )
 
     def build_filter(self) -> TaskFilter | None:
         """Return the restrictions on tasks, or None if there are none.

@@ -13,6 +13,7 @@ import attrs
 import structlog
 import trio
 
+from swarm.browser.program import find_browser
 from swarm.errors import ConfigurationError, MalformedInput
 from swarm.executors.base import Executor
 from swarm.extras import explain_missing_libp2p
@@ -75,6 +76,8 @@ def _validate_settings(settings: WorkerSettings) -> None:
     user_agent(settings.contact, role="worker")
     trusted_cas(settings.site_ca_file)
     check_peer_options(settings)
+    if settings.render:
+        find_browser(settings.browser)
 
 
 def _trust_in_uploads(ca_file: Path, bundle: Path) -> None:

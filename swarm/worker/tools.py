@@ -11,18 +11,21 @@ import trio
 
 from swarm.api.client import ApiClient
 from swarm.api.robots import RobotsClient
+from swarm.browser.model import RenderedPage, RenderOptions
 from swarm.content.manifest import ContentRef
-from swarm.executors.base import Capture, Conditions, TaskFailed, Tools
+from swarm.executors.base import Capture, Conditions, Renderer, TaskFailed, Tools
 from swarm.executors.parser import Parser
 from swarm.model import Address, Reason
 from swarm.protocol.identity import Identity
 from swarm.protocol.poll import Grant
 from swarm.web.fetcher import Fetcher, FetchSettings, open_fetcher
 from swarm.web.gate import Gate
+from swarm.web.own_request import PLAIN
 from swarm.wire import REQUEST_DIGEST_KEY
-from swarm.worker.cookies import GetSession, SaveCookies, share_cookies
+from swarm.worker.cookies import GetSession, SaveCookies, SharedCookies
 from swarm.worker.dispatch import Counters
 from swarm.worker.outbox.storage import Storage
+from swarm.worker.rendering import SharedBrowser
 from swarm.worker.settings import WorkerSettings
 from swarm.worker.signing_key import request_signer
 
@@ -75,6 +78,7 @@ def tools_for(
     stop_overdue: Callable[[], None] = lambda: None,
     gate_for: Callable[[Grant], Gate] | None = None,
     get_session: GetSession | None = None,
+    browser: SharedBrowser | None = None,
 ) -> Callable[[Grant], Tools]:
     """Return a factory that builds the tools for a grant.
 
@@ -93,6 +97,7 @@ def tools_for(
         save_cookies: updates the cookie jar of a task's job.
         get_session: returns the login session of a task's job.
         gate_for: returns the gate that limits a grant's requests.
+        browser: renders pages, if the owner has turned that on.
     """
 
     async def fetch(fence: int, url: str, *conditions: Conditions, **kwargs: object) -> Capture:
@@ -107,6 +112,14 @@ def tools_for(
             raise
         counters.bytes_downloaded += len(capture.body)
         return capture
+
+    async def render(
+        browser: SharedBrowser, grant: Grant, response: Capture, options: RenderOptions, **kwargs: object
+    ) -> RenderedPage:
+        check_lease(grant.fence)
+        page = await browser.render(response, options, context=grant.task.job, **kwargs)
+        counters.requests_sent += sum(page.requests.values())
+        return page
 
     async def store_all(fence: int, *contents: bytes) -> list[ContentRef]:
         longest = max(map(len, contents))
@@ -124,11 +137,21 @@ def tools_for(
             detail = "the job's headers, cookies and body were deleted when it finished; submit it again"
             raise TaskFailed(REQUEST_GONE, detail, retryable=False)
         options: dict[str, Any] = {} if grant.task.request is None else {"options": grant.task.request}
-        grant_fetch: Callable[..., Awaitable[Capture]] = partial(fetch, grant.fence, **options)
-        if gate_for is not None:
-            grant_fetch = partial(grant_fetch, gate=gate_for(grant))
+        limits: dict[str, Any] = {} if gate_for is None else {"gate": gate_for(grant)}
+        grant_fetch: Callable[..., Awaitable[Capture]] = partial(fetch, grant.fence, **options, **limits)
+        cookies = renderer = None
         if save_cookies is not None and grant.task.cookies is not None:
-            grant_fetch = share_cookies(grant_fetch, grant, save_cookies, get_session)
+            cookies = SharedCookies(grant, save_cookies, get_session)
+            grant_fetch = partial(cookies.fetch, grant_fetch)
+        if browser is not None:
+            grant_render = partial(render, browser, grant, **limits)
+            renderer = Renderer(
+                render=grant_render if cookies is None else partial(cookies.render, grant_render),
+                policy=browser.policy,
+                parser=parser,
+                job=grant.task.job,
+                request=grant.task.request or PLAIN,
+            )
         return Tools(
             fetch=grant_fetch,
             store=partial(store, grant.fence),
@@ -138,6 +161,7 @@ def tools_for(
             sitemaps=None if sitemaps is None else partial(sitemaps, **options),
             refetch=grant_fetch,
             download=grant_fetch,
+            renderer=renderer,
         )
 
     return build_tools

@@ -270,6 +270,7 @@ class PollHandler:
             vouchers=vouchers,
             accepts_limits=True,
             accepts_status=True,
+            accepts_rendering=True,
         )
 
 

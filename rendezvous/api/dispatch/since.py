@@ -106,10 +106,13 @@ def _build_earlier(page: PreviousPageRow, manifest: Manifest, is_stored: bool, s
         outcome = msgspec.structs.replace(outcome, records=None, record_count=0)
     # Version 1 misread some values and dropped links, so its results are compared but never reused.
     is_outdated = manifest.versions.get(KIND) == "1"
+    # Scripts can change a page although its response, validators and ``lastmod`` stay the same.
+    is_rendered = "render" in spec or "render" in page.spec
     return PreviousPage(
         outcome=outcome,
         is_alike=all(page.spec.get(key) == spec.get(key) for key in _EXTRACTION_KEYS),
-        is_asked_alike=page.spec.get(REQUEST_DIGEST_KEY) == spec.get(REQUEST_DIGEST_KEY) and not is_outdated,
+        is_asked_alike=page.spec.get(REQUEST_DIGEST_KEY) == spec.get(REQUEST_DIGEST_KEY)
+        and not (is_outdated or is_rendered),
         is_here=is_stored,
         begun_at=page.started_at,
     )

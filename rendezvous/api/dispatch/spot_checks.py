@@ -316,6 +316,9 @@ def cross_check(
     agreed, alone = (
         [task.previous[index][0] for index in indexes] for indexes in (comparison.agreed, comparison.outvoted)
     )
+    if task.spec.get("render"):
+        # A rendered page depends on the browser and on timing, so a different one is no evidence against its worker.
+        alone = []
     return msgspec.structs.replace(item, agreed=tuple(agreed), alone=tuple(alone))
 
 

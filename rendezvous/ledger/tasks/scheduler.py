@@ -26,11 +26,12 @@ from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.disputes import check_dispute
 from rendezvous.ledger.tasks.report import PollState
 from rendezvous.ledger.tasks.slow_hosts import other_work
-from rendezvous.policy.claim_limits import CONNECTED_BONUS_S, are_plugins_full, is_host_full
+from rendezvous.policy.claim_limits import CONNECTED_BONUS_S, are_plugins_full, is_browser_full, is_host_full
 from rendezvous.policy.egress import check_egress
 from rendezvous.policy.eligibility import Candidate, Requirements, check_reward, decide
 from rendezvous.policy.quarantine import check_record
 from rendezvous.policy.rate_limit import Bucket
+from swarm.content.manifest import RENDER_LABEL
 from swarm.model import JobId, Refusal, RefusalCode
 from swarm.wire.workers import TaskFilter
 
@@ -135,6 +136,7 @@ class _Claimant:
     full_hosts: set[int] = attrs.field(factory=set)
     slow_held: int = 0
     plugins_held: int = 0
+    renders_held: int = 0
     holds_suspect: bool = False
 
     def add_held(self, host: int, name: str, requirements: Requirements, count: int, *, slow: bool) -> None:
@@ -147,6 +149,8 @@ class _Claimant:
             self.slow_held += count
         if limits is not None and requirements.kind in limits.plugin_kinds:
             self.plugins_held += count
+        if RENDER_LABEL in requirements.requires.labels:
+            self.renders_held += count
         self.holds_suspect |= requirements.suspect
 
     @cached_property
@@ -291,6 +295,7 @@ class ReadyTasks:
                 slow_held=claimant.slow_held,
                 host_held=claimant.held_by_host[number],
                 plugins_held=claimant.plugins_held,
+                renders_held=claimant.renders_held,
                 others=slow and self._has_other_work(poll),
             ),
             rules=tx.rule_cache.rules,
@@ -347,7 +352,8 @@ class ReadyTasks:
         claimant.add_held(host.n, host.host, requirements, 1, slow=host.n in self._slow_hosts)
         if self._swarm is not None:
             self._swarm.take()
-        if not (self._needs_host_checks or claimant.plugins_held or requirements.suspect or requirements.has_context):
+        has_limited_tasks = claimant.plugins_held or claimant.renders_held
+        if not (self._needs_host_checks or has_limited_tasks or requirements.suspect or requirements.has_context):
             return
         self._eligibility.clear()
         if host.n in tx.rule_cache.anti_affinity_hosts and poll.op.facts.prefix is not None:
@@ -405,6 +411,7 @@ class ReadyTasks:
         limits, worker = claimant.poll.op.facts.limits, claimant.poll.worker.n
         return bool(self._skipped or self._has_underpaid) or any(
             are_plugins_full(limits, requirements.kind, claimant.plugins_held)
+            or is_browser_full(limits, requirements.requires.labels, claimant.renders_held)
             or worker in requirements.passed_over
             or worker in requirements.declined_by
             for _, requirements in self._ready_requirements()

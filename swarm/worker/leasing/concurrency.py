@@ -31,6 +31,7 @@ class Concurrency:
         slots: a fixed number of concurrent tasks, or None to run as many as the requests need.
         plugin_kinds: the task kinds whose executors are not built in.
         paid_slots: the number of concurrent tasks if they are paid by voucher, which limits the work done on credit.
+        tabs: the number of pages that the browser renders at once, or None if there is no browser.
     """
 
     requests: int
@@ -38,6 +39,7 @@ class Concurrency:
     slots: int | None = None
     plugin_kinds: tuple[str, ...] = ()
     paid_slots: int = MAX_SLOTS
+    tabs: int | None = None
 
 
 def resolve_concurrency(settings: WorkerSettings, executors: Mapping[str, object]) -> Concurrency:
@@ -52,6 +54,7 @@ def resolve_concurrency(settings: WorkerSettings, executors: Mapping[str, object
         per_host=settings.host_concurrency or (None if settings.fixed_slots else min(wanted, HOST_CONCURRENCY)),
         slots=settings.fixed_slots,
         paid_slots=max(SAFE_SLOTS, settings.max_unpaid),
+        tabs=settings.render_tabs if settings.render else None,
         plugin_kinds=tuple(
             kind for kind in executors if not type(executors.get(kind)).__module__.startswith("swarm.executors.")
         ),

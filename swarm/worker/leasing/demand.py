@@ -25,6 +25,11 @@ MAX_EXTRA_PER_HOST: Final = MAX_SLOTS // 2
 UNCONTESTED_ROUNDS: Final = 3
 #: A connection is assumed to stay open for this long after its last request. Apache closes it after 5 s.
 CONNECTED_S: Final = 5.0
+#: One task is rendered while the next is fetched.
+TASKS_PER_TAB: Final = 2
+#: With ``render: auto``, tasks that skip the browser raise the limit. The next ones may all need it, and must not
+#: time out while they wait.
+MAX_EXTRA_PER_TAB: Final = 16
 
 
 class Demand:
@@ -38,23 +43,30 @@ class Demand:
         self.lowered: Final[dict[str, int]] = {}
         self._concurrency = concurrency
         self._finished: deque[tuple[float, str | None]] = deque(maxlen=MAX_SLOTS)
+        self._rendered_at: deque[float] = deque(maxlen=MAX_EXTRA_PER_TAB * (concurrency.tabs or 0))
 
-    def record_finished(self, host: str | None, now: float) -> None:
+    def record_finished(self, host: str | None, now: float, *, may_render: bool = False) -> None:
         self._finished.append((now, host))
+        if may_render:
+            self._rendered_at.append(now)
 
     def count_recent(self, now: float) -> int:
         """Return the number of tasks that finished within ``LOOKAHEAD_S``."""
         return len(self._finished) - bisect.bisect_left(self._finished, now - LOOKAHEAD_S, key=itemgetter(0))
 
-    def build_limits(self, leases: Iterable[Lease], now: float, *, is_alone: bool) -> ClaimLimits:
+    def build_limits(
+        self, leases: Iterable[Lease], now: float, *, is_alone: bool, limits_browser: bool = False
+    ) -> ClaimLimits:
         """Build the limits for a poll that lists these leases as held."""
         per_host = self._concurrency.per_host or MAX_SLOTS
         recent = Counter(host for at, host in self._finished if now - at <= LOOKAHEAD_S)
         # The root also counts the leases that only wait for their upload.
         uploading: Counter[str | None] = Counter()
         stalled = set()
+        extra_renders = sum(now - at <= LOOKAHEAD_S for at in self._rendered_at)
         for lease in leases:
             uploading[lease.host] += not lease.is_working
+            extra_renders += lease.may_render and not lease.is_working
             if now - lease.granted_at > LOOKAHEAD_S:
                 stalled.add(lease.host)
         connected = [host for at, host in self._finished if now - at <= CONNECTED_S]
@@ -64,9 +76,11 @@ class Demand:
             limit = self.lowered.get(host, per_host)
             extra = min(MAX_EXTRA_PER_HOST, max(recent[host], 0 if host in stalled else rounds * limit))
             hosts[host] = limit + extra + uploading[host]
+        tabs = self._concurrency.tabs if limits_browser else None
         return ClaimLimits(
             per_host=2 * per_host,
             hosts=hosts,
             plugin_kinds=() if self._concurrency.slots else self._concurrency.plugin_kinds,
             plugin_slots=min(SAFE_SLOTS, self._concurrency.requests),
+            render_slots=TASKS_PER_TAB * tabs + extra_renders if tabs else MAX_SLOTS,
         )

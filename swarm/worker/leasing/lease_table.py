@@ -67,6 +67,7 @@ class Lease:
     has_fetched: bool = False
     host: str | None = None
     is_paid: bool = False
+    may_render: bool = False
     #: The site asked for a pause, or the swarm was paused, while the task was waiting. It must send no request.
     is_withdrawn: bool = False
     renew_at: float = attrs.field(init=False)

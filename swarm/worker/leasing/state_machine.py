@@ -17,8 +17,10 @@ from typing import Final
 import attrs
 import msgspec
 
+from swarm.content.manifest import RENDER_LABEL
 from swarm.model import RefusalCode, TaskId, Via
 from swarm.protocol.poll import (
+    ClaimLimits,
     Done,
     Failed,
     Grant,
@@ -121,6 +123,7 @@ class StateMachine(LeaseTable):
         self._prefetch = 0
         self._root_accepts_limits = False
         self._root_accepts_status = False
+        self._root_accepts_rendering = True  # until its first response
         #: The hello that the root has, and whether a poll must be sent now to check it for changes.
         self._sent_hello: Hello | None = None
         self._hello_is_due = False
@@ -152,7 +155,8 @@ class StateMachine(LeaseTable):
     def report(self, entry: Entry, now: float) -> bool:
         """Queue an outcome for the next poll, if its lease is still held."""
         if queued := super().report(entry, now):
-            self.demand.record_finished(self._leases[entry.fence].host, now)
+            lease = self._leases[entry.fence]
+            self.demand.record_finished(lease.host, now, may_render=lease.may_render)
         return queued
 
     def announced(self, announcement: Announcement, now: float) -> None:
@@ -376,7 +380,7 @@ class StateMachine(LeaseTable):
             vouchers_seen=self.vouchers_seen,
             voucher=self._voucher if send_hello else None,
             stats=stats() if stats is not None and (self.draining or now - self._stats_at >= HEARTBEAT_S) else None,
-            limits=self.demand.build_limits(held, now, is_alone=self._is_alone) if self._root_accepts_limits else None,
+            limits=self._build_limits(held, now) if self._root_accepts_limits else None,
         )
         if request.stats is not None:
             self._stats_at = now
@@ -391,10 +395,17 @@ class StateMachine(LeaseTable):
         self._in_flight = _InFlightPoll(request=request, sent_at=now, reports=reports)
         return request
 
+    def _build_limits(self, held: Iterable[Lease], now: float) -> ClaimLimits:
+        return self.demand.build_limits(held, now, is_alone=self._is_alone, limits_browser=self._root_accepts_rendering)
+
     def _build_hello(self, now: float) -> Hello:
+        hello = self.hello
+        if self.concurrency.tabs and not self._root_accepts_rendering:
+            # An older root would drop hash routes, and delete screenshots and original responses.
+            hello = msgspec.structs.replace(hello, labels=tuple(name for name in hello.labels if name != RENDER_LABEL))
         if not self._root_accepts_status:
-            return msgspec.structs.replace(self.hello, name=None, filter=None)
-        return msgspec.structs.replace(self.hello, stall=self.find_stall(now))
+            return msgspec.structs.replace(hello, name=None, filter=None)
+        return msgspec.structs.replace(hello, stall=self.find_stall(now))
 
     def _set_accepts_status(self, accepts: bool) -> None:
         """Record whether the root understands the whole hello. Until it does, a worker with a filter takes no tasks."""
@@ -491,6 +502,7 @@ class StateMachine(LeaseTable):
         if response.accepts_limits and self._poll_number == 1 and not self.concurrency.slots:
             self._poll_soon = True  # a root that pushes tasks needs to know the full capacity
         self._root_accepts_limits = response.accepts_limits
+        self._root_accepts_rendering = response.accepts_rendering
         if response.accepts_status != self._root_accepts_status:
             self._set_accepts_status(response.accepts_status)
         self.pause(response.paused)
@@ -546,6 +558,7 @@ class StateMachine(LeaseTable):
             if capacity and now < lease.ends_at:
                 lease.host = None if grant.host is None else grant.host.name
                 lease.is_paid = grant.task.voucher_wei is not None
+                lease.may_render = "render" in grant.task.spec
                 self._add(lease)
                 held.add(task)
                 capacity -= 1
