@@ -59,6 +59,7 @@ ADVICE: Final = {
     "render_incomplete": "a request that the page's scripts need was refused or failed",
     "render_memory": "lower --scroll or --max-clicks, or --exclude the page",
     "render_timeout": "the page's scripts never finished; try it without --render, or --exclude it",
+    "no_pdf": "to leave PDFs out of a crawl, pass --exclude '*.pdf'",
     "robots_unavailable": "a site is not crawled while its robots.txt is unreadable",
     "robots": "workers always obey robots.txt",
 }

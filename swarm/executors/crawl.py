@@ -30,6 +30,7 @@ from swarm.executors.sitemaps import add_sitemaps, resolve_all
 from swarm.executors.spec import read_spec
 from swarm.executors.steps import StepSpec, add_row_steps, prepare_fetch, process_step
 from swarm.extract.fields import JSON, source_of
+from swarm.extract.pdf import NO_PDF, describe_missing_extra, has_pdf, is_pdf_type, wants_pdf
 from swarm.extract.required import describe_missing
 from swarm.model import Reason, is_retryable
 from swarm.urls.scope import clean_url, matches
@@ -103,7 +104,7 @@ class Crawl:
         if spec.is_step:
             page_tools = prepare_fetch(task, spec, tools)
         elif (download := tools.download) is not None:
-            limits = {"skip_body": partial(_is_unreadable, spec), "is_sitemap": spec.is_sitemap}
+            limits = {"skip_body": partial(_is_unreadable, spec, task.urls[0]), "is_sitemap": spec.is_sitemap}
             page_tools = attrs.evolve(tools, fetch=lambda url: download(url, conditions, **limits))
         elif conditions and (refetch := tools.refetch) is not None:
             page_tools = attrs.evolve(tools, fetch=lambda url: refetch(url, conditions))
@@ -148,11 +149,17 @@ class Crawl:
 
 async def _parse_and_store(capture: Capture, spec: CrawlSpec, tools: Tools, parser: Parser) -> UrlOutcome:
     """Parse a response, and store its body, rows and links."""
-    if _is_unreadable(spec, capture.headers.get("content-type", "")):
+    content_type = capture.headers.get("content-type", "")
+    is_pdf = _is_wanted_pdf(spec, capture.url, content_type)
+    if is_pdf and not has_pdf():
+        raise TaskFailed(NO_PDF, describe_missing_extra(), retryable=True)
+    if _is_unreadable(spec, capture.url, content_type):
         detail = "not downloaded: the selectors cannot read this content type"
         return outcome_of(capture, links=await tools.store(_FILE), record_count=0, detail=detail)
     is_wanted = spec.extracts_from(capture.final_url)
-    if not (spec.is_sitemap or _is_text(capture) or (_is_json(capture) and _wants_json(spec))):
+    if not (
+        spec.is_sitemap or _is_text(capture) or (_is_json(capture) and _wants_json(spec)) or (is_pdf and is_wanted)
+    ):
         return outcome_of(capture, body=await tools.store(capture.body), record_count=None if is_wanted else 0)
 
     def parse(page: Capture) -> Awaitable[Parsed]:
@@ -197,17 +204,24 @@ def _add_next_page(outlinks: Outlinks, capture: Capture) -> Outlinks:
 
 def _without_rows(outlinks: Outlinks, capture: Capture) -> Outlinks:
     """Clear the digests of rejected rows, so that they don't count as progress."""
-    is_page = "html" in capture.headers.get("content-type", "html").lower() or _is_json(capture)
+    content_type = capture.headers.get("content-type", "html")
+    is_page = "html" in content_type.lower() or _is_json(capture) or is_pdf_type(content_type, capture.url)
     is_file = not (is_page or outlinks.links or outlinks.nofollow or outlinks.sitemaps)
     fingerprint = msgspec.structs.replace(outlinks.fingerprint, rows=(), is_file=is_file)
     return msgspec.structs.replace(outlinks, rows="", fingerprint=fingerprint)
 
 
-def _is_unreadable(spec: CrawlSpec, content_type: str) -> bool:
+def _is_wanted_pdf(spec: CrawlSpec, url: str, content_type: str) -> bool:
+    return is_pdf_type(content_type, url) and wants_pdf(spec.extract.values(), spec.each)
+
+
+def _is_unreadable(spec: CrawlSpec, url: str, content_type: str) -> bool:
     """Return whether a crawl with selectors can get neither rows nor links from a response of this type."""
     media_type = content_type.partition(";")[0].strip().lower()
     if not spec.extract or spec.is_sitemap or not media_type:
         return False
+    if _is_wanted_pdf(spec, url, content_type):
+        return not has_pdf()
     if media_type.startswith("text/"):
         return spec.depth > 0 and media_type in _TEXT_EXPORTS
     return not (_MARKUP_TYPE.search(media_type) or ("json" in media_type and _wants_json(spec)))

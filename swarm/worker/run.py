@@ -33,6 +33,7 @@ from swarm.executors.base import Capture, Executor
 from swarm.executors.parser import Parser, open_parser
 from swarm.executors.registry import Executors, load_executors
 from swarm.extract.fields import AUTO, FIELDS, LISTS, MARKDOWN, SELECTORS, VALUES, has_markdown
+from swarm.extract.pdf import PDF
 from swarm.model import Cid
 from swarm.net.certificates import trust_certificates
 from swarm.process.parser_client import ParserProcess
@@ -252,6 +253,7 @@ def hello_of(settings: WorkerSettings, identity: Identity, executors: Executors)
             CRAWL_OPTIONS_LABEL,
             STEPS_LABEL,
             AUTO,
+            PDF,
             *((MARKDOWN,) if has_markdown() else ()),
         )[:MAX_LABELS],
         region=settings.region,
