@@ -155,6 +155,7 @@ async def _try_one(
     from swarm.extract.fields import JSON, MARKDOWN, selector_of, source_of
     from swarm.extract.page_data import is_pdf
     from swarm.extract.parse import is_found
+    from swarm.extract.pdf import wants_pdf
 
     capture = await get(url)
     page = decode(capture.body, capture.charset)
@@ -170,7 +171,8 @@ async def _try_one(
     each: str | None = spec.get("each")
     records = await _extract(capture, spec["extract"], parser, each=each, schema=spec.get("schema"))
     if is_pdf(page):
-        click.echo(f"{url}: the response is a PDF; fields cannot be extracted from it", err=True)
+        if not wants_pdf(spec["extract"].values(), each):
+            click.echo(f"{url}: the response is a PDF; read it with --markdown or -e 'text=body text:'", err=True)
         return records
     if each and records:
         await _warn_of_row_traps(capture, parser, spec["extract"], each)

@@ -17,6 +17,7 @@ import structlog
 import trio
 
 from swarm.extract.fields import has_markdown, wants_markdown
+from swarm.extract.pdf import NO_PDF
 from swarm.model import Reason
 from swarm.process.parser_client import (
     PARSE_TIMEOUT_S,
@@ -165,7 +166,7 @@ class Parser:
             self.backlog -= 1
         response = orjson.loads(head)
         if "reason" in response:
-            raise TaskFailed(response["reason"], response["error"], retryable=False)
+            raise TaskFailed(response["reason"], response["error"], retryable=response["reason"] == NO_PDF)
         if "error" in response:
             raise TaskFailed(Reason.TOO_LARGE, response["error"])
         return response, body

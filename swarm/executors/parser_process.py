@@ -32,7 +32,7 @@ from swarm.errors import MalformedInput
 from swarm.extract.encodings import encoding_of
 from swarm.extract.errors import ExtractionError
 from swarm.extract.page_data import PageData, next_pages
-from swarm.extract.parse import is_found, open_page, records_of
+from swarm.extract.parse import is_found, open_page, open_response, records_of
 from swarm.process.fast_import import import_lean
 from swarm.process.frames import encode_frame, read_frame
 
@@ -65,10 +65,11 @@ def _parse(head: bytes, page: bytes) -> tuple[bytes, bytes]:
         if "function" in request:
             return b"{}", _analyze(page, **request)
         charset, content_type = request.pop("charset"), request.pop("content_type") or ""
-        tree, text = open_page(page, charset, content_type)
         if "values" in request:
+            _, text, _ = open_response(page, charset, {"text": "body text:"}, base_url="")  # a PDF's text, too
             return orjson.dumps({"mentions": _mentions(text, request["values"])}), b""
-        data = PageData(tree, text, request.pop("base_url"), content_type)
+        tree, text, data = open_response(page, charset, content_type=content_type, **request)
+        del request["base_url"]
         records = records_of(tree, data, **request) if request["selectors"] else []
         found_fields = sorted({name for record in records for name, value in record.items() if is_found(value)})
         count = len(records)

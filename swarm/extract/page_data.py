@@ -36,9 +36,22 @@ class PageData:
         text: The decoded body.
         url: The response's URL.
         content_type: Its ``Content-Type`` header.
+        pdf_text: The plain text of the PDF that ``page`` and ``text`` were made from, if any.
+        warning: What is missing from that text.
     """
 
-    def __init__(self, page: HtmlPage | XmlPage, text: str, url: str, content_type: str | None = None) -> None:
+    def __init__(
+        self,
+        page: HtmlPage | XmlPage,
+        text: str,
+        url: str,
+        content_type: str | None = None,
+        *,
+        pdf_text: str | None = None,
+        warning: str = "",
+    ) -> None:
+        self.warning = warning
+        self._pdf_text = pdf_text
         self._page = page
         self._text = text
         self.url = url
@@ -51,7 +64,7 @@ class PageData:
 
     @property
     def is_pdf(self) -> bool:
-        """True for a PDF, whose bytes must not be mistaken for text."""
+        """True for an unread PDF, whose bytes must not be mistaken for text."""
         return is_pdf(self._text)
 
     @cached_property
@@ -102,6 +115,8 @@ class PageData:
     @cached_property
     def markdown(self) -> str | None:
         """The main content as Markdown, or None if there is none. A plain-text response is returned as it is."""
+        if self._pdf_text is not None:
+            return self._pdf_text
         from swarm.extract.markdown import to_markdown
 
         resolve_url = partial(absolute, base_url=self.base_url)

@@ -22,7 +22,7 @@ import orjson
 from swarm.errors import MalformedInput
 from swarm.extract.auto.page_types import GUESSED, PAGE_TYPES, find_rows
 from swarm.extract.encodings import decode
-from swarm.extract.page_data import PageData, absolute
+from swarm.extract.page_data import PageData, absolute, is_pdf
 
 if TYPE_CHECKING:
     from swarm.extract.fields import Field
@@ -37,6 +37,7 @@ __all__ = [
     "extract",
     "is_found",
     "open_page",
+    "open_response",
     "records_of",
 ]
 
@@ -79,8 +80,30 @@ def extract(
     Raises:
         MalformedInput: A selector is invalid, or the page or its records exceed a limit.
     """
+    tree, _, data = open_response(page, charset, selectors, base_url=base_url, each=each, content_type=content_type)
+    return records_of(tree, data, selectors, each=each)
+
+
+def open_response(
+    page: bytes,
+    charset: str | None,
+    selectors: Mapping[str, str],
+    *,
+    base_url: str,
+    each: str | None = None,
+    content_type: str | None = None,
+) -> tuple[HtmlPage | XmlPage, str, PageData]:
+    """Return a response's tree, text and data. A PDF is converted if the fields read it. See ``extract``."""
+    if is_pdf(page[:64].decode("utf-8-sig", "replace")):
+        from swarm.extract.html_tree import HtmlPage
+        from swarm.extract.pdf import read_pdf, wants_pdf
+
+        if wants_pdf(selectors.values(), each):
+            pdf = read_pdf(_decompress(page))
+            document = HtmlPage(html := pdf.html)
+            return document, html, PageData(document, html, base_url, pdf_text=pdf.text, warning=pdf.warning)
     tree, text = open_page(page, charset, content_type)
-    return records_of(tree, PageData(tree, text, base_url, content_type), selectors, each=each)
+    return tree, text, PageData(tree, text, base_url, content_type)
 
 
 def open_page(page: bytes, charset: str | None, content_type: str | None = None) -> tuple[HtmlPage | XmlPage, str]:
@@ -131,6 +154,8 @@ def records_of(
             if characters > MAX_RECORD_CHARACTERS:
                 raise MalformedInput(f"the records exceed the limit of {MAX_RECORD_CHARACTERS} characters per page")
             record[name] = value
+        if data.warning:
+            record["_warning"] = data.warning
         records.append(record)
     return records
 

@@ -247,9 +247,9 @@ def test_truncated_json_fails_with_its_own_reason(site: Site, capsys: pytest.Cap
 
 
 def test_a_pdf_gives_null_and_a_message(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
-    _, [row], errors = run_try(capsys, f"{site.url}/report", "-e", "text=body text:", "--markdown")
+    _, [row], errors = run_try(capsys, f"{site.url}/report", "-e", "text=p text:")
 
-    assert (row["text"], row["markdown"]) == (None, None)
+    assert row["text"] is None
     assert "is a PDF" in errors
 
 
