@@ -31,7 +31,7 @@ from swarm.wire import (
 MAX_TIME_S: Final[float] = JobDefinition("crawl", (), {})["max_time"]
 
 
-def normalize_start_urls(urls: Iterable[str]) -> tuple[str, ...]:
+def normalize_start_urls(urls: Iterable[str], *, keep_routes: bool = False) -> tuple[str, ...]:
     """Normalise and deduplicate start URLs, adding a scheme if one is missing.
 
     Raises:
@@ -40,7 +40,7 @@ def normalize_start_urls(urls: Iterable[str]) -> tuple[str, ...]:
     from swarm.urls.canonical import canonical, with_scheme
     from swarm.urls.scope import strip_visitor_parameters
 
-    starts = (canonical(url if "://" in url else with_scheme(url)) for url in urls)
+    starts = (canonical(url if "://" in url else with_scheme(url), keep_route=keep_routes) for url in urls)
     return tuple(dict.fromkeys(strip_visitor_parameters(url, keep_session=True) for url in starts))
 
 
@@ -49,7 +49,7 @@ def build_rules(job: JobDefinition) -> CrawlRules:
     try:
         if not job.urls:
             raise MalformedInput("enter a start URL")
-        start = normalize_start_urls(job.urls)
+        start = normalize_start_urls(job.urls, keep_routes=bool(job["render"]))
         check_limit("URL", start, CrawlRules, "start")
     except (MalformedInput, ConfigurationError) as exc:
         raise InvalidOption("urls", str(exc), hint="example: https://example.com/") from exc

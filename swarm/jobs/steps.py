@@ -90,7 +90,9 @@ def build_meta(spec: Mapping[str, Any]) -> dict[str, Any]:
         download=tuple(spec.get("download", ())),
         unique=tuple(spec.get("unique", ())),
     )
-    return {} if join == Join() else {JOIN_KEY: msgspec.to_builtins(join)}
+    if join == Join():
+        return {}
+    return {JOIN_KEY: msgspec.to_builtins(msgspec.structs.replace(join, keeps_routes=bool(spec.get("render"))))}
 
 
 def list_selectors(spec: Mapping[str, Any]) -> dict[str, str]:
