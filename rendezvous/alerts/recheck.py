@@ -14,6 +14,7 @@ from typing import Any, Final
 import structlog
 from uuid_utils import uuid7
 
+from rendezvous.alerts.run_sample import RENDER_KEYS
 from rendezvous.ledger.jobs.crawl import KIND
 from rendezvous.ledger.jobs.field_stats import FieldRun
 from rendezvous.ledger.ledger import Ledger
@@ -32,9 +33,11 @@ PRIORITY: Final = 9
 #: Give up early if the site is unavailable.
 EXPIRES_S: Final = 600.0
 MAX_RUN_S: Final = 60.0
+#: A browser may have to scroll or click many times.
+MAX_RENDER_S: Final = 300.0
 #: The ``spec`` keys that a recheck copies from the original task. ``step`` determines the request's method and body,
 #: and the site that may receive the job's headers.
-_COPIED_KEYS: Final = ("extract", "each", "schema", "step", REQUEST_DIGEST_KEY)
+_COPIED_KEYS: Final = ("extract", "each", "schema", "step", REQUEST_DIGEST_KEY, *RENDER_KEYS)
 
 
 class Rechecks:
@@ -91,7 +94,7 @@ def _build_recheck_task(view: TaskView) -> PreparedTask:
         requires=view.requires,
         reward_wei=0,
         max_attempts=1,
-        max_run_s=MAX_RUN_S,
+        max_run_s=MAX_RENDER_S if "render" in spec else MAX_RUN_S,
         not_before_s=0.0,
         expires_in_s=EXPIRES_S,
         dedupe_key=f"again:{task_id}",

@@ -34,6 +34,8 @@ from swarm.wire import REQUEST_DIGEST_KEY
 
 __all__: list[str] = []
 
+#: The ``spec`` keys that decide how a page is rendered, and therefore which rows it yields.
+RENDER_KEYS: Final = ("render", "wait_for", "scroll", "click", "max_clicks")
 #: A failed task has no manifest, so its HTTP status is only in its error message.
 _STATUS: Final = re.compile(r"\b(?:answered|returned|HTTP) (\d{3})\b")
 
@@ -61,7 +63,7 @@ async def load_run(job: FinishedJob, *, ledger: Ledger, store: RootStore) -> Run
             for task in tasks
         ],
         scale=max(1.0, (job.completed + job.failed) / SAMPLE_PAGES),
-        extraction=[spec.get(name) for name in ("extract", "each", "require", "schema", "extract_from")],
+        extraction=[spec.get(name) for name in ("extract", "each", "require", "schema", "extract_from", *RENDER_KEYS)],
         rules=job.rules and msgspec.structs.replace(job.rules, since=None),
         has_credentials=_sent_credentials(spec),
     )

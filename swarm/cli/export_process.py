@@ -15,6 +15,7 @@ from typing import Any, Final
 import attrs
 
 from swarm.api.joins import ERROR
+from swarm.api.results import WARNING
 from swarm.cli.options.extraction import valid_rows
 from swarm.cli.options.output import without_ids
 from swarm.cli.output import number_of
@@ -113,6 +114,7 @@ class _Gaps:
         self._unreadable = 0
         self._dead_links = 0
         self._incomplete_rows = 0
+        self._warned_rows = 0
         self._files: set[str] = set()
 
     def select_rows(self, result: Result) -> Iterator[dict[str, Any]]:
@@ -122,6 +124,7 @@ class _Gaps:
         if result.problem is not None and not self._request.force:
             raise _Unreadable(_describe_problem(result))
         self._incomplete_rows += sum(bool(record.get(ERROR)) for record in result.records if result.role)
+        self._warned_rows += sum(WARNING in record for record in result.records)
         self._files.update(result.files)
         self._unreadable += result.problem is not None
         self._dead_links += result.status is Status.FAILED and result.reason in _DEAD_LINKS
@@ -135,6 +138,7 @@ class _Gaps:
             (self._unreadable, "result", "unreadable"),
             (len(self._invalid), "row", "rejected by the schema"),
             (self._incomplete_rows, "row", "without a detail page or file"),
+            (self._warned_rows, "row", "from pages that may be incompletely rendered"),
             (len(self._files), "file", "not written to the output"),
             (job.crawl.left_out.get(Skip.PAGINATED, 0) if job.crawl else 0, "page", "with unfollowed pagination"),
             *((job.crawl.left_out.get(limit, 0), "link", DESCRIPTIONS[limit]) for limit in _LIMITS if job.crawl),

@@ -269,7 +269,7 @@ def prepare(task: NewTask, *, job: JobId) -> PreparedTask | Refusal:
     if meta_bytes > MAX_META_BYTES:
         return Refusal(RefusalCode.BODY_TOO_LARGE, f"meta is {meta_bytes} bytes; the limit is {MAX_META_BYTES}")
     try:
-        urls = tuple(canonical(url) for url in task.urls)
+        urls = tuple(canonical(url, keep_route=bool(task.spec.get("render"))) for url in task.urls)
     except MalformedInput as exc:
         return Refusal(RefusalCode.BAD_URL, str(exc))
     hosts = sorted({url.split("/", 3)[2] for url in urls})  # a faster ``host_of`` for canonical URLs

@@ -13,7 +13,7 @@ from rendezvous.api.dispatch.links import check_start
 from rendezvous.api.http.envelope import copy_as, error_body, outcome_of
 from rendezvous.api.http.request import Call, Posted, Query
 from rendezvous.api.resources import ApiServer
-from rendezvous.api.stalls import explain_stall, find_outages, find_stalls
+from rendezvous.api.stalls import explain_stall, find_job_stalls, find_outages
 from rendezvous.funding import await_funding, uncovered_tasks
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import Cancel, ChangeRules, Replay, TaskOutcome
@@ -253,7 +253,7 @@ async def job(server: ApiServer, call: Call) -> JobView | Refusal:
     view = await server.ledger.read(lambda reader: reader.job(job_id, owner), brief=True)
     if view is None:
         return _job_not_found(job_id)
-    return view if view.done else msgspec.structs.replace(view, stalls=find_stalls(server))
+    return view if view.done else msgspec.structs.replace(view, stalls=await find_job_stalls(server, view))
 
 
 async def progress(server: ApiServer, call: Call) -> JobProgress | Refusal:

@@ -236,6 +236,8 @@ class TakeTurn(Operation["PollResult"], frozen=True, kw_only=True):
     #: The poll doesn't list the worker's other leases, so none is resent or revoked. Used by single-task calls such as
     #: claim and complete.
     partial: bool = False
+    #: Requests that tasks sent in addition to the one that their grant paid for.
+    charges: tuple[tuple[LeaseRef, int], ...] = ()
 
 
 class TaskOutcome(Value, frozen=True, kw_only=True):

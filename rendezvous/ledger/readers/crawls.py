@@ -136,7 +136,7 @@ class CrawlReader(Reader):
         Raises:
             MalformedInput: it isn't a URL.
         """
-        url = canonical(url)
+        url = canonical(url, keep_route=True)
         sql = """
             SELECT jobs.n, jobs.id, jobs.owner, rules, reached FROM crawls JOIN jobs ON jobs.n = crawls.job
             WHERE (jobs.owner = :owner OR :owner IS NULL) AND (jobs.id = :job OR :job IS NULL)
@@ -166,6 +166,9 @@ class CrawlReader(Reader):
         if problem is not None and view is None and problem.reason == DEFAULT_SITEMAP:
             message = "it was checked for a sitemap together with the start page"
             return AddressView(url=url, job=crawl.id, task=problem.id, message=message)
+        if problem is not None and view is None and problem.reason == Skip.ROUTE:
+            message = f"not followed: {DESCRIPTIONS[Skip.ROUTE]}; to follow it, use --render auto"
+            return AddressView(url=url, job=crawl.id, task=problem.id, reason=problem.reason, message=message)
         if problem is not None and view is not None and problem.reason in DESCRIPTIONS:
             return msgspec.structs.replace(view, message=f"{view.message}, but {DESCRIPTIONS[problem.reason]}")
         return view
