@@ -10,6 +10,8 @@ import re
 from collections.abc import Collection, Iterator
 from typing import Final
 
+import msgspec
+
 __all__ = ["MAX_CANDIDATES", "near_selectors", "needs_javascript"]
 
 #: Per selector. Each candidate costs a search of the page.
@@ -31,6 +33,29 @@ _PSEUDO_ELEMENT: Final = re.compile(r"\s*::[\w-]+(?:\([^)]*\))?\s*$")
 _CSS_NAME: Final = re.compile(r"(?:([.#])|(?<![\w.#:\['\"-]))([a-zA-Z_][\w-]*)(?![\w(=-])")
 _QUOTED: Final = re.compile(r"(['\"])([^'\"]+)\1")
 _BY_COLUMN: Final = re.compile(r":(?:nth|first)-(?:child|of-type)|\bt[dh]\[\d|^t[dh]\b(?![.#:\[])")
+#: A loading message, a request to enable scripts, or the expression of a client-side template.
+_PLACEHOLDER: Final = re.compile(
+    r"^(?:loading|please wait)(?:[\w ]{0,30}(?:\.\.\.|…)|\W*)$|\b(?:enable|requires) javascript\b"
+    r"|\{\{\s*[\w$][^{}]*\}\}|\$\{[\w.]+\}",
+    re.IGNORECASE,
+)
+_MAX_PLACEHOLDER_CHARS: Final = 200
+
+
+class ScriptSigns(msgspec.Struct, frozen=True, kw_only=True):
+    """What a page's source tells about its scripts.
+
+    Args:
+        has_scripts: The page has executable scripts. If not, the other attributes are not computed.
+        is_shell: The page has a place for content but little or none, apart from its menus and footer.
+        is_unfinished: The page has content, but also a placeholder, or a script that appears to add more.
+        layout: A digest of its scripts and empty containers. Pages with the same layout probably behave alike.
+    """
+
+    has_scripts: bool = False
+    is_shell: bool = False
+    is_unfinished: bool = False
+    layout: str = ""
 
 
 def list_row_traps(selector: str) -> Iterator[tuple[str, str]]:
@@ -54,6 +79,11 @@ def list_row_traps(selector: str) -> Iterator[tuple[str, str]]:
             "counts cells, but a cell with rowspan shifts the columns of the rows below it;"
             " select by class, or count from the end with :nth-last-child()",
         )
+
+
+def is_placeholder(text: str) -> bool:
+    """Return whether a text stands in for content that a script has yet to insert."""
+    return _PLACEHOLDER.search(text[:_MAX_PLACEHOLDER_CHARS].strip()) is not None
 
 
 def needs_javascript(page: str) -> bool:
