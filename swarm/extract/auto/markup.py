@@ -39,7 +39,7 @@ def read_microdata(page: HtmlPage, *types: str) -> list[Item]:
     """
     css = ", ".join(f'[itemtype$="/{name}" i], [itemtype$="/{name}/" i]' for name in types)
     items: dict[int, Item] = {}
-    scopes = page.elements(css)
+    scopes = page.elements(f":is({css})")  # a plain list returns an element once per matching selector
     for scope in scopes:
         if scope.mem_id not in items:
             _read_scope(scope, items)
@@ -48,7 +48,7 @@ def read_microdata(page: HtmlPage, *types: str) -> list[Item]:
 
 def _read_scope(scope: LexborNode, items: dict[int, Item]) -> None:
     """Add an item and the items inside it to ``items``, by the ``mem_id`` of their elements."""
-    for element in scope.css("[itemprop], [itemscope], [itemtype]"):
+    for element in scope.css(":is([itemprop], [itemscope], [itemtype])"):
         attributes = element.attributes
         value: Item | LexborNode = element
         if "itemscope" in attributes or "itemtype" in attributes:
