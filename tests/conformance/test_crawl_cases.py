@@ -14,10 +14,12 @@ from swarm.cli.crawl_summary import CrawlStats, check_strict, print_summary
 from swarm.client import Client
 from swarm.crawling import crawl as crawl_from_python
 from swarm.crawling import normalize_start_urls, start_crawl
+from swarm.outputs.rows import rows_of
 from swarm.wire import CrawlRules, RequestOptions
 from tests.acceptance.harness import Scene, command
 from tests.conformance.kind_sites import MISSING, WORDS, XML, Response, RunningSite, SiteModel, open_sites, urlset
 from tests.patience import TEST_TIMEOUT_S
+from tests.pdf_files import SCAN, build_pdf, show
 
 pytestmark = [pytest.mark.acceptance, pytest.mark.xdist_group("crawl-cases")]
 
@@ -532,3 +534,25 @@ def test_unreadable_and_truncated_sitemaps_are_reported(site, crawl):
     assert "1 page failed: bad_sitemap, such as /broken.xml" in run.summary
     assert "1 link list read only in part" in run.summary
     assert "truncated" in run.why("/cut.xml")
+
+
+def test_linked_pdfs_are_read_or_reported_and_pass_spot_checks(swarm, site):
+    root, client = swarm
+    files = {f"/files/scan{number}.pdf": build_pdf(SCAN, title=str(number)) for number in range(3)}
+    files |= {"/files/tea.pdf": build_pdf(show("1 <b> 2 &amp; tea")), "/get?id=1": build_pdf(show("Cover"), SCAN)}
+    site.pages |= {path: Response(body, content_type="application/pdf") for path, body in files.items()}
+    site.pages["/files/cup.pdf"] = Response(build_pdf(show("Cup")), content_type="application/octet-stream")
+    site.page("/", *site.pages)
+    with open_sites({"site": site}) as sites:
+        origin = sites["site"].origin
+        fields = {"text": "body text:", "markdown": "markdown:"}
+        job = start_crawl(client, CrawlRules(start=(f"{origin}/",)), {"extract": fields}, acceptance="spot-check")
+        root.api.wait_done(job)
+
+    rows = {row["_url"].removeprefix(origin): row for result in client.results(job) for row in rows_of(result)}
+
+    assert rows["/files/tea.pdf"]["text"] == rows["/files/tea.pdf"]["markdown"] == "1 <b> 2 &amp; tea"
+    assert rows["/files/cup.pdf"]["text"] == "Cup"
+    assert "1 of 2 PDF pages" in rows["/get?id=1"]["_warning"]
+    assert [rows[f"/files/scan{number}.pdf"]["_reason"] for number in range(3)] == ["pdf_no_text"] * 3
+    assert "pdf" in client.task(rows["/files/tea.pdf"]["_task"]).requires.labels

@@ -22,9 +22,10 @@ from rendezvous.ledger.tasks.request_options import request_of
 from swarm.content.login import has_credentials
 from swarm.content.steps import JOIN_KEY, Join, Step
 from swarm.extract.actions import is_action_url, is_logout_url
-from swarm.urls.scope import matches
+from swarm.extract.pdf import PDF, wants_pdf
+from swarm.urls.scope import extension_of, matches
 from swarm.urls.skips import DEFAULT_SITEMAP, PROBLEMS, Skip
-from swarm.wire import REQUEST_DIGEST_KEY, CrawlGuard
+from swarm.wire import MAX_REQUIRED_LABELS, REQUEST_DIGEST_KEY, CrawlGuard
 
 #: Keys of a page's ``spec``: the job it is compared with, and its sitemap ``lastmod``. Workers receive that job's
 #: stored result instead.
@@ -151,10 +152,16 @@ class Frontier:
             reason = None
         reason = reason or self._check_context(link)
         keys = link.trail.quotas
-        if has_fields:
+        if has_fields and not self._is_wanted_pdf(link):
             keys += (link.type_quota if link.type_quota and not is_media else type_quota(link.url, is_media=is_media),)
         quotas = tuple(key for key in dict.fromkeys(keys) if self.is_enabled(terms_of(key).guard))
         return replace(link, trail=replace(link.trail, quotas=quotas)), reason
+
+    def _is_wanted_pdf(self, link: Link) -> bool:
+        """Return whether a link is a PDF that the fields can read, and therefore a page instead of a file."""
+        if extension_of(link.url) != "pdf" or link.trail.step is not None:
+            return False
+        return wants_pdf(self.spec.get("extract", {}).values(), self.spec.get("each"))
 
     def _check_context(self, link: Link) -> Skip | None:
         if self._has_credentials:
@@ -213,6 +220,9 @@ class Frontier:
             spec["depth"] = link.trail.depth
         if link.modified and SINCE in spec:
             spec[MODIFIED] = link.modified
+        requires = parent.requirements.requires
+        if self._is_wanted_pdf(link):
+            requires = replace(requires, labels=tuple(dict.fromkeys((*requires.labels, PDF)))[:MAX_REQUIRED_LABELS])
         return PreparedTask(
             id=str(uuid7()),
             kind=parent.requirements.kind,
@@ -222,7 +232,7 @@ class Frontier:
             meta=meta,
             priority=self._priority - link.trail.is_demoted,
             tier=parent.requirements.tier,
-            requires=parent.requirements.requires,
+            requires=requires,
             reward_wei=int(parent.reward_wei),
             max_attempts=parent.max_attempts,
             max_run_s=parent.max_run_s,
@@ -239,4 +249,6 @@ def _build_step_spec(parent: Mapping[str, Any], step: Step) -> dict[str, Any]:
     spec = {key: value for key, value in parent.items() if step.role == "next" or key == REQUEST_DIGEST_KEY}
     if step.role == "detail":
         spec |= {"extract": parent.get("detail_extract", {}), "download": parent.get("download", ())}
+        # The other rendering options describe the list page.
+        spec |= {key: parent[key] for key in ("render", "screenshot") if key in parent}
     return spec | {"step": msgspec.to_builtins(step)}
