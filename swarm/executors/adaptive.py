@@ -1,4 +1,4 @@
-"""``--render auto``: rendering only the pages that need it. ``render_policy`` has the rules.
+"""``--render auto``: rendering only the pages that need it. ``swarm.extract.render_policy`` has the rules.
 
 Each worker learns on its own and in memory. After a restart or an eviction it compares pages again.
 """
@@ -16,8 +16,8 @@ import trio
 from cachetools import LRUCache
 
 from swarm.executors.parser import Parsed, Parser
-from swarm.executors.render_policy import Action, Comparison, Group, choose_action, generalize_url, list_doubts
 from swarm.extract.hints import ScriptSigns
+from swarm.extract.render_policy import Action, Comparison, Group, choose_action, generalize_url, list_doubts
 from swarm.model import Reason
 from swarm.urls.canonical import route_of
 from swarm.web.capture import Capture, TaskFailed

@@ -100,11 +100,15 @@ def choose_action(group: Group, doubts: Collection[str], *, kept_since_sample: i
 def list_doubts(signs: ScriptSigns, rows: Iterable[Mapping[str, Any]] | None) -> set[str]:
     """Return the doubts about a page with scripts. ``rows`` is None if the job extracts no fields."""
     doubts = {SHELL} if signs.is_shell else {UNFINISHED} if signs.is_unfinished else set()
-    if rows is None:
-        return doubts
+    return doubts if rows is None else doubts | list_row_doubts(rows)
+
+
+def list_row_doubts(rows: Iterable[Mapping[str, Any]]) -> set[str]:
+    """Return the doubts that a page's rows raise."""
     cells = [(name, value) for row in rows for name, value in row.items()]
     if not any(is_found(value) for _, value in cells):
-        return doubts | {NO_ROWS}
+        return {NO_ROWS}
+    doubts = set()
     for name, value in cells:
         if not is_found(value):
             doubts.add(f"field {name}")

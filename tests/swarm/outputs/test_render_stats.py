@@ -1,0 +1,49 @@
+"""The summary of rendering, and the suggestion to use it."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from swarm.api.results import Result
+from swarm.content.manifest import ContentRef, Manifest, Rendering, UrlOutcome
+from swarm.model import Status
+from swarm.outputs.render_stats import RenderStats
+
+SCRIPT = '<script src="/site.js"></script>'
+ARTICLE = f"<h1>Tea</h1><p>{'A long description. ' * 20}</p>{SCRIPT}"
+SHELL = f'<nav><a href="/">Home</a></nav><div id="view"></div><footer>{"Terms. " * 50}</footer>{SCRIPT}'
+
+
+def summarize(*pages, spec=None):
+    """Each page is its HTML, its row, and the warnings of its rendering."""
+    stats = RenderStats()
+    for number, (html, row, *warnings) in enumerate(pages):
+        url, body = f"https://shop.example/{number}", ContentRef(html, len(html))
+        outcome = UrlOutcome(url, body=body, rendering=Rendering(body, warnings=warnings[0]) if warnings else None)
+        manifest = Manifest(task="task", worker="worker", kind="scrape", outcomes=(outcome,))
+        records = (row,) if row else ()
+        stats.record(Result(task="task", urls=(url,), status=Status.COMPLETED, manifest=manifest, records=records))
+    client = SimpleNamespace(
+        task=lambda _: SimpleNamespace(spec=spec or {}), contents=lambda cids: map(str.encode, cids)
+    )
+    return "\n".join(message for _, message in stats.describe(client))
+
+
+@pytest.mark.parametrize("page", [(SHELL, None), (f"{ARTICLE}<b>{{{{ price }}}}</b>", {"price": "{{ price }}"})])
+def test_rendering_is_suggested_for_a_page_among_static_ones(page):
+    summary = summarize(*[(ARTICLE, {"price": 5})] * 50, page)
+    assert "such as https://shop.example/50" in summary
+    assert "use --render auto" in summary
+
+
+def test_static_pages_without_data_get_no_suggestion():
+    assert summarize((ARTICLE, None), (ARTICLE, {"name": "Tea", "price": None}), ("<div id=app></div>", None)) == ""
+
+
+def test_job_that_renders_reports_counts_instead():
+    assert summarize((SHELL, None), spec={"render": "auto"}) == "0 of 1 HTML pages rendered in a browser"
+    assert summarize((SHELL, None), (ARTICLE, None, ()), (ARTICLE, None, ("a request failed",))).splitlines() == [
+        "2 of 3 HTML pages rendered in a browser",
+        "1 rendered page may be incomplete, with the reason in _warning",
+        "    such as https://shop.example/2: a request failed",
+    ]
