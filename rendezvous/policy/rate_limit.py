@@ -2,6 +2,9 @@
 
 Every grant takes one token, including the grant of a retry. A bucket is an immutable value that the ledger reads,
 debits and writes back in the same transaction as the grant. A rate of 0 or infinity means unlimited.
+
+A rendered page needs further requests, whose number is not known in advance. They are charged as the worker reports
+them, which can leave the bucket in debt. No task is granted until the debt is repaid.
 """
 
 from __future__ import annotations
@@ -25,6 +28,8 @@ MIN_SLOWED_RATE_PER_S: Final = 0.1
 SLOWDOWN_S: Final = 60.0
 #: A ledger time that is never reached, for hosts that are closed indefinitely.
 FOREVER: Final = 1e12
+#: The longest that reported requests can close a host, because workers are not trusted.
+MAX_DEBT_S: Final = 900.0
 #: Small refills accumulate rounding errors. Without this tolerance, a full bucket could be short of its last token.
 _ROUNDING: Final = 1e-9
 
@@ -89,7 +94,7 @@ def take_tokens(bucket: Bucket, *, taken: int, now: float) -> Bucket:
     """Return the bucket refilled up to ``now``, less ``taken`` tokens. A negative ``taken`` returns tokens."""
     if bucket.unlimited:
         return bucket
-    tokens = min(bucket.burst, max(0.0, tokens_now(bucket, now=now) - taken))
+    tokens = min(bucket.burst, max(-MAX_DEBT_S * bucket.rate_per_s, tokens_now(bucket, now=now) - taken))
     return attrs.evolve(bucket, tokens=tokens, refilled_at=_refill_time(bucket, now=now))
 
 
@@ -114,7 +119,7 @@ def slow_down(bucket: Bucket, *, wait_s: float, now: float) -> Bucket:
     lowered = min(current, max(current * SLOWDOWN, MIN_SLOWED_RATE_PER_S))
     return attrs.evolve(
         bucket,
-        tokens=0.0,
+        tokens=min(0.0, tokens_now(bucket, now=now)),
         refilled_at=_refill_time(bucket, now=now),
         share=lowered / bucket.rate_per_s,
         share_until=max(bucket.share_until, now + wait_s + SLOWDOWN_S),

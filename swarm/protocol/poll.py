@@ -88,6 +88,14 @@ class Held(Request, frozen=True):
     renew: bool = False
 
 
+class Charge(Request, frozen=True):
+    """The requests that a task has added to its site's load since the last poll. Its grant paid only for the first."""
+
+    task: TaskIdText
+    fence: Fence
+    requests: Annotated[int, Meta(ge=1, le=MAX_INT)]
+
+
 class Stats(Request, frozen=True):
     """A worker's counters since it started."""
 
@@ -171,6 +179,8 @@ class PollRequest(Request, frozen=True):
     voucher: SignedVoucher | None = None
     #: Sent only after a response with ``accepts_limits``, because older roots reject the field.
     limits: ClaimLimits | None = None
+    #: Sent only after a response with ``accepts_rendering``.
+    charges: Annotated[tuple[Charge, ...], Meta(max_length=2 * MAX_SLOTS)] = ()
 
 
 class Outcome(Response, frozen=True):

@@ -215,6 +215,7 @@ class PollHandler:
                     *(LeaseRef(entry.task, entry.fence) for entry in rejected),
                 ),
                 renew=tuple(LeaseRef(entry.task, entry.fence) for entry in poll.held if entry.renew),
+                charges=tuple((LeaseRef(entry.task, entry.fence), entry.requests) for entry in poll.charges),
                 offers=poll.offers[: poll.free],
                 want=poll.want,
                 reserved=self._fleet.reserved(exclude=worker) if poll.want else (),

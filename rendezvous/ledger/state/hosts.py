@@ -173,11 +173,14 @@ class Hosts:
         """Cache a host's row. An existing entry takes precedence, since it may have been modified."""
         state = self._hosts.get(columns[0])
         if state is None:
-            state = HostState(columns[0], columns[1], bucket_of(columns[2:]), now=self._tx.now)
-            if self._tokens is not None and not state.bucket.unlimited:
-                state.left = min(state.left, self._tokens.limit(state.host))
-            self._hosts[state.n] = state
-            self._number_of[state.host] = state.n
+            state = self._cache(columns[0], columns[1], bucket_of(columns[2:]))
+        return state
+
+    def _cache(self, number: int, host: str, bucket: Bucket) -> HostState:
+        state = self._hosts[number] = HostState(number, host, bucket, now=self._tx.now)
+        if self._tokens is not None and not bucket.unlimited:
+            state.left = min(state.left, self._tokens.limit(host))
+        self._number_of[host] = number
         return state
 
     def named(self, name: str) -> HostState:
@@ -240,7 +243,7 @@ class Hosts:
         opening = [{"opens_at": opens_at(bucket, now=tx.now), "host": number} for number, bucket in buckets.items()]
         tx.db.write(CLOSE_QUEUES, opening)
         for number, bucket in buckets.items():
-            self._hosts[number] = HostState(number, self.host(number).host, bucket, now=tx.now)
+            self._cache(number, self.host(number).host, bucket)
 
     def hold(self, host: str, *, for_s: float, why: str) -> None:
         """Close a host's queues temporarily."""
@@ -260,6 +263,19 @@ class Hosts:
                 state.n: take_tokens(state.bucket, taken=-count, now=now)
                 for state, count in refunds.items()
                 if not state.bucket.unlimited
+            }
+        )
+
+    def charge(self, number: int, requests: int) -> None:
+        """Take tokens for requests that had no grant, from a host's bucket and from the swarm's.
+
+        A host with a crawl delay runs one task at a time, and its worker spaces that task's requests.
+        """
+        self.write(
+            {
+                state.n: take_tokens(state.bucket, taken=requests, now=self._tx.now)
+                for state in (self.host(number), self.swarm())
+                if state is not None and not state.bucket.unlimited and state.bucket.unfinished is None
             }
         )
 

@@ -123,6 +123,7 @@ def _referenced_tasks(op: TakeTurn) -> Iterator[TaskId]:
         if items:
             yield from [item.task for item in items]
     yield from op.offers
+    yield from (lease.task for lease, _ in op.charges)
 
 
 def _register_worker(tx: Transaction, poll: PollState) -> None:
@@ -163,6 +164,10 @@ def _read_leases(tx: Transaction, polls: Sequence[PollState], tasks: Container[T
 
 def _process_poll(tx: Transaction, poll: PollState, tasks: dict[TaskId, TaskRow]) -> Iterator[Report]:
     op, worker = poll.op, poll.worker
+    for lease, requests in op.charges:
+        row = tasks.get(lease.task)
+        if row is not None and row.status is Status.ACTIVE and (row.worker, row.fence) == (worker.n, lease.fence):
+            tx.hosts.charge(row.host, requests)
     for done in op.done:
         outcome = _handle_result(tx, poll, tasks.get(done.task), done)
         poll.ended.append(TaskOutcome(task=done.task, fence=done.fence, outcome=outcome))

@@ -2,13 +2,16 @@
 
 The root applies a site's rate limit when it grants a task. Grants can then pile up on a worker, behind robots.txt, a
 slow response or a busy CPU, so the limit is applied again just before each task's first request.
+
+In a job that renders pages, every request waits for the limit here, and is reported to the root, which then delays the
+grants of all workers.
 """
 
 from __future__ import annotations
 
 import contextlib
 import math
-from collections import OrderedDict, deque
+from collections import Counter, OrderedDict, deque
 from collections.abc import Callable, Iterable
 from itertools import islice
 from typing import Final
@@ -16,6 +19,7 @@ from typing import Final
 import attrs
 import structlog
 import trio
+from msgspec.structs import replace
 
 from swarm.model import TaskId
 from swarm.net.token_bucket import TokenBuckets
@@ -133,6 +137,7 @@ class RequestLimiter:
         host.permits.total_tokens = 1 if has_crawl_delay else host.limit.value
         if can_restart:
             self._machine.queued(fence)
+        page_terms = self._charge(task, name)
         with contextlib.ExitStack() as stack:
             for permits in (host.permits, self._permits):
                 try:
@@ -148,6 +153,8 @@ class RequestLimiter:
                 if can_restart:
                     await self._exchange_if_stale(task.grant, terms, has_crawl_delay=has_crawl_delay)
                 await self._take_token(fence, terms)
+            elif page_terms is not None:
+                await self._take_token(fence, page_terms)
             if can_restart and trio.current_time() < host.paused_until:
                 with self._executions.pause_limit(fence):
                     await trio.sleep_until(host.paused_until)
@@ -169,6 +176,21 @@ class RequestLimiter:
         """Implement ``Gate.back_off``. Without a per-host limit, no tasks are queued behind the response."""
         if self._concurrency.per_host is not None:
             self._get_host(name).paused_until = trio.current_time() + BACK_OFF_S
+
+    def _charge(self, task: _TaskGate, name: str) -> HostTerms | None:
+        """Count a request of a task that may render its page, and return the rate limit that applies to it.
+
+        Each host that a page uses gets the rate limit of the page's site, so the site is charged for the busiest one.
+        """
+        terms = task.grant.host
+        if task.is_plugin or "render" not in task.grant.task.spec or terms is None:
+            return None
+        task.requests[name] += 1
+        if task.requests[name] > task.charged:
+            task.charged += 1
+            self._machine.charge(task.grant.fence)
+            self._apply(())
+        return None if terms.exclusive else replace(terms, name=name)  # the fetcher applies a crawl delay
 
     async def _exchange_if_stale(self, grant: Grant, terms: HostTerms, *, has_crawl_delay: bool) -> None:
         """Release a grant that is late, or that the root issued before it knew of the crawl delay."""
@@ -253,6 +275,9 @@ class _TaskGate(Gate):
     meter: Gate
     is_metered: bool
     has_entered: bool = False
+    #: The requests per host, and the number of tokens that the root has taken or has been told to take.
+    requests: Counter[str] = attrs.field(factory=Counter)
+    charged: int = 1
     waited_for_memory: bool = False
     memory: list[trio.Semaphore] = attrs.field(factory=list)
 

@@ -11,6 +11,7 @@ Only one poll is in flight at a time. It is resent with the same number and cont
 from __future__ import annotations
 
 import math
+from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
@@ -20,6 +21,7 @@ import msgspec
 from swarm.content.manifest import RENDER_LABEL
 from swarm.model import RefusalCode, TaskId, Via
 from swarm.protocol.poll import (
+    Charge,
     ClaimLimits,
     Done,
     Failed,
@@ -124,6 +126,8 @@ class StateMachine(LeaseTable):
         self._root_accepts_limits = False
         self._root_accepts_status = False
         self._root_accepts_rendering = True  # until its first response
+        #: The requests to charge to the sites' rate limits with the next poll, by fence.
+        self._charges: Counter[int] = Counter()
         #: The hello that the root has, and whether a poll must be sent now to check it for changes.
         self._sent_hello: Hello | None = None
         self._hello_is_due = False
@@ -158,6 +162,11 @@ class StateMachine(LeaseTable):
             lease = self._leases[entry.fence]
             self.demand.record_finished(lease.host, now, may_render=lease.may_render)
         return queued
+
+    def charge(self, fence: int) -> None:
+        """Count a task's further request against its site's rate limit. It is reported at once, for other workers."""
+        if self._root_accepts_rendering:
+            self._charges[fence] += 1
 
     def announced(self, announcement: Announcement, now: float) -> None:
         """Process an announcement, and schedule a poll after a sequence gap or a new epoch.
@@ -381,7 +390,13 @@ class StateMachine(LeaseTable):
             voucher=self._voucher if send_hello else None,
             stats=stats() if stats is not None and (self.draining or now - self._stats_at >= HEARTBEAT_S) else None,
             limits=self._build_limits(held, now) if self._root_accepts_limits else None,
+            charges=tuple(
+                Charge(self._leases[fence].task, fence, requests)
+                for fence, requests in self._charges.items()
+                if fence in self._leases and self._root_accepts_limits
+            ),
         )
+        self._charges.clear()
         if request.stats is not None:
             self._stats_at = now
         if send_hello:
@@ -420,7 +435,7 @@ class StateMachine(LeaseTable):
         """Return the time until the next poll is due, assuming no further events."""
         if self._in_flight is not None:
             return max(0.0, self._resend_at - now)
-        if self._hello_is_due:
+        if self._hello_is_due or self._charges:
             return 0.0
         if batch_wait_s := self.batch_wait_s(now):
             return batch_wait_s
