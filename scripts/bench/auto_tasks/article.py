@@ -78,7 +78,9 @@ def _compare(benchmark: Benchmark, name: str, pages: list[Page], *, run_length: 
         pairs = list(zip(pages, rows, strict=True))
         for column in FIELDS:
             _print_field(column, pairs, shows_errors=benchmark.shows_errors and system == "swarm")
-        scores = [score_text(row.get("text"), page.labels["main_content"], run_length=run_length) for page, row in pairs]
+        scores = [
+            score_text(row.get("text"), page.labels["main_content"], run_length=run_length) for page, row in pairs
+        ]
         common = [score for score, row in zip(scores, ours, strict=True) if row]
         print(f"    text    mean F1 {mean(scores):.3f}, or {mean(common):.3f} where swarm gives a row")
     return sum(map(bool, ours))

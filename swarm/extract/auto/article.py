@@ -5,14 +5,13 @@ from __future__ import annotations
 import re
 from functools import cached_property
 from typing import TYPE_CHECKING, Final
-from urllib.parse import unquote, urlsplit
+from urllib.parse import SplitResult, unquote, urljoin, urlsplit
 
-from swarm.extract.auto.byline import Byline, clean_name
+from swarm.extract.auto.byline import MAX_LINE_CHARS, Byline, clean_name
 from swarm.extract.auto.dates import find_dates
 from swarm.extract.auto.markup import Item, get_text, get_values, read_meta, read_microdata, read_text
 from swarm.extract.auto.outline import Outline
 from swarm.extract.auto.rows import AutoRow
-from swarm.extract.page_data import absolute
 
 if TYPE_CHECKING:
     from selectolax.lexbor import LexborNode
@@ -24,32 +23,82 @@ _ARTICLE_TYPES: Final = (
     *("NewsArticle", "BlogPosting", "Article", "ReportageNewsArticle", "AnalysisNewsArticle", "OpinionNewsArticle"),
     *("ReviewNewsArticle", "LiveBlogPosting", "ScholarlyArticle", "TechArticle", "Report"),
 )
+_ARCHIVE_TYPES: Final = ("CollectionPage", "SearchResultsPage", "ProfilePage")
+_FORUM_TYPES: Final = ("DiscussionForumPosting", "QAPage")
+_ARCHIVE_BODY: Final = "body:is(.archive, .search-results, .error404, .home.blog, .tag-template, .author-template)"
+_POST_CLASSES: Final = "body:is(.single, .single-post, .post-template), :is(.hentry, .h-entry):not(.type-page)"
+_CART: Final = "form[action*=cart], [class*=add-to-cart i], [class*=addtocart i]"
+
 _PUBLISHED_META: Final = re.compile(r"pub(?:lish(?:ed)?|lication)?[-_.]?(?:date|time|at)|date.?published|issued")
 _DATE_META: Final = re.compile(r"(?:citation_|dc\.|dcterms\.|sailthru\.)?(?:date|created|date\.created)")
 _SCRIPT_DATE: Final = re.compile(r'ubli(?:shed|cation|sh)(?:_?[aA]t|_?[dD]ate)?\\?"\s?:\s?\\?"(\d{4}-\d\d-\d\d)')
 _AUTHOR_META: Final = ("author", "article:author", "dc.creator", "dcterms.creator", "parsely-author")
 _TITLE_SEPARATOR: Final = re.compile(r"\s+[-|–—·•»:]{1,2}\s+")
-_WORD: Final = re.compile(r"\w+")
 
-_INDEX_URL: Final = re.compile(
-    r"^/(?:index\d*\.\w+)?\?$|/(?:categor(?:y|ies)|tags?|authors?|topics?|label)(?:/[^/]+)?/?\?|/page/\d+/?\?"
-    r"|/(?:search|archives?)/?\?|/(?:19|20)\d\d(?:/\d\d?){0,2}/?\?$|[?&](?:s|cat|tag|author|paged)="
+_HOME_PATH: Final = re.compile(r"/?(?:index\d*\.\w+)?")
+_ARCHIVE_PATH: Final = re.compile(
+    r"/(?:(?:categor(?:y|ies)|tags?|authors?|label)(?:/[^/]+)?|page/\d+|search|archives?|blog|news|posts|articles"
+    r"|(?:19|20)\d\d(?:/\d\d?){0,2})(?:/|/index\.html|\.html)?$"
 )
-_INDEX_CLASSES: Final = frozenset({"archive", "search-results", "error404"})
-_POST_URL: Final = re.compile(r"/(?:blogs?|news|articles?|posts?|p|stor(?:y|ies)|(?:19|20)\d\d)/[^?]*[^\W\d]")
+#: Without rewritten URLs, posts share the path of the home page.
+_POST_QUERY: Final = re.compile(r"(?:^|&)(?:p|post|article|title|(?!\w*clid)\w*id)=")
+_POST_PATH: Final = re.compile(r"/(?:blogs?|news|articles?|posts?|p|stor(?:y|ies)|(?:19|20)\d\d)/.*[^\W\d]")
 _OTHER_URL: Final = re.compile(
     r"[/.](?:docs?|documentation|reference|manual|api|wiki|forums?|community|discuss\w*|t|threads?|questions"
     r"|products?|collections?|services?|solutions?)[/.]"
 )
 
-WEIGHTS: Final = {}
-MIN_SCORE: Final = 0
+#: Evidence for and against an article, rounded from a logistic regression on the benchmark's tune split.
+WEIGHTS: Final = {
+    "article_item": 3,
+    "open_graph_article": 2,
+    "post_class": 2,
+    "post_url": 3,
+    "long_slug": 2,
+    "long_title": 2,
+    "visible_date": 2,
+    "author": 1,
+    "long_text": 1,
+    "long_paragraphs": 2,
+    "text_dominates": 2,
+    "archive_url": -10,
+    "other_url": -5,
+    "product": -5,
+    "many_dates": -2,
+    "shop": -2,
+    "undated": -1,
+    "short_and_undated": -2,
+    "no_headline": -2,
+}
+MIN_SCORE: Final = 5
+LONG_TEXT_CHARS: Final = 4000
+SHORT_TEXT_CHARS: Final = 1500
+LONG_PARAGRAPH_CHARS: Final = 200
+#: What a heading's level adds to its similarity with the page's title. An ``h1`` qualifies without any.
+_HEADLINE_BONUS: Final = {"h1": 0.6, "h2": 0.05}
+MIN_HEADLINE_SCORE: Final = 0.5
 
 
 def find_articles(page: HtmlPage, data: PageData) -> list[AutoRow]:
     """Return the page's title, author, publication date and text, or no row if it is not a single article."""
+    if _is_other_type(page, data):
+        return []
     article = _Article(page, data)
-    return [article.to_row()]
+    if not article.text or article.is_teaser():
+        return []
+    score = sum(WEIGHTS[name] for name, is_present in article.list_signals().items() if is_present)
+    return [article.to_row()] if score >= MIN_SCORE else []
+
+
+def _is_other_type(page: HtmlPage, data: PageData) -> bool:
+    """Return whether the page is evidently a home page, an archive or a forum thread."""
+    types = [name for item in data.jsonld for name in get_values(item, "@type")]
+    return bool(
+        _is_home(urlsplit(data.url))
+        or page.elements(_ARCHIVE_BODY)
+        or any(name in types for name in _ARCHIVE_TYPES + _FORUM_TYPES)
+        or read_microdata(page, *_FORUM_TYPES)
+    )
 
 
 class _Article:
@@ -58,80 +107,142 @@ class _Article:
     def __init__(self, page: HtmlPage, data: PageData) -> None:
         self._page = page
         self._data = data
-        self._url = data.url
-        self._root = page.elements("html")[0]
+        self._url = urlsplit(data.url)
         self._meta = read_meta(page)
         self._items: list[Item] = [item for name in _ARTICLE_TYPES for item in data.jsonld_by_type.get(name, [])]
         self._items += read_microdata(page, *_ARTICLE_TYPES)
-        self._outline = Outline(self._root)
-        self._titles = self._list_titles()
+        root = page.elements("html")[0]
+        self._outline = Outline(root)
         self._headline = self._find_headline()
         span = self._outline.locate(self._headline) if self._headline else None
-        self._start = span[-1] if span else -1
-        self._body = self._outline.select_body(self._start)
-        if not span and self._body:
-            self._start = self._body[0] - 1
-        self._byline = Byline(self._outline, self._root, self._start, max(self._body, default=self._start))
+        indexes, self._is_text_marked = self._outline.select_body(span[-1] if span else -1)
+        self._start = span[-1] if span else min(indexes, default=0)
+        self._end = max(indexes, default=self._start)
+        self._byline = Byline(self._outline, root, self._start, self._end)
+        self._paragraphs = [self._outline.paragraphs[index].text for index in indexes]
+        self.text = "\n\n".join(self._paragraphs)
 
     def to_row(self) -> AutoRow:
-        title = self._outline.read_text(self._headline) if self._headline else self._strip_site_name()
-        values = {
-            "title": title or None,
-            "author": self._choose_author(),
-            "date": self._declared_date or self._guess_date(),
-            "text": "\n\n".join(self._outline.paragraphs[index].text for index in self._body),
+        values = {"title": self._title or None, "author": self._author, "date": self._date, "text": self.text}
+        is_declared = {
+            "title": any(_words(self._title) <= _words(title) for title in self._declared_titles),
+            "author": self._author == self._declared_author,
+            "date": self._date == self._declared_date,
+            "text": self._is_text_marked,
         }
-        return AutoRow(values)
+        return AutoRow(values, guessed=tuple(name for name in values if values[name] and not is_declared[name]))
 
-    def _guess_date(self) -> str | None:
-        for date, is_update in self._dates:
-            if not is_update:
-                return date
-        for date, _ in find_dates(urlsplit(self._url).path):
-            return date
-        # A script's data may describe other articles too.
-        found = {date for script in self._page.elements("script") for date in _SCRIPT_DATE.findall(script.text())}
-        return next((date for date, _ in find_dates(found.pop())), None) if len(found) == 1 else None
+    def is_teaser(self) -> bool:
+        """Return whether the headline links to another page of the site, as in an archive that shows a whole post."""
+        link = self._find_link(self._headline) if self._headline else None
+        if link is None or link.hostname != self._url.hostname:
+            return False
+        paths = {re.sub(r"/(?:index\.\w+)?$|\.html$", "", unquote(url.path)) for url in (link, self._url)}
+        return len(paths) > 1 or link.query not in self._url.query
 
-    def _list_titles(self) -> list[str]:
+    def list_signals(self) -> dict[str, bool]:
+        path = f"/{self._url.fragment.lstrip('!/')}" if _HOME_PATH.fullmatch(self._url.path) else self._url.path
+        open_graph_type = self._meta.get("og:type", "").lower()
+        following = [paragraph.text for paragraph in self._outline.paragraphs[self._start + 1 :]]
+        lines = [text for text in following[: self._end - self._start] if len(text) <= MAX_LINE_CHARS]
+        long_chars = sum(len(text) for text in self._paragraphs if len(text) > LONG_PARAGRAPH_CHARS)
+        is_undated = not self._date and not self._visible_dates
+        return {
+            "article_item": bool(self._items),
+            "open_graph_article": open_graph_type == "article",
+            "post_class": bool(self._page.elements(_POST_CLASSES)),
+            "post_url": bool(_POST_PATH.search(path)),
+            "long_slug": len(re.split(r"[-_]", path.rstrip("/").rpartition("/")[2])) >= 4,
+            "long_title": len(self._title.split()) >= 6,
+            "visible_date": bool(self._visible_dates),
+            "author": bool(self._author),
+            "long_text": len(self.text) > LONG_TEXT_CHARS,
+            "long_paragraphs": 2 * long_chars > len(self.text),
+            "text_dominates": 2 * len(self.text) > sum(map(len, following)),
+            "archive_url": bool(_ARCHIVE_PATH.search(path)) and not _POST_QUERY.search(self._url.query),
+            "other_url": bool(_OTHER_URL.search(f"/{self._url.hostname}{path}")),
+            "product": "product" in open_graph_type
+            or any(get_text(item, "@type") in ("Product", "ProductGroup") for item in self._data.jsonld),
+            "many_dates": sum(any(find_dates(text)) for text in lines) >= 4,
+            "shop": bool(self._page.elements(_CART)) or len(self._page.elements("[class*=price i]")) >= 6,
+            "undated": is_undated,
+            "short_and_undated": is_undated and len(self.text) < SHORT_TEXT_CHARS,
+            "no_headline": self._headline is None,
+        }
+
+    @cached_property
+    def _title(self) -> str:
+        if self._headline is not None:
+            return self._outline.read_text(self._headline)
+        return next(map(_strip_site_name, self._declared_titles), "")
+
+    @cached_property
+    def _declared_titles(self) -> list[str]:
         titles = [
             self._meta.get("og:title"),
             *(get_text(item, "headline") for item in self._items[:1]),
-            *(" ".join(element.text().split()) for element in self._page.elements("title:not(svg *)")[:1]),
+            *(read_text(element) for element in self._page.elements("title:not(svg *)")[:1]),
         ]
         return [title for title in titles if title]
 
-    def _strip_site_name(self) -> str:
-        return max(_TITLE_SEPARATOR.split(self._titles[0]), key=len) if self._titles else ""
-
     def _find_headline(self) -> LexborNode | None:
         """Return the heading that best matches the titles in the page's metadata."""
-        parts = [_words(part) for title in self._titles for part in (title, max(_TITLE_SEPARATOR.split(title), key=len))]
-        best, best_score = None, 0.5
-        for element in self._page.elements(":is(h1, h2, h3, [class*=title i], [class*=headline i]):not(body, html)"):
+        titles = [_words(form) for title in self._declared_titles for form in (title, _strip_site_name(title))]
+        best, best_score = None, MIN_HEADLINE_SCORE
+        for element in self._page.elements(":is(h1, h2, h3, [class*=title i], [class*=headline i]):not(footer *)"):
             span = self._outline.locate(element)
             if not span or len(span) > 3 or not (words := _words(self._outline.read_text(element))):
                 continue
-            score = max((len(words & part) / len(words | part) for part in parts), default=0)
-            score += {"h1": 0.6, "h2": 0.05}.get(element.tag or "", 0)
-            link = _find_link(element)
-            if link is not None and urlsplit(absolute(link, self._url)).path == "/" and "?" not in link:
-                continue  # the site's name
-            if score > best_score:
+            score = max((len(words & title) / len(words | title) for title in titles), default=0)
+            score += _HEADLINE_BONUS.get(element.tag or "", 0)
+            if score > best_score and not ((link := self._find_link(element)) and _is_home(link)):
                 best, best_score = element, score
         return best
 
+    def _find_link(self, heading: LexborNode) -> SplitResult | None:
+        """Return the target of the link that is the whole heading."""
+        link = heading.parent if heading.parent and heading.parent.tag == "a" else heading.css_first("a[href]")
+        if link is None or heading.text(strip=True) not in link.text(strip=True):
+            return None
+        href = (link.attributes.get("href") or "").strip().partition("#")[0]
+        try:
+            return urlsplit(urljoin(self._data.base_url, href)) if href else None
+        except ValueError:  # an invalid URL, such as http://[
+            return None
+
+    @cached_property
+    def _date(self) -> str | None:
+        if self._declared_date:
+            return self._declared_date
+        visible = [date for date, is_update in self._visible_dates if not is_update]
+        if date := _first_date(*visible, self._url.path):
+            return date
+        found = {date for script in self._page.elements("script") for date in _SCRIPT_DATE.findall(script.text())}
+        return _first_date(*found) if len(found) == 1 else None  # else the data describes other articles too
+
     @cached_property
     def _declared_date(self) -> str | None:
-        items = [*self._items, *(item for item in self._data.jsonld if isinstance(item, dict))]
-        values = [
+        return _first_date(
             *(get_text(item, "datePublished") for item in self._items),
             *(value for name, value in self._meta.items() if _PUBLISHED_META.search(name)),
-            *(get_text(item, "datePublished") for item in items),
+            *(get_text(item, "datePublished") for item in self._data.jsonld),
             *(read_text(element) for element in self._page.elements("[itemprop~=datePublished]")[:1]),
             *(value for name, value in self._meta.items() if _DATE_META.fullmatch(name)),
-        ]
-        return next((date for value in values for date, _ in find_dates(value or "")), None)
+        )
+
+    @cached_property
+    def _visible_dates(self) -> list[tuple[str, bool]]:
+        return self._byline.find_dates()
+
+    @cached_property
+    def _author(self) -> str | None:
+        declared, visible = self._declared_author, list(self._byline.find_authors())
+        if declared is None:
+            return next((names for names, _ in visible), None)
+        if any(_words(names) & _words(declared) for names, _ in visible):
+            return declared
+        # Markup often names the publisher, or the account that uploaded the text.
+        return next((names for names, is_credit in visible if is_credit), declared)
 
     @cached_property
     def _declared_author(self) -> str | None:
@@ -146,79 +257,18 @@ class _Article:
         names = (", ".join(dict.fromkeys(filter(None, map(clean_name, group)))) for group in groups)
         return next(filter(None, names), None)
 
-    @cached_property
-    def _authors(self) -> list[tuple[str, bool]]:
-        return list(self._byline.find_authors())
 
-    @property
-    def _visible_author(self):
-        return next((n for n, _ in self._authors), None)
+def _is_home(url: SplitResult) -> bool:
+    return bool(_HOME_PATH.fullmatch(url.path)) and not _POST_QUERY.search(url.query) and not url.fragment.strip("!/")
 
-    def _choose_author(self) -> str | None:
-        declared = self._declared_author
-        if declared is None:
-            return self._visible_author
-        # Markup often names the publisher or the account that uploaded the text.
-        if any(_words(names) & _words(declared) for names, _ in self._authors):
-            return declared
-        return next((names for names, is_credit in self._authors if is_credit), declared)
 
-    @cached_property
-    def _dates(self) -> list[tuple[str, bool]]:
-        return list(self._byline.find_dates())
+def _first_date(*texts: str | None) -> str | None:
+    return next((date for text in texts for date, _ in find_dates(text or "")), None)
 
-    def signals(self):
-        types = self._data.jsonld_by_type
-        top = {str(t) for n in self._data.jsonld for t in get_values(n, "@type")}
-        url = urlsplit(self._url)
-        paragraphs = self._outline.paragraphs
-        body = [paragraphs[i] for i in self._body]
-        prose = sum(p.prose_chars for p in body)
-        long = sum(len(p.text) for p in body if len(p.text) > 200)
-        total = sum(len(p.text) for p in body) or 1
-        classes = " ".join(e.attributes.get("class") or "" for e in self._page.elements("body")).split()
-        link = _find_link(self._headline) if self._headline else None
-        title = self._outline.read_text(self._headline) if self._headline else self._strip_site_name()
-        has = lambda css: self._root.css_first(css) is not None
-        heads = [p for p in paragraphs if p.is_heading]
-        return dict(
-            item=bool(self._items),
-            og=self._meta.get("og:type", "").lower() == "article",
-            ddate=bool(self._declared_date),
-            pubtime="article:published_time" in self._meta,
-            vdate=bool(self._dates),
-            vauthor=bool(self._visible_author),
-            dauthor=bool(self._declared_author),
-            single=any(re.match(r"single|post-template", c) for c in classes),
-            wppage="page" in classes,
-            posturl=bool(_POST_URL.search(url.path)),
-            slug=len(re.findall(r"[-_]", url.path.rstrip("/").rpartition("/")[2])) >= 3,
-            longtitle=len(title.split()) >= 6,
-            prose1=prose > 1000, prose4=prose > 4000,
-            longshare=long / total > 0.5,
-            shortshare=long / total < 0.25,
-            otherurl=bool(_OTHER_URL.search(f"/{url.hostname}{url.path}")),
-            indexurl=bool(_INDEX_URL.search(f"{url.path}?{url.query}")),
-            indexclass=bool(_INDEX_CLASSES & set(classes)),
-            collection=bool(top & {"CollectionPage", "SearchResultsPage", "ProfilePage"}),
-            product="product" in self._meta.get("og:type", "") or bool(top & {"Product", "ProductGroup"}),
-            forum=bool(types.keys() & {"DiscussionForumPosting", "QAPage"}) or has("[itemtype$=DiscussionForumPosting], [itemtype$=QAPage]"),
-            teaser=link is not None and not link.startswith("#") and urlsplit(absolute(link, self._url)).path.rstrip("/") != url.path.rstrip("/"),
-            manydates=sum(1 for p in paragraphs[self._start : max(self._body, default=0)] if len(p.text) < 80 and any(find_dates(p.text))) >= 4,
-            linkheads=sum(p.is_heading and p.link_chars > .8 * len(p.text) for p in paragraphs[self._start : max(self._body, default=0)]) >= 4,
-            code=has("pre"),
-            nohead=self._headline is None,
-            far=bool(self._body) and self._body[0] - self._start > 15,
-            cover=total / (1 + sum(len(p.text) for p in paragraphs[self._start + 1:])) > .6,
-            articletag=len(self._page.elements("article h1")) == 1,
-        )
+
+def _strip_site_name(title: str) -> str:
+    return max(_TITLE_SEPARATOR.split(title), key=len)
 
 
 def _words(text: str) -> set[str]:
-    return set(_WORD.findall(text.casefold()))
-
-
-def _find_link(heading: LexborNode) -> str | None:
-    """Return the target of the link that is the whole heading."""
-    link = heading.parent if heading.parent and heading.parent.tag == "a" else heading.css_first("a[href]")
-    return link.attributes.get("href") if link and heading.text(strip=True) in link.text(strip=True) else None
+    return set(re.findall(r"\w+", text.casefold()))

@@ -14,7 +14,7 @@ from swarm.extract.auto.outline import Outline
 from swarm.extract.boilerplate import describe
 
 #: How many paragraphs before and after the headline, or after the text, a byline can be.
-BEFORE: Final = 4
+BEFORE: Final = 6
 AFTER: Final = 12
 #: A longer paragraph is prose, whose dates and names are its subject.
 MAX_LINE_CHARS: Final = 140
@@ -24,6 +24,7 @@ _AUTHOR_ELEMENTS: Final = (
     ":is([rel~=author], [itemprop~=author], [class*=author i], [class*=byline i], [class*=writer i],"
     ' a[href*="/author"], [data-testid*=author i])'
 )
+_DATE_ELEMENTS: Final = ":is(.date, [class*=post-date], [class*=entry-date], [class*=publish i])"
 _BY: Final = (
     r"(?:(?:written|authored|posted|published|words|text|story|article)\s)?by\b|(?:von|par|por|door|autor|authors?)\b"
 )
@@ -38,6 +39,8 @@ _NAME_SEPARATOR: Final = re.compile(r",|\s(?:and|&|und|et)\s")
 _UPDATED: Final = re.compile(r"updat|modif|edited|review|revis|aktualis|actualiz|mis à jour|aggiorn", re.IGNORECASE)
 _PUBLISHED: Final = re.compile(r"publi|posted|created", re.IGNORECASE)
 _UNRELATED: Final = re.compile(r"(?<![a-z])(?:comments?|related|recent|latest|card|teaser|next|prev|previous)(?![a-z])")
+_ARTICLE_FRAME: Final = re.compile(r"^main|article|post|entry")
+_SITE_FRAME: Final = re.compile(r"footer|masthead|sidebar|^aside|^header|copyright")
 
 
 @attrs.frozen
@@ -72,54 +75,64 @@ class Byline:
                 if names := _read_names(_first_text(element)):
                     yield names, False
 
-    def find_dates(self) -> Iterator[tuple[str, bool]]:
-        """Yield each date, nearest first, and whether it is labelled as that of an update."""
+    def find_dates(self) -> list[tuple[str, bool]]:
+        """Return the dates, nearest first, and whether each is labelled as that of an update."""
         language = self.root.attributes.get("lang") or ""
-        times: dict[int, LexborNode] = {}
+        times: dict[int, str] = {}
         for element in self.root.css("time[datetime], abbr.published[title]"):
             if span := self.outline.locate(element):
-                times.setdefault(span.start, element)
-        for index in self._list_lines():
+                times.setdefault(
+                    span.start, element.attributes.get("datetime") or element.attributes.get("title") or ""
+                )
+
+        def read(index: int) -> Iterator[tuple[str, bool]]:
             text = self.outline.paragraphs[index].text
             label = self.outline.paragraphs[index - 1].text if index else ""
             label = label if len(label.split()) <= 3 and not re.search(r"\d", label) else ""
             dates = list(find_dates(text, language))
-            if not dates and index in times:
-                attributes = times[index].attributes
-                value = attributes.get("datetime") or attributes.get("title") or ""
-                dates = [(date, len(text)) for date, _ in find_dates(value, language)]
-            for date, offset in dates:
-                yield date, _is_update(f"{label} {text[:offset]}")
+            for date, offset in dates or [(date, len(text)) for date, _ in find_dates(times.get(index, ""), language)]:
+                yield date, _UPDATED.search(_PUBLISHED.split(f"{label} {text[:offset]}")[-1]) is not None
+
+        if near := [date for index in self._list_lines() for date in read(index)]:
+            return near
+        distant = {
+            date
+            for element in self.root.css(_DATE_ELEMENTS)
+            if (span := self.outline.locate(element)) and self._is_line(span.start)
+            for date in read(span.start)
+        }
+        return list(distant) if len(distant) == 1 else []
 
     def _list_lines(self) -> list[int]:
         after = range(self.headline + 1, self.headline + 1 + AFTER)
         before = range(self.headline - 1, self.headline - 1 - BEFORE, -1)
         near = sorted([*after, *before], key=lambda index: max(index - self.headline, 2 * (self.headline - index)))
-        paragraphs = self.outline.paragraphs
-        return [
-            index
-            for index in dict.fromkeys([*near, *range(self.end - 1, self.end + AFTER)])
-            if 0 <= index < len(paragraphs)
-            and len(paragraphs[index].text) <= MAX_LINE_CHARS
-            and not self._is_unrelated(paragraphs[index].element)
-        ]
+        return list(filter(self._is_line, dict.fromkeys([*near, *range(self.end - 1, self.end + AFTER)])))
 
-    def _is_unrelated(self, element: LexborNode | None) -> bool:
+    def _is_line(self, index: int) -> bool:
+        """Return whether a paragraph is short, and belongs to neither another article nor the site as a whole."""
+        paragraphs = self.outline.paragraphs
+        if not 0 <= index < len(paragraphs) or len(paragraphs[index].text) > MAX_LINE_CHARS:
+            return False
+        element: LexborNode | None = paragraphs[index].element
+        is_framed = False
         while element is not None and self.headline not in (self.outline.locate(element) or [self.headline]):
-            if _UNRELATED.search(describe(element)):
-                return True
+            names = describe(element)
+            if _UNRELATED.search(names):
+                return False
+            is_framed = is_framed or _SITE_FRAME.search(names) is not None
             element = element.parent
-        return False
+        # An article may have its own header and footer.
+        while is_framed and element is not None:
+            is_framed = element.tag == "body" or not _ARTICLE_FRAME.search(describe(element))
+            element = element.parent
+        return not is_framed
 
 
 def _first_text(element: LexborNode) -> str:
     """Return an element's first text that is not just a label. A job title or a biography often follows the name."""
     texts = (node.text_content or "" for node in element.traverse(include_text=True) if node.is_text_node)
     return next(filter(clean_name, texts), "")
-
-
-def _is_update(label: str) -> bool:
-    return _UPDATED.search(_PUBLISHED.split(label)[-1]) is not None
 
 
 def clean_name(text: str) -> str | None:

@@ -46,6 +46,8 @@ def find_dates(text: str, language: str = "") -> Iterator[tuple[str, int]]:
 
     A date such as 03/04/2024 is skipped unless ``language``, a BCP 47 tag, decides the order of day and month.
     """
+    if not re.search(r"\d{4}", text):
+        return
     matches = [match for pattern in _PATTERNS for match in pattern.finditer(text)]
     for match in sorted(matches, key=re.Match.start):
         day = int(match["day"])

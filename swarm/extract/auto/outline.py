@@ -36,6 +36,8 @@ MIN_ARTICLE_CHARS: Final = 1000
 
 @attrs.frozen
 class Paragraph:
+    """Text that no block boundary or line break interrupts."""
+
     text: str
     link_chars: int
     #: The innermost block element around the text.
@@ -69,8 +71,8 @@ class Outline:
     def read_text(self, element: LexborNode) -> str:
         return " ".join(self.paragraphs[index].text for index in self.locate(element) or ())
 
-    def select_body(self, headline: int) -> list[int]:
-        """Return the indexes of the paragraphs that form the text below a headline."""
+    def select_body(self, headline: int) -> tuple[list[int], bool]:
+        """Return the indexes of the paragraphs below a headline that are its text, and whether markup confirms it."""
         end = self._find_end(headline)
         prose = [line.prose_chars * (headline < index < end) for index, line in enumerate(self.paragraphs)]
         dropped = self._find_boilerplate(prose, headline)
@@ -95,7 +97,7 @@ class Outline:
         ]
         while body and self.paragraphs[body[-1]].is_heading:
             body.pop()
-        return body
+        return body, container in marked
 
     def _find_end(self, headline: int) -> int:
         """Return where the headline's ``article`` element ends. Some sites append further articles to a page."""
@@ -121,7 +123,9 @@ class Outline:
         dropped = {index for span, names in named if _OUTSIDE.search(names) for index in span}
         totals = _accumulate([chars * (index not in dropped) for index, chars in enumerate(prose)])
         for span, names in named:
-            if totals[span.stop] - totals[span.start] <= MAX_BOILERPLATE_SHARE * totals[-1] and BOILERPLATE.search(names):
+            if totals[span.stop] - totals[span.start] <= MAX_BOILERPLATE_SHARE * totals[-1] and BOILERPLATE.search(
+                names
+            ):
                 dropped.update(span)
         return dropped
 
