@@ -47,6 +47,10 @@ EXPLANATIONS: Final[Mapping[str, str]] = {
     Reason.FUNDING_FAILED: "The rewards could not be funded on the chain.",
     Reason.REFUTED: "A spot check found that the rows do not match the stored pages. Retry with other workers.",
     Reason.BY_HAND: "An operator marked these tasks as failed.",
+    "render_timeout": "The pages' scripts never finished. Try the pages without rendering.",
+    "render_crash": "The browser crashed or did not start. See the worker's log, then retry.",
+    "render_memory": "The pages exceeded the browser's memory limit. Scroll or click less often.",
+    "render_incomplete": "The pages have no data, because a request by their scripts was refused or failed.",
 }
 
 

@@ -149,6 +149,8 @@ def errors() -> Iterator[str]:
         yield f"| `{reason}` | {'yes' if reason in RETRYABLE_REASONS else 'no'} | {meanings[reason.name]} |"
     yield "\nExecutors can add reasons. Examples are `login_required` (the URL leads to a login page) and"
     yield "`unexpected_status` (the status is not an HTTP error, but is not in `ok_status`)."
+    yield "[Rendering](../rendering.md#errors) adds `render_timeout`, `render_crash`, `render_memory` and"
+    yield "`render_incomplete`."
     yield "\n## Task status transitions\n"
     yield "| Transition | From | To | Actors |\n|---|---|---|---|"
     for move, rule in TRANSITIONS.items():

@@ -1,4 +1,4 @@
-"""The part of a summary that concerns detail pages, files, repeated rows and rendering warnings."""
+"""The part of a summary that concerns detail pages, files and repeated rows."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ __all__: list[str] = []
 
 
 class JoinStats:
-    """Counts of what joining and rendering added to a job's rows."""
+    """Counts of what joining did to a job's rows, and of the files that they refer to."""
 
     def __init__(self) -> None:
         self.is_joined = False
@@ -22,16 +22,10 @@ class JoinStats:
         self._files: set[str] = set()
         self._row_hashes: set[int] = set()
         self._identical_rows = 0
-        self._warned_pages = 0
-        self._first_warning = ""
 
     def record(self, result: Result) -> None:
         """Count one result."""
         self._files.update(result.files)
-        for outcome in result.manifest.outcomes if result.manifest else ():
-            if outcome.rendering is not None and outcome.rendering.warnings:
-                self._warned_pages += 1
-                self._first_warning = self._first_warning or f"{outcome.url}: {outcome.rendering.warnings[0]}"
         if result.role is None:
             return
         errors = [record["_error"] for record in result.records if record.get("_error")]
@@ -58,6 +52,3 @@ class JoinStats:
         if self.incomplete_rows:
             yield f"{number_of(self.incomplete_rows, 'row')} incomplete, with the reason in _error"
             yield f"    such as {self._first_error}"
-        if self._warned_pages:
-            yield f"{number_of(self._warned_pages, 'rendered page')} may be incomplete, with the reason in _warning"
-            yield f"    such as {self._first_warning}"

@@ -39,8 +39,8 @@ SECRET_HEADERS: Final = frozenset({"set-cookie", "set-cookie2", "authentication-
 MAX_HEADS_CHARS: Final = 8 * 1024
 #: The label of workers that render pages.
 RENDER_LABEL: Final = "render"
-#: Per page. A page that loads many scripts from a refused host has a warning for each.
-MAX_RENDER_WARNINGS: Final = 5
+#: Per page. The browser summarises its warnings before they reach this number.
+MAX_RENDER_WARNINGS: Final = 16
 
 
 Change = Literal["new", "changed", "unchanged", "gone"]

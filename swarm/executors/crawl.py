@@ -172,6 +172,7 @@ async def _parse_and_store(capture: Capture, spec: CrawlSpec, tools: Tools, pars
     if spec.is_sitemap or not spec.render:
         parsed = await parse(capture)
     else:
+        is_wanted = is_wanted or spec.extracts_from(capture.url)  # only this URL has the hash route
         fields = spec.selectors if is_wanted else {}
         capture, parsed = await read_page(capture, spec, tools.renderer, parse, fields=fields, wants_rows=is_wanted)
         is_wanted = spec.extracts_from(capture.final_url)

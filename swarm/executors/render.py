@@ -25,8 +25,6 @@ from swarm.urls.canonical import canonical
 from swarm.web.capture import TaskDeclined
 
 if TYPE_CHECKING:
-    from pathlib import Path
-
     from swarm.web.cookies import Cookies
     from swarm.web.fetcher import Fetcher
     from swarm.wire import RequestOptions
@@ -136,7 +134,7 @@ async def open_direct_renderer(
     request: RequestOptions,
     cookies: Cookies | None,
     *,
-    program: Path | None = None,
+    program: str | None = None,
     record_json: bool = False,
 ) -> AsyncIterator[Renderer]:
     """Open a renderer for use without a worker. The browser starts with the first page that needs it.

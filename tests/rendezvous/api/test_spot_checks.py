@@ -11,7 +11,7 @@ import msgspec
 import orjson
 import pytest
 
-from rendezvous.api.dispatch.spot_checks import cross_check
+from rendezvous.api.dispatch.spot_checks import cross_check, digest_fields
 from rendezvous.ledger.models.ops import DoneItem
 from rendezvous.ledger.readers.workers import CheckedTask
 from rendezvous.page_parser import MAX_QUEUE_WAIT_S
@@ -305,6 +305,15 @@ async def test_trusted_worker_settles_dispute_by_fetching_twice(tmp_path: Path) 
 async def passed_checks(api: ApiHarness) -> dict[str, int]:
     workers = (await api.operator.get("/v1/workers")).data["items"]
     return {item["address"]: item.get("found_right", 0) for item in workers}
+
+
+@pytest.mark.parametrize(("options", "outvoted"), [({}, (1,)), ({"render": "auto"}, ())])
+def test_worker_is_not_outvoted_on_a_rendered_page(options: dict[str, str], outvoted: tuple[int, ...]) -> None:
+    item = DoneItem(task="", fence=3, cid=raw_cid(TEA), size_bytes=0)
+    previous = [(1, "alice", digest_fields([{"title": "Loading"}])), (2, "bob", digest_fields([RIGHT]))]
+    task = CheckedTask(kind="scrape", urls=(), spec=SPEC | options, requires=Requires(), previous=previous)
+    actual = cross_check(item, task, [RIGHT], worker="carol", others=set(), is_first=False)
+    assert (actual.agreed, actual.alone) == ((2,), outvoted)
 
 
 @pytest.mark.parametrize("is_paid", [True, False])

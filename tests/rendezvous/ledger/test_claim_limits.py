@@ -7,11 +7,13 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Any
 
+import msgspec
 import pytest
 
 from rendezvous.ledger.models.base import WorkerFacts
 from swarm.model import RefusalCode
 from swarm.protocol.poll import ClaimLimits
+from swarm.wire import Requires
 from tests.rendezvous.ledger_harness import ALICE, BOB, World, check_consistency, new_task
 
 
@@ -44,6 +46,16 @@ def test_plugin_tasks_have_their_own_limit(world: World) -> None:
     result = world.poll(ALICE, facts=limited(plugin_kinds=("render",), plugin_slots=2), want=50)
     assert Counter(grant.task.kind for grant in result.granted) == {"render": 2, "noop": 5}
     assert result.at_limit
+
+
+def test_tasks_for_the_browser_have_their_own_limit_across_hosts(world: World) -> None:
+    requires = Requires(labels=("render",))
+    world.submit(*(new_task(host=host, requires=requires) for host in "aabbc"), new_task(host="d"), new_task(host="d"))
+    facts = msgspec.structs.replace(limited(render_slots=3), labels=frozenset({"render"}))
+    result = world.poll(ALICE, facts=facts, want=50)
+    assert [grant.host for grant in result.granted] == ["a", "a", "b", "d", "d"]
+    assert result.at_limit
+    assert not world.claim(ALICE, facts=facts)
 
 
 def test_connected_host_is_preferred_within_a_priority(world: World) -> None:
