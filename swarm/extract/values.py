@@ -11,7 +11,7 @@ from typing import Final
 
 from swarm.extract.visible_text import LINE_BREAK, Run, read_runs
 
-__all__ = ["number_in", "text_in"]
+__all__ = ["CURRENCY", "number_in", "text_in"]
 
 #: A longer sequence of digits is an identifier, and a float cannot hold it.
 MAX_DIGITS: Final = 15
@@ -21,15 +21,15 @@ _POINT: Final = "\N{ARABIC DECIMAL SEPARATOR}"
 _BOUNDARY: Final = "\0"
 _ASCII_FORMS: Final = str.maketrans("，．－＄￥％’\N{ARABIC THOUSANDS SEPARATOR}", ",.-$¥%''")
 
-_CURRENCY: Final = (
+CURRENCY: Final = (
     r"(?:[A-Z]{0,2}\$|[£¥฿円元원\u20a0-\u20c0]|(?<![^\W\d])(?:USD|EUR|GBP|CHF|JPY|CNY|INR|CAD|AUD|NZD|HKD|SGD|SEK|NOK|DKK"
     r"|PLN|CZK|HUF|RON|RUB|UAH|TRY|BRL|MXN|ZAR|KRW|AED|TL|Rs|Rp|RM|Ft|Kč|zł|kr|lei|руб|грн)(?![^\W\d]))"
 )
-_HAS_CURRENCY: Final = re.compile(_CURRENCY)
+_HAS_CURRENCY: Final = re.compile(CURRENCY)
 #: Cents that are set apart from the whole amount. Without this much evidence, ``12, 14`` is a list.
 _DETACHED_CENTS: Final = re.compile(
     rf"""(?<=\d)(?:
-        \ ?[.,]\ ?(?<!\d[.,])(?=\d\d\ ?{_CURRENCY}(?!\ ?\d))    # 118, 99 zł
+        \ ?[.,]\ ?(?<!\d[.,])(?=\d\d\ ?{CURRENCY}(?!\ ?\d))    # 118, 99 zł
       | (?:\ ?\.\ |\ ,\ ?)(?=\d\d$)                             # 119. 95
       | €(?=\d{{2,3}}(?![.,]?\d|\ ?[€%]))                       # 19€99
       | \ ?€\ (?=\d\d$)                                         # 35€ 99
@@ -43,14 +43,14 @@ _PRICE_INTRODUCTION: Final = re.compile(
     rf"""(?i:\bwas\b\D{{1,8}}\d.{{0,30}}?\bnow\b)               # was $20, now $15
       | ^\D*\d+\ (?:\w+\ )?(?i:for|für)\b(?=\D{{1,10}}\d)       # 3 for $9.99
       | ^(?i:save)\ \d+\ ?%                                     # Save 20% $40
-      | ^\d+\ -\ (?={_CURRENCY})                                # 50 - $2.00
+      | ^\d+\ -\ (?={CURRENCY})                                # 50 - $2.00
     """,
     re.VERBOSE,
 )
 _DIGITS: Final = r"\d[\d.,]{0,20}"
-_DISCOUNT: Final = re.compile(rf"{_DIGITS}\s?%|(?i:\bsave):?\s*{_CURRENCY}?\s?{_DIGITS}|{_DIGITS}\s(?i:off\b)")
+_DISCOUNT: Final = re.compile(rf"{_DIGITS}\s?%|(?i:\bsave):?\s*{CURRENCY}?\s?{_DIGITS}|{_DIGITS}\s(?i:off\b)")
 #: Without a currency, ``10<sup>12</sup>`` may be a power or a price.
-_POWER_OF_TEN: Final = re.compile(rf"(?!.*{_CURRENCY})\s*(?:{_DIGITS}\s?[×x·]\s?)?10\^[-−]?\d", re.DOTALL)
+_POWER_OF_TEN: Final = re.compile(rf"(?!.*{CURRENCY})\s*(?:{_DIGITS}\s?[×x·]\s?)?10\^[-−]?\d", re.DOTALL)
 _MACHINE_NUMBER: Final = re.compile(r"\s*[+-]?\d*\.\d+\s*")
 _MULTIPLIERS: Final = {
     **dict.fromkeys(("k", "thousand"), 10**3),
@@ -67,10 +67,10 @@ _COUNTED: Final = re.compile(
 
 #: How many characters before an element boundary are examined: more than any number has.
 _LOOKBEHIND: Final = 40
-_ENDS_IN_NUMBER: Final = re.compile(rf"\d(?: ?[.,]| ?{_CURRENCY})?$")
+_ENDS_IN_NUMBER: Final = re.compile(rf"\d(?: ?[.,]| ?{CURRENCY})?$")
 _ENDS_IN_FRACTION: Final = re.compile(rf"[.,{_POINT}]\d\d?\D*$")
-_CENTS_RUN: Final = re.compile(rf"\d\d\s?{_CURRENCY}?\*?")
-_GROUP_RUN: Final = re.compile(rf"\d{{3}}(?:[.,]\d*)?\s?{_CURRENCY}?")
+_CENTS_RUN: Final = re.compile(rf"\d\d\s?{CURRENCY}?\*?")
+_GROUP_RUN: Final = re.compile(rf"\d{{3}}(?:[.,]\d*)?\s?{CURRENCY}?")
 
 
 def text_in(piece: str) -> str:
@@ -181,7 +181,7 @@ def _compile_pattern(decimal_mark: str) -> re.Pattern[str]:
     return re.compile(
         rf"""
         (?P<sign>(?:(?<![^\ (:=$€£¥])[-–]|^-\ |(?<!\w)−\ ?))?       # not a hyphen, nor a dash between spaces
-        (?:(?P<prefix>{_CURRENCY})(?:(?<=\w)\.)?\ ?(?P<inner_sign>[-–−])?)?
+        (?:(?P<prefix>{CURRENCY})(?:(?<=\w)\.)?\ ?(?P<inner_sign>[-–−])?)?
         (?:
             (?P<whole>
                 (?!0)\d\d?(?:(?=[{separators}]),\d\d)+,\d{{3}}(?!\d)    # Indian grouping
@@ -196,7 +196,7 @@ def _compile_pattern(decimal_mark: str) -> re.Pattern[str]:
             (?P<exponent>(?(fraction)[eE][-+]?|(?:e[-+]?|E[-+]))\d{{1,3}})\b
           | (?P<multiplier>[kKmMbB]|\ ?(?i:bn|thousand|million|billion|trillion))\b
         )?
-        (?:\ ?(?P<suffix>{_CURRENCY})(?!\d))?
+        (?:\ ?(?P<suffix>{CURRENCY})(?!\d))?
         """,
         re.VERBOSE,
     )
