@@ -35,6 +35,8 @@ MAX_NAME_BYTES: Final = 63
 #: Longer text in a full-width ``td`` is a note, not a heading.
 MAX_HEADING_CHARACTERS: Final = 80
 _SPAN: Final = re.compile(r"\s*\+?0*([0-9]{1,6})")
+#: They follow the heading of the sorted column, whose name must not depend on the order.
+_SORT_ARROWS: Final = "▲▼▴▾ "
 _FILE_NAME: Final = re.compile(r"\.(?:gif|jpe?g|png|svg|tiff?|webp)$", re.IGNORECASE)
 #: Elements whose tables are not the page's data, unless they wrap the whole page.
 _SURROUNDINGS: Final = "nav, aside, footer, [role=navigation], [role=contentinfo], [class*=navbox]"
@@ -293,7 +295,7 @@ def _name_columns(headings: list[str]) -> list[str]:
     names = []
     taken: set[str] = set()
     for position, heading in enumerate(headings, 1):
-        stem = "".join(filter(str.isprintable, heading)).lstrip("_ ") or f"column_{position}"
+        stem = "".join(filter(str.isprintable, heading)).rstrip(_SORT_ARROWS).lstrip("_ ") or f"column_{position}"
         name, suffix = _shorten(stem, ""), position
         while name.casefold() in taken:
             name, suffix = _shorten(stem, f"_{suffix}"), suffix + 1

@@ -39,7 +39,7 @@ def test_cells_are_text_named_by_the_header():
     [
         ("<tr><th rowspan=2>Tea<th colspan=2>Price<tr><th>Net<th>Gross", ["Tea", "Price Net", "Price Gross"]),
         ("<tr><td><th>Price<th>PRICE", ["column_1", "Price", "PRICE_3"]),
-        ("<tr><th>a_3<th>a<th>a", ["a_3", "a", "a_4"]),
+        ("<tr><th>a_3<th>a ▼<th>a", ["a_3", "a", "a_4"]),
         ("<tr><th>_url<th>_ _<th>_table", ["url", "column_2", "table"]),
         (f"<tr><th>a<th colspan=2>{'é' * 50}", ["a", "é" * 31, "é" * 30 + "_3"]),
         ("<thead><tr><td>a<td>b<td>c</thead>", ["a", "b", "c"]),

@@ -1,0 +1,115 @@
+"""The columns of one record of a list."""
+
+from __future__ import annotations
+
+import itertools
+import re
+from typing import Any, Final
+
+from swarm.extract.auto.boxes import HEADINGS, Box, Layout
+from swarm.extract.auto.dates import find_dates
+from swarm.extract.page_data import absolute
+from swarm.extract.values import CURRENCY, number_in, number_in_html
+
+#: Longer text is a sentence that merely mentions an amount or a date.
+MAX_LABEL_CHARACTERS: Final = 60
+MAX_TITLE_CHARACTERS: Final = 250
+TITLE_NAMES: Final = HEADINGS | {"title", "headline", "heading", "name"}
+AMOUNT: Final = re.compile(rf"{CURRENCY}\.?\s?\d|\d\s?{CURRENCY}")
+_CURRENCY: Final = re.compile(CURRENCY)
+_NOT_PRICE_NAMES: Final = frozenset(
+    {"del", "s", "strike", "strikethrough", "through", "crossed", "old", "was", "rrp", "msrp", "compare", "saving"}
+)
+_NOT_PRICE: Final = re.compile(r"(?i)\b(?:save|off|was|rrp|msrp|shipping|delivery|orders?|over|under|coupon)\b")
+_CENTS: Final = re.compile(r" ?[.,]? ?\d\d")
+_LETTERS: Final = re.compile(r"[^\W\d]{2,}")
+_YEAR: Final = re.compile(r"(?:19|20)\d\d")
+#: A width below 40 pixels. Lazy loading uses 0 and 1 for placeholders.
+_ICON_WIDTH: Final = re.compile(r"[2-9]|[123]\d")
+_PLACEHOLDER: Final = re.compile(r"^data:|\{\w+}|\b(?:blank|empty|loading|placeholder|spacer)\.(?:gif|png|svg)")
+#: In order of preference, because lazy loading leaves a placeholder in ``src``.
+_IMAGE_SOURCES: Final = ("data-src", "data-lazy-src", "data-original", "src", "data-srcset", "srcset")
+
+
+def read_columns(layout: Layout, record: Box, anchor: Box, *, base_url: str, language: str) -> dict[str, Any]:
+    """Return a record's values. ``anchor`` is the link or heading that the record was found by."""
+    title_box, title = find_title(layout, record, anchor)
+    # In "owner / project" and "Category: Title", the last link is the record's own.
+    links = (*reversed(layout.list_inside(title_box)), anchor, *layout.list_inside(record))
+    href = next((box.href for box in links if box.href), None)
+    image = find_image(layout, record)
+    return {
+        "title": title or None,
+        "url": href and absolute(href, base_url),
+        "image": image and absolute(image, base_url),
+        "price": _read_price(layout, record, title_box),
+        "date": _read_date(layout, record, title_box, language),
+        "text": layout.read_text(record) or None,
+    }
+
+
+def find_title(layout: Layout, record: Box, anchor: Box) -> tuple[Box, str]:
+    """Return the element that names a record, and its text: a heading or title, else the longest link."""
+    best, best_rank = (anchor, ""), (False, False, False, 0)
+    for box in layout.list_inside(record):
+        if box.text_start == box.text_stop:
+            continue
+        is_heading = box.tag in HEADINGS
+        is_named = is_heading or box.is_named(TITLE_NAMES)
+        if not is_named and (box.tag != "a" or box.href != anchor.href):
+            continue
+        text = layout.read_text(box)
+        if text and len(text) <= MAX_TITLE_CHARACTERS and (box is anchor or _LETTERS.search(text)):
+            is_linked = any(inner.href == anchor.href for inner in layout.list_inside(box))
+            rank = (is_heading or (is_named and is_linked), is_linked, is_heading, len(text))
+            if rank > best_rank:
+                best, best_rank = (box, text), rank
+    if best[1]:
+        return best
+    labels = (box.attributes.get(name) for box in layout.list_inside(anchor) for name in ("aria-label", "title", "alt"))
+    return anchor, " ".join(next(filter(None, labels), "").split())
+
+
+def find_image(layout: Layout, record: Box) -> str | None:
+    """Return the address of a record's first image that is not an icon."""
+    for box in layout.list_inside(record):
+        if box.tag == "img" and not _ICON_WIDTH.fullmatch(box.attributes.get("width") or ""):
+            for name in _IMAGE_SOURCES:
+                source = (box.attributes.get(name) or "").strip()
+                if source and not _PLACEHOLDER.search(source):
+                    return source.split()[0].rstrip(",") if name.endswith("srcset") else source
+    return None
+
+
+def _read_price(layout: Layout, record: Box, title: Box) -> int | float | None:
+    """Return the first amount of money that stands on its own and is not a former price or a discount."""
+    for index in range(record.text_start, record.text_stop):
+        box, text = layout.owners.get(index), layout.texts[index].strip()
+        if box is None or len(text) > MAX_LABEL_CHARACTERS or not _CURRENCY.search(text):
+            continue
+        # The currency, the whole amount and the cents may each have an element.
+        is_split = False
+        for outer in itertools.takewhile(record.contains, box.iter_lineage()):
+            wider = layout.read_text(outer)
+            if wider != text and AMOUNT.search(text) and not _CENTS.fullmatch(wider.removeprefix(text)):
+                break
+            box, text, is_split = outer, wider, is_split or wider != text
+        if not AMOUNT.search(text) or len(text) > MAX_LABEL_CHARACTERS or _NOT_PRICE.search(text):
+            continue
+        if title.text_start <= index < title.text_stop and len(_LETTERS.findall(text)) > 1:
+            continue
+        labels = itertools.takewhile(
+            lambda outer: outer is not record and len(layout.read_text(outer)) <= MAX_LABEL_CHARACTERS,
+            layout.owners[index].iter_lineage(),
+        )
+        if not any(label.is_named(_NOT_PRICE_NAMES) for label in labels):
+            return number_in_html(box.element.html or "") if is_split else number_in(text)
+    return None
+
+
+def _read_date(layout: Layout, record: Box, title: Box, language: str) -> str | None:
+    texts = [box.attributes.get("datetime") or "" for box in layout.list_inside(record) if box.tag == "time"]
+    pieces = layout.texts[record.text_start : title.text_start] + layout.texts[title.text_stop : record.text_stop]
+    labels = (" ".join(piece.split()) for piece in filter(_YEAR.search, pieces))
+    texts += (label for label in labels if len(label) <= MAX_LABEL_CHARACTERS)
+    return next((date for text in texts for date, _ in find_dates(text, language)), None)
