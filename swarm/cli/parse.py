@@ -186,6 +186,7 @@ async def _parse_batch(
 ) -> list[_TaskRows]:
     import trio
 
+    from swarm.api.results import WARNING, describe_rendering
     from swarm.extract.encodings import charset_of
     from swarm.web.capture import Capture, TaskFailed
 
@@ -213,7 +214,8 @@ async def _parse_batch(
         rows[number] = []
         if parsed.found and parsed.found.issuperset(spec.get("require", ())):
             ids = {"_url": outcome.url, "_task": page.result.task, "_cid": page.result.cid}
-            rows[number] = [ids | orjson.loads(line) for line in parsed.records.splitlines()]
+            warning = {name: text for name, text in describe_rendering(outcome).items() if name == WARNING}
+            rows[number] = [ids | orjson.loads(line) | warning for line in parsed.records.splitlines()]
 
     async with trio.open_nursery() as nursery:
         for number, page in enumerate(pages):

@@ -6,11 +6,13 @@ It applies the same robots.txt rules, SSRF guard, size limits and parser as a wo
 from __future__ import annotations
 
 import contextlib
+import os
 import shlex
 import sys
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
 from itertools import islice
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import click
@@ -27,13 +29,13 @@ from swarm.jobs.options import OPTIONS, Part
 from swarm.web.capture import TaskDeferred, TaskFailed
 
 if TYPE_CHECKING:
+    from swarm.executors.base import Renderer
     from swarm.executors.parser import Parser
     from swarm.web.capture import Capture
     from swarm.wire import RequestOptions
 
 #: The delay between pages, which matches a swarm's default rate limit.
 PAUSE_S: Final = 1.0
-MAX_SHOWN_CHARS: Final = 80
 #: The fields to show if none is requested.
 OVERVIEW: Final = {"title": "normalize-space(//title)", "h1": "normalize-space(//h1)", "links": "count(//a[@href])"}
 FORMATS: Final = ("jsonl", "csv", "tsv", "json")
@@ -47,8 +49,10 @@ FORMATS: Final = ("jsonl", "csv", "tsv", "json")
     examples=[
         ("inspect a page", "swarm try https://example.com/"),
         ("test a selector", "swarm try https://example.com/ -e title=h1::text"),
-        ("extract without selectors", "swarm try https://example.com/ --markdown --jsonld --links"),
-        ("extract an HTML table", "swarm try https://example.com/list --each 'tr:has(td)' -e name='td text:'"),
+        ("learn selectors from values", "swarm try https://shop.example/ --example 'name=Tea' --example price=4.20"),
+        ("extract an HTML table", "swarm try https://example.com/prices --auto table"),
+        ("extract the text, JSON-LD and links", "swarm try https://example.com/ --markdown --jsonld --links"),
+        ("run the page's JavaScript", "swarm try https://example.com/ --render auto -e title=h1::text"),
         ("test the first five URLs of a list", "swarm try urls.txt --pages 5 -e title=h1::text"),
         ("test a job file", "swarm try shop.toml"),
         ("then run the whole list", "swarm submit urls.txt -e title=h1::text"),
@@ -117,6 +121,7 @@ async def _try_all(
 
     from swarm.cli.output import ADVICE
     from swarm.executors.parser import open_parser
+    from swarm.executors.render import open_direct_renderer
     from swarm.outputs.columns import merge_columns
     from swarm.web.direct import log_in_directly, open_direct_fetcher
 
@@ -127,12 +132,20 @@ async def _try_all(
     except TaskFailed as exc:
         print_error(exc.detail, None)
         return [], len(urls)
-    async with open_direct_fetcher(limits, role="try") as fetcher, open_parser(max_processes=1) as parser:
+    async with contextlib.AsyncExitStack() as stack:
+        fetcher = await stack.enter_async_context(open_direct_fetcher(limits, role="try"))
+        parser = await stack.enter_async_context(open_parser(max_processes=1))
+        renderer = None
+        if spec.get("render"):
+            program = Path(name) if (name := os.environ.get("SWARM_BROWSER")) else None
+            renderer = await stack.enter_async_context(
+                open_direct_renderer(fetcher, parser, request, jar, program=program, record_json=True)
+            )
         for number, (url, input_rows) in enumerate(urls):
             if number:
                 await trio.sleep(PAUSE_S)
             try:
-                records = await _try_one(url, spec, partial(fetcher.get, options=request, cookies=jar), parser)
+                records = await _try_one(await fetcher.get(url, options=request, cookies=jar), spec, parser, renderer)
             except TaskFailed as exc:
                 failures += 1
                 print_error(f"{url}: {exc}", ADVICE.get(exc.reason))
@@ -147,174 +160,67 @@ async def _try_all(
 
 
 async def _try_one(
-    url: str, spec: Mapping[str, Any], get: Callable[[str], Awaitable[Capture]], parser: Parser
+    response: Capture, spec: Mapping[str, Any], parser: Parser, renderer: Renderer | None
 ) -> list[dict[str, Any]]:
-    """Return a page's records, and print selector diagnostics to stderr."""
-    from swarm.executors.each_url import check_status
-    from swarm.extract.encodings import decode
-    from swarm.extract.fields import JSON, MARKDOWN, selector_of, source_of
-    from swarm.extract.page_data import is_pdf
-    from swarm.extract.parse import is_found
-    from swarm.extract.pdf import wants_pdf
-
-    capture = await get(url)
-    page = decode(capture.body, capture.charset)
-    if "extract" not in spec:
-        _warn_if_javascript(url, page)
-        content_type = capture.headers.get("content-type")
-        is_json = content_type is not None and "json" in content_type
-        if is_json:
-            await _print_keys(capture, parser, JSON, each=None)
-        overview, *_ = [{}] if is_json else await _extract(capture, OVERVIEW, parser)
-        return [{"status": capture.status, "final_url": capture.final_url, "content_type": content_type, **overview}]
-    check_status(capture, range(200, 300))
-    each: str | None = spec.get("each")
-    records = await _extract(capture, spec["extract"], parser, each=each, schema=spec.get("schema"))
-    if is_pdf(page):
-        if not wants_pdf(spec["extract"].values(), each):
-            click.echo(f"{url}: the response is a PDF; read it with --markdown or -e 'text=body text:'", err=True)
-        return records
-    if each and records:
-        await _warn_of_row_traps(capture, parser, spec["extract"], each)
-    await _report_further_matches(capture, parser, spec["extract"], each)
-    if not all(records and any(is_found(record[name]) for record in records) for name in spec["extract"]):
-        _warn_if_javascript(url, page)
-    if each and not records:
-        click.echo(f"{url}: 0 rows, because --each {each} matches nothing", err=True)
-        await _suggest(capture, page, parser, each, "--each ", each=None)
-    for name, selector in spec["extract"].items():
-        if records and not any(is_found(record[name]) for record in records):
-            click.echo(f"{url}: no match for {name}={selector}", err=True)
-            part = selector_of(selector)
-            if (source := source_of(selector)) == MARKDOWN:
-                await _print_unfiltered_match(capture, parser, f"{MARKDOWN}:", each=each)
-            elif source:
-                await _print_keys(capture, parser, source, each=each)
-            elif part == selector or not await _print_unfiltered_match(capture, parser, part, each=each):
-                filters = selector.strip().removeprefix(part)
-                await _suggest(capture, page, parser, part, f"-e {name}=", each=each, filters=filters)
-    return records
-
-
-async def _warn_of_row_traps(capture: Capture, parser: Parser, fields: Mapping[str, str], each: str) -> None:
-    """Warn about fields that have a value, but probably from the wrong element."""
-    from swarm.extract.fields import selector_of, source_of
-    from swarm.extract.hints import list_row_traps
-    from swarm.extract.selectors import MAX_SELECTOR_CHARACTERS
-
-    probes = {
-        f"field {name} {warning}": probe
-        for name, field in fields.items()
-        if not source_of(field)
-        for probe, warning in list_row_traps(selector_of(field))
-        if len(probe) <= MAX_SELECTOR_CHARACTERS
-    }
-    rows = await _extract(capture, probes, parser, each=each) if probes else []
-    for warning in probes:
-        if any(row[warning] == "1" for row in rows):
-            click.echo(f"{capture.url}: {warning}", err=True)
-
-
-async def _report_further_matches(
-    capture: Capture, parser: Parser, fields: Mapping[str, str], each: str | None
-) -> None:
-    """Report the fields whose selector has different matches, of which only the first is extracted."""
-    from swarm.extract.fields import ALL, read_field, selector_of
-
-    parsed = {name: read_field(name, text) for name, text in fields.items()}
-    for name in (name for name, field in parsed.items() if field.selector is not None and not field.is_list):
-        with contextlib.suppress(TaskFailed):  # all matches together may exceed the parser's limits
-            rows = await _extract(capture, {name: f"{selector_of(fields[name])} {ALL}:"}, parser, each=each)
-            if count := max((len(row[name]) for row in rows if len(set(row[name])) > 1), default=0):
-                matches = f"up to {count} matches per row" if each else f"{count} matches"
-                option = f"{name}=" + shlex.quote(f"{fields[name]} {ALL}:")
-                click.echo(f"{capture.url}: {name} has {matches}, showing the first; for a list: -e {option}", err=True)
-
-
-def _warn_if_javascript(url: str, page: str) -> None:
-    from swarm.extract.hints import needs_javascript
-
-    if needs_javascript(page):
-        click.echo(f"{url}: the content is rendered by JavaScript, which workers do not run", err=True)
-        if "application/ld+json" in page:
-            click.echo("  the page has JSON-LD data; try --jsonld", err=True)
-
-
-async def _extract(
-    capture: Capture,
-    selectors: Mapping[str, str],
-    parser: Parser,
-    *,
-    each: str | None = None,
-    schema: Mapping[str, Any] | None = None,
-) -> list[dict[str, Any]]:
+    """Return a page's records, and print diagnostics to stderr."""
     import orjson
 
-    parsed = await parser.extract(capture, selectors, each=each, schema=schema)
-    return [orjson.loads(line) for line in parsed.records.splitlines()]
+    from swarm.api.results import SCREENSHOT, WARNING
+    from swarm.cli import try_hints
+    from swarm.executors.each_url import check_status
+    from swarm.executors.render import RenderedCapture, RenderSpec, read_page
+    from swarm.extract.fields import JSON
+
+    fields = spec.get("extract", {})
+    content_type = response.headers.get("content-type")
+    overview = {"status": response.status, "final_url": response.final_url, "content_type": content_type}
+    if fields:
+        check_status(response, range(200, 300))
+    elif "json" in (content_type or ""):
+        await try_hints.print_keys(response, parser, JSON, each=None)
+        return [overview]
+    parse = partial(parser.extract, selectors=fields or OVERVIEW, each=spec.get("each"), schema=spec.get("schema"))
+    page, parsed = await read_page(response, RenderSpec.of(spec), renderer, parse, fields=fields)
+    records = [orjson.loads(line) for line in parsed.records.splitlines()]
+    if fields:
+        await try_hints.explain_fields(page, parser, spec, records)
+    else:
+        records = [overview | {"final_url": page.final_url} | records[0]]
+        try_hints.warn_if_javascript(page, spec)
+        await try_hints.suggest_page_types(page, parser, spec)
+    if not isinstance(page, RenderedCapture):
+        if renderer is not None:
+            click.echo(f"{response.url}: extracted without a browser", err=True)
+        return records
+    if fields:
+        await try_hints.suggest_endpoint(page, parser, fields, records)
+    extra = {}
+    if page.page.screenshot is not None:
+        extra[SCREENSHOT] = _save_screenshot(response.url, page.page.screenshot)
+    if page.page.warnings:
+        extra[WARNING] = "; ".join(page.page.warnings)
+        click.echo(f"warning: {response.url}: {extra[WARNING]}", err=True)
+    return [record | extra for record in records]
 
 
-async def _print_keys(capture: Capture, parser: Parser, source: str, *, each: str | None) -> None:
-    """Print the top-level keys of a page's structured data."""
-    from swarm.extract.fields import JSONLD
+def _save_screenshot(url: str, image: bytes) -> str:
+    from swarm.api.downloads import name_file
+    from swarm.content.cid import raw_cid
+    from swarm.outputs.outfile import open_outfile
 
-    records = await _extract(capture, {"names": f"{source}:keys(@)"}, parser, each=each)
-    names = next((record["names"] for record in records if record["names"]), None)
-    if names:
-        example = f"; each is a list: {source}:{names[0]}[0]" if source == JSONLD else ""
-        click.echo(f"  {source}: has the keys {_abbreviate(', '.join(names))}{example}", err=True)
-
-
-async def _print_unfiltered_match(capture: Capture, parser: Parser, selector: str, *, each: str | None) -> bool:
-    """Print a selector's match before the field's filters are applied. Return whether there is one."""
-    records = await _extract(capture, {"whole": selector}, parser, each=each)
-    value = next((record["whole"] for record in records if record["whole"]), None)
-    if value is not None:
-        click.echo(
-            f"  {selector} matches {_abbreviate(value)!r}, but the field's filters return nothing for it", err=True
-        )
-    return value is not None
-
-
-async def _suggest(
-    capture: Capture, page: str, parser: Parser, selector: str, option: str, *, each: str | None, filters: str = ""
-) -> None:
-    """Suggest a similar selector that does match, followed by the field's filters."""
-    from swarm.errors import MalformedInput
-    from swarm.extract.hints import near_selectors
-    from swarm.extract.parse import check_selectors, is_found
-
-    candidates = []
-    for candidate in (near + filters for near in near_selectors(selector, page)):
-        try:
-            check_selectors({"field": candidate}, each=each)
-        except MalformedInput:
-            continue
-        candidates.append(candidate)
-    if not candidates:
-        return
-    records = await _extract(capture, {candidate: candidate for candidate in candidates}, parser, each=each)
-    for candidate in candidates:
-        value = next((record[candidate] for record in records if is_found(record[candidate])), None)
-        if value is not None:
-            click.echo(
-                f"  a similar selector matches {_abbreviate(value)!r}: {option}{shlex.quote(candidate)}", err=True
-            )
-            return
+    name = name_file(f"{url.partition('?')[0].rstrip('/#')}.png", "image/png", raw_cid(image))
+    Path(name).parent.mkdir(exist_ok=True)
+    with open_outfile(name, "wb") as file:
+        file.write(image)
+    return name
 
 
 def _print_rows(rows: Sequence[Mapping[str, Any]]) -> None:
     """Print each row as a block of names and values."""
     from swarm.cli.output import print_pairs
+    from swarm.cli.try_hints import abbreviate
 
     for number, row in enumerate(rows):
         if number:
             click.echo()
-        print_pairs((name, "–" if value is None else _abbreviate(value)) for name, value in row.items())
-
-
-def _abbreviate(value: object) -> str:
-    import orjson
-
-    text = " ".join((value if isinstance(value, str) else orjson.dumps(value).decode()).split())
-    return text if len(text) <= MAX_SHOWN_CHARS else f"{text[:MAX_SHOWN_CHARS]}…"
+        print_pairs((name, "–" if value is None else abbreviate(value)) for name, value in row.items())

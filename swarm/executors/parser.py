@@ -18,6 +18,7 @@ import trio
 
 from swarm.extract.fields import has_markdown, wants_markdown
 from swarm.extract.pdf import NO_PDF
+from swarm.logs import configure_fallback
 from swarm.model import Reason
 from swarm.process.parser_client import (
     PARSE_TIMEOUT_S,
@@ -68,6 +69,7 @@ async def open_parser(
     *, max_processes: int = MAX_PROCESSES, deadline_s: float = PARSE_TIMEOUT_S, first: ParserProcess | None = None
 ) -> AsyncIterator[Parser]:
     """Open a parser pool. Processes other than ``first`` are started on demand. All are killed on exit."""
+    configure_fallback("warning")  # by default, a warning would be printed among the rows on stdout
     parser = Parser(max_processes=max_processes, deadline_s=deadline_s, first=first)
     try:
         yield parser

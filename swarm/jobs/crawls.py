@@ -29,6 +29,8 @@ from swarm.wire import (
 
 #: The default time limit for a crawl.
 MAX_TIME_S: Final[float] = JobDefinition("crawl", (), {})["max_time"]
+#: A rendered page waits for a tab, and for the rate limit on each of its requests.
+RENDER_MAX_RUN_S: Final = 900.0
 
 
 def normalize_start_urls(urls: Iterable[str], *, keep_routes: bool = False) -> tuple[str, ...]:
@@ -101,6 +103,7 @@ def submission_of(
         "requires": Requires(labels=(*labels, *list_worker_labels(spec, rules))),
         "expires_in_s": max_time_s,
         "reward_wei": str(reward_wei),
+        **({"max_run_s": RENDER_MAX_RUN_S} if spec.get("render") else {}),
     }
     if request is not None and request.method == "GET":  # a POST is sent only to its task's site
         request = msgspec.structs.replace(request, sites=rules.start)

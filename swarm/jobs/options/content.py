@@ -235,7 +235,7 @@ RENDERING: Final = (
         "screenshot",
         Kind.FLAG,
         Part.SPEC,
-        "Save a PNG of each page in files/, next to the output.",
+        "Save a PNG of each page in files/, next to the output, and add its path as _screenshot.",
         commands=ALL,
         requires="render",
     ),

@@ -20,6 +20,10 @@ SHOP = b"""<title>Tea</title><h1><a href=/>Green tea</a></h1><span class="produc
 <ul><li class=size>50 g<li class=size>100 g</ul>"""
 ROWS = b"""<div class=r><div>name</div><div>5</div></div>
 <table><tr><td rowspan=2>green<td>Sencha<td>4<tr><td>Bancha<td>3</table>"""
+PRICES = b"""<table><tr><th>Tea<th>Price<tr><td><a href=/1>Sencha</a><td>4,20<tr><td><a href=/2>Bancha</a><td>3</table>
+<table id=sizes><tr><th>Size<th>Grams<tr><td>S<td>50<tr><td>M<td>100</table>"""
+PRODUCT = b"""<h1>Sencha</h1><p class=origin>Japan</p><script type=application/ld+json>
+{"@type": "Product", "name": "Sencha", "sku": "S1", "offers": {"price": "4.20", "priceCurrency": "EUR"}}</script>"""
 APP = (
     b"<title>App</title><div id=root></div><script type='application/ld+json'>{}</script><script src=/app.js></script>"
 )
@@ -38,6 +42,8 @@ def site(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[Site]:
         "/cut": reply(b'{"items":[{"n":"a","p":1250},{"n":"b","p":12', headers=JSON),
         "/report": reply(b"%PDF-1.5\n1 0 obj", headers={"Content-Type": "application/pdf"}),
         "/notes": reply(b"# Tea\n\nList<T>\n", headers={"Content-Type": "text/markdown"}),
+        "/prices": reply(PRICES, headers=HTML),
+        "/product": reply(PRODUCT, headers=HTML),
         "/secret": reply(b"no", headers=HTML),
         "/gone": reply(b"gone", status=410),
     }
@@ -277,3 +283,26 @@ def test_job_file_is_tried_without_its_other_options(site: Site, capsys: pytest.
 def test_job_file_options_that_are_not_tested_are_named(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
     Path("a.toml").write_text(f'urls = "{site.url}/tea"\nnext = "a.next"\nextract.t = "a::text"')
     assert "note: try does not test --next; for a short crawl, run: swarm run a.toml" in run_try(capsys, "a.toml")[2]
+
+
+def test_table_columns_can_be_filtered_and_extended(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
+    url, fields = f"{site.url}/prices", ("-e", "Price=auto:Price number:", "-e", "link=a::attr(href)")
+    _, rows, _ = run_try(capsys, url, "--auto", "table", *fields)
+
+    assert rows[0] == {"_url": url, "_table": 1, "Tea": "Sencha", "Price": 4.2, "link": f"{site.url}/1"}
+    assert [row["_table"] for row in rows] == [1, 1, 2, 2]
+
+
+def test_each_selects_tables_and_unknown_columns_are_reported(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
+    _, rows, errors = run_try(capsys, f"{site.url}/prices", "--auto", "table", "--each", "#sizes", "-e", "g=auto:Gram")
+
+    assert [row["Size"] for row in rows] == ["S", "M"]
+    assert "there is no column 'Gram'; the columns are Size, Grams" in errors
+
+
+@pytest.mark.parametrize("arguments", [(), ("--auto", "article")])
+def test_the_page_type_is_suggested(site: Site, capsys: pytest.CaptureFixture[str], arguments) -> None:
+    _, rows, errors = run_try(capsys, f"{site.url}/prices", *arguments)
+
+    assert len(rows) == (0 if arguments else 1)
+    assert f"(4 rows): swarm try {site.url}/prices --auto table" in errors
