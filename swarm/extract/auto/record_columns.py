@@ -83,9 +83,9 @@ def find_image(layout: Layout, record: Box) -> str | None:
 
 def _read_price(layout: Layout, record: Box, title: Box) -> int | float | None:
     """Return the first amount of money that stands on its own and is not a former price or a discount."""
-    for index in range(record.text_start, record.text_stop):
-        box, text = layout.owners.get(index), layout.texts[index].strip()
-        if box is None or len(text) > MAX_LABEL_CHARACTERS or not _CURRENCY.search(text):
+    for index in filter(layout.owners.__contains__, range(record.text_start, record.text_stop)):
+        box, text = layout.owners[index], layout.texts[index].strip()
+        if len(text) > MAX_LABEL_CHARACTERS or not _CURRENCY.search(text):
             continue
         # The currency, the whole amount and the cents may each have an element.
         is_split = False

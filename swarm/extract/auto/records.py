@@ -201,13 +201,14 @@ def _join_sections(best: _List, others: list[_List]) -> list[_Record]:
 
 
 def _find_featured(layout: Layout, records: list[_Record]) -> list[_Record]:
-    """Return the articles above a list whose linked headings have the class of its own: a blog's latest post."""
+    """Return the articles with a linked heading above a list of articles, such as a blog's latest post."""
     first = records[0].box
-    style = find_title(layout, *records[0])[0].attributes.get("class")
+    if not any(box.tag == "article" for box in layout.list_inside(first)):
+        return []
     hrefs = {anchor.href for _, anchor in records} | {""}
     featured: dict[Box, Box] = {}
     for heading in layout.boxes[: first.index]:
-        if style and heading.tag in HEADINGS and heading.attributes.get("class") == style:
+        if heading.tag in HEADINGS:
             link = next((box for box in layout.list_inside(heading) if box.href not in hrefs), None)
             article = next((box for box in heading.iter_lineage() if box.tag == "article"), None)
             if link and article and not article.contains(first):
@@ -217,18 +218,15 @@ def _find_featured(layout: Layout, records: list[_Record]) -> list[_Record]:
 
 def _require_score(layout: Layout, records: list[_Record], headline: Box | None, *, is_single_item: bool) -> float:
     """Return the score that a list needs to be the subject of its page."""
-
-    def count_prose(start: int, stop: int) -> int:
-        lengths = ((len(layout.texts[index].strip()), index) for index in range(start, stop))
-        return sum(
-            length for length, index in lengths if length > MAX_LABEL_CHARACTERS and not layout.owners[index].href
-        )
-
+    prose = [0] * len(layout.texts)
+    for index, owner in layout.owners.items():
+        if not owner.href and (length := len(layout.texts[index].strip())) > MAX_LABEL_CHARACTERS:
+            prose[index] = length
     boxes = [record.box for record in records]
-    above = count_prose(headline.text_start if headline else 0, boxes[0].text_start)
-    above += sum(count_prose(left.text_stop, right.text_start) for left, right in itertools.pairwise(boxes)) // 2
+    above = sum(prose[headline.text_start if headline else 0 : boxes[0].text_start])
+    above += sum(sum(prose[left.text_stop : right.text_start]) for left, right in itertools.pairwise(boxes)) // 2
     # The records of an article such as "Ten teas to try" are its own text.
-    below = count_prose(boxes[0].text_start if is_single_item else boxes[-1].text_stop, len(layout.texts))
+    below = sum(prose[boxes[0].text_start if is_single_item else boxes[-1].text_stop :])
     prose_points = above / PROSE_ABOVE_CHARACTERS + below / PROSE_BELOW_CHARACTERS
     return MIN_SCORE + prose_points + SINGLE_ITEM_POINTS * is_single_item
 

@@ -65,7 +65,7 @@ def test_main_list_is_found_whole(html):
 
 
 def test_featured_post_above_the_list_is_its_first_record():
-    first, *rest = (f'<article><h2 class="entry-title"><a href="{tea}">{tea}</a></h2>{PROSE}</article>' for tea in TEAS)
+    first, *rest = (f'<article><h2><a href="{tea}">{tea}</a></h2>{PROSE}</article>' for tea in TEAS)
     assert titles_of(f"<aside>{first}</aside><section><div>{''.join(rest)}</div></section>") == TEAS
 
 
