@@ -7,14 +7,14 @@ with the ordinary extraction code, so a learned expression behaves exactly like 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
 import attrs
 
 from swarm.errors import MalformedInput
-from swarm.extract.auto.locate import find_matches, find_queries, is_same
+from swarm.extract.auto.locate import find_matches, find_queries, is_same, query_json
 from swarm.extract.auto.paths import iter_ancestors, list_selectors
 from swarm.extract.fields import read_field, selector_of
 from swarm.extract.parse import is_found, records_of
@@ -39,6 +39,14 @@ BOILERPLATE_COST: Final = 3.0
 NAME_BONUS: Final = 2.0
 #: For the share of rows in which a field is empty.
 EMPTY_ROWS_COST: Final = 8.0
+#: For the share of similar pages without a value. It is less than the cost of a position, because a field can be
+#: optional, and a position would then give a wrong value.
+MISS_COST: Final = 3.5
+#: The expression gives no other value on any page, so it may match a menu or the site's name.
+CONSTANT_COST: Final = 2.0
+OTHER_PAGE_COST: Final = 3.0
+#: Complete paths, which always find their element.
+_LAST_RESORT: Final = ("body > ", "/html/", ":scope", "./")
 _SYNONYMS: Final = dict.fromkeys(("name", "title"), r"name(?!=)|title|headline|\bh1\b")
 _BOILERPLATE: Final = re.compile(r"(?<![a-z])(?:nav|aside|footer|menu|sidebar|related|comments?)(?![a-z])")
 
@@ -85,7 +93,7 @@ def learn_field(
             proposals[expression] = min((cost, place), proposals.get(expression, (cost, place)))
     candidates = []
     verified: list[tuple[str, int]] = []
-    ranked = sorted(proposals, key=lambda expression: (proposals[expression][0], len(expression), expression))
+    ranked = sorted(filter(str.isprintable, proposals), key=lambda expression: (proposals[expression][0], len(expression), expression))
     known = sum(is_found(value) for sample in samples for value in sample.values)
     for expression in ranked[:MAX_PROPOSALS] + [one for one in ranked[MAX_PROPOSALS:] if one.startswith(_LAST_RESORT)]:
         cost, place = proposals[expression]
@@ -98,15 +106,40 @@ def learn_field(
     return sorted(candidates, key=lambda one: (-one.hits, one.cost, len(one.expression)))[:MAX_CANDIDATES]
 
 
-#: Complete paths, which always find their element.
-_LAST_RESORT: Final = ("body > ", "/html/", ":scope", "./")
+def choose_candidate(
+    candidates: Sequence[Candidate],
+    own: Sequence[Mapping[str, Any]],
+    similar: Sequence[Mapping[str, Any]],
+    other: Sequence[Mapping[str, Any]],
+) -> Candidate:
+    """Return the candidate that holds best on pages whose values are unknown.
+
+    Args:
+        candidates: The candidates of one field.
+        own: The rows of the page with the example. A row has the value of each candidate, by expression.
+        similar: The rows of similar pages, where a candidate should give other values.
+        other: The rows of pages of another kind, where it should give none.
+    """
+
+    def rate(candidate: Candidate) -> float:
+        values = [row[candidate.expression] for row in similar]
+        distinct = {repr(value) for row in (*own, *similar) if is_found(value := row[candidate.expression])}
+        return (
+            candidate.cost
+            + MISS_COST * sum(not is_found(value) for value in values) / max(len(values), 1)
+            + CONSTANT_COST * (len(distinct) == 1)
+            + OTHER_PAGE_COST * any(is_found(row[candidate.expression]) for row in other)
+        )
+
+    return min(candidates, key=rate)
 
 
 def list_rows(page: HtmlPage, each: str) -> list[LexborNode]:
     """Return the elements that a row selector matches."""
     selector = read_field("each", each).selector
     rows = [] if selector is None else page.rows(selector, [])
-    return [row.row if row.node is None else row.tree.copy.originals.get(row.node.root) for row in rows]  # type: ignore[misc]
+    elements = (row.row if row.node is None else row.tree.copy.originals.get(row.node.root) for row in rows)
+    return [element for element in elements if element is not None]
 
 
 def is_boilerplate(element: LexborNode) -> bool:
@@ -122,10 +155,14 @@ def _propose(name: str, sample: Sample, index: int, each: str | None) -> Iterato
     """Yield expressions that may give a value, each with its cost and an ID of the place that it reads."""
     value = sample.values[index]
     value, suffix = (value[0], " all:") if isinstance(value, list) else (value, "")
-    rows = [None] if each is None else list_rows(sample.page, each)
+    is_json = each is not None and read_field("each", each).gives_json
+    rows = [None] if each is None else _extract(sample, "json:", each) if is_json else list_rows(sample.page, each)
     if index >= len(rows) or not isinstance(value, str | int | float):
         return
     row = rows[index]
+    if is_json:
+        yield from ((f"json:{query}", cost + _rate_name(name, query), query) for query, cost in query_json(row, value))
+        return
     if each is None:
         for query, cost in find_queries(sample.page, sample.data, value):
             expression = re.sub(r"\[0\](?!.*\[)", "[]", query) if suffix else query

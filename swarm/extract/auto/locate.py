@@ -146,15 +146,16 @@ def walk_json(document: Any) -> Iterator[tuple[str, float, Any]]:
                 pending.append((f"{path}.{name}" if path else name, cost + 0.5, one))
 
 
-def find_closest_text(root: LexborNode, example: str) -> str | None:
-    """Return the text of the page that is most similar to an example, if any is similar."""
-    texts = {}
-    for element, text in _descend(root, "", fold):
-        for one in (text, *(child.text_content or "" for child in _list_text_nodes(element))):
-            if 0 < len(one := " ".join(one.split())) <= 2 * len(example) + 20:
-                texts[one.casefold()] = one
-    closest = difflib.get_close_matches(example.casefold(), texts, n=1, cutoff=0.4)
-    return texts[closest[0]] if closest else None
+def find_closest_text(root: LexborNode, document: Any, example: str) -> str | None:
+    """Return the text of a page or of its JSON document that is most similar to an example, if any is similar."""
+    texts = [str(item) for _, _, item in walk_json(document) if isinstance(item, str | int | float)]
+    for element, text in _descend(root, "", str):
+        texts += [text, *(child.text_content or "" for child in _list_text_nodes(element))]
+    # Only the start of a long text is compared, in case the user has copied only the start.
+    starts = {" ".join(text.split())[: 2 * len(example) + 10]: text for text in sorted(texts, key=len, reverse=True)}
+    folded = {start.casefold(): text for start, text in starts.items()}
+    closest = difflib.get_close_matches(example.casefold(), folded, n=1, cutoff=0.3)
+    return " ".join(folded[closest[0]].split()) if closest else None
 
 
 def _descend(root: LexborNode, key: str, reduce: Callable[[str], str]) -> Iterator[tuple[LexborNode, str]]:

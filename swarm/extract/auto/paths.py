@@ -119,7 +119,10 @@ def list_labelled(node: LexborNode, name: str, row: LexborNode | None) -> Iterat
                     or fold(name.replace("_", "")) in fold(text)
                     or (label.is_element_node and "label" in (label.attributes.get("class") or ""))
                 )
-                start = f'//{"text()" if label.is_text_node else label.tag}[normalize-space()="{text}"]'
+                # A non-breaking space would be invisible in the selector.
+                words = text.partition("\xa0")[0]
+                test = f'normalize-space()="{text}"' if words == text else f'starts-with(normalize-space(), "{words}")'
+                start = f"//{'text()' if label.is_text_node else label.tag}[{test}]"
                 cost = LABEL_COST if is_certain else UNCERTAIN_LABEL_COST
                 is_list_item = label.tag == target.tag and _find_previous(label, with_text=True) is not None
                 if is_certain or not is_list_item:
@@ -154,6 +157,11 @@ def describe(element: LexborNode) -> list[tuple[str, float]]:
 def is_stable_class(name: str) -> bool:
     """Return whether a class is likely to be the same for all items of a kind, and after the site is rebuilt."""
     return bool(_NAME.fullmatch(name)) and not _GENERATED.search(name) and not _STATE.search(name)
+
+
+def is_item_class(name: str) -> bool:
+    """Return whether a class tells items of one kind apart, by their state or their ID."""
+    return _STATE.search(name) is not None or re.search(r"(?<![a-z\d])\d+$", name) is not None
 
 
 def iter_ancestors(node: LexborNode, row: LexborNode | None = None) -> Iterator[LexborNode]:
