@@ -81,6 +81,7 @@ def crawl(
         host_concurrency: The same for one site, 16 by default. It is lowered while the site slows down.
         options: Other options of ``swarm crawl``, named as in a job file: ``{"name": "shop", "on-drop": "pause"}``.
             They take precedence over the arguments above. Output and request options are not accepted here.
+            ``{"example": {"price": "12.50"}}`` learns selectors from values on the first page, and logs them.
         fields: Field names and their selectors. ``markdown=True``, ``jsonld=True`` and ``links=True`` need none.
 
     Returns:
@@ -88,7 +89,8 @@ def crawl(
         row. If no fields are given, each row has the response body in ``_body``.
 
     Raises:
-        MalformedInput: A URL, a selector, the schema or the request options are invalid.
+        MalformedInput: A URL, a selector, the schema or the request options are invalid, or an example is not on the
+            first page.
         BadRun: The login expired, or rows from the previous run are missing. Raised after the last row.
         SwarmError: The swarm failed to start or rejected the job, a result was unreadable, or every page failed.
 
@@ -137,7 +139,15 @@ def crawl(
         raise MalformedInput(f"the option {unsupported[0]} is not accepted in options=; {hint}")
     if client is None:
         check_dependencies(job["extract"].values())
-    submission = build_submission(job, read_options(request) if request else None)
+    request_options, draft = read_options(request) if request else None, job
+    if job["example"]:
+        from swarm.examples import draft_job
+
+        draft = draft_job(job, interface="python")
+    submission = build_submission(draft, request_options)
+
+    def prepare() -> Submission:
+        return build_submission(_learn(job, request_options), request_options) if job["example"] else submission
 
     def open_swarm() -> AbstractContextManager[Client]:
         if client is not None:
@@ -150,8 +160,20 @@ def crawl(
         rules_key(msgspec.structs.replace(build_rules(job), **rules or {})),
         repr(job.spec),
         repr(request),
+        *filter(None, [job["example"]]),
     )
-    return Rows(_run_crawl(open_swarm, submission, ResumeFile.of(key, os.environ) if resumable else None))
+    resume_file = ResumeFile.of(key, os.environ) if resumable else None
+    return Rows(_run_crawl(open_swarm, prepare, resume_file, has_fields="extract" in draft.spec))
+
+
+def _learn(job: JobDefinition, request: RequestOptions | None) -> JobDefinition:
+    from swarm.examples import learn_selectors
+
+    learned = learn_selectors(job, job.urls, request, interface="python")
+    _log.info("%s", "\n".join(learned.report))
+    for warning in learned.warnings:
+        _log.warning("%s", warning)
+    return learned.job
 
 
 class Rows(Iterator[dict[str, Any]]):
@@ -176,17 +198,19 @@ class Rows(Iterator[dict[str, Any]]):
 
 def _run_crawl(
     open_swarm: Callable[[], AbstractContextManager[Client]],
-    submission: Submission,
+    prepare: Callable[[], Submission],
     resume_file: ResumeFile | None,
+    *,
+    has_fields: bool,
 ) -> Generator[dict[str, Any] | None]:
     with open_swarm() as client:
         job, is_complete = None if resume_file is None else resume_file.job(client), False
         if job is None:
-            job = submit_crawl(client, submission)
+            job = submit_crawl(client, prepare())
         if resume_file is not None:
             resume_file.save(job)
         try:
-            yield from _iter_rows(client, job, has_fields="extract" in submission.tasks[0].spec)
+            yield from _iter_rows(client, job, has_fields=has_fields)
             is_complete = True
             _log_skips(client, job)
             _report_warnings(client, job)

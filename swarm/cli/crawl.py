@@ -21,6 +21,7 @@ from swarm.cli.base import (
     is_logged_in,
     print_error,
 )
+from swarm.cli.examples import apply_examples
 from swarm.cli.fields import print_warnings
 from swarm.cli.help import OPTION_SECTIONS
 from swarm.cli.local import open_swarm
@@ -52,6 +53,10 @@ if TYPE_CHECKING:
         (
             "extract one row per product in a listing",
             "swarm crawl https://shop.example/ --each .product -e name=h2::text",
+        ),
+        (
+            "learn the selectors from values on the start page",
+            "swarm crawl https://shop.example/p/green-tea --example 'name=Green tea' --example price=12.50",
         ),
         (
             "follow a Next link, and add a field from each product's page",
@@ -99,7 +104,7 @@ def crawl(definition: JobDefinition) -> int:
     from swarm.outputs.outfile import clean_up_on_signals
 
     _reject_files(definition.urls)
-    crawl_rules, extract, strict = build_rules(definition), definition["extract"], definition["strict"]
+    crawl_rules, strict = build_rules(definition), definition["strict"]
     output_format, no_ids = definition["output_format"], definition["no_ids"]
     recorder = active_recorder()
     if recorder is not None:
@@ -111,14 +116,24 @@ def crawl(definition: JobDefinition) -> int:
             )
     target = target_of(definition["output"], output_format, definition["table"], no_ids=no_ids)
     request = RequestArguments(**definition.select(Part.REQUEST)).for_urls(lambda: crawl_rules.start)
-    submission = build_submission(definition, request, default_name=recorder.name if recorder else None)
+    local_settings, draft = definition.select(Part.LOCAL), definition
+    if definition["example"]:
+        from swarm.examples import FETCH_SETTINGS, draft_job
+
+        draft = draft_job(definition)
+        if is_logged_in():  # these settings then apply only to learning, which runs on this machine
+            local_settings = {name: value for name, value in local_settings.items() if name not in FETCH_SETTINGS}
+    submission = build_submission(draft, request, default_name=recorder.name if recorder else None)
     _check_payment(definition, crawl_rules)
     resume_file = _find_resume_file(definition, crawl_rules, request)
-    with open_swarm(definition.select(Part.LOCAL)) as client:
+    with open_swarm(local_settings) as client:
+        job = None if recorder else resume_file.job(client)
+        if job is None and definition["example"]:  # a resumed job has its selectors, even if the page has changed
+            definition = apply_examples(definition, crawl_rules.start, request)
+            submission = build_submission(definition, request, default_name=submission.name)
         if recorder is not None:
             submit_crawl(recorder, submission)
             return 0
-        job = resume_file.job(client)
         if job is None:
             if definition["reward"]:
                 check_account(definition, client.account(), len(crawl_rules.start))
@@ -159,7 +174,8 @@ def crawl(definition: JobDefinition) -> int:
         if not is_bad:
             _print_changes(stats, written=written)
         view = client.job(job)
-        print_summary(client, view, stats, has_fields=bool(extract))
+        extract = definition["extract"]
+        print_summary(client, view, stats, has_fields=bool(draft["extract"]))
         if target and output_existed and stats.failed and not (stats.pages or stats.discarded):
             click.echo(f"{target.name} was left unchanged", err=True)
         has_nofollow = view.crawl is not None and "nofollow" in view.crawl.left_out  # the likelier cause
@@ -202,6 +218,8 @@ def _find_resume_file(job: JobDefinition, rules: CrawlRules, request: RequestOpt
         key.append(encode(request))
     if job["label"] or job["reward"]:
         key.append(encode((job["label"], str(job["reward"] or 0), str(job["budget"]), job["settle"])))
+    if job["example"]:
+        key.append(job["example"])
     return ResumeFile.of(key, os.environ)
 
 

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 import attrs
 
 from swarm.errors import MalformedInput
-from swarm.extract.auto.locate import find_matches, find_queries, is_same, query_json
+from swarm.extract.auto.locate import find_matches, find_queries, fold, is_same, query_json
 from swarm.extract.auto.paths import iter_ancestors, list_selectors
 from swarm.extract.fields import read_field, selector_of
 from swarm.extract.parse import is_found, records_of
@@ -35,6 +35,8 @@ MAX_CANDIDATES: Final = 24
 AMBIGUITY_COST: Final = 2.5
 #: Menus and sidebars mention values that belong to other pages.
 BOILERPLATE_COST: Final = 3.0
+#: The selector contains the value, as ``.brand-acme`` does.
+VALUE_COST: Final = 6.0
 #: The expression contains a word of the field's name.
 NAME_BONUS: Final = 2.0
 #: For the share of rows in which a field is empty.
@@ -45,6 +47,8 @@ MISS_COST: Final = 3.5
 #: The expression gives no other value on any page, so it may match a menu or the site's name.
 CONSTANT_COST: Final = 2.0
 OTHER_PAGE_COST: Final = 3.0
+#: From this cost on, an expression is worth a warning.
+FRAGILE_COST: Final = 7.0
 #: Complete paths, which always find their element.
 _LAST_RESORT: Final = ("body > ", "/html/", ":scope", "./")
 _SYNONYMS: Final = dict.fromkeys(("name", "title"), r"name(?!=)|title|headline|\bh1\b")
@@ -91,9 +95,12 @@ def learn_field(
     for found in islice(filter(None, (list(_propose(name, *seed, each)) for seed in seeds)), MAX_SEEDS):
         for expression, cost, place in found:
             proposals[expression] = min((cost, place), proposals.get(expression, (cost, place)))
-    candidates = []
+    candidates: list[Candidate] = []
     verified: list[tuple[str, int]] = []
-    ranked = sorted(filter(str.isprintable, proposals), key=lambda expression: (proposals[expression][0], len(expression), expression))
+    ranked = sorted(
+        filter(str.isprintable, proposals),
+        key=lambda expression: (proposals[expression][0], len(expression), expression),
+    )
     known = sum(is_found(value) for sample in samples for value in sample.values)
     for expression in ranked[:MAX_PROPOSALS] + [one for one in ranked[MAX_PROPOSALS:] if one.startswith(_LAST_RESORT)]:
         cost, place = proposals[expression]
@@ -170,8 +177,9 @@ def _propose(name: str, sample: Sample, index: int, each: str | None) -> Iterato
     for match in find_matches(row or sample.page.elements("html")[0], value, sample.data.base_url):
         cost = match.cost + BOILERPLATE_COST * (row is None and is_boilerplate(match.element))
         for selector, selector_cost in list_selectors(match, name, row):
-            expression = selector + match.filters + suffix
-            yield expression, cost + selector_cost + _rate_name(name, selector), str(match.element.mem_id)
+            has_value = isinstance(value, str) and len(value) > 3 and fold(value) in fold(selector)
+            total = cost + selector_cost + _rate_name(name, selector) + VALUE_COST * has_value
+            yield selector + match.filters + suffix, total, str(match.element.mem_id)
 
 
 def _rate_name(name: str, expression: str) -> float:

@@ -39,6 +39,8 @@ _ATTRIBUTE_COSTS: Final = {"href": 0.5, "src": 0.5, "datetime": 0.5, "content": 
 OTHER_ATTRIBUTE_COST: Final = 3.0
 #: For a JSON-LD node other than the main one.
 SUBJECT_COST: Final = 1.5
+#: A number that the user cannot see often equals the example by chance.
+HIDDEN_NUMBER_COST: Final = 2.0
 #: JSON in a script is private to the site's code, unlike JSON-LD.
 SCRIPT_COST: Final = 6.0
 
@@ -127,9 +129,9 @@ def query_json(document: Any, value: Value) -> Iterator[tuple[str, float]]:
             if isinstance(value, str) and fold(item) == fold(value):
                 yield path, cost + INEXACT_COST * (item != value)
             elif not isinstance(value, str) and len(item) <= MAX_CONTEXT_CHARS and number_in_data(item) == value:
-                yield f"{path} number:", cost + _rate_context(item, value)
+                yield f"{path} number:", cost + HIDDEN_NUMBER_COST + _rate_context(item, value)
         elif item == value and not isinstance(item, bool):
-            yield f"{path} number:", cost  # another page may have it as a string
+            yield f"{path} number:", cost + HIDDEN_NUMBER_COST  # another page may have it as a string
 
 
 def walk_json(document: Any) -> Iterator[tuple[str, float, Any]]:

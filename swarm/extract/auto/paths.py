@@ -123,7 +123,7 @@ def list_labelled(node: LexborNode, name: str, row: LexborNode | None) -> Iterat
                 words = text.partition("\xa0")[0]
                 test = f'normalize-space()="{text}"' if words == text else f'starts-with(normalize-space(), "{words}")'
                 start = f"//{'text()' if label.is_text_node else label.tag}[{test}]"
-                cost = LABEL_COST if is_certain else UNCERTAIN_LABEL_COST
+                cost = LABEL_COST if is_certain and not re.search(r"\d", text) else UNCERTAIN_LABEL_COST
                 is_list_item = label.tag == target.tag and _find_previous(label, with_text=True) is not None
                 if is_certain or not is_list_item:
                     yield f"{start}/following-sibling::{step}[1]{tail}", cost + level / 2

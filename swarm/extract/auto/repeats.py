@@ -83,7 +83,7 @@ def _is_similar(one: LexborNode, other: LexborNode) -> bool:
         for node in (one, other)
     )
     if not (first and second):
-        return first == second or one.tag in _ITEM_TAGS
+        return one.tag in _ITEM_TAGS or (first == second and bool(one.id) == bool(other.id))
     return 2 * len(first & second) > min(len(first), len(second))
 
 

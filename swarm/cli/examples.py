@@ -1,0 +1,31 @@
+"""``--example`` in ``swarm try`` and ``swarm crawl``."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+import click
+
+if TYPE_CHECKING:
+    from swarm.jobs.definition import JobDefinition
+    from swarm.wire import RequestOptions
+
+
+def apply_examples(
+    job: JobDefinition, urls: Sequence[str], request: RequestOptions | None, *, check: bool = True
+) -> JobDefinition:
+    """Replace a job's examples, if it has any, with selectors, and print them. See ``learn_selectors``."""
+    if not (job["example"] and urls):
+        return job
+    from swarm.cli.output import ADVICE
+    from swarm.examples import PageUnavailable, learn_selectors
+
+    try:
+        learned = learn_selectors(job, urls, request, check=check)
+    except PageUnavailable as exc:
+        exc.hint = ADVICE.get(exc.reason)
+        raise
+    for line in (*learned.report, *(f"warning: {warning}" for warning in learned.warnings)):
+        click.echo(line, err=True)
+    return learned.job
