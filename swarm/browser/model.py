@@ -54,7 +54,7 @@ class RenderOptions:
     wait_for: str | None = None
     scroll: int = 0
     click: str | None = None
-    max_clicks: int = 50
+    max_clicks: int = 20
     screenshot: bool = False
     record_json: bool = False
 
@@ -82,6 +82,7 @@ class RenderedPage:
         failure: The first script or data request that was refused or failed, if any. It is also among the warnings.
             Raise it if the page turns out to have no data.
         json_responses: The JSON responses in order of arrival, if they were requested.
+        loaded_data: Whether a fetch or XHR call received a successful response with a body.
     """
 
     url: str
@@ -91,3 +92,4 @@ class RenderedPage:
     warnings: tuple[str, ...] = ()
     failure: TaskFailed | None = None
     json_responses: tuple[JsonResponse, ...] = ()
+    loaded_data: bool = False

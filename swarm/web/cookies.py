@@ -73,6 +73,10 @@ class Cookies:
         self._saved = {}
         return self.take_changes()
 
+    def list_unexpired(self) -> list[cookiejar.Cookie]:
+        """Return the current cookies without affecting ``take_changes``."""
+        return [cookie for cookie in self._jar if not cookie.is_expired()]
+
     def _snapshot(self) -> dict[tuple[str, str, str], cookiejar.Cookie]:
         return {(cookie.domain, cookie.path, cookie.name): cookie for cookie in self._jar}
 

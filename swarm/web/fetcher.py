@@ -15,7 +15,7 @@ from collections import OrderedDict
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import anyio.to_thread
 import attrs
@@ -40,7 +40,7 @@ from swarm.web.response import Caps
 from swarm.web.robots import LONG_RULES_CHARS, RobotsRules
 from swarm.web.robots_file import fetch_robots, read_rules
 from swarm.web.signature import RequestSigner
-from swarm.web.transfer import Hop, canonical_or_refused, get_once, origin_of, resolve_route
+from swarm.web.transfer import Hop, RequestParts, canonical_or_refused, get_once, origin_of, resolve_route
 from swarm.wire import RequestOptions, RobotsAnswer
 from swarm.wire.workers import TaskFilter
 
@@ -225,28 +225,14 @@ class Fetcher:
                 fetched.
             TaskDeferred: The robots.txt of the URL's own site is not available yet, or the worker declines a host.
         """
-
-        async def reserve(size_bytes: int) -> None:
-            with _pause_deadline(timeout):
-                await gate.reserve(size_bytes)
-
-        async def meter(size_bytes: int) -> None:
-            with _pause_deadline(timeout):
-                await gate.receive(size_bytes)
-
         settings = _extend_for_sitemap(self._settings) if is_sitemap else self._settings
-        caps = Caps(
-            max_bytes=settings.max_bytes,
-            max_decompressed_bytes=settings.max_decompressed_bytes,
-            reserve=reserve,
-            meter=meter if gate.is_metered else None,
-        )
         cookies = cookies or Cookies()
         responses: list[ResponseHead] = []
         started_at = trio.current_time()
         next_url = canonical_or_refused(url)
         builder = RequestBuilder(options, next_url, cookies)
         with trio.move_on_after(settings.timeout_s) as timeout:
+            caps = _build_caps(settings, gate, timeout)
             for _ in range(settings.max_redirects + 1):
                 try:
                     request = builder.build(next_url, conditions.get(next_url, {}))
@@ -267,6 +253,32 @@ class Fetcher:
                 Reason.TOO_MANY_REDIRECTS, f"more than {settings.max_redirects} redirects, the next to {next_url[:200]}"
             )
         raise TaskFailed(Reason.TIMEOUT, f"no complete response within {settings.timeout_s:g} s")
+
+    async def send(
+        self, url: str, request: RequestParts, *, proxy: str | None, gate: Gate, on_admitted: Callable[[], None]
+    ) -> Hop:
+        """Send one request for a browser, which handles redirects and cookies itself.
+
+        The checks, limits and exceptions are those of ``get``.
+
+        Args:
+            url: The URL to request.
+            request: The method, headers and body.
+            proxy: The job's proxy.
+            gate: Admits the request.
+            on_admitted: Called when the request has passed the checks, the gate and the crawl delay.
+        """
+
+        async def send_request(*args: Any, **kwargs: Any) -> Hop:
+            on_admitted()
+            return await get_once(*args, caps=caps, sent=attrs.evolve(request, is_exchange=True), **kwargs)
+
+        with trio.move_on_after(self._settings.timeout_s) as timeout:
+            caps = _build_caps(self._settings, gate, timeout)
+            hop = await self._fetch_hop(canonical_or_refused(url), send_request, timeout, proxy, gate)
+            raise_if_blocked(hop.url, hop.status, hop.headers, hop.body, now=self._clock())
+            return hop
+        raise TaskFailed(Reason.TIMEOUT, f"no complete response within {self._settings.timeout_s:g} s")
 
     async def _fetch_hop(
         self, url: str, send: Callable[..., Awaitable[Hop]], timeout: trio.CancelScope, proxy: str | None, gate: Gate
@@ -437,6 +449,23 @@ class Fetcher:
             answers=_trim_heads(responses),
             full_head=hop.full_head,
         )
+
+
+def _build_caps(settings: FetchSettings, gate: Gate, timeout: trio.CancelScope) -> Caps:
+    async def reserve(size_bytes: int) -> None:
+        with _pause_deadline(timeout):
+            await gate.reserve(size_bytes)
+
+    async def meter(size_bytes: int) -> None:
+        with _pause_deadline(timeout):
+            await gate.receive(size_bytes)
+
+    return Caps(
+        max_bytes=settings.max_bytes,
+        max_decompressed_bytes=settings.max_decompressed_bytes,
+        reserve=reserve,
+        meter=meter if gate.is_metered else None,
+    )
 
 
 def _extend_for_sitemap(settings: FetchSettings) -> FetchSettings:

@@ -1,0 +1,76 @@
+"""Waiting until a page has no work left.
+
+``page.js`` knows the page's timers and calls, and the interceptor knows its requests. Both must be idle at once.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from typing import Final
+
+import msgspec
+import trio
+
+from swarm.browser.connection import CommandError
+from swarm.browser.interception import Interceptor
+from swarm.browser.model import RENDER_TIMEOUT
+from swarm.browser.problems import Problems, shorten_url
+from swarm.browser.tab import Tab
+from swarm.model import Reason
+from swarm.web.capture import TaskFailed
+
+__all__: list[str] = []
+
+#: The longest time between two checks of the time limit.
+CHECK_INTERVAL_S: Final = 0.5
+#: The pause after a check that a navigation interrupted.
+_RETRY_INTERVAL_S: Final = 0.05
+
+
+class _State(msgspec.Struct, frozen=True, rename="camel"):
+    is_parsed: bool = False
+    is_quiet: bool = False
+    has_match: bool = False
+
+
+async def settle(
+    tab: Tab, interceptor: Interceptor, problems: Problems, *, timeout_s: float, wait_for: str | None = None
+) -> bool:
+    """Wait until the page has settled and ``wait_for`` matches. Return False, with a warning, if it is still busy.
+
+    Raises:
+        TaskFailed: The document did not load, or the selector did not match in time.
+    """
+    state, remaining_s = _State(), timeout_s
+    while remaining_s > 0:
+        started_at = trio.current_time()
+        with trio.move_on_after(CHECK_INTERVAL_S):
+            await interceptor.wait_until_idle()
+        activity, was_throttled = interceptor.activity, interceptor.is_throttled
+        try:
+            state = await tab.run_script(_State, "settle", wait_for, CHECK_INTERVAL_S * 1000)
+        except CommandError:
+            state = _State()
+            await trio.sleep(_RETRY_INTERVAL_S)
+        if state.is_quiet and interceptor.activity == activity and not interceptor.pending_urls:
+            if state.has_match:
+                return True
+            problems.raise_if_temporary()
+        if not was_throttled:
+            remaining_s -= trio.current_time() - started_at
+    with contextlib.suppress(CommandError):
+        state = await tab.run_script(_State, "settle", wait_for, 0)
+    if not state.is_parsed:
+        raise TaskFailed(RENDER_TIMEOUT, _describe_delay("load", timeout_s, interceptor), retryable=True)
+    for url in interceptor.pending_urls:
+        problems.add_failure(url, TaskFailed(RENDER_TIMEOUT, f"no response within {timeout_s:g} s"))
+    if not state.has_match:
+        causes = "".join(f"; {warning}" for warning in problems.list_warnings()[:2])
+        raise TaskFailed(Reason.SELECTOR_MISSING, f"nothing matched {wait_for!r} within {timeout_s:g} s{causes}")
+    problems.warn(_describe_delay("settle", timeout_s, interceptor))
+    return False
+
+
+def _describe_delay(verb: str, timeout_s: float, interceptor: Interceptor) -> str:
+    cause = "".join(f"; it was waiting for {shorten_url(url)}" for url in interceptor.pending_urls[:1])
+    return f"the page did not {verb} within {timeout_s:g} s{cause}"
