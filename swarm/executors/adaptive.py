@@ -6,7 +6,7 @@ Each worker learns on its own and in memory. After a restart or an eviction it c
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection
 from typing import Any, Final
 
 import attrs
@@ -15,6 +15,7 @@ import orjson
 import trio
 from cachetools import LRUCache
 
+from swarm.browser.model import RenderedPage
 from swarm.executors.parser import Parsed, Parser
 from swarm.extract.hints import ScriptSigns
 from swarm.extract.render_policy import Action, Comparison, Group, choose_action, generalize_url, list_doubts
@@ -83,47 +84,55 @@ class AdaptivePolicy:
         is_archived = wants_rows and not fields  # the page itself is the result
         doubts = list_doubts(signs, None if is_archived else [*map(orjson.loads, plain.records.splitlines())])
         state = self._jobs.setdefault(job, _Job())
-        group, lock = state.groups.setdefault(
-            (generalize_url(response.final_url), signs.layout), (Group(), trio.Lock())
-        )
+        key = (generalize_url(response.final_url), signs.layout)
+        group, lock = state.groups.setdefault(key, (Group(), trio.Lock()))
 
-        async with contextlib.AsyncExitStack() as comparing:
-            # Without this wait, all the pages in flight would be rendered before the first result is known.
-            with trio.move_on_after(MAX_WAIT_S):
-                await comparing.enter_async_context(lock)
+        async with _wait_for_turn(lock):
             action = choose_action(group, doubts, kept_since_sample=state.kept_since_sample)
-            if action is Action.KEEP:
-                group.kept += 1
-                if state.kept_since_sample is not None:
-                    state.kept_since_sample += 1
-                return response, plain, ()
-            if action is Action.RENDER:
-                await comparing.aclose()
-                page = await render()
-                return page, await parse(page), ()
+            if action is Action.COMPARE:
+                is_sample = group.is_settled(doubts)
+                if is_sample or state.kept_since_sample is None:
+                    state.kept_since_sample = 0
+                try:
+                    page = await render()
+                    parsed = await parse(page)
+                    comparison = await _compare(response, plain, page, parsed, parser, is_archived=is_archived)
+                except TaskFailed as exc:
+                    if not is_sample or exc.reason == Reason.BLOCKED:
+                        raise
+                    comparison = None
+                if comparison is not None:
+                    group.record(doubts, comparison)
+                if comparison is not None or not is_sample:  # a failed sample is no reason to fail the page
+                    return page, parsed, _report_kept_pages(group)
+        if action is Action.RENDER:
+            page = await render()
+            return page, await parse(page), ()
+        group.kept += 1
+        if state.kept_since_sample is not None:
+            state.kept_since_sample += 1
+        return response, plain, ()
 
-            is_sample = group.is_settled(doubts)
-            if is_sample or state.kept_since_sample is None:
-                state.kept_since_sample = 0
-            try:
-                page = await render()
-                parsed = await parse(page)
-                adds_links, changes_text = await parser.analyze("scripts.compare_pages", [response, page])
-            except TaskFailed as exc:
-                if not is_sample or exc.reason == Reason.BLOCKED:
-                    raise
-                group.kept += 1
-                return response, plain, ()
-            adds_data = changes_text if is_archived else parsed.records != plain.records
-            is_complete = not page.page.warnings
-            # An incomplete render proves nothing, unless it found data nevertheless.
-            if is_complete or adds_links or not parsed.found <= plain.found:
-                is_inert = not (changes_text or getattr(page.page, "loaded_data", False))
-                group.record(doubts, Comparison(differs=adds_data or adds_links, is_inert=is_inert))
-            elif is_sample:
-                group.kept += 1
-                return response, plain, ()
-            return page, parsed, _report_kept_pages(group)
+
+@contextlib.asynccontextmanager
+async def _wait_for_turn(lock: trio.Lock) -> AsyncIterator[None]:
+    """Wait while a similar page is compared. Otherwise all pages in flight would be rendered before its result."""
+    async with contextlib.AsyncExitStack() as stack:
+        with trio.move_on_after(MAX_WAIT_S):
+            await stack.enter_async_context(lock)
+        yield
+
+
+async def _compare(
+    response: Capture, plain: Parsed, rendered: Any, parsed: Parsed, parser: Parser, *, is_archived: bool
+) -> Comparison | None:
+    """Compare a response with its rendering. Return None if that is incomplete and has nothing new."""
+    report: RenderedPage = rendered.page
+    adds_links, changes_text = await parser.analyze("scripts.compare_pages", [response, rendered])
+    differs = adds_links or (changes_text if is_archived else parsed.records != plain.records)
+    if report.warnings and not (differs and parsed.found >= plain.found):
+        return None
+    return Comparison(differs=differs, is_inert=not (changes_text or report.loaded_data))
 
 
 def _report_kept_pages(group: Group) -> tuple[str, ...]:

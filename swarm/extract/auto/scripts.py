@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -63,8 +63,8 @@ def find_signs(page: HtmlPage) -> ScriptSigns:
     adds_content = bool(_CREATES_LINKS.search(code) or (_LOADS_DATA.search(code) and _EDITS_PAGE.search(code)))
 
     body = _copy_without(bodies[0], _INVISIBLE)
-    frame_gaps = {gap for node in body.css(_PAGE_FRAME) for gap in _find_gaps(node)}
-    content_gaps = set(_find_gaps(body)) - frame_gaps
+    frame_gaps = set(_find_gaps(body.css(f"{_PAGE_FRAME}, :is({_PAGE_FRAME}) *")))
+    content_gaps = set(_find_gaps(body.traverse())) - frame_gaps
     gaps = content_gaps | {gap for gap in frame_gaps if gap.tag not in _INLINE}  # not the year in a footer
     has_placeholder = any(map(is_placeholder, _copy_without(body, _LITERAL).text(separator="\0").split("\0")))
     has_mount_point = any(_MOUNT_POINT.fullmatch(name) for gap in content_gaps for name in (gap.tag, gap.name))
@@ -108,9 +108,9 @@ def _copy_without(node: LexborNode, css: str) -> LexborNode:
     return copy
 
 
-def _find_gaps(body: LexborNode) -> Iterator[_Gap]:
+def _find_gaps(nodes: Iterable[LexborNode]) -> Iterator[_Gap]:
     """Yield the empty containers that a script is likely to select. Most others are spacers and icons."""
-    for node in body.traverse():
+    for node in nodes:
         tag = node.tag or ""
         if (tag in _CONTAINERS or tag.find("-") > 0) and not any(map(_is_content, node.iter(include_text=True))):
             name = node.id or next(iter((node.attributes.get("class") or "").split()), "")

@@ -121,8 +121,9 @@ async def test_failed_and_incomplete_renders_teach_nothing(job):
     assert job.rendered == ["/tea/1", "/tea/2", "/tea/3", "/tea/4", "/tea/6"]
 
 
-async def test_one_equal_page_does_not_settle_scripts_that_change_the_text(job):
-    await job.read("/tea/1", product("Tea", ""), product("Tea", "", more="Sold out"))
+@pytest.mark.parametrize("more", ["Sold out", ""])
+async def test_one_equal_page_does_not_settle_scripts_that_change_the_text_or_load_data(job, more):
+    await job.read("/tea/1", product("Tea", ""), product("Tea", "", more=more), loaded_data=not more)
     assert b'"price":"5"' in (await job.read("/tea/2", product("Tea", ""), product("Tea"))).records
 
 
