@@ -20,7 +20,7 @@ from w3lib.encoding import html_to_unicode
 from warcio.archiveiterator import ArchiveIterator
 
 from .scoring import Crawl
-from .site import RunningSite, Site, open_site
+from .site import RunningSite, Site, format_article, open_site
 from .system import Command, open_process, wait_until
 
 #: Time for an interrupted crawler to write its rows and summary.
@@ -35,12 +35,16 @@ class Limits:
     max_requests: int
 
 
-def run_swarm(site: Site, output: Path, limits: Limits, executable: Path, options: list[str]) -> Crawl:
+def run_swarm(
+    site: Site, output: Path, limits: Limits, executable: Path, options: list[str], *, articles: bool = False
+) -> Crawl:
+    """Crawl a site with its selector, or with `--auto article`."""
+    fields = ["--auto", "article"] if articles else ["-e", f"t={site.selector}"]
     rows = output / "rows.jsonl"
     rows.unlink(missing_ok=True)
 
     with open_site(site, output) as running, _open_environment() as env:
-        command: list[str | Path] = [executable, "crawl", site.url, "-e", f"t={site.selector}", "-o", rows]
+        command: list[str | Path] = [executable, "crawl", site.url, *fields, "-o", rows]
         command += ["--allow-private", "on", "--rate", "0", *options]
         if running.cookie:
             command += ["--cookie", running.cookie]
@@ -51,7 +55,9 @@ def run_swarm(site: Site, output: Path, limits: Limits, executable: Path, option
                 open_process([executable, "results"], env=env, stdout=file, stderr=subprocess.DEVNULL) as process,
             ):
                 wait_until(lambda: process.poll() is not None, SHUTDOWN_TIMEOUT_S)
-    return attrs.evolve(crawl, values=[json.loads(line)["t"] or "" for line in rows.read_bytes().splitlines()])
+    records = map(json.loads, rows.read_bytes().splitlines())
+    values = [format_article(row["title"], row["date"], row["text"]) if articles else row["t"] or "" for row in records]
+    return attrs.evolve(crawl, values=values)
 
 
 def parse_suggested_options(summary: str) -> list[str]:

@@ -7,7 +7,7 @@ import secrets
 from pathlib import Path
 
 from .content import make_date, make_text, make_titles
-from .site import BACKEND, BACKEND_PORT, FASTCGI, ORIGIN, Site
+from .site import BACKEND, BACKEND_PORT, FASTCGI, ORIGIN, Site, format_article
 from .system import Command, open_server, run
 
 PHP_PACKAGES = ("php-cgi", "php-cli")
@@ -84,6 +84,7 @@ WORDPRESS_POPULATE = """
 require 'www/wp-load.php';
 wp_set_current_user(1);
 foreach (json_decode(file_get_contents('php://stdin'), true) as $post) wp_insert_post($post);
+wp_update_post(['ID' => 1, 'post_date' => '2021-12-27 12:00:00']);  // The installer's post is dated today.
 flush_rewrite_rules(false);
 $login = wp_generate_auth_cookie(1, time() + 10 * YEAR_IN_SECONDS, 'logged_in');
 file_put_contents('cookie', LOGGED_IN_COOKIE . '=' . urlencode($login));
@@ -111,6 +112,15 @@ class WordPress(Site):
 
     def list_items(self) -> list[str]:
         return [*self.installer_titles, *(title for title in self.titles if title not in self.private_titles)]
+
+    def list_articles(self) -> list[str]:
+        """Return the public posts. "Sample Page" is not one. Some archives show a single whole post."""
+        welcome = "Welcome to WordPress. This is your first post. Edit or delete it, then start writing!"
+        return [format_article("Hello world!", "2021-12-27", welcome)] + [
+            format_article(title, f"{make_date(index):%F}", make_text(title))
+            for index, title in enumerate(self.titles)
+            if title not in self.private_titles
+        ]
 
     def build(self, directory: Path) -> None:
         run("cp", "--recursive", "--dereference", "/usr/share/wordpress", directory / "www")
@@ -144,6 +154,9 @@ class LoggedInWordPress(WordPress):
 
     def list_items(self) -> list[str]:
         return [*super().list_items(), *(f"Private: {title}" for title in self.private_titles)]
+
+    def list_articles(self) -> list[str]:
+        return []
 
 
 class DokuWiki(Site):

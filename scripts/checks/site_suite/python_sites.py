@@ -8,7 +8,7 @@ import sqlite3
 from pathlib import Path
 
 from .content import make_date, make_text, make_titles
-from .site import BACKEND, BACKEND_PORT, Site
+from .site import BACKEND, BACKEND_PORT, Site, format_article
 from .system import Command, run
 
 
@@ -126,6 +126,13 @@ class Pelican(Site):
 
     def list_items(self) -> list[str]:
         return make_titles(100)
+
+    def list_articles(self) -> list[str]:
+        """Return the posts. The first page of each category and tag also shows a whole post."""
+        return [
+            format_article(title, f"{make_date(index):%F}", make_text(title))
+            for index, title in enumerate(self.list_items())
+        ]
 
     def build(self, directory: Path) -> None:
         (directory / "content").mkdir()

@@ -57,6 +57,10 @@ class Site:
         """Return the selector's expected value for each reachable item."""
         raise NotImplementedError
 
+    def list_articles(self) -> list[str]:
+        """Return the expected rows of `--auto article`, as `format_article` writes them, if the site is a blog."""
+        return []
+
     def build(self, directory: Path) -> None:
         """Write the configuration and content to an empty directory."""
 
@@ -132,6 +136,10 @@ def open_site(site: Site, output: Path) -> Iterator[RunningSite]:
         if site.login_marker not in running.fetch_start_page():
             raise SetupError(f"{site.name} rejected the login cookie; delete {cached} to create a new one")
         yield running
+
+
+def format_article(title: str | None, date: str | None, text: str | None) -> str:
+    return f"{title} | {date} | {text}"
 
 
 def _digest(*parts: str) -> str:

@@ -57,6 +57,7 @@ WEIGHTS: Final = {
     "long_slug": 2,
     "long_title": 2,
     "visible_date": 2,
+    "dated_entry": 3,
     "author": 1,
     "long_text": 1,
     "long_paragraphs": 2,
@@ -146,6 +147,8 @@ class _Article:
         following = [paragraph.text for paragraph in self._outline.paragraphs[self._start + 1 :]]
         lines = [text for text in following[: self._end - self._start] if len(text) <= MAX_LINE_CHARS]
         long_chars = sum(len(text) for text in self._paragraphs if len(text) > LONG_PARAGRAPH_CHARS)
+        entries = (self._outline.locate(element) or () for element in self._page.elements("article"))
+        is_entry = self._is_text_marked or any(self._start in span and self._end in span for span in entries)
         is_undated = not self._date and not self._visible_dates
         return {
             "article_item": bool(self._items),
@@ -155,6 +158,7 @@ class _Article:
             "long_slug": len(re.split(r"[-_]", path.rstrip("/").rpartition("/")[2])) >= 4,
             "long_title": len(self._title.split()) >= 6,
             "visible_date": bool(self._visible_dates),
+            "dated_entry": is_entry and any(not is_update for _, is_update in self._visible_dates),
             "author": bool(self._author),
             "long_text": len(self.text) > LONG_TEXT_CHARS,
             "long_paragraphs": 2 * long_chars > len(self.text),
