@@ -2,10 +2,14 @@
 
 Both are scored by the same rules, and a page that gives no row counts as wrong in every field. A title must have the
 label's words, and an author the label's words in any order, apart from "and". A date must be the label's day.
+
+Some date labels are the date of the last update, which swarm does not return. Dates are therefore also scored without
+the pages whose markup or text gives the label as a modification date only.
 """
 
 from __future__ import annotations
 
+import datetime
 import json
 import re
 from collections import Counter
@@ -32,8 +36,8 @@ def split_words(text: str | None) -> list[str]:
 #: The label of each column, and the form in which values are compared.
 FIELDS: Final[dict[str, tuple[str, Callable[[str], object]]]] = {
     "title": ("title", lambda title: "".join(split_words(title))),
-    "date": ("publish_date", lambda date: date[:10]),
     "author": ("author", lambda author: frozenset(split_words(author)) - {"and"}),
+    "date": ("publish_date", lambda date: date[:10]),
 }
 
 
@@ -44,6 +48,21 @@ def score_text(text: str | None, label: str, *, run_length: int) -> float:
         for words in (split_words(text), split_words(label))
     )
     return 2 * (found & expected).total() / max(found.total() + expected.total(), 1)
+
+
+def is_update_label(page: Page) -> bool:
+    """Return whether the page's source calls the labelled date a modification, and never a publication."""
+    try:
+        date = datetime.date.fromisoformat(page.labels.get("publish_date") or "")
+    except ValueError:
+        return False
+    forms = rf"{date}|{date:%b}\w*\.? 0?{date.day}\w*,? {date.year}|{date.day}\w* {date:%b}\w*,? {date.year}"
+    sources = (page.html, re.sub(r"(?:<[^<>]*>|\s)+", " ", page.html))
+    is_update, is_publication = (
+        any(re.search(rf"(?:{word})\D{{0,25}}(?:{forms})", source, re.IGNORECASE) for source in sources)
+        for word in ("modified|updated", "published|posted")
+    )
+    return is_update and not is_publication
 
 
 def run(benchmark: Benchmark) -> None:
@@ -73,11 +92,15 @@ def _compare(benchmark: Benchmark, name: str, pages: list[Page], *, run_length: 
     systems = {"swarm": (ours, cpu_ms)}
     if peer := benchmark.run_peer(_TRAFILATURA, [(page.url, page.html) for page in pages]):
         systems["trafilatura"] = ([values or {} for values in peer[0]], peer[1])
+    updates = {page.id for page in pages if is_update_label(page)}
     for system, (rows, cpu_ms) in systems.items():
         print(f"  {name}, {system}: rows for {sum(map(bool, rows))} of {len(pages)} articles, {cpu_ms:.1f} ms per page")
         pairs = list(zip(pages, rows, strict=True))
         for column in FIELDS:
             _print_field(column, pairs, shows_errors=benchmark.shows_errors and system == "swarm")
+        if updates:
+            print("      without labels that are modification dates:")
+            _print_field("date", [pair for pair in pairs if pair[0].id not in updates], shows_errors=False)
         scores = [
             score_text(row.get("text"), page.labels["main_content"], run_length=run_length) for page, row in pairs
         ]

@@ -23,6 +23,8 @@ _ARTICLE_TYPES: Final = (
     *("NewsArticle", "BlogPosting", "Article", "ReportageNewsArticle", "AnalysisNewsArticle", "OpinionNewsArticle"),
     *("ReviewNewsArticle", "LiveBlogPosting", "ScholarlyArticle", "TechArticle", "Report"),
 )
+#: Other items whose publication date is that of the page, unlike the date of a reviewed book.
+_PAGE_TYPES: Final = ("WebPage", "MedicalWebPage", "Recipe")
 _ARCHIVE_TYPES: Final = ("CollectionPage", "SearchResultsPage", "ProfilePage")
 _FORUM_TYPES: Final = ("DiscussionForumPosting", "QAPage")
 _ARCHIVE_BODY: Final = "body:is(.archive, .search-results, .error404, .home.blog, .tag-template, .author-template)"
@@ -110,8 +112,6 @@ class _Article:
         self._data = data
         self._url = urlsplit(data.url)
         self._meta = read_meta(page)
-        self._items: list[Item] = [item for name in _ARTICLE_TYPES for item in data.jsonld_by_type.get(name, [])]
-        self._items += read_microdata(page, *_ARTICLE_TYPES)
         root = page.elements("html")[0]
         self._outline = Outline(root)
         self._headline = self._find_headline()
@@ -181,13 +181,23 @@ class _Article:
         return next(map(_strip_site_name, self._declared_titles), "")
 
     @cached_property
+    def _head_titles(self) -> list[str]:
+        elements = self._page.elements("title:not(svg *)")[:1]
+        return list(filter(None, [self._meta.get("og:title"), *map(read_text, elements)]))
+
+    @cached_property
     def _declared_titles(self) -> list[str]:
-        titles = [
-            self._meta.get("og:title"),
-            *(get_text(item, "headline") for item in self._items[:1]),
-            *(read_text(element) for element in self._page.elements("title:not(svg *)")[:1]),
-        ]
-        return [title for title in titles if title]
+        return list(filter(None, [*(get_text(item, "headline") for item in self._items[:1]), *self._head_titles]))
+
+    @cached_property
+    def _items(self) -> list[Item]:
+        """The schema.org items that describe this article, and not the teasers around it."""
+        items = [item for name in _ARTICLE_TYPES for item in self._data.jsonld_by_type.get(name, [])]
+        items += read_microdata(self._page, *_ARTICLE_TYPES)
+        headlines = [_words(get_text(item, "headline", "name") or "") for item in items]
+        title = _words(" ".join(self._head_titles))
+        best = max(headlines, key=lambda words: len(words & title), default=set())
+        return [item for item, words in zip(items, headlines, strict=True) if words <= best]
 
     def _find_headline(self) -> LexborNode | None:
         """Return the heading that best matches the titles in the page's metadata."""
@@ -226,11 +236,13 @@ class _Article:
 
     @cached_property
     def _declared_date(self) -> str | None:
+        by_type = self._data.jsonld_by_type
+        published = {read_text(element) for element in self._page.elements("meta[itemprop~=datePublished]")}
         return _first_date(
             *(get_text(item, "datePublished") for item in self._items),
-            *(value for name, value in self._meta.items() if _PUBLISHED_META.search(name)),
-            *(get_text(item, "datePublished") for item in self._data.jsonld),
-            *(read_text(element) for element in self._page.elements("[itemprop~=datePublished]")[:1]),
+            *sorted(value for name, value in self._meta.items() if _PUBLISHED_META.search(name)),
+            *(get_text(item, "datePublished") for name in _PAGE_TYPES for item in by_type.get(name, [])[:1]),
+            *(published if len(published) == 1 else ()),
             *(value for name, value in self._meta.items() if _DATE_META.fullmatch(name)),
         )
 

@@ -24,7 +24,7 @@ _AUTHOR_ELEMENTS: Final = (
     ":is([rel~=author], [itemprop~=author], [class*=author i], [class*=byline i], [class*=writer i],"
     ' a[href*="/author"], [data-testid*=author i])'
 )
-_DATE_ELEMENTS: Final = ":is(.date, [class*=post-date], [class*=entry-date], [class*=publish i])"
+_DATE_ELEMENTS: Final = ".date, [class*=post-date], [class*=entry-date], [class*=publish i], [itemprop~=datePublished]"
 _BY: Final = (
     r"(?:(?:written|authored|posted|published|words|text|story|article)\s)?by\b|(?:von|par|por|door|autor|authors?)\b"
 )

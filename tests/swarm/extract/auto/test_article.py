@@ -57,6 +57,21 @@ def test_columns_from_markup_are_not_guessed():
     assert (row.values["author"], row.values["date"], row.guessed) == ("Ada Leaf, Bo Stem", "2024-03-05", ())
 
 
+def test_markup_of_other_works_is_ignored():
+    head = jsonld(
+        {"@type": "NewsArticle", "headline": "Black tea", "datePublished": "2019-01-01", "author": "Cy Root"},
+        {"@type": "Book", "name": "The Book of Tea", "datePublished": "1906-05-01"},
+        {"@type": "NewsArticle", "headline": TITLE},
+    )
+    (row,) = find(make_page(head=head))
+    assert (row.values["author"], row.values["date"]) == (None, "2024-03-05")
+
+
+def test_short_dated_post_needs_no_metadata():
+    html = f"<title>Tea</title><article><h1>Tea</h1>{DATED}<p>{FIRST}</p></article>"
+    assert [row.values["text"] for row in find(html, "https://tea.example/tea.html")] == [FIRST]
+
+
 def test_title_without_a_heading_loses_the_site_name():
     assert read("title", heading="") == TITLE
 
@@ -164,12 +179,15 @@ def test_archive_url_gives_no_row(path):
         {"heading": f'<a href="/blog/another-page">{TITLE}</a>'},
         {"head": jsonld({"@type": "CollectionPage"}, {"@type": "BlogPosting"})},
         {"head": jsonld({"@type": "DiscussionForumPosting"})},
-        {"head": jsonld({"@type": "Product"})},
         {"text": ""},
     ],
 )
 def test_page_of_another_type_gives_no_row(options):
     assert find(make_page(**options)) == []
+
+
+def test_product_gives_no_row():
+    assert find(make_page(head=jsonld({"@type": "Product"})), "https://tea.example/sencha") == []
 
 
 @pytest.mark.parametrize("html", ["", "<frameset></frameset>", make_page("")])
