@@ -152,7 +152,7 @@ def crawl(
     def open_swarm() -> AbstractContextManager[Client]:
         if client is not None:
             return nullcontext(client)
-        return open_local(LocalSettings(workers=1, **job.select(Part.LOCAL)), os.environ)
+        return open_local(LocalSettings(workers=1, render=bool(job["render"]), **job.select(Part.LOCAL)), os.environ)
 
     # The key has the rules as they were passed: lists stay lists.
     key = (
@@ -250,10 +250,13 @@ def _report_warnings(client: Client, job: str) -> None:
 
 def _iter_rows(client: Client, job: str, *, has_fields: bool) -> Iterator[dict[str, Any] | None]:
     """Yield a job's rows as its pages finish, and None after each poll."""
+    from swarm.api.results import describe_rendering
     from swarm.outputs.downloads import save_files
+    from swarm.outputs.render_stats import RenderStats
 
     pages, failure, repeated_rows = 0, None, 0
     unreadable: list[str] = []
+    rendering = RenderStats()
     for batch in client.results_together(job):
         yield None
         for result in batch:
@@ -266,6 +269,7 @@ def _iter_rows(client: Client, job: str, *, has_fields: bool) -> Iterator[dict[s
                     _log.warning("Page failed: %s: %s: %s", result.urls[0], result.reason, result.detail)
                 continue
             pages += 1
+            rendering.record(result)
             repeated_rows += save_files(client, result).repeated_rows
             change = result.manifest.change
             base = {"_url": result.urls[0]} | ({"_change": change} if change else {})
@@ -274,7 +278,10 @@ def _iter_rows(client: Client, job: str, *, has_fields: bool) -> Iterator[dict[s
                 continue
             for outcome in result.manifest.outcomes:
                 if outcome.record_count is None:  # otherwise it is a sitemap or feed
-                    yield base | {"_body": None if outcome.body is None else client.content(outcome.body.cid)}
+                    body = None if outcome.body is None else client.content(outcome.body.cid)
+                    yield base | {"_body": body} | describe_rendering(outcome)
+    for level, message in rendering.describe(client, option='options={"render": "auto"}'):
+        _log.log(level, "%s", message)
     if repeated_rows:
         _log.info("Repeated rows removed: %d", repeated_rows)
     if unreadable:

@@ -109,9 +109,9 @@ def crawl(definition: JobDefinition) -> int:
     recorder = active_recorder()
     if recorder is not None:
         recorder.refuse(strict=strict)
-        if definition["download"] and recorder.output_options.get("output"):
+        if (definition["download"] or definition["screenshot"]) and recorder.output_options.get("output"):
             raise ConfigurationError(
-                "a schedule cannot write the files of --download to its output",
+                "a schedule cannot write the files of --download or --screenshot to its output",
                 hint=f"omit -o, and save each run with: swarm results {recorder.name} --follow -o FILE",
             )
     target = target_of(definition["output"], output_format, definition["table"], no_ids=no_ids)
@@ -126,7 +126,7 @@ def crawl(definition: JobDefinition) -> int:
     submission = build_submission(draft, request, default_name=recorder.name if recorder else None)
     _check_payment(definition, crawl_rules)
     resume_file = _find_resume_file(definition, crawl_rules, request)
-    with open_swarm(local_settings) as client:
+    with open_swarm(local_settings, render=bool(definition["render"])) as client:
         job = None if recorder else resume_file.job(client)
         if job is None and definition["example"]:  # a resumed job has its selectors, even if the page has changed
             definition = apply_examples(definition, crawl_rules.start, request)

@@ -7,6 +7,8 @@ from typing import TYPE_CHECKING
 
 import click
 
+from swarm.cli.base import EXIT_REFUSED, print_error
+
 if TYPE_CHECKING:
     from swarm.jobs.definition import JobDefinition
     from swarm.wire import RequestOptions
@@ -24,8 +26,8 @@ def apply_examples(
     try:
         learned = learn_selectors(job, urls, request, check=check)
     except PageUnavailable as exc:
-        exc.hint = ADVICE.get(exc.reason)
-        raise
+        print_error(str(exc), ADVICE.get(exc.reason))
+        click.get_current_context().exit(EXIT_REFUSED)
     for line in (*learned.report, *(f"warning: {warning}" for warning in learned.warnings)):
         click.echo(line, err=True)
     return learned.job

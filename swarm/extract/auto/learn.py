@@ -92,7 +92,7 @@ def learn_field(
     """
     proposals: dict[str, tuple[float, str]] = {}
     seeds = ((sample, index) for sample in samples for index, value in enumerate(sample.values) if is_found(value))
-    for found in islice(filter(None, (list(_propose(name, *seed, each)) for seed in seeds)), MAX_SEEDS):
+    for found in islice(filter(None, (list(propose_expressions(name, *seed, each)) for seed in seeds)), MAX_SEEDS):
         for expression, cost, place in found:
             proposals[expression] = min((cost, place), proposals.get(expression, (cost, place)))
     candidates: list[Candidate] = []
@@ -158,7 +158,7 @@ def is_boilerplate(element: LexborNode) -> bool:
     )
 
 
-def _propose(name: str, sample: Sample, index: int, each: str | None) -> Iterator[tuple[str, float, str]]:
+def propose_expressions(name: str, sample: Sample, index: int, each: str | None) -> Iterator[tuple[str, float, str]]:
     """Yield expressions that may give a value, each with its cost and an ID of the place that it reads."""
     value = sample.values[index]
     value, suffix = (value[0], " all:") if isinstance(value, list) else (value, "")
