@@ -35,6 +35,8 @@ COMMAND: Final = (sys.executable, "-P", "-c", "from swarm.cli.swarm import main;
 _SUGGESTION: Final = re.compile(
     r"""^(  a similar selector matches .*: )(?:-e [^\s=]+=|--each )((?:[^\s'"\\]|'[^']*'|"'")+)$"""
 )
+#: The report of ``swarm try --example``. Its second line has the options that were learned.
+_LEARNED: Final = re.compile(r"^learned from .*\n  (-.*)$", re.MULTILINE)
 
 
 @attrs.frozen(kw_only=True)
@@ -44,10 +46,14 @@ class Preview:
     Args:
         rows: The rows that a crawl would extract.
         remarks: Warnings and hints about the page or the selectors.
+        learned_fields: The selectors that were learned from examples, by field name.
+        learned_each: The row selector that goes with them, if any.
     """
 
     rows: tuple[Mapping[str, Any], ...]
     remarks: tuple[str, ...]
+    learned_fields: Mapping[str, str] = attrs.field(factory=dict)
+    learned_each: str = ""
 
 
 class Previews:
@@ -69,19 +75,23 @@ class Previews:
         )
         self._semaphore: Final = asyncio.Semaphore(MAX_CONCURRENT_PREVIEWS)
 
-    async def make(self, url: str, *, fields: Mapping[str, str], each: str | None = None) -> Preview | Refusal:
+    async def make(
+        self, url: str, *, fields: Mapping[str, str], each: str | None = None, examples: Mapping[str, str] | None = None
+    ) -> Preview | Refusal:
         """Fetch a page and extract its rows.
 
         Args:
             url: The page's URL.
             fields: Selectors by field name. If empty, the result is an overview of the page.
             each: A selector that produces one row per match.
+            examples: Values on the page by field name, from which further selectors are learned.
 
         Raises:
             MalformedInput: The URL is invalid.
         """
         selector_args = [f"--extract={name}={selector}" for name, selector in fields.items()]
         selector_args += [f"--each={each}"] if each else []
+        selector_args += [f"--example={name}={value}" for name, value in (examples or {}).items()]
         command = (*COMMAND, *self._options, *selector_args, "--", canonical(url))
         async with self._semaphore:
             process = await asyncio.create_subprocess_exec(
@@ -101,9 +111,14 @@ class Previews:
             finally:
                 with contextlib.suppress(ProcessLookupError):
                     os.killpg(process.pid, signal.SIGKILL)  # includes the parser; normally both have exited
+        report = remarks.decode(errors="replace")
+        words = shlex.split(match[1]) if examples and (match := _LEARNED.search(report)) else []
+        learned = list(zip(words[::2], words[1::2], strict=True))
         return Preview(
             rows=tuple(orjson.loads(line) for line in rows.splitlines()),
-            remarks=tuple(map(_strip_option, remarks.decode(errors="replace").splitlines())),
+            remarks=tuple(map(_strip_option, report.splitlines())),
+            learned_fields=dict(value.split("=", 1) for flag, value in learned if flag == "-e"),
+            learned_each=dict(learned).get("--each", ""),
         )
 
 

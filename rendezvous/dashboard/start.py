@@ -142,6 +142,10 @@ class CrawlForm:
         """Build the crawl submission."""
         return build_submission(self.job())
 
+    def preview_url(self) -> str:
+        """Return the page to preview, and to learn from."""
+        return normalize_start_urls([self.sample])[0] if self.sample else build_rules(self.job()).start[0]
+
     def rules(self, start: Sequence[str]) -> CrawlRules:
         """Build the crawl rules for these start URLs."""
         return build_rules(attrs.evolve(self, url=" ".join(start)).job())
@@ -190,7 +194,10 @@ async def start(server: ApiServer, request: PageRequest) -> Page | Redirect | Re
     crawl_form = _parse_form(request.form)
     if request.form.get("do") == "add":
         return _start_page(crawl_form)
+    preview = None
     try:
+        if crawl_form.example:
+            crawl_form, preview = await _learn_fields(server, crawl_form)
         submission = await asyncio.to_thread(crawl_form.submission)
         if request.form.get("do") == "schedule":
             scheduled = await schedule_crawl(
@@ -202,7 +209,7 @@ async def start(server: ApiServer, request: PageRequest) -> Page | Redirect | Re
                 else scheduled
             )
         if request.form.get("do") != "start":
-            return await _preview_page(server, crawl_form, submission)
+            return await _preview_page(server, crawl_form, submission, preview)
     except MalformedInput as exc:
         return _start_page(crawl_form, error=str(exc), status=400)
     body = encode(submission)
@@ -211,18 +218,37 @@ async def start(server: ApiServer, request: PageRequest) -> Page | Redirect | Re
     response = await submit(server, attrs.evolve(request.call(submission), raw=body), key=key)
     if isinstance(response, Refusal):
         return _start_page(crawl_form, error=response.message, status=400)
-    return Redirect(page_url("jobs", response.job), " ".join(["Crawl started.", *response.warnings]))
+    doubts = [f"{remark}." for remark in (preview.remarks if preview else ()) if remark.startswith("warning: ")]
+    return Redirect(page_url("jobs", response.job), " ".join(["Crawl started.", *response.warnings, *doubts]))
 
 
-async def _preview_page(server: ApiServer, crawl_form: CrawlForm, submission: Submission) -> Page:
-    rules, spec = submission.crawl, submission.tasks[0].spec
-    assert rules is not None  # noqa: S101 -- the form only submits crawls
-    url = normalize_start_urls([crawl_form.sample])[0] if crawl_form.sample else rules.start[0]
+async def _learn_fields(server: ApiServer, crawl_form: CrawlForm) -> tuple[CrawlForm, Preview]:
+    """Return the form with selectors instead of examples, and their preview, or raise ``MalformedInput``."""
+    job = await asyncio.to_thread(crawl_form.job)
+    preview = await _make_preview(server, crawl_form.preview_url(), job.spec, job["example"])
+    if not preview.learned_fields:
+        error = " ".join(preview.remarks[:1]).removeprefix("error: ")
+        raise MalformedInput(f"{error}. {_NOT_RENDERED}" if job["render"] else error)
+    fields = [*preview.learned_fields.items(), *crawl_form.fields]
+    return attrs.evolve(crawl_form, fields=fields, each=preview.learned_each, example=""), preview
+
+
+async def _make_preview(
+    server: ApiServer, url: str, spec: Mapping[str, Any], examples: Mapping[str, str] | None = None
+) -> Preview:
     preview = await _check_host_available(server, host_of(url)) or await server.previews.make(
-        url, fields=spec.get("extract", {}), each=spec.get("each")
+        url, fields=spec.get("extract", {}), each=spec.get("each"), examples=examples
     )
     if isinstance(preview, Refusal):
-        return _start_page(crawl_form, error=preview.message, status=400)
+        raise MalformedInput(preview.message)
+    return preview
+
+
+async def _preview_page(
+    server: ApiServer, crawl_form: CrawlForm, submission: Submission, preview: Preview | None
+) -> Page:
+    url, spec = crawl_form.preview_url(), submission.tasks[0].spec
+    preview = preview or await _make_preview(server, url, spec)
     if spec.get("render"):
         preview = attrs.evolve(preview, remarks=(_NOT_RENDERED, *preview.remarks))
     return _start_page(crawl_form, preview=preview, preview_url=url, command=format_command(submission))

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from swarm.cli.base import EXIT_REFUSED, Command, is_logged_in, print_error
+from swarm.cli.examples import apply_examples
 from swarm.cli.help import OPTION_SECTIONS
 from swarm.cli.local import warn_of_ignored_proxy
 from swarm.cli.options.extraction import report_invalid_rows, valid_rows
@@ -79,13 +80,14 @@ def try_pages(job: JobDefinition, *, pages: int, row_format: str | None) -> int:
     from swarm.web.fetcher import FetchSettings
     from swarm.web.own_request import PLAIN
 
-    spec = job.spec
-    with open_urls(job.urls, InputOptions.of(job, reserved_names=job["extract"] or URL_FIELDS)) as urls:
+    names = [*job["example"], *job["extract"]]
+    with open_urls(job.urls, InputOptions.of(job, reserved_names=names or URL_FIELDS)) as urls:
         total, sample = len(urls), list(islice(urls, pages))
     request = RequestArguments(**job.select(Part.REQUEST)).for_urls(lambda: [url for url, _ in sample])
     limits = FetchSettings(**job.select(Part.LOCAL))
     warn_of_ignored_proxy()
-    rows, failures = trio.run(partial(_try_all, sample, spec, limits, request or PLAIN))
+    job = apply_examples(job, [url for url, _ in sample], request, check=pages > 1)
+    rows, failures = trio.run(partial(_try_all, sample, job.spec, limits, request or PLAIN))
     broken: list[str] = []
     rows = [*valid_rows(rows, broken)]
     if row_format or not sys.stdout.isatty():
@@ -123,6 +125,7 @@ async def _try_all(
     from swarm.executors.parser import open_parser
     from swarm.executors.render import open_direct_renderer
     from swarm.outputs.columns import merge_columns
+    from swarm.web.cookies import Cookies
     from swarm.web.direct import log_in_directly, open_direct_fetcher
 
     rows: list[dict[str, Any]] = []
@@ -137,6 +140,7 @@ async def _try_all(
         parser = await stack.enter_async_context(open_parser(max_processes=1))
         renderer = None
         if spec.get("render"):
+            jar = jar or Cookies()  # a page's scripts need the cookies that the page sets
             program = Path(name) if (name := os.environ.get("SWARM_BROWSER")) else None
             renderer = await stack.enter_async_context(
                 open_direct_renderer(fetcher, parser, request, jar, program=program, record_json=True)

@@ -97,6 +97,22 @@ async def test_preview_does_not_fetch_paused_site(tmp_path: Path) -> None:
     assert site.requests == []
 
 
+async def test_examples_become_selectors(tmp_path: Path) -> None:
+    shop = b"".join(b"<li><b>%s</b> <i class=price>$%d</i>" % item for item in ((b"Green", 4), (b"Black", 3)))
+    with open_site({"/": reply(shop)}) as site:
+        async with (
+            running_api(tmp_path, allow_private=True) as stage,
+            await log_in(stage, stage.operator.key) as browser,
+        ):
+            status, _, error = await send(browser, url=site.url, do="start", example="name=Grean")
+            _, _, page = await send(browser, url=site.url, do="start", example="name=Green\nprice=4")
+
+    assert status == 400
+    assert "the closest text is 'Green'" in error
+    assert "Crawl started." in page
+    assert "-e 'name=b text:' -e 'price=.price number:' --each li" in page
+
+
 async def test_editing_rules_keeps_those_that_the_form_lacks(tmp_path: Path) -> None:
     rules = CrawlRules(start=("https://tea.example/",), follow_nofollow=True, disabled_guards=("traps",))
     async with running_api(tmp_path) as stage, await log_in(stage, stage.operator.key) as browser:
@@ -121,7 +137,7 @@ def test_form_keeps_the_payment_options_of_a_submission() -> None:
     [
         {"extract_from": ["/p/*"], "depth": 0, "follow_nofollow": True, "disabled_guards": ["traps", "logout"]},
         {"schema": {"required": ["title"]}},
-        {"auto": "product", "render": "auto", "click": "button.more"},
+        {"auto": "product", "render": "auto", "click": "button.more", "on_drop": "repair"},
         {"next": "a.next", "detail": "h2 a", "detail_extract": {"sku": ".sku::text"}},
     ],
 )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shlex
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -55,6 +56,13 @@ def run_try(capsys: pytest.CaptureFixture[str], *arguments: str) -> tuple[int, l
     code = run(cli, ("try", "--allow-private", "on", *arguments), program="swarm")
     captured = capsys.readouterr()
     return code, [json.loads(line) for line in captured.out.splitlines()], captured.err
+
+
+def test_try_learns_selectors_from_examples(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
+    code, rows, err = run_try(capsys, f"{site.url}/tea", "--example", "name=Green tea", "--example", "price=4.2")
+
+    assert (code, rows) == (0, [{"_url": f"{site.url}/tea", "name": "Green tea", "price": 4.2}])
+    assert "-e 'name=h1 text:' -e 'price=.product-price number:'" in err
 
 
 def test_try_needs_no_root_or_worker(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
@@ -306,3 +314,23 @@ def test_the_page_type_is_suggested(site: Site, capsys: pytest.CaptureFixture[st
 
     assert len(rows) == (0 if arguments else 1)
     assert f"(4 rows): swarm try {site.url}/prices --auto table" in errors
+
+
+def test_rendering_names_the_json_endpoint(capsys: pytest.CaptureFixture[str], monkeypatch, tmp_path) -> None:
+    monkeypatch.chdir(tmp_path)
+    app = b"""<ul></ul><script>fetch("/api", {method: "POST", body: '{"q":1}'}).then(r => r.json()).then(data => {
+        document.querySelector("ul").innerHTML =
+            data.items.map(t => `<li><b>${t.name}</b><i>$${t.cents / 100}</i>`).join("")
+    })</script>"""
+    api = b'{"items": [{"name": "Sencha", "cents": 420}, {"name": "Bancha", "cents": 300}]}'
+    with open_site({"/": reply(app, headers=HTML), "/api": reply(api, headers=JSON)}) as site:
+        fields = ("--each", "li", "-e", "name=b::text", "-e", "price=i number:")
+        _, rows, errors = run_try(capsys, f"{site.url}/", "--render", "auto", "--screenshot", *fields)
+        command = shlex.split(errors.partition("without a browser: ")[2].splitlines()[0])
+        _, direct, _ = run_try(capsys, *command[2:])
+
+    assert [(row["name"], row["price"]) for row in rows] == [("Sencha", 4.2), ("Bancha", 3)]
+    assert Path(rows[0]["_screenshot"]).read_bytes().startswith(b"\x89PNG")
+    assert "not found in it: price" in errors
+    assert direct == [{"_url": f"{site.url}/api", "name": name} for name in ("Sencha", "Bancha")]
+    assert site.requests[-1].body == b'{"q":1}'
