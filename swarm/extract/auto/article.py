@@ -253,12 +253,9 @@ class _Article:
     @cached_property
     def _author(self) -> str | None:
         declared, visible = self._declared_author, list(self._byline.find_authors())
-        if declared is None:
-            return next((names for names, _ in visible), None)
-        if any(_words(names) & _words(declared) for names, _ in visible):
-            return declared
-        # Markup often names the publisher, or the account that uploaded the text.
-        return next((names for names, is_credit in visible if is_credit), declared)
+        # Markup that contradicts the byline usually names the publisher, or the account that uploaded the text.
+        is_confirmed = declared is not None and any(_words(names) & _words(declared) for names in visible)
+        return visible[0] if visible and not is_confirmed else declared
 
     @cached_property
     def _declared_author(self) -> str | None:
@@ -270,8 +267,10 @@ class _Article:
             [read_text(element) for element in self._page.elements('meta[name="citation_author"]')],
             *([self._meta.get(name, "")] for name in _AUTHOR_META),
         ]
-        names = (", ".join(dict.fromkeys(filter(None, map(clean_name, group)))) for group in groups)
-        return next(filter(None, names), None)
+        for group in groups:
+            if names := list(dict.fromkeys(filter(None, map(clean_name, group)))):
+                return ("; " if any("," in name for name in names) else ", ").join(names)
+        return None
 
 
 def _is_home(url: SplitResult) -> bool:

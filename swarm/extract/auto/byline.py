@@ -25,11 +25,9 @@ _AUTHOR_ELEMENTS: Final = (
     ' a[href*="/author"], [data-testid*=author i])'
 )
 _DATE_ELEMENTS: Final = ".date, [class*=post-date], [class*=entry-date], [class*=publish i], [itemprop~=datePublished]"
-_BY: Final = (
-    r"(?:(?:written|authored|posted|published|words|text|story|article)\s)?by\b|(?:von|par|por|door|autor|authors?)\b"
-)
+_BY: Final = r"(?:(?:written|authored|posted|published|words|text|story|article)\s)?by\b(?!-)|auth?ors?\s?(?::|$)"
 _CREDIT: Final = re.compile(
-    rf"(?:^|(?<=[\d|•·,—–-])\s?|(?<=[ap]m)\s)(?:{_BY})\s?:?\s?|\bwritten by\s?:?\s?", re.IGNORECASE
+    rf"(?:(?:^|(?<=[\d|•·,—–])\s?|(?<=[ap]m|\s-)\s)(?:{_BY}|(?:von|par|por|door)\s)|\bwritten by)[\s:]*", re.IGNORECASE
 )
 _NAME_LABEL: Final = re.compile(rf"^\W*(?:(?:about(?:\sthe)?\s)?(?:{_BY})|about\b|.*posts by\b)?\W*", re.IGNORECASE)
 _NAME_END: Final = re.compile(
@@ -59,8 +57,8 @@ class Byline:
     headline: int
     end: int
 
-    def find_authors(self) -> Iterator[tuple[str, bool]]:
-        """Yield each byline's names, nearest first, and whether a word such as "by" introduces them."""
+    def find_authors(self) -> Iterator[str]:
+        """Yield the names of each byline, nearest first."""
         named: dict[int, list[LexborNode]] = {}
         for element in self.root.css(_AUTHOR_ELEMENTS):
             if (span := self.outline.locate(element)) and len(span) <= BEFORE:
@@ -70,10 +68,10 @@ class Byline:
             if credit := _CREDIT.search(text):
                 following = self.outline.paragraphs[index + 1 : index + 2]
                 if names := _read_names(text[credit.end() :] or "".join(line.text for line in following)):
-                    yield names, True
+                    yield names
             for element in sorted(named.get(index, []), key=lambda element: element.tag != "a"):
                 if names := _read_names(_first_text(element)):
-                    yield names, False
+                    yield names
 
     def find_dates(self) -> list[tuple[str, bool]]:
         """Return the dates, nearest first, and whether each is labelled as that of an update."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 from collections import Counter
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
@@ -24,6 +23,5 @@ def suggest_types(pages: Sequence[tuple[HtmlPage | XmlPage, PageData]]) -> list[
     for page, data in pages:
         if isinstance(page, HtmlPage) and not data.is_pdf:
             for name in PAGE_TYPES:
-                with contextlib.suppress(ModuleNotFoundError):
-                    counts[name] += len(find_rows(name, page, data))
+                counts[name] += len(find_rows(name, page, data))
     return sorted((+counts).items(), key=lambda item: (not PAGE_TYPES[item[0]].is_whole_page, -item[1]))

@@ -85,6 +85,8 @@ def test_title_without_a_heading_loses_the_site_name():
         ("<div>By</div><div>Ada Leaf</div>", "Ada Leaf"),
         ('<p><a rel="author" href="/ada">ada</a> 3 min read</p>', "ada"),
         ("<p>By the way, this is not a byline</p>", None),
+        ("<p>Step-by-step</p><p>Author information</p>", None),
+        ("<p>Von Ada Leaf</p>", "Ada Leaf"),
         ("<p>Photo by Ada Leaf</p>", None),
         ('<div class="comment"><span class="author">Ada Leaf</span></div>', None),
     ],
@@ -93,7 +95,7 @@ def test_author_is_read_from_the_byline(byline, author):
     assert read("author", byline + DATED) == author
 
 
-def test_visible_credit_overrides_a_different_declared_author():
+def test_byline_overrides_a_different_declared_author():
     head = f'{OPEN_GRAPH}<meta name="author" content="Tea Notes">'
     assert read("author", "<p>By Ada Leaf</p>", head=head) == "Ada Leaf"
 
