@@ -163,7 +163,7 @@ def submit(definition: JobDefinition, *, as_json: bool) -> int:
 
 def _build_template(job: JobDefinition) -> dict[str, Any]:
     """Return the fields that all tasks share. Their order is part of the resume token."""
-    from swarm.jobs.crawls import list_worker_labels
+    from swarm.jobs.crawls import RENDER_MAX_RUN_S, list_worker_labels
     from swarm.wire import MAX_META_BYTES, Requires, encode
 
     kind = job["kind"] or ("scrape" if job["extract"] else "fetch")
@@ -181,6 +181,7 @@ def _build_template(job: JobDefinition) -> dict[str, Any]:
         "tier": job["tier"],
         "requires": Requires(labels=(*job["label"], *labels)),
         **({"reward_wei": str(job["reward"])} if job["reward"] else {}),
+        **({"max_run_s": RENDER_MAX_RUN_S} if job["render"] else {}),
     }
 
 
