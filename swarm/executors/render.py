@@ -47,7 +47,7 @@ class RenderSpec(Spec, frozen=True, kw_only=True):
     wait_for: _Selector | None = None
     scroll: Annotated[int, Meta(ge=0, le=1_000)] = 0
     click: _Selector | None = None
-    max_clicks: Annotated[int, Meta(ge=1, le=1_000)] = 50
+    max_clicks: Annotated[int, Meta(ge=1, le=1_000)] = RenderOptions().max_clicks
     screenshot: bool = False
 
     @staticmethod

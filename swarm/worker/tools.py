@@ -18,6 +18,7 @@ from swarm.executors.parser import Parser
 from swarm.model import Address, Reason
 from swarm.protocol.identity import Identity
 from swarm.protocol.poll import Grant
+from swarm.web.cookies import Cookies
 from swarm.web.fetcher import Fetcher, FetchSettings, open_fetcher
 from swarm.web.gate import Gate
 from swarm.web.own_request import PLAIN
@@ -137,14 +138,16 @@ def tools_for(
             detail = "the job's headers, cookies and body were deleted when it finished; submit it again"
             raise TaskFailed(REQUEST_GONE, detail, retryable=False)
         options: dict[str, Any] = {} if grant.task.request is None else {"options": grant.task.request}
-        limits: dict[str, Any] = {} if gate_for is None else {"gate": gate_for(grant)}
-        grant_fetch: Callable[..., Awaitable[Capture]] = partial(fetch, grant.fence, **options, **limits)
+        shared: dict[str, Any] = {} if gate_for is None else {"gate": gate_for(grant)}
+        if browser is not None and "render" in grant.task.spec:
+            shared["cookies"] = Cookies()  # even without a jar, scripts need the cookies that their page has set
+        grant_fetch: Callable[..., Awaitable[Capture]] = partial(fetch, grant.fence, **options, **shared)
         cookies = renderer = None
         if save_cookies is not None and grant.task.cookies is not None:
             cookies = SharedCookies(grant, save_cookies, get_session)
             grant_fetch = partial(cookies.fetch, grant_fetch)
         if browser is not None:
-            grant_render = partial(render, browser, grant, **limits)
+            grant_render = partial(render, browser, grant, **shared)
             renderer = Renderer(
                 render=grant_render if cookies is None else partial(cookies.render, grant_render),
                 policy=browser.policy,
