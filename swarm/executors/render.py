@@ -6,6 +6,7 @@ A rendered page takes the place of its response, so everything that reads a stor
 from __future__ import annotations
 
 import contextlib
+import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Annotated, Any, Final, Literal
@@ -35,6 +36,11 @@ __all__: list[str] = []
 RENDER_INCOMPLETE: Final = "render_incomplete"
 
 _HTML_TYPES: Final = ("text/html", "application/xhtml+xml")
+#: The signatures by which browsers recognise HTML that has no Content-Type (MIME Sniffing Standard, §7.1).
+_HTML_START: Final = re.compile(
+    rb"\s*<(?:!--|(?:!doctype html|html|head|script|iframe|h1|div|font|table|a|style|title|b|body|br|p)[ >])",
+    re.IGNORECASE,
+)
 
 _Selector = Annotated[str, Meta(min_length=1, max_length=1_000)]
 Parse = Callable[[Capture], Awaitable[Parsed]]
@@ -178,7 +184,7 @@ def _is_renderable(response: Capture) -> bool:
         return False
     if content_type := response.headers.get("content-type"):
         return content_type.lstrip().lower().startswith(_HTML_TYPES)
-    return response.body[:1024].lstrip().lower().startswith((b"<!doctype html", b"<html"))
+    return bool(_HTML_START.match(response.body))
 
 
 def _is_empty(parsed: Parsed) -> bool:

@@ -1,0 +1,181 @@
+"""Pages built by scripts, crawled by a real root and a worker with a real browser."""
+
+import json
+from pathlib import Path
+
+import msgspec
+import pytest
+from warcio.archiveiterator import ArchiveIterator
+
+from swarm import crawl
+from swarm.wire import RequestOptions
+from tests.acceptance.harness import Scene, until
+from tests.acceptance.test_login import PASSWORD, Shop
+from tests.conformance import test_steps
+from tests.conformance.test_steps import last_job
+from tests.patience import TEST_TIMEOUT_S
+from tests.sites import open_site, reply
+
+pytestmark = [pytest.mark.acceptance, pytest.mark.xdist_group("rendering")]
+
+client, swarm, site, other_site = test_steps.client, test_steps.swarm, test_steps.site, test_steps.other_site
+
+WORKER = ("--p2p", "off", "--allow-private", "on")
+RENDER = ("--render", "always")
+#: Every page has the same bytes. Its content is at /api, followed by its own path.
+SHELL = """<!doctype html><meta charset=windows-1252><body><script>
+fetch('/api' + location.pathname).then(response => response.json()).then(page => document.body.innerHTML = page.html)
+</script>"""
+ORDER_SCRIPT = b"fetch('/order/7').then(response => response.text()).then(html => document.body.innerHTML = html)"
+
+
+@pytest.fixture(scope="module")
+def scene(tmp_path_factory):
+    with Scene(tmp_path_factory.mktemp("rendering")) as scene:
+        yield scene
+
+
+@pytest.fixture(scope="module")
+def root(scene):
+    root = scene.root(*WORKER, "--host-rate", "0", "--newcomer-budget", "0", "--first-lease", f"{TEST_TIMEOUT_S:g}")
+    scene.worker(root, *WORKER, "--render", "on", "--render-tabs", "1", "--deny-host", "localhost", name="alice")
+    return root
+
+
+def publish(site, pages):
+    for path, html in pages.items():
+        site.pages |= {path: SHELL, f"/api{path}": {"html": html}}
+
+
+def titles(result):
+    return sorted(row["title"] for row in result.rows)
+
+
+def test_identical_shells_give_different_rows_and_stored_pages_need_no_browser(swarm, client, site):
+    publish(site, {"/": "<a href=/a>a</a><a href=/b>b</a>", "/a": "<h1>Thé</h1><i>1</i>", "/b": "<h1>茶</h1><i>2</i>"})
+
+    result = swarm("crawl", site.url, *RENDER, "-e", "title=h1::text", "--acceptance", "spot-check")
+
+    assert (result.code, titles(result)) == (0, ["Thé", "茶"])
+    assert site.requests["GET", "/a"] == 1
+    job, requests = last_job(client).id, site.requests.total()
+    assert sorted(row["n"] for row in swarm("parse", job, "-e", "n=i::text").rows) == ["1", "2"]
+    assert swarm("results", job, "-o", "pages.warc").code == 0
+    with Path("pages.warc").open("rb") as file:
+        records = {
+            record.rec_type: record.content_stream().read().decode()
+            for record in ArchiveIterator(file)
+            if record.rec_headers["WARC-Target-URI"] == f"{site.url}/b"
+        }
+    assert records["response"] == SHELL
+    assert "<h1>茶</h1>" in records["conversion"]
+    assert site.requests.total() == requests
+
+
+def test_since_finds_a_change_behind_an_unchanged_shell(swarm):
+    def shell(request):
+        return reply(b"", status=304) if "if-none-match" in request.headers else reply(SHELL.encode(), headers=etag)
+
+    etag, page = {"ETag": '"shell"'}, {}
+    with open_site({"/": shell, "/api/": lambda _: reply(json.dumps(page).encode())}) as site:
+        changes = []
+        for title in ("Old", "Old", "New"):
+            page["html"] = f"<h1>{title}</h1>"
+            result = swarm("crawl", site.url, *RENDER, "--scope", "page", "-e", "title=h1::text", "--since", "last")
+            changes += [(row["title"], row["_change"]) for row in result.rows]
+
+    assert changes == [("Old", "new"), ("Old", "unchanged"), ("New", "changed")]
+
+
+def test_scripts_use_the_jobs_login(client):
+    shop = Shop()
+    shop.routes |= {"/": reply(b"<body><script src=/app.js></script>"), "/app.js": reply(ORDER_SCRIPT)}
+    with open_site(shop.routes) as site:
+        login = {"url": f"{site.url}/login", "fields": {"user": "ada", "pw": PASSWORD}}
+        request = msgspec.convert({"login": login}, RequestOptions)
+        rows = crawl(site.url, client=client, title="h1::text", request=request, options={"render": "always"})
+
+        assert [row["title"] for row in rows] == ["/order/7"]
+
+
+def test_steps_are_rendered_and_send_the_jobs_headers_only_to_its_site(swarm, site, other_site):
+    publish(other_site, {"/a": "<b class=sku>A1</b>"})
+    publish(site, {"/": f"<li><a href={other_site.url}/a>a</a></li><a class=next href=/2></a>"})
+    publish(site, {"/2": "<li><a href=/b>b</a></li>", "/b": "<b class=sku>B2</b>"})
+    steps = ("--next", "a.next", "--detail", "a", "--detail-extract", "sku=.sku::text", "--header", "X-Token: secret")
+
+    result = swarm("crawl", site.url, *RENDER, "--each", "li", "-e", "name=a::text", *steps)
+
+    assert sorted((row["name"], row["sku"]) for row in result.rows) == [("a", "A1"), ("b", "B2")]
+    assert (site.tokens, other_site.tokens) == ({"secret"}, set())
+
+
+def test_screenshots_are_saved_beside_the_output_and_other_responses_are_not_rendered(swarm, client, site):
+    publish(site, {"/tea": "<h1>Tea</h1>"})
+    site.pages["/data"] = {"n": 1}
+    Path("out").mkdir()
+    urls = [f"{site.url}/{name}" for name in ("tea", "data", "missing")]
+
+    assert swarm("submit", *urls, *RENDER, "--screenshot", "-o", "out/pages.jsonl").code == 0
+
+    rows = {row["_url"]: row for row in map(json.loads, Path("out/pages.jsonl").read_text().splitlines())}
+    assert [(rows[url]["status"], "_screenshot" in rows[url]) for url in urls] == [
+        (200, True),
+        (200, False),
+        (404, False),
+    ]
+    assert Path("out", rows[urls[0]]["_screenshot"]).read_bytes().startswith(b"\x89PNG")
+    assert b"<h1>Tea</h1>" in client.content(rows[urls[0]]["body"])
+
+
+def test_refused_request_is_a_warning_on_a_page_with_data_and_a_failure_on_one_without(swarm, client, site, other_site):
+    excluded = other_site.url.replace("127.0.0.1", "localhost")
+    site.pages["/partial"] = f"<h1>Tea</h1><script src={excluded}/price.js></script>"
+    site.pages["/empty"] = "<script src=/private/app.js></script>"
+
+    result = swarm("crawl", f"{site.url}/partial", f"{site.url}/empty", *RENDER, "-e", "title=h1::text")
+
+    (row,) = result.rows
+    assert row["title"] == "Tea"
+    assert "localhost" in row["_warning"]
+    assert "1 rendered page may be incomplete" in result.err
+    assert "render_incomplete" in result.err
+    assert not other_site.requests
+    assert not site.requests["GET", "/private/app.js"]
+
+
+def test_scripts_see_their_pages_cookies_but_no_state_of_an_earlier_job(client):
+    page = b"""<h1></h1><script>
+    document.querySelector('h1').textContent = `[${document.cookie}|${localStorage.seen || ''}]`;
+    document.cookie = 'seen=1'; localStorage.seen = 1</script>"""
+
+    with open_site({"/": reply(page, headers={"Set-Cookie": "csrf=1"})}) as site:
+        for _ in range(2):
+            (row,) = crawl(site.url, client=client, title="h1::text", options={"render": "always"})
+            assert row["title"] == "[csrf=1|]"
+
+
+def test_job_says_that_it_waits_for_a_rendering_worker_and_others_decline_its_pages(tmp_path, site):
+    publish(site, {"/": "<h1>Tea</h1>"})
+    task = {"kind": "fetch", "urls": [f"{site.url}/"], "spec": {"render": "always"}}
+    with Scene(tmp_path) as scene:
+        root = scene.root(*WORKER, "--host-rate", "0")
+        scene.worker(root, *WORKER, name="bob")
+
+        waiting = root.api.submit([task | {"requires": {"labels": ["render"]}}])
+        (unlabelled,) = root.api.submit([task])["tasks"]
+
+        assert "--render on" in root.api.job(waiting["job"])["stalls"][0]["hint"]
+        until(lambda: "does not render" in str(root.api.history(unlabelled["id"])) or None, "the worker's refusal")
+    assert not site.requests["GET", "/api/"]
+
+
+@pytest.mark.parametrize("program", ["swarm-worker", "swarm"])
+def test_missing_browser_is_reported_at_the_start_with_the_install_command(scene, root, tmp_path, program):
+    arguments = {"swarm-worker": (root.join_link, "--render", "on"), "swarm": ("crawl", root.url, *RENDER)}[program]
+    env = {"SWARM_BROWSER": str(tmp_path / "chromium"), "XDG_DATA_HOME": str(tmp_path), "SWARM_PROFILE": "none"}
+
+    process = scene.start(program, [program, *arguments], env=env)
+
+    assert process.wait(TEST_TIMEOUT_S) == 2
+    assert "install a browser with" in process.tail()
