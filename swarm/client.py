@@ -175,7 +175,8 @@ class Client(ScheduleCalls, OpenJobCalls):
             crawl: Rules that make the job a crawl. Links found by its ``crawl-page`` tasks become new tasks.
             request: HTTP options for these tasks, such as headers and cookies. The root stores them until the job
                 finishes.
-            on_drop: The action if a selector stops matching: ``warn`` (the default), or also ``pause`` the job.
+            on_drop: The action if a selector stops matching: ``warn`` (the default), also ``pause`` the job, or
+                ``repair`` the selector and the rows. With ``repair``, following the job yields results only at its end.
             acceptance: ``trust`` (the default), or ``spot-check`` to verify a sample of results before accepting them.
             on_progress: Called after each request with the number of tasks submitted so far.
 
@@ -216,7 +217,7 @@ class Client(ScheduleCalls, OpenJobCalls):
 
     def watch(self, job: JobId) -> Iterator[JobView]:
         """Poll a job and yield its status until it finishes. The last status has ``done`` set."""
-        return poll_job(partial(self.job, job), self._sleep)
+        return poll_job(partial(self._poll, job), self._sleep)
 
     # Inspecting jobs and tasks
 
@@ -272,8 +273,10 @@ class Client(ScheduleCalls, OpenJobCalls):
         )
 
     def fields(self, job: JobId) -> FieldsView:
-        """Return up-to-date statistics for a job's fields, compared with its last good run."""
-        return self._connection.call("GET", f"/v1/jobs/{job}/fields", FieldsView)
+        """Return up-to-date statistics for a job's fields, compared with its last good run. Waits for any repair."""
+        while (view := self._connection.call("GET", f"/v1/jobs/{job}/fields", FieldsView)).is_repairing:
+            pass  # the root holds each request for several seconds
+        return view
 
     def warnings(self, job: JobId) -> tuple[FieldWarning, ...]:
         """Return a job's warnings about broken fields or a bad run. Empty if the root is too old to report them."""
@@ -420,7 +423,7 @@ class Client(ScheduleCalls, OpenJobCalls):
             JobPaused: A field warning paused the job.
         """
         get_page = partial(self._connection.get_page, f"/v1/jobs/{job}/results", ResultView)
-        batches = poll_finished_tasks(partial(self.job, job), get_page, self._sleep)
+        batches = poll_finished_tasks(partial(self._poll, job), get_page, self._sleep)
         yield from join_batches(self._reader.read_results(views, known) for views in batches)
 
     def pages(self, job: JobId) -> Iterator[list[Page]]:
@@ -451,6 +454,14 @@ class Client(ScheduleCalls, OpenJobCalls):
     def contents(self, cids: Sequence[Cid]) -> Iterator[bytes]:
         """Download stored files in batches and yield them in order. Raises the same errors as ``content``."""
         return self._reader.read_many(cids)
+
+    def _poll(self, job: JobId) -> JobView:
+        """Return a job's status. If a warning has paused it, first wait for the search for a new selector."""
+        view = self.job(job)
+        if any(warning.is_paused and not warning.diagnosis for warning in view.warnings):
+            self.fields(job)
+            return self.job(job)
+        return view
 
     def _list_results(self, job: JobId) -> Iterator[ResultView]:
         return self._connection.paginate(f"/v1/jobs/{job}/results", ResultView)

@@ -3,25 +3,27 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
 from typing import Final
 
 from rendezvous.ledger.jobs.field_stats import FieldRun, StoredWarning
 from rendezvous.policy.field_counts import Example, FieldCounts
 from rendezvous.policy.fields import EMPTY, TYPES, Drop
-from swarm.wire import FieldWarning, encode
+from rendezvous.policy.repairs import apply_repairs
+from swarm.wire import FieldWarning, SelectorRepair, encode
 
 __all__: list[str] = []
 
 #: The maximum number of fields in a suggested command.
 MAX_COMMAND_FIELDS: Final = 5
+_PLACEHOLDER: Final = "NEW SELECTOR"
 
 
 def build_warnings(
     run: FieldRun, drops: Sequence[tuple[str, str, Drop]], before: FieldCounts | None
 ) -> Iterator[StoredWarning]:
     """Build a job's warnings, and truncate each field's series so that later runs are compared with its good part."""
-    hint = _build_repair_command([name for name, _, _ in drops], run)
+    hint = build_repair_command([name for name, _, _ in drops], run)
     for name, kind, drop in drops:
         example = _find_example(name, drop.letter, run.counts, before)
         warning = _build_warning(kind, drop, example, run, hint=hint, name=name)
@@ -51,29 +53,35 @@ def _build_warning(
         message=message,
         hint=hint,
         pages=tuple(run.counts.latest.get(kind, ())),
-        is_stored=not _fails_without(name, run),
+        is_stored=not run.fails_without(name),
         is_paused=run.pauses,
         is_missing=drop.new_letter == EMPTY,
     )
 
 
-def _fails_without(name: str, run: FieldRun) -> bool:
-    """Return whether a page without the field fails and is not stored. In a crawl it only yields no row."""
-    return not run.is_crawl and name in run.counts.asked.get("require", ())
+def build_repair_command(
+    dropped: Sequence[str], run: FieldRun, found: Sequence[SelectorRepair] = (), solved: Container[str] = ()
+) -> str:
+    """Return the command that extracts the rows again, from the stored pages if possible.
 
-
-def _build_repair_command(dropped: Sequence[str], run: FieldRun) -> str:
-    """Return the command that extracts the rows again, from the stored pages if possible."""
-    spec = run.counts.asked
-    is_stored = not any(_fails_without(name, run) for name in dropped)
-    command = f"swarm parse {run.id}" if is_stored else "swarm submit LIST"
-    if "each" in spec and len(dropped) == len(spec["extract"]):  # there are no rows at all
-        each_option, dropped = " --each 'NEW SELECTOR'", ()
-    else:
-        each_option = f" --each {shlex.quote(spec['each'])}" if "each" in spec else ""
-    others = {name: selector for name, selector in spec["extract"].items() if name not in dropped}
-    unchanged = others.items() if len(others) <= MAX_COMMAND_FIELDS else ()
-    fields = [f" -e {shlex.quote(f'{name}={selector}')}" for name, selector in unchanged]
-    fields += [f" -e {shlex.quote(name)}='NEW SELECTOR'" for name in dropped[:MAX_COMMAND_FIELDS]]
-    required = () if is_stored else spec["require"][:MAX_COMMAND_FIELDS]
-    return f"{command}{each_option}{''.join(fields)}{''.join(f' --require {shlex.quote(name)}' for name in required)}"
+    Args:
+        dropped: The broken fields.
+        run: Their job.
+        found: The verified selectors.
+        solved: The fields that those restore. The others get a placeholder.
+    """
+    spec = apply_repairs(run.counts.asked, found)
+    is_stored = not any(map(run.fails_without, dropped))
+    unsolved = [name for name in dropped if name not in solved]
+    words = ["swarm", "parse", run.id] if is_stored else ["swarm", "submit", "LIST"]
+    if "each" in spec:
+        has_no_rows = not found and set(unsolved).issuperset(spec["extract"])
+        words += ["--each", shlex.quote(_PLACEHOLDER if has_no_rows else spec["each"])]
+        unsolved = [] if has_no_rows else unsolved
+    others = {name: selector for name, selector in spec["extract"].items() if name not in unsolved}
+    for name, selector in others.items():
+        if len(others) <= MAX_COMMAND_FIELDS or name in solved:
+            words += ["-e", shlex.quote(f"{name}={selector}")]
+    words += [f"-e {shlex.quote(name)}={shlex.quote(_PLACEHOLDER)}" for name in unsolved[:MAX_COMMAND_FIELDS]]
+    words += [f"--require {shlex.quote(name)}" for name in (() if is_stored else spec["require"][:MAX_COMMAND_FIELDS])]
+    return " ".join(words)

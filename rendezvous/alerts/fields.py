@@ -23,6 +23,7 @@ import structlog
 from rendezvous.alerts.board import Alerts
 from rendezvous.alerts.field_warnings import build_warnings
 from rendezvous.alerts.recheck import Rechecks
+from rendezvous.alerts.repairs import Repairer
 from rendezvous.alerts.runs import RunReviewer
 from rendezvous.ledger.cluster.election import LeaderRole
 from rendezvous.ledger.jobs.field_stats import DonePage, FieldRun, KeepFields, StoredFields, StoredWarning, pack_counts
@@ -102,16 +103,23 @@ class FieldGuard:
         #: The statistics of each job's last good run, by job number.
         self._baselines: Final[dict[int, FieldCounts | None]] = {}
         self._reviewer: Final = RunReviewer(ledger, store, self.wait_until_checked)
+        self._repairer: Final = Repairer(ledger, store, self._reviewer.review)
 
     async def run(self) -> None:
         """Check running jobs and review finished ones until cancelled."""
-        async with asyncio.TaskGroup() as group:
-            group.create_task(self._reviewer.run(POLL_S))
+        async with contextlib.aclosing(self._repairer), asyncio.TaskGroup() as group:
+            group.create_task(self._reviewer.run(POLL_S, self.review))
             await self._watch()
 
     async def review(self, job: JobId) -> None:
         """Bring a job's warnings up to date, including the verdict on the run if it has finished."""
+        await self.repair(job)
+
+    async def repair(self, job: JobId) -> bool:
+        """Review a job and wait for any repair that is due. Return False if that is still running."""
         await self._reviewer.review(job)
+        view = await self._ledger.read(partial(LedgerReader.job, job=job))
+        return view is None or await self._repairer.wait(view)
 
     async def _watch(self) -> None:
         skip_backlog: bool | None = None

@@ -10,10 +10,12 @@ from collections.abc import Iterable, Mapping
 from typing import Final
 from urllib.parse import urlsplit
 
+import attrs
 import msgspec
 
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.readers.runs import SAMPLE_PAGES, FinishedJob, FinishedTask
+from rendezvous.policy.repairs import apply_repairs
 from rendezvous.policy.runs import FEW_PAGES, LOGIN_REJECTED, Page, Run
 from rendezvous.store import RootStore
 from swarm.content.login import (
@@ -30,7 +32,7 @@ from swarm.content.manifest import UrlOutcome, decode_manifest
 from swarm.content.previous import GONE_STATUS
 from swarm.errors import ContentMismatch, MalformedInput
 from swarm.model import DUPLICATE, GONE, Cid
-from swarm.wire import REQUEST_DIGEST_KEY
+from swarm.wire import REQUEST_DIGEST_KEY, SelectorRepair
 
 __all__: list[str] = []
 
@@ -40,15 +42,22 @@ RENDER_KEYS: Final = ("render", "wait_for", "scroll", "click", "max_clicks")
 _STATUS: Final = re.compile(r"\b(?:answered|returned|HTTP) (\d{3})\b")
 
 
-async def load_run(job: FinishedJob, *, ledger: Ledger, store: RootStore) -> Run | None:
-    """Load a sample of a job's pages. Return None if their results have been deleted."""
+async def load_run(
+    job: FinishedJob, *, ledger: Ledger, store: RootStore, repairs: Iterable[SelectorRepair] = ()
+) -> Run | None:
+    """Load a sample of a job's pages. Return None if their results have been deleted.
+
+    Runs whose selectors differ only by ``repairs`` have the same ``extraction``.
+    """
     tasks = await ledger.read(lambda reader: reader.sample_tasks(job.n))
+    repaired = await ledger.read(lambda reader: reader.find_repaired_results(task.result for task in tasks))
+    tasks = [attrs.evolve(task, result=repaired[task.result]) if task.result in repaired else task for task in tasks]
     results = {task.result for task in tasks if task.result}
     manifests = await store.get_many(results) if results else {}
     if not tasks or len(manifests) < len(results):
         return None
     outcomes = await asyncio.to_thread(_decode_outcomes, manifests)
-    spec = tasks[0].spec
+    spec = apply_repairs(tasks[0].spec, repairs)
     obstacles = _find_unexpected_login_forms(outcomes.values())
     if _sent_credentials(spec):
         duplicates = {task.result for task in tasks if task.reason == DUPLICATE}

@@ -11,6 +11,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from functools import partial
 from typing import Final
+from weakref import WeakValueDictionary
 
 import attrs
 import structlog
@@ -45,14 +46,16 @@ class RunReviewer:
         self._wait_for_counts: Final = wait_for_counts
         #: The state of each job at its last review.
         self._reviewed: Final[dict[JobId, FinishedJob]] = {}
+        #: A verdict on unrepaired rows must not overwrite the one that follows their repair.
+        self._locks: Final[WeakValueDictionary[JobId, asyncio.Lock]] = WeakValueDictionary()
         self._running: set[int] = set()
         self._last_job: int | None = None
 
-    async def run(self, poll_s: float) -> None:
-        """Review jobs as they finish, until cancelled."""
+    async def run(self, poll_s: float, review: Callable[[JobId], Awaitable[None]]) -> None:
+        """Call ``review`` for jobs as they finish, until cancelled."""
         while True:
             try:
-                await self._review_finished_jobs()
+                await self._review_finished_jobs(review)
             except SwarmError as exc:  # the ledger or the store is unavailable; fall back to on-demand review
                 log.debug("runs_not_reviewed", reason=str(exc))
             except Exception:
@@ -60,7 +63,7 @@ class RunReviewer:
                 log.exception("run_review_failed")
             await asyncio.sleep(poll_s)
 
-    async def _review_finished_jobs(self) -> None:
+    async def _review_finished_jobs(self, review: Callable[[JobId], Awaitable[None]]) -> None:
         last_job = await self._ledger.read(LedgerReader.last_job_number)
         if self._last_job is None:
             self._running = await self._ledger.read(LedgerReader.list_running_jobs)
@@ -72,7 +75,7 @@ class RunReviewer:
             for number, job in finished.items():
                 self._running.remove(number)
                 if job is not None:
-                    await self.review(job)
+                    await review(job)
 
     async def review(self, job_id: JobId) -> None:
         """Wait for the field counts, then judge the job if it has finished and changed since its last review."""
@@ -81,18 +84,20 @@ class RunReviewer:
         if job is not None and job == self._reviewed.get(job_id):
             return
         await self._wait_for_counts(job_id)
-        job = job and await self._ledger.read(find_job)  # the guard may have added warnings or tasks
-        if job is None or not job.accepted.isdisjoint(RUN_WARNINGS):
-            return
-        fields = (await self._ledger.read(lambda reader: reader.field_runs([job.n]))).get(job.n)
-        if fields is not None and (fields.is_crawl or fields.counts.pages or job.failed):
-            await self._judge(job, fields)
+        async with self._locks.setdefault(job_id, asyncio.Lock()):
+            job = job and await self._ledger.read(find_job)  # the guard may have added warnings or tasks
+            if job is None or not job.accepted.isdisjoint(RUN_WARNINGS):
+                return
+            fields = (await self._ledger.read(lambda reader: reader.field_runs([job.n]))).get(job.n)
+            if fields is not None and (fields.is_crawl or fields.counts.pages or job.failed):
+                await self._judge(job, fields)
         if len(self._reviewed) >= MAX_CACHED_REVIEWS:
             self._reviewed.clear()
         self._reviewed[job_id] = job
 
     async def _judge(self, job: FinishedJob, fields: FieldRun) -> None:
-        load = partial(load_run, ledger=self._ledger, store=self._store)
+        repairs = await self._ledger.read(partial(LedgerReader.list_repairs, job=job.id))
+        load = partial(load_run, ledger=self._ledger, store=self._store, repairs=repairs)
         run = await load(job)
         if run is None:
             return

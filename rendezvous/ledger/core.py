@@ -21,7 +21,7 @@ from sqlalchemy.engine import Engine
 
 from rendezvous.ledger import accounts, admin, progress, sweep
 from rendezvous.ledger.db.writer import open_writer
-from rendezvous.ledger.jobs import crawl, deletion, deliveries, field_stats, reviews, schedules
+from rendezvous.ledger.jobs import crawl, deletion, deliveries, field_stats, repairs, reviews, schedules
 from rendezvous.ledger.jobs.frontier.pages import Page, prepare_pages
 from rendezvous.ledger.jobs.open_jobs import CloseJob, close_job
 from rendezvous.ledger.models import admin_ops, ops
@@ -132,6 +132,8 @@ HANDLERS: Final[Mapping[type, Callable[[Transaction, Any], Any]]] = {
     progress.SampleJobs: progress.sample,
     field_stats.KeepFields: field_stats.save_fields,
     reviews.SaveReview: reviews.save_review,
+    repairs.SaveRepairedResults: repairs.save_repaired_results,
+    repairs.FinishRepair: repairs.finish_repair,
     field_stats.EndWarnings: field_stats.end_warnings,
 }
 _BATCHED: Final = (ops.Submit, schedules.StartRun, ops.TakeTurn)

@@ -51,6 +51,9 @@ def poll_finished_tasks(
     seen: set[TaskId] = set()
     failed: set[TaskId] = set()
     for job in poll_job(get_job, sleep):
+        if job.awaits_repair and not job.done:  # the results may still be replaced
+            yield []
+            continue
         cursor: str | None = None
         new_count = 0
         while True:
@@ -83,6 +86,6 @@ def check_paused(job: JobView) -> None:
     warning = next((warning for warning in job.warnings if warning.is_paused), None)
     if warning is not None and not job.counts.get(Status.ACTIVE):
         raise JobPaused(
-            f"{job.id} is paused: {warning.message}",
+            f"{job.id} is paused: {'; '.join(filter(None, (warning.message, warning.diagnosis)))}",
             hint=f"{warning.hint}\nif the change is expected, run: swarm fields {job.id} --accept {warning.field}",
         )

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from swarm.client import Client
-    from swarm.wire import FieldWarning
+    from swarm.wire import FieldWarning, JobView
 
 __all__ = ["fields", "on_drop_option", "report_warnings", "warning_lines"]
 
@@ -59,6 +59,8 @@ def fields(job: str | None, accept: tuple[str, ...], as_json: bool) -> None:
     print_table(("field", "found", "type", "last run", "example"), rows, empty=empty_message)
     if view.fields:
         click.echo(f"based on {number_of(view.pages, 'page')}", err=True)
+    for repair in view.repairs:
+        click.echo(repair.describe(job), err=True)
     print_warnings(view.warnings)
 
 
@@ -71,6 +73,7 @@ def warning_lines(warnings: Iterable[FieldWarning]) -> list[str]:
     shown = [warning for warning in shown if warning.field == ACCESS_LOST] or shown
     shown.sort(key=lambda warning: warning.is_bad_run)
     lines = [f"warning: {warning.message}" for warning in shown]
+    lines += [f"         {line}" for line in dict.fromkeys(warning.diagnosis for warning in shown) if line]
     lines += [f"         {url}" for url in dict.fromkeys(url for warning in shown for url in warning.pages)]
     repairs = dict.fromkeys(warning.repair for warning in shown)  # fields that broke together share one
     return [*lines, *(f"         {repair}" for repair in repairs)]
@@ -80,6 +83,19 @@ def print_warnings(warnings: Iterable[FieldWarning]) -> None:
     """Print warnings to stderr."""
     for line in warning_lines(warnings):
         click.echo(line, err=True)
+
+
+def print_repairs(job: JobView) -> None:
+    """Print the selectors that were replaced, or that the job's rows may still change."""
+    for repair in job.repairs:
+        click.echo(repair.describe(job.id), err=True)
+    if job.awaits_repair:
+        click.echo("with --on-drop repair, broken rows are repaired when the job has finished", err=True)
+
+
+def announce_held_rows() -> None:
+    """Explain why a job with ``--on-drop repair`` prints no rows while it runs."""
+    click.echo("rows are written when the job has finished, because a repair may change them", err=True)
 
 
 def report_warnings(client: Client, job: str) -> bool:

@@ -26,7 +26,7 @@ from swarm.cli.base import (
     job_argument,
     latest_job,
 )
-from swarm.cli.fields import print_warnings, report_warnings
+from swarm.cli.fields import print_repairs, print_warnings, report_warnings
 from swarm.cli.help import OPTION_SECTIONS
 from swarm.cli.joins import JoinStats
 from swarm.cli.options.extraction import report_invalid_rows, valid_rows
@@ -216,6 +216,8 @@ def write_job(
         )
     for line in collector.joins.describe():
         click.echo(line, err=True)
+    for _, message in collector.rendering.describe(client):
+        click.echo(message, err=True)
     failed_count = view.counts.get(Status.FAILED, 0)
     if failed_count and not failed:
         click.echo(f"{number_of(failed_count, 'task')} failed; to see why, run: swarm results {job} --failed", err=True)
@@ -226,6 +228,8 @@ def write_job(
         )
     report_budget_stop(view)
     verdicts = [warning for warning in client.warnings(job) if warning.is_bad_run] if view.done else []
+    if view.repairs or view.awaits_repair:
+        print_repairs(client.job(job))
     print_warnings(verdicts)
     return collector.report_problems() or (EXIT_FIELD_DROPPED if verdicts and target is not None else 0)
 
@@ -244,7 +248,7 @@ def _save(client: Client, view: JobView, target: Target, collector: _ResultColle
                 step()
 
             return write(each=on_result)
-    is_database = target.format in DATABASES
+    is_database = target.format in DATABASES and not view.awaits_repair
     when = "as rows arrive, or at the end if it has earlier rows" if is_database else "when the job finishes"
     click.echo(f"{target.name} will be written {when}; Ctrl-C stops waiting but does not cancel the job", err=True)
     try:
@@ -282,6 +286,8 @@ class _ResultCollector:
     """
 
     def __init__(self, save: Callable[[Result], None] | None, *, failed: bool, changed: bool, no_ids: bool) -> None:
+        from swarm.outputs.render_stats import RenderStats
+
         self._save = save
         self._failed, self._changed, self._no_ids = failed, changed, no_ids
         choices = {"failed": failed, "changed": changed, "no-ids": no_ids}
@@ -294,6 +300,7 @@ class _ResultCollector:
         #: A message for each row that failed schema validation.
         self.broken: list[str] = []
         self.joins = JoinStats()
+        self.rendering = RenderStats()
 
     def collect_rows(self, results: Iterable[Result]) -> Iterator[dict[str, Any]]:
         """Record each result and yield its rows."""
@@ -321,6 +328,7 @@ class _ResultCollector:
             self.problems.append(f"task {result.task} ({result.urls[0]}): {result.problem}; omitted from the output")
             return
         self.joins.record(result)
+        self.rendering.record(result)
         if self._save is not None and result.cid is not None and result.reason not in DISCARDED:
             try:
                 self._save(result)

@@ -97,7 +97,7 @@ def show(id_: str | None, as_json: bool) -> None:
 
     Defaults to the latest job.
     """
-    from swarm.cli.fields import warning_lines
+    from swarm.cli.fields import print_repairs, warning_lines
     from swarm.cli.output import counts_text, format_size, print_json, print_pairs
 
     with connect() as client:
@@ -116,6 +116,7 @@ def show(id_: str | None, as_json: bool) -> None:
         pairs += [("created", _format_time(job.created_at)), ("tasks", job.total), ("status", counts_text(job))]
         pairs += [("done", "yes" if job.done else "no"), ("not followed", job.crawl.left_out if job.crawl else None)]
         print_pairs([*pairs, ("size", format_size(job.size_bytes))])
+        print_repairs(job)
         for line in warning_lines(job.warnings):
             click.echo(line, err=True)
 

@@ -79,6 +79,7 @@ from swarm.wire.fetching import (
 from swarm.wire.gossip import Announcement, Offer
 from swarm.wire.jobs import (
     ACCESS_LOST,
+    ROW_SELECTOR,
     ROWS_LOST,
     RUN_WARNINGS,
     AddressView,
@@ -91,6 +92,7 @@ from swarm.wire.jobs import (
     JobProgress,
     JobSample,
     JobView,
+    SelectorRepair,
     SiteWait,
 )
 from swarm.wire.payments import UNSIGNED, Acceptance, AccountView, Completion, EthereumSettings, PaidBy, Receipt
@@ -149,6 +151,7 @@ __all__ = [
     "REQUESTS_LABEL",
     "REQUEST_DIGEST_KEY",
     "ROWS_LOST",
+    "ROW_SELECTOR",
     "RUN_WARNINGS",
     "UNSIGNED",
     "Acceptance",
@@ -207,6 +210,7 @@ __all__ = [
     "ResultView",
     "RobotsAnswer",
     "Seconds",
+    "SelectorRepair",
     "SessionRequest",
     "Settings",
     "Signature",

@@ -37,6 +37,32 @@ class AddressView(Response, frozen=True):
 ACCESS_LOST: Final = "_access"
 ROWS_LOST: Final = "_rows"
 RUN_WARNINGS: Final = (ACCESS_LOST, ROWS_LOST)
+#: The value of ``SelectorRepair.field`` for the selector of the rows (``each``).
+ROW_SELECTOR: Final = "_each"
+
+
+class SelectorRepair(Response, frozen=True, kw_only=True):
+    """The replacement of a broken selector by one that gives the values of an earlier run."""
+
+    field: str
+    old: str
+    new: str
+    #: The job in which the selector broke. Later runs inherit the repair.
+    job: str
+    #: A clause that says on how many pages the new selector gave the earlier values.
+    evidence: str
+    #: The number of that job's rows that were extracted again.
+    rows: int = 0
+    #: The type of value that the old selector gives on affected pages, as in ``FieldSeen.types``.
+    broken_type: str = "nothing"
+
+    def describe(self, job: str) -> str:
+        """Describe the repair as it concerns a job."""
+        name = "--each" if self.field == ROW_SELECTOR else self.field
+        if job != self.job:
+            return f"{name} uses '{self.new}' instead of '{self.old}', as repaired in job {self.job}"
+        rows = f"{self.rows} row{'' if self.rows == 1 else 's'}"
+        return f"{name} was repaired in {rows}: '{self.old}' is now '{self.new}', which {self.evidence}"
 
 
 class FieldWarning(Response, frozen=True, kw_only=True):
@@ -55,6 +81,10 @@ class FieldWarning(Response, frozen=True, kw_only=True):
     is_stored: bool = True
     #: The selector stopped matching, as opposed to returning another type.
     is_missing: bool = False
+    #: The outcome of the search for a new selector. Empty until the job has finished or is paused.
+    diagnosis: str = ""
+    #: True if ``hint`` has a verified selector for the field, instead of a placeholder.
+    has_selector: bool = False
 
     @property
     def is_bad_run(self) -> bool:
@@ -66,9 +96,10 @@ class FieldWarning(Response, frozen=True, kw_only=True):
         """The suggested fix, worded as a clause."""
         if self.is_bad_run:
             return f"if the result is correct, accept it with {self.hint}"
+        command = f"{'' if self.has_selector else 'fix the selector and '}run {self.hint}"
         if self.is_stored:
-            return f"fix the selector and run {self.hint} to extract the field from the stored pages"
-        return f"fix the selector and run {self.hint} to fetch the pages again (failed pages are not stored)"
+            return f"{command} to extract the field from the stored pages"
+        return f"{command} to fetch the pages again (failed pages are not stored)"
 
 
 class JobView(Response, frozen=True):
@@ -93,6 +124,10 @@ class JobView(Response, frozen=True):
     stalls: tuple[Stall, ...] = ()
     #: True while the job's owner may still add tasks. An open job is never ``done``.
     is_open: bool = False
+    #: The selectors that ``on_drop="repair"`` replaced in this job or in its earlier runs.
+    repairs: tuple[SelectorRepair, ...] = ()
+    #: True if a repair may still change the job's rows. Repairs are made once all tasks have finished.
+    awaits_repair: bool = False
 
 
 class DeletionView(Response, frozen=True):
@@ -144,6 +179,9 @@ class FieldsView(Response, frozen=True):
     #: The job ID of the last good run.
     before: str | None = None
     warnings: tuple[FieldWarning, ...] = ()
+    repairs: tuple[SelectorRepair, ...] = ()
+    #: True if the root is still searching for selectors or extracting rows. Repeat the request to wait for it.
+    is_repairing: bool = False
 
 
 class JobSample(Response, frozen=True):

@@ -104,7 +104,7 @@ LOGIN_LABEL: Final = "form-login"
 #: The label of workers that support ``extract_from`` and report ``nofollow`` and rewritten links.
 CRAWL_OPTIONS_LABEL: Final = "crawl-options"
 
-OnDrop = Literal["warn", "pause"]
+OnDrop = Literal["warn", "pause", "repair"]
 #: Results are either trusted or spot-checked before acceptance (``rendezvous.policy.spot_checks``).
 AcceptedBy = Literal["trust", "spot-check"]
 

@@ -6,6 +6,7 @@ from functools import partial
 from typing import Annotated, Literal
 
 from msgspec import Meta
+from msgspec.structs import replace
 
 from rendezvous.alerts.fields import GUARD
 from rendezvous.api.http.request import Call, Posted
@@ -32,9 +33,10 @@ class EndWarningsCall(Request, frozen=True):
 async def fields(server: ApiServer, call: Call) -> FieldsView | Refusal:
     """Get a job's field statistics, compared with the last good run."""
     job, owner = call.path("id"), call.identity.owner_filter
-    if await server.ledger.read(partial(LedgerReader.has_job, job=job, owner=owner)):
-        await server.fields.review(job)
-    return await _read_fields(server, job, owner)
+    exists = await server.ledger.read(partial(LedgerReader.has_job, job=job, owner=owner))
+    is_repairing = exists and not await server.fields.repair(job)
+    view = await _read_fields(server, job, owner)
+    return view if isinstance(view, Refusal) else replace(view, is_repairing=is_repairing)
 
 
 async def end_warnings(server: ApiServer, call: Posted[EndWarningsCall]) -> FieldsView | Refusal:

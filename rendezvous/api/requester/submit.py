@@ -22,6 +22,7 @@ from rendezvous.api.dispatch.links import check_start
 from rendezvous.api.dispatch.since import Review, resolve_baseline
 from rendezvous.api.http.request import Call, Posted, Query
 from rendezvous.api.operator.workers import sync_remote_workers
+from rendezvous.api.requester.repairs import inherit_repairs
 from rendezvous.api.resources import ApiServer
 from rendezvous.ledger.jobs import crawl
 from rendezvous.ledger.ledger import Ledger
@@ -173,7 +174,7 @@ async def validate_submission(
         if isinstance(resolved, Refusal):
             return resolved
         rules, tasks = resolved
-    return Submit(
+    op = Submit(
         owner=owner,
         job=job,
         job_named=submission.job is not None,
@@ -186,6 +187,7 @@ async def validate_submission(
         on_drop=submission.on_drop,
         acceptance=submission.acceptance,
     )
+    return await inherit_repairs(op, ledger=ledger, review=review)
 
 
 def mark_request(submission: Submission, *, key: str) -> tuple[Submission, tuple[str, str] | None] | Refusal:

@@ -290,9 +290,13 @@ async def jobs(server: ApiServer, call: Call) -> Page | Refusal:
 async def results(server: ApiServer, call: Call) -> Page | Refusal:
     """List a job's finished tasks, each with its result CID or failure reason.
 
-    Unfinished tasks are skipped, so a page can be empty even though ``next`` is set.
+    Unfinished tasks are skipped, so a page can be empty even though ``next`` is set. It is also empty while the root
+    repairs the job's rows. A repaired task's result is the amended manifest, not the one in its receipt.
     """
     job_id, owner, params = call.path("id"), call.identity.owner_filter, call.queries
+    is_pending = await server.ledger.read(lambda reader: reader.is_repair_pending(job_id, owner), brief=True)
+    if is_pending and not await server.fields.repair(job_id):
+        return Page(items=(), next=params["cursor"] or "0.0")
 
     def read(reader: LedgerReader) -> Page | None:
         page = reader.finished_tasks(job_id, params["cursor"], params["limit"])

@@ -305,6 +305,31 @@ field_warnings = Table(
 )
 partial("field_warnings_lasting", field_warnings.c.job, where="ended IS NULL")
 
+#: The jobs that use ``--on-drop repair`` (``jobs.repairs``).
+job_repairs = Table(
+    "job_repairs",
+    metadata,
+    Column("job", Number, primary_key=True, autoincrement=False),
+    #: As in ``job_fields``.
+    Column("run", String, nullable=False),
+    #: A JSON list of ``swarm.wire.SelectorRepair``.
+    Column("repairs", Text, nullable=False),
+    #: The number of completed tasks when the job was last checked, or NULL until then.
+    Column("checked", Number),
+    Index("job_repairs_of_run", "run", "job"),
+)
+
+#: The manifests that replace results whose rows were extracted again.
+repaired_results = Table(
+    "repaired_results",
+    metadata,
+    Column("original", String, primary_key=True),
+    Column("job", Number, nullable=False),
+    Column("result", String, nullable=False),
+    Index("repaired_results_of_job", "job"),
+    sqlite_with_rowid=False,
+)
+
 #: Inline manifests. Unlike other tables with a text key, this one has a rowid: its rows are too large for index pages.
 manifests = Table(
     "manifests",

@@ -55,7 +55,7 @@ DELETE_JOB: Final = _delete_where("jobs", "n")
 #: Tables with few rows per job.
 DELETE_SUMMARIES: Final = tuple(
     _delete_where(table, "job")
-    for table in ("job_counts", "job_samples", "job_requests", "job_fields", "field_warnings", "crawls")
+    for table in ("job_counts", "job_samples", "job_requests", "job_fields", "field_warnings", "job_repairs", "crawls")
 )
 
 TASKS: Final = Sql("""
@@ -85,6 +85,9 @@ DELETE_PATTERNS: Final = Sql("""
 DELETE_COOKIES: Final = Sql("""
     DELETE FROM job_cookies
     WHERE job = :job AND (digest, domain) IN (SELECT digest, domain FROM job_cookies WHERE job = :job LIMIT :limit)
+""")
+DELETE_REPAIRED: Final = Sql("""
+    DELETE FROM repaired_results WHERE original IN (SELECT original FROM repaired_results WHERE job = :job LIMIT :limit)
 """)
 #: A repeated submission must create a new job instead of returning the deleted one.
 DELETE_RESPONSES: Final = Sql("""
@@ -172,7 +175,7 @@ def purge_job(tx: Transaction, op: PurgeJob) -> bool:
         tx.db.run(DELETE_TRAILS, keys=digests)
         tx.db.run(DELETE_SEEN_URLS, keys=digests)
         return True
-    return any(tx.db.run(statement, **batch) for statement in (DELETE_PATTERNS, DELETE_COOKIES))
+    return any(tx.db.run(statement, **batch) for statement in (DELETE_PATTERNS, DELETE_COOKIES, DELETE_REPAIRED))
 
 
 def _delete_manifests(tx: Transaction, results: list[str | None]) -> None:

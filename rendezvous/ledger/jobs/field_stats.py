@@ -14,8 +14,8 @@ import attrs
 import msgspec
 import orjson
 
-from rendezvous.ledger.db.reading import Reader
 from rendezvous.ledger.db.writer import Sql
+from rendezvous.ledger.jobs.repairs import RepairReader
 from rendezvous.ledger.models.base import Operation, Value
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.submit import dedupe_digest, jobs_by_id
@@ -181,8 +181,12 @@ class FieldRun:
     is_cancelled: bool
     warned: frozenset[str]
 
+    def fails_without(self, field: str) -> bool:
+        """Return whether a page without a field fails and is not stored. In a crawl it only yields no row."""
+        return not self.is_crawl and field in self.counts.asked.get("require", ())
 
-class FieldReader(Reader):
+
+class FieldReader(RepairReader):
     """Queries for field statistics and warnings."""
 
     def last_checked_event(self) -> int:
@@ -319,6 +323,7 @@ class FieldReader(Reader):
             ),
             before=None if baseline is None else baseline[0],
             warnings=self._warnings_of([row.n]).get(row.n, ()),
+            repairs=self.list_repairs(job),
         )
 
     def _warnings_of(self, jobs: Iterable[int]) -> dict[int, tuple[FieldWarning, ...]]:
@@ -338,11 +343,13 @@ def _decode_warning(row: Any) -> FieldWarning:
 
 
 def _run_key(row: Any) -> str:
+    rules = None if row.rules is None else msgspec.json.decode(row.rules, type=CrawlRules)
+    return build_run_key(row.owner, rules, row.name or row.id)
+
+
+def build_run_key(owner: str, rules: CrawlRules | None, name: str) -> str:
     """Return the key that all runs share. It is based on a crawl's start URLs or a list's name."""
-    if row.rules is not None:
-        start = sorted(msgspec.json.decode(row.rules, type=CrawlRules).start)
-        return dedupe_digest(row.owner, f"crawl {' '.join(start)}")
-    return dedupe_digest(row.owner, f"list {row.name or row.id}")
+    return dedupe_digest(owner, f"list {name}" if rules is None else f"crawl {' '.join(sorted(rules.start))}")
 
 
 def _summarise(count: FieldCount) -> FieldSeen:

@@ -73,8 +73,10 @@ class Submit(Operation["SubmitResult | Refusal"], frozen=True, kw_only=True):
     crawl: CrawlRules | None = None
     #: The request options: the digest that the tasks' ``spec`` refers to, and the options as JSON.
     request: tuple[str, str] | None = None
-    #: ``pause`` to pause the new job on a field warning.
+    #: The new job's response to a field warning: ``warn``, ``pause`` or ``repair``.
     on_drop: str | None = None
+    #: For ``repair``: the key that all runs of the new job share, and the repairs that it inherits as JSON.
+    repairs: tuple[str, str] | None = None
     #: ``spot-check`` to verify some of the new job's results before accepting them.
     acceptance: str | None = None
     #: Keep the new job open for more tasks until it is closed.

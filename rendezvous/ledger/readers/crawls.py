@@ -9,11 +9,12 @@ import attrs
 import msgspec
 import orjson
 
-from rendezvous.ledger.db.reading import Reader
 from rendezvous.ledger.jobs.crawl import key_of
 from rendezvous.ledger.jobs.frontier.batch import load_rules
+from rendezvous.ledger.jobs.repairs import RepairReader
 from rendezvous.ledger.models.views import unpack
 from rendezvous.ledger.tasks.submit import dedupe_digest
+from rendezvous.policy.repairs import apply_repairs
 from swarm.model import GONE, OUT_OF_SCOPE, Cid, JobId, Status
 from swarm.urls.canonical import canonical
 from swarm.urls.scope import clean_url
@@ -43,7 +44,7 @@ class PreviousPageRow:
     started_at: float
 
 
-class CrawlReader(Reader):
+class CrawlReader(RepairReader):
     """The crawl queries of the ledger reader."""
 
     def crawl_settings(self, job: JobId) -> dict[str, Any]:
@@ -104,7 +105,7 @@ class CrawlReader(Reader):
         return None
 
     def pages_before(self, job: JobId, urls: Iterable[str]) -> dict[str, PreviousPageRow]:
-        """Return a crawl's stored results for these URLs, including archived ones."""
+        """Return a crawl's stored results for these URLs, including archived ones, as they are after repairs."""
         row = self._database.row("SELECT owner, created_at FROM jobs WHERE id = :job", job=job)
         if row is None:
             return {}
@@ -122,9 +123,13 @@ class CrawlReader(Reader):
         """
         others = [digest for digest in digests if digest not in by_digest]
         by_digest |= {row.digest: unpack(row.record)[0] for row in self._database.rows(sql, digests=others)}
+        repairs = [repair for repair in self.list_repairs(job) if repair.job == job]
+        repaired = self.find_repaired_results(row.result for row in by_digest.values()) if repairs else {}
         return {
             digests[digest]: PreviousPageRow(
-                result=row.result, spec=orjson.loads(row.body).get("spec", {}), started_at=started_at
+                result=repaired.get(row.result, row.result),
+                spec=apply_repairs(orjson.loads(row.body).get("spec", {}), repairs),
+                started_at=started_at,
             )
             for digest, row in by_digest.items()
             if row.reason != GONE

@@ -70,6 +70,12 @@ class JobReader(RunReader):
         row = self._database.row("SELECT owner FROM jobs WHERE id = :job", job=job)
         return row is not None and owner in (None, row.owner)
 
+    def is_repair_pending(self, job: JobId, owner: str | None = None) -> bool:
+        """Return True if a job has finished and its rows may still be repaired."""
+        row = self._database.row("SELECT n FROM jobs JOIN job_repairs ON job = n WHERE id = :job", job=job)
+        view = row and self.job(job, owner)
+        return bool(view and view.done and view.awaits_repair)
+
     def jobs(self, owner: str | None = None, cursor: str | None = None, limit: int = 100) -> Page:
         """Return a page of jobs, newest first.
 
@@ -127,6 +133,7 @@ class JobReader(RunReader):
             if row.status == Status.COMPLETED:
                 sizes[row.job] = row.result_bytes
         crawls, warnings = self._crawls_of(counts), self._warnings_of(counts)
+        repairs = self._repairs_of(counts)
         # This query runs last, so that a job that was deleted in the meantime does not look empty.
         sql = """
             SELECT n, id, owner, name, created_at, settle, acceptance, is_scheduled, is_open FROM jobs
@@ -150,6 +157,9 @@ class JobReader(RunReader):
                 size_bytes=sizes.get(number, 0),
                 is_scheduled=bool(jobs[number].is_scheduled),
                 is_open=bool(jobs[number].is_open),
+                repairs=repairs[number][0] if number in repairs else (),
+                awaits_repair=number in repairs
+                and (not tasks.keys() <= TERMINAL or repairs[number][1] != tasks.get(Status.COMPLETED, 0)),
             )
             for number, tasks in counts.items()
             if number in jobs

@@ -62,7 +62,7 @@ class ResultReader(Reader):
         return [(row.cid, row.body) for row in rows]
 
     def result_cids(self) -> Iterator[Cid]:
-        """Yield all result CIDs: those of tasks (oldest first), then archived ones.
+        """Yield all result CIDs: those of tasks (oldest first), then archived ones, then repaired ones.
 
         Results move in the same order, so one that moves during the scan is not missed. Deleted jobs are skipped.
         """
@@ -88,3 +88,14 @@ class ResultReader(Reader):
         ):
             yield from (unpack(row.record)[0].result for row in rows)
             after = rows[-1].seq
+        original = ""
+        while rows := self._database.rows(
+            """
+            SELECT original, result FROM repaired_results WHERE original > :after
+                AND job NOT IN (SELECT n FROM deleted_jobs) ORDER BY original LIMIT :limit
+            """,
+            after=original,
+            limit=MAX_PAGE_SIZE,
+        ):
+            yield from (row.result for row in rows)
+            original = rows[-1].original

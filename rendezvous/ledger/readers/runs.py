@@ -14,6 +14,7 @@ import msgspec
 import orjson
 
 from rendezvous.ledger.jobs.field_stats import FieldReader
+from rendezvous.ledger.jobs.repairs import APPLIED
 from rendezvous.ledger.models.views import unpack
 from rendezvous.ledger.readers.crawls import CrawlReader
 from rendezvous.policy.field_counts import FieldCounts
@@ -36,7 +37,7 @@ class FinishedJob:
 
     Args:
         rules: None for a URL list.
-        warnings: its active and resolved warnings, by field.
+        warnings: its active and resolved warnings, by field, except those whose rows the root has repaired.
         accepted: the fields whose warnings its owner accepted.
     """
 
@@ -74,6 +75,7 @@ class RunReader(CrawlReader, FieldReader):
         sql = """
             SELECT job FROM job_counts WHERE tasks > 0 AND status IN ('pending', 'waiting', 'active')
             UNION SELECT job FROM crawls WHERE asked_to IS NOT NULL
+            UNION SELECT job FROM job_repairs WHERE checked IS NULL
         """
         return {row.job for row in self._database.rows(sql)}
 
@@ -109,7 +111,7 @@ class RunReader(CrawlReader, FieldReader):
             rules=None if row.rules is None else msgspec.json.decode(row.rules, type=CrawlRules),
             completed=counts.get("completed", 0),
             failed=counts.get("failed", 0),
-            warnings={warning.field: decode(warning.warning, FieldWarning) for warning in warnings},
+            warnings={one.field: decode(one.warning, FieldWarning) for one in warnings if one.ended != APPLIED},
             accepted=frozenset(warning.field for warning in warnings if warning.ended == "accepted"),
         )
 
@@ -143,6 +145,39 @@ class RunReader(CrawlReader, FieldReader):
             return FieldCounts()
         previous = self.field_runs([row.job])[row.job]
         return FieldCounts() if field in previous.warned else previous.counts
+
+    def find_job_number(self, job: JobId) -> int | None:
+        """Return a job's number, or None if it doesn't exist."""
+        row = self._database.row("SELECT n FROM jobs WHERE id = :job", job=job)
+        return None if row is None else row.n
+
+    def find_intact_run(self, job: int, run: str, fields: Iterable[str]) -> int | None:
+        """Return the number of the last good run before a job whose stored rows have these fields intact."""
+        sql = """
+            SELECT job FROM job_fields WHERE run = :run AND job < :job AND NOT EXISTS (
+                SELECT 1 FROM field_warnings WHERE field_warnings.job = job_fields.job
+                    AND field IN (SELECT value FROM json_each(:fields))
+                    AND coalesce(ended, '') NOT IN ('accepted', 'applied')
+            ) AND NOT EXISTS (
+                SELECT 1 FROM job_counts
+                WHERE job_counts.job = job_fields.job AND tasks > 0 AND status NOT IN ('completed', 'failed')
+            ) ORDER BY job DESC LIMIT 1
+        """
+        row = self._database.row(sql, run=run, job=job, fields=[*fields, *RUN_WARNINGS])
+        return None if row is None else row.job
+
+    def list_completed_tasks(self, job: int, after: int, limit: int) -> dict[int, FinishedTask]:
+        """Return a job's next completed tasks by number, archived or not."""
+        sql = """
+            SELECT page.*, body, NULL AS record FROM (
+                SELECT seq, result, reason, detail FROM tasks
+                WHERE job = :job AND status = 'completed' AND seq > :after ORDER BY seq LIMIT :limit
+            ) page JOIN task_bodies ON task_bodies.seq = page.seq
+            UNION ALL SELECT seq, NULL, NULL, NULL, NULL, record FROM archive
+            WHERE job = :job AND status = 'completed' AND seq > :after
+            ORDER BY seq LIMIT :limit
+        """
+        return {row.seq: _read_task(row)[0] for row in self._database.rows(sql, job=job, after=after, limit=limit)}
 
     def list_finished_results(self, tasks: Iterable[TaskId]) -> dict[TaskId, Cid | None]:
         """Return the result, if any, of each of these tasks that has completed or failed."""
@@ -181,12 +216,14 @@ class RunReader(CrawlReader, FieldReader):
             LEFT JOIN tasks ON tasks.seq = chosen.seq LEFT JOIN task_bodies ON task_bodies.seq = chosen.seq
             LEFT JOIN archive ON archive.seq = chosen.seq ORDER BY chosen.seq
         """
-        tasks = []
-        for row in self._database.rows(sql, job=job, spread=SAMPLE_PAGES, tail=LAST_PAGES):
-            task = row if row.record is None else unpack(row.record)[0]
-            body = orjson.loads(task.body)
-            spec = body.get("spec", {})
-            if body.get("urls") and not spec.get("is_sitemap") and RECHECK_KEY not in body.get("meta", {}):
-                url, detail = body["urls"][0], task.detail or ""
-                tasks.append(FinishedTask(url=url, spec=spec, result=task.result, reason=task.reason, detail=detail))
-        return tasks
+        rows = self._database.rows(sql, job=job, spread=SAMPLE_PAGES, tail=LAST_PAGES)
+        return [task for task, is_page in map(_read_task, rows) if is_page]
+
+
+def _read_task(row: Any) -> tuple[FinishedTask, bool]:
+    """Return a live or archived task, and whether it is a page of the job, unlike a sitemap or a recheck."""
+    row = row if row.record is None else unpack(row.record)[0]
+    body = orjson.loads(row.body)
+    spec, urls = body.get("spec", {}), body.get("urls") or [""]
+    task = FinishedTask(url=urls[0], spec=spec, result=row.result, reason=row.reason, detail=row.detail or "")
+    return task, bool(task.url) and not spec.get("is_sitemap") and RECHECK_KEY not in body.get("meta", {})

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
-from rendezvous.ledger.db.reading import MAX_PAGE_SIZE, Reader, parse_cursor
+from rendezvous.ledger.db.reading import MAX_PAGE_SIZE, parse_cursor
+from rendezvous.ledger.jobs.repairs import RepairReader
 from rendezvous.ledger.models.ops import LedgerEvent
 from rendezvous.ledger.models.views import export_task, ledger_event, pack, result_view, task_view, unpack
 from swarm.model import TERMINAL, JobId, Status, TaskId
@@ -14,7 +15,7 @@ from swarm.wire import EventView, Page, TaskView
 __all__ = ["TaskReader"]
 
 
-class TaskReader(Reader):
+class TaskReader(RepairReader):
     """The task queries of the ledger reader."""
 
     def task(self, task: TaskId, owner: str | None = None, *, now: float | None = None) -> TaskView | None:
@@ -91,7 +92,8 @@ class TaskReader(Reader):
             row if row.record is None else unpack(row.record)[0] for row in rows[:limit] if row.status in TERMINAL
         )
         last = rows[limit - 1] if len(rows) > limit else None
-        return Page(items=tuple(map(result_view, finished)), next=None if last is None else f"{last.job}.{last.seq}")
+        views = self.use_repaired_results([*map(result_view, finished)])
+        return Page(items=views, next=None if last is None else f"{last.job}.{last.seq}")
 
     def failed_for(self, job: JobId, reason: str, cursor: str | None, limit: int) -> Page:
         """Return a page of a job's tasks that failed for a reason, in submission order.

@@ -45,6 +45,7 @@ INSERT_CRAWL: Final = Sql("""
 INSERT_FIELDS: Final = Sql("""
     INSERT INTO job_fields (job, run, counts, on_drop) VALUES (:job, :run, :counts, :on_drop)
 """)
+INSERT_REPAIRS: Final = Sql("INSERT INTO job_repairs (job, run, repairs) VALUES (:job, :run, :repairs)")
 LOAD_RESPONSE: Final = Sql("SELECT body_digest, answer FROM idempotency WHERE owner = :owner AND key = :key")
 SAVE_RESPONSE: Final = Sql("""
     INSERT INTO idempotency (owner, key, body_digest, answer, at) VALUES (:owner, :key, :body_digest, :answer, :at)
@@ -266,6 +267,8 @@ def _resolve_jobs(
                 rows[INSERT_CRAWL].append((job.n, rules, int(op.charged), len(op.tasks), revisit_cursor))
             if op.on_drop is not None:
                 rows[INSERT_FIELDS].append((job.n, "", b"", op.on_drop))
+            if op.repairs is not None:
+                rows[INSERT_REPAIRS].append((job.n, *op.repairs))
         if op.request is not None:
             rows[SAVE_REQUEST].append(build_request_row(tx, job.n, *op.request))
         jobs[index] = job

@@ -1,0 +1,343 @@
+"""Replacement of broken selectors by ones that give an earlier run's values on the same pages.
+
+Some element always resembles an old value, and a wrong value is worse than none. A selector is therefore accepted only
+if all of the following hold:
+
+- It gives the earlier value on most pages, and a similar value on the others, where that may have changed.
+- It agrees with the old selector where that still works, and gives nothing on pages that had no rows.
+- The values vary, or else the selector names the field. Any static text can match a constant.
+- No equally plausible selector gives other values, as an old and a new price do.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import islice
+from typing import TYPE_CHECKING, Any, Final
+
+import attrs
+
+from swarm.errors import MalformedInput
+from swarm.extract.auto.findings import MAX_ROWS, Finding
+from swarm.extract.auto.learn import Sample, list_rows, propose_expressions
+from swarm.extract.auto.locate import find_matches, fold
+from swarm.extract.auto.paths import iter_ancestors, list_css
+from swarm.extract.fields import AUTO, selector_of, source_of
+from swarm.extract.html_tree import HtmlPage
+from swarm.extract.parse import is_found, records_of
+from swarm.wire import ROW_SELECTOR
+
+if TYPE_CHECKING:
+    from swarm.extract.page_data import PageData
+    from swarm.extract.xml_tree import XmlPage
+
+#: A selector must give at least this many earlier values, and this share of them.
+MIN_MATCHES: Final = 3
+MIN_MATCHED_SHARE: Final = 0.6
+#: The share of the earlier values for which it must give an equal or a similar value.
+MIN_FOUND_SHARE: Final = 0.85
+#: The share of the rows without a value that may have gained one.
+MAX_GAINED_SHARE: Final = 0.1
+#: A page may have this many times its earlier number of rows. More suggests that other elements match too.
+MAX_ROW_GROWTH: Final = 1.5
+#: Limits on the values that selectors are proposed from, and on the proposals that are run.
+MAX_SEEDS: Final = 3
+MAX_PROPOSALS: Final = 600
+MAX_ROW_SELECTORS: Final = 3
+#: A selector that keeps the old one's filters is more likely to keep its meaning.
+SAME_FILTERS_BONUS: Final = 1.0
+#: Selectors whose costs differ by less than this are equally plausible.
+COST_MARGIN: Final = 2.0
+
+_PSEUDO_ELEMENT: Final = re.compile(r"\s*::(?:text|attr\([^)]*\))$")
+
+Row = Mapping[str, Any]
+
+
+@attrs.frozen
+class _Page:
+    tree: HtmlPage
+    data: PageData
+    earlier: Sequence[Row]
+
+    def extract(self, name: str, expression: str, each: str | None) -> list[Any]:
+        """Return a field's value in each row, with None for an empty one."""
+        rows = records_of(self.tree, self.data, {name: expression}, each=each)[:MAX_ROWS]
+        return [row[name] if is_found(row[name]) else None for row in rows]
+
+
+@attrs.frozen
+class _Trial:
+    """A selector that passed the checks, and its values in the rows that had one."""
+
+    expression: str
+    cost: float
+    values: Sequence[Any]
+    matches: int
+
+
+def find_repairs(
+    pages: Sequence[tuple[HtmlPage | XmlPage, PageData]],
+    *,
+    earlier: Sequence[Sequence[Row]],
+    selectors: Mapping[str, str],
+    each: str | None,
+    fields: Sequence[str],
+) -> dict[str, Finding]:
+    """Search for selectors that replace broken ones.
+
+    Args:
+        pages: This run's pages.
+        earlier: The first rows of each in an earlier run.
+        selectors: All field expressions of the job.
+        each: Its row selector.
+        fields: The broken fields.
+
+    Returns:
+        A finding for each broken field. If the row selector broke, one for ``ROW_SELECTOR`` instead, and one for each
+        field whose selector does not work in the new rows.
+    """
+    html = [_Page(*page, rows) for page, rows in zip(pages, earlier, strict=True) if isinstance(page[0], HtmlPage)]  # type: ignore[arg-type]
+    if each is not None and source_of(each):
+        return dict.fromkeys(fields, Finding(None, f"rows from {source_of(each)}: have no selector to repair"))
+    if each is not None and sum(bool(page.earlier) and not list_rows(page.tree, each) for page in html) * 3 >= max(
+        1, sum(bool(page.earlier) for page in html)
+    ):
+        return _repair_rows(html, selectors, each)
+    return _repair_fields(html, selectors, each, fields)
+
+
+def _repair_fields(
+    pages: Sequence[_Page], selectors: Mapping[str, str], each: str | None, fields: Sequence[str]
+) -> dict[str, Finding]:
+    """Repair fields one by one. Those with distinct texts go first, because they identify the rows for the others."""
+    intact = {name: expression for name, expression in selectors.items() if name not in fields}
+    findings = {}
+    for name in sorted(fields, key=lambda name: -_count_texts(pages, name)):
+        findings[name] = _FieldSearch(name, selectors[name], each, pages, intact).run()
+        if (selector := findings[name].selector) is not None:
+            intact[name] = selector
+    return findings
+
+
+def _count_texts(pages: Sequence[_Page], name: str) -> int:
+    return len({row[name] for page in pages for row in page.earlier if isinstance(row.get(name), str)})
+
+
+def _match_rows(page: _Page, name: str, each: str | None, intact: Mapping[str, str]) -> Sequence[Row | None]:
+    """Return the earlier version of each of a page's rows, or None for a new row. Lists change their order."""
+    if each is None:
+        return page.earlier[:1] or [{}]
+    elements = list_rows(page.tree, each)[:MAX_ROWS]
+    if not page.earlier:
+        return [{}] * len(elements)
+    matchings = []
+    for key, expression in intact.items():
+        counts = Counter(repr(row.get(key)) for row in page.earlier)
+        by_value = {repr(row[key]): row for row in page.earlier if row.get(key) and counts[repr(row[key])] == 1}
+        matchings.append([by_value.get(repr(value)) for value in page.extract(key, expression, each)])
+    best = max(matchings, key=lambda rows: sum(row is not None for row in rows), default=[])
+    return best if any(best) else [_find_by_text(_fold_markup(element), page.earlier, name) for element in elements]
+
+
+def _fold_markup(element: Any) -> str:
+    return fold(
+        " ".join([element.text(), *(str(value) for one in element.traverse() for value in one.attributes.values())])
+    )
+
+
+def _find_by_text(text: str, rows: Sequence[Row], name: str) -> Row | None:
+    """Return the row with the longest value that a text contains. For a URL, which may be relative, its end counts."""
+    keys = [(fold(str(row.get(name) or "")).rstrip("/").rpartition("/")[2], row) for row in rows]
+    return max(
+        (pair for pair in keys if pair[0] and pair[0] in text), key=lambda pair: len(pair[0]), default=("", None)
+    )[1]
+
+
+class _FieldSearch:
+    """The search for one field's selector."""
+
+    def __init__(
+        self, name: str, old: str, each: str | None, pages: Sequence[_Page], intact: Mapping[str, str]
+    ) -> None:
+        self._name, self._old, self._each = name, old, each
+        self._pages = [(page, _match_rows(page, name, each, intact)) for page in pages]
+        self._pages.sort(key=lambda pair: not any(row and is_found(row.get(name)) for row in pair[1]))
+        self._known = [row[name] for _, rows in self._pages for row in rows if row and is_found(row.get(name))]
+        self._empty = sum(bool(row) and not is_found(row.get(name)) for _, rows in self._pages for row in rows if row)
+        self._old_values = [page.extract(name, old, each) for page, _ in self._pages]
+        self._unit = "pages" if each is None else "rows"
+
+    def run(self) -> Finding:
+        """Return the best selector that passes all checks, or the reason that none does."""
+        if source_of(self._old) == AUTO:
+            return Finding(None, "an automatic column has no selector to repair")
+        if len(self._known) < MIN_MATCHES:
+            return Finding(None, f"fewer than {MIN_MATCHES} stored {self._unit} have an earlier value to compare with")
+        trials: list[_Trial] = []
+        for expression, cost in self._propose():
+            if trials and cost > trials[0].cost + COST_MARGIN:
+                break
+            trials += filter(None, [self.verify(expression, cost)])
+        if not trials:
+            return Finding(None, f"none gives the earlier values on most of {len(self._known)} stored {self._unit}")
+        best = max(trials, key=lambda trial: trial.matches)
+        if len(set(map(repr, self._known))) == 1 and not self._names_field(best.expression):
+            return Finding(None, f"all {self._unit} had the same value, which any static text could match")
+        for rival in trials:
+            pairs = zip(best.values, rival.values, strict=True)
+            if any(None not in pair and pair[0] != pair[1] for pair in pairs):
+                return Finding(
+                    None, f"'{best.expression}' and '{rival.expression}' both fit, but give different values"
+                )
+        where = "on" if self._each is None else "in"
+        evidence = f"gives the earlier value {where} {best.matches} of {len(self._known)} stored {self._unit}"
+        return Finding(best.expression, evidence)
+
+    def verify(self, expression: str, cost: float = 0.0) -> _Trial | None:
+        """Run a selector on the pages, and return None as soon as it fails a check."""
+        values: list[Any] = []
+        changed = lost = gained = 0
+        for (page, rows), old_values in zip(self._pages, self._old_values, strict=True):
+            try:
+                new_values = page.extract(self._name, expression, self._each)
+            except MalformedInput:  # a name in the page is not valid in a selector
+                return None
+            for row, old, new in zip(rows, old_values, new_values, strict=False):
+                if row is None:
+                    continue
+                if not is_found(before := row.get(self._name)):
+                    if new not in (None, old) and not row:  # the page would become a row
+                        return None
+                    gained += new not in (None, old)
+                    continue
+                if _is_similar(old, before) and new != old:
+                    return None
+                values.append(new)
+                changed += new != before
+                lost += not _is_similar(new, before)
+            if (
+                changed > min((1 - MIN_MATCHED_SHARE) * len(self._known), len(self._known) - MIN_MATCHES)
+                or lost > (1 - MIN_FOUND_SHARE) * len(self._known)
+                or gained > MAX_GAINED_SHARE * self._empty
+            ):
+                return None
+        return _Trial(expression, cost, values, len(values) - changed) if values else None
+
+    def _propose(self) -> list[tuple[str, float]]:
+        """Return selectors for the places that hold an earlier value, cheapest first."""
+        seeds = (
+            list(propose_expressions(self._name, Sample(page.tree, page.data, earlier), index, self._each))
+            for (page, rows), old_values in zip(self._pages, self._old_values, strict=True)
+            for earlier in [[row and row.get(self._name) for row in rows]]
+            for index, (before, old) in islice(enumerate(zip(earlier, old_values, strict=False)), MAX_SEEDS)
+            if is_found(before) and not _is_similar(old, before)
+        )
+        costs: dict[str, float] = {}
+        for proposals in islice(filter(None, seeds), MAX_SEEDS):
+            for expression, cost, _ in proposals:
+                for variant, extra in self._list_variants(expression):
+                    costs[variant] = min(cost + extra, costs.get(variant, cost + extra))
+        ranked = sorted(filter(str.isprintable, costs), key=lambda one: (costs[one], len(one), one))
+        return [(expression, costs[expression]) for expression in ranked[:MAX_PROPOSALS]]
+
+    def _list_variants(self, expression: str) -> Iterator[tuple[str, float]]:
+        """Yield a proposal, the same with the old filters, and that together with the old selector."""
+        yield expression, 0.0
+        if _is_css(expression) and _is_css(self._old):
+            old_selector = selector_of(self._old)
+            ending = self._old.strip()[len(_PSEUDO_ELEMENT.sub("", old_selector)) :]
+            restyled = _PSEUDO_ELEMENT.sub("", selector_of(expression)) + ending
+            yield restyled, -SAME_FILTERS_BONUS
+            if any(value is not None for values in self._old_values for value in values):  # both layouts are in use
+                yield f"{old_selector}, {restyled}", -SAME_FILTERS_BONUS
+
+    def _names_field(self, expression: str) -> bool:
+        words = re.findall(r"[a-z]{4,}", self._name.lower())
+        return any(word.removesuffix("s") in selector_of(expression).lower() for word in words)
+
+
+def _is_css(expression: str) -> bool:
+    return not source_of(expression) and not re.match(r"\s*(?:[/(@]|\.\.?(?:/|$|\s)|[a-z-]+\()", expression)
+
+
+def _is_similar(value: Any, earlier: Any) -> bool:
+    """Return whether a value could be a later version of another: both are numbers, URLs, text or lists."""
+    return value is not None and _classify(value) == _classify(earlier)
+
+
+def _classify(value: Any) -> str:
+    if not isinstance(value, str):
+        return "number" if isinstance(value, int | float) else type(value).__name__
+    if value.startswith(("http://", "https://")):
+        return "URL"
+    return "digits" if 2 * sum(map(str.isdigit, value)) > sum(map(str.isalpha, value)) else "text"
+
+
+def _repair_rows(pages: Sequence[_Page], selectors: Mapping[str, str], old: str) -> dict[str, Finding]:
+    """Find a new row selector, preferring one with which the fields need few repairs."""
+    key = max(selectors, key=lambda name: _count_texts(pages, name))
+    used = [name for name in selectors if any(is_found(row.get(name)) for page in pages for row in page.earlier)]
+    solutions = []
+    verified = (
+        (each, finding) for each in _propose_rows(pages, key, old) if (finding := _verify_rows(pages, key, each))
+    )
+    for each, finding in islice(verified, MAX_ROW_SELECTORS):
+        intact: dict[str, str] = {}
+        for name in sorted(used, key=lambda name: -_count_texts(pages, name)):
+            if _FieldSearch(name, selectors[name], each, pages, intact).verify(selectors[name]):
+                intact[name] = selectors[name]
+        broken = [name for name in used if name not in intact]
+        findings = _repair_fields(pages, {name: selectors[name] for name in used}, each, broken)
+        failed = [name for name in broken if findings[name].selector is None]
+        # In the new rows, an unverified selector must not give values.
+        values = (value for name in failed for page in pages for value in page.extract(name, selectors[name], each))
+        if len(failed) < len(used) and all(value is None for value in values):
+            solutions.append((len(failed), len(broken), {ROW_SELECTOR: finding, **findings}))
+    if not solutions:
+        return {ROW_SELECTOR: Finding(None, "no selector for --each gives the earlier rows on the stored pages")}
+    return min(solutions, key=lambda solution: solution[:2])[2]
+
+
+def _propose_rows(pages: Sequence[_Page], key: str, old: str) -> list[str]:
+    """Return selectors for the elements around an earlier row's values, cheapest first."""
+    costs: dict[str, float] = {}
+    seeds = (
+        (page, row)
+        for page in pages
+        if not list_rows(page.tree, old)
+        for row in page.earlier[:MAX_SEEDS]
+        if row.get(key)
+    )
+    for page, row in islice(seeds, 2 * MAX_SEEDS):
+        root, base_url = page.tree.elements("html")[0], page.data.base_url
+        values = [value for name, value in row.items() if name[:1] != "_" and isinstance(value, str | int | float)]
+        values = [value for value in values if is_found(value) and find_matches(root, value, base_url)]
+        for match in find_matches(root, row[key], base_url)[:MAX_SEEDS] if row[key] in values else ():
+            elements = (match.element, *iter_ancestors(match.element))
+            holders = (one for one in elements if all(find_matches(one, value, base_url) for value in values))
+            for level, element in enumerate(islice(holders, 3)):
+                for css, cost in list_css(element, None):
+                    costs[css] = min(cost + level / 2, costs.get(css, cost + level / 2))
+    ranked = sorted(filter(str.isprintable, costs), key=lambda css: (costs[css], len(css), css))[:MAX_PROPOSALS]
+    is_in_use = _is_css(old) and any(list_rows(page.tree, old) for page in pages)
+    return [f"{old}, {css}" for css in ranked] if is_in_use else ranked
+
+
+def _verify_rows(pages: Sequence[_Page], key: str, each: str) -> Finding | None:
+    """Check that a selector matches the earlier rows one by one, and little else."""
+    matches = total = 0
+    for page in pages:
+        try:
+            elements = list_rows(page.tree, each)[:MAX_ROWS]
+        except MalformedInput:
+            return None
+        if len(elements) > MAX_ROW_GROWTH * len(page.earlier) + bool(page.earlier):
+            return None
+        found = [_find_by_text(_fold_markup(element), page.earlier, key) for element in elements]
+        matches, total = matches + len({id(row) for row in found if row is not None}), total + len(page.earlier)
+    if matches < max(MIN_MATCHES, MIN_MATCHED_SHARE * total):
+        return None
+    return Finding(each, f"finds {matches} of {total} earlier rows on the stored pages")
