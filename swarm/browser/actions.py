@@ -28,7 +28,7 @@ class _Change(msgspec.Struct, frozen=True):
 
 
 async def load_more(
-    tab: Tab, options: RenderOptions, problems: Problems, settle: Callable[[], Awaitable[bool]]
+    tab: Tab, options: RenderOptions, problems: Problems, settle: Callable[[], Awaitable[None]]
 ) -> None:
     """Scroll and click in turn, until neither adds content or both have reached their limits."""
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import math
 import os
 import signal
 from collections.abc import Callable
@@ -22,6 +23,8 @@ __all__: list[str] = []
 MEMORY_CHECK_INTERVAL_S: Final = 0.25
 #: The time for the browser to start or to respond. It is generous, because the machine may be overloaded.
 RESPONSE_TIMEOUT_S: Final = 60.0
+#: The browser reports the death of a process within this time, but not its ID.
+_CRASH_REPORT_S: Final = 10.0
 
 
 class Chromium:
@@ -31,7 +34,7 @@ class Chromium:
         self._connection = Connection(stream)
         self._settings = settings
         self._tabs: set[Tab] = set()
-        self._memory_kills = 0
+        self._killed_at = -math.inf
 
     def add_tab(self, origin: str) -> Tab:
         tab = Tab(self._connection, origin, timeout_s=self._settings.timeout_s)
@@ -69,11 +72,12 @@ class Chromium:
     async def _enforce_memory_limit(self) -> None:
         """Kill the processes of pages that are too large. A limit on the JavaScript heap would miss buffers."""
         for process in (await self._connection.call("SystemInfo.getProcessInfo"))["processInfo"]:
-            is_page = process["type"] == "renderer"
-            if is_page and (read_resident_bytes(process["id"]) or 0) > self._settings.max_page_bytes:
+            # The other processes are shared, and hold what pages put into storage.
+            pages = 1 if process["type"] == "renderer" else 1 + self._settings.max_tabs
+            if (read_resident_bytes(process["id"]) or 0) > pages * self._settings.max_page_bytes:
                 with contextlib.suppress(ProcessLookupError):
                     os.kill(process["id"], signal.SIGKILL)
-                    self._memory_kills += 1
+                    self._killed_at = trio.current_time()
 
     def _handle_event(self, method: str, params: Message, session: str | None) -> None:
         if method == "Fetch.requestPaused":
@@ -92,8 +96,7 @@ class Chromium:
                 tab.fail(TaskFailed(RENDER_CRASH, "the page closed its tab", retryable=False))
 
     def _explain_crash(self, status: str) -> TaskFailed:
-        if not self._memory_kills:
+        if status != "killed" or trio.current_time() > self._killed_at + _CRASH_REPORT_S:
             return TaskFailed(RENDER_CRASH, f"the page's process ended unexpectedly ({status})", retryable=True)
-        self._memory_kills -= 1
         limit_mib = self._settings.max_page_bytes // 1024**2
         return TaskFailed(RENDER_MEMORY, f"the page needed more than {limit_mib} MiB of memory", retryable=False)

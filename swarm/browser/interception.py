@@ -121,13 +121,14 @@ class Interceptor:
         """Handle ``Fetch.requestPaused`` events until cancelled.
 
         Raises:
-            TaskFailed: The site blocked a request, or the page navigated to a document that cannot be loaded.
+            TaskFailed: The site blocked a request, or the page exceeded a limit or navigated to an unavailable URL.
             TaskDeclined: The worker may not download anything for now.
         """
         async with trio.open_nursery() as nursery:
             async for event in events:
                 request = _read_request(event, is_main_frame=event["frameId"] == self._tab.target)
                 if self._needs_network(request):
+                    self._check_limits(request)
                     key = (request.method, _CACHE_BUSTER.sub("", request.url), hash(request.body))
                     self._repeats[key] += 1
                     if request.type not in _DATA_TYPES or self._repeats[key] <= MAX_REPEATS:
@@ -143,7 +144,7 @@ class Interceptor:
             if self._documents == 1:
                 response = convert_capture(self._capture)
             elif not self.allows_navigation:
-                self._problems.warn(f"a click or scroll leads to another page, {shorten_url(request.url)}; follow it")
+                self._problems.warn(f"the page was kept from leaving for {shorten_url(request.url)}")
             elif self._documents > MAX_NAVIGATIONS:
                 raise TaskFailed(Reason.TOO_MANY_REDIRECTS, f"scripts loaded more than {MAX_NAVIGATIONS} documents")
             else:
@@ -210,7 +211,6 @@ class Interceptor:
         with contextlib.ExitStack() as stack:
             stack.callback(self._sent.discard, request)
             async with self._slots:
-                self._count(len(request.body))
                 hop = await job.fetcher.send(
                     url, parts, proxy=job.request.proxy, gate=job.gate, on_admitted=on_admitted
                 )
@@ -226,13 +226,13 @@ class Interceptor:
             )
         return response
 
-    def _count(self, body_bytes: int) -> None:
+    def _check_limits(self, request: _Request) -> None:
         self._started += 1
-        self._transfer_bytes += body_bytes
+        self._transfer_bytes += len(request.body)
         if self._started > MAX_REQUESTS:
-            raise TaskFailed(Reason.TOO_LARGE, f"a page may send at most {MAX_REQUESTS} requests")
+            raise TaskFailed(Reason.TOO_LARGE, f"the page made more than {MAX_REQUESTS} requests")
         if self._transfer_bytes > MAX_TRANSFER_BYTES:
-            raise TaskFailed(Reason.TOO_LARGE, f"a page may transfer at most {MAX_TRANSFER_BYTES // 1024**2} MiB")
+            raise TaskFailed(Reason.TOO_LARGE, f"the page transferred more than {MAX_TRANSFER_BYTES // 1024**2} MiB")
 
 
 def _read_request(event: Message, *, is_main_frame: bool) -> _Request:

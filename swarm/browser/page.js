@@ -254,9 +254,9 @@ function install(willScroll) {
         noteProgress();
         const before = activity;
         await sleep(TURN_MS);
-        await postTask(() => {}, { priority: "background" });
+        const isIdle = await Promise.race([postTask(() => true, { priority: "background" }), sleep(MAX_TIMER_MS)]);
         noteProgress();
-        const isQuiet = document.readyState === "complete" && !pending.size && activity === before;
+        const isQuiet = isIdle && document.readyState === "complete" && !pending.size && activity === before;
         quietTurns = isQuiet ? quietTurns + 1 : 0;
       }
       return {
@@ -287,6 +287,11 @@ function install(willScroll) {
           await nextFrame();
         }
       }
+      return true;
+    },
+
+    loadImages() {
+      for (const element of walk(document)) if (element.matches('img[loading="lazy"]')) element.loading = "eager";
       return true;
     },
 

@@ -12,7 +12,7 @@ from swarm.browser.credentials import list_cookies
 from swarm.browser.interception import Interceptor, JobAccess
 from swarm.browser.model import RENDER_CRASH, RenderedPage, RenderOptions
 from swarm.browser.problems import Problems, shorten_url
-from swarm.browser.settling import settle
+from swarm.browser.settling import GRACE_S, settle
 from swarm.browser.tab import Tab
 from swarm.model import Reason
 from swarm.process.exception_groups import leaf_exceptions
@@ -73,26 +73,28 @@ def _get_address(capture: Capture) -> str:
 async def _load(
     tab: Tab, url: str, options: RenderOptions, interceptor: Interceptor, problems: Problems, *, timeout_s: float
 ) -> None:
-    async def settle_after_action() -> bool:
-        is_settled = await settle(tab, interceptor, problems, timeout_s=timeout_s)
+    async def settle_after_action() -> None:
+        await settle(tab, interceptor, problems, timeout_s=timeout_s if is_settled else min(timeout_s, GRACE_S))
         interceptor.expect_requests()
-        return is_settled
 
     for selector in filter(None, (options.wait_for, options.click)):
         if not await tab.run_script(bool, "isSelector", selector):
             raise TaskFailed(Reason.BAD_SPEC, f"{selector!r} is not a CSS selector that a browser accepts")
     if error := (await tab.call("Page.navigate", url=url)).get("errorText"):
         raise TaskFailed(RENDER_CRASH, f"the browser could not open the page: {error}", retryable=False)
-    await settle(tab, interceptor, problems, timeout_s=timeout_s, wait_for=options.wait_for)
+    is_settled = await settle(tab, interceptor, problems, timeout_s=timeout_s, wait_for=options.wait_for)
     interceptor.allows_navigation = False
     if options.scroll or options.click:
         interceptor.expect_requests()
         await load_more(tab, options, problems, settle_after_action)
+    if options.screenshot:
+        await tab.run_script(bool, "loadImages")
+        await settle_after_action()
 
 
 async def _take_snapshot(tab: Tab, problems: Problems) -> _Snapshot:
     snapshot = await tab.run_script(_Snapshot, "snapshot", MAX_DOM_CHARS)
-    if snapshot.html is None:
+    if snapshot.html is None or len(snapshot.html) > MAX_DOM_CHARS:
         raise TaskFailed(Reason.TOO_LARGE, f"the rendered page has more than {MAX_DOM_CHARS} characters")
     if not snapshot.url.startswith(("http://", "https://")):
         raise TaskFailed(Reason.BAD_REDIRECT, f"a script navigated to {shorten_url(snapshot.url)}")

@@ -11,9 +11,9 @@ import trio
 
 from swarm.browser.chromium import Chromium
 from swarm.browser.interception import JobAccess
+from swarm.browser.launch import open_program
 from swarm.browser.model import RENDER_CRASH, BrowserSettings, RenderedPage, RenderOptions
 from swarm.browser.page import render_page
-from swarm.browser.program import open_program
 from swarm.browser.responses import AssetCache
 from swarm.browser.tab import Tab
 from swarm.process.exception_groups import single_exception
@@ -122,8 +122,11 @@ class Browser:
             has_started, self._start_error = self._has_started, ""
             try:
                 await self._run_program(has_started)
-            except OSError as exc:
+            except Exception as exc:  # pages control much of what the browser sends, and must not stop the worker
+                log.exception("browser_failed")
                 self._start_error = str(exc)
+            self._chromium = None
+            self._idle_tabs.clear()
             if not has_started.is_set():
                 self._is_needed, self._has_started = trio.Event(), trio.Event()
                 has_started.set()
@@ -138,10 +141,9 @@ class Browser:
             chromium = Chromium(program.stream, self._settings)
             with trio.CancelScope() as self._idle_scope:
                 await chromium.run(on_ready)
+                self._idle_scope.cancel()  # marks the browser as unusable while its processes end
                 self._start_error = program.read_error()
                 log.warning("browser_exited", error=self._start_error)
-            self._chromium = None
-            self._idle_tabs.clear()
 
     @contextlib.asynccontextmanager
     async def _use_chromium(self) -> AsyncIterator[Chromium]:

@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import Final
 from urllib.parse import urlsplit
 
+from swarm.browser.model import RENDER_TIMEOUT
 from swarm.model import RETRYABLE_REASONS, Reason
 from swarm.web.capture import TaskFailed
 
@@ -47,7 +48,8 @@ class Problems:
     def raise_if_temporary(self) -> None:
         """Raise the first failure on the page's own site that a retry may avoid."""
         for url, failure in self._failures.items():
-            if self._is_own(url) and (failure.retryable or failure.reason in RETRYABLE_REASONS):
+            is_temporary = failure.retryable or failure.reason in RETRYABLE_REASONS
+            if is_temporary and self._is_own(url) and failure.reason != RENDER_TIMEOUT:  # that may be a long poll
                 raise failure
 
     def list_failures(self) -> list[TaskFailed]:

@@ -23,10 +23,11 @@ CACHE_BYTES: Final = 64 * 1024**2
 #: A long job notices a new release of a site after this time.
 CACHE_TTL_S: Final = 3_600
 
-#: Headers that describe the transfer, which is over, or that would make the browser do something else than render.
+#: Headers that describe the transfer, which is over, or that would make the browser download, report, prefetch
+#: or change its process.
 _DROPPED_HEADERS: Final = frozenset({
-    "alt-svc", "connection", "content-disposition", "content-encoding", "content-length", "keep-alive", "nel",
-    "refresh", "report-to", "reporting-endpoints", "speculation-rules", "transfer-encoding",
+    "alt-svc", "connection", "content-disposition", "content-encoding", "content-length", "cross-origin-opener-policy",
+    "keep-alive", "nel", "refresh", "report-to", "reporting-endpoints", "speculation-rules", "transfer-encoding",
 })  # fmt: skip
 _MAX_AGE: Final = re.compile(r"max-age=0*[1-9]")
 

@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import contextlib
+import math
 from typing import Final
 
 import msgspec
@@ -23,6 +24,8 @@ __all__: list[str] = []
 
 #: The longest time between two checks of the time limit.
 CHECK_INTERVAL_S: Final = 0.5
+#: The time limit once ``wait_for`` matches, or for the actions on a page that never settles, such as with a long poll.
+GRACE_S: Final = 10.0
 #: The pause after a check that a navigation interrupted.
 _RETRY_INTERVAL_S: Final = 0.05
 
@@ -41,12 +44,14 @@ async def settle(
     Raises:
         TaskFailed: The document did not load, or the selector did not match in time.
     """
-    state, remaining_s = _State(), timeout_s
-    while remaining_s > 0:
+    state, elapsed_s = _State(), 0.0
+    while elapsed_s < timeout_s:
         started_at = trio.current_time()
         with trio.move_on_after(CHECK_INTERVAL_S):
             await interceptor.wait_until_idle()
-        activity, was_throttled = interceptor.activity, interceptor.is_throttled
+        if interceptor.is_throttled:
+            continue
+        activity = interceptor.activity
         try:
             state = await tab.run_script(_State, "settle", wait_for, CHECK_INTERVAL_S * 1000)
         except CommandError:
@@ -56,14 +61,15 @@ async def settle(
             if state.has_match:
                 return True
             problems.raise_if_temporary()
-        if not was_throttled:
-            remaining_s -= trio.current_time() - started_at
+        elapsed_s += trio.current_time() - started_at
+        if wait_for and state.has_match:
+            timeout_s = min(timeout_s, math.ceil(elapsed_s + GRACE_S))
     with contextlib.suppress(CommandError):
         state = await tab.run_script(_State, "settle", wait_for, 0)
     if not state.is_parsed:
         raise TaskFailed(RENDER_TIMEOUT, _describe_delay("load", timeout_s, interceptor), retryable=True)
     for url in interceptor.pending_urls:
-        problems.add_failure(url, TaskFailed(RENDER_TIMEOUT, f"no response within {timeout_s:g} s"))
+        problems.add_failure(url, TaskFailed(RENDER_TIMEOUT, "no response in time", retryable=True))
     if not state.has_match:
         causes = "".join(f"; {warning}" for warning in problems.list_warnings()[:2])
         raise TaskFailed(Reason.SELECTOR_MISSING, f"nothing matched {wait_for!r} within {timeout_s:g} s{causes}")

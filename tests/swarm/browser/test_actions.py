@@ -54,18 +54,22 @@ async def test_clicking_loads_everything_or_says_why_not():
     assert limited.warnings == ("'button' still added content at click 1 of 1; raise --max-clicks to load more",)
     assert "replaced content" in replacing.warnings[0]
     assert (len(select(link)), link.url) == (10, f"{site.url}/link")
-    assert f"leads to another page, {site.url}/page/2" in link.warnings[0]
+    assert f"kept from leaving for {site.url}/page/2" in link.warnings[0]
 
 
 async def test_screenshot_shows_the_whole_page_with_its_images():
-    html = "<style>body { margin: 0; height: 1500px }</style><img src=/logo.svg><img src=/missing.png>"
+    html = (
+        "<style>body { margin: 0; padding-top: 9000px }</style><img src=/logo.svg loading=lazy><img src=/missing.png>"
+    )
     logo = reply(b'<svg xmlns="http://www.w3.org/2000/svg" width="40"/>', headers={"Content-Type": "image/svg+xml"})
-    with open_site({"/": page("onload = () => show(document.images[0].width)", html), "/logo.svg": logo}) as site:
+    with open_site(
+        {"/": page("document.images[0].onload = (event) => show(event.target.width)", html), "/logo.svg": logo}
+    ) as site:
         async with open_renderer() as renderer:
             rendered = await renderer.render(f"{site.url}/", screenshot=True)
 
     assert rendered.screenshot.startswith(b"\x89PNG")
     assert struct.unpack(">II", rendered.screenshot[16:24])[0] == 1280
-    assert struct.unpack(">II", rendered.screenshot[16:24])[1] >= 1500
+    assert struct.unpack(">II", rendered.screenshot[16:24])[1] > 9000
     assert select(rendered) == ["40"]
     assert rendered.warnings == (f"the screenshot lacks {site.url}/missing.png (http_4xx)",)

@@ -19,8 +19,10 @@ def find_request(site, target):
 
 
 async def test_requests_carry_the_crawlers_identity_and_only_their_sites_credentials():
-    allowed = {"Access-Control-Allow-Origin": "*"}
-    with open_site({"/open": reply(b"shared", headers=allowed), "/closed": reply(b"secret")}) as other:
+    def allow(request):
+        return reply(b"shared", headers={"Access-Control-Allow-Origin": request.headers["origin"]})
+
+    with open_site({"/open": allow, "/closed": reply(b"secret")}) as other:
         elsewhere = other.url.replace("127.0.0.1", "localhost")
         source = f"""(async () => {{
             show(document.cookie);

@@ -1,0 +1,105 @@
+"""Starting Chromium, isolated from the network and from the rest of the machine."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import subprocess
+import tempfile
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Final, cast
+
+import attrs
+import trio
+
+__all__: list[str] = []
+
+_FLAGS: Final = (
+    "--headless",
+    "--remote-debugging-pipe",
+    # Interception misses WebSockets, prefetching and WebRTC. These flags leave them no route: TCP goes to a proxy whose
+    # name does not resolve, and UDP is off. The shell and the full browser each know only one of the WebRTC flags.
+    "--proxy-server=http://proxy.invalid",
+    "--proxy-bypass-list=<-loopback>",
+    "--host-resolver-rules=MAP * ~NOTFOUND",
+    "--force-webrtc-ip-handling-policy=disable_non_proxied_udp",
+    "--webrtc-ip-handling-policy=disable_non_proxied_udp",
+    "--disable-quic",
+    # Nothing else on the machine is available to pages.
+    "--block-new-web-contents",
+    "--deny-permission-prompts",
+    "--disable-3d-apis",
+    "--disable-gpu",
+    "--mute-audio",
+    "--password-store=basic",
+    "--use-mock-keychain",
+    # Every tab runs at full speed.
+    "--disable-background-timer-throttling",
+    "--disable-backgrounding-occluded-windows",
+    "--disable-ipc-flooding-protection",
+    "--disable-renderer-backgrounding",
+    # Work that only a person would benefit from.
+    "--disable-background-networking",
+    "--disable-breakpad",
+    "--disable-component-update",
+    "--disable-extensions",
+    "--disable-sync",
+    "--hide-scrollbars",
+    "--no-first-run",
+    "--no-startup-window",
+    "--disable-features=BackForwardCache,MediaRouter,OptimizationHints,PaintHolding,RenderDocument,"
+    "SpareRendererForSitePerProcess,Translate,WebRtcHideLocalIpsWithMdns",
+    # Containers often have only 64 MB of shared memory.
+    "--disable-dev-shm-usage",
+)
+#: The worker's other variables may hold secrets.
+_INHERITED_VARIABLES: Final = ("PATH", "LD_LIBRARY_PATH", "FONTCONFIG_FILE", "FONTCONFIG_PATH", "CHROME_DEVEL_SANDBOX")
+#: Chromium reads commands from descriptor 3 and responds on 4. It exits when the pipe is closed.
+_REDIRECT_PIPES: Final = 'exec "$@" 3<&0 4>&1 </dev/null >/dev/null'
+_EXIT_TIMEOUT_S: Final = 5.0
+
+
+@attrs.frozen(kw_only=True)
+class RunningProgram:
+    """A browser's process, with the pipe that carries the DevTools protocol."""
+
+    pid: int
+    stream: trio.abc.Stream
+    log: Path
+
+    def read_error(self) -> str:
+        """Return the line of the browser's output that best explains why it exited."""
+        lines = self.log.read_text(errors="replace").strip().splitlines() or ["no error message"]
+        return next((line for line in lines if "FATAL" in line or "sandbox" in line), lines[-1])
+
+
+@contextlib.asynccontextmanager
+async def open_program(program: Path) -> AsyncIterator[RunningProgram]:
+    """Start a browser with an empty profile, and kill all its processes on exit."""
+    with tempfile.TemporaryDirectory(prefix="swarm-browser-", ignore_cleanup_errors=True) as home:
+        flags = [*_FLAGS, f"--user-data-dir={home}/profile"]
+        if os.geteuid() == 0:
+            flags.append("--no-sandbox")  # Chromium refuses to start its sandbox as root
+        environment = {name: os.environ[name] for name in _INHERITED_VARIABLES if name in os.environ}
+        log = Path(home, "log")
+        with log.open("wb") as errors:  # noqa: ASYNC230 -- an empty local file
+            process = await trio.lowlevel.open_process(
+                ["/bin/sh", "-c", _REDIRECT_PIPES, "sh", program, *flags],
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                stderr=errors,
+                # Dates and numbers must be formatted alike on every worker.
+                env={**environment, "HOME": home, "TMPDIR": home, "LANG": "en_US.UTF-8", "TZ": "UTC"},
+                start_new_session=True,
+            )
+        stream = cast("trio.abc.Stream", process.stdio)
+        try:
+            yield RunningProgram(pid=process.pid, stream=stream, log=log)
+        finally:
+            with contextlib.suppress(ProcessLookupError, PermissionError):
+                os.killpg(process.pid, signal.SIGKILL)
+            with trio.CancelScope(deadline=trio.current_time() + _EXIT_TIMEOUT_S, shield=True):
+                await process.wait()
+                await stream.aclose()
