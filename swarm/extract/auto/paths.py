@@ -16,6 +16,8 @@ SEMANTIC_COST: Final = 1.0
 CLASS_COST: Final = 2.0
 #: A class that describes appearance, such as ``mt-4``.
 STYLE_COST: Final = 5.0
+#: A hashed class holds on other pages, but not after the site is rebuilt.
+GENERATED_COST: Final = 7.0
 TAG_COST: Final = 4.0
 #: For naming an ancestor as well, and for each level between the two.
 ANCESTOR_COST: Final = 0.7
@@ -41,21 +43,20 @@ _SEMANTIC_ATTRIBUTES: Final = (
 _SEMANTIC_VALUE: Final = re.compile(r"(?!.*(?:noopener|noreferrer|nofollow))[\w:. -]+")
 _LABEL_TAGS: Final = frozenset({"th", "dt", "label"})
 _NAME: Final = re.compile(r"[A-Za-z_][\w-]*", re.ASCII)
-#: Hashes from CSS-in-JS tools, and the IDs of items: ``css-1x2y3z``, ``sc-bdVaJa``, ``kXyzAB``, ``post-123``.
-_GENERATED: Final = re.compile(
-    r"^(?:css|sc|jsx|svelte|astro)-|\d{3}|\d[A-Za-z]+\d|[A-Za-z]\d+[A-Za-z]{2}|[a-z][A-Z]{2}[a-z]|^[a-z]{1,2}[A-Z]\w{3,4}$"
-    r"|^(?=[A-Za-z]{5,7}$)(?:[a-z]*[A-Z]){3}"
-)
+#: A part of a name that a person wrote: ``price``, ``productID``, ``h2``. Compare ``1hhimds`` and ``bdVaJa``.
+_WORD: Final = re.compile(r"(?:(?:[A-Z]?[a-z]+|[A-Z]+)(?:[A-Z][a-z]{2,})*(?:I[dD]|URL)?)?\d{0,2}|\dxl")
+_GENERATED_PREFIX: Final = re.compile(r"_|(?:css|sc|jsx|svelte|astro)-")
+_ITEM_ID: Final = re.compile(r"(?<![A-Za-z\d])\d{3,}(?![A-Za-z])")
 #: A name from CSS modules, of which only the end changes between builds: ``Price_amount__x3Fz9``.
-_MODULE_CLASS: Final = re.compile(r"([A-Za-z][A-Za-z_-]{3,}(?:__|--|_|-))(?=[\w-]*[\dA-Z])[\w-]{5,8}")
+_MODULE_CLASS: Final = re.compile(r"([A-Za-z][\w-]{3,}?(?:__|--))[\w-]{5,8}", re.ASCII)
 #: Classes that only some items of a kind have.
 _STATE: Final = re.compile(
-    r"(?:^|-)(?:first|last|odd|even|active|selected|current|featured|sale|new|instock|outofstock)$"
+    r"(?:^|-)(?:first|last|odd|even|active|loaded|selected|current|featured|sale|new|instock|outofstock)$"
     r"|^(?:is|has|tag|category|product_cat|product_tag)-(?!(?:name|title|link|list|label)s?$)"
 )
 _STYLE: Final = re.compile(
     r"(?:[mp][trblxyse]?|[whd]|col|row|text|font|bg|flex|grid|gap|items|justify|align|border|rounded|leading|tracking"
-    r"|max|min|space|float|pull|inline|block|hidden|relative|absolute|container|wrapper|clearfix|uppercase|bold)"
+    r"|max|min|space|float|pull|inline|block|hidden|relative|absolute|container|wrapper|clearfix|overflow|vertical|position|color|uppercase|bold)"
     r"(?:-.*)?|.*\d.*|.{1,2}"
 )
 
@@ -137,26 +138,32 @@ def describe(element: LexborNode) -> list[tuple[str, float]]:
     tag = tag if _NAME.fullmatch(tag) else "*"
     selectors = [(tag, _TAG_COSTS.get(tag, TAG_COST))]
     for name in _SEMANTIC_ATTRIBUTES:
-        if _SEMANTIC_VALUE.fullmatch(value := attributes.get(name) or "") and not _GENERATED.search(value):
+        if _SEMANTIC_VALUE.fullmatch(value := attributes.get(name) or "") and not _is_generated(value):
             prefix = tag if tag in ("meta", "link", "a") else ""
             selectors.append((f'{prefix}[{name}="{value}"]', SEMANTIC_COST))
     identifier = attributes.get("id") or ""
-    if is_stable_class(identifier) and not re.search(r"\d", identifier) and not _repeats_text(identifier, element):
+    if re.fullmatch(r"[A-Za-z][A-Za-z_-]*", identifier) and not (
+        _is_generated(identifier) or _repeats_text(identifier, element)
+    ):
         selectors.append((f"#{identifier}", CLASS_COST))
     for name in (attributes.get("class") or "").split():
-        if (module := _MODULE_CLASS.fullmatch(name)) and _GENERATED.search(name) and not name[-5:].isdigit():
-            selectors.append((f'[class*="{module[1]}"]', CLASS_COST + 0.5))
-        elif is_stable_class(name) and not _repeats_text(name, element):
+        if not _NAME.fullmatch(name) or _STATE.search(name) or _ITEM_ID.search(name) or _repeats_text(name, element):
+            continue
+        if not _is_generated(name):
             cost = STYLE_COST if _STYLE.fullmatch(name) else CLASS_COST
             selectors += [(f".{name}", cost), (f"{tag}.{name}", min(cost, selectors[0][1]) + 0.3)]
+        elif (module := _MODULE_CLASS.fullmatch(name)) and not _is_generated(module[1]):
+            selectors.append((f'[class*="{module[1]}"]', CLASS_COST + 0.5))
+        else:
+            selectors.append((f".{name}", GENERATED_COST))
     if section := re.match(r"(?:https?://[^/]+)?(/[a-z-]+/)[^/]", attributes.get("href") or ""):
         selectors.append((f'{tag}[href*="{section[1]}"]', CLASS_COST + 1))
     return sorted(selectors, key=lambda selector: selector[1])
 
 
-def is_stable_class(name: str) -> bool:
-    """Return whether a class is likely to be the same for all items of a kind, and after the site is rebuilt."""
-    return bool(_NAME.fullmatch(name)) and not _GENERATED.search(name) and not _STATE.search(name)
+def _is_generated(name: str) -> bool:
+    """Return whether a name contains a hash or an ID."""
+    return bool(_GENERATED_PREFIX.match(name)) or not all(map(_WORD.fullmatch, re.split(r"[\W_]+", name)))
 
 
 def is_item_class(name: str) -> bool:

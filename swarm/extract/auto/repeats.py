@@ -60,7 +60,7 @@ class _Layout:
         """Return the smallest repeated element that holds a seed and a match of each field, followed by its peers."""
         for row in (seed, *iter_ancestors(seed)):
             inside = [next((one for one in field if _contains(row, one.element)), None) for field in matches]
-            if None in inside or row.tag in ("td", "th") or not _can_be_row(row, seed):
+            if None in inside or row.tag in ("td", "th") or (len(matches) == 1 and _is_bare(row, seed)):
                 continue
             holders = [self._find_holders(match.element) for match in inside if match is not None]
             counts = [(peer, sum(peer.mem_id in ids for ids in holders)) for peer in self.list_peers(row)]
@@ -91,9 +91,9 @@ def _contains(ancestor: LexborNode, element: LexborNode) -> bool:
     return any(node.mem_id == ancestor.mem_id for node in (element, *iter_ancestors(element)))
 
 
-def _can_be_row(element: LexborNode, seed: LexborNode) -> bool:
-    """Return False for a bare element that holds just the value, such as one of several paragraphs."""
-    return element.mem_id != seed.mem_id or element.tag in _ITEM_TAGS or "class" in element.attributes
+def _is_bare(element: LexborNode, seed: LexborNode) -> bool:
+    """Return whether an element holds just the value and nothing marks it as an item, like a paragraph."""
+    return element.mem_id == seed.mem_id and element.tag not in _ITEM_TAGS and "class" not in element.attributes
 
 
 def _widen(rows: list[LexborNode]) -> list[LexborNode]:
@@ -124,7 +124,7 @@ def _is_detail_page(
         for field in matches.values()
     ]
     has_heading = any(element.tag == "h1" for field in standalone for element in field)
-    if all(standalone) and (len(matches) == 1 or has_heading or is_boilerplate(rows[0])):
+    if has_heading or (all(standalone) and (len(matches) == 1 or is_boilerplate(rows[0]))):
         return True
     # A single value is a property of the page if it is a breadcrumb, or has a label that no other row has.
     return len(matches) == 1 and (
@@ -146,15 +146,27 @@ def _describe_rows(page: HtmlPage, rows: Sequence[LexborNode]) -> str | None:
     proposals = [*list_css(rows[0], None), (path, EXTRA_ROWS_COST / 2)]
     if rows[0].tag == "tr":  # leave out the header
         proposals += [(f"{css}:has(td)", cost + 0.1) for css, cost in proposals]
+
+    def is_extra(element: LexborNode) -> bool:
+        """Return False also for an element that is built like a row, but is in another section of the page."""
+        is_alike = "class" in element.attributes and _is_similar(element, rows[0]) and _outline(element) == outline
+        return element.mem_id not in wanted and (not is_alike or is_boilerplate(element))
+
+    outline = _outline(rows[0])
     wanted, ranked = {row.mem_id for row in rows}, []
     for css, cost in proposals:
         try:
-            found = {element.mem_id for element in list_rows(page, css)}
+            found = list_rows(page, css)
         except MalformedInput:  # a tag name that is not valid in CSS
             continue
-        if wanted <= found:
-            ranked.append((cost + (found != wanted) + EXTRA_ROWS_COST * (1 - len(wanted) / len(found)), len(css), css))
+        if wanted <= {element.mem_id for element in found}:
+            extra = sum(map(is_extra, found))
+            ranked.append((cost + bool(extra) + EXTRA_ROWS_COST * extra / len(found), len(css), css))
     return min(ranked)[2] if ranked else None
+
+
+def _outline(element: LexborNode) -> list[str | None]:
+    return [child.tag for child in element.iter()]
 
 
 def _find_json_rows(document: object, values: Mapping[str, Value]) -> str | None:

@@ -41,6 +41,7 @@ def learn(html, examples, each=None):
         (f'<div class="line">{repeat(CARD, TEAS[:2])}</div><div class="line">{repeat(CARD, TEAS[2:])}</div>', ".card"),
         (f"<main>{repeat(CARD)}</main><aside>{repeat(CARD, TEAS[:2])}</aside>", "main .card"),
         (f'<div class="hero"><h2>Green tea</h2><b>$12.50</b></div><div>{repeat(CARD)}</div>', ".card"),
+        (f'<div class="best">{repeat(CARD, TEAS[:2])}</div><section>{repeat(CARD, TEAS[2:])}</section>', ".card"),
         (f"<table><tr><th>Tea<th>Price{repeat('<tr><td>{name}<td>{price}')}</table>", "tr:has(td)"),
         (f"<ul><li>Home</ul><ul id=teas>{repeat('<li>{name}: {price}')}</ul>", "#teas li"),
         (json.dumps({"total": 3, "items": ROWS}), "json:items"),

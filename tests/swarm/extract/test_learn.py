@@ -31,6 +31,8 @@ def parse(html, url=URL):
         ('<img src="/a"><img class="photo" src="../t.jpg">', "x=/t.jpg", ".photo::attr(src)"),
         ('<time datetime="2024-05-01">May</time>', "x=2024-05-01", "time::attr(datetime)"),
         ('<p>1</p><p id="p-4711" class="css-1x2y3z mt-4" itemprop="sku">A1</p>', "x=A1", '[itemprop="sku"] text:'),
+        ('<p>1</p><p class="Item_code__lSeJh">A1</p>', "x=A1", '[class*="Item_code__"] text:'),
+        ('<p>1</p><div class="code"><p class="dcr-1hhimds">A1</p></div>', "x=A1", ".code text:"),
         ('<p>1</p><p class="Item_code__x3Fz9">A1</p>', "x=A1", '[class*="Item_code__"] text:'),
         (
             "<table><tr><th>Weight</th><td>1 kg</td><tr><th>Origin</th><td>Japan</td></table>",
