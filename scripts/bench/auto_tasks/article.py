@@ -41,7 +41,7 @@ FIELDS: Final[dict[str, tuple[str, Callable[[str], object]]]] = {
 }
 
 
-def score_text(text: str | None, label: str, *, run_length: int) -> float:
+def score_text(text: str | None, label: str | None, *, run_length: int) -> float:
     """Return the F1 of runs of consecutive words."""
     found, expected = (
         Counter(tuple(words[start : start + run_length]) for start in range(len(words) - run_length + 1))
@@ -99,10 +99,10 @@ def _compare(benchmark: Benchmark, name: str, pages: list[Page], *, run_length: 
         for column in FIELDS:
             _print_field(column, pairs, shows_errors=benchmark.shows_errors and system == "swarm")
         if updates:
-            print("      without labels that are modification dates:")
+            print("    excluding labels that are modification dates:")
             _print_field("date", [pair for pair in pairs if pair[0].id not in updates], shows_errors=False)
         scores = [
-            score_text(row.get("text"), page.labels["main_content"], run_length=run_length) for page, row in pairs
+            score_text(row.get("text"), page.labels.get("main_content"), run_length=run_length) for page, row in pairs
         ]
         common = [score for score, row in zip(scores, ours, strict=True) if row]
         print(f"    text    mean F1 {mean(scores):.3f}, or {mean(common):.3f} where swarm gives a row")

@@ -93,12 +93,8 @@ class Byline:
 
         if near := [date for index in self._list_lines() for date in read(index)]:
             return near
-        distant = {
-            date
-            for element in self.root.css(_DATE_ELEMENTS)
-            if (span := self.outline.locate(element)) and self._is_line(span.start)
-            for date in read(span.start)
-        }
+        starts = {span.start for element in self.root.css(_DATE_ELEMENTS) if (span := self.outline.locate(element))}
+        distant = {date for index in starts if any(read(index)) and self._is_line(index) for date in read(index)}
         return list(distant) if len(distant) == 1 else []
 
     def _list_lines(self) -> list[int]:
