@@ -118,7 +118,8 @@ def broken_text(view: JobView) -> str:
         return "; bad run"
     fields = ", ".join(warning.field for warning in view.warnings)
     budget = "; stopped at its budget" if view.done and view.crawl and "budget" in view.crawl.left_out else ""
-    return budget + (f"; broken fields: {fields}" if fields else "")
+    repaired = ", ".join(repair.field for repair in view.repairs if repair.job == view.id).replace("_each", "--each")
+    return budget + (f"; repaired: {repaired}" if repaired else "") + (f"; broken fields: {fields}" if fields else "")
 
 
 def format_size(size_bytes: int | None) -> str | None:
