@@ -28,7 +28,7 @@ from swarm.cli.base import (
     latest_job,
     print_error,
 )
-from swarm.cli.fields import report_warnings
+from swarm.cli.fields import print_repairs, report_warnings
 from swarm.cli.help import OPTION_SECTIONS
 from swarm.cli.local import format_options, local_options, open_swarm
 from swarm.cli.output import counts_text, failure_text, number_of
@@ -125,6 +125,8 @@ def watch_job(
     if view.counts.get(Status.COMPLETED, 0) and not export:
         click.echo(f"to print the results: swarm results {job}", err=True)
     has_dropped = report_warnings(client, job)
+    if not export and (view.repairs or view.awaits_repair):
+        print_repairs(client.job(job))
     report_budget_stop(view)
     if strict and view.counts.get(Status.COMPLETED, 0) < view.total:
         return EXIT_TASKS_FAILED
