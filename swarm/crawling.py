@@ -141,7 +141,7 @@ def crawl(
         check_dependencies(job["extract"].values())
     request_options, draft = read_options(request) if request else None, job
     if job["example"]:
-        from swarm.examples import draft_job
+        from swarm.examples.job import draft_job
 
         draft = draft_job(job, interface="python")
     submission = build_submission(draft, request_options)
@@ -167,7 +167,7 @@ def crawl(
 
 
 def _learn(job: JobDefinition, request: RequestOptions | None) -> JobDefinition:
-    from swarm.examples import learn_selectors
+    from swarm.examples.job import learn_selectors
 
     learned = learn_selectors(job, job.urls, request, interface="python")
     _log.info("%s", "\n".join(learned.report))

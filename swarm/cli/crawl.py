@@ -118,7 +118,8 @@ def crawl(definition: JobDefinition) -> int:
     request = RequestArguments(**definition.select(Part.REQUEST)).for_urls(lambda: crawl_rules.start)
     local_settings, draft = definition.select(Part.LOCAL), definition
     if definition["example"]:
-        from swarm.examples import FETCH_SETTINGS, draft_job
+        from swarm.examples.job import draft_job
+        from swarm.examples.site import FETCH_SETTINGS
 
         draft = draft_job(definition)
         if is_logged_in():  # these settings then apply only to learning, which runs on this machine

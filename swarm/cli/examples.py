@@ -21,7 +21,8 @@ def apply_examples(
     if not (job["example"] and urls):
         return job
     from swarm.cli.output import ADVICE
-    from swarm.examples import PageUnavailable, learn_selectors
+    from swarm.examples.evidence import PageUnavailable
+    from swarm.examples.job import learn_selectors
 
     try:
         learned = learn_selectors(job, urls, request, check=check)

@@ -3,7 +3,7 @@
 import pytest
 
 import swarm as swarm_package
-from swarm.examples import learn_selectors
+from swarm.examples.job import learn_selectors
 from swarm.jobs.definition import JobDefinition
 from swarm.web.own_request import read_options
 from tests.sites import open_site, reply

@@ -22,6 +22,8 @@ if TYPE_CHECKING:
     from swarm.extract.page_data import PageData
     from swarm.extract.xml_tree import XmlPage
 
+#: Each candidate is run on this many rows, so that learning from a long table stays within the time limit.
+MAX_ROWS: Final = 100
 _DIGITS: Final = re.compile(r"\d+")
 #: What the URL of a list's later pages adds: ``page/2``, ``?p=2``, ``catalogue/page-2.html``.
 _PAGE_NUMBER: Final = re.compile(r"(?:.*/)?(?:pages?|paged?|pg?|offset|start)[/_-]?\d+(?:\.\w+)?", re.IGNORECASE)
@@ -34,7 +36,8 @@ def propose_selectors(
     """Learn fields from their values on the first page.
 
     Returns:
-        ``each``, the given or detected row selector, and ``candidates``, the ranked candidates by field.
+        ``each``, the given or detected row selector; ``row_count``; ``sampled_each``, which selects only the first
+        rows of a long list; and ``candidates``, the ranked candidates by field.
 
     Raises:
         ExtractionError: A value is not on the page, or not in a row that ``each`` matches.
@@ -44,15 +47,28 @@ def propose_selectors(
         raise ExtractionError("examples need an HTML page or a JSON response", reason="bad_spec")
     values = {name: _read_example(page, data, name, text) for name, text in examples.items()}
     row_selector = each or find_row_selector(page, data, values)
-    index = 0 if row_selector is None else _find_row(page, data, values, row_selector)
+    index, count = (0, 1) if row_selector is None else _find_row(page, data, values, row_selector)
+    window = sampled = row_selector
+    if row_selector is not None and count > MAX_ROWS:
+        window, sampled = _limit_rows(row_selector, index - index % MAX_ROWS), _limit_rows(row_selector, 0)
+        index = index if window == row_selector else index % MAX_ROWS
     candidates = {
-        name: learn_field(name, [Sample(page, data, [*[None] * index, value])], each=row_selector)
+        name: learn_field(name, [Sample(page, data, [*[None] * index, value])], each=window)
         for name, value in values.items()
     }
     if missing := [name for name, found in candidates.items() if not found]:
         place = f"a row of {row_selector} with the other examples" if row_selector else "an element of its own"
         raise ExtractionError(f"{missing[0]}={examples[missing[0]]} is not in {place}", reason="bad_spec")
-    return {"each": row_selector, "candidates": candidates}
+    return {"each": row_selector, "row_count": count, "sampled_each": sampled, "candidates": candidates}
+
+
+def _limit_rows(each: str, start: int) -> str:
+    """Return a selector for ``MAX_ROWS`` of the rows, or ``each`` itself if it has no XPath."""
+    field = read_field("each", each)
+    if field.gives_json:
+        return f"{each} json:[{start}:{start + MAX_ROWS}]"
+    xpath = field.selector and field.selector.html
+    return f"({xpath})[position() > {start} and position() <= {start + MAX_ROWS}]" if xpath else each
 
 
 def _read_example(page: HtmlPage, data: PageData, name: str, text: str) -> Value:
@@ -67,8 +83,8 @@ def _read_example(page: HtmlPage, data: PageData, name: str, text: str) -> Value
     raise ExtractionError(f"{name}={text[:100]} is not on the page{reason}", reason="bad_spec")
 
 
-def _find_row(page: HtmlPage, data: PageData, values: Mapping[str, Value], each: str) -> int:
-    """Return the index of the first row that has the most values."""
+def _find_row(page: HtmlPage, data: PageData, values: Mapping[str, Value], each: str) -> tuple[int, int]:
+    """Return the index of the first row that has the most values, and the number of rows."""
     if read_field("each", each).gives_json:
         items = [row["item"] for row in records_of(page, data, {"item": "json:"}, each=each)]
         counts = [sum(any(query_json(item, value)) for value in values.values()) for item in items]
@@ -77,7 +93,7 @@ def _find_row(page: HtmlPage, data: PageData, values: Mapping[str, Value], each:
         counts = [sum(bool(find_matches(row, value, data.base_url)) for value in values.values()) for row in rows]
     if not counts:
         raise ExtractionError(f"the row selector {each} matches nothing", reason="bad_spec")
-    return counts.index(max(counts))
+    return counts.index(max(counts)), len(counts)
 
 
 def rank_links(pages: Sequence[tuple[HtmlPage | XmlPage, PageData]], *, like: str, is_list: bool) -> dict[str, Any]:

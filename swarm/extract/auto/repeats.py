@@ -32,11 +32,12 @@ def find_row_selector(page: HtmlPage, data: PageData, values: Mapping[str, Value
     root = page.elements("html")[0]
     matches = {name: find_matches(root, value, data.base_url) for name, value in values.items()}
     layout = _Layout(root)
-    groups = [
-        rows
-        for seed in min(matches.values(), key=len)
-        if (rows := layout.find_rows(seed.element, list(matches.values())))
-    ]
+    groups: list[list[LexborNode]] = []
+    for seed in min(matches.values(), key=len):
+        known = {row.mem_id for rows in groups for row in rows}
+        is_new = known.isdisjoint(node.mem_id for node in (seed.element, *iter_ancestors(seed.element)))
+        if is_new and (rows := layout.find_rows(seed.element, list(matches.values()))):
+            groups.append(rows)
     if not groups:
         return None
     rows = max(groups, key=lambda rows: (not is_boilerplate(rows[0]), len(rows)))
@@ -149,10 +150,12 @@ def _describe_rows(page: HtmlPage, rows: Sequence[LexborNode]) -> str | None:
 
     def is_extra(element: LexborNode) -> bool:
         """Return False also for an element that is built like a row, but is in another section of the page."""
-        is_alike = "class" in element.attributes and _is_similar(element, rows[0]) and _outline(element) == outline
-        return element.mem_id not in wanted and (not is_alike or is_boilerplate(element))
+        if element.mem_id not in extras:
+            is_alike = "class" in element.attributes and _is_similar(element, rows[0]) and _outline(element) == outline
+            extras[element.mem_id] = not is_alike or is_boilerplate(element)
+        return extras[element.mem_id]
 
-    outline = _outline(rows[0])
+    outline, extras = _outline(rows[0]), {row.mem_id: False for row in rows}
     wanted, ranked = {row.mem_id for row in rows}, []
     for css, cost in proposals:
         try:

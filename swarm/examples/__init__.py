@@ -1,0 +1,1 @@
+"""The ``example`` option, which turns a job with example values into one with selectors."""
