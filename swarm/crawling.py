@@ -147,6 +147,8 @@ def crawl(
     submission = build_submission(draft, request_options)
 
     def prepare() -> Submission:
+        if submission.on_drop == "repair":
+            _log.info("Rows are yielded when the crawl has finished, because a repair may change them")
         return build_submission(_learn(job, request_options), request_options) if job["example"] else submission
 
     def open_swarm() -> AbstractContextManager[Client]:
@@ -240,9 +242,12 @@ def _log_skips(client: Client, job: str) -> None:
 
 
 def _report_warnings(client: Client, job: str) -> None:
-    """Warn of each broken field, then raise ``BadRun`` if the whole run is bad."""
-    for warning in sorted(client.warnings(job), key=lambda warning: warning.is_bad_run):
-        message = f"{warning.message}; see {', '.join(warning.pages)}"
+    """Log each repair and warn of each broken field, then raise ``BadRun`` if the whole run is bad."""
+    found = client.warnings(job)
+    for repair in client.job(job).repairs:
+        _log.warning("%s", repair.describe(job))
+    for warning in sorted(found, key=lambda warning: warning.is_bad_run):
+        message = "; ".join(filter(None, (warning.message, f"see {', '.join(warning.pages)}", warning.diagnosis)))
         if warning.is_bad_run:
             raise BadRun(f"{message}; {warning.repair}")
         warnings.warn(message, stacklevel=1)

@@ -22,7 +22,7 @@ from swarm.cli.base import (
     print_error,
 )
 from swarm.cli.examples import apply_examples
-from swarm.cli.fields import print_warnings
+from swarm.cli.fields import announce_held_rows, print_repairs, print_warnings
 from swarm.cli.help import OPTION_SECTIONS
 from swarm.cli.local import open_swarm
 from swarm.cli.options.job import job_options
@@ -142,6 +142,8 @@ def crawl(definition: JobDefinition) -> int:
             resume_file.save(job)
         else:
             click.echo("resuming the crawl", err=True)
+        if submission.on_drop == "repair":
+            announce_held_rows()
         started, stats = time.monotonic(), CrawlStats(no_ids=no_ids)
         output_existed = target is not None and target.has_content
         rejection, chosen = None, "no-ids" * no_ids
@@ -186,6 +188,7 @@ def crawl(definition: JobDefinition) -> int:
             each = ["--each", definition["each"]] if definition["each"] else []
             command = shlex.join(["swarm", "try", crawl_rules.start[0], *each, "-e", field])
             click.echo(f"no selector matched{limit}; debug it with: {command}", err=True)
+        print_repairs(view)
         print_warnings(warnings)
         is_cut_short = report_budget_stop(view)
         if rejection and target:

@@ -27,6 +27,8 @@ if TYPE_CHECKING:
 
 #: How many values proposals are made from. The others only verify them.
 MAX_SEEDS: Final = 4
+#: Per value. A short value such as "5" can occur hundreds of times.
+MAX_MATCHES: Final = 60
 #: Limits on the proposals that are run, in total and for one place, and on the results.
 MAX_PROPOSALS: Final = 400
 MAX_PER_MATCH: Final = 3
@@ -174,7 +176,7 @@ def propose_expressions(name: str, sample: Sample, index: int, each: str | None)
         for query, cost in find_queries(sample.page, sample.data, value):
             expression = re.sub(r"\[0\](?!.*\[)", "[]", query) if suffix else query
             yield expression + suffix, cost + _rate_name(name, query), expression
-    for match in find_matches(row or sample.page.elements("html")[0], value, sample.data.base_url):
+    for match in find_matches(row or sample.page.elements("html")[0], value, sample.data.base_url)[:MAX_MATCHES]:
         cost = match.cost + BOILERPLATE_COST * (row is None and is_boilerplate(match.element))
         for selector, selector_cost in list_selectors(match, name, row):
             has_value = isinstance(value, str) and len(value) > 3 and fold(value) in fold(selector)

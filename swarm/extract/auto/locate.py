@@ -27,8 +27,6 @@ Value = str | int | float
 
 #: With more text than this around a value, the element is prose that only mentions it.
 MAX_CONTEXT_CHARS: Final = 100
-#: Per value and kind of place. A short value such as "5" can occur hundreds of times.
-MAX_MATCHES: Final = 30
 INEXACT_COST: Final = 1.0
 OWN_TEXT_COST: Final = 1.5
 REGEX_COST: Final = 3.0
@@ -100,9 +98,8 @@ def is_same(found: Any, wanted: Any, base_url: str) -> bool:
 
 def find_matches(root: LexborNode, value: Value, base_url: str) -> list[Match]:
     """Return the matches of a value in an element and its descendants, cheapest first."""
-    in_text = sorted(_match_texts(root, value), key=lambda match: match.cost)
-    in_attributes = sorted(_match_attributes(root, value, base_url), key=lambda match: match.cost)
-    return sorted(in_text[:MAX_MATCHES] + in_attributes[:MAX_MATCHES], key=lambda match: match.cost)
+    matches = (*_match_texts(root, value), *_match_attributes(root, value, base_url))
+    return sorted(matches, key=lambda match: match.cost)
 
 
 def find_queries(page: HtmlPage, data: PageData, value: Value) -> Iterator[tuple[str, float]]:

@@ -65,8 +65,9 @@ def list_selectors(match: Match, name: str, row: LexborNode | None) -> Iterator[
     """Yield selectors for a match, relative to a row if one is given. Some may match an earlier element too."""
     element, node = match.element, match.text_node
     css_suffix = f"::attr({match.attribute})" if match.attribute else "" if node is None else "::text"
+    is_whole_row = row is not None and row.mem_id == element.mem_id and not css_suffix
     for css, cost in list_css(element, row):
-        yield css + css_suffix, cost
+        yield css + css_suffix, cost + POSITION_COST * (is_whole_row and next(element.iter(), None) is not None)
     yield _build_position(element, row) + css_suffix, 2 * POSITION_COST
     if node is None:
         xpath_suffix = f"/@{match.attribute}" if match.attribute else ""

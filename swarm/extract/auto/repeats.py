@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
 from swarm.errors import MalformedInput
-from swarm.extract.auto.learn import is_boilerplate, list_rows
+from swarm.extract.auto.learn import MAX_MATCHES, is_boilerplate, list_rows
 from swarm.extract.auto.locate import REGEX_COST, Match, Value, find_matches, query_json, walk_json
 from swarm.extract.auto.paths import UNCERTAIN_LABEL_COST, is_item_class, iter_ancestors, list_css, list_labelled
 from swarm.extract.selectors import read_selector
@@ -33,10 +33,11 @@ def find_row_selector(page: HtmlPage, data: PageData, values: Mapping[str, Value
     matches = {name: find_matches(root, value, data.base_url) for name, value in values.items()}
     layout = _Layout(root)
     groups: list[list[LexborNode]] = []
-    for seed in min(matches.values(), key=len):
+    contents = [_index_by_ancestor(field) for field in matches.values()]
+    for seed in min(matches.values(), key=len)[:MAX_MATCHES]:
         known = {row.mem_id for rows in groups for row in rows}
         is_new = known.isdisjoint(node.mem_id for node in (seed.element, *iter_ancestors(seed.element)))
-        if is_new and (rows := layout.find_rows(seed.element, list(matches.values()))):
+        if is_new and (rows := layout.find_rows(seed.element, contents)):
             groups.append(rows)
     if not groups:
         return None
@@ -57,10 +58,10 @@ class _Layout:
                 self._peers[node.mem_id] = [child for child in children if _is_similar(child, node)]
         return self._peers[element.mem_id]
 
-    def find_rows(self, seed: LexborNode, matches: Sequence[Sequence[Match]]) -> list[LexborNode]:
+    def find_rows(self, seed: LexborNode, matches: Sequence[Mapping[int, Match]]) -> list[LexborNode]:
         """Return the smallest repeated element that holds a seed and a match of each field, followed by its peers."""
         for row in (seed, *iter_ancestors(seed)):
-            inside = [next((one for one in field if _contains(row, one.element)), None) for field in matches]
+            inside = [field.get(row.mem_id) for field in matches]
             if None in inside or row.tag in ("td", "th") or (len(matches) == 1 and _is_bare(row, seed)):
                 continue
             holders = [self._find_holders(match.element) for match in inside if match is not None]
@@ -74,6 +75,11 @@ class _Layout:
     def _find_holders(self, element: LexborNode) -> set[int]:
         """Return the IDs of an element's peers and of their ancestors."""
         return {node.mem_id for peer in self.list_peers(element) for node in (peer, *iter_ancestors(peer))}
+
+
+def _index_by_ancestor(matches: Sequence[Match]) -> dict[int, Match]:
+    """Return the cheapest match in each element, by the element's ID."""
+    return {node.mem_id: one for one in reversed(matches) for node in (one.element, *iter_ancestors(one.element))}
 
 
 def _is_similar(one: LexborNode, other: LexborNode) -> bool:
@@ -111,16 +117,17 @@ def _is_detail_page(
     page: HtmlPage, layout: _Layout, rows: Sequence[LexborNode], matches: Mapping[str, Sequence[Match]]
 ) -> bool:
     """Return whether the values describe the page itself, although they also occur in repeated elements."""
+    row_ids = {row.mem_id for row in rows}
     standalone = [
         [
             match.element
-            for match in field
+            for match in field[:MAX_MATCHES]
             if not match.attribute
             and match.cost < REGEX_COST
             and match.element.tag != "title"
             and len(layout.list_peers(match.element)) < MIN_ROWS_OF_ONE_FIELD
             and not is_boilerplate(match.element)
-            and not any(_contains(row, match.element) for row in rows)
+            and row_ids.isdisjoint(node.mem_id for node in (match.element, *iter_ancestors(match.element)))
         ]
         for field in matches.values()
     ]
@@ -144,7 +151,7 @@ def _list_labels(row: LexborNode, matches: Mapping[str, Sequence[Match]]) -> Ite
 def _describe_rows(page: HtmlPage, rows: Sequence[LexborNode]) -> str | None:
     """Return the cheapest selector that matches all of the rows and few other elements."""
     path = " > ".join(node.tag or "*" for node in reversed([rows[0], *iter_ancestors(rows[0])]))
-    proposals = [*list_css(rows[0], None), (path, EXTRA_ROWS_COST / 2)]
+    proposals = [one for one in list_css(rows[0], None) if ":nth" not in one[0]] + [(path, EXTRA_ROWS_COST / 2)]
     if rows[0].tag == "tr":  # leave out the header
         proposals += [(f"{css}:has(td)", cost + 0.1) for css, cost in proposals]
 

@@ -57,10 +57,10 @@ def test_the_example_can_be_in_any_row_and_other_rows_can_lack_a_field():
 
 
 def test_the_example_can_be_late_in_a_long_list():
-    teas = [(f"Tea {chr(0x4E00 + number)}", number + 0.5) for number in range(150)]
+    teas = [(f"Tea {chr(0x4E00 + number)}", 0.5 + (number < 5)) for number in range(150)]
     rows = [{"name": name, "price": price} for name, price in teas]
     for page in (repeat(CARD, teas), json.dumps(rows)):
-        assert learn(page, {"name": teas[120][0], "price": "120.5"})[1] == rows
+        assert learn(page, {"name": teas[120][0], "price": "0.5"})[1] == rows
 
 
 def test_one_example_is_enough_for_rows():
