@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import re
+from collections.abc import Iterator
 from typing import Any, Final
 
 from swarm.extract.auto.boxes import HEADINGS, Box, Layout
@@ -14,6 +15,8 @@ from swarm.extract.values import CURRENCY, number_in, number_in_html
 #: Longer text is a sentence that merely mentions an amount or a date.
 MAX_LABEL_CHARACTERS: Final = 60
 MAX_TITLE_CHARACTERS: Final = 250
+#: An element with more descendants is not one title or price. This also bounds the work in deeply nested pages.
+MAX_VALUE_ELEMENTS: Final = 30
 TITLE_NAMES: Final = HEADINGS | {"title", "headline", "heading", "name"}
 AMOUNT: Final = re.compile(rf"{CURRENCY}\.?\s?\d|\d\s?{CURRENCY}")
 _CURRENCY: Final = re.compile(CURRENCY)
@@ -52,7 +55,7 @@ def find_title(layout: Layout, record: Box, anchor: Box) -> tuple[Box, str]:
     """Return the element that names a record, and its text: a heading or title, else the longest link."""
     best, best_rank = (anchor, ""), (False, False, False, 0)
     for box in layout.list_inside(record):
-        if box.text_start == box.text_stop:
+        if box.text_start == box.text_stop or (box.stop - box.index > MAX_VALUE_ELEMENTS and box is not anchor):
             continue
         is_heading = box.tag in HEADINGS
         is_named = is_heading or box.is_named(TITLE_NAMES)
@@ -89,7 +92,7 @@ def _read_price(layout: Layout, record: Box, title: Box) -> int | float | None:
             continue
         # The currency, the whole amount and the cents may each have an element.
         is_split = False
-        for outer in itertools.takewhile(record.contains, box.iter_lineage()):
+        for outer in _iter_small_ancestors(box, record):
             wider = layout.read_text(outer)
             if wider != text and AMOUNT.search(text) and not _CENTS.fullmatch(wider.removeprefix(text)):
                 break
@@ -98,13 +101,23 @@ def _read_price(layout: Layout, record: Box, title: Box) -> int | float | None:
             continue
         if title.text_start <= index < title.text_stop and len(_LETTERS.findall(text)) > 1:
             continue
-        labels = itertools.takewhile(
-            lambda outer: outer is not record and len(layout.read_text(outer)) <= MAX_LABEL_CHARACTERS,
-            layout.owners[index].iter_lineage(),
+        labels = (
+            outer
+            for outer in _iter_small_ancestors(layout.owners[index], record)
+            if outer is not record and len(layout.read_text(outer)) <= MAX_LABEL_CHARACTERS
         )
         if not any(label.is_named(_NOT_PRICE_NAMES) for label in labels):
             return number_in_html(box.element.html or "") if is_split else number_in(text)
     return None
+
+
+def _iter_small_ancestors(box: Box, record: Box) -> Iterator[Box]:
+    """Yield a box and its ancestors in a record, as long as they are small enough to be one value."""
+    yield box
+    for outer in itertools.islice(box.iter_lineage(), 1, None):
+        if not record.contains(outer) or outer.stop - outer.index > MAX_VALUE_ELEMENTS:
+            return
+        yield outer
 
 
 def _read_date(layout: Layout, record: Box, title: Box, language: str) -> str | None:

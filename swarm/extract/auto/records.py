@@ -63,6 +63,7 @@ _SECONDARY_NAMES: Final = frozenset(
     | {"popular", "recently", "recommendations", "recommended", "related", "similar", "upsell", "upsells"}
 )
 _CAROUSEL_NAMES: Final = frozenset({"carousel", "slick", "slider", "splide", "swiper"})
+_BUY_BUTTON: Final = re.compile(r"\s*add to (?:bag|basket|cart)\b", re.IGNORECASE)
 _SINGLE_ITEM_TYPE: Final = re.compile(r"Article|BlogPosting|Product|Recipe")
 _SINGLE_ITEM_META: Final = 'meta[property="article:published_time"], meta[property="og:type"][content=product]'
 
@@ -223,7 +224,10 @@ def _require_score(layout: Layout, records: list[_Record], headline: Box | None,
         if not owner.href and (length := len(layout.texts[index].strip())) > MAX_LABEL_CHARACTERS:
             prose[index] = length
     boxes = [record.box for record in records]
-    above = sum(prose[headline.text_start if headline else 0 : boxes[0].text_start])
+    introduction = slice(headline.text_start if headline else 0, boxes[0].text_start)
+    # A shop's list has such buttons only in its records.
+    is_single_item |= headline is not None and any(map(_BUY_BUTTON.match, layout.texts[introduction]))
+    above = sum(prose[introduction])
     above += sum(sum(prose[left.text_stop : right.text_start]) for left, right in itertools.pairwise(boxes)) // 2
     # The records of an article such as "Ten teas to try" are its own text.
     below = sum(prose[boxes[0].text_start if is_single_item else boxes[-1].text_stop :])

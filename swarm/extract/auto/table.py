@@ -41,7 +41,7 @@ _FILE_NAME: Final = re.compile(r"\.(?:gif|jpe?g|png|svg|tiff?|webp)$", re.IGNORE
 #: Elements whose tables are not the page's data, unless they wrap the whole page.
 _SURROUNDINGS: Final = "nav, aside, footer, [role=navigation], [role=contentinfo], [class*=navbox]"
 _NOT_DATA: Final = "table[role=presentation], table[role=none], table.toc, table.highlighttable"
-_PAGE_STRUCTURE: Final = "h1, main, nav, article, textarea, input[type=password]"
+_PAGE_STRUCTURE: Final = "table, h1, main, nav, article, textarea, input[type=password]"
 
 
 class _Cell(NamedTuple):
@@ -117,7 +117,7 @@ def _iter_groups(table: LexborNode) -> Iterator[tuple[str, list[LexborNode]]]:
 
 def _is_layout(table: LexborNode) -> bool:
     """Return whether a table without a header row wraps other tables or whole parts of the page."""
-    if len(table.css("table")) == 1 and not table.css_first(_PAGE_STRUCTURE):
+    if not any(child.css_first(_PAGE_STRUCTURE) for child in table.iter() if child.is_element_node):
         return False
     return not any(
         sum(cell.tag == "th" or group == "thead" for cell in row.iter()) > 1

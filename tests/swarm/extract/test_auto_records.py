@@ -85,8 +85,9 @@ def test_records_need_no_link():
         f"<h1>How tea is made</h1>{PROSE * 30}<div>{cards()}</div>",
         "<h1>How tea is made</h1>" + "".join(f"<h2>{tea}</h2>{PROSE}" for tea in TEAS),
         f'<script type="application/ld+json">{{"@type": "Product"}}</script><h1>Mug</h1><div>{cards(TEAS[:4])}</div>',
+        f"<h1>Mug</h1><button>Add to cart</button><div>{cards(TEAS[:4])}</div>",
     ],
-    ids=["empty", "frames", "menu", "article", "headings", "product"],
+    ids=["empty", "frames", "menu", "article", "headings", "product markup", "product button"],
 )
 def test_page_of_another_type_gives_no_rows(html):
     assert find(html) == []
