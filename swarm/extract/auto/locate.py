@@ -124,7 +124,7 @@ def query_json(document: Any, value: Value) -> Iterator[tuple[str, float]]:
     for path, cost, item in walk_json(document):
         if isinstance(item, str):
             if isinstance(value, str) and fold(item) == fold(value):
-                yield path, cost + INEXACT_COST * (item != value)
+                yield path, cost + _rate_difference(item, value)
             elif not isinstance(value, str) and len(item) <= MAX_CONTEXT_CHARS and number_in_data(item) == value:
                 yield f"{path} number:", cost + HIDDEN_NUMBER_COST + _rate_context(item, value)
         elif item == value and not isinstance(item, bool):
@@ -207,7 +207,7 @@ def _match_attributes(root: LexborNode, value: Value, base_url: str) -> Iterator
                     yield Match(element, " number:", cost + _rate_context(text, value), attribute=name)
             elif key in fold(text) and is_same(text.strip(), value, base_url):
                 is_exact = value in (text.strip(), absolute(text.strip(), base_url))
-                yield Match(element, "", cost + INEXACT_COST * (not is_exact), attribute=name)
+                yield Match(element, "", cost + (0 if is_exact else _rate_difference(text, value)), attribute=name)
             elif key in fold(text) and name in ("content", "title", "alt", "class", "datetime"):
                 for filters, regex_cost in _read_text(text, value):
                     yield Match(element, filters, cost + regex_cost, attribute=name)
@@ -215,6 +215,11 @@ def _match_attributes(root: LexborNode, value: Value, base_url: str) -> Iterator
 
 def _is_number(text: str, value: float) -> bool:
     return len(text) <= MAX_CONTEXT_CHARS and _keep_digits(text) != "" and number_in_data(text) == value
+
+
+def _rate_difference(text: str, value: str) -> float:
+    """Return the cost of an inexact match. Other word breaks suggest another text, such as a user name."""
+    return INEXACT_COST * ((text != value) + 2 * (len(text.split()) != len(value.split())))
 
 
 def _rate_context(text: str, value: Value) -> float:
@@ -226,7 +231,7 @@ def _rate_context(text: str, value: Value) -> float:
 def _read_text(text: str, value: Value) -> Iterator[tuple[str, float]]:
     """Yield the filters that reduce plain text to a value, with their costs."""
     if isinstance(value, str) and fold(text) == fold(value):
-        yield "", INEXACT_COST * (text != value)
+        yield "", _rate_difference(text, value)
         return
     if len(text) > len(str(value)) + MAX_CONTEXT_CHARS:
         return
@@ -242,7 +247,7 @@ def _read_text(text: str, value: Value) -> Iterator[tuple[str, float]]:
     left, right = _escape(re.findall(r"\S*\s*$", before)[0]), _escape(re.findall(r"^\s*(?:\w+|\S?)", after)[0])
     if isinstance(value, str):
         # A word after the value is more likely to be a part of it on this page only than a separator.
-        cost += REGEX_COST * bool(re.match(r"\s*\w", after)) + INEXACT_COST * (found[0] != value)
+        cost += REGEX_COST * bool(re.match(r"\s*\w", after)) + _rate_difference(found[0], value)
         yield f" regex:{left or '^'}" + (f"(.+?){right}" if right else "(.+)"), cost
     else:
         patterns = [rf"{left}(\d[\d.,]*)"] * bool(left) + [rf"(\d[\d.,]*){right}"] * bool(right)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
@@ -50,12 +51,17 @@ class _Layout:
 
     def __init__(self, root: LexborNode) -> None:
         self._peers = {root.mem_id: [root]}
+        #: Elements of one kind share their list, so that a long table is searched only once.
+        self._kinds: dict[object, list[LexborNode]] = {}
 
     def list_peers(self, element: LexborNode) -> list[LexborNode]:
         for node in reversed([element, *iter_ancestors(element)]):
             if node.mem_id not in self._peers and node.parent is not None:
-                children = (child for peer in self._peers[node.parent.mem_id] for child in peer.iter())
-                self._peers[node.mem_id] = [child for child in children if _is_similar(child, node)]
+                parents = self._peers[node.parent.mem_id]
+                kind = (id(parents), node.tag, node.attributes.get("class"), bool(node.id))
+                if kind not in self._kinds:
+                    self._kinds[kind] = [one for parent in parents for one in parent.iter() if _is_similar(one, node)]
+                self._peers[node.mem_id] = self._kinds[kind]
         return self._peers[element.mem_id]
 
     def find_rows(self, seed: LexborNode, matches: Sequence[Mapping[int, Match]]) -> list[LexborNode]:
@@ -151,7 +157,8 @@ def _list_labels(row: LexborNode, matches: Mapping[str, Sequence[Match]]) -> Ite
 def _describe_rows(page: HtmlPage, rows: Sequence[LexborNode]) -> str | None:
     """Return the cheapest selector that matches all of the rows and few other elements."""
     path = " > ".join(node.tag or "*" for node in reversed([rows[0], *iter_ancestors(rows[0])]))
-    proposals = [one for one in list_css(rows[0], None) if ":nth" not in one[0]] + [(path, EXTRA_ROWS_COST / 2)]
+    proposals = [(css, cost) for css, cost in list_css(rows[0], None) if ":nth" not in css and " + " not in css]
+    proposals.append((path, EXTRA_ROWS_COST / 2))
     if rows[0].tag == "tr":  # leave out the header
         proposals += [(f"{css}:has(td)", cost + 0.1) for css, cost in proposals]
 
@@ -163,16 +170,19 @@ def _describe_rows(page: HtmlPage, rows: Sequence[LexborNode]) -> str | None:
         return extras[element.mem_id]
 
     outline, extras = _outline(rows[0]), {row.mem_id: False for row in rows}
-    wanted, ranked = {row.mem_id for row in rows}, []
-    for css, cost in proposals:
+    wanted, best, best_cost = set(extras), None, math.inf
+    for css, cost in sorted(proposals, key=lambda proposal: (proposal[1], len(proposal[0]))):
+        if cost >= best_cost:
+            break
         try:
             found = list_rows(page, css)
         except MalformedInput:  # a tag name that is not valid in CSS
             continue
         if wanted <= {element.mem_id for element in found}:
             extra = sum(map(is_extra, found))
-            ranked.append((cost + bool(extra) + EXTRA_ROWS_COST * extra / len(found), len(css), css))
-    return min(ranked)[2] if ranked else None
+            if (total := cost + bool(extra) + EXTRA_ROWS_COST * extra / len(found)) < best_cost:
+                best, best_cost = css, total
+    return best
 
 
 def _outline(element: LexborNode) -> list[str | None]:
