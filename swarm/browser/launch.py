@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 import signal
 import subprocess
 import tempfile
 from collections.abc import AsyncIterator
 from pathlib import Path
-from typing import Final, cast
+from typing import IO, Final, cast
 
 import attrs
 import trio
@@ -47,6 +48,7 @@ _FLAGS: Final = (
     "--disable-extensions",
     "--disable-sync",
     "--hide-scrollbars",
+    "--log-level=2",
     "--no-first-run",
     "--no-startup-window",
     "--disable-features=BackForwardCache,MediaRouter,OptimizationHints,PaintHolding,RenderDocument,"
@@ -56,8 +58,13 @@ _FLAGS: Final = (
 )
 #: The worker's other variables may hold secrets.
 _INHERITED_VARIABLES: Final = ("PATH", "LD_LIBRARY_PATH", "FONTCONFIG_FILE", "FONTCONFIG_PATH", "CHROME_DEVEL_SANDBOX")
-#: Chromium reads commands from descriptor 3 and responds on 4. It exits when the pipe is closed.
-_REDIRECT_PIPES: Final = 'exec "$@" 3<&0 4>&1 </dev/null >/dev/null'
+#: Every worker must format dates and numbers alike. TMPDIR is relative because a socket's path must be short.
+_FIXED_VARIABLES: Final = {"LANG": "en_US.UTF-8", "TZ": "UTC", "TMPDIR": "."}
+#: Chromium reads commands from descriptor 3 and responds on 4. It exits when the pipe is closed, even if this process
+#: was killed. The shell then deletes the temporary directory, which it gets as $0.
+_LAUNCHER: Final = '"$@" 3<&0 4>&1 </dev/null >/dev/null; rm -rf -- "$0"'
+_LOG_TAIL_BYTES: Final = 64 * 1024
+_LOG_PREFIX: Final = re.compile(r"^\[.*?\] ")
 _EXIT_TIMEOUT_S: Final = 5.0
 
 
@@ -67,33 +74,36 @@ class RunningProgram:
 
     pid: int
     stream: trio.abc.Stream
-    log: Path
+    log: IO[bytes]
 
     def read_error(self) -> str:
         """Return the line of the browser's output that best explains why it exited."""
-        lines = self.log.read_text(errors="replace").strip().splitlines() or ["no error message"]
-        return next((line for line in lines if "FATAL" in line or "sandbox" in line), lines[-1])
+        self.log.seek(max(0, self.log.seek(0, os.SEEK_END) - _LOG_TAIL_BYTES))
+        lines = self.log.read().decode(errors="replace").strip().splitlines() or ["no error message"]
+        line = next((line for line in lines if "FATAL" in line or "sandbox" in line), lines[-1])
+        return _LOG_PREFIX.sub("", line)
 
 
 @contextlib.asynccontextmanager
 async def open_program(program: Path) -> AsyncIterator[RunningProgram]:
     """Start a browser with an empty profile, and kill all its processes on exit."""
-    with tempfile.TemporaryDirectory(prefix="swarm-browser-", ignore_cleanup_errors=True) as home:
+    with (
+        tempfile.TemporaryDirectory(prefix="swarm-browser-", ignore_cleanup_errors=True) as home,
+        tempfile.TemporaryFile() as log,
+    ):
         flags = [*_FLAGS, f"--user-data-dir={home}/profile"]
         if os.geteuid() == 0:
             flags.append("--no-sandbox")  # Chromium refuses to start its sandbox as root
         environment = {name: os.environ[name] for name in _INHERITED_VARIABLES if name in os.environ}
-        log = Path(home, "log")
-        with log.open("wb") as errors:  # noqa: ASYNC230 -- an empty local file
-            process = await trio.lowlevel.open_process(
-                ["/bin/sh", "-c", _REDIRECT_PIPES, "sh", program, *flags],
-                stdin=subprocess.PIPE,
-                stdout=subprocess.PIPE,
-                stderr=errors,
-                # Dates and numbers must be formatted alike on every worker.
-                env={**environment, "HOME": home, "TMPDIR": home, "LANG": "en_US.UTF-8", "TZ": "UTC"},
-                start_new_session=True,
-            )
+        process = await trio.lowlevel.open_process(
+            ["/bin/sh", "-c", _LAUNCHER, home, program, *flags],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=log,
+            cwd=home,
+            env=environment | _FIXED_VARIABLES | {"HOME": home},
+            start_new_session=True,
+        )
         stream = cast("trio.abc.Stream", process.stdio)
         try:
             yield RunningProgram(pid=process.pid, stream=stream, log=log)

@@ -20,6 +20,7 @@ import trio
 from tests.patience import TEST_TIMEOUT_S
 from tests.sites import open_site, redirect
 from tests.swarm.browser.harness import PROGRAM, open_renderer, page, script
+from tests.tied import tied
 
 #: The test's guard allows only 127.0.0.1.
 MOCK_HOST = "127.0.0.2"
@@ -54,8 +55,8 @@ KINDS = {
     "web-transport": "new WebTransport('https://HOST/')",
     "preconnect": ADD % ("link", "rel: 'preconnect', href: 'http://HOST/'"),
 }
-#: These depend on the browser's build and heuristics, so the control does not wait for them.
-OPTIONAL = {"preconnect"}
+#: The browser does not send these even when it is unguarded.
+OPTIONAL = {"preconnect"} if "shell" in PROGRAM else {"speculation", "disallowed"}
 
 
 def main(mode):
@@ -101,7 +102,7 @@ def open_plain_browser(url):
     with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as home:
         flags = ["--headless", "--no-sandbox", "--disable-gpu", "--disable-popup-blocking", "--remote-debugging-port=0"]
         command = [PROGRAM, *flags, f"--user-data-dir={home}", url]
-        with subprocess.Popen(command, stderr=subprocess.DEVNULL, start_new_session=True) as process:
+        with subprocess.Popen(tied(command), stderr=subprocess.DEVNULL, start_new_session=True) as process:
             try:
                 yield
             finally:

@@ -107,14 +107,14 @@ async def test_page_that_hangs_or_exhausts_memory_fails_alone():
             nursery.start_soon(render_neighbour)
             memory = await renderer.expect_failure(f"{site.url}/memory")
             others_failed.set()
-        async with open_renderer(timeout_s=6, max_tabs=1) as renderer:
+        async with open_renderer(timeout_s=4, max_tabs=1) as renderer:
             hang = await renderer.expect_failure(f"{site.url}/hang")
             after = await renderer.render(f"{site.url}/neighbour")
 
     assert (memory.reason, memory.detail) == ("render_memory", "the page needed more than 400 MiB of memory")
     assert (hang.reason, hang.detail) == (
         "render_timeout",
-        "the page's scripts kept the browser busy for more than 6 s",
+        "the page's scripts kept the browser busy for more than 4 s",
     )
     assert select(results["neighbour"]) == select(after) == ["done"]
 
@@ -160,6 +160,7 @@ def test_no_process_survives_its_killed_driver(tmp_path):
 
     assert len(processes) > 2
     assert not processes & list_processes().keys()
+    assert list(tmp_path.iterdir()) == []
 
 
 async def test_missing_or_broken_browser_is_explained(tmp_path, monkeypatch):

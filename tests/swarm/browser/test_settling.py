@@ -1,10 +1,12 @@
 from __future__ import annotations
 
 import threading
+from functools import partial
 
 import trio
 
 from swarm.model import Reason
+from swarm.web.gate import Gate
 from tests.sites import open_site, reply
 from tests.swarm.browser.harness import open_renderer, page, script, select
 
@@ -65,10 +67,17 @@ async def test_pages_are_complete_without_a_selector():
 
 
 async def test_time_limit_gives_a_warning_or_a_failure():
-    finished = threading.Event()
+    class ClosedGate(Gate):
+        async def enter(self, host, *, has_crawl_delay):
+            await others_timed_out.wait()
+            return lambda: None
+
+    finished, others_timed_out = threading.Event(), trio.Event()
     pages = {
         "/poll": lambda _request: finished.wait() and b"",
         "/long-poll": page("show('done'); get('/poll')"),
+        "/throttled": page("get('/data').then(show)"),
+        "/data": reply(b"done"),
         "/empty": page("get('/private/items')"),
         "/blocking": page(html="<script src='/poll'></script>"),
     }
@@ -78,13 +87,16 @@ async def test_time_limit_gives_a_warning_or_a_failure():
         results[name] = await function(f"{site.url}/{name}", **options)
 
     with open_site(pages) as site:
-        async with open_renderer(timeout_s=6) as renderer:
+        async with open_renderer(timeout_s=6) as renderer, trio.open_nursery() as outer:
+            outer.start_soon(partial(record, "throttled", renderer.render, gate=ClosedGate()))
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(record, "long-poll", renderer.render)
                 nursery.start_soon(record, "blocking", renderer.expect_failure)
                 await record("empty", renderer.expect_failure, wait_for="main p")
             finished.set()
+            others_timed_out.set()
 
+    assert (select(results["throttled"]), results["throttled"].warnings) == (["done"], ())
     assert select(results["long-poll"]) == ["done"]
     assert f"the page did not settle within 6 s; it was waiting for {site.url}/poll" in results["long-poll"].warnings
     assert results["long-poll"].failure.reason == results["blocking"].reason == "render_timeout"
