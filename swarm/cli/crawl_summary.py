@@ -22,6 +22,7 @@ from swarm.content.outlinks import Outlinks
 from swarm.errors import SwarmError
 from swarm.model import DISCARDED, DUPLICATE, OUT_OF_SCOPE, Cid, Reason
 from swarm.outputs.render_stats import RenderStats
+from swarm.outputs.row_notes import RowNotes
 from swarm.urls.skips import HEURISTIC_SKIPS, PAGINATION_ENDS, Skip, explain
 from swarm.urls.suggestions import CrawledPage, group_by_pattern, suggest_options
 from swarm.wire import RECHECK_KEY, decode
@@ -62,6 +63,7 @@ class CrawlStats:
         self.assumed = 0
         self.joins = JoinStats()
         self.rendering = RenderStats()
+        self.notes = RowNotes()
         #: Completed tasks whose pages were dropped, and one of their URLs, by reason.
         self.discarded: Counter[str] = Counter()
         self.examples: dict[str, str] = {}
@@ -91,6 +93,7 @@ class CrawlStats:
         """Count one result."""
         self.joins.record(result)
         self.rendering.record(result)
+        self.notes.record(result)
         self.failed.pop(result.task, None)  # the task was retried manually
         if result.problem is not None:
             self.problems.append(f"{result.urls[0]}: {result.problem}")
@@ -127,7 +130,7 @@ def print_summary(client: Client, job: JobView, stats: CrawlStats, *, has_fields
         with contextlib.suppress(SwarmError):  # the rows are written; the analysis is only advice
             pages = _load_link_graph(client, stats)
     lines = [*_describe_rows(pages), *_describe_failures(stats), *_describe_discarded(stats), *stats.joins.describe()]
-    lines += (message for _, message in stats.rendering.describe(client))
+    lines += [*(message for _, message in stats.rendering.describe(client)), *stats.notes.describe()]
     if job.crawl is not None:
         lines += [*_describe_skips(job.crawl), *_suggest(job.crawl, pages, stats)]
     lines.append(f"Run 'swarm why URL' to see what happened to a URL, or 'swarm results {job.id}' to print the rows.")

@@ -68,8 +68,11 @@ class RenderStats:
         if self._task is None or not self._pages:
             return
         with contextlib.suppress(SwarmError):  # the rows have been delivered; this is only advice
-            if self._rendered or client.task(self._task).spec.get("render"):
-                yield logging.INFO, f"{self._rendered} of {self._pages} HTML pages rendered in a browser"
+            if mode := client.task(self._task).spec.get("render"):
+                message = f"{self._rendered} of {self._pages} HTML pages rendered in a browser"
+                if mode == "auto" and (others := self._pages - self._rendered):
+                    message += f"; {others} did not appear to need it (override: {option.replace('auto', 'always')})"
+                yield logging.INFO, message
             elif url := self._find_script_built_page(client):
                 advice = f"to run the scripts in a browser, use {option}"
                 yield logging.WARNING, f"some pages appear to be built by JavaScript, such as {url}\n    {advice}"

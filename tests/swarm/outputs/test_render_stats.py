@@ -8,6 +8,7 @@ from swarm.api.results import Result
 from swarm.content.manifest import ContentRef, Manifest, Rendering, UrlOutcome
 from swarm.model import Status
 from swarm.outputs.render_stats import RenderStats
+from swarm.outputs.row_notes import RowNotes
 
 SCRIPT = '<script src="/site.js"></script>'
 ARTICLE = f"<h1>Tea</h1><p>{'A long description. ' * 20}</p>{SCRIPT}"
@@ -41,9 +42,22 @@ def test_static_pages_without_data_get_no_suggestion():
 
 
 def test_job_that_renders_reports_counts_instead():
-    assert summarize((SHELL, None), spec={"render": "auto"}) == "0 of 1 HTML pages rendered in a browser"
-    assert summarize((SHELL, None), (ARTICLE, None, ()), (ARTICLE, None, ("a request failed",))).splitlines() == [
-        "2 of 3 HTML pages rendered in a browser",
+    assert summarize((SHELL, None), spec={"render": "auto"}) == (
+        "0 of 1 HTML pages rendered in a browser; 1 did not appear to need it (override: --render always)"
+    )
+    pages = (ARTICLE, None, ()), (ARTICLE, None, ("a request failed",))
+    assert summarize(*pages, spec={"render": "always"}).splitlines() == [
+        "2 of 2 HTML pages rendered in a browser",
         "1 rendered page may be incomplete, with the reason in _warning",
-        "    such as https://shop.example/2: a request failed",
+        "    such as https://shop.example/1: a request failed",
+    ]
+
+
+def test_rows_with_warnings_and_guesses_are_counted():
+    notes, manifest = RowNotes(), Manifest(task="task", worker="worker", kind="scrape")
+    rows = ({"_guessed": ["brand", "price"]}, {"_guessed": ["price"], "_warning": "page 2 is scanned"}, {})
+    notes.record(Result(task="task", urls=("a.pdf",), status=Status.COMPLETED, manifest=manifest, records=rows))
+    assert list(notes.describe()) == [
+        "1 row may be incomplete, with the reason in _warning\n    such as a.pdf: page 2 is scanned",
+        "inferred from the page layout: price in 2 rows, brand in 1 row (see the _guessed column)",
     ]
