@@ -66,7 +66,8 @@ MAX_CACHED_BASELINES: Final = 100
 #: The longest that a caller waits for the guard to catch up and finish its rechecks.
 CATCH_UP_TIMEOUT_S: Final = 15.0
 
-
+#: The ``spec`` keys that warnings and their commands need.
+_ASKED_KEYS: Final = ("extract", "each", "require", "detail", "detail_extract", "download", "unique")
 #: A page that failed counts as a single row that lacks the missing fields.
 _FAILED_ROWS: Final[Sequence[dict[str, Any]]] = ({},)
 
@@ -341,7 +342,8 @@ def _count_pages(
     kinds: defaultdict[int, set[str]] = defaultdict(set)
     for page in pages:
         run = runs[page.job]
-        run.counts.asked = {name: page.spec[name] for name in ("extract", "each", "require") if page.spec.get(name)}
+        if not (is_detail_page(page.spec) and run.counts.asked):  # a list page has the selectors of both
+            run.counts.asked = {name: page.spec[name] for name in _ASKED_KEYS if page.spec.get(name)}
         extracted = (
             [ExtractedPage(page.url, _FAILED_ROWS, page.detail)]
             if page.result is None

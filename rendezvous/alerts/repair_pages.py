@@ -37,6 +37,7 @@ MAX_SEARCHED_TASKS: Final = 200_000
 MAX_COMPARED_PAGES: Final = 200
 #: Limits on the pages that are sent to the parser, which holds all their trees at once.
 MAX_SAMPLE_PAGES: Final = 30
+MAX_ORIGINALS: Final = 4
 MAX_SAMPLE_BYTES: Final = 8 * 1024 * 1024
 
 T = TypeVar("T")
@@ -53,6 +54,7 @@ class PagePair:
 
     outcome: UrlOutcome
     rows: Rows
+    earlier_outcome: UrlOutcome
     earlier_rows: Rows
     earlier_spec: Mapping[str, Any]
 
@@ -116,7 +118,7 @@ class StoredPages:
                     rows, earlier_rows = [await self.read_rows(outcome) for outcome in outcomes]
                     pairs.append(
                         PagePair(
-                            outcome=outcomes[0], rows=rows, earlier_rows=earlier_rows, earlier_spec=earlier[key].spec
+                            outcome=outcomes[0], rows=rows, earlier_outcome=outcomes[1], earlier_rows=earlier_rows, earlier_spec=earlier[key].spec
                         )
                     )
         return pairs
@@ -136,6 +138,14 @@ class StoredPages:
                     size_bytes += len(source.body)
                     sample.append((pair, source))
         return sample
+
+    async def read_originals(self, pairs: Sequence[PagePair]) -> list[PageSource]:
+        """Read the earlier run's versions of the first pages."""
+        sources = []
+        with contextlib.suppress(UnreadablePage):
+            for pair in pairs[:MAX_ORIGINALS]:
+                sources.append(await self.read_source(pair.earlier_outcome))  # noqa: PERF401 -- keeps those before an error
+        return sources
 
     async def _read(self, cid: Cid) -> bytes:
         try:

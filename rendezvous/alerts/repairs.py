@@ -196,7 +196,8 @@ class Repairer:
             "each": spec.get("each"),
             "fields": fields,
         }
-        response = await parser.analyze("repair.find_repairs", [source for _, source in sample], arguments)
+        sources = [source for _, source in sample] + await self._pages.read_originals([pair for pair, _ in sample])
+        response = await parser.analyze("repair.find_repairs", sources, arguments)
         if response is None:
             diagnosis.messages |= dict.fromkeys(fields, f"{_NOT_FOUND}, because the pages exceed the parser's limits")
             return

@@ -123,11 +123,12 @@ def run(benchmark: Benchmark) -> None:
         is_constant = real[0].value == real[1].value
         pages = [*real[:2], *_make_copies(real, is_constant=is_constant), *real[2:]]
         earlier = [[{name: page.value}] for page in pages[:SEEN_PAGES]]
+        original = _parse(Page(copy.deepcopy(pages[0].tree), None), has_metadata=has_metadata)
         pages = [_alter(pages, index, alteration, seed) for index in range(len(pages))]
         parsed = [_parse(page, has_metadata=has_metadata) for page in pages]
         old = f".{MARK} {'text' if isinstance(real[0].value, str) else 'number'}:"
         start = time.process_time()
-        finding = find_repairs(parsed[:SEEN_PAGES], earlier=earlier, selectors={name: old}, each=None, fields=[name])
+        finding = find_repairs([*parsed[:SEEN_PAGES], original], earlier=earlier, selectors={name: old}, each=None, fields=[name])
         cpu_s += time.process_time() - start
         selector = finding[name].selector
         values = [records_of(*one, {name: selector})[0][name] or None if selector else None for one in parsed]

@@ -5,7 +5,7 @@ if all of the following hold:
 
 - It gives the earlier value on most pages, and a similar value on the others, where that may have changed.
 - It agrees with the old selector where that still works, and gives nothing on pages that had no rows.
-- The values vary, or else the selector names the field. Any static text can match a constant.
+- The values vary. Any static text can match a constant, so that needs further evidence (see ``surroundings``).
 - No equally plausible selector gives other values, as an old and a new price do.
 """
 
@@ -13,8 +13,8 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
-from itertools import islice
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from itertools import chain, islice, repeat
 from typing import TYPE_CHECKING, Any, Final
 
 import attrs
@@ -24,12 +24,15 @@ from swarm.extract.auto.findings import MAX_ROWS, Finding
 from swarm.extract.auto.learn import Sample, list_rows, propose_expressions
 from swarm.extract.auto.locate import find_matches, fold
 from swarm.extract.auto.paths import iter_ancestors, list_css
+from swarm.extract.auto.surroundings import find_successors, read_surroundings
 from swarm.extract.fields import AUTO, selector_of, source_of
 from swarm.extract.html_tree import HtmlPage
 from swarm.extract.parse import is_found, records_of
 from swarm.wire import ROW_SELECTOR
 
 if TYPE_CHECKING:
+    from selectolax.lexbor import LexborNode
+
     from swarm.extract.page_data import PageData
     from swarm.extract.xml_tree import XmlPage
 
@@ -50,8 +53,11 @@ MAX_ROW_SELECTORS: Final = 3
 SAME_FILTERS_BONUS: Final = 1.0
 #: Selectors whose costs differ by less than this are equally plausible.
 COST_MARGIN: Final = 2.0
+#: Up to this much costlier, a selector still counts if it gives more of the earlier values.
+WIDE_COST_MARGIN: Final = 5.0
 
 _PSEUDO_ELEMENT: Final = re.compile(r"\s*::(?:text|attr\([^)]*\))$")
+_VALUE_STEP: Final = re.compile(rf"{_PSEUDO_ELEMENT.pattern}|/(?:@[\w-]+|text\(\)(?:\[\d+\])?)$")
 
 Row = Mapping[str, Any]
 
@@ -61,6 +67,8 @@ class _Page:
     tree: HtmlPage
     data: PageData
     earlier: Sequence[Row]
+    #: The page as it was in the earlier run.
+    original: HtmlPage | XmlPage | None
 
     def extract(self, name: str, expression: str, each: str | None) -> list[Any]:
         """Return a field's value in each row, with None for an empty one."""
@@ -76,6 +84,18 @@ class _Trial:
     cost: float
     values: Sequence[Any]
     matches: int
+    #: The indexes of the values for which it covers more text than usual.
+    crowded: set[int]
+
+    def list_differences(self, other: _Trial) -> set[int]:
+        """Return the indexes at which both selectors give a value, but not the same one."""
+        pairs = enumerate(zip(self.values, other.values, strict=True))
+        return {index for index, pair in pairs if None not in pair and pair[0] != pair[1]}
+
+    def is_explained_by(self, other: _Trial) -> bool:
+        """Return whether this selector differs from another only where it picks up more, such as a former price."""
+        differences = self.list_differences(other)
+        return differences <= self.crowded and not differences <= other.crowded
 
 
 def find_repairs(
@@ -89,8 +109,8 @@ def find_repairs(
     """Search for selectors that replace broken ones.
 
     Args:
-        pages: This run's pages.
-        earlier: The first rows of each in an earlier run.
+        pages: This run's pages, followed by the earlier run's versions of the first few.
+        earlier: The first rows of each of this run's pages in the earlier run.
         selectors: All field expressions of the job.
         each: Its row selector.
         fields: The broken fields.
@@ -99,7 +119,12 @@ def find_repairs(
         A finding for each broken field. If the row selector broke, one for ``ROW_SELECTOR`` instead, and one for each
         field whose selector does not work in the new rows.
     """
-    html = [_Page(*page, rows) for page, rows in zip(pages, earlier, strict=True) if isinstance(page[0], HtmlPage)]  # type: ignore[arg-type]
+    originals = chain((tree for tree, _ in pages[len(earlier) :]), repeat(None))
+    html = [
+        _Page(tree, data, rows, original)
+        for (tree, data), rows, original in zip(pages, earlier, originals, strict=False)
+        if isinstance(tree, HtmlPage)
+    ]
     if each is not None and source_of(each):
         return dict.fromkeys(fields, Finding(None, f"rows from {source_of(each)}: have no selector to repair"))
     if each is not None and sum(bool(page.earlier) and not list_rows(page.tree, each) for page in html) * 3 >= max(
@@ -142,7 +167,7 @@ def _match_rows(page: _Page, name: str, each: str | None, intact: Mapping[str, s
     return best if any(best) else [_find_by_text(_fold_markup(element), page.earlier, name) for element in elements]
 
 
-def _fold_markup(element: Any) -> str:
+def _fold_markup(element: LexborNode) -> str:
     return fold(
         " ".join([element.text(), *(str(value) for one in element.traverse() for value in one.attributes.values())])
     )
@@ -176,25 +201,33 @@ class _FieldSearch:
             return Finding(None, "an automatic column has no selector to repair")
         if len(self._known) < MIN_MATCHES:
             return Finding(None, f"fewer than {MIN_MATCHES} stored {self._unit} have an earlier value to compare with")
-        trials: list[_Trial] = []
-        for expression, cost in self._propose():
-            if trials and cost > trials[0].cost + COST_MARGIN:
-                break
-            trials += filter(None, [self.verify(expression, cost)])
+        is_constant = len(set(map(repr, self._known))) == 1
+        trials = self._run_trials(self._build_constant_check() if is_constant else lambda _: True)
+        if not trials and is_constant:
+            return Finding(None, f"all {self._unit} had the same value, which any static text could match")
         if not trials:
             return Finding(None, f"none gives the earlier values on most of {len(self._known)} stored {self._unit}")
-        best = max(trials, key=lambda trial: trial.matches)
-        if len(set(map(repr, self._known))) == 1 and not self._names_field(best.expression):
-            return Finding(None, f"all {self._unit} had the same value, which any static text could match")
+        trials = [trial for trial in trials if not any(map(trial.is_explained_by, trials))] or trials
+        best = trials[0]
         for rival in trials:
-            pairs = zip(best.values, rival.values, strict=True)
-            if any(None not in pair and pair[0] != pair[1] for pair in pairs):
-                return Finding(
-                    None, f"'{best.expression}' and '{rival.expression}' both fit, but give different values"
-                )
+            if best.list_differences(rival) and (rival.cost < best.cost + COST_MARGIN or rival.matches > best.matches):
+                return Finding(None, f"'{best.expression}' and '{rival.expression}' both fit, but give different values")
+        best = max(trials, key=lambda trial: trial.matches)
         where = "on" if self._each is None else "in"
         evidence = f"gives the earlier value {where} {best.matches} of {len(self._known)} stored {self._unit}"
         return Finding(best.expression, evidence)
+
+    def _run_trials(self, is_supported: Callable[[str], bool]) -> list[_Trial]:
+        """Return the cheapest selectors that pass the checks. Search further if the first leaves room for doubt."""
+        trials: list[_Trial] = []
+        for expression, cost in self._propose():
+            if trials:
+                is_certain = trials[0].matches == len(self._known) and not trials[0].crowded
+                if cost > trials[0].cost + (COST_MARGIN if is_certain else WIDE_COST_MARGIN):
+                    break
+            if is_supported(expression) and (trial := self.verify(expression, cost)):
+                trials.append(trial)
+        return trials
 
     def verify(self, expression: str, cost: float = 0.0) -> _Trial | None:
         """Run a selector on the pages, and return None as soon as it fails a check."""
@@ -224,7 +257,9 @@ class _FieldSearch:
                 or gained > MAX_GAINED_SHARE * self._empty
             ):
                 return None
-        return _Trial(expression, cost, values, len(values) - changed) if values else None
+        if not values:
+            return None
+        return _Trial(expression, cost, values, len(values) - changed, self._find_crowded(expression))
 
     def _propose(self) -> list[tuple[str, float]]:
         """Return selectors for the places that hold an earlier value, cheapest first."""
@@ -254,9 +289,54 @@ class _FieldSearch:
             if any(value is not None for values in self._old_values for value in values):  # both layouts are in use
                 yield f"{old_selector}, {restyled}", -SAME_FILTERS_BONUS
 
+    def _build_constant_check(self) -> Callable[[str], bool]:
+        """Return a test of whether a selector reads the field, and not other text with the same value."""
+        value = self._known[0]
+        for page, rows in self._pages if self._each is None and not isinstance(value, list | dict) else ():
+            is_usable = isinstance(page.original, HtmlPage) and rows[0] and rows[0].get(self._name) == value
+            if is_usable and (element := _find_element(page.original, self._old)) is not None:  # type: ignore[arg-type]
+                successors = find_successors(page.original, element, page.tree, value)  # type: ignore[arg-type]
+                break
+        else:
+            return self._names_field
+        reads_attribute = "::attr(" in self._old or "/@" in self._old
+
+        def is_successor(expression: str) -> bool:
+            found = _find_element(page.tree, expression) if ("::attr(" in expression) == reads_attribute else None
+            is_possible = found is not None and read_surroundings(found) in successors
+            return is_possible and (len(successors) == 1 or self._names_field(expression))
+
+        return is_successor
+
     def _names_field(self, expression: str) -> bool:
         words = re.findall(r"[a-z]{4,}", self._name.lower())
         return any(word.removesuffix("s") in selector_of(expression).lower() for word in words)
+
+    def _find_crowded(self, expression: str) -> set[int]:
+        """Return the indexes of the known values for which a selector covers more pieces of text than usual."""
+        if source_of(expression) or isinstance(self._known[0], list):
+            return set()
+        pieces = selector_of(expression)
+        if not _VALUE_STEP.search(pieces):
+            pieces += " ::text" if _is_css(pieces) else "//text()"
+        counts = [
+            len(set(found or ()))
+            for page, rows in self._pages
+            for row, found in zip(rows, page.extract(self._name, f"{pieces} all:", self._each), strict=False)
+            if row and is_found(row.get(self._name))
+        ]
+        usual = min(filter(None, counts), default=0)
+        return {index for index, count in enumerate(counts) if count > usual}
+
+
+def _find_element(page: HtmlPage, expression: str) -> LexborNode | None:
+    """Return the first element that a field expression reads."""
+    if source_of(expression):
+        return None
+    try:
+        return next(iter(list_rows(page, _VALUE_STEP.sub("", selector_of(expression)))), None)
+    except MalformedInput:  # the selector does not return elements
+        return None
 
 
 def _is_css(expression: str) -> bool:
