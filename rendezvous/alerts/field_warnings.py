@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Container, Iterator, Sequence
-from typing import Final
+from collections.abc import Container, Iterator, Mapping, Sequence
+from typing import Any, Final
 
 from rendezvous.ledger.jobs.field_stats import FieldRun, StoredWarning
 from rendezvous.policy.field_counts import Example, FieldCounts
 from rendezvous.policy.fields import EMPTY, TYPES, Drop
-from rendezvous.policy.repairs import apply_repairs
-from swarm.wire import FieldWarning, SelectorRepair, encode
+from rendezvous.policy.repairs import OPTIONS, apply_repairs
+from swarm.wire import ROW_SELECTOR, FieldWarning, SelectorRepair, encode
 
 __all__: list[str] = []
 
@@ -53,7 +53,7 @@ def _build_warning(
         message=message,
         hint=hint,
         pages=tuple(run.counts.latest.get(kind, ())),
-        is_stored=not run.fails_without(name),
+        is_stored=not (run.fails_without(name) or _is_joined(run)),
         is_paused=run.pauses,
         is_missing=drop.new_letter == EMPTY,
     )
@@ -71,11 +71,13 @@ def build_repair_command(
         solved: The fields that those restore. The others get a placeholder.
     """
     spec = apply_repairs(run.counts.asked, found)
-    is_stored = not any(map(run.fails_without, dropped))
     unsolved = [name for name in dropped if name not in solved]
+    has_no_rows = "each" in spec and not found and set(unsolved).issuperset(spec["extract"])
+    if _is_joined(run):
+        return _build_crawl_command(spec, [ROW_SELECTOR] if has_no_rows else unsolved, found)
+    is_stored = not any(map(run.fails_without, dropped))
     words = ["swarm", "parse", run.id] if is_stored else ["swarm", "submit", "LIST"]
     if "each" in spec:
-        has_no_rows = not found and set(unsolved).issuperset(spec["extract"])
         words += ["--each", shlex.quote(_PLACEHOLDER if has_no_rows else spec["each"])]
         unsolved = [] if has_no_rows else unsolved
     others = {name: selector for name, selector in spec["extract"].items() if name not in unsolved}
@@ -84,4 +86,22 @@ def build_repair_command(
             words += ["-e", shlex.quote(f"{name}={selector}")]
     words += [f"-e {shlex.quote(name)}={shlex.quote(_PLACEHOLDER)}" for name in unsolved[:MAX_COMMAND_FIELDS]]
     words += [f"--require {shlex.quote(name)}" for name in (() if is_stored else spec["require"][:MAX_COMMAND_FIELDS])]
+    return " ".join(words)
+
+
+def _is_joined(run: FieldRun) -> bool:
+    """Return whether a job's rows depend on several pages, so that ``swarm parse`` cannot rebuild them."""
+    return any(key in run.counts.asked for key in ("detail", "download", "unique"))
+
+
+def _build_crawl_command(spec: Mapping[str, Any], unsolved: Sequence[str], found: Sequence[SelectorRepair]) -> str:
+    """Return the options of a crawl that must change."""
+    selectors = {repair.field: repair.new for repair in found} | dict.fromkeys(unsolved, _PLACEHOLDER)
+    words = ["swarm crawl ..."]
+    for name, selector in selectors.items():
+        if name in OPTIONS:
+            words.append(f"--{OPTIONS[name]} {shlex.quote(selector)}")
+        else:
+            flag = "--detail-extract" if name in spec.get("detail_extract", ()) else "-e"
+            words.append(f"{flag} {shlex.quote(name)}={shlex.quote(selector)}")
     return " ".join(words)

@@ -36,6 +36,7 @@ from rendezvous.policy.pauses import Scope
 from rendezvous.store import RootStore
 from swarm.content.cid import is_raw
 from swarm.content.manifest import Manifest, decode_manifest
+from swarm.content.steps import selectors_of
 from swarm.content.walk import MAX_CONTENT_BYTES, FileWalk
 from swarm.errors import ContentMismatch, MalformedInput, SwarmError
 from swarm.extract.required import missing_in
@@ -171,11 +172,7 @@ class FieldGuard:
         is_caught_up = len(completions) < MAX_EVENTS
         through = last if is_caught_up else completions[-1][0]
         if completions or self._rechecking:
-            pages = (
-                await self._ledger.read(partial(LedgerReader.done_pages, tasks=_sample_tasks(completions)))
-                if completions
-                else []
-            )
+            pages = await self._sample_pages(completions) if completions else []
             jobs = {page.job for page in pages} | self._rechecking.keys()
             runs = await self._ledger.read(partial(LedgerReader.field_runs, jobs=jobs))
             pages = [page for page in pages if page.job in runs]  # a job may have just been deleted
@@ -203,6 +200,16 @@ class FieldGuard:
             self._rechecking = {run.n: run.id for run in runs.values() if run.counts.rechecks}
         self._position = through
         return not is_caught_up
+
+    async def _sample_pages(self, completions: Sequence[tuple[int, int, int]]) -> list[DonePage]:
+        """Select the pages to check. List pages are sampled separately, because their detail pages outnumber them."""
+        tasks, sample = [task for _, task, _ in completions], _sample_tasks(completions)
+        if len(sample) < len(tasks) and (
+            lists := await self._ledger.read(partial(LedgerReader.select_list_pages, tasks=tasks))
+        ):
+            chosen = {*sample, *_sample_tasks([one for one in completions if one[1] in lists])}
+            sample = [task for task in tasks if task in chosen]
+        return await self._ledger.read(partial(LedgerReader.done_pages, tasks=sample))
 
     async def _load_baseline(self, run: FieldRun) -> FieldCounts | None:
         """Return the statistics of the last good run. They cannot change during this run, so they are cached."""
@@ -342,7 +349,7 @@ def _count_pages(
     kinds: defaultdict[int, set[str]] = defaultdict(set)
     for page in pages:
         run = runs[page.job]
-        if not (is_detail_page(page.spec) and run.counts.asked):  # a list page has the selectors of both
+        if "detail" in page.spec or "detail" not in run.counts.asked:  # a list page has its detail pages' selectors too
             run.counts.asked = {name: page.spec[name] for name in _ASKED_KEYS if page.spec.get(name)}
         extracted = (
             [ExtractedPage(page.url, _FAILED_ROWS, page.detail)]
@@ -356,7 +363,7 @@ def _count_pages(
             required = page.spec.get("require", ())
             names = missing_in(result.detail, required)  # the page's other fields are unknown
             if not names:
-                names = page.spec["extract"] if result.rows or not required else required
+                names = selectors_of(page.spec) if result.rows or not required else required
             run.counts.add(result.url, names, result.rows, task=page.task, dropped=run.warned)
             kinds[page.job].add(url_pattern(result.url))
     return kinds

@@ -21,6 +21,7 @@ from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.ops import PreparedTask, Submit
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.policy.field_counts import Recheck
+from swarm.content.steps import selectors_of
 from swarm.model import TERMINAL, Cid, Refusal, Status
 from swarm.wire import RECHECK_KEY, REQUEST_DIGEST_KEY, TaskView
 
@@ -37,7 +38,7 @@ MAX_RUN_S: Final = 60.0
 MAX_RENDER_S: Final = 300.0
 #: The ``spec`` keys that a recheck copies from the original task. ``step`` determines the request's method and body,
 #: and the site that may receive the job's headers.
-_COPIED_KEYS: Final = ("extract", "each", "schema", "step", REQUEST_DIGEST_KEY, *RENDER_KEYS)
+_COPIED_KEYS: Final = ("each", "schema", "step", REQUEST_DIGEST_KEY, *RENDER_KEYS)
 
 
 class Rechecks:
@@ -81,6 +82,7 @@ class Rechecks:
 
 def _build_recheck_task(view: TaskView) -> PreparedTask:
     spec: dict[str, Any] = {name: view.spec[name] for name in _COPIED_KEYS if name in view.spec}
+    spec["extract"] = selectors_of(view.spec)  # a link to a detail page is read, but not followed
     task_id = str(uuid7())
     return PreparedTask(
         id=task_id,

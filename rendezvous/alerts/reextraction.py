@@ -89,7 +89,7 @@ class Reextraction:
         except UnreadablePage:
             self.unreadable.append(outcome.url)
         else:
-            self.counts.add(outcome.url, task.spec["extract"], rows)
+            self.counts.add(outcome.url, selectors_of(task.spec), rows)
         return outcome
 
     async def _extract(self, outcome: UrlOutcome, spec: Mapping[str, Any]) -> tuple[bytes, int] | None:

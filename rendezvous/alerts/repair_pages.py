@@ -118,7 +118,11 @@ class StoredPages:
                     rows, earlier_rows = [await self.read_rows(outcome) for outcome in outcomes]
                     pairs.append(
                         PagePair(
-                            outcome=outcomes[0], rows=rows, earlier_outcome=outcomes[1], earlier_rows=earlier_rows, earlier_spec=earlier[key].spec
+                            outcome=outcomes[0],
+                            rows=rows,
+                            earlier_outcome=outcomes[1],
+                            earlier_rows=earlier_rows,
+                            earlier_spec=earlier[key].spec,
                         )
                     )
         return pairs
@@ -144,7 +148,7 @@ class StoredPages:
         sources = []
         with contextlib.suppress(UnreadablePage):
             for pair in pairs[:MAX_ORIGINALS]:
-                sources.append(await self.read_source(pair.earlier_outcome))  # noqa: PERF401 -- keeps those before an error
+                sources.append(await self.read_source(pair.earlier_outcome))
         return sources
 
     async def _read(self, cid: Cid) -> bytes:

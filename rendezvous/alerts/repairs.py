@@ -31,6 +31,7 @@ from rendezvous.ledger.readers.runs import FinishedTask
 from rendezvous.page_parser import PageParser
 from rendezvous.policy.repairs import apply_repairs, find_broken_type, find_obstacle, is_due, list_undiagnosed
 from rendezvous.store import RootStore
+from swarm.content.steps import selectors_of
 from swarm.errors import LedgerUnavailable
 from swarm.extract.auto.findings import MAX_ROWS, Finding
 from swarm.model import JobId, Status
@@ -172,7 +173,7 @@ class Repairer:
             groups[orjson.dumps([task.spec["extract"], task.spec.get("each")])].append(task)
         for tasks in sorted(groups.values(), key=len, reverse=True):
             spec = apply_repairs(tasks[0].spec, [repair for repair in job.repairs if repair.job == job.id])
-            if fields := [name for name in names if name in spec["extract"]]:
+            if fields := [name for name in names if name in selectors_of(spec)]:
                 names = [name for name in names if name not in fields]
                 if pairs := await self._pages.pair_with_run(tasks, earlier):
                     await self._learn(job, spec, fields, pairs, parser=parser, diagnosis=diagnosis)
@@ -192,7 +193,7 @@ class Repairer:
         sample = await self._pages.read_sample(pairs, fields)
         arguments = {
             "earlier": [pair.earlier_rows[:MAX_ROWS] for pair, _ in sample],
-            "selectors": spec["extract"],
+            "selectors": selectors_of(spec),
             "each": spec.get("each"),
             "fields": fields,
         }
@@ -206,7 +207,7 @@ class Repairer:
         found = {
             name: SelectorRepair(
                 field=name,
-                old=spec["each"] if name == ROW_SELECTOR else spec["extract"][name],
+                old=spec["each"] if name == ROW_SELECTOR else selectors_of(spec)[name],
                 new=finding.selector,
                 job=job.id,
                 evidence=finding.evidence,

@@ -107,7 +107,7 @@ class RunReviewer:
         name, verdict = ACCESS_LOST, check_access(run, baseline)
         if verdict is None and (verdict := await self._check_pagination(job)):
             name = ROWS_LOST
-        names = fields.counts.asked.get("extract", ())
+        names = fields.counts.selectors
         if verdict is None and not (names and job.accepted.issuperset(names)):
             if fields.is_crawl or _repeats_urls(run, baseline):
                 new_warnings = await self._find_vanished_fields(fields)

@@ -66,7 +66,7 @@ class FieldCounts(msgspec.Struct, omit_defaults=True):
     """The field statistics of one job. Stored as JSON, so the attribute names must not change."""
 
     pages: int = 0
-    #: The ``extract``, ``each`` and ``require`` options from the tasks' ``spec``.
+    #: The selectors and related options from the tasks' ``spec``. With detail pages, those of the list pages.
     asked: dict[str, Any] = {}
     fields: dict[str, FieldCount] = {}
     #: The series per URL pattern and field.
@@ -79,6 +79,11 @@ class FieldCounts(msgspec.Struct, omit_defaults=True):
     rechecks: list[Recheck] = []
     #: The page count that each field must reach before it is rechecked again.
     next_recheck: dict[str, int] = {}
+
+    @property
+    def selectors(self) -> dict[str, str]:
+        """The selectors of all fields, including those of detail pages."""
+        return {**self.asked.get("extract", {}), **self.asked.get("detail_extract", {})}
 
     def add(
         self,
@@ -135,9 +140,7 @@ class FieldCounts(msgspec.Struct, omit_defaults=True):
             before: the statistics of the last good run.
             kinds: the URL patterns to check.
         """
-        selectors, previous_selectors = (
-            {} if counts is None else counts.asked.get("extract", {}) for counts in (self, before)
-        )
+        selectors, previous_selectors = ({} if counts is None else counts.selectors for counts in (self, before))
         for pattern in kinds:
             previous = {} if before is None else before.series.get(pattern, {})
             for name, series in self.series.get(pattern, {}).items():

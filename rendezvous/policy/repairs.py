@@ -4,14 +4,17 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any
+from typing import Any, Final
 
 from rendezvous.policy.field_counts import page_letter
 from rendezvous.policy.fields import EMPTY, TYPES
-from swarm.content.steps import is_counted
+from swarm.content.steps import DETAIL_URL, is_counted, selectors_of
 from swarm.wire import ROW_SELECTOR, FieldWarning, JobView, SelectorRepair
 
 __all__: list[str] = []
+
+#: The selectors that are options of their own.
+OPTIONS: Final = {ROW_SELECTOR: "each", DETAIL_URL: "detail"}
 
 Rows = Sequence[Mapping[str, Any]]
 
@@ -31,8 +34,8 @@ def apply_repairs(spec: Mapping[str, Any], repairs: Iterable[SelectorRepair]) ->
     """Return a spec with each repaired selector replaced, in order. Selectors that the user has changed are kept."""
     repaired = dict(spec)
     for repair in repairs:
-        if repair.field == ROW_SELECTOR and repaired.get("each") == repair.old:
-            repaired["each"] = repair.new
+        if (option := OPTIONS.get(repair.field)) and repaired.get(option) == repair.old:
+            repaired[option] = repair.new
         for key in ("extract", "detail_extract"):
             selectors = repaired.get(key)
             if isinstance(selectors, dict) and selectors.get(repair.field) == repair.old:
@@ -63,11 +66,11 @@ def find_obstacle(
     """Return the reason that verified selectors must not be applied to a job's stored pages, or an empty string."""
     fields = {repair.field for repair in repairs}
     if spec.get("each") != earlier_spec.get("each") or any(
-        spec["extract"].get(name) != earlier_spec["extract"].get(name) for name in fields
+        selectors_of(spec).get(name) != selectors_of(earlier_spec).get(name) for name in fields
     ):
         return "the earlier run used another selector, which may have meant another value"
     follows_rows = spec.get("detail") or spec.get("download") or is_counted(spec)
     lost_rows = any(earlier and not rows for earlier, rows in pages)
-    if (follows_rows and lost_rows) or not fields.isdisjoint(spec.get("download", ())):
+    if (follows_rows and lost_rows) or not fields.isdisjoint((DETAIL_URL, *spec.get("download", ()))):
         return "the pages or files that the missing values lead to were not fetched"
     return ""

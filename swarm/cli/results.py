@@ -214,7 +214,7 @@ def write_job(
         click.echo(
             f"{number_of(len(collector.empty_urls), 'page')} had 0 rows, such as {collector.empty_urls[0]}", err=True
         )
-    for line in collector.joins.describe():
+    for line in (*collector.joins.describe(), *collector.notes.describe()):
         click.echo(line, err=True)
     for _, message in collector.rendering.describe(client):
         click.echo(message, err=True)
@@ -287,6 +287,7 @@ class _ResultCollector:
 
     def __init__(self, save: Callable[[Result], None] | None, *, failed: bool, changed: bool, no_ids: bool) -> None:
         from swarm.outputs.render_stats import RenderStats
+        from swarm.outputs.row_notes import RowNotes
 
         self._save = save
         self._failed, self._changed, self._no_ids = failed, changed, no_ids
@@ -301,6 +302,7 @@ class _ResultCollector:
         self.broken: list[str] = []
         self.joins = JoinStats()
         self.rendering = RenderStats()
+        self.notes = RowNotes()
 
     def collect_rows(self, results: Iterable[Result]) -> Iterator[dict[str, Any]]:
         """Record each result and yield its rows."""
@@ -329,6 +331,7 @@ class _ResultCollector:
             return
         self.joins.record(result)
         self.rendering.record(result)
+        self.notes.record(result)
         if self._save is not None and result.cid is not None and result.reason not in DISCARDED:
             try:
                 self._save(result)

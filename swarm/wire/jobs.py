@@ -77,7 +77,7 @@ class FieldWarning(Response, frozen=True, kw_only=True):
     pages: tuple[str, ...] = ()
     #: True if the job was paused for review.
     is_paused: bool = False
-    #: False if pages without the field failed and were therefore not stored.
+    #: False if the rows cannot be rebuilt from stored pages, as when pages without the field failed.
     is_stored: bool = True
     #: The selector stopped matching, as opposed to returning another type.
     is_missing: bool = False
@@ -99,7 +99,7 @@ class FieldWarning(Response, frozen=True, kw_only=True):
         command = f"{'' if self.has_selector else 'fix the selector and '}run {self.hint}"
         if self.is_stored:
             return f"{command} to extract the field from the stored pages"
-        return f"{command} to fetch the pages again (failed pages are not stored)"
+        return f"{command} to fetch the pages again"
 
 
 class JobView(Response, frozen=True):

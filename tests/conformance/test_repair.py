@@ -105,3 +105,24 @@ def test_row_selector_is_repaired(swarm, site):
     assert result.code == 0, result.err
     assert result.rows == before
     assert len(before) == len(TEAS)
+
+
+def test_list_fields_detail_fields_and_detail_links_are_all_watched(swarm, site, client):
+    details = ("--detail", "a.more::attr(href)", "--detail-extract", "price=.price::text")
+    command = ("crawl", site.url, "--each", "li", "-e", "title=b::text", *details)
+    fill_list(site, '<li><b>{}</b><a class="more" href="{}">more</a></li>')
+    swarm(*command)
+
+    fill_list(site, '<li><b>{}</b><a class="open" href="{}">more</a></li>')
+    result = swarm(*command, *REPAIR)
+
+    assert result.code == 6
+    assert "not applied, because the pages or files that the missing values lead to were not fetched" in result.err
+    assert "run swarm crawl ... --detail '.open::attr(href)' to fetch the pages again" in result.err
+
+    fill_list(site, '<li><h3>{}</h3><a class="more" href="{}">more</a></li>', NEW)
+    result = swarm(*command, *REPAIR)
+
+    assert result.code == 0, result.err
+    assert read_teas(result.rows) == sorted(TEAS.values())
+    assert {repair.field for repair in last_job(client).repairs} == {"title", "price"}

@@ -267,3 +267,24 @@ async def test_recheck_distinguishes_other_category_from_layout_change(tmp_path:
         await _submit(carol, 80, first=80, job=job)
         await done(80, BROKEN)
         assert await serve_recheck(BROKEN) == 1
+
+
+async def test_list_pages_are_checked_although_detail_pages_outnumber_them(tmp_path: Path) -> None:
+    list_spec = {"extract": {"title": "b::text"}, "detail": "a::attr(href)", "detail_extract": {"price": "i::text"}}
+    tasks = [
+        {
+            "kind": "scrape",
+            "urls": [f"http://shop.example/products/{number}"],
+            "spec": {"extract": list_spec["detail_extract"]} if number % 2 == 0 else list_spec,
+        }
+        for number in range(8)
+    ]
+    async with running_api(tmp_path, host_rate=0.0, newcomer_budget=0) as harness:
+        alice, carol = await harness.worker("alice"), await harness.requester("carol")
+        job = (await carol.post("/v1/tasks", {"tasks": tasks})).data["job"]
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(guard_module, "MAX_PAGES_PER_JOB", 4)
+            await _complete_pages(harness, alice, 8, GOOD)
+            stats = await _fields(carol, job)
+
+        assert {item["name"]: item["now"]["rows"] for item in stats["fields"]}["title"] == 4

@@ -13,7 +13,7 @@ from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.ops import PreparedTask, Submit
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.policy.repairs import apply_repairs
-from swarm.wire import SelectorRepair, encode
+from swarm.wire import MAX_REQUIRED_LABELS, SelectorRepair, encode
 
 __all__: list[str] = []
 
@@ -47,5 +47,5 @@ def _repair_task(task: PreparedTask, repairs: Sequence[SelectorRepair]) -> Prepa
     if spec == task.spec:
         return task
     needed = labels_of({"extract": {repair.new: repair.new for repair in repairs}})
-    labels = tuple(dict.fromkeys((*task.requires.labels, *needed)))
+    labels = tuple(dict.fromkeys((*task.requires.labels, *needed)))[:MAX_REQUIRED_LABELS]
     return replace(task, spec=spec, requires=replace(task.requires, labels=labels))

@@ -231,6 +231,11 @@ class FieldReader(RepairReader):
                 pages.append(DonePage(task=row.seq, job=row.job, url=url, spec=spec, result=row.result, detail=detail))
         return pages
 
+    def select_list_pages(self, tasks: Sequence[int]) -> set[int]:
+        """Return the task numbers among these whose rows lead to detail pages."""
+        sql = "SELECT seq FROM task_bodies WHERE seq IN (SELECT value FROM json_each(:tasks)) AND body LIKE :pattern"
+        return {row.seq for row in self._database.rows(sql, tasks=list(tasks), pattern='%"detail":%')}
+
     def tasks_by_number(self, tasks: Sequence[int]) -> list[TaskId]:
         """Return the IDs of the tasks with these numbers, omitting archived tasks."""
         sql = "SELECT id FROM tasks WHERE seq IN (SELECT value FROM json_each(:tasks))"

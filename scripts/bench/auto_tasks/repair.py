@@ -128,7 +128,9 @@ def run(benchmark: Benchmark) -> None:
         parsed = [_parse(page, has_metadata=has_metadata) for page in pages]
         old = f".{MARK} {'text' if isinstance(real[0].value, str) else 'number'}:"
         start = time.process_time()
-        finding = find_repairs([*parsed[:SEEN_PAGES], original], earlier=earlier, selectors={name: old}, each=None, fields=[name])
+        finding = find_repairs(
+            [*parsed[:SEEN_PAGES], original], earlier=earlier, selectors={name: old}, each=None, fields=[name]
+        )
         cpu_s += time.process_time() - start
         selector = finding[name].selector
         values = [records_of(*one, {name: selector})[0][name] or None if selector else None for one in parsed]

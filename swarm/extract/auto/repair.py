@@ -211,7 +211,9 @@ class _FieldSearch:
         best = trials[0]
         for rival in trials:
             if best.list_differences(rival) and (rival.cost < best.cost + COST_MARGIN or rival.matches > best.matches):
-                return Finding(None, f"'{best.expression}' and '{rival.expression}' both fit, but give different values")
+                return Finding(
+                    None, f"'{best.expression}' and '{rival.expression}' both fit, but give different values"
+                )
         best = max(trials, key=lambda trial: trial.matches)
         where = "on" if self._each is None else "in"
         evidence = f"gives the earlier value {where} {best.matches} of {len(self._known)} stored {self._unit}"
@@ -257,9 +259,11 @@ class _FieldSearch:
                 or gained > MAX_GAINED_SHARE * self._empty
             ):
                 return None
-        if not values:
+        crowded = self._find_crowded(expression)
+        different = {index for index, pair in enumerate(zip(values, self._known, strict=False)) if pair[0] != pair[1]}
+        if not values or (crowded and crowded == different):  # the changes are only text that it picks up as well
             return None
-        return _Trial(expression, cost, values, len(values) - changed, self._find_crowded(expression))
+        return _Trial(expression, cost, values, len(values) - changed, crowded)
 
     def _propose(self) -> list[tuple[str, float]]:
         """Return selectors for the places that hold an earlier value, cheapest first."""
@@ -360,7 +364,7 @@ def _repair_rows(pages: Sequence[_Page], selectors: Mapping[str, str], old: str)
     """Find a new row selector, preferring one with which the fields need few repairs."""
     key = max(selectors, key=lambda name: _count_texts(pages, name))
     used = [name for name in selectors if any(is_found(row.get(name)) for page in pages for row in page.earlier)]
-    solutions = []
+    solutions, may_misread = [], False
     verified = (
         (each, finding) for each in _propose_rows(pages, key, old) if (finding := _verify_rows(pages, key, each))
     )
@@ -372,10 +376,11 @@ def _repair_rows(pages: Sequence[_Page], selectors: Mapping[str, str], old: str)
         broken = [name for name in used if name not in intact]
         findings = _repair_fields(pages, {name: selectors[name] for name in used}, each, broken)
         failed = [name for name in broken if findings[name].selector is None]
-        # In the new rows, an unverified selector must not give values.
         values = (value for name in failed for page in pages for value in page.extract(name, selectors[name], each))
-        if len(failed) < len(used) and all(value is None for value in values):
-            solutions.append((len(failed), len(broken), {ROW_SELECTOR: finding, **findings}))
+        may_misread = may_misread or len(failed) == len(used) or any(value is not None for value in values)
+        solutions.append((len(failed), len(broken), {ROW_SELECTOR: finding, **findings}))
+    # A field may stay empty in the new rows, but its unverified selector must not give values there.
+    solutions = [solution for solution in solutions if not (may_misread and solution[0])]
     if not solutions:
         return {ROW_SELECTOR: Finding(None, "no selector for --each gives the earlier rows on the stored pages")}
     return min(solutions, key=lambda solution: solution[:2])[2]

@@ -30,7 +30,11 @@ def find_successors(earlier: HtmlPage, element: LexborNode, page: HtmlPage, valu
         for one in (earlier, page)
     )
     own = read_surroundings(element)
-    return {own} if own in now else now - before
+    if own in now:
+        return {own}
+    # One side of another occurrence changes if the element beside it is moved or removed.
+    known = {side for other in before - {own} for side in enumerate(other)}
+    return {one for one in now if known.isdisjoint(enumerate(one))}
 
 
 def read_surroundings(element: LexborNode) -> Surroundings:
