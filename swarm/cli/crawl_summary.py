@@ -148,7 +148,9 @@ def check_strict(job: JobView, stats: CrawlStats) -> bool:
             f"error: --strict: {number_of(failed, 'page')} failed, {number_of(guessed, 'link')} skipped by heuristics",
             err=True,
         )
-    return not (failed or guessed)
+    if incomplete := stats.rendering.incomplete_pages:
+        click.echo(f"error: --strict: {number_of(incomplete, 'rendered page')} may be incomplete", err=True)
+    return not (failed or guessed or incomplete)
 
 
 def _load_link_graph(client: Client, stats: CrawlStats) -> dict[str, CrawledPage]:

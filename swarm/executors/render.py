@@ -9,6 +9,7 @@ import contextlib
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final, Literal
 
 import attrs
@@ -56,6 +57,10 @@ class RenderSpec(Spec, frozen=True, kw_only=True):
     max_clicks: Annotated[int, Meta(ge=1, le=1_000)] = RenderOptions().max_clicks
     screenshot: bool = False
 
+    def __post_init__(self) -> None:
+        if self.render is None and self.renders_all:
+            raise ValueError("wait_for, scroll, click and screenshot require render")
+
     @staticmethod
     def of(spec: Mapping[str, Any]) -> RenderSpec:
         """Read these fields from a job's spec, ignoring all others."""
@@ -92,6 +97,7 @@ async def read_page(
     *,
     fields: Collection[str] = (),
     wants_rows: bool = True,
+    may_be_empty: bool = False,
 ) -> tuple[Capture, Parsed]:
     """Render a response if the spec calls for it, and parse the result.
 
@@ -102,6 +108,7 @@ async def read_page(
         parse: Extracts the task's data from a page.
         fields: The names of the fields that ``parse`` extracts.
         wants_rows: False if the job extracts fields, but only links from this page.
+        may_be_empty: Return a page without data even if one of its requests failed.
 
     Returns:
         The response or a ``RenderedCapture``, and its data.
@@ -127,10 +134,16 @@ async def read_page(
         )
         if isinstance(page, RenderedCapture):
             page = attrs.evolve(page, page=attrs.evolve(page.page, warnings=(*warnings, *page.page.warnings)))
-    if fields and isinstance(page, RenderedCapture) and page.page.failure is not None and _is_empty(parsed):
+    failure = get_request_failure(page)
+    if failure is not None and fields and not may_be_empty and _is_empty(parsed):
         # The request's own reason would be held against the page's site, although it may concern another.
-        raise TaskFailed(RENDER_INCOMPLETE, page.page.failure.detail, retryable=False)
+        raise TaskFailed(RENDER_INCOMPLETE, failure.detail, retryable=False)
     return page, parsed
+
+
+def get_request_failure(page: Capture) -> TaskFailed | None:
+    """Return the first failure among the requests of a page's scripts, if it was rendered."""
+    return page.page.failure if isinstance(page, RenderedCapture) else None
 
 
 @contextlib.asynccontextmanager
@@ -140,7 +153,7 @@ async def open_direct_renderer(
     request: RequestOptions,
     cookies: Cookies | None,
     *,
-    program: str | None = None,
+    program: Path | str | None = None,
     record_json: bool = False,
 ) -> AsyncIterator[Renderer]:
     """Open a renderer for use without a worker. The browser starts with the first page that needs it.

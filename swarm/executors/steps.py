@@ -25,7 +25,7 @@ from swarm.executors.each_url import MAX_DETAIL_CHARS, check_status, outcome_of,
 from swarm.executors.login import check_login
 from swarm.executors.pagination import ERROR_PAGE, OUT_OF_RANGE, announces_more, build_next_step, find_error, is_cursor
 from swarm.executors.parser import Parser
-from swarm.executors.render import read_page
+from swarm.executors.render import get_request_failure, read_page
 from swarm.executors.scrape import FieldName, ScrapeSpec, Selector
 from swarm.extract.fields import JSON, source_of
 from swarm.extract.parse import check_selectors
@@ -127,7 +127,9 @@ async def process_step(capture: Capture, task: TaskBody, spec: StepSpec, tools: 
         return outcome_of(capture, body=await tools.store(capture.body))
 
     parse = partial(parser.extract, selectors=spec.selectors, each=spec.each, schema=spec.schema)
-    capture, parsed = await read_page(capture, spec, tools.renderer, parse, fields=spec.selectors)
+    capture, parsed = await read_page(
+        capture, spec, tools.renderer, parse, fields=spec.selectors, may_be_empty=may_be_past_end
+    )
     missing = describe_missing(spec.require, parsed.found)
     records = parsed.records if parsed.found and not missing else b""
     steps, problem = _list_row_steps(records, spec, capture), None
@@ -138,6 +140,8 @@ async def process_step(capture: Capture, task: TaskBody, spec: StepSpec, tools: 
         following = await _find_next_page(capture, page, task, spec, parser, rows=parsed.count if parsed.found else 0)
         if isinstance(following, Step):
             steps = (following, *steps)
+        elif may_be_past_end and not parsed.found and get_request_failure(capture):
+            problem = Skip.PAST_LAST_PAGE  # the site's API may have rejected the number
         else:
             problem = following
     outlinks = Outlinks(

@@ -36,7 +36,7 @@ class RenderStats:
 
     def __init__(self) -> None:
         self._task: str | None = None
-        self._pages = self._rendered = self._warned = 0
+        self._pages = self._rendered = self.incomplete_pages = 0
         self._first_warning = ""
         self._has_rows = False
         self._samples: dict[object, _Sample] = {}
@@ -53,7 +53,7 @@ class RenderStats:
             if outcome.rendering is not None:
                 self._rendered += 1
                 if outcome.rendering.warnings:
-                    self._warned += 1
+                    self.incomplete_pages += 1
                     self._first_warning = self._first_warning or f"{outcome.url}: {outcome.rendering.warnings[0]}"
             elif len(self._samples) < MAX_SAMPLES and outcome.body.size_bytes <= MAX_SAMPLE_BYTES:
                 doubts = list_row_doubts(result.records[:1])
@@ -76,8 +76,8 @@ class RenderStats:
             elif url := self._find_script_built_page(client):
                 advice = f"to run the scripts in a browser, use {option}"
                 yield logging.WARNING, f"some pages appear to be built by JavaScript, such as {url}\n    {advice}"
-        if self._warned:
-            pages = f"{self._warned} rendered page{'s' * (self._warned > 1)}"
+        if self.incomplete_pages:
+            pages = f"{self.incomplete_pages} rendered page{'s' * (self.incomplete_pages > 1)}"
             example = f"such as {self._first_warning}"
             yield logging.WARNING, f"{pages} may be incomplete, with the reason in _warning\n    {example}"
 

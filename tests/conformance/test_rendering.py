@@ -110,6 +110,21 @@ def test_steps_are_rendered_and_send_the_jobs_headers_only_to_its_site(swarm, si
     assert (site.tokens, other_site.tokens) == ({"secret"}, set())
 
 
+def test_counted_pagination_ends_where_the_api_rejects_the_number_and_strict_reports_it(swarm, site):
+    site.pages["/"] = SHELL.replace("location.pathname", "location.search")
+    site.pages["/api"] = lambda query: {"html": f"<h1>{query['page']}</h1>"} if query["page"] < "3" else 404
+
+    result = swarm(
+        "crawl", f"{site.url}/?page=1", *RENDER, "-e", "title=h1::text", "--next-param", "page=+1", "--strict"
+    )
+
+    assert titles(result) == ["1", "2"]
+    assert "past the last page" in result.err
+    assert "render_incomplete" not in result.err
+    assert "--strict: 1 rendered page may be incomplete" in result.err
+    assert result.code != 0
+
+
 def test_screenshots_are_saved_beside_the_output_and_other_responses_are_not_rendered(swarm, client, site):
     publish(site, {"/tea": "<h1>Tea</h1>"})
     site.pages["/data"] = {"n": 1}
