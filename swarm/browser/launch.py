@@ -17,6 +17,14 @@ import trio
 
 __all__: list[str] = []
 
+_DISABLED_FEATURES: Final = (
+    # A page would look idle while another thread compiles its scripts.
+    "ConsumeCodeCacheOffThread", "ScriptStreaming",
+    # These cost time or memory for each page.
+    "BackForwardCache", "PaintHolding", "RenderDocument", "SpareRendererForSitePerProcess",
+    # These use the network.
+    "MediaRouter", "OptimizationHints", "Translate", "WebRtcHideLocalIpsWithMdns",
+)  # fmt: skip
 _FLAGS: Final = (
     "--headless",
     "--remote-debugging-pipe",
@@ -51,8 +59,7 @@ _FLAGS: Final = (
     "--log-level=2",
     "--no-first-run",
     "--no-startup-window",
-    "--disable-features=BackForwardCache,MediaRouter,OptimizationHints,PaintHolding,RenderDocument,"
-    "SpareRendererForSitePerProcess,Translate,WebRtcHideLocalIpsWithMdns",
+    f"--disable-features={','.join(_DISABLED_FEATURES)}",
     # Containers often have only 64 MB of shared memory.
     "--disable-dev-shm-usage",
 )

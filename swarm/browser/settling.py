@@ -1,6 +1,7 @@
 """Waiting until a page has no work left.
 
-``page.js`` knows the page's timers and calls, and the interceptor knows its requests. Both must be idle at once.
+Three observers must be idle at once, because none of them sees everything. ``page.js`` knows the page's timers and
+calls, but not ``import()``. The tab knows the scripts that are loading. The interceptor knows the requests of workers.
 """
 
 from __future__ import annotations
@@ -51,13 +52,14 @@ async def settle(
             await interceptor.wait_until_idle()
         if interceptor.is_throttled:
             continue
-        activity = interceptor.activity
+        activity = interceptor.activity + tab.activity
         try:
             state = await tab.run_script(_State, "settle", wait_for, CHECK_INTERVAL_S * 1000)
         except CommandError:
             state = _State()
             await trio.sleep(_RETRY_INTERVAL_S)
-        if state.is_quiet and interceptor.activity == activity and not interceptor.pending_urls:
+        is_loading = interceptor.pending_urls or tab.loading or interceptor.activity + tab.activity != activity
+        if state.is_quiet and not is_loading:
             if state.has_match:
                 return True
             problems.raise_if_temporary()

@@ -39,6 +39,8 @@ class Tab:
     Attributes:
         target: The tab's ID, which is also that of its main frame.
         frames: The IDs of the current page's other frames.
+        loading: The IDs of the scripts and style sheets that the page is loading, even from its own cache.
+        activity: A number that changes whenever ``loading`` does.
         pages: The number of pages that it has loaded.
         failure: The reason why it cannot be used any more.
     """
@@ -47,6 +49,8 @@ class Tab:
         self.target = ""
         self.session = ""
         self.frames: set[str] = set()
+        self.loading: set[str] = set()
+        self.activity = 0
         self.pages = 0
         self.failure: TaskFailed | None = None
         self._connection = connection
@@ -66,6 +70,7 @@ class Tab:
         attached = await self._call_browser("Target.attachToTarget", targetId=self.target, flatten=True)
         self.session = attached["sessionId"]
         await self.call("Page.enable")
+        await self.call("Network.enable", maxTotalBufferSize=1, maxResourceBufferSize=1, maxPostDataSize=1)
         await self.call(
             "Emulation.setDeviceMetricsOverride",
             width=VIEWPORT_WIDTH,
@@ -181,7 +186,17 @@ class Tab:
 
     def handle_event(self, method: str, params: Message) -> None:
         """Handle an event of the tab's session."""
-        if method == "Page.frameAttached":
+        if method == "Network.requestWillBeSent":
+            # A worker's script has no loader, and its end is reported to the worker.
+            if params.get("type") in ("Script", "Stylesheet") and params["loaderId"]:
+                self.loading.add(params["requestId"])
+                self.activity += 1
+        elif method in ("Network.loadingFinished", "Network.loadingFailed") and params["requestId"] in self.loading:
+            self.loading.remove(params["requestId"])
+            self.activity += 1
+        elif method == "Page.frameNavigated" and params["frame"]["id"] == self.target:
+            self.loading.clear()
+        elif method == "Page.frameAttached":
             self.frames.add(params["frameId"])
         elif method == "Page.javascriptDialogOpening":
             self._connection.send("Page.handleJavaScriptDialog", self.session, accept=params["type"] == "beforeunload")

@@ -35,6 +35,7 @@ SETTLING = {
     "worker": "new Worker('/worker.js').onmessage = (event) => show(event.data)",
     "frames": "let n = 0; (function draw() { if (++n == 30) show('done'); requestAnimationFrame(draw) })()",
     "import": "import('/module.js').then((module) => show(module.text))",
+    "large-import": "setTimeout(() => import('/large.js').then((module) => show(module.text)), 50)",
     "redirect": "setTimeout(() => { location.href = '/target' }, 200)",
     "alert": "alert('hello'); confirm('sure?'); onbeforeunload = () => 'stay'; show('done')",
     "database": "indexedDB.open('shop').onsuccess = () => show('done')",
@@ -50,6 +51,7 @@ async def test_pages_are_complete_without_a_selector():
         "/next": reply(b"/slow"),
         "/worker.js": script("fetch('/slow').then((response) => response.text()).then(postMessage)"),
         "/module.js": slow(script("export const text = 'done'")),
+        "/large.js": script("export const text = 'done';" + "(function (a) { return a });" * 100_000),
         "/target": page("show('done')"),
     }
     results = {}
