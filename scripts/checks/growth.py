@@ -21,6 +21,7 @@ __all__ = [
     "measure_storage",
     "sample_process",
     "trend",
+    "walk_process_tree",
 ]
 
 #: Tolerated relative memory growth. Allocators and caches always fluctuate a little.
@@ -59,7 +60,7 @@ class Sample:
 def sample_process(pid: int, *, at_s: float) -> Sample:
     """Measure a process and its descendants."""
     memory_mb, threads, descriptors = 0.0, 0, 0
-    for member in _process_tree(pid):
+    for member in walk_process_tree(pid):
         with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # a child has exited
             status = dict(line.split(":", 1) for line in Path(f"/proc/{member}/status").read_text().splitlines())
             memory_mb += int(status["RssAnon"].split()[0]) * 1024 / MEGABYTE
@@ -68,12 +69,13 @@ def sample_process(pid: int, *, at_s: float) -> Sample:
     return Sample(at_s=at_s, memory_mb=memory_mb, threads=threads, descriptors=descriptors)
 
 
-def _process_tree(pid: int) -> Iterator[int]:
+def walk_process_tree(pid: int) -> Iterator[int]:
+    """Yield the IDs of a process and its descendants."""
     yield pid
     for children in Path(f"/proc/{pid}/task").glob("*/children"):  # each thread has its own
         with contextlib.suppress(FileNotFoundError, ProcessLookupError):
             for child in children.read_text().split():
-                yield from _process_tree(int(child))
+                yield from walk_process_tree(int(child))
 
 
 @attrs.frozen(kw_only=True)

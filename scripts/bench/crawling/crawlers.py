@@ -13,7 +13,11 @@ from pathlib import Path
 from scripts.bench.crawling.workloads import Site
 
 CRAWLERS = ("scrapy", "swarm", "crawlee", "colly", "floor")
-REQUIREMENTS = {"scrapy": "scrapy==2.19.0", "crawlee": "crawlee[parsel]==1.11.0"}
+REQUIREMENTS = {
+    "scrapy": "scrapy==2.19.0",
+    "crawlee": "crawlee[parsel]==1.11.0",
+    "crawlee-browser": "crawlee[parsel,playwright]==1.11.0",
+}
 PEERS = Path(__file__).with_name("peers")
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "task-swarm"
 
