@@ -258,10 +258,11 @@ def _iter_rows(client: Client, job: str, *, has_fields: bool) -> Iterator[dict[s
     from swarm.api.results import describe_rendering
     from swarm.outputs.downloads import save_files
     from swarm.outputs.render_stats import RenderStats
+    from swarm.outputs.row_notes import RowNotes
 
     pages, failure, repeated_rows = 0, None, 0
     unreadable: list[str] = []
-    rendering = RenderStats()
+    rendering, notes = RenderStats(), RowNotes()
     for batch in client.results_together(job):
         yield None
         for result in batch:
@@ -275,6 +276,7 @@ def _iter_rows(client: Client, job: str, *, has_fields: bool) -> Iterator[dict[s
                 continue
             pages += 1
             rendering.record(result)
+            notes.record(result)
             repeated_rows += save_files(client, result).repeated_rows
             change = result.manifest.change
             base = {"_url": result.urls[0]} | ({"_change": change} if change else {})
@@ -287,6 +289,8 @@ def _iter_rows(client: Client, job: str, *, has_fields: bool) -> Iterator[dict[s
                     yield base | {"_body": body} | describe_rendering(outcome)
     for level, message in rendering.describe(client, option='options={"render": "auto"}'):
         _log.log(level, "%s", message)
+    for message in notes.describe():
+        _log.warning("%s", message)
     if repeated_rows:
         _log.info("Repeated rows removed: %d", repeated_rows)
     if unreadable:

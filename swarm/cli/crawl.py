@@ -183,11 +183,7 @@ def crawl(definition: JobDefinition) -> int:
             click.echo(f"{target.name} was left unchanged", err=True)
         has_nofollow = view.crawl is not None and "nofollow" in view.crawl.left_out  # the likelier cause
         if extract and not written and stats.pages and not (stats.broken or is_bad or has_nofollow):
-            extract_from, field = definition["extract_from"], "=".join(next(iter(extract.items())))
-            limit = f" on pages that match --extract-from {shlex.join(extract_from)}" if extract_from else ""
-            each = ["--each", definition["each"]] if definition["each"] else []
-            command = shlex.join(["swarm", "try", crawl_rules.start[0], *each, "-e", field])
-            click.echo(f"no selector matched{limit}; debug it with: {command}", err=True)
+            _suggest_try(definition, crawl_rules.start[0])
         print_repairs(view)
         print_warnings(warnings)
         is_cut_short = report_budget_stop(view)
@@ -198,6 +194,19 @@ def crawl(definition: JobDefinition) -> int:
     if warnings or rejection:
         return EXIT_FIELD_DROPPED
     return EXIT_TASKS_FAILED if (strict and not check_strict(view, stats)) or is_cut_short else 0
+
+
+def _suggest_try(job: JobDefinition, url: str) -> None:
+    """Explain a crawl without rows, and print the command that tests its first field."""
+    from swarm.jobs.definition import format_arguments
+
+    values = {name: job.values.get(name) for name in ("auto", "each", "render", "wait_for", "scroll", "click")}
+    if not job["auto"]:
+        values["extract"] = dict([next(iter(job["extract"].items()))])
+    arguments = format_arguments({name: value for name, value in values.items() if value})
+    problem = f"no {job['auto']} found" if job["auto"] else "no selector matched"
+    limit = f" on pages that match --extract-from {shlex.join(job['extract_from'])}" if job["extract_from"] else ""
+    click.echo(f"{problem}{limit}; debug it with: {shlex.join(['swarm', 'try', url, *arguments])}", err=True)
 
 
 def _check_payment(job: JobDefinition, rules: CrawlRules) -> None:
