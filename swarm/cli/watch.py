@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from rich.console import RenderableType
 
     from swarm.client import Client
-    from swarm.wire import JobView
+    from swarm.wire import FieldWarning, JobView
 
 #: The time without progress after which the cause is queried. It doubles after each query.
 STALLED_AFTER_S: Final = 5.0
@@ -241,7 +241,7 @@ class _LogDisplay:
             self._last, self._written = text, self._written + 1
             self._next_at = now + (LINE_INTERVAL_S if self._written >= FIRST_LINES else 0.0)
             click.echo("; ".join(filter(None, (text, "" if view.done else str(self._forecast)))), err=True)
-        for warning in view.warnings:
+        for warning in _list_settled(view):
             if warning.message not in self._reported:
                 self._reported.add(warning.message)
                 click.echo(f"warning: {warning.message}", err=True)
@@ -322,7 +322,7 @@ class _LiveDisplay:
         parts = (str(self._forecast), f"{failed:,} failed" if failed else "")
         lines = [
             Text(", ".join(filter(None, parts))),
-            *(Text(warning.message, style="yellow") for warning in view.warnings),
+            *(Text(warning.message, style="yellow") for warning in _list_settled(view)),
         ]
         for line in lines:
             line.no_wrap, line.overflow = True, "ellipsis"
@@ -375,3 +375,8 @@ def _wait_reason(response: Mapping[str, Any]) -> str:
     if refusals and all(refusal and refusal["code"] == RefusalCode.HOST_PACED for refusal in refusals):
         return str(refusals[0]["message"]).partition(";")[0]
     return str(response.get("message"))
+
+
+def _list_settled(view: JobView) -> list[FieldWarning]:
+    """Return a job's warnings, except a verdict that a pending repair may reverse."""
+    return [warning for warning in view.warnings if not (warning.is_bad_run and view.awaits_repair)]

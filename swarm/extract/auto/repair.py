@@ -147,8 +147,10 @@ def _repair_fields(
     return findings
 
 
-def _count_texts(pages: Sequence[_Page], name: str) -> int:
-    return len({row[name] for page in pages for row in page.earlier if isinstance(row.get(name), str)})
+def _count_texts(pages: Sequence[_Page], name: str) -> float:
+    """Count a field's distinct strings. A URL counts half, because the page may have it in a relative form."""
+    texts = {row[name] for page in pages for row in page.earlier if isinstance(row.get(name), str)}
+    return sum(0.5 if _classify(text) == "URL" else 1 for text in texts)
 
 
 def _match_rows(page: _Page, name: str, each: str | None, intact: Mapping[str, str]) -> Sequence[Row | None]:
@@ -175,7 +177,7 @@ def _fold_markup(element: LexborNode) -> str:
 
 def _find_by_text(text: str, rows: Sequence[Row], name: str) -> Row | None:
     """Return the row with the longest value that a text contains. For a URL, which may be relative, its end counts."""
-    keys = [(fold(str(row.get(name) or "")).rstrip("/").rpartition("/")[2], row) for row in rows]
+    keys = [(re.split("[/#]", fold(str(row.get(name) or "")).rstrip("/"))[-1], row) for row in rows]
     return max(
         (pair for pair in keys if pair[0] and pair[0] in text), key=lambda pair: len(pair[0]), default=("", None)
     )[1]
