@@ -149,6 +149,8 @@ class Interceptor:
                 raise TaskFailed(Reason.TOO_MANY_REDIRECTS, f"scripts loaded more than {MAX_NAVIGATIONS} documents")
             else:
                 return True
+        elif not self._documents:
+            pass  # left over from the tab's previous page
         elif request.type == "Document":
             self._problems.warn(f"the frame {shorten_url(request.url)} was not loaded")
         elif request.type == "EventSource" or request.headers.get("Accept") == "text/event-stream":

@@ -60,6 +60,9 @@ _FLAGS: Final = (
     "--no-first-run",
     "--no-startup-window",
     f"--disable-features={','.join(_DISABLED_FEATURES)}",
+    # Pages end before optimised code pays off, and a separate network process would have nothing to do.
+    "--js-flags=--disable-optimizing-compilers",
+    "--enable-features=NetworkServiceInProcess2",
     # Containers often have only 64 MB of shared memory.
     "--disable-dev-shm-usage",
 )

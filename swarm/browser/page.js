@@ -19,6 +19,7 @@ function install(willScroll) {
   // Pages replace these, for example with polyfills.
   const { Promise, Map, Set, Proxy, Reflect, setTimeout, requestAnimationFrame } = window;
   const postTask = scheduler.postTask.bind(scheduler);
+  const replaceState = history.replaceState.bind(history);
   const now = performance.now.bind(performance);
   const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
   const nextFrame = () => new Promise((resolve) => requestAnimationFrame(resolve));
@@ -27,7 +28,9 @@ function install(willScroll) {
 
   const pending = new Set();
   const repeats = new Map();
+  const cleanups = [];
   let activity = 0;
+  let isStopped = false;
 
   // Records the start of some work, and returns a function to call when it has ended.
   function begin(key, limit = MAX_REPEATS) {
@@ -63,7 +66,15 @@ function install(willScroll) {
 
   function trackCallbacks(start, cancels, describe, limit) {
     const ends = new Map();
-    wrap(window, start, (args, call) => {
+    const ids = new Set();
+    const cancel = window[cancels[0]];
+    cleanups.push(() => ids.forEach((id) => cancel(id)));
+    wrap(window, start, (args, schedule) => {
+      function call() {
+        const id = schedule();
+        ids.add(id);
+        return id;
+      }
       const [callback, delay] = args;
       const key = typeof callback === "function" && describe(callback, Number(delay) || 0);
       if (!key) return call();
@@ -79,7 +90,7 @@ function install(willScroll) {
       ends.get(id)?.();
       ends.delete(id);
     }
-    for (const cancel of cancels) wrap(window, cancel, ([id], call) => (finish(id), call()));
+    for (const name of cancels) wrap(window, name, ([id], call) => (finish(id), call()));
   }
 
   // Delays are rounded, because polling often adds jitter.
@@ -123,7 +134,11 @@ function install(willScroll) {
   });
   // A worker may never reply, so it gets as long as a timer.
   const trackReply = (worker) => (setTimeout(trackEvents(worker, ["message", "error"], "worker"), MAX_TIMER_MS), worker);
-  wrap(window, "Worker", (_, call) => trackReply(call()));
+  wrap(window, "Worker", (_, call) => {
+    const worker = call();
+    cleanups.push(() => worker.terminate());
+    return trackReply(worker);
+  });
   wrap(Worker.prototype, "postMessage", (_, call, worker) => (trackReply(worker), call()));
 
   // Features that cannot work here
@@ -247,6 +262,7 @@ function install(willScroll) {
 
   const api = {
     async settle(selector, timeoutMs) {
+      if (isStopped) throw new Error("the next page has not loaded yet");
       const deadline = now() + timeoutMs;
       let quietTurns = 0;
       // A run of quiet turns may pass the deadline, or a slow machine could never complete one.
@@ -320,7 +336,14 @@ function install(willScroll) {
       }
     },
 
-    wipe() {
+    // Leaves nothing that could run or be read when the tab loads its next page.
+    stop() {
+      isStopped = true;
+      for (const cancel of cleanups) cancel();
+      document.open(); // removes all event listeners
+      document.close();
+      // Otherwise a URL that differs only in its fragment would not load a new document.
+      replaceState(null, "", `${location.origin}/.stopped`);
       sessionStorage.clear();
       window.name = "";
       return true;

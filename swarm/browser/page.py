@@ -10,7 +10,7 @@ import trio
 from swarm.browser.actions import load_more, take_screenshot
 from swarm.browser.credentials import list_cookies
 from swarm.browser.interception import Interceptor, JobAccess
-from swarm.browser.model import RENDER_CRASH, RenderedPage, RenderOptions
+from swarm.browser.model import RenderedPage, RenderOptions
 from swarm.browser.problems import Problems, shorten_url
 from swarm.browser.settling import GRACE_S, settle
 from swarm.browser.tab import Tab
@@ -80,8 +80,7 @@ async def _load(
     for selector in filter(None, (options.wait_for, options.click)):
         if not await tab.run_script(bool, "isSelector", selector):
             raise TaskFailed(Reason.BAD_SPEC, f"{selector!r} is not a CSS selector that a browser accepts")
-    if error := (await tab.call("Page.navigate", url=url)).get("errorText"):
-        raise TaskFailed(RENDER_CRASH, f"the browser could not open the page: {error}", retryable=False)
+    await tab.navigate(url)
     is_settled = await settle(tab, interceptor, problems, timeout_s=timeout_s, wait_for=options.wait_for)
     interceptor.allows_navigation = False
     if options.scroll or options.click:

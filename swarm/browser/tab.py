@@ -25,10 +25,8 @@ __all__: list[str] = []
 
 VIEWPORT_WIDTH: Final = 1280
 VIEWPORT_HEIGHT: Final = 800
-
-#: Replaces a page when it is done. It has the page's origin, so that the tab keeps its process.
-_BLANK_PATH: Final = "/.swarm-blank"
-_BLANK_PAGE: Final = Response(headers=(("content-type", "text/html"),), body=b'<link rel="icon" href="data:,">')
+#: Without a screenshot, the page is laid out for the viewport but only this much of it is drawn.
+_DRAWN_SIZE: Final = {"width": 64, "height": 64}
 
 T = TypeVar("T")
 
@@ -60,12 +58,14 @@ class Tab:
         self._has_left_origin = False
         self._scope = trio.CancelScope()
         self._requests: trio.MemorySendChannel[Message] | None = None
-        self._unanswered: set[str] = set()
 
     async def open(self, options: RenderOptions) -> None:
         self._context = (await self._call_browser("Target.createBrowserContext"))["browserContextId"]
         self._connection.send("Browser.setDownloadBehavior", behavior="deny", browserContextId=self._context)
-        created = await self._call_browser("Target.createTarget", url="about:blank", browserContextId=self._context)
+        size = {} if options.screenshot else _DRAWN_SIZE
+        created = await self._call_browser(
+            "Target.createTarget", url="about:blank", browserContextId=self._context, **size
+        )
         self.target = created["targetId"]
         attached = await self._call_browser("Target.attachToTarget", targetId=self.target, flatten=True)
         self.session = attached["sessionId"]
@@ -77,6 +77,7 @@ class Tab:
             height=VIEWPORT_HEIGHT,
             deviceScaleFactor=1,
             mobile=False,
+            dontSetVisibleSize=not options.screenshot,
         )
         source = f"(\n{_read_script()})({json.dumps(bool(options.scroll))})"
         await self.call("Page.addScriptToEvaluateOnNewDocument", source=source, runImmediately=True)
@@ -114,7 +115,7 @@ class Tab:
         with trio.move_on_after(self._timeout_s):
             return await self._connection.call(method, self.session, **params)
         detail = f"the page's scripts kept the browser busy for more than {self._timeout_s:g} s"
-        raise TaskFailed(RENDER_TIMEOUT, detail, retryable=True)
+        raise TaskFailed(RENDER_TIMEOUT, detail, retryable=not self.pages)  # before any page, the machine is to blame
 
     async def run_script(self, result_type: type[T], function: str, *args: object) -> T:
         """Call a function of ``page.js``.
@@ -130,6 +131,12 @@ class Tab:
             return msgspec.convert(response["result"].get("value"), result_type)
         except (msgspec.ValidationError, UnicodeError) as exc:
             raise CommandError(f"{function}: {exc}") from exc
+
+    async def navigate(self, url: str) -> None:
+        """Start loading a page."""
+        await self.call("Emulation.setScriptExecutionDisabled", value=False)
+        if error := (await self.call("Page.navigate", url=url)).get("errorText"):
+            raise TaskFailed(RENDER_CRASH, f"the browser could not open the page: {error}", retryable=False)
 
     async def set_cookies(self, cookies: Sequence[Message]) -> list[str]:
         """Add cookies, and return the names of those that the browser rejects."""
@@ -154,7 +161,6 @@ class Tab:
 
     def answer(self, request_id: str, response: Response | None) -> None:
         """Complete a request, or refuse it if there is no response."""
-        self._unanswered.discard(request_id)
         if response is None:
             self._connection.send("Fetch.failRequest", requestId=request_id, errorReason="Aborted")
         else:
@@ -164,24 +170,21 @@ class Tab:
         """Stop the page and delete what it stored. Return whether the tab is fit for another page."""
         if self._has_left_origin:
             return False
-        await self.call("Page.navigate", url=self._origin + _BLANK_PATH)
-        for request_id in list(self._unanswered):
-            self.answer(request_id, None)
+        # Loading a blank page instead would add half the CPU time of a small page.
+        await self.call("Emulation.setScriptExecutionDisabled", value=True)
+        await self.run_script(bool, "stop")
         self.frames.clear()
-        await self.run_script(bool, "wipe")
         await self.call("Storage.clearDataForOrigin", origin=self._origin, storageTypes="all")
         await self._call_browser("Storage.clearCookies", browserContextId=self._context)
         return True
 
     def handle_request(self, event: Message) -> None:
         """Handle ``Fetch.requestPaused`` for one of the tab's frames."""
-        url = event["request"]["url"]
         if self._requests is None:
-            self.answer(event["requestId"], _BLANK_PAGE if url == self._origin + _BLANK_PATH else None)
+            self.answer(event["requestId"], None)
             return
         if event["resourceType"] == "Document" and event["frameId"] == self.target:
-            self._has_left_origin |= not url.startswith(f"{self._origin}/")
-        self._unanswered.add(event["requestId"])
+            self._has_left_origin |= not event["request"]["url"].startswith(f"{self._origin}/")
         self._requests.send_nowait(event)
 
     def handle_event(self, method: str, params: Message) -> None:

@@ -65,11 +65,14 @@ async def test_requests_carry_the_crawlers_identity_and_only_their_sites_credent
 
 async def test_pages_share_static_scripts_within_a_job_and_nothing_else():
     source = """(async () => {
+        if (history.state || innerWidth != 1280 || innerHeight != 800) show('unexpected window');
         const databases = await indexedDB.databases();
         show(JSON.stringify([document.cookie, localStorage.length, sessionStorage.length, name, databases.length]));
         const store = () => { document.cookie = 'a=1'; localStorage.a = sessionStorage.a = window.name = 'a' };
         store();
-        onpagehide = store;
+        onpagehide = onbeforeunload = document.onvisibilitychange = store;
+        setInterval(store, 1);
+        history.replaceState('state', '');
         indexedDB.open('a');
     })()"""
     html = "<script src=/app.js></script><script src=/live.js></script><img src=/a.png><video src=/a.mp4></video>"
