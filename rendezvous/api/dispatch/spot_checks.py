@@ -309,16 +309,15 @@ def cross_check(
     views = [view for _, _, view in task.previous]
     comparison = compare(digests, views, has_suspect=not previous_workers.isdisjoint(suspects))
     available = (others - previous_workers - {worker}) | (others & task.trusted if comparison.is_open else set())
-    if (comparison.is_open or (is_first and digests)) and available:
+    # A worker that skips the browser gets a genuine page without rows.
+    is_doubtful = is_first and (digests or "render" in task.spec)
+    if (comparison.is_open or is_doubtful) and available:
         if not task.can_refetch:
             return msgspec.structs.replace(item, is_unconfirmed=True)
         return msgspec.structs.replace(item, waits=digests, links=None)
     agreed, alone = (
         [task.previous[index][0] for index in indexes] for indexes in (comparison.agreed, comparison.outvoted)
     )
-    if task.spec.get("render"):
-        # A rendered page depends on the browser and on timing, so a different one is no evidence against its worker.
-        alone = []
     return msgspec.structs.replace(item, agreed=tuple(agreed), alone=tuple(alone))
 
 

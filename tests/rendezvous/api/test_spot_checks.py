@@ -307,13 +307,18 @@ async def passed_checks(api: ApiHarness) -> dict[str, int]:
     return {item["address"]: item.get("found_right", 0) for item in workers}
 
 
-@pytest.mark.parametrize(("options", "outvoted"), [({}, (1,)), ({"render": "auto"}, ())])
-def test_worker_is_not_outvoted_on_a_rendered_page(options: dict[str, str], outvoted: tuple[int, ...]) -> None:
+def test_worker_that_does_not_render_is_outvoted() -> None:
     item = DoneItem(task="", fence=3, cid=raw_cid(TEA), size_bytes=0)
-    previous = [(1, "alice", digest_fields([{"title": "Loading"}])), (2, "bob", digest_fields([RIGHT]))]
-    task = CheckedTask(kind="scrape", urls=(), spec=SPEC | options, requires=Requires(), previous=previous)
-    actual = cross_check(item, task, [RIGHT], worker="carol", others=set(), is_first=False)
-    assert (actual.agreed, actual.alone) == ((2,), outvoted)
+
+    def check(rows, worker, previous=(), spec=SPEC | {"render": "always"}):
+        task = CheckedTask(kind="scrape", urls=(), spec=spec, requires=Requires(), previous=previous)
+        return cross_check(item, task, rows, worker=worker, others={"alice", "bob", "carol"}, is_first=not previous)
+
+    assert check([], "alice", spec=SPEC).waits is None
+    assert check([], "alice").waits == {}
+    assert check([RIGHT], "bob", [(1, "alice", {})]).waits == digest_fields([RIGHT])
+    last = check([RIGHT], "carol", [(1, "alice", {}), (2, "bob", digest_fields([RIGHT]))])
+    assert (last.waits, last.agreed, last.alone) == (None, (2,), (1,))
 
 
 @pytest.mark.parametrize("is_paid", [True, False])
