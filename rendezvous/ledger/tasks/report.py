@@ -37,6 +37,7 @@ from rendezvous.ledger.tasks.quarantine import Report, clear_strikes, handle_blo
 from rendezvous.ledger.tasks.slow_hosts import record_duration, record_slow_leases
 from rendezvous.ledger.tasks.spot_checks import hold_for_confirmation, hold_misread, record_passed_check, reject_result
 from rendezvous.policy.slow_hosts import SLOW_S
+from swarm.content.manifest import RENDER_LABEL
 from swarm.model import DUPLICATE, GONE, OUT_OF_SCOPE, Actor, Reason, Refusal, RefusalCode, Status, TaskId, Transition
 
 __all__ = ["PollState", "process_reports", "renew_lease"]
@@ -166,7 +167,9 @@ def _process_poll(tx: Transaction, poll: PollState, tasks: dict[TaskId, TaskRow]
     op, worker = poll.op, poll.worker
     for lease, requests in op.charges:
         row = tasks.get(lease.task)
-        if row is not None and row.status is Status.ACTIVE and (row.worker, row.fence) == (worker.n, lease.fence):
+        if row is None or row.status is not Status.ACTIVE or (row.worker, row.fence) != (worker.n, lease.fence):
+            continue
+        if RENDER_LABEL in row.requirements.requires.labels:  # otherwise any worker could pause the whole swarm
             tx.hosts.charge(row.host, requests)
     for done in op.done:
         outcome = _handle_result(tx, poll, tasks.get(done.task), done)

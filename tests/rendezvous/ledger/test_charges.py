@@ -7,11 +7,11 @@ import pytest
 import trio
 
 from rendezvous.api.dispatch.poll import grant_of
-from rendezvous.ledger.models.base import WorkerRef
+from rendezvous.ledger.models.base import WorkerFacts, WorkerRef
 from rendezvous.ledger.models.ops import LeaseRef
 from rendezvous.policy.rate_limit import MAX_DEBT_S
 from swarm.protocol.poll import Done, Outcome, PollResponse, Stats
-from swarm.wire import Hello
+from swarm.wire import Hello, Requires
 from swarm.worker.leasing.concurrency import Concurrency
 from swarm.worker.leasing.effects import Start, Stop
 from swarm.worker.leasing.executions import Executions
@@ -19,7 +19,7 @@ from swarm.worker.leasing.limiter import RequestLimiter
 from swarm.worker.leasing.poll import poll_loop
 from swarm.worker.leasing.state_machine import StateMachine
 from swarm.worker.wake import Wake
-from tests.rendezvous.ledger_harness import ALICE, BOB, CID, FAST, START, World, new_task
+from tests.rendezvous.ledger_harness import ALICE, BOB, CID, FAST, NOOP, START, World, new_task
 
 RATE_PER_S, BURST = 2.0, 5.0
 SITE = "shop.test"
@@ -28,7 +28,10 @@ SITE = "shop.test"
 @pytest.fixture
 def world(tmp_path):
     world = World(tmp_path / "ledger.db", attrs.evolve(FAST, host_rate_per_s=RATE_PER_S, host_burst=BURST))
-    world.submit(*(new_task(host=SITE, spec={"render": "always"}) for _ in range(30)))
+    world.poll = partial(world.poll, facts=WorkerFacts(kinds=NOOP.kinds, labels=frozenset({"render"})))
+    world.submit(
+        *(new_task(host=SITE, spec={"render": "always"}, requires=Requires(labels=("render",))) for _ in range(30))
+    )
     yield world
     world.close()
 
@@ -48,6 +51,13 @@ def test_only_the_assignee_can_charge_and_only_up_to_a_limit(world):
     assert world.claim(BOB)
     world.poll(ALICE, charges=((lease, 10**9),), partial=True)
     world.now += MAX_DEBT_S + 1
+    assert world.claim(BOB)
+
+
+def test_task_that_needs_no_browser_cannot_be_charged(world):
+    task = world.submit_one(host=SITE, priority=9)
+    (lease,) = world.claim(ALICE, want=0, offers=(task,))
+    world.poll(ALICE, charges=((lease, 100),), partial=True)
     assert world.claim(BOB)
 
 
