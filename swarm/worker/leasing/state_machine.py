@@ -125,7 +125,7 @@ class StateMachine(LeaseTable):
         self._prefetch = 0
         self._root_accepts_limits = False
         self._root_accepts_status = False
-        self._root_accepts_rendering = True  # until its first response
+        self._root_accepts_rendering = False
         #: The requests to charge to the sites' rate limits with the next poll, by fence.
         self._charges: Counter[int] = Counter()
         #: The hello that the root has, and whether a poll must be sent now to check it for changes.
@@ -393,7 +393,7 @@ class StateMachine(LeaseTable):
             charges=tuple(
                 Charge(self._leases[fence].task, fence, requests)
                 for fence, requests in self._charges.items()
-                if fence in self._leases and self._root_accepts_limits
+                if fence in self._leases and self._root_accepts_rendering
             ),
         )
         self._charges.clear()
@@ -517,9 +517,11 @@ class StateMachine(LeaseTable):
         if response.accepts_limits and self._poll_number == 1 and not self.concurrency.slots:
             self._poll_soon = True  # a root that pushes tasks needs to know the full capacity
         self._root_accepts_limits = response.accepts_limits
-        self._root_accepts_rendering = response.accepts_rendering
         if response.accepts_status != self._root_accepts_status:
             self._set_accepts_status(response.accepts_status)
+        if response.accepts_rendering != self._root_accepts_rendering:
+            self._root_accepts_rendering = response.accepts_rendering
+            self._hello_is_due |= bool(self.concurrency.tabs)
         self.pause(response.paused)
         self._update_prefetch(poll, now)
         effects = list(self._apply_verdicts(self._reports.apply_outcomes(poll.reports, response.outcomes, now)))

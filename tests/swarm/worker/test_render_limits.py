@@ -14,11 +14,12 @@ def test_browser_is_offered_only_to_a_root_that_supports_it(is_supported):
     machine = StateMachine(
         boot="boot", hello=hello, instance="alice", now=0, concurrency=Concurrency(requests=64, tabs=3)
     )
-    machine.handle_response(
-        PollResponse(n=machine.next_poll(0).n, accepts_limits=True, accepts_rendering=is_supported), 0
-    )
+    first = machine.next_poll(0)
+    machine.handle_response(PollResponse(n=first.n, accepts_limits=True, accepts_rendering=is_supported), 0)
+    second = machine.next_poll(0 if is_supported else HEARTBEAT_S)
 
-    poll = machine.next_poll(HEARTBEAT_S)
-
-    assert (b'"render_slots":6' if is_supported else b'"labels":["eu"]') in encode(poll)
-    assert (b"render" in encode(poll)) is is_supported
+    assert first.hello.labels == ("eu",)
+    if is_supported:
+        assert (second.hello.labels, second.limits.render_slots) == (("eu", "render"), 6)
+    else:
+        assert b"render" not in encode(second)
