@@ -1,8 +1,8 @@
 """The search for selectors that replace broken ones, and their application under ``--on-drop repair``.
 
 A job is repaired when it has finished, because all its pages are then available as evidence.
-``swarm.extract.auto.repair`` learns and verifies the selectors in a parser process. A repair is deterministic and is
-recorded at its end, so any root can make it, or repeat it after a crash.
+``swarm.extract.learning.repair`` learns and verifies the selectors in a parser process. A repair is deterministic
+and is recorded at its end, so any root can make it, or repeat it after a crash.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from rendezvous.policy.repairs import apply_repairs, find_broken_type, find_obst
 from rendezvous.store import RootStore
 from swarm.content.steps import selectors_of
 from swarm.errors import LedgerUnavailable
-from swarm.extract.auto.findings import MAX_ROWS, Finding
+from swarm.extract.learning.findings import MAX_ROWS, Finding
 from swarm.model import JobId, Status
 from swarm.wire import ACCESS_LOST, ROW_SELECTOR, FieldWarning, JobView, SelectorRepair
 
@@ -198,7 +198,7 @@ class Repairer:
             "fields": fields,
         }
         sources = [source for _, source in sample] + await self._pages.read_originals([pair for pair, _ in sample])
-        response = await parser.analyze("repair.find_repairs", sources, arguments)
+        response = await parser.analyze("learning.repair.find_repairs", sources, arguments)
         if response is None:
             diagnosis.messages |= dict.fromkeys(fields, f"{_NOT_FOUND}, because the pages exceed the parser's limits")
             return

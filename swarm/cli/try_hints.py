@@ -75,7 +75,7 @@ async def suggest_page_types(capture: Capture, parser: Parser, spec: Mapping[str
 
     rendering = ["--render", spec["render"]] if spec.get("render") else []
     with contextlib.suppress(TaskFailed):  # the suggestion is optional
-        for page_type, count in await parser.analyze("suggest.suggest_types", [capture]):
+        for page_type, count in await parser.analyze("auto.suggest.suggest_types", [capture]):
             command = shlex.join(["swarm", "try", capture.url, *rendering, "--auto", page_type])
             click.echo(f"to extract the {page_type} on this page ({number_of(count, 'row')}): {command}", err=True)
 
@@ -86,7 +86,7 @@ async def suggest_endpoint(capture: RenderedCapture, parser: Parser, fields: Map
     pages = [attrs.evolve(capture.response, final_url=one.url, body=one.body, charset="utf-8") for one in responses]
     endpoint = None
     with contextlib.suppress(TaskFailed):  # the suggestion is optional
-        endpoint = pages and await parser.analyze("endpoints.find_endpoint", pages, rows=records)
+        endpoint = pages and await parser.analyze("learning.endpoints.find_endpoint", pages, rows=records)
     if not endpoint:
         return
     response = responses[endpoint["index"]]

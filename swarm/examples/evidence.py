@@ -13,7 +13,7 @@ import orjson
 from swarm.errors import SwarmError
 from swarm.examples.site import Fetch, open_site
 from swarm.executors.parser import Parser, open_parser
-from swarm.extract.auto.learn import Candidate
+from swarm.extract.learning.learn import Candidate
 from swarm.extract.parse import is_found
 from swarm.jobs.definition import InvalidOption, JobDefinition
 from swarm.jobs.options import OPTIONS, Part
@@ -100,7 +100,9 @@ async def gather_evidence(
 
 async def _propose(job: JobDefinition, page: Capture, parser: Parser) -> Evidence:
     try:
-        found = await parser.analyze("examples.propose_selectors", [page], examples=job["example"], each=job["each"])
+        found = await parser.analyze(
+            "learning.examples.propose_selectors", [page], examples=job["example"], each=job["each"]
+        )
     except TaskFailed as exc:
         if exc.reason != Reason.BAD_SPEC:
             raise
@@ -122,7 +124,9 @@ async def _check(
     seen = {urls[0], page.final_url}
 
     async def list_links(source: Capture, kind: str) -> list[str]:
-        links = await parser.analyze("examples.rank_links", [source], like=evidence.url, is_list=bool(evidence.each))
+        links = await parser.analyze(
+            "learning.examples.rank_links", [source], like=evidence.url, is_list=bool(evidence.each)
+        )
         return [url for url in links[kind] if scope.refuses(url) is None]
 
     async def visit(url: str, *, is_parent: bool) -> None:

@@ -11,7 +11,7 @@ import attrs
 from swarm.errors import SwarmError
 from swarm.examples.evidence import gather_evidence
 from swarm.examples.report import describe_learning, list_warnings
-from swarm.extract.auto.learn import choose_candidate
+from swarm.extract.learning.learn import choose_candidate
 from swarm.jobs.crawls import normalize_start_urls
 from swarm.jobs.definition import Interface, InvalidOption, JobDefinition
 from swarm.jobs.options import OPTIONS

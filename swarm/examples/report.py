@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 from typing import Final
 
 from swarm.examples.evidence import Evidence, list_values
-from swarm.extract.auto.learn import FRAGILE_COST, Candidate
+from swarm.extract.learning.learn import FRAGILE_COST, Candidate
 from swarm.jobs.definition import JobDefinition, format_arguments
 
 __all__: list[str] = []

@@ -77,7 +77,7 @@ class AdaptivePolicy:
         if route_of(response.url):
             page = await render()
             return page, await parse(page), ()
-        (signs,) = msgspec.convert(await parser.analyze("scripts.read_signs", [response]), list[ScriptSigns])
+        (signs,) = msgspec.convert(await parser.analyze("script_signs.read_signs", [response]), list[ScriptSigns])
         plain = await parse(response)
         if not signs.has_scripts:
             return response, plain, ()
@@ -128,7 +128,7 @@ async def _compare(
 ) -> Comparison | None:
     """Compare a response with its rendering. Return None if that is incomplete and has nothing new."""
     report: RenderedPage = rendered.page
-    adds_links, changes_text = await parser.analyze("scripts.compare_pages", [response, rendered])
+    adds_links, changes_text = await parser.analyze("script_signs.compare_pages", [response, rendered])
     differs = adds_links or (changes_text if is_archived else parsed.records != plain.records)
     if report.warnings and not (differs and parsed.found >= plain.found):
         return None

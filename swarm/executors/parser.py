@@ -142,7 +142,7 @@ class Parser:
         )
 
     async def analyze(self, function: str, pages: Sequence[Capture], **arguments: object) -> Any:
-        """Call a function of ``swarm.extract.auto`` on one or more pages, and return its result as JSON values.
+        """Call a function of ``swarm.extract`` on one or more pages, and return its result as JSON values.
 
         See ``encode_analysis`` for the arguments. Raises the same errors as ``extract``.
         """

@@ -101,7 +101,7 @@ def _analyze(bodies: bytes, function: str, pages: list[list[Any]], arguments: Ma
         tree, text = open_page(stream.read(size_bytes), charset, content_type)
         parsed.append((tree, PageData(tree, text, url, content_type)))
     module, _, name = function.rpartition(".")
-    analyze = getattr(importlib.import_module(f"swarm.extract.auto.{module}"), name)
+    analyze = getattr(importlib.import_module(f"swarm.extract.{module}"), name)
     return msgspec.json.encode(analyze(parsed, **arguments))
 
 

@@ -86,9 +86,9 @@ class RenderStats:
         for sample, body in zip(samples, client.contents([sample.body for sample in samples]), strict=True):
             if b"<script" not in body.lower():
                 continue
-            from swarm.extract.auto.scripts import find_signs
             from swarm.extract.encodings import decode
             from swarm.extract.html_tree import HtmlPage
+            from swarm.extract.script_signs import find_signs
 
             signs = find_signs(HtmlPage(decode(body, None)))
             # In a job that finds rows, a page without any is usually an index.

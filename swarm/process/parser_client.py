@@ -64,7 +64,7 @@ def encode_analysis(function: str, pages: Sequence[PageSource], arguments: Mappi
     """Return the head and body of a request that calls a function in the parser process.
 
     Args:
-        function: Its name relative to ``swarm.extract.auto``, such as ``suggest.suggest_types``. It receives a list of
+        function: Its name relative to ``swarm.extract``, such as ``auto.suggest.suggest_types``. It receives a list of
             ``(tree, PageData)`` pairs, and its result is sent back as JSON in the body of the response.
         pages: The pages to parse.
         arguments: The function's keyword arguments, as JSON values.

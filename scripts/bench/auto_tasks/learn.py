@@ -16,8 +16,8 @@ from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
 from auto_tasks.harness import Benchmark, Page, Score
-from swarm.extract.auto.learn import Sample, learn_field
 from swarm.extract.html_tree import HtmlPage
+from swarm.extract.learning.learn import Sample, learn_field
 from swarm.extract.page_data import PageData
 from swarm.extract.parse import records_of
 

@@ -12,7 +12,7 @@ import json
 import statistics
 
 from auto_tasks.harness import Benchmark, Score, run_extractor
-from swarm.extract.auto.records import find_records
+from swarm.extract.auto.lists.find import find_records
 from swarm.extract.auto.rows import AutoRow
 
 

@@ -26,8 +26,8 @@ import lxml.html
 from lxml.html import HtmlElement
 
 from auto_tasks.harness import Benchmark
-from swarm.extract.auto.repair import find_repairs
 from swarm.extract.html_tree import HtmlPage
+from swarm.extract.learning.repair import find_repairs
 from swarm.extract.page_data import PageData
 from swarm.extract.parse import records_of
 

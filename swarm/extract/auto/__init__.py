@@ -1,1 +1,1 @@
-"""Extraction without written selectors: rows of known page types, and selectors learned from examples."""
+"""The rows of known page types, found without selectors."""

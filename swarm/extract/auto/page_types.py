@@ -31,16 +31,16 @@ class PageType(NamedTuple):
 
 PAGE_TYPES: Final[Mapping[str, PageType]] = {
     "product": PageType(
-        "product.find_products", ("name", "price", "currency", "sku", "brand", "availability", "image"), True
+        "products.find.find_products", ("name", "price", "currency", "sku", "brand", "availability", "image"), True
     ),
     "article": PageType("article.find_articles", ("title", "author", "date", "text"), True),
-    "list": PageType("records.find_records", ("title", "url", "image", "price", "date", "text")),
+    "list": PageType("lists.find.find_records", ("title", "url", "image", "price", "date", "text")),
     "table": PageType("table.find_table_rows", ("_table",)),
 }
 
 
 def find_rows(page_type: str, page: HtmlPage, data: PageData, **options: Any) -> list[AutoRow]:
     """Return the rows of a page, or an empty list if it has another type."""
-    module, _, function = PAGE_TYPES[page_type].finder.partition(".")
+    module, _, function = PAGE_TYPES[page_type].finder.rpartition(".")
     rows: list[AutoRow] = getattr(importlib.import_module(f"{__package__}.{module}"), function)(page, data, **options)
     return rows

@@ -10,9 +10,9 @@ import trio
 from swarm.browser.model import RenderedPage
 from swarm.executors.adaptive import AdaptivePolicy
 from swarm.executors.parser import open_parser
-from swarm.extract.auto.scripts import find_signs
 from swarm.extract.html_tree import HtmlPage
 from swarm.extract.render_policy import CONFIRMATIONS, SAMPLE_INTERVAL, generalize_url
+from swarm.extract.script_signs import find_signs
 from swarm.web.capture import Capture, TaskFailed
 
 FIELDS = {"name": "h1::text", "price": ".price::text"}

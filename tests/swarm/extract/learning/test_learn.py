@@ -2,9 +2,9 @@
 
 import pytest
 
-from swarm.extract.auto.learn import Sample, learn_field
-from swarm.extract.auto.locate import parse_example
 from swarm.extract.html_tree import HtmlPage
+from swarm.extract.learning.learn import Sample, learn_field
+from swarm.extract.learning.locate import parse_example
 from swarm.extract.page_data import PageData
 
 URL = "https://shop.example/p/green-tea"

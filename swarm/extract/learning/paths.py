@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
-from swarm.extract.auto.locate import Match, fold
+from swarm.extract.learning.locate import Match, fold
 
 if TYPE_CHECKING:
     from selectolax.lexbor import LexborNode

@@ -7,9 +7,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
 from swarm.errors import MalformedInput
-from swarm.extract.auto.learn import MAX_MATCHES, is_boilerplate, list_rows
-from swarm.extract.auto.locate import REGEX_COST, Match, Value, find_matches, query_json, walk_json
-from swarm.extract.auto.paths import UNCERTAIN_LABEL_COST, is_item_class, iter_ancestors, list_css, list_labelled
+from swarm.extract.learning.learn import MAX_MATCHES, is_boilerplate, list_rows
+from swarm.extract.learning.locate import REGEX_COST, Match, Value, find_matches, query_json, walk_json
+from swarm.extract.learning.paths import UNCERTAIN_LABEL_COST, is_item_class, iter_ancestors, list_css, list_labelled
 from swarm.extract.selectors import read_selector
 
 if TYPE_CHECKING:

@@ -4,9 +4,9 @@ import json
 
 import pytest
 
-from swarm.extract.auto.examples import propose_selectors, rank_links
 from swarm.extract.errors import ExtractionError
 from swarm.extract.html_tree import HtmlPage
+from swarm.extract.learning.examples import propose_selectors, rank_links
 from swarm.extract.page_data import PageData
 from swarm.extract.parse import records_of
 

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
-from swarm.extract.auto.locate import Value, find_matches, fold
+from swarm.extract.learning.locate import Value, find_matches, fold
 
 if TYPE_CHECKING:
     from selectolax.lexbor import LexborNode

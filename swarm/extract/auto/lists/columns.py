@@ -7,8 +7,8 @@ import re
 from collections.abc import Iterator
 from typing import Any, Final
 
-from swarm.extract.auto.boxes import HEADINGS, Box, Layout
 from swarm.extract.auto.dates import find_dates
+from swarm.extract.auto.lists.boxes import HEADINGS, Box, Layout
 from swarm.extract.page_data import absolute
 from swarm.extract.values import CURRENCY, number_in, number_in_html
 

@@ -7,12 +7,12 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import urlsplit
 
-from swarm.extract.auto import product_layout as layout
-from swarm.extract.auto.currencies import guess_code, list_codes
 from swarm.extract.auto.element_text import read_text
 from swarm.extract.auto.markup import Item, get_text, read_meta
-from swarm.extract.auto.printed_prices import Price, find_prices
-from swarm.extract.auto.product_markup import list_products, read_product_meta, read_products
+from swarm.extract.auto.products import layout
+from swarm.extract.auto.products.currencies import guess_code, list_codes
+from swarm.extract.auto.products.markup import list_products, read_product_meta, read_products
+from swarm.extract.auto.products.printed_prices import Price, find_prices
 from swarm.extract.auto.rows import AutoRow
 from swarm.extract.page_data import absolute
 

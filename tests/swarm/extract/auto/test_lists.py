@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from swarm.extract.auto.records import find_records
+from swarm.extract.auto.lists.find import find_records
 from swarm.extract.html_tree import HtmlPage
 from swarm.extract.page_data import PageData
 

@@ -20,13 +20,13 @@ from typing import TYPE_CHECKING, Any, Final
 import attrs
 
 from swarm.errors import MalformedInput
-from swarm.extract.auto.findings import MAX_ROWS, Finding
-from swarm.extract.auto.learn import Sample, list_rows, propose_expressions
-from swarm.extract.auto.locate import find_matches, fold
-from swarm.extract.auto.paths import iter_ancestors, list_css
-from swarm.extract.auto.surroundings import find_successors, read_surroundings
 from swarm.extract.fields import AUTO, selector_of, source_of
 from swarm.extract.html_tree import HtmlPage
+from swarm.extract.learning.findings import MAX_ROWS, Finding
+from swarm.extract.learning.learn import Sample, list_rows, propose_expressions
+from swarm.extract.learning.locate import find_matches, fold
+from swarm.extract.learning.paths import iter_ancestors, list_css
+from swarm.extract.learning.surroundings import find_successors, read_surroundings
 from swarm.extract.parse import is_found, records_of
 from swarm.wire import ROW_SELECTOR
 

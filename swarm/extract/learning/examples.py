@@ -6,13 +6,20 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from swarm.extract.auto.learn import Sample, learn_field, list_rows
-from swarm.extract.auto.locate import Value, find_closest_text, find_matches, find_queries, parse_example, query_json
-from swarm.extract.auto.repeats import find_row_selector
 from swarm.extract.errors import ExtractionError
 from swarm.extract.fields import read_field
 from swarm.extract.hints import needs_javascript
 from swarm.extract.html_tree import HtmlPage
+from swarm.extract.learning.learn import Sample, learn_field, list_rows
+from swarm.extract.learning.locate import (
+    Value,
+    find_closest_text,
+    find_matches,
+    find_queries,
+    parse_example,
+    query_json,
+)
+from swarm.extract.learning.repeats import find_row_selector
 from swarm.extract.links import extract_links
 from swarm.extract.page_data import absolute
 from swarm.extract.parse import records_of

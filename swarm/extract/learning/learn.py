@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, Any, Final
 import attrs
 
 from swarm.errors import MalformedInput
-from swarm.extract.auto.locate import find_matches, find_queries, fold, is_same, query_json
-from swarm.extract.auto.paths import iter_ancestors, list_selectors
 from swarm.extract.fields import read_field, selector_of
+from swarm.extract.learning.locate import find_matches, find_queries, fold, is_same, query_json
+from swarm.extract.learning.paths import iter_ancestors, list_selectors
 from swarm.extract.parse import is_found, records_of
 
 if TYPE_CHECKING:

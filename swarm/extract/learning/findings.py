@@ -1,4 +1,4 @@
-"""The result of ``swarm.extract.auto.repair``, which the root reads without importing a parser."""
+"""The result of ``swarm.extract.learning.repair``, which the root reads without importing a parser."""
 
 from __future__ import annotations
 

@@ -3,7 +3,7 @@
 import orjson
 import pytest
 
-from swarm.extract.auto.endpoints import find_endpoint
+from swarm.extract.learning.endpoints import find_endpoint
 from swarm.extract.page_data import PageData
 from swarm.extract.parse import extract, open_page
 

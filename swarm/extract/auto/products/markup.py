@@ -7,8 +7,8 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import parse_qsl
 
-from swarm.extract.auto.currencies import read_code
 from swarm.extract.auto.markup import Item, get_text, get_values, read_microdata
+from swarm.extract.auto.products.currencies import read_code
 from swarm.extract.values import number_in_data
 from swarm.extract.visible_text import decode_entities
 

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Final
 
 import attrs
 
-from swarm.extract.auto.currencies import MONEY
-from swarm.extract.auto.product_layout import MAX_LABEL_CHARS, Text, describe, list_ancestors
+from swarm.extract.auto.products.currencies import MONEY
+from swarm.extract.auto.products.layout import MAX_LABEL_CHARS, Text, describe, list_ancestors
 from swarm.extract.values import number_in_html
 
 if TYPE_CHECKING:

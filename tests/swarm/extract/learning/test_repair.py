@@ -2,8 +2,8 @@
 
 import pytest
 
-from swarm.extract.auto.repair import find_repairs
 from swarm.extract.html_tree import HtmlPage
+from swarm.extract.learning.repair import find_repairs
 from swarm.extract.page_data import PageData
 from swarm.extract.parse import is_found, records_of
 

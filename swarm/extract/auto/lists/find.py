@@ -13,8 +13,8 @@ import statistics
 from collections import defaultdict
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from swarm.extract.auto.boxes import HEADINGS, Box, Layout
-from swarm.extract.auto.record_columns import (
+from swarm.extract.auto.lists.boxes import HEADINGS, Box, Layout
+from swarm.extract.auto.lists.columns import (
     AMOUNT,
     MAX_LABEL_CHARACTERS,
     TITLE_NAMES,

@@ -1,0 +1,1 @@
+"""Finding selectors for known values: from examples, from an earlier run, or in a JSON response."""
