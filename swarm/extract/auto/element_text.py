@@ -19,7 +19,7 @@ _OMITTED_CLASS: Final = re.compile(
 def read_text(element: LexborNode) -> str:
     """Return an element's text with whitespace collapsed, without hidden descendants and footnote marks."""
     pieces = []
-    pending: list[LexborNode | None] = list(element.iter(include_text=True))[::-1]
+    pending: list[LexborNode | None] = [*reversed([*element.iter(include_text=True)])]
     while pending:  # pages nest too deeply for recursion
         node = pending.pop()
         if node is None:
