@@ -1,10 +1,10 @@
-"""Articles, beside trafilatura: fields and page types on WCXB, and text on WCXB and Zyte's article benchmark.
+"""Articles, beside trafilatura: fields and page types on WCXB, text on Zyte's benchmark, and dates on htmldate's sets.
 
 Both are scored by the same rules, and a page that gives no row counts as wrong in every field. A title must have the
 label's words, and an author the label's words in any order, apart from "and". A date must be the label's day.
 
-Some date labels are the date of the last update, which swarm does not return. Dates are therefore also scored without
-the pages whose markup or text gives the label as a modification date only.
+Some date labels are the date of the last update, which swarm returns only if there is no publication date. Dates are
+therefore also scored without the pages whose markup or text gives the label as a modification date only.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ import datetime
 import json
 import re
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from statistics import mean
 from typing import Any, Final
 
@@ -68,7 +68,7 @@ def is_update_label(page: Page) -> bool:
 def run(benchmark: Benchmark) -> None:
     pages = list(benchmark.read_wcxb())
     articles = [page for page in pages if page.labels["page_type"] == "article"]
-    accepted = _compare(benchmark, "WCXB", articles, run_length=1)
+    accepted = _compare(benchmark, "WCXB", articles)
     others = [page for page in pages if page.labels["page_type"] != "article"]
     results, _ = run_extractor(find_articles, others)
     wrong = Counter(page.labels["page_type"] for page, rows in zip(others, results, strict=True) if rows)
@@ -83,9 +83,25 @@ def run(benchmark: Benchmark) -> None:
         if benchmark.includes(site_key(label["url"]))
     ]
     _compare(benchmark, "AEB", news, run_length=4)
+    for name in ("default", "mediacloud_2020"):
+        _compare(benchmark, f"htmldate {name}", list(read_htmldate(benchmark, name)))
 
 
-def _compare(benchmark: Benchmark, name: str, pages: list[Page], *, run_length: int) -> int:
+def read_htmldate(benchmark: Benchmark, name: str) -> Iterator[Page]:
+    """Yield this split's pages of one of htmldate's evaluation sets. Not all of them are articles."""
+    folder = benchmark.require("htmldate/tests", "tests/ of adbar/htmldate")
+    paths = {path.name: path for path in sorted(folder.glob("*/*"))}
+    for url, label in json.loads((folder / f"eval_{name}.json").read_bytes()).items():
+        if benchmark.includes(site_key(url)) and isinstance(label["date"], str):  # a missing label is NaN
+            content = paths[label["file"]].read_bytes()
+            try:
+                html = content.decode()
+            except UnicodeDecodeError:
+                html = content.decode("cp1252", "replace")
+            yield Page(label["file"], url, html, {"publish_date": label["date"]})
+
+
+def _compare(benchmark: Benchmark, name: str, pages: list[Page], *, run_length: int = 1) -> int:
     """Print our scores and the peer's, and return the number of pages that gave us a row."""
     results, cpu_ms = run_extractor(find_articles, pages)
     ours = [rows[0].values if rows else {} for rows in results]
@@ -98,9 +114,13 @@ def _compare(benchmark: Benchmark, name: str, pages: list[Page], *, run_length: 
         pairs = list(zip(pages, rows, strict=True))
         for column in FIELDS:
             _print_field(column, pairs, shows_errors=benchmark.shows_errors and system == "swarm")
-        if updates:
+        if any(page.labels.get("publish_date") for page in pages):
             print("    excluding labels that are modification dates:")
             _print_field("date", [pair for pair in pairs if pair[0].id not in updates], shows_errors=False)
+            print("    where swarm gives a row:")
+            _print_field("date", [pair for pair, row in zip(pairs, ours, strict=True) if row], shows_errors=False)
+        if "main_content" not in pages[0].labels:
+            continue
         scores = [
             score_text(row.get("text"), page.labels.get("main_content"), run_length=run_length) for page, row in pairs
         ]

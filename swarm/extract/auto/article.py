@@ -7,6 +7,7 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Final
 from urllib.parse import SplitResult, unquote, urljoin, urlsplit
 
+from swarm.extract.auto.article_date import ArticleDates
 from swarm.extract.auto.byline import MAX_LINE_CHARS, Byline, clean_name
 from swarm.extract.auto.dates import find_dates
 from swarm.extract.auto.markup import Item, get_text, get_values, read_meta, read_microdata, read_text
@@ -23,17 +24,12 @@ _ARTICLE_TYPES: Final = (
     *("NewsArticle", "BlogPosting", "Article", "ReportageNewsArticle", "AnalysisNewsArticle", "OpinionNewsArticle"),
     *("ReviewNewsArticle", "LiveBlogPosting", "ScholarlyArticle", "TechArticle", "Report"),
 )
-#: Other items whose publication date is that of the page, unlike the date of a reviewed book.
-_PAGE_TYPES: Final = ("WebPage", "MedicalWebPage", "Recipe")
 _ARCHIVE_TYPES: Final = ("CollectionPage", "SearchResultsPage", "ProfilePage")
 _FORUM_TYPES: Final = ("DiscussionForumPosting", "QAPage")
 _ARCHIVE_BODY: Final = "body:is(.archive, .search-results, .error404, .home.blog, .tag-template, .author-template)"
 _POST_CLASSES: Final = "body:is(.single, .single-post, .post-template), :is(.hentry, .h-entry):not(.type-page)"
 _CART: Final = "form[action*=cart], [class*=add-to-cart i], [class*=addtocart i]"
 
-_PUBLISHED_META: Final = re.compile(r"pub(?:lish(?:ed)?|lication)?[-_.]?(?:date|time|at)|date.?published|issued")
-_DATE_META: Final = re.compile(r"(?:citation_|dc\.|dcterms\.|sailthru\.)?(?:date|created|date\.created)")
-_SCRIPT_DATE: Final = re.compile(r'ubli(?:shed|cation|sh)(?:_?[aA]t|_?[dD]ate)?\\?"\s?:\s?\\?"(\d{4}-\d\d-\d\d)')
 _AUTHOR_META: Final = ("author", "article:author", "dc.creator", "dcterms.creator", "parsely-author")
 _TITLE_SEPARATOR: Final = re.compile(r"\s+[-|–—·•»:]{1,2}\s+")
 
@@ -47,7 +43,7 @@ _POST_QUERY: Final = re.compile(r"(?:^|&)(?:p|post|article|title|(?!\w*clid)\w*i
 _POST_PATH: Final = re.compile(r"/(?:blogs?|news|articles?|posts?|p|stor(?:y|ies)|(?:19|20)\d\d)/.*[^\W\d]")
 _OTHER_URL: Final = re.compile(
     r"[/.](?:docs?|documentation|reference|manual|api|wiki|forums?|community|discuss\w*|t|threads?|questions"
-    r"|products?|collections?|services?|solutions?)[/.]"
+    r"|viewtopic|showthread|products?|collections?|services?|solutions?)[/.]"
 )
 
 #: Evidence for and against an article, rounded from a logistic regression on the benchmark's tune split.
@@ -83,7 +79,7 @@ MIN_HEADLINE_SCORE: Final = 0.5
 
 
 def find_articles(page: HtmlPage, data: PageData) -> list[AutoRow]:
-    """Return the page's title, author, publication date and text, or no row if it is not a single article."""
+    """Return the page's title, author, date and text, or no row if it is not a single article."""
     if _is_other_type(page, data):
         return []
     article = _Article(page, data)
@@ -120,6 +116,8 @@ class _Article:
         self._start = span[-1] if span else min(indexes, default=0)
         self._end = max(indexes, default=self._start)
         self._byline = Byline(self._outline, root, self._start, self._end)
+        self._dates = ArticleDates(page, data, self._items, self._meta, self._byline)
+        self._date = self._dates.choose()
         self._paragraphs = [self._outline.paragraphs[index].text for index in indexes]
         self.text = "\n\n".join(self._paragraphs)
 
@@ -128,7 +126,7 @@ class _Article:
         is_declared = {
             "title": any(_words(self._title) <= _words(title) for title in self._declared_titles),
             "author": self._author == self._declared_author,
-            "date": self._date == self._declared_date,
+            "date": self._date == self._dates.declared,
             "text": self._is_text_marked,
         }
         return AutoRow(values, guessed=tuple(name for name in values if values[name] and not is_declared[name]))
@@ -149,7 +147,6 @@ class _Article:
         long_chars = sum(len(text) for text in self._paragraphs if len(text) > LONG_PARAGRAPH_CHARS)
         entries = (self._outline.locate(element) or () for element in self._page.elements("article"))
         is_entry = self._is_text_marked or any(self._start in span and self._end in span for span in entries)
-        is_undated = not self._date and not self._visible_dates
         return {
             "article_item": bool(self._items),
             "open_graph_article": open_graph_type == "article",
@@ -157,8 +154,8 @@ class _Article:
             "post_url": bool(_POST_PATH.search(path)),
             "long_slug": len(re.split(r"[-_]", path.rstrip("/").rpartition("/")[2])) >= 4,
             "long_title": len(self._title.split()) >= 6,
-            "visible_date": bool(self._visible_dates),
-            "dated_entry": is_entry and any(not is_update for _, is_update in self._visible_dates),
+            "visible_date": bool(self._dates.printed),
+            "dated_entry": is_entry and any(not printed.is_update for printed in self._dates.printed),
             "author": bool(self._author),
             "long_text": len(self.text) > LONG_TEXT_CHARS,
             "long_paragraphs": 2 * long_chars > len(self.text),
@@ -169,8 +166,8 @@ class _Article:
             or any(get_text(item, "@type") in ("Product", "ProductGroup") for item in self._data.jsonld),
             "many_dates": sum(any(find_dates(text)) for text in lines) >= 4,
             "shop": bool(self._page.elements(_CART)) or len(self._page.elements("[class*=price i]")) >= 6,
-            "undated": is_undated,
-            "short_and_undated": is_undated and len(self.text) < SHORT_TEXT_CHARS,
+            "undated": not self._date,
+            "short_and_undated": not self._date and len(self.text) < SHORT_TEXT_CHARS,
             "no_headline": self._headline is None,
         }
 
@@ -225,32 +222,6 @@ class _Article:
             return None
 
     @cached_property
-    def _date(self) -> str | None:
-        if self._declared_date:
-            return self._declared_date
-        visible = [date for date, is_update in self._visible_dates if not is_update]
-        if date := _first_date(*visible, self._url.path):
-            return date
-        found = {date for script in self._page.elements("script") for date in _SCRIPT_DATE.findall(script.text())}
-        return _first_date(*found) if len(found) == 1 else None  # else the data describes other articles too
-
-    @cached_property
-    def _declared_date(self) -> str | None:
-        by_type = self._data.jsonld_by_type
-        published = {read_text(element) for element in self._page.elements("meta[itemprop~=datePublished]")}
-        return _first_date(
-            *(get_text(item, "datePublished") for item in self._items),
-            *sorted(value for name, value in self._meta.items() if _PUBLISHED_META.search(name)),
-            *(get_text(item, "datePublished") for name in _PAGE_TYPES for item in by_type.get(name, [])[:1]),
-            *(published if len(published) == 1 else ()),
-            *(value for name, value in self._meta.items() if _DATE_META.fullmatch(name)),
-        )
-
-    @cached_property
-    def _visible_dates(self) -> list[tuple[str, bool]]:
-        return self._byline.find_dates()
-
-    @cached_property
     def _author(self) -> str | None:
         declared, visible = self._declared_author, list(self._byline.find_authors())
         # Markup that contradicts the byline usually names the publisher, or the account that uploaded the text.
@@ -275,10 +246,6 @@ class _Article:
 
 def _is_home(url: SplitResult) -> bool:
     return bool(_HOME_PATH.fullmatch(url.path)) and not _POST_QUERY.search(url.query) and not url.fragment.strip("!/")
-
-
-def _first_date(*texts: str | None) -> str | None:
-    return next((date for text in texts for date, _ in find_dates(text or "")), None)
 
 
 def _strip_site_name(title: str) -> str:

@@ -1,4 +1,4 @@
-"""The author and publication date that a reader sees around an article."""
+"""The byline that a reader sees around an article."""
 
 from __future__ import annotations
 
@@ -24,7 +24,6 @@ _AUTHOR_ELEMENTS: Final = (
     ":is([rel~=author], [itemprop~=author], [class*=author i], [class*=byline i], [class*=writer i],"
     ' a[href*="/author"], [data-testid*=author i])'
 )
-_DATE_ELEMENTS: Final = ".date, [class*=post-date], [class*=entry-date], [class*=publish i], [itemprop~=datePublished]"
 _BY: Final = r"(?:(?:written|authored|posted|published|words|text|story|article)\s)?by\b(?!-)|auth?ors?\s?(?::|$)"
 _CREDIT: Final = re.compile(
     rf"(?:(?:^|(?<=[\d|•·,—–])\s?|(?<=[ap]m|\s-)\s)(?:{_BY}|(?:von|par|por|door)\s)|\bwritten by)[\s:]*", re.IGNORECASE
@@ -34,8 +33,6 @@ _NAME_END: Final = re.compile(
     r"[|•·/(*—–]|\s-\s|\s(?:on|in|at|am|is)\s|\b(?i:last|updated|published|posted|reviewed|edited)\b|\s\d[\d\W]"
 )
 _NAME_SEPARATOR: Final = re.compile(r",|\s(?:and|&|und|et)\s")
-_UPDATED: Final = re.compile(r"updat|modif|edited|review|revis|aktualis|actualiz|mis à jour|aggiorn", re.IGNORECASE)
-_PUBLISHED: Final = re.compile(r"publi|posted|created", re.IGNORECASE)
 _UNRELATED: Final = re.compile(r"(?<![a-z])(?:comments?|related|recent|latest|card|teaser|next|prev|previous)(?![a-z])")
 _ARTICLE_FRAME: Final = re.compile(r"^main|article|post|entry")
 _SITE_FRAME: Final = re.compile(r"footer|masthead|sidebar|^aside|^header|copyright")
@@ -73,54 +70,39 @@ class Byline:
                 if names := _read_names(_first_text(element)):
                     yield names
 
-    def find_dates(self) -> list[tuple[str, bool]]:
-        """Return the dates, nearest first, and whether each is labelled as that of an update."""
-        language = self.root.attributes.get("lang") or ""
-        times: dict[int, str] = {}
-        for element in self.root.css("time[datetime], abbr.published[title]"):
-            if span := self.outline.locate(element):
-                times.setdefault(
-                    span.start, element.attributes.get("datetime") or element.attributes.get("title") or ""
-                )
-
-        def read(index: int) -> Iterator[tuple[str, bool]]:
-            text = self.outline.paragraphs[index].text
-            label = self.outline.paragraphs[index - 1].text if index else ""
-            label = label if len(label.split()) <= 3 and not re.search(r"\d", label) else ""
-            dates = list(find_dates(text, language))
-            for date, offset in dates or [(date, len(text)) for date, _ in find_dates(times.get(index, ""), language)]:
-                yield date, _UPDATED.search(_PUBLISHED.split(f"{label} {text[:offset]}")[-1]) is not None
-
-        if near := [date for index in self._list_lines() for date in read(index)]:
-            return near
-        starts = {span.start for element in self.root.css(_DATE_ELEMENTS) if (span := self.outline.locate(element))}
-        distant = {date for index in starts if any(read(index)) and self._is_line(index) for date in read(index)}
-        return list(distant) if len(distant) == 1 else []
+    def measure_distance(self, index: int) -> int:
+        """Return a paragraph's distance from the headline. It counts double above, where bylines are rarer."""
+        return max(index - self.headline, 2 * (self.headline - index))
 
     def _list_lines(self) -> list[int]:
-        after = range(self.headline + 1, self.headline + 1 + AFTER)
-        before = range(self.headline - 1, self.headline - 1 - BEFORE, -1)
-        near = sorted([*after, *before], key=lambda index: max(index - self.headline, 2 * (self.headline - index)))
-        return list(filter(self._is_line, dict.fromkeys([*near, *range(self.end - 1, self.end + AFTER)])))
-
-    def _is_line(self, index: int) -> bool:
-        """Return whether a paragraph is short, and belongs to neither another article nor the site as a whole."""
         paragraphs = self.outline.paragraphs
-        if not 0 <= index < len(paragraphs) or len(paragraphs[index].text) > MAX_LINE_CHARS:
-            return False
-        element: LexborNode | None = paragraphs[index].element
+        near = sorted(
+            [*range(self.headline + 1, self.headline + 1 + AFTER), *range(self.headline - BEFORE, self.headline)],
+            key=self.measure_distance,
+        )
+        return [
+            index
+            for index in dict.fromkeys([*near, *range(self.end - 1, self.end + AFTER)])
+            if 0 <= index < len(paragraphs)
+            and len(paragraphs[index].text) <= MAX_LINE_CHARS
+            and not self.is_unrelated(index)
+        ]
+
+    def is_unrelated(self, index: int) -> bool:
+        """Return whether a paragraph belongs to another article, a comment or the site as a whole."""
+        element: LexborNode | None = self.outline.paragraphs[index].element
         is_framed = False
         while element is not None and self.headline not in (self.outline.locate(element) or [self.headline]):
             names = describe(element)
             if _UNRELATED.search(names):
-                return False
+                return True
             is_framed = is_framed or _SITE_FRAME.search(names) is not None
             element = element.parent
         # An article may have its own header and footer.
         while is_framed and element is not None:
             is_framed = element.tag == "body" or not _ARTICLE_FRAME.search(describe(element))
             element = element.parent
-        return not is_framed
+        return is_framed
 
 
 def _first_text(element: LexborNode) -> str:

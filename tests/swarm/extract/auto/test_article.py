@@ -109,8 +109,10 @@ def test_profile_url_is_not_an_author():
     [
         ('<time datetime="2024-03-05T10:00Z">yesterday</time>', "2024-03-05"),
         ("<p>Updated June 1, 2024. Published March 5, 2024</p>", "2024-03-05"),
-        ("<p>Updated June 1, 2024</p>", None),
-        ("<p>Last modified</p><p>June 1, 2024</p>", None),
+        ("<p>Last modified</p><p>June 1, 2024</p><p>March 5, 2024</p>", "2024-03-05"),
+        ('<span class="time-ago" title="2024-03-05T10:00Z">2 days ago</span>', "2024-03-05"),
+        ("<p>Tea</p>" * 15 + DATED, "2024-03-05"),
+        ("<p>The first ship with a cargo of tea reached the harbour on 5 March 1810.</p>", None),
         ("<p>03/05/2024</p>", None),
         ("<p>March 2024</p>", None),
         ("<p>2 days ago</p>", None),
@@ -119,6 +121,34 @@ def test_profile_url_is_not_an_author():
 )
 def test_date_is_the_publication_date_or_none(byline, date):
     assert read("date", byline) == date
+
+
+def test_date_of_an_update_is_a_guess_if_there_is_no_other():
+    (row,) = find(make_page("<p>Updated June 1, 2024</p>"))
+    assert row.values["date"] == "2024-06-01"
+    assert "date" in row.guessed
+
+
+@pytest.mark.parametrize(
+    ("byline", "path", "date"),
+    [
+        ("<time>January 9, 2023</time>", "", "2023-01-09"),
+        ("<time>Updated July 7, 2024</time>", "", "2024-03-05"),
+        ("<time>June 1, 2024</time>", "", "2024-03-05"),  # the declared modification date
+        ("<time>March 4, 2024</time>", "", "2024-03-05"),  # another time zone
+        ("<time>March 4, 2024</time>", "/2024/03/04", "2024-03-04"),
+        ("<p>Next tasting: July 7, 2024</p>", "", "2024-03-05"),
+    ],
+)
+def test_only_a_clear_byline_overrides_the_declared_date(byline, path, date):
+    head = jsonld({"@type": "BlogPosting", "datePublished": "2024-03-05T02:00Z", "dateModified": "2024-06-01"})
+    (row,) = find(make_page(byline, head=head), f"https://tea.example{path}/brewing")
+    assert (row.values["date"], "date" in row.guessed) == (date, date != "2024-03-05")
+
+
+@pytest.mark.parametrize(("name", "date"), [("meta", "2024-03-05"), ("comment", None), ("related", None)])
+def test_date_after_the_text_must_belong_to_the_article(name, date):
+    assert read("date", "", text=TEXT * 5, after=f'<div class="{name}"><time>5 March 2024</time></div>') == date
 
 
 def test_date_comes_from_the_url_if_the_page_has_none():
