@@ -125,6 +125,7 @@ async def _read_batches(
             lambda reader, cursor=cursor: reader.tasks(None, job, status, cursor, BATCH_SIZE)  # type: ignore[misc]
         )
         views = [copy_as(ResultView, view, task=view.id) for view in page.items if view.status in TERMINAL]
+        views = list(await ledger.read(lambda reader: reader.use_repaired_results(views)))  # noqa: B023 -- awaited at once
         contents = await _load_contents(store, [view.result for view in views if view.result is not None])
         yield await asyncio.to_thread(lambda: [result_of(view, partial(_get_content, contents)) for view in views])  # noqa: B023 -- awaited at once
         cursor = page.next

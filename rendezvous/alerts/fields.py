@@ -361,7 +361,7 @@ def _count_pages(
             if globs and not result.rows and not matches(result.url, globs):  # crawled only for its links
                 continue
             required = page.spec.get("require", ())
-            names = missing_in(result.detail, required)  # the page's other fields are unknown
+            names: Iterable[str] = missing_in(result.detail, required)  # the page's other fields are unknown
             if not names:
                 names = selectors_of(page.spec) if result.rows or not required else required
             run.counts.add(result.url, names, result.rows, task=page.task, dropped=run.warned)

@@ -148,7 +148,6 @@ class _Gaps:
         if self._request.is_truncated:
             missing.append("part of the URL list was not submitted")
         notes = [f"{number_of(dead_links, 'link')} broken or disallowed"] if dead_links else []
-        notes += [repair.describe(job.id) for repair in job.repairs if repair.job == job.id]
         if job.crawl and job.crawl.left_out.get(Skip.WRONG_INCREMENT):
             notes.append(DESCRIPTIONS[Skip.WRONG_INCREMENT])
         ends = [end for end in PAGINATION_ENDS if end != Skip.PAGINATED and job.crawl and job.crawl.left_out.get(end)]

@@ -7,6 +7,7 @@ import shlex
 from collections import Counter
 from pathlib import Path
 
+import httpx
 import pytest
 
 from tests.conformance import test_steps
@@ -37,6 +38,12 @@ def read_teas(rows):
     return sorted((row["title"], row["price"]) for row in rows)
 
 
+def download_from_dashboard(root, job):
+    with httpx.Client(base_url=root.url, headers={"Origin": root.url}) as browser:
+        browser.post("login", data={"key": root.operator_key})
+        return list(csv.DictReader(io.StringIO(browser.get(f"jobs/{job}/rows/csv").text.lstrip("\ufeff"))))
+
+
 def test_warning_shows_a_verified_selector_and_changes_nothing(swarm, site, client):
     fill(site, OLD)
     swarm("crawl", site.url, *FIELDS)
@@ -51,7 +58,7 @@ def test_warning_shows_a_verified_selector_and_changes_nothing(swarm, site, clie
     assert read_teas(swarm(*shlex.split(warning.hint)[1:]).rows) == sorted(TEAS.values())
 
 
-def test_crawl_that_lost_every_row_is_repaired_and_later_runs_inherit_the_selectors(swarm, site, client):
+def test_crawl_that_lost_every_row_is_repaired_and_later_runs_inherit_the_selectors(swarm, site, client, root):
     command = ("crawl", site.url, *FIELDS, *REPAIR, "--since", "last")
     fill(site, OLD)
     swarm(*command, "-o", "teas.csv")
@@ -65,6 +72,7 @@ def test_crawl_that_lost_every_row_is_repaired_and_later_runs_inherit_the_select
     assert result.code == 0, result.err
     assert read_teas(rows) == read_teas(swarm("results", job).rows) == sorted(teas.values())
     assert Counter(row["_change"] for row in rows) == {"unchanged": 5, "changed": 1}
+    assert download_from_dashboard(root, job) == rows
     assert site.requests["GET", "/p/0"] == 2
     summary = "price was repaired in 6 rows: '.price::text' is now '.cost::text', which gives the earlier value on 5 of"
     assert summary in swarm("show", job).err

@@ -34,6 +34,8 @@ from swarm.extract.parse import records_of
 FIELDS: Final = ("title", "author", "description", "category", "cuisine", "ratings", "ratings_count", "cook_time")
 FIELDS_PER_SITE: Final = 2
 SEEN_PAGES: Final = 6
+#: The root also passes this many pages as they were in the earlier run.
+ORIGINALS: Final = 4
 UNSEEN_COPIES: Final = 2
 #: The class by which the old selector finds the field. Every alteration removes it.
 MARK: Final = "bench-mark"
@@ -123,13 +125,13 @@ def run(benchmark: Benchmark) -> None:
         is_constant = real[0].value == real[1].value
         pages = [*real[:2], *_make_copies(real, is_constant=is_constant), *real[2:]]
         earlier = [[{name: page.value}] for page in pages[:SEEN_PAGES]]
-        original = _parse(Page(copy.deepcopy(pages[0].tree), None), has_metadata=has_metadata)
+        originals = [_parse(copy.deepcopy(page), has_metadata=has_metadata) for page in pages[:ORIGINALS]]
         pages = [_alter(pages, index, alteration, seed) for index in range(len(pages))]
         parsed = [_parse(page, has_metadata=has_metadata) for page in pages]
         old = f".{MARK} {'text' if isinstance(real[0].value, str) else 'number'}:"
         start = time.process_time()
         finding = find_repairs(
-            [*parsed[:SEEN_PAGES], original], earlier=earlier, selectors={name: old}, each=None, fields=[name]
+            [*parsed[:SEEN_PAGES], *originals], earlier=earlier, selectors={name: old}, each=None, fields=[name]
         )
         cpu_s += time.process_time() - start
         selector = finding[name].selector

@@ -297,20 +297,30 @@ class _FieldSearch:
 
     def _build_constant_check(self) -> Callable[[str], bool]:
         """Return a test of whether a selector reads the field, and not other text with the same value."""
-        value = self._known[0]
+        value, checks = self._known[0], []
         for page, rows in self._pages if self._each is None and not isinstance(value, list | dict) else ():
-            is_usable = isinstance(page.original, HtmlPage) and rows[0] and rows[0].get(self._name) == value
-            if is_usable and (element := _find_element(page.original, self._old)) is not None:  # type: ignore[arg-type]
-                successors = find_successors(page.original, element, page.tree, value)  # type: ignore[arg-type]
-                break
-        else:
+            original = page.original if rows[0] and rows[0].get(self._name) == value else None
+            if isinstance(original, HtmlPage) and (element := _find_element(original, self._old)) is not None:
+                successors = find_successors(original, element, page.tree, value)
+                checks.append((page, successors, read_surroundings(element) in successors))
+        if not checks:
             return self._names_field
         reads_attribute = "::attr(" in self._old or "/@" in self._old
+        stays_in_place = any(is_in_place for _, _, is_in_place in checks)
 
         def is_successor(expression: str) -> bool:
-            found = _find_element(page.tree, expression) if ("::attr(" in expression) == reads_attribute else None
-            is_possible = found is not None and read_surroundings(found) in successors
-            return is_possible and (len(successors) == 1 or self._names_field(expression))
+            if ("::attr(" in expression) != reads_attribute:
+                return False
+            verdicts = [
+                (found := _find_element(page.tree, expression)) is not None
+                and read_surroundings(found) in successors
+                # New text beside it on only some pages may be the field's new value.
+                and is_in_place == stays_in_place
+                and (len(successors) == 1 or self._names_field(expression))
+                for page, successors, is_in_place in checks
+                if not source_of(expression) and _try_extract(page, expression) == [value]
+            ]
+            return bool(verdicts) and all(verdicts) and not self._find_crowded(expression)
 
         return is_successor
 
@@ -333,6 +343,13 @@ class _FieldSearch:
         ]
         usual = min(filter(None, counts), default=0)
         return {index for index, count in enumerate(counts) if count > usual}
+
+
+def _try_extract(page: _Page, expression: str) -> list[Any]:
+    try:
+        return page.extract("field", expression, None)
+    except MalformedInput:  # a name in the page is not valid in a selector
+        return []
 
 
 def _find_element(page: HtmlPage, expression: str) -> LexborNode | None:
