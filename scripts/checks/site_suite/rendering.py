@@ -43,9 +43,7 @@ def start_worker(scene: Scene, site: RunningApp, browser: str) -> Worker:
     """Start a root without a rate limit, and a worker that renders."""
     options = ("--p2p", "off", "--allow-private", "on", "--site-ca-file", str(site.ca_file))
     root = scene.root(*options, "--host-rate", "0", "--newcomer-budget", "0")
-    # A killed worker cannot remove the browser's profile.
-    env = {"TMPDIR": str(scene.directory)}
-    return scene.worker(root, *options, "--render", "on", "--browser", browser, name="alice", env=env)
+    return scene.worker(root, *options, "--render", "on", "--browser", browser, name="alice")
 
 
 def read_rows(home: Path) -> list[dict[str, str]]:
