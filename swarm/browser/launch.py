@@ -60,8 +60,9 @@ _FLAGS: Final = (
     "--no-first-run",
     "--no-startup-window",
     f"--disable-features={','.join(_DISABLED_FEATURES)}",
-    # Pages end before optimised code pays off, and a separate network process would have nothing to do.
-    "--js-flags=--disable-optimizing-compilers",
+    # Pages end before optimised code pays off. Collecting garbage sooner saves a third of a large page's memory.
+    "--js-flags=--disable-optimizing-compilers,--max-semi-space-size=4,--heap-growing-percent=30",
+    # A separate network process would have nothing to do.
     "--enable-features=NetworkServiceInProcess2",
     # Containers often have only 64 MB of shared memory.
     "--disable-dev-shm-usage",

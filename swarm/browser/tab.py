@@ -25,8 +25,9 @@ __all__: list[str] = []
 
 VIEWPORT_WIDTH: Final = 1280
 VIEWPORT_HEIGHT: Final = 800
-#: Without a screenshot, the page is laid out for the viewport but only this much of it is drawn.
-_DRAWN_SIZE: Final = {"width": 64, "height": 64}
+#: Without a screenshot, the page is laid out for the viewport but only this much of it is drawn. The full browser
+#: subtracts its toolbars from the height, and runs no animation frames if nothing is left.
+_DRAWN_SIZE: Final = {"width": 64, "height": 300}
 
 T = TypeVar("T")
 
