@@ -98,6 +98,9 @@ async def suggest_endpoint(capture: RenderedCapture, parser: Parser, fields: Map
     click.echo(f"  to read it without a browser: {shlex.join(['swarm', 'try', response.url, *arguments])}", err=True)
     if others := [name for name in fields if name not in endpoint["fields"] and any(row[name] for row in records)]:
         click.echo(f"  not found in it: {', '.join(others)}", err=True)
+    if (items := endpoint["items"]) != len(records):
+        advice = "; to read the other responses, use --next-param" if items < len(records) else ""
+        click.echo(f"  it has {items} rows, and the page has {len(records)}{advice}", err=True)
     click.echo("  compare the rows of several pages first, because scripts may change the values", err=True)
 
 

@@ -37,3 +37,19 @@ def test_single_row_needs_no_row_selector():
 def test_coincidences_are_ignored():
     assert search([{"name": "Sencha", "reviews": "1"}], b'{"version": 1}') is None
     assert search(ROWS, b'[{"title": "Sencha"}, {"title": "Coffee"}]') is None
+
+
+@pytest.mark.parametrize(("names", "step"), [(("name", "price"), -1), (("price",), 1)])
+def test_column_is_not_confused_with_another_that_contains_its_values(names, step):
+    items = [{"id": number, "name": f"Green tea {number}", "price": number + 3} for number in range(9)]
+    endpoint = search([{name: item[name] for name in names} for item in items[:3][::step]], orjson.dumps(items))
+
+    assert (endpoint.fields, endpoint.items) == ({name: f"json:{name}" for name in names}, 9)
+
+
+def test_response_with_the_most_rows_is_preferred():
+    files = [{"name": f"f{number}.txt"} for number in range(5)]
+    menu = b'[{"rank": 1}, {"rank": 2}, {"rank": 3}]'
+
+    assert search(files, menu) is None
+    assert search(ROWS * 2, orjson.dumps(TEAS), orjson.dumps(TEAS * 2)).index == 1
