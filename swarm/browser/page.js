@@ -29,6 +29,8 @@ function install(willScroll) {
   const pending = new Set();
   const repeats = new Map();
   const cleanups = [];
+  // For each running interval, a function that makes its next tick pending.
+  const intervals = new Map();
   let activity = 0;
   let isStopped = false;
 
@@ -83,7 +85,9 @@ function install(willScroll) {
         return Reflect.apply(callback, this, values);
       };
       const id = call();
-      ends.set(id, begin(key, limit));
+      const expect = () => ends.has(id) || ends.set(id, begin(key, limit));
+      expect();
+      if (start === "setInterval") intervals.set(id, expect);
       return id;
     });
     function finish(id) {
@@ -98,6 +102,7 @@ function install(willScroll) {
     ms <= MAX_TIMER_MS && `${Math.round(Math.log2(ms + 1))} ${Function.prototype.toString.call(callback).slice(0, 200)}`;
   trackCallbacks("setTimeout", ["clearTimeout", "clearInterval"], describeTimer);
   trackCallbacks("setInterval", ["clearTimeout", "clearInterval"], describeTimer);
+  for (const name of ["clearTimeout", "clearInterval"]) wrap(window, name, ([id], call) => (intervals.delete(id), call()));
   trackCallbacks("requestAnimationFrame", ["cancelAnimationFrame"], () => "frame", MAX_FRAMES);
   trackCallbacks("requestIdleCallback", ["cancelIdleCallback"], () => "idle");
 
@@ -241,6 +246,16 @@ function install(willScroll) {
     return [document.scrollingElement, ...[...walk(document)].filter(isScroller)].filter(Boolean);
   }
 
+  // Grids that draw only their visible rows declare the total for screen readers.
+  function countMissingRows() {
+    let missing = 0;
+    for (const grid of roots.flatMap((root) => [...root.querySelectorAll("[aria-rowcount]")])) {
+      const drawn = new Set([...grid.querySelectorAll("[aria-rowindex]")].map((row) => row.ariaRowIndex)).size;
+      if (drawn && grid.isConnected) missing += Math.max(0, (grid.ariaRowCount | 0) - drawn);
+    }
+    return missing;
+  }
+
   let content = new Map();
 
   function countContent() {
@@ -303,6 +318,9 @@ function install(willScroll) {
           await nextFrame();
         }
       }
+      // Many pages check the scroll position periodically instead of on each event.
+      repeats.clear();
+      for (const expect of intervals.values()) expect();
       return true;
     },
 
@@ -324,7 +342,7 @@ function install(willScroll) {
       }
       const root = (hasShadowTrees() ? flatten().copy : document).documentElement;
       const html = (document.compatMode === "CSS1Compat" ? "<!DOCTYPE html>" : "") + (root?.outerHTML ?? "");
-      return { url: location.href, html: html.length > maxChars ? null : html.toWellFormed(), sockets: [...sockets] };
+      return { url: location.href, html: html.length > maxChars ? null : html.toWellFormed(), sockets: [...sockets], missing: countMissingRows() };
     },
 
     isSelector(selector) {

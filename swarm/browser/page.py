@@ -29,6 +29,8 @@ class _Snapshot(msgspec.Struct, frozen=True):
     #: None if the DOM is too large.
     html: str | None
     sockets: list[str]
+    #: The number of rows that grids declare but have not drawn.
+    missing: int
 
 
 async def render_page(
@@ -99,4 +101,6 @@ async def _take_snapshot(tab: Tab, problems: Problems) -> _Snapshot:
         raise TaskFailed(Reason.BAD_REDIRECT, f"a script navigated to {shorten_url(snapshot.url)}")
     for url in snapshot.sockets:
         problems.warn(f"the WebSocket {shorten_url(url)} was not connected")
+    if snapshot.missing:
+        problems.warn(f"a grid has {snapshot.missing} more rows than it displays; 'swarm try' may find its JSON source")
     return snapshot

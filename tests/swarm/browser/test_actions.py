@@ -33,6 +33,26 @@ async def test_scrolling_stops_at_the_end_or_warns_at_the_limit():
     assert limited.warnings == ("the page was still growing after scroll 1 of 1; raise --scroll to load more",)
 
 
+async def test_scrolling_waits_for_a_page_that_polls_its_position():
+    source = f"""{LIST} load(); let hasScrolled = false; onscroll = () => {{ hasScrolled = true }};
+        clearInterval(setInterval(() => {{}}, 100));
+        setInterval(() => {{ if (hasScrolled && count < 30) load(); hasScrolled = false }}, 500)"""
+    with open_site({"/": page(source, TALL), "/items": reply(b"[]")}) as site:
+        async with open_renderer() as renderer:
+            rendered = await renderer.render(f"{site.url}/", scroll=9)
+
+    assert (len(select(rendered)), rendered.warnings) == (30, ())
+
+
+async def test_grid_that_draws_only_some_rows_is_reported():
+    grid = "<div aria-rowcount={}><p aria-rowindex=1>a<p aria-rowindex=2>b</div>"
+    with open_site({"/": page(html=grid.format(50) + grid.format(2) + grid.format(-1))}) as site:
+        async with open_renderer() as renderer:
+            rendered = await renderer.render(f"{site.url}/")
+
+    assert rendered.warnings == ("a grid has 48 more rows than it displays; 'swarm try' may find its JSON source",)
+
+
 async def test_clicking_loads_everything_or_says_why_not():
     button = "<button>More</button>"
     prefix = f"{LIST} load(); const more = document.querySelector('button');"
