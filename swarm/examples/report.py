@@ -39,7 +39,9 @@ def list_warnings(evidence: Evidence, chosen: Mapping[str, Candidate], job: JobD
         values = list_values(similar, candidate.expression)
         if similar and not values:
             yield f"{name} was not found on any similar page"
-        elif len(similar) > 1 and all(one == evidence.own[0][candidate.expression] for one in values):
+        elif 2 * len(values) < len(similar):
+            yield f"{name} was not found in most of the checked {'rows' if evidence.each else 'pages'}"
+        elif len(values) > 1 and all(one == evidence.own[0][candidate.expression] for one in values):
             yield f"{name} has the same value on every checked page, so its selector may match the wrong element"
         if candidate.cost >= FRAGILE_COST:
             yield f"{name} is selected by its position or the text around it, which may differ on other pages"

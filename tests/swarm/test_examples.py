@@ -54,6 +54,15 @@ def test_selectors_are_checked_on_similar_pages(site):
     assert {request.headers["cookie"] for request in site.requests[1:]} == {"session=1"}
 
 
+def test_a_field_that_most_similar_pages_lack_gets_a_warning(site, pages):
+    for name in ("green", "red"):
+        pages[f"/p/{name}"] = product(name, "1,00", "<i class=stock>In stock</i>")
+    urls = [f"{site.url}/p/{name}" for name in ("green", "red")]
+    job = JobDefinition("crawl", urls, {"example": {"name": "green", "price": "1", "stock": "In stock"}, **LOCAL})
+
+    assert learn_selectors(job, urls, None).warnings == ["stock was not found in most of the checked pages"]
+
+
 def test_a_resumed_crawl_keeps_its_selectors(site, pages, tmp_path, monkeypatch):
     for name in ("CONFIG", "DATA", "STATE"):
         monkeypatch.setenv(f"XDG_{name}_HOME", str(tmp_path / name))
