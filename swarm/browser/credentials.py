@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from swarm.browser.connection import Message
-from swarm.web.cookies import Cookies
+from swarm.web.cookies import Cookies, is_http_only
 from swarm.web.own_request import is_reserved_header, is_same_site
 from swarm.wire import RequestOptions
 
@@ -20,20 +20,19 @@ __all__: list[str] = []
 _DOCUMENT_HEADERS: Final = frozenset({"accept", "content-type", "origin", "referer"})
 
 
-def build_headers(url: str, headers: Mapping[str, str], options: RequestOptions, task_url: str) -> dict[str, str]:
-    """Return the headers for a browser's request: its own, and the job's if it goes to one of the job's sites."""
+def build_headers(headers: Mapping[str, str], job_headers: Mapping[str, str]) -> dict[str, str]:
+    """Merge the headers of a browser's request with those of the job."""
     merged = {name.lower(): (name, value) for name, value in headers.items()}
-    if _is_job_site(url, options, task_url):
-        for name, value in options.headers.items():
-            if name.lower() not in _DOCUMENT_HEADERS:
-                merged[name.lower()] = (name, value)
+    for name, value in job_headers.items():
+        if name.lower() not in _DOCUMENT_HEADERS:
+            merged[name.lower()] = (name, value)
     return {name: value for name, value in merged.values() if not is_reserved_header(name, is_exchange=True)}
 
 
 def list_cookies(url: str, jar: Cookies | None, options: RequestOptions, task_url: str) -> list[Message]:
     """Return the cookies for a page at ``url``, as parameters of ``Storage.setCookies``."""
     cookies: list[Message] = []
-    if _is_job_site(url, options, task_url):
+    if is_job_site(url, options, task_url):
         in_jar = {pair.partition("=")[0] for line in (jar.headers_for(url) if jar else ()) for pair in line.split("; ")}
         cookies += (
             {"name": name, "value": value, "url": url, "path": "/"}
@@ -51,11 +50,12 @@ def list_cookies(url: str, jar: Cookies | None, options: RequestOptions, task_ur
                 "domain": domain,
                 "path": cookie.path,
                 "secure": bool(cookie.secure),
-                "httpOnly": any(map(cookie.has_nonstandard_attr, ("HttpOnly", "httponly"))),
+                "httpOnly": is_http_only(cookie),
             }
         )
     return cookies
 
 
-def _is_job_site(url: str, options: RequestOptions, task_url: str) -> bool:
+def is_job_site(url: str, options: RequestOptions, task_url: str) -> bool:
+    """Return whether a URL may receive the job's headers and cookies."""
     return any(is_same_site(site, url) for site in options.sites or (task_url,))

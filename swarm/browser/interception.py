@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import contextlib
 import re
+import time
 from collections import Counter
 from collections.abc import Hashable
 from typing import Final
@@ -13,11 +14,12 @@ import attrs
 import trio
 
 from swarm.browser.connection import Message
-from swarm.browser.credentials import build_headers
+from swarm.browser.credentials import build_headers, is_job_site
 from swarm.browser.model import JsonResponse, RenderOptions
 from swarm.browser.problems import Problems, shorten_url
 from swarm.browser.responses import BLANK_IMAGE, AssetCache, Response, convert_capture, convert_hop
 from swarm.browser.tab import Tab
+from swarm.content.login import LOGIN_REQUIRED
 from swarm.model import Reason
 from swarm.urls.canonical import host_of
 from swarm.web.capture import Capture, TaskDeclined, TaskDeferred, TaskFailed
@@ -36,14 +38,17 @@ MAX_CONCURRENT_REQUESTS: Final = 8
 MAX_NAVIGATIONS: Final = 10
 #: Further identical requests are polling, which the page does not wait for. ``page.js`` has the same rule.
 MAX_REPEATS: Final = 3
+#: The time limit pauses while this many data requests wait for a rate limit. Polling with a counter would never end.
+MAX_THROTTLED_REQUESTS: Final = 100
 
 _DATA_TYPES: Final = frozenset({"XHR", "Fetch"})
 _ASSET_TYPES: Final = frozenset({"Script", "Stylesheet"})
 _SCREENSHOT_TYPES: Final = frozenset({"Image", "Font"})
 #: Rendering reads a site. Scripts also use POST for that, but not the other methods.
 _METHODS: Final = frozenset({"GET", "HEAD", "OPTIONS", "POST"})
-#: Timestamps and random numbers, which scripts add to defeat caches.
-_CACHE_BUSTER: Final = re.compile(r"\d{10,}")
+#: A random fraction, or a number whose first ten digits may be the Unix time.
+_CACHE_BUSTER: Final = re.compile(r"\b0\.\d{10,}|(\d{10})\d*")
+_MAX_TIMESTAMP_AGE_S: Final = 600
 
 
 @attrs.frozen(kw_only=True)
@@ -92,7 +97,10 @@ class Interceptor:
         self._asset_types = _ASSET_TYPES | _SCREENSHOT_TYPES if options.screenshot else _ASSET_TYPES
         self._slots = trio.CapacityLimiter(MAX_CONCURRENT_REQUESTS)
         self._repeats: Counter[Hashable] = Counter()
-        self._awaited: dict[_Request, None] = {}
+        #: The requests that the page waits for, and whether each may pause its time limit.
+        self._awaited: dict[_Request, bool] = {}
+        self._data_requests = 0
+        self._has_left_site = not is_job_site(capture.final_url, job.request, capture.url)
         self._sent: set[_Request] = set()
         self._idle = trio.lowlevel.ParkingLot()
         self._documents = 0
@@ -107,7 +115,9 @@ class Interceptor:
     @property
     def is_throttled(self) -> bool:
         """True if the page is waiting for our own limits, and not only for the site."""
-        return len(self._sent) < MAX_CONCURRENT_REQUESTS and not self._sent.issuperset(self._awaited)
+        return len(self._sent) < MAX_CONCURRENT_REQUESTS and any(
+            may_pause and request not in self._sent for request, may_pause in self._awaited.items()
+        )
 
     async def wait_until_idle(self) -> None:
         while self._awaited:
@@ -116,6 +126,7 @@ class Interceptor:
     def expect_requests(self) -> None:
         """Wait for repeated requests again, because an action may cause the same request each time."""
         self._repeats.clear()
+        self._data_requests = 0
 
     async def run(self, events: trio.MemoryReceiveChannel[Message]) -> None:
         """Handle ``Fetch.requestPaused`` events until cancelled.
@@ -129,12 +140,17 @@ class Interceptor:
                 request = _read_request(event, is_main_frame=event["frameId"] == self._tab.target)
                 if self._needs_network(request):
                     self._check_limits(request)
-                    key = (request.method, _CACHE_BUSTER.sub("", request.url), hash(request.body))
-                    self._repeats[key] += 1
-                    if request.type not in _DATA_TYPES or self._repeats[key] <= MAX_REPEATS:
-                        self._awaited[request] = None
-                        self.activity += 1
+                    self._await_unless_polling(request)
                     nursery.start_soon(self._forward, request)
+
+    def _await_unless_polling(self, request: _Request) -> None:
+        is_data = request.type in _DATA_TYPES
+        key = (request.method, _remove_cache_busters(request.url), hash(request.body))
+        self._repeats[key] += 1
+        if not is_data or self._repeats[key] <= MAX_REPEATS:
+            self._data_requests += is_data
+            self._awaited[request] = not is_data or self._data_requests <= MAX_THROTTLED_REQUESTS
+            self.activity += 1
 
     def _needs_network(self, request: _Request) -> bool:
         """Return whether a request must be fetched. Otherwise answer it."""
@@ -208,7 +224,11 @@ class Interceptor:
         job, url = self._job, canonical_or_refused(request.url)
         if request.method not in _METHODS:
             raise TaskFailed("bad_request", f"{request.method[:20]} requests are not sent", retryable=False)
-        headers = build_headers(url, request.headers, job.request, self._capture.url)
+        is_own = is_job_site(url, job.request, self._capture.url)
+        self._has_left_site |= request.type == "Document" and not is_own
+        # Another site's page could read the responses, or send forms. It may only navigate back, as in a redirect.
+        is_authorized = is_own and (not self._has_left_site or (request.type, request.method) == ("Document", "GET"))
+        headers = build_headers(request.headers, job.request.headers if is_authorized else {})
         parts = RequestParts(method=request.method, headers=headers, body=request.body)
         with contextlib.ExitStack() as stack:
             stack.callback(self._sent.discard, request)
@@ -250,8 +270,17 @@ def _read_request(event: Message, *, is_main_frame: bool) -> _Request:
     )
 
 
+def _remove_cache_busters(url: str) -> str:
+    """Remove random numbers and the current time from a URL. Other long numbers, such as ISBNs, identify items."""
+    return _CACHE_BUSTER.sub(
+        lambda match: match[0] if match[1] and abs(int(match[1]) - time.time()) > _MAX_TIMESTAMP_AGE_S else "", url
+    )
+
+
 def _check_status(status: int) -> TaskFailed | None:
     if status < 400:
         return None
+    if status == 401:
+        return TaskFailed(LOGIN_REQUIRED, "HTTP 401")
     reason = Reason.HTTP_5XX if status >= 500 else Reason.HTTP_408 if status == 408 else Reason.HTTP_4XX
     return TaskFailed(reason, f"HTTP {status}")

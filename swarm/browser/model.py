@@ -74,13 +74,14 @@ class RenderedPage:
     """A page after its scripts have run.
 
     Args:
-        url: The page's final URL, including any fragment. Scripts may have changed it.
+        url: The page's URL before any scroll or click, including its fragment. Scripts may have changed it.
         html: The DOM, always in UTF-8. Shadow trees are flattened into their hosts.
         screenshot: A PNG image, if one was requested.
         requests: The number of requests sent to each host (as in ``host_of``), excluding the captured document.
         warnings: The reasons why content may be missing, one sentence each. They must reach the user.
         failure: The first script or data request that was refused or failed, if any. It is also among the warnings.
             Raise it if the page turns out to have no data.
+        is_unauthorized: Whether the page's site responded to one of its requests with 401.
         json_responses: The JSON responses in order of arrival, if they were requested.
         loaded_data: Whether a fetch or XHR call received a successful response with a body.
     """
@@ -91,5 +92,6 @@ class RenderedPage:
     requests: Mapping[str, int] = attrs.field(factory=dict)
     warnings: tuple[str, ...] = ()
     failure: TaskFailed | None = None
+    is_unauthorized: bool = False
     json_responses: tuple[JsonResponse, ...] = ()
     loaded_data: bool = False

@@ -8,6 +8,7 @@ function install(willScroll) {
   // Work that repeats without changing the text is polling or animation, and is not waited for.
   const MAX_REPEATS = 3;
   const MAX_FRAMES = 60;
+  const MAX_TIMESTAMP_AGE_S = 600;
   // A turn ends with a task of the lowest priority, so it lasts longer on a busy machine.
   const TURN_MS = 33;
   const QUIET_TURNS = 3;
@@ -106,7 +107,11 @@ function install(willScroll) {
   trackCallbacks("requestAnimationFrame", ["cancelAnimationFrame"], () => "frame", MAX_FRAMES);
   trackCallbacks("requestIdleCallback", ["cancelIdleCallback"], () => "idle");
 
-  const describeRequest = (url, body) => `${url} ${typeof body === "string" ? body : ""}`.replace(/\d{10,}/g, "");
+  // Random numbers and the current time only defeat caches. Other long numbers identify items.
+  const describeRequest = (url, body) =>
+    `${url} ${typeof body === "string" ? body : ""}`.replace(/\b0\.\d{10,}|(\d{10})\d*/g, (number, seconds) =>
+      Math.abs(seconds - Date.now() / 1000) > MAX_TIMESTAMP_AGE_S ? number : "",
+    );
   wrap(window, "fetch", ([input, init], call) => trackPromise(call(), describeRequest(input?.url ?? input, init?.body)));
   for (const name of ["arrayBuffer", "blob", "json", "text"]) {
     wrap(Response.prototype, name, (_, call, response) => trackPromise(call(), describeRequest(response.url, name)));
@@ -296,6 +301,8 @@ function install(willScroll) {
         hasMatch: !selector || select(selector).length > 0,
       };
     },
+
+    getUrl: () => location.href,
 
     canClick: (selector) => Boolean(findButton(selector)),
 

@@ -45,7 +45,7 @@ async def render_page(
         with tab.intercept() as requests:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(interceptor.run, requests)
-                await _load(tab, _get_address(capture), options, interceptor, problems, timeout_s=timeout_s)
+                url = await _load(tab, _get_address(capture), options, interceptor, problems, timeout_s=timeout_s)
                 snapshot = await _take_snapshot(tab, problems)
                 screenshot = await take_screenshot(tab, problems) if options.screenshot else None
                 nursery.cancel_scope.cancel()
@@ -54,12 +54,13 @@ async def render_page(
     if options.wait_for is None:  # otherwise the user has defined when the page is complete
         problems.raise_if_temporary()
     return RenderedPage(
-        url=snapshot.url,
+        url=url or snapshot.url,
         html=(snapshot.html or "").encode(),
         screenshot=screenshot,
         requests=dict(interceptor.counts),
         warnings=problems.list_warnings(),
         failure=next(iter(problems.list_failures()), None),
+        is_unauthorized=problems.is_unauthorized,
         json_responses=tuple(interceptor.json_responses),
         loaded_data=interceptor.loaded_data,
     )
@@ -74,7 +75,9 @@ def _get_address(capture: Capture) -> str:
 
 async def _load(
     tab: Tab, url: str, options: RenderOptions, interceptor: Interceptor, problems: Problems, *, timeout_s: float
-) -> None:
+) -> str | None:
+    """Open a page and perform the job's actions. If it scrolls or clicks, return the URL that it had before."""
+
     async def settle_after_action() -> None:
         await settle(tab, interceptor, problems, timeout_s=timeout_s if is_settled else min(timeout_s, GRACE_S))
         interceptor.expect_requests()
@@ -85,12 +88,16 @@ async def _load(
     await tab.navigate(url)
     is_settled = await settle(tab, interceptor, problems, timeout_s=timeout_s, wait_for=options.wait_for)
     interceptor.allows_navigation = False
+    first_url = None
     if options.scroll or options.click:
+        # Endless lists rewrite their URL while they grow, which would look like a redirect to their last page.
+        first_url = await tab.run_script(str, "getUrl")
         interceptor.expect_requests()
         await load_more(tab, options, problems, settle_after_action)
     if options.screenshot:
         await tab.run_script(bool, "loadImages")
         await settle_after_action()
+    return first_url
 
 
 async def _take_snapshot(tab: Tab, problems: Problems) -> _Snapshot:

@@ -10,6 +10,7 @@ from typing import Final
 from urllib.parse import urlsplit
 
 from swarm.browser.model import RENDER_TIMEOUT
+from swarm.content.login import LOGIN_REQUIRED
 from swarm.model import RETRYABLE_REASONS, Reason
 from swarm.web.capture import TaskFailed
 
@@ -17,6 +18,8 @@ __all__: list[str] = []
 
 MAX_WARNINGS: Final = 10
 _MAX_URL_CHARS: Final = 150
+#: These would recur: a long poll, or a subdomain that no longer exists. The page's own host has just been resolved.
+_LASTING_REASONS: Final = frozenset({RENDER_TIMEOUT, Reason.DNS})
 
 
 class Problems:
@@ -26,6 +29,11 @@ class Problems:
         self._domain = _guess_domain(url)
         self._warnings: dict[str, None] = {}
         self._failures: dict[str, TaskFailed] = {}
+
+    @property
+    def is_unauthorized(self) -> bool:
+        """True if the page's own site has asked for a login."""
+        return any(failure.reason == LOGIN_REQUIRED and self._is_own(url) for url, failure in self._failures.items())
 
     def warn(self, message: str) -> None:
         self._warnings[message] = None
@@ -49,7 +57,7 @@ class Problems:
         """Raise the first failure on the page's own site that a retry may avoid."""
         for url, failure in self._failures.items():
             is_temporary = failure.retryable or failure.reason in RETRYABLE_REASONS
-            if is_temporary and self._is_own(url) and failure.reason != RENDER_TIMEOUT:  # that may be a long poll
+            if is_temporary and self._is_own(url) and failure.reason not in _LASTING_REASONS:
                 raise failure
 
     def list_failures(self) -> list[TaskFailed]:

@@ -81,6 +81,13 @@ class Cookies:
         return {(cookie.domain, cookie.path, cookie.name): cookie for cookie in self._jar}
 
 
+def is_http_only(cookie: cookiejar.Cookie) -> bool:
+    """Return whether a cookie is hidden from scripts. ``http.cookiejar`` keeps the site's spelling of the attribute."""
+    return any(
+        map(cookie.has_nonstandard_attr, ("HttpOnly", "httponly", "httpOnly", "Httponly", "HTTPOnly", "HTTPONLY"))
+    )
+
+
 def _has_changed(old: cookiejar.Cookie, new: cookiejar.Cookie) -> bool:
     # Many sites extend the expiry with every response. That is worth saving only once half the lifetime has passed.
     return (old.value, old.secure) != (new.value, new.secure) or _remaining_s(new) > 2 * _remaining_s(old)
@@ -94,7 +101,8 @@ def _remaining_s(cookie: cookiejar.Cookie) -> int:
 
 def _to_wire(cookie: cookiejar.Cookie, *, max_age_s: float) -> Cookie:
     fields = {name: getattr(cookie, name) for name in ("name", "value", "domain", "path")}
-    return msgspec.convert({**fields, "secure": bool(cookie.secure), "max_age_s": max_age_s}, Cookie)
+    flags = {"secure": bool(cookie.secure), "http_only": is_http_only(cookie)}
+    return msgspec.convert({**fields, **flags, "max_age_s": max_age_s}, Cookie)
 
 
 def _from_wire(cookie: Cookie) -> cookiejar.Cookie:
@@ -114,5 +122,5 @@ def _from_wire(cookie: Cookie) -> cookiejar.Cookie:
         discard=False,
         comment=None,
         comment_url=None,
-        rest={},
+        rest={"HttpOnly": ""} if cookie.http_only else {},
     )

@@ -35,6 +35,8 @@ class Cookie(Response, frozen=True, kw_only=True):
     #: The remaining lifetime; 0 deletes the cookie.
     max_age_s: Seconds
     secure: bool = False
+    #: The scripts of a rendered page cannot read it.
+    http_only: bool = False
 
     def __repr__(self) -> str:
         return "Cookie(…)"

@@ -19,7 +19,8 @@ async def test_scrolling_stops_at_the_end_or_warns_at_the_limit():
             .observe(document.querySelector('hr')))"""
     panel = f"""{LIST} load(); const main = document.querySelector('main');
         main.style = 'height: 500px; overflow: auto';
-        main.onscroll = () => main.scrollTop + 501 > main.scrollHeight && count < 20 && load()"""
+        main.onscroll = () => main.scrollTop + 501 > main.scrollHeight && count < 20 &&
+            load().then(() => history.replaceState(null, '', '/panel/2'))"""
     pages = {"/": page(source, f"{TALL}<hr>"), "/panel": page(panel, TALL), "/items": reply(b"[]")}
     with open_site(pages) as site:
         async with open_renderer() as renderer:
@@ -28,7 +29,7 @@ async def test_scrolling_stops_at_the_end_or_warns_at_the_limit():
             limited = await renderer.render(f"{site.url}/", scroll=1)
 
     assert (len(select(whole)), whole.warnings) == (30, ())
-    assert (len(select(inner)), inner.warnings) == (20, ())
+    assert (len(select(inner)), inner.warnings, inner.url) == (20, (), f"{site.url}/panel")
     assert len(select(limited)) == 20
     assert limited.warnings == ("the page was still growing after scroll 1 of 1; raise --scroll to load more",)
 

@@ -5,8 +5,9 @@ import gzip
 import pytest
 
 from swarm.browser.model import JsonResponse
+from swarm.browser.problems import Problems
 from swarm.model import Reason
-from swarm.web.capture import TaskDeclined
+from swarm.web.capture import TaskDeclined, TaskFailed
 from swarm.web.cookies import Cookies
 from swarm.web.gate import Gate
 from swarm.wire import RequestOptions
@@ -61,6 +62,31 @@ async def test_requests_carry_the_crawlers_identity_and_only_their_sites_credent
         JsonResponse(url=f"{site.url}/search", method="POST", request_body=body, body=b"[1]"),
     )
     assert rendered.warnings == (f"the page's request for {site.url}/item failed: DELETE requests are not sent",)
+
+
+async def test_scripts_cannot_read_the_jobs_secrets():
+    def echo(request):
+        return reply(request.headers.get("x-key", "none").encode(), headers={"Access-Control-Allow-Origin": "*"})
+
+    earlier = Cookies()
+    pages = {"/key": echo, "/cookies": page("show(document.cookie)")}
+    with open_site(pages) as site, open_site({"/": page(f"get('{site.url}/key').then(show)")}) as other:
+        earlier.extract(site.url, ["session=1; HttpOnly", "csrf=2"])
+        request = RequestOptions(headers={"X-Key": "secret"}, sites=(site.url,))
+        async with open_renderer() as renderer:
+            foreign = await renderer.render(f"{other.url}/", request=request)
+            own = await renderer.render(f"{site.url}/cookies", cookies=Cookies(earlier.take_changes()))
+
+    assert (select(foreign), select(own)) == (["none"], ["csrf=2"])
+
+
+def test_subdomain_that_does_not_exist_is_only_a_warning():
+    problems = Problems("https://shop.example/")
+    problems.add_failure("https://stats.shop.example/a.js", TaskFailed(Reason.DNS, "no such host"))
+
+    problems.raise_if_temporary()
+
+    assert problems.list_warnings() == ("the page's request for https://stats.shop.example/a.js failed: no such host",)
 
 
 async def test_pages_share_static_scripts_within_a_job_and_nothing_else():

@@ -5,6 +5,7 @@ from functools import partial
 
 import trio
 
+from swarm.browser.interception import MAX_THROTTLED_REQUESTS
 from swarm.model import Reason
 from swarm.web.gate import Gate
 from tests.sites import open_site, reply
@@ -24,6 +25,7 @@ def slow(response):
 SETTLING = {
     "slow": "get('/slow').then(show)",
     "chained": "get('/next').then(get).then(show)",
+    "long-ids": "Promise.all([0, 1, 2, 3].map((n) => get(`/978000000000${n}`))).then((texts) => show(texts[3]))",
     "xhr": "const x = new XMLHttpRequest(); x.open('GET', '/slow'); x.onload = () => show(x.response); x.send()",
     "timer": "setTimeout(() => show('done'), 1500)",
     "nested-timers": "setTimeout(() => setTimeout(() => get('/slow').then(show), 300), 300)",
@@ -49,6 +51,8 @@ async def test_pages_are_complete_without_a_selector():
     pages = {f"/page/{name}": page(source) for name, source in SETTLING.items()} | {
         "/slow": slow(reply(b"done")),
         "/next": reply(b"/slow"),
+        **{f"/978000000000{n}": reply() for n in range(3)},
+        "/9780000000003": slow(reply(b"done")),
         "/worker.js": script("fetch('/slow').then((response) => response.text()).then(postMessage)"),
         "/module.js": slow(script("export const text = 'done'")),
         "/large.js": script("export const text = 'done';" + "(function (a) { return a });" * 100_000),
@@ -74,11 +78,21 @@ async def test_time_limit_gives_a_warning_or_a_failure():
             await others_timed_out.wait()
             return lambda: None
 
+    class QuotaGate(Gate):
+        requests = 0
+
+        async def enter(self, host, *, has_crawl_delay):
+            self.requests += 1
+            if self.requests > MAX_THROTTLED_REQUESTS:
+                await trio.sleep_forever()
+            return lambda: None
+
     finished, others_timed_out = threading.Event(), trio.Event()
     pages = {
         "/poll": lambda _request: finished.wait() and b"",
         "/long-poll": page("show('done'); get('/poll')"),
         "/throttled": page("get('/data').then(show)"),
+        "/counting": page("(async () => { for (let n = 0; ; n++) await get(`/data?n=${n}`) })()"),
         "/data": reply(b"done"),
         "/empty": page("get('/private/items')"),
         "/blocking": page(html="<script src='/poll'></script>"),
@@ -89,10 +103,11 @@ async def test_time_limit_gives_a_warning_or_a_failure():
         results[name] = await function(f"{site.url}/{name}", **options)
 
     with open_site(pages) as site:
-        async with open_renderer(timeout_s=6) as renderer, trio.open_nursery() as outer:
+        async with open_renderer(timeout_s=6, max_tabs=5) as renderer, trio.open_nursery() as outer:
             outer.start_soon(partial(record, "throttled", renderer.render, gate=ClosedGate()))
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(record, "long-poll", renderer.render)
+                nursery.start_soon(partial(record, "counting", renderer.render, gate=QuotaGate()))
                 nursery.start_soon(record, "blocking", renderer.expect_failure)
                 await record("empty", renderer.expect_failure, wait_for="main p")
             finished.set()
@@ -101,6 +116,7 @@ async def test_time_limit_gives_a_warning_or_a_failure():
     assert (select(results["throttled"]), results["throttled"].warnings) == (["done"], ())
     assert select(results["long-poll"]) == ["done"]
     assert f"the page did not settle within 6 s; it was waiting for {site.url}/poll" in results["long-poll"].warnings
+    assert "did not settle" in results["counting"].warnings[0]
     assert results["long-poll"].failure.reason == results["blocking"].reason == "render_timeout"
     assert results["empty"].reason == Reason.SELECTOR_MISSING
     assert "nothing matched 'main p' within 6 s" in results["empty"].detail
