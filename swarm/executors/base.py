@@ -46,6 +46,7 @@ class Renderer:
         parser: The parser pool, for the policy's comparisons.
         job: The ID of the task's job.
         request: The options for the requests that a page makes.
+        in_session: Calls a function that renders a page, and calls it again if the job's login had expired.
     """
 
     render: Callable[..., Awaitable[RenderedPage]]
@@ -53,6 +54,7 @@ class Renderer:
     parser: Parser
     job: str
     request: RequestOptions
+    in_session: Callable[[Callable[[], Awaitable[Any]]], Awaitable[Any]] = lambda read: read()
 
 
 @attrs.frozen(kw_only=True)

@@ -17,6 +17,7 @@ import msgspec
 from msgspec import Meta
 
 from swarm.browser.model import BrowserSettings, RenderedPage, RenderOptions
+from swarm.content.login import LOGIN_REQUIRED
 from swarm.content.outlinks import Outlinks
 from swarm.errors import MalformedInput
 from swarm.executors.base import Capture, Renderer, TaskFailed
@@ -123,6 +124,18 @@ async def read_page(
         raise TaskDeclined("this worker does not render pages; its owner can start it with --render on")
     if not wants_rows:  # the awaited element belongs to the pages with rows
         spec = msgspec.structs.replace(spec, wait_for=None)
+    read = partial(_read, response, spec, renderer, parse, fields=fields, wants_rows=wants_rows)
+    page, parsed = await renderer.in_session(read)
+    failure = get_request_failure(page)
+    if failure is not None and fields and not may_be_empty and _is_empty(parsed):
+        # The request's own reason would be held against the page's site, although it may concern another.
+        raise TaskFailed(RENDER_INCOMPLETE, failure.detail, retryable=False)
+    return page, parsed
+
+
+async def _read(
+    response: Capture, spec: RenderSpec, renderer: Renderer, parse: Parse, *, fields: Collection[str], wants_rows: bool
+) -> tuple[Capture, Parsed]:
     render = partial(_render, response, spec, renderer)
     page: Capture
     if spec.renders_all:
@@ -134,10 +147,9 @@ async def read_page(
         )
         if isinstance(page, RenderedCapture):
             page = attrs.evolve(page, page=attrs.evolve(page.page, warnings=(*warnings, *page.page.warnings)))
-    failure = get_request_failure(page)
-    if failure is not None and fields and not may_be_empty and _is_empty(parsed):
-        # The request's own reason would be held against the page's site, although it may concern another.
-        raise TaskFailed(RENDER_INCOMPLETE, failure.detail, retryable=False)
+    # A page with data is accepted, because logging in again for every optional request could lock the account.
+    if renderer.request.login and isinstance(page, RenderedCapture) and page.page.is_unauthorized and not parsed.found:
+        raise TaskFailed(LOGIN_REQUIRED, "the site responded to the page's scripts with HTTP 401", retryable=False)
     return page, parsed
 
 

@@ -12,7 +12,7 @@ from typing import Final, TypeVar
 
 import trio
 
-from swarm.content.login import LOGIN_FAILED
+from swarm.content.login import LOGIN_FAILED, LOGIN_REQUIRED
 from swarm.errors import ApiError, ApiUnreachable
 from swarm.executors.login import describe_login_prompt
 from swarm.protocol.poll import Grant
@@ -58,10 +58,24 @@ class SharedCookies:
         return capture
 
     async def render(self, render: Callable[..., Awaitable[_T]], *args: object, **kwargs: object) -> _T:
-        """Call ``render`` with the cookies, and save the changes."""
-        page = await self._call(render, *args, **kwargs)
-        await self._save_changes()
-        return page
+        """Call ``render`` with the cookies. Use it within ``run_in_session``, which saves the changes."""
+        return await render(*args, **kwargs, cookies=self._jar)
+
+    async def run_in_session(self, read: Callable[[], Awaitable[_T]]) -> _T:
+        """Call ``read``, save the changes to the cookies, and renew the login if the page asks for one."""
+        renewals = 0
+        while True:
+            try:
+                page = await read()
+            except (TaskFailed, TaskDeferred) as exc:
+                if self._login is None or not isinstance(exc, TaskFailed) or exc.reason != LOGIN_REQUIRED:
+                    await self._save_changes()
+                elif renewals < _MAX_RENEWALS and await self._renew_session():
+                    renewals += 1
+                    continue
+                raise
+            await self._save_changes()
+            return page
 
     async def _call(self, send: Callable[..., Awaitable[_T]], *args: object, **kwargs: object) -> _T:
         try:

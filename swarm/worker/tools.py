@@ -7,6 +7,7 @@ from contextlib import AbstractAsyncContextManager
 from functools import partial
 from typing import Any, Final
 
+import attrs
 import trio
 
 from swarm.api.client import ApiClient
@@ -147,14 +148,17 @@ def tools_for(
             cookies = SharedCookies(grant, save_cookies, get_session)
             grant_fetch = partial(cookies.fetch, grant_fetch)
         if browser is not None:
-            grant_render = partial(render, browser, grant, **shared)
             renderer = Renderer(
-                render=grant_render if cookies is None else partial(cookies.render, grant_render),
+                render=partial(render, browser, grant, **shared),
                 policy=browser.policy,
                 parser=parser,
                 job=grant.task.job,
                 request=grant.task.request or PLAIN,
             )
+            if cookies is not None:
+                renderer = attrs.evolve(
+                    renderer, render=partial(cookies.render, renderer.render), in_session=cookies.run_in_session
+                )
         return Tools(
             fetch=grant_fetch,
             store=partial(store, grant.fence),
