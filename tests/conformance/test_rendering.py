@@ -87,15 +87,42 @@ def test_since_finds_a_change_behind_an_unchanged_shell(swarm):
     assert changes == [("Old", "new"), ("Old", "unchanged"), ("New", "changed")]
 
 
-def test_scripts_use_the_jobs_login(client):
+def test_scripts_use_the_jobs_login_and_renew_it(client):
+    def order(request):
+        return shop.order(request) if shop.posts > 1 else reply(b"", status=401)
+
     shop = Shop()
-    shop.routes |= {"/": reply(b"<body><script src=/app.js></script>"), "/app.js": reply(ORDER_SCRIPT)}
+    shop.routes |= {
+        "/": reply(b"<h1>Home</h1><a href=/orders></a>"),
+        "/orders": reply(b"<body><script src=/app.js></script>"),
+    }
+    shop.routes |= {"/app.js": reply(ORDER_SCRIPT), "/order/7": order}
     with open_site(shop.routes) as site:
         login = {"url": f"{site.url}/login", "fields": {"user": "ada", "pw": PASSWORD}}
         request = msgspec.convert({"login": login}, RequestOptions)
         rows = crawl(site.url, client=client, title="h1::text", request=request, options={"render": "always"})
 
-        assert [row["title"] for row in rows] == ["/order/7"]
+        assert sorted(row["title"] for row in rows) == ["/order/7", "Home"]
+    assert shop.posts == 2
+
+
+def test_list_is_scrolled_and_its_hash_routes_are_detail_pages(swarm, site):
+    site.pages["/"] = """<!doctype html><style>li { height: 900px }</style><body><script>
+    const add = (n) => document.body.insertAdjacentHTML('beforeend', `<li><a href="#/item/${n}">${n}</a></li>`);
+    if (location.hash) document.write(`<b>${location.hash}</b>`);
+    else setTimeout(() => add(1), 2100);  // too late to be awaited without --wait-for
+    onscroll = () => { onscroll = null; add(2); history.pushState(0, '', '/2') };
+    </script>"""
+    actions = ("--render", "auto", "--wait-for", "li", "--scroll", "3", "--strict")
+    fields = ("--each", "li", "-e", "n=a::text", "--detail", "a", "--detail-extract", "route=b::text")
+
+    result = swarm("crawl", site.url, *actions, *fields)
+
+    assert result.code == 0
+    assert [(row["n"], row["route"], row["_url"]) for row in result.rows] == [
+        ("1", "#/item/1", f"{site.url}/"),
+        ("2", "#/item/2", f"{site.url}/"),
+    ]
 
 
 def test_steps_are_rendered_and_send_the_jobs_headers_only_to_its_site(swarm, site, other_site):
