@@ -71,7 +71,7 @@ def _match_columns(columns: Mapping[str, _Column], items: list[Any]) -> dict[str
         for path, value in _walk(item):
             if (key := _normalize(value)) is not None:
                 values[path][position] = key
-    row_keys: dict[int, object] = {}
+    row_keys: Mapping[int, object] = {}
     item_keys: dict[int, object] = {}
     fields: dict[str, str] = {}
     for name in sorted(columns, key=lambda name: (len(set(columns[name])), _has_text(columns[name])), reverse=True):
