@@ -135,13 +135,25 @@ def find_repairs(
 
 
 def _repair_fields(
-    pages: Sequence[_Page], selectors: Mapping[str, str], each: str | None, fields: Sequence[str]
+    pages: Sequence[_Page],
+    selectors: Mapping[str, str],
+    each: str | None,
+    fields: Sequence[str],
+    *,
+    may_work: bool = False,
 ) -> dict[str, Finding]:
-    """Repair fields one by one. Those with distinct texts go first, because they identify the rows for the others."""
+    """Repair fields one by one. Those with distinct texts go first, because they identify the rows for the others.
+
+    With ``may_work``, a field whose selector passes the checks is kept and has no finding.
+    """
     intact = {name: expression for name, expression in selectors.items() if name not in fields}
     findings = {}
     for name in sorted(fields, key=lambda name: -_count_texts(pages, name)):
-        findings[name] = _FieldSearch(name, selectors[name], each, pages, intact).run()
+        search = _FieldSearch(name, selectors[name], each, pages, intact)
+        if may_work and search.verify(selectors[name]):
+            intact[name] = selectors[name]
+            continue
+        findings[name] = search.run()
         if (selector := findings[name].selector) is not None:
             intact[name] = selector
     return findings
@@ -388,16 +400,11 @@ def _repair_rows(pages: Sequence[_Page], selectors: Mapping[str, str], old: str)
         (each, finding) for each in _propose_rows(pages, key, old) if (finding := _verify_rows(pages, key, each))
     )
     for each, finding in islice(verified, MAX_ROW_SELECTORS):
-        intact: dict[str, str] = {}
-        for name in sorted(used, key=lambda name: -_count_texts(pages, name)):
-            if _FieldSearch(name, selectors[name], each, pages, intact).verify(selectors[name]):
-                intact[name] = selectors[name]
-        broken = [name for name in used if name not in intact]
-        findings = _repair_fields(pages, {name: selectors[name] for name in used}, each, broken)
-        failed = [name for name in broken if findings[name].selector is None]
+        findings = _repair_fields(pages, {name: selectors[name] for name in used}, each, used, may_work=True)
+        failed = [name for name, one in findings.items() if one.selector is None]
         values = (value for name in failed for page in pages for value in page.extract(name, selectors[name], each))
         may_misread = may_misread or len(failed) == len(used) or any(value is not None for value in values)
-        solutions.append((len(failed), len(broken), {ROW_SELECTOR: finding, **findings}))
+        solutions.append((len(failed), len(findings), {ROW_SELECTOR: finding, **findings}))
     # A field may stay empty in the new rows, but its unverified selector must not give values there.
     solutions = [solution for solution in solutions if not (may_misread and solution[0])]
     if not solutions:

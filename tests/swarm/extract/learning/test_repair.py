@@ -114,3 +114,12 @@ def test_row_selector_is_not_replaced_if_a_field_would_then_read_another_value()
     findings = repair([before], [after], {"name": "b::text", "price": "i::text"}, each=".tea")
 
     assert [finding.selector for finding in findings.values()] == [None]
+
+
+def test_working_fields_are_kept_when_the_row_selector_and_the_name_both_break():
+    row = '<li class="{0}"><b class="{1}">Tea {2}</b><i>$1,2{2}</i><u>green</u><u>lot {2}</u></li>'
+    before, after = ("".join(row.format(*names, n) for n in range(10, 16)) for names in (("a", "b"), ("card", "name")))
+
+    findings = repair([before], [after], {"name": ".b::text", "price": "i number:", "tags": "u::text all:"}, each=".a")
+
+    assert {name: finding.selector for name, finding in findings.items()} == {"_each": ".card", "name": ".name::text"}
