@@ -138,7 +138,7 @@ class _Gaps:
             (self._unreadable, "result", "unreadable"),
             (len(self._invalid), "row", "rejected by the schema"),
             (self._incomplete_rows, "row", "without a detail page or file"),
-            (self._warned_rows, "row", "from pages that may be incompletely rendered"),
+            (self._warned_rows, "row", "that may be incomplete (see _warning)"),
             (len(self._files), "file", "not written to the output"),
             (job.crawl.left_out.get(Skip.PAGINATED, 0) if job.crawl else 0, "page", "with unfollowed pagination"),
             *((job.crawl.left_out.get(limit, 0), "link", DESCRIPTIONS[limit]) for limit in _LIMITS if job.crawl),
