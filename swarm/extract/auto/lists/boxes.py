@@ -40,6 +40,7 @@ class Box:
         href: The address of the link that the element is or is inside, or "".
         index: Its position in ``Layout.boxes``. Its descendants follow it, up to ``stop``.
         text_start: Its first piece of ``Layout.texts``. The last is before ``text_stop``.
+        text: The cached result of ``Layout.read_text``.
     """
 
     element: LexborNode
@@ -52,6 +53,7 @@ class Box:
     text_start: int
     stop: int = 0
     text_stop: int = 0
+    text: str | None = None
 
     @property
     def kind(self) -> str:
@@ -60,7 +62,7 @@ class Box:
 
     def is_named(self, words: frozenset[str]) -> bool:
         """Return whether the tag or a word in a class is one of ``words``."""
-        return self.tag in words or not words.isdisjoint(_split_classes(self.attributes.get("class")))
+        return not words.isdisjoint(_list_names(self.tag, self.attributes.get("class")))
 
     def contains(self, other: Box) -> bool:
         return self.index <= other.index < self.stop
@@ -84,12 +86,22 @@ class Layout:
         self._read()
 
     def read_text(self, box: Box) -> str:
-        text = _ADJACENT.sub(" ", "".join(self.texts[box.text_start : box.text_stop]))
-        return " ".join(text.replace(_INLINE_EDGE, "").split())
+        if box.text is None:
+            text = "".join(self.texts[box.text_start : box.text_stop])
+            if _INLINE_EDGE in text:
+                text = _ADJACENT.sub(" ", text).replace(_INLINE_EDGE, "")
+            box.text = " ".join(text.split())
+        return box.text
 
     def list_inside(self, box: Box) -> list[Box]:
         """Return a box and its descendants."""
         return self.boxes[box.index : box.stop]
+
+    def iter_children(self, box: Box) -> Iterator[Box]:
+        index = box.index + 1
+        while index < box.stop:
+            yield self.boxes[index]
+            index = self.boxes[index].stop
 
     def _read(self) -> None:
         boxes, texts, owners = self.boxes, self.texts, self.owners
@@ -101,7 +113,9 @@ class Layout:
                 tag = node.tag or "-comment"
                 if tag == "-text":
                     text = node.text_content or " "
-                    if not text.isspace():
+                    if text.isspace():
+                        text = " "  # indentation would be most of the text to collapse
+                    else:
                         owners[len(texts)] = box
                     texts.append(text)
                 elif tag not in _NO_CONTENT and not _is_skipped(node, tag, attributes := node.attributes):
@@ -146,5 +160,5 @@ def _read_kind(tag: str, classes: str | None) -> str:
 
 
 @lru_cache(maxsize=4096)
-def _split_classes(classes: str | None) -> tuple[str, ...]:
-    return tuple(map(str.lower, _WORD.findall(_MODIFIER.sub("", classes or ""))))
+def _list_names(tag: str, classes: str | None) -> frozenset[str]:
+    return frozenset([tag, *map(str.lower, _WORD.findall(_MODIFIER.sub("", classes or "")))])
