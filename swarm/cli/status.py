@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from swarm.cli.base import Command, as_json, connect, expect_job, expect_task, latest_job
-from swarm.errors import ApiError, ConfigurationError
+from swarm.errors import ApiError, ConfigurationError, SwarmError
 from swarm.model import Status
 
 if TYPE_CHECKING:
@@ -133,6 +133,8 @@ def _show_task(client: Client, id_: str, as_json: bool) -> None:
     pairs += [("reason", task.reason), ("detail", task.detail), ("kind", task.kind), ("urls", " ".join(task.urls))]
     pairs += [("attempts", f"{task.attempts} of {task.max_attempts}"), ("worker", task.assignee), ("via", task.via)]
     pairs += [("spec", task.spec), ("meta", task.meta), ("result", task.result)]
+    if task.result is not None and "render" in task.spec:
+        pairs += [("warning", warning) for warning in _load_render_warnings(client, task.result)]
     if task.reward_wei != "0":
         pairs.append(("reward", show_wei(int(task.reward_wei))))
     flags = {"on chain": task.on_chain, "accepted": task.accepted, "paid": task.paid, "refunded": task.refunded}
@@ -143,6 +145,16 @@ def _show_task(client: Client, id_: str, as_json: bool) -> None:
         for event in history
     )
     print_table(("time", "event", "status", "by", "fence", "reason"), rows, empty="no history")
+
+
+def _load_render_warnings(client: Client, result: str) -> list[str]:
+    from swarm.content.manifest import decode_manifest
+
+    try:
+        outcomes = decode_manifest(client.content(result)).outcomes
+    except SwarmError as exc:
+        return [f"the result cannot be read: {exc}"]
+    return [warning for outcome in outcomes if outcome.rendering for warning in outcome.rendering.warnings]
 
 
 def _format_time(at: float) -> str:

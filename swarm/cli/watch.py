@@ -124,6 +124,8 @@ def watch_job(
         return export_code
     if view.counts.get(Status.COMPLETED, 0) and not export:
         click.echo(f"to print the results: swarm results {job}", err=True)
+    if not export:  # an export has reported this already
+        _report_rendering(client, job)
     has_dropped = report_warnings(client, job)
     if not export and (view.repairs or view.awaits_repair):
         print_repairs(client.job(job))
@@ -145,6 +147,19 @@ def _report_failures(client: Client, view: JobView) -> None:
         click.echo(example, err=True)
     if failed > 1:
         click.echo(f"to list all {number_of(failed, 'failure')}: swarm ls {view.id} --status failed", err=True)
+
+
+def _report_rendering(client: Client, job: str) -> None:
+    """Print the number of rendered and incomplete pages. Only the results have it, so other jobs are skipped."""
+    if not any("render" in task.spec for task in islice(client.tasks(job=job), 1)):
+        return
+    from swarm.outputs.render_stats import RenderStats
+
+    stats = RenderStats()
+    for result in client.results(job):
+        stats.record(result)
+    for _, message in stats.describe(client):
+        click.echo(message, err=True)
 
 
 def show_progress(client: Client, job: str) -> JobView:

@@ -8,6 +8,7 @@ import pytest
 from warcio.archiveiterator import ArchiveIterator
 
 from swarm import crawl
+from swarm.model import Status
 from swarm.wire import RequestOptions
 from tests.acceptance.harness import Scene, until
 from tests.acceptance.test_login import PASSWORD, Shop
@@ -181,6 +182,10 @@ def test_refused_request_is_a_warning_on_a_page_with_data_and_a_failure_on_one_w
     assert row["title"] == "Tea"
     assert "localhost" in row["_warning"]
     assert "1 rendered page may be incomplete" in result.err
+    job = last_job(client).id
+    (task,) = client.tasks(job=job, status=Status.COMPLETED)
+    assert "1 rendered page may be incomplete" in swarm("watch", job).err
+    assert "localhost" in swarm("show", task.id).out
     assert "render_incomplete" in result.err
     assert not other_site.requests
     assert not site.requests["GET", "/private/app.js"]
