@@ -19,7 +19,7 @@ from typing import Any, Final
 
 import attrs
 
-__all__ = ["EMPTY", "TYPES", "Drop", "find_drop", "trim_series", "type_letter", "url_pattern"]
+__all__ = ["EMPTY", "TYPES", "Drop", "find_drop", "has_vanished", "trim_series", "type_letter", "url_pattern"]
 
 EMPTY: Final = "-"
 #: The meaning of each letter in a series.
@@ -37,6 +37,8 @@ BASELINE_PAGES: Final = 100
 DROP_RATIO: Final = 0.5
 #: The significance level. It is tiny because a job has hundreds of series, and each is tested hundreds of times.
 SIGNIFICANCE: Final = 1e-7
+#: The level for a field that no page of a finished run has. That is tested only once per run.
+FINAL_SIGNIFICANCE: Final = 1e-3
 #: The maximum length of a series. It retains the last pages and the first, which show how a crawl of the site starts.
 MAX_SERIES_LENGTH: Final = 600
 
@@ -145,6 +147,16 @@ def find_drop(before: str, now: str, *, is_other_selector: bool = False) -> Drop
         new_letter=_most_common(now[-pages:]),
         is_sure=is_sure,
     )
+
+
+def has_vanished(before: str, now: str) -> bool:
+    """Return whether a finished run never has a field that the last good run had on all pages, or on enough."""
+    if not before or set(now) != {EMPTY}:
+        return False
+    if EMPTY * max(len(now) // 3, 1) in before:  # the run may have seen only a cluster of pages without the field
+        return False
+    found_before = len(before) - before.count(EMPTY)
+    return found_before == len(before) or _p_value(0, len(now), found_before, len(before)) <= FINAL_SIGNIFICANCE
 
 
 def _most_common(letters: str) -> str:

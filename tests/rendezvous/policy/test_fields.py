@@ -6,7 +6,7 @@ import attrs
 import pytest
 
 from rendezvous.policy.field_counts import FieldCounts
-from rendezvous.policy.fields import EMPTY, TYPES, find_drop, trim_series, type_letter, url_pattern
+from rendezvous.policy.fields import EMPTY, TYPES, find_drop, has_vanished, trim_series, type_letter, url_pattern
 from tests.simulation.field_sites import pages_until_warning
 
 SEEDS = range(20)
@@ -197,3 +197,18 @@ def test_unchanged_sites_raise_no_warning(has_baseline: bool) -> None:
 def test_broken_selector_is_detected_within_100_pages(field: str, has_baseline: bool) -> None:
     delays = {seed: pages_until_warning(seed, has_baseline=has_baseline, breaks=field) for seed in SEEDS}
     assert {seed: pages for seed, pages in delays.items() if pages is None or pages > 100} == {}
+
+
+@pytest.mark.parametrize(
+    ("before", "now", "expected"),
+    [
+        ("nn", "-", True),
+        ("---" + "n" * 16 + "--", "-" * 21, True),
+        ("---" + "n" * 16 + "--", "-" * 20 + "n", False),
+        ("n" * 30 + "-" * 10, "-" * 12, False),
+        ("n-n-n-", "-" * 6, False),
+        ("", "---", False),
+    ],
+)
+def test_field_vanishes_unless_chance_or_a_cluster_explains_it(before: str, now: str, expected: bool) -> None:
+    assert has_vanished(before, now) is expected
