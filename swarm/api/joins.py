@@ -102,7 +102,13 @@ class Joiner:
             if has_partial_key or not self._is_repeated(row, join):
                 rows.append(row)
                 files |= {part.path: part.cid for part in parts if part.path}
-        return attrs.evolve(page, records=tuple(rows), files=files, repeated_rows=len(page.records) - len(rows))
+        return attrs.evolve(
+            page,
+            records=tuple(rows),
+            files=files,
+            repeated_rows=len(page.records) - len(rows),
+            rows_without_key=sum(_read_key(row, join) is None for row in rows) if join.unique else 0,
+        )
 
     def _join_row(self, record: Record, join: Join, base_url: str) -> tuple[Record, list[_Part]]:
         """Return a complete row, and the parts that it uses: its detail page, if any, and then its files."""
@@ -138,13 +144,17 @@ class Joiner:
 
     def _is_repeated(self, row: Record, join: Join) -> bool:
         """Record a row's key, and check whether it was seen before. A row without a key is never a repetition."""
-        values = [row.get(name) for name in join.unique]
-        if all(value in (None, "", []) for value in values):
+        if (key := _read_key(row, join)) is None:
             return False
-        key = orjson.dumps(values, option=orjson.OPT_SORT_KEYS)
         is_repeated = key in self._seen_keys
         self._seen_keys.add(key)
         return is_repeated
+
+
+def _read_key(row: Record, join: Join) -> bytes | None:
+    values = [row.get(name) for name in join.unique]
+    is_empty = all(value in (None, "", []) for value in values)
+    return None if is_empty else orjson.dumps(values, option=orjson.OPT_SORT_KEYS)
 
 
 def _read_join(result: Result) -> Join | None:

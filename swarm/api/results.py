@@ -46,6 +46,7 @@ class Result:
             have records, which include the fields of their detail pages.
         files: The CID of each downloaded file or screenshot, by relative path.
         repeated_rows: The number of records that were removed because they are not unique.
+        rows_without_key: The number of records that were kept because their unique fields are empty.
     """
 
     task: TaskId
@@ -63,6 +64,7 @@ class Result:
     role: str | None = None
     files: dict[str, Cid] = attrs.field(factory=dict)
     repeated_rows: int = 0
+    rows_without_key: int = 0
 
 
 def result_of(view: ResultView, content: Callable[[Cid, int], bytes] | None) -> Result:
