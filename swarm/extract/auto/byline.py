@@ -30,7 +30,7 @@ _CREDIT: Final = re.compile(
 )
 _NAME_LABEL: Final = re.compile(rf"^\W*(?:(?:about(?:\sthe)?\s)?(?:{_BY})|about\b|.*posts by\b)?\W*", re.IGNORECASE)
 _NAME_END: Final = re.compile(
-    r"[|•·/(*—–]|\s-\s|\s(?:on|in|at|am|is)\s|\b(?i:last|updated|published|posted|reviewed|edited)\b|\s\d[\d\W]"
+    r"[|•·/(<*—–]|\s-\s|\s(?:on|in|at|am|is)\s|\b(?i:last|updated|published|posted|reviewed|edited)\b|\s\d[\d\W]"
 )
 _NAME_SEPARATOR: Final = re.compile(r",|\s(?:and|&|und|et)\s")
 _UNRELATED: Final = re.compile(r"(?<![a-z])(?:comments?|related|recent|latest|card|teaser|next|prev|previous)(?![a-z])")

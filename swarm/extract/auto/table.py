@@ -12,6 +12,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from swarm.extract.auto.element_text import read_text
+from swarm.extract.auto.lists.boxes import HEADINGS
 from swarm.extract.auto.rows import AutoRow
 from swarm.extract.errors import ExtractionError
 from swarm.extract.visible_text import is_hidden
@@ -39,7 +40,10 @@ _SPAN: Final = re.compile(r"\s*\+?0*([0-9]{1,6})")
 _SORT_ARROWS: Final = "▲▼▴▾ "
 _FILE_NAME: Final = re.compile(r"\.(?:gif|jpe?g|png|svg|tiff?|webp)$", re.IGNORECASE)
 #: Elements whose tables are not the page's data, unless they wrap the whole page.
-_SURROUNDINGS: Final = "nav, aside, footer, [role=navigation], [role=contentinfo], [class*=navbox]"
+_SURROUNDINGS: Final = (
+    "nav, aside, footer, [role=navigation], [role=banner], [role=contentinfo], #header, #footer,"
+    " [class*=navbox], .navheader, .navfooter"
+)
 _NOT_DATA: Final = "table[role=presentation], table[role=none], table.toc, table.highlighttable"
 _PAGE_STRUCTURE: Final = "table, h1, main, nav, article, textarea, input[type=password]"
 
@@ -96,7 +100,7 @@ def find_table_rows(page: HtmlPage, data: PageData, *, within: Sequence[LexborNo
         header, body = _split_header(rows)
         if not (is_selected or header or _is_grid(body)):
             continue
-        if table_rows := _build_rows(header, body, number + 1):
+        if table_rows := _build_rows(header, body, number + 1, _read_first_section(table)):
             number += 1
             found += table_rows
             skipped.update(inner.mem_id for inner in table.css("table"))  # their text is in this table's cells
@@ -127,8 +131,11 @@ def _is_layout(table: LexborNode) -> bool:
 
 
 def _is_grid(rows: list[_Row]) -> bool:
-    """Return whether rows without a header are data: at least two, and half of all, have several values."""
-    counts = [sum(map(bool, row.texts)) for row in rows]
+    """Return whether rows without a header are data: at least two, and half of all, have several values.
+
+    A drop-down list is not a value, so a form that is laid out as a table is not data.
+    """
+    counts = [sum(bool(cell.text) and not cell.element.css_first("select") for cell in row.cells) for row in rows]
     return sum(count > 1 for count in counts) >= max(2, sum(map(bool, counts)) / 2)
 
 
@@ -210,7 +217,19 @@ def _is_emphasised(cell: _Cell) -> bool:
     return cell.element.tag == "th" or " ".join(map(read_text, cell.element.css("b, strong"))) == cell.text
 
 
-def _build_rows(header: list[_Row], body: list[_Row], number: int) -> list[AutoRow]:
+def _read_first_section(table: LexborNode) -> str | None:
+    """Return the heading directly above a table if it looks like those inside, which title the later sections."""
+    above = table.prev
+    while above is not None and not above.is_element_node:
+        above = above.prev
+    if above is None or above.tag not in HEADINGS:
+        return None
+    classes = above.attributes.get("class")
+    is_alike = any(inner.attributes.get("class") == classes for inner in table.css(f"tr {above.tag}"))
+    return read_text(above) if is_alike else None
+
+
+def _build_rows(header: list[_Row], body: list[_Row], number: int, first_section: str | None) -> list[AutoRow]:
     # A column in which no cell starts exists only because a span is too wide.
     starts = sorted({cell.start for row in header + body for cell in row.cells})
     repeated = {row.texts for row in header}
@@ -235,7 +254,7 @@ def _build_rows(header: list[_Row], body: list[_Row], number: int) -> list[AutoR
         values: dict[str, Any] = {"_table": number}
         values.update((name, texts[index] or None) for name, (_, texts) in zip(names, columns, strict=True))
         if has_sections:
-            values["_section"] = section
+            values["_section"] = section or first_section
         rows.append(AutoRow(values, row.element))
     return rows
 

@@ -25,6 +25,8 @@ _NOT_PRICE_NAMES: Final = frozenset(
 )
 _NOT_PRICE: Final = re.compile(r"(?i)\b(?:save|off|was|rrp|msrp|shipping|delivery|orders?|over|under|coupon)\b")
 _CENTS: Final = re.compile(r" ?[.,]? ?\d\d")
+_ELLIPSIS: Final = re.compile(r" ?(?:…|\.\.\.)$")
+_LABEL_ATTRIBUTES: Final = ("aria-label", "title", "alt")
 _LETTERS: Final = re.compile(r"[^\W\d]{2,}")
 _YEAR: Final = re.compile(r"(?:19|20)\d\d")
 #: A width below 40 pixels. Lazy loading uses 0 and 1 for placeholders.
@@ -42,7 +44,7 @@ def read_columns(layout: Layout, record: Box, anchor: Box, *, base_url: str, lan
     href = next((box.href for box in links if box.href), None)
     image = find_image(layout, record)
     return {
-        "title": title or None,
+        "title": _complete_title(layout, record, title) or None,
         "url": href and absolute(href, base_url),
         "image": image and absolute(image, base_url),
         "price": _read_price(layout, record, title_box),
@@ -69,8 +71,21 @@ def find_title(layout: Layout, record: Box, anchor: Box) -> tuple[Box, str]:
                 best, best_rank = (box, text), rank
     if best[1]:
         return best
-    labels = (box.attributes.get(name) for box in layout.list_inside(anchor) for name in ("aria-label", "title", "alt"))
-    return anchor, " ".join(next(filter(None, labels), "").split())
+    return anchor, next(_iter_labels(layout, anchor), "")
+
+
+def _iter_labels(layout: Layout, outer: Box) -> Iterator[str]:
+    labels = (box.attributes.get(name) for box in layout.list_inside(outer) for name in _LABEL_ATTRIBUTES)
+    return (" ".join(label.split()) for label in labels if label)
+
+
+def _complete_title(layout: Layout, record: Box, title: str) -> str:
+    """Return the full form of a title that ends in an ellipsis, if a tooltip or an alternative text has it."""
+    start = _ELLIPSIS.sub("", title)
+    if start in (title, ""):
+        return title
+    labels = (label for label in _iter_labels(layout, record) if label.startswith(start) and label != start)
+    return next(labels, title)
 
 
 def find_image(layout: Layout, record: Box) -> str | None:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import itertools
 import re
 import statistics
-from collections import defaultdict
+from collections import Counter, defaultdict
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from swarm.extract.auto.lists.boxes import HEADINGS, Box, Layout
@@ -105,11 +105,12 @@ def find_records(page: HtmlPage, data: PageData) -> list[AutoRow]:
 
 
 def _find_lists(layout: Layout, headline: Box | None) -> list[_List]:
-    groups: dict[tuple[int, str], list[Box]] = defaultdict(list)
+    groups: dict[tuple[int, str, int], list[Box]] = defaultdict(list)
+    columns = _number_columns(layout)
     for box in layout.boxes:
         is_heading = box.tag in HEADINGS and not any(inner.href for inner in layout.list_inside(box))
         if is_heading or (box.tag == "a" and box.href):
-            groups[box.path, box.kind].append(box)
+            groups[box.path, box.kind, columns.get(box, 0)].append(box)
     lists = []
     factors: dict[Box, float] = {}
     for anchors in groups.values():
@@ -122,6 +123,24 @@ def _find_lists(layout: Layout, headline: Box | None) -> list[_List]:
             if len(records) > 1
         ]
     return lists
+
+
+def _number_columns(layout: Layout) -> dict[Box, int]:
+    """Return the column of each box in a table with a header. Its records are rows, unlike those of a grid."""
+    columns: dict[Box, int] = {}
+    cells: Counter[Box] = Counter()
+    headed: set[Box | None] = set()
+    for box in layout.boxes:
+        if (parent := box.parent) and box.tag in ("td", "th"):
+            cells[parent] += 1
+            table = next((outer for outer in parent.iter_lineage() if outer.tag == "table"), None)
+            if box.tag == "th" and cells[parent] > 1:
+                headed.add(table)
+            elif table in headed:
+                columns[box] = cells[parent]
+        elif parent in columns:
+            columns[box] = columns[parent]
+    return columns
 
 
 def _grow_records(anchors: list[Box]) -> list[_Record]:

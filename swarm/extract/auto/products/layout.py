@@ -49,6 +49,9 @@ _STOCK: Final = re.compile(
     r"|uitverkocht|niedostępny|нет в наличии|在庫切れ|품절)"
     r"|(?P<in_stock>(?<!back )\bin stock|auf lager|en stock|(?<!niet )op voorraad|(?<!není )skladem|в наличии)"
 )
+#: These words describe the stock only in an element that is named accordingly.
+_BARE_STOCK: Final = {"available": "in_stock", "unavailable": "out_of_stock", "not available": "out_of_stock"}
+_STOCK_NAME: Final = re.compile("availability|stock")
 _SKU_LABEL: Final = re.compile(
     r"(?:\bsku|(?:^|[|(•·-] ?)(?:(?:item|product|article|art|catalog(?:ue)?|stock)[. -]*(?:code|number|no|nr|id|#)"
     r"|(?:artikel|bestell|vare)-?(?:nummer|nr)|r[eé]f(?:[eé]rence|er[eê]ncia)?|[ck][oó]d(?:e|igo|ice)?"
@@ -180,6 +183,11 @@ def has_purchase_button(texts: Sequence[Text]) -> bool:
 
 def find_availability(texts: Sequence[Text]) -> str | None:
     """Return the stock level that is printed near the heading, or None if the texts disagree, as those of sizes do."""
-    matches = (_STOCK.search(text.value.lower()) for text in texts if 0 < text.position < NEARBY_TEXTS)
-    levels = {match.lastgroup for match in matches if match}
+    levels = set()
+    for text in (text for text in texts if 0 < text.position < NEARBY_TEXTS):
+        value = text.value.lower()
+        if match := _STOCK.search(value):
+            levels.add(match.lastgroup)
+        elif not levels and value in _BARE_STOCK and _STOCK_NAME.search(describe(text.element)):
+            return _BARE_STOCK[value]  # later labels belong to recently viewed or related products
     return levels.pop() if len(levels) == 1 else None

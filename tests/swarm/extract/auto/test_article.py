@@ -84,6 +84,7 @@ def test_title_without_a_heading_loses_the_site_name():
         ("<p>By Ada Leaf, Cy Root and Bo Stem</p>", "Ada Leaf, Cy Root, Bo Stem"),
         ("<div>By</div><div>Ada Leaf</div>", "Ada Leaf"),
         ('<p><a rel="author" href="/ada">ada</a> 3 min read</p>', "ada"),
+        ('<p class="author">Ann Lee &lt;<a href="mailto:ann@blog.example">ann@blog.example</a>&gt;</p>', "Ann Lee"),
         ("<p>By the way, this is not a byline</p>", None),
         ("<p>Step-by-step</p><p>Author information</p>", None),
         ("<p>Von Ada Leaf</p>", "Ada Leaf"),

@@ -128,3 +128,16 @@ def test_image_is_not_a_placeholder_or_an_icon(image, url):
 
 def test_text_separates_neighbouring_elements_but_not_parts_of_a_word():
     assert find(cards(details="<i>2024</i><i>50 g</i> <b>lo</b>ose"))[0].values["text"] == "Sencha 2024 50 g loose"
+
+
+def test_records_of_a_table_with_a_header_are_its_rows():
+    row = '<tr><td><a href="/tea/{0}">{0} from the first harvest</a><td><a href="/region/{0}">Region</a><td>Loose'
+    html = f"<table><tr><th>Tea<th>Origin<th>Form{''.join(map(row.format, TEAS))}</table>"
+    assert [(row.element.tag, row.values["url"]) for row in find(html)] == [
+        ("tr", f"https://shop.example/tea/{name}") for name in TEAS
+    ]
+
+
+@pytest.mark.parametrize(("alt", "title"), [("Sencha from Uji", "Sencha from Uji"), ("A teapot", "Sencha …")])
+def test_shortened_title_is_completed_from_a_label(alt, title):
+    assert titles_of(cards(["Sencha …", *TEAS[1:]], image=f'src="tea.jpg" alt="{alt}"'))[0] == title

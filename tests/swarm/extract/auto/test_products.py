@@ -196,3 +196,19 @@ def test_markup_of_the_wrong_type_is_tolerated(value):
     markup = linked(product(**dict.fromkeys(names, value), offers=[value, wrong_offer, offer(3)]))
 
     assert [row["price"] for row in find(markup)] == [3]
+
+
+@pytest.mark.parametrize(
+    ("label", "availability"),
+    [
+        ('<p class="availability">Available</p>', "in_stock"),
+        ('<p class="stock">Unavailable</p>', "out_of_stock"),
+        ('<p class="stock">Unavailable<h2>Recently viewed</h2><p>Black tea<p>In stock</p>', "out_of_stock"),
+        ('<p>In stock<h2>Recently viewed</h2><p>Black tea<p class="stock">Unavailable</p>', "in_stock"),
+        ('<p class="gift-wrap">Unavailable</p>', None),
+    ],
+)
+def test_a_bare_word_is_the_availability_only_in_a_stock_element(label, availability):
+    [row] = find(f'<h1>Green tea</h1><p class="price">£12.50</p>{label}{BUY}')
+
+    assert row["availability"] == availability

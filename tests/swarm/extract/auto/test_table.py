@@ -140,3 +140,25 @@ def test_selected_elements_choose_the_tables():
     assert values_of(html, "aside, div") == [SENCHA]
     assert values_of(html, "#bar") == [{"column_1": "a", "column_2": "b", "_table": 1}]
     assert values_of(TEAS, "#missing") == []
+
+
+@pytest.mark.parametrize(
+    "layout",
+    [
+        '<div class="navfooter"><table><tr><td>Prev<td>Next<tr><td>Green tea<td>Black tea</table></div>',
+        '<table id="header"><tr><td>Shop<td>Log in<tr><td>Fine teas<td>Help</table>',
+        "<table>" + "<tr><td>Sort by<td><select><option>Name<option>Price</select>" * 2 + "</table>",
+    ],
+)
+def test_page_headers_navigation_and_forms_are_not_data(layout):
+    assert values_of(layout + TEAS) == [SENCHA]
+
+
+def test_headerless_rows_with_a_drop_down_list_are_data():
+    assert cells_of("<tr><td>Sencha<td>4<td><select><option>1</select>" * 2) == [["Sencha", "4", "1"]] * 2
+
+
+@pytest.mark.parametrize(("above", "first"), [("<h2>Green</h2> ", "Green"), ("<h1>Teas</h1>", None)])
+def test_first_section_may_be_titled_above_the_table(above, first):
+    table = f"<table>{HEADER}<tr><td>Sencha<td>4<tr><td colspan=2><h2>Black</h2><tr><td>Assam<td>3</table>"
+    assert [row["_section"] for row in values_of(above + table)] == [first, "Black"]
