@@ -137,7 +137,7 @@ class RunReviewer:
         return Verdict(f"the pagination is incomplete, because a page failed ({cause})", [page.url])
 
     async def _find_vanished_fields(self, fields: FieldRun) -> list[StoredWarning]:
-        """Warn of fields that went from all pages to none in a run too small for the field guard's statistics."""
+        """Warn of fields that disappeared in a run too small for the field guard's statistics."""
         drops, baseline = [], None
         for name, count in fields.counts.fields.items():
             if name not in fields.warned and not count.examples:

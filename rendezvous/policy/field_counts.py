@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import msgspec
 
-from rendezvous.policy.fields import EMPTY, Drop, find_drop, trim_series, type_letter, url_pattern
+from rendezvous.policy.fields import EMPTY, Drop, find_drop, has_vanished, trim_series, type_letter, url_pattern
 
 __all__ = ["Example", "FieldCount", "FieldCounts", "Recheck", "page_letter"]
 
@@ -150,15 +150,15 @@ class FieldCounts(msgspec.Struct, omit_defaults=True):
                     yield name, pattern, drop
 
     def find_total_drop(self, name: str, before: FieldCounts) -> tuple[str, Drop] | None:
-        """Find a URL pattern whose pages always had a field in the last good run and never have it in this one."""
+        """Find a URL pattern whose pages had a field in the last good run and never have it in this one."""
         for pattern, series in self.series.items():
             current, previous = series.get(name, ""), before.series.get(pattern, {}).get(name, "")
-            if set(current) == {EMPTY} and previous and EMPTY not in previous:
+            if has_vanished(previous, current):
                 return pattern, Drop(
                     letter=_dominant_type(previous),
                     found=0,
                     pages=len(current),
-                    found_before=len(previous),
+                    found_before=len(previous) - previous.count(EMPTY),
                     pages_before=len(previous),
                     new_letter=EMPTY,
                     is_sure=True,

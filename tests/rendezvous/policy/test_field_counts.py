@@ -217,3 +217,9 @@ def test_baseline_without_field_adds_no_examples() -> None:
 
     assert counts.fields["price"].examples == {"n": new}
     assert counts.series == {PATTERN: {"price": "nn"}, "shop.example/c/*": {"price": "n"}}
+
+
+def test_total_drop_of_a_field_that_most_pages_had() -> None:
+    before, now = (FieldCounts(series={PATTERN: {"upc": series}}) for series in ("---" + "n" * 16 + "--", "-" * 21))
+
+    assert now.find_total_drop("upc", before) == (PATTERN, make_drop(pages=21, found_before=16, pages_before=21))
