@@ -56,6 +56,8 @@ async def load_more(
             break
     if scroll_added:
         problems.warn(f"the page was still growing after scroll {scrolls} of {scrolls}; raise --scroll to load more")
+    if options.click and options.expects_click and not clicks:
+        problems.warn(f"nothing was clicked, because no visible element matches {options.click!r}")
     can_click = await tab.run_script(bool, "canClick", options.click) if options.click else False
     if can_click:
         problems.warn(

@@ -47,6 +47,7 @@ class RenderOptions:
         scroll: The maximum number of times to scroll to the bottom. Scrolling stops when it loads nothing new.
         click: A CSS selector for a "load more" button, which is clicked until it disappears or loads nothing new.
         max_clicks: The maximum number of clicks.
+        expects_click: Warn if ``click`` matches nothing.
         screenshot: Load images and fonts, and take a screenshot of the whole page.
         record_json: Return the JSON responses that the page received.
     """
@@ -55,6 +56,7 @@ class RenderOptions:
     scroll: int = 0
     click: str | None = None
     max_clicks: int = 20
+    expects_click: bool = attrs.field(default=False, eq=False)  # pages with equal options share tabs
     screenshot: bool = False
     record_json: bool = False
 

@@ -16,6 +16,7 @@ function install(willScroll) {
   const LAZY_MARGIN = "8000px";
   const MAX_SCROLL_STEPS = 50;
   const MAX_SOCKETS = 5;
+  const MAX_ERROR_CHARS = 150;
 
   // Pages replace these, for example with polyfills.
   const { Promise, Map, Set, Proxy, Reflect, setTimeout, requestAnimationFrame } = window;
@@ -150,6 +151,15 @@ function install(willScroll) {
     return trackReply(worker);
   });
   wrap(Worker.prototype, "postMessage", (_, call, worker) => (trackReply(worker), call()));
+
+  // The first uncaught error in the site's own scripts. Those of advertisements and trackers rarely affect content.
+
+  let error = "";
+  function noteError(source, value) {
+    if (!error && source.includes(`${location.origin}/`)) error = String(value).slice(0, MAX_ERROR_CHARS).toWellFormed();
+  }
+  addEventListener("error", (event) => event.error != null && noteError(event.filename, event.error));
+  addEventListener("unhandledrejection", ({ reason }) => noteError(String(reason?.stack), reason));
 
   // Features that cannot work here
 
@@ -349,7 +359,13 @@ function install(willScroll) {
       }
       const root = (hasShadowTrees() ? flatten().copy : document).documentElement;
       const html = (document.compatMode === "CSS1Compat" ? "<!DOCTYPE html>" : "") + (root?.outerHTML ?? "");
-      return { url: location.href, html: html.length > maxChars ? null : html.toWellFormed(), sockets: [...sockets], missing: countMissingRows() };
+      return {
+        url: location.href,
+        html: html.length > maxChars ? null : html.toWellFormed(),
+        sockets: [...sockets],
+        missing: countMissingRows(),
+        error,
+      };
     },
 
     isSelector(selector) {

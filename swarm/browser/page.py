@@ -31,6 +31,8 @@ class _Snapshot(msgspec.Struct, frozen=True):
     sockets: list[str]
     #: The number of rows that grids declare but have not drawn.
     missing: int
+    #: The first uncaught error in the site's scripts, if any.
+    error: str
 
 
 async def render_page(
@@ -108,6 +110,8 @@ async def _take_snapshot(tab: Tab, problems: Problems) -> _Snapshot:
         raise TaskFailed(Reason.BAD_REDIRECT, f"a script navigated to {shorten_url(snapshot.url)}")
     for url in snapshot.sockets:
         problems.warn(f"the WebSocket {shorten_url(url)} was not connected")
+    if snapshot.error and not problems.list_failures():  # a failed request is the better explanation
+        problems.warn(f"a script stopped with an error: {' '.join(snapshot.error.split())}")
     if snapshot.missing:
         problems.warn(f"a grid has {snapshot.missing} more rows than it displays; 'swarm try' may find its JSON source")
     return snapshot

@@ -67,6 +67,11 @@ class CrawlSpec(StepSpec, frozen=True):
     listed: Count = 0
     extract_from: Annotated[tuple[Glob, ...], Meta(max_length=100)] = ()
 
+    @property
+    def is_given_url(self) -> bool:
+        """True for a start URL."""
+        return not (self.depth or self.step or self.listed)
+
     def extracts_from(self, url: str) -> bool:
         """Return whether the page at a final URL may yield rows."""
         return not self.extract_from or matches(url, self.extract_from)

@@ -72,9 +72,15 @@ class RenderSpec(Spec, frozen=True, kw_only=True):
         """True if every page needs the browser. A response cannot show whether waiting or clicking would add to it."""
         return self.render == "always" or bool(self.wait_for or self.scroll or self.click or self.screenshot)
 
+    @property
+    def is_given_url(self) -> bool:
+        """True if the user named the task's URL. Pages that a crawl finds may well have nothing to click."""
+        return True
+
     def build_render_options(self) -> RenderOptions:
         """Return the instructions for the browser."""
-        return RenderOptions(**{name: getattr(self, name) for name in RenderSpec.__struct_fields__ if name != "render"})
+        options = {name: getattr(self, name) for name in RenderSpec.__struct_fields__ if name != "render"}
+        return RenderOptions(**options, expects_click=self.is_given_url)
 
 
 @attrs.frozen(kw_only=True)

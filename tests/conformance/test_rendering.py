@@ -126,6 +126,14 @@ def test_list_is_scrolled_and_its_hash_routes_are_detail_pages(swarm, site):
     ]
 
 
+def test_missing_button_is_a_warning_only_on_a_start_page(swarm, site):
+    site.pages |= {"/": "<h1>Start</h1><a href=/a>a</a>", "/a": "<h1>Found</h1>"}
+
+    result = swarm("crawl", site.url, *RENDER, "--click", ".more", "-e", "title=h1::text")
+
+    assert {row["title"]: bool(row.get("_warning")) for row in result.rows} == {"Start": True, "Found": False}
+
+
 def test_steps_are_rendered_and_send_the_jobs_headers_only_to_its_site(swarm, site, other_site):
     publish(other_site, {"/a": "<b class=sku>A1</b>"})
     publish(site, {"/": f"<li><a href={other_site.url}/a>a</a></li><a class=next href=/2></a>"})

@@ -69,10 +69,12 @@ async def test_clicking_loads_everything_or_says_why_not():
                 await renderer.render(site.url + path, click="button") for path in ("/", "/replacing", "/link")
             ]
             limited = await renderer.render(f"{site.url}/", click="button", max_clicks=1)
+            absent = await renderer.render(f"{site.url}/", click=".more", expects_click=True)
 
     assert (len(select(whole)), whole.warnings) == (60, ())
     assert len(select(limited)) == 20
     assert limited.warnings == ("'button' still added content at click 1 of 1; raise --max-clicks to load more",)
+    assert absent.warnings == ("nothing was clicked, because no visible element matches '.more'",)
     assert "replaced content" in replacing.warnings[0]
     assert (len(select(link)), link.url) == (10, f"{site.url}/link")
     assert f"kept from leaving for {site.url}/page/2" in link.warnings[0]

@@ -123,6 +123,20 @@ async def test_time_limit_gives_a_warning_or_a_failure():
     assert "robots.txt" in results["empty"].detail
 
 
+async def test_uncaught_error_of_the_sites_own_script_is_a_warning():
+    with open_site({"/ad.js": script("throw new Error('ad')")}) as other:
+        pages = {
+            "/thrown": page("show(1); throw new Error('no price')"),
+            "/rejected": page("get('/data').then(() => { throw new Error('no price') })"),
+            "/foreign": page(html=f"<script src={other.url}/ad.js></script>"),
+        }
+        with open_site(pages | {"/data": reply()}) as site:
+            async with open_renderer() as renderer:
+                warnings = [(await renderer.render(site.url + path)).warnings for path in pages]
+
+    assert warnings == [("a script stopped with an error: Error: no price",)] * 2 + [()]
+
+
 async def test_dom_has_the_route_the_shadow_trees_and_the_original_text():
     components = """
         for (const mode of ["open", "closed"]) customElements.define(`${mode}-card`, class extends HTMLElement {
