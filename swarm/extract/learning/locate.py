@@ -27,6 +27,8 @@ Value = str | int | float
 
 #: With more text than this around a value, the element is prose that only mentions it.
 MAX_CONTEXT_CHARS: Final = 100
+#: An element with more tags, beyond one per character, only wraps a value. This bounds the work in deep pages.
+MAX_VALUE_TAGS: Final = 100
 INEXACT_COST: Final = 1.0
 OWN_TEXT_COST: Final = 1.5
 REGEX_COST: Final = 3.0
@@ -179,8 +181,8 @@ def _match_texts(root: LexborNode, value: Value) -> Iterator[Match]:
     # Digits are compared without separators and trailing zeros, so that 1299.5 finds "1.299,50".
     key = fold(value) if isinstance(value, str) else _keep_digits(f"{Decimal(str(value)):f}").strip("0")
     for element, text in _descend(root, key, fold if isinstance(value, str) else _keep_digits):
-        if len("".join(text.split())) <= len(key) + MAX_CONTEXT_CHARS:
-            markup = element.html or ""
+        is_short = len("".join(text.split())) <= len(key) + MAX_CONTEXT_CHARS
+        if is_short and (markup := element.html or "").count("<") <= MAX_VALUE_TAGS + len(key):
             visible = text_in(markup)
             if not isinstance(value, str) and number_in_html(markup) == value:
                 yield Match(element, " number:", _rate_context(visible, value))

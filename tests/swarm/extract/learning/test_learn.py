@@ -4,7 +4,7 @@ import pytest
 
 from swarm.extract.html_tree import HtmlPage
 from swarm.extract.learning.learn import Sample, learn_field
-from swarm.extract.learning.locate import parse_example
+from swarm.extract.learning.locate import find_matches, parse_example
 from swarm.extract.page_data import PageData
 
 URL = "https://shop.example/p/green-tea"
@@ -78,3 +78,12 @@ def test_a_list_value_gives_a_list_field():
 
 def test_exact_matching_does_not_ignore_case():
     assert learn_field("x", [Sample(*parse("<h1>Tea</h1>"), ["TEA"])], exact=True) == []
+
+
+def test_distant_wrappers_of_a_value_are_not_matches():
+    page, _ = parse("<div>" * 300 + "<b>Green tea</b>")
+
+    tags = [match.element.tag for match in find_matches(page.elements("html")[0], "Green tea", URL)]
+
+    assert "b" in tags
+    assert len(tags) < 100
