@@ -270,15 +270,15 @@ def _read_fields(
 
 def _read_auto(row: Field) -> tuple[str, str | None]:
     """Return the page type of the row selector ``auto:TYPE``, and the CSS that may follow ``auto:table``."""
-    from swarm.extract.selectors import read_selector
+    from swarm.extract.selectors import read_element_css
 
     page_type, _, tables = row.argument.partition(" ")
     if page_type not in PAGE_TYPES or row.steps or (tables and page_type != "table"):
         raise MalformedInput(f"selector 'each': auto: must be followed by one of {', '.join(PAGE_TYPES)}")
-    selector = read_selector("each", tables) if tables else None
-    if selector is not None and (selector.css is None or selector.take):
+    css = read_element_css("each", tables) if tables else None
+    if tables and css is None:
         raise MalformedInput(f"selector 'each' ({tables[:200]}) must be a CSS selector for tables")
-    return page_type, None if selector is None else selector.css
+    return page_type, css
 
 
 def is_found(value: Any) -> bool:

@@ -20,7 +20,7 @@ from selectolax.lexbor import LexborHTMLParser, SelectolaxError
 
 from swarm.errors import MalformedInput
 
-__all__ = ["ALL_TEXT", "ROW", "TEXT", "Selector", "read_selector", "selector_error"]
+__all__ = ["ALL_TEXT", "ROW", "TEXT", "Selector", "read_element_css", "read_selector", "selector_error"]
 
 MAX_SELECTOR_CHARACTERS: Final = 2_000
 _XPATH_START: Final = re.compile(r"[/(@]|\.\.?(/|$)|[a-z-]+\(")
@@ -105,6 +105,17 @@ def read_selector(name: str, text: str, *, in_row: bool = False) -> Selector:
         return _read(text, in_row)
     except (cssselect.SelectorError, ValueError, RecursionError) as exc:
         raise selector_error(name, text, exc) from exc
+
+
+def read_element_css(name: str, text: str) -> str | None:
+    """Return a selector as CSS for lexbor, or None if it is XPath or selects text or an attribute.
+
+    Raises:
+        MalformedInput: The selector is invalid.
+    """
+    selector = read_selector(name, text)
+    found = selector if selector.css is not None else _read_browser_css(text)
+    return None if found is None or found.take else found.css
 
 
 @functools.lru_cache(maxsize=1_000)

@@ -25,10 +25,9 @@ def _parse_link_selector(text: str) -> str:
 
 
 def _parse_browser_selector(text: str) -> str:
-    from swarm.extract.selectors import read_selector
+    from swarm.extract.selectors import read_element_css
 
-    selector = read_selector("selector", text)
-    if selector.css is None or selector.take:
+    if read_element_css("selector", text) is None:
         raise ValueError("must be a CSS selector for elements, without ::text or ::attr()")
     return text
 

@@ -32,6 +32,8 @@ def test_other_options_can_name_the_columns_of_a_table():
     [
         ({"auto": "product", "extract": "sku=.sku::text"}, "--auto product -e sku=.sku::text", "auto"),
         ({"auto": "table", "each": "#prices"}, "--auto table --each '#prices'", "auto"),
+        ({"auto": "table", "each": "#a, #b"}, "--auto table --each '#a, #b'", "auto"),
+        ({"render": "auto", "wait_for": "li, p"}, "--render auto --wait-for 'li, p'", "render"),
         ({"render": "auto", "scroll": 3}, "--render auto --scroll 3", "render"),
     ],
 )
