@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import AsyncIterator, Hashable
+from pathlib import Path
 from typing import Final
 
 import structlog
@@ -16,6 +17,7 @@ from swarm.browser.model import RENDER_CRASH, BrowserSettings, RenderedPage, Ren
 from swarm.browser.page import render_page
 from swarm.browser.responses import AssetCache
 from swarm.browser.tab import Tab
+from swarm.errors import ConfigurationError
 from swarm.process.exception_groups import single_exception
 from swarm.web.capture import Capture, TaskFailed
 from swarm.web.cookies import Cookies
@@ -50,6 +52,24 @@ async def open_browser(settings: BrowserSettings) -> AsyncIterator[Browser]:
         if (error := single_exception(group)) is None:
             raise
         raise error from error.__cause__
+
+
+def verify_browser(program: Path) -> None:
+    """Start a browser and close it again.
+
+    Raises:
+        ConfigurationError: It does not start.
+    """
+
+    async def start() -> None:
+        async with open_browser(BrowserSettings(program=program)) as browser, browser._use_chromium():
+            pass
+
+    try:
+        trio.run(start)
+    except TaskFailed as exc:
+        hint = "check that it runs as this user; its sandbox needs user namespaces or the chromium-sandbox package"
+        raise ConfigurationError(exc.detail, hint=hint) from exc
 
 
 class Browser:

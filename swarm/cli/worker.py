@@ -68,7 +68,7 @@ OPTION_SECTIONS: Final[HelpSections] = {
         "min_reward_wei",
     ),
     "Crawling": ("contact", "allow_private", "max_body_bytes", "fetch_timeout_s", "site_ca_file"),
-    "Rendering": ("render", "browser", "render_tabs"),
+    "Rendering": ("render", "browser", "render_tabs", "check_browser"),
     "Peer-to-peer network": ("p2p", "listen", "dht", "mdns", "psk", "serve_to"),
     "Payments": ("payout", "rpc", "max_unpaid"),
     "Monitoring": ("metrics_bind", "log_level"),

@@ -215,6 +215,9 @@ class WorkerSettings:
     render_tabs: int = setting(
         "maximum number of pages rendered at once; each needs about 100 MB", default=4, parse=count(1, 64), unit="tabs"
     )
+    check_browser: bool = setting(
+        "with --render, exit at once if the browser does not start", default=True, parse=switch
+    )
 
     def build_filter(self) -> TaskFilter | None:
         """Return the restrictions on tasks, or None if there are none.

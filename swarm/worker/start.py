@@ -77,7 +77,11 @@ def _validate_settings(settings: WorkerSettings) -> None:
     trusted_cas(settings.site_ca_file)
     check_peer_options(settings)
     if settings.render:
-        find_browser(settings.browser)
+        from swarm.browser.pool import verify_browser
+
+        program = find_browser(settings.browser)
+        if settings.check_browser:  # otherwise the worker would take tasks only to fail them
+            verify_browser(program)
 
 
 def _trust_in_uploads(ca_file: Path, bundle: Path) -> None:

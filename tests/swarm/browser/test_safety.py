@@ -12,8 +12,12 @@ from pathlib import Path
 import pytest
 import trio
 
+from swarm.browser.pool import verify_browser
 from swarm.browser.program import find_browser
 from swarm.errors import ConfigurationError
+from swarm.settings import load
+from swarm.worker.settings import WorkerSettings
+from swarm.worker.start import _validate_settings
 from tests.acceptance.netns import new_namespace
 from tests.patience import TEST_TIMEOUT_S
 from tests.sites import open_site, reply
@@ -181,3 +185,13 @@ async def test_missing_or_broken_browser_is_explained(tmp_path, monkeypatch):
     assert [failure.detail for failure in failures] == [
         f"{broken} did not start: libnss3.so: cannot open shared object file"
     ] * 2
+
+
+def test_a_worker_exits_if_its_browser_does_not_start(tmp_path):
+    program = tmp_path / "chromium"
+    program.write_text("#!/bin/sh\necho 'FATAL: No usable sandbox!' >&2\n")
+    program.chmod(0o755)
+
+    with pytest.raises(ConfigurationError, match="did not start: FATAL: No usable sandbox!"):
+        _validate_settings(load(WorkerSettings, {"render": "on", "browser": str(program)}, {}))
+    verify_browser(find_browser())
