@@ -11,6 +11,7 @@ import itertools
 import re
 import statistics
 from collections import Counter, defaultdict
+from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from swarm.extract.auto.lists.boxes import HEADINGS, Box, Layout
@@ -22,6 +23,7 @@ from swarm.extract.auto.lists.columns import (
     find_title,
     read_columns,
 )
+from swarm.extract.auto.lists.siblings import find_siblings
 from swarm.extract.auto.rows import AutoRow
 
 if TYPE_CHECKING:
@@ -95,12 +97,17 @@ def find_records(page: HtmlPage, data: PageData) -> list[AutoRow]:
     if not lists:
         return []
     best = lists[0]._replace(records=_join_sections(lists[0], lists[1:]))
-    if best.score < _require_score(layout, best.records, headline, is_single_item=_is_single_item(page, data)):
+    required = partial(_require_score, layout, best.records, headline)
+    # Most lists pass the stricter test, which saves reading the page's JSON-LD.
+    if best.score < required(is_single_item=True) and best.score < required(is_single_item=_is_single_item(page, data)):
         return []
+    records = dict(best.records)
+    records.update(list(find_siblings(layout, records)))  # after the test above, because they are no evidence of a list
+    ordered = [_Record(box, records[box]) for box in sorted(records, key=lambda box: box.index)]
     language = root.attributes.get("lang") or ""
     return [
         AutoRow(read_columns(layout, box, anchor, base_url=data.base_url, language=language), box.element)
-        for box, anchor in _find_featured(layout, best.records) + best.records
+        for box, anchor in _find_featured(layout, ordered) + ordered
     ]
 
 
