@@ -200,7 +200,7 @@ class Repairer:
         sources = [source for _, source in sample] + await self._pages.read_originals([pair for pair, _ in sample])
         response = await parser.analyze("learning.repair.find_repairs", sources, arguments)
         if response is None:
-            diagnosis.messages |= dict.fromkeys(fields, f"{_NOT_FOUND}, because the pages exceed the parser's limits")
+            diagnosis.messages |= dict.fromkeys(fields, f"{_NOT_FOUND}, because the search failed or timed out")
             return
         findings = msgspec.json.decode(response, type=dict[str, Finding])
         rows = [(pair.earlier_rows, pair.rows) for pair in pairs]
