@@ -67,6 +67,11 @@ class PageData:
         """True for an unread PDF, whose bytes must not be mistaken for text."""
         return is_pdf(self._text)
 
+    @property
+    def is_html(self) -> bool:
+        """False if the response declares another type, such as a text file that quotes HTML."""
+        return "html" in (self._content_type or "html").lower()
+
     @cached_property
     def json(self) -> Any:
         """The value of a JSON response, or None for any other response.

@@ -41,6 +41,8 @@ PAGE_TYPES: Final[Mapping[str, PageType]] = {
 
 def find_rows(page_type: str, page: HtmlPage, data: PageData, **options: Any) -> list[AutoRow]:
     """Return the rows of a page, or an empty list if it has another type."""
+    if not data.is_html:
+        return []
     module, _, function = PAGE_TYPES[page_type].finder.rpartition(".")
     rows: list[AutoRow] = getattr(importlib.import_module(f"{__package__}.{module}"), function)(page, data, **options)
     return rows

@@ -8,6 +8,7 @@ from swarm.extract.auto.table import find_table_rows
 from swarm.extract.errors import ExtractionError
 from swarm.extract.html_tree import HtmlPage
 from swarm.extract.page_data import PageData
+from swarm.extract.parse import extract
 
 HEADER = "<tr><th>Tea<th>Price"
 TEAS = f"<table>{HEADER}<tr><td>Sencha<td>007</table>"
@@ -162,3 +163,11 @@ def test_headerless_rows_with_a_drop_down_list_are_data():
 def test_first_section_may_be_titled_above_the_table(above, first):
     table = f"<table>{HEADER}<tr><td>Sencha<td>4<tr><td colspan=2><h2>Black</h2><tr><td>Assam<td>3</table>"
     assert [row["_section"] for row in values_of(above + table)] == [first, "Black"]
+
+
+@pytest.mark.parametrize(("content_type", "count"), [("text/html", 2), (None, 2), ("text/x-rst", 0)])
+def test_only_html_responses_give_rows(content_type, count):
+    page = b"<table><tr><th>Tea<th>Price<tr><td>Sencha<td>4<tr><td>Bancha<td>3</table>"
+    rows = extract(page, None, {"Tea": "auto:Tea"}, base_url="", each="auto:table", content_type=content_type)
+
+    assert len(rows) == count
