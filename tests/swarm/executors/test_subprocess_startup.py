@@ -69,7 +69,7 @@ async def test_the_roots_subprocesses_ignore_the_current_directory() -> None:
 def test_a_parser_that_cannot_start_is_reported_with_its_error(tmp_path: Path) -> None:
     shutil.copytree(Path(swarm.__file__).parent, tmp_path / "swarm")
     command = [sys.executable, "-c", BREAK_INSTALLATION_AND_PARSE]
-    output = subprocess.check_output(command, cwd=tmp_path, text=True, timeout=TEST_TIMEOUT_S)
+    process = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=TEST_TIMEOUT_S, check=True)
     error = "ModuleNotFoundError: No module named 'missing_library'"
-    assert f"parser_unavailable: the parser cannot start: {error} True" in output
-    assert output.count("parser_start_failed") == 2
+    assert process.stdout == f"parser_unavailable: the parser cannot start: {error} True\n"
+    assert process.stderr.count("parser_start_failed") == 2
