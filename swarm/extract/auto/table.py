@@ -184,6 +184,8 @@ def _check_size(size: int, limit: int, unit: str) -> None:
 
 def _split_header(rows: list[_Row]) -> tuple[list[_Row], list[_Row]]:
     """Return the header rows and the other rows. A title above or between header rows stays in the body."""
+    if all(row.group != "tbody" for row in rows):  # an unclosed thead contains the data rows
+        rows = [row._replace(group="tbody") if index and _is_data(row) else row for index, row in enumerate(rows)]
     is_wide = any(len(row.cells) > 1 for row in rows)
     header: list[_Row] = []
     titles: list[_Row] = []
@@ -197,6 +199,10 @@ def _split_header(rows: list[_Row]) -> tuple[list[_Row], list[_Row]]:
     if header and header[-1].group != "thead":  # every cell is a th or bold
         return header[:1], [row for row in rows if row is not header[0]]
     return header, []
+
+
+def _is_data(row: _Row) -> bool:
+    return row.group == "thead" and any(cell.text and cell.element.tag == "td" for cell in row.cells)
 
 
 def _is_header(row: _Row, above: list[_Row]) -> bool:

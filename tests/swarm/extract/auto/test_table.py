@@ -171,3 +171,12 @@ def test_only_html_responses_give_rows(content_type, count):
     rows = extract(page, None, {"Tea": "auto:Tea"}, base_url="", each="auto:table", content_type=content_type)
 
     assert len(rows) == count
+
+
+@pytest.mark.parametrize("cell", ["td", "th"])
+@pytest.mark.parametrize("teas", [["Sencha"], ["Sencha", "Bancha"]])
+def test_unclosed_thead_keeps_every_row(teas, cell):
+    page = "<table><thead><tr><th>Tea<th>Price" + "".join(f"<tr><{cell}>{tea}<td>4" for tea in teas)
+    rows = extract(page.encode(), None, {"_table": "auto:_table"}, base_url="", each="auto:table")
+
+    assert rows == [{"_table": 1, "Tea": tea, "Price": "4"} for tea in teas]
