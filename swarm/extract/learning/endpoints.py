@@ -5,23 +5,20 @@ from __future__ import annotations
 import contextlib
 import re
 from collections import Counter, defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
-import orjson
 
 from swarm.extract.errors import ExtractionError
+from swarm.extract.learning.locate import walk_json
 from swarm.extract.values import number_in
 
 if TYPE_CHECKING:
     from swarm.extract.page_data import PageData
 
-#: A key that JMESPath accepts without quotes.
-_IDENTIFIER: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 #: A number with at most a short unit or currency, such as "12,50 €".
 _AMOUNT: Final = re.compile(r"\D{0,4}\d[\d\s.,']*\D{0,4}")
-_MAX_DEPTH: Final = 12
 
 _Column = Sequence[str | float | None]
 
@@ -49,8 +46,8 @@ def find_endpoint(responses: Sequence[tuple[object, PageData]], rows: Sequence[M
     endpoints: list[Endpoint] = []
     for index, (_, data) in enumerate(responses):
         with contextlib.suppress(ExtractionError):
-            nodes = list(_walk(data.json)) if len(rows) > 1 else [("", [data.json])]
-            for path, items in nodes:
+            nodes = walk_json(data.json) if len(rows) > 1 else [("", 0.0, [data.json])]
+            for path, _, items in nodes:
                 if isinstance(items, list) and len(items) >= min(2, len(rows)):
                     each = f"json:{path}" if len(rows) > 1 else None
                     endpoints.append(Endpoint(index, each, _match_columns(columns, items), len(items)))
@@ -68,7 +65,7 @@ def _match_columns(columns: Mapping[str, _Column], items: list[Any]) -> dict[str
     """
     values: dict[str, dict[int, object]] = defaultdict(dict)
     for position, item in enumerate(items):
-        for path, value in _walk(item):
+        for path, _, value in walk_json(item):
             if (key := _normalize(value)) is not None:
                 values[path][position] = key
     row_keys: Mapping[int, object] = {}
@@ -105,15 +102,3 @@ def _normalize(value: object) -> str | float | None:
         number = number_in(text, "") if _AMOUNT.fullmatch(text) else None
         return (text.casefold() or None) if number is None else number
     return value if isinstance(value, int | float) and not isinstance(value, bool) else None
-
-
-def _walk(value: Any, path: str = "", depth: int = _MAX_DEPTH) -> Iterator[tuple[str, Any]]:
-    """Yield a value and everything in it, each with its JMESPath."""
-    yield path, value
-    if isinstance(value, dict) and depth:
-        for key, child in value.items():
-            step = key if _IDENTIFIER.fullmatch(key) else orjson.dumps(key).decode()
-            yield from _walk(child, f"{path}.{step}" if path else step, depth - 1)
-    elif isinstance(value, list) and depth:
-        for position, child in enumerate(value):
-            yield from _walk(child, f"{path}[{position}]", depth - 1)
