@@ -99,7 +99,7 @@ def result_of(view: ResultView, content: Callable[[Cid, int], bytes] | None) -> 
         tuple(record for record in records if record.get("_reason") != SCHEMA_VIOLATION) if broken else tuple(records)
     )
     files = {
-        _name_screenshot(outcome, image.cid): image.cid
+        name_screenshot(outcome.url, image.cid): image.cid
         for outcome in manifest.outcomes
         if outcome.rendering and (image := outcome.rendering.screenshot)
     }
@@ -111,14 +111,15 @@ def describe_rendering(outcome: UrlOutcome) -> dict[str, str]:
     fields = {}
     if (rendering := outcome.rendering) is not None:
         if rendering.screenshot is not None:
-            fields[SCREENSHOT] = _name_screenshot(outcome, rendering.screenshot.cid)
+            fields[SCREENSHOT] = name_screenshot(outcome.url, rendering.screenshot.cid)
         if rendering.warnings:
             fields[WARNING] = "; ".join(rendering.warnings)
     return fields
 
 
-def _name_screenshot(outcome: UrlOutcome, cid: Cid) -> str:
-    return name_file(outcome.url.partition("?")[0].rstrip("/#") + ".png", "image/png", cid)
+def name_screenshot(url: str, cid: Cid) -> str:
+    """Return the relative path of a page's screenshot."""
+    return name_file(url.partition("?")[0].rstrip("/#") + ".png", "image/png", cid)
 
 
 def _read_records(outcome: UrlOutcome, content: Callable[[Cid, int], bytes]) -> list[dict[str, Any]]:

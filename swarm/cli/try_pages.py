@@ -6,7 +6,6 @@ It applies the same robots.txt rules, SSRF guard, size limits and parser as a wo
 from __future__ import annotations
 
 import contextlib
-import os
 import shlex
 import sys
 from collections.abc import Mapping, Sequence
@@ -122,34 +121,25 @@ async def _try_all(
     import trio
 
     from swarm.cli.output import ADVICE
+    from swarm.executors.direct import open_direct_site
     from swarm.executors.parser import open_parser
-    from swarm.executors.render import open_direct_renderer
     from swarm.outputs.columns import merge_columns
-    from swarm.web.cookies import Cookies
-    from swarm.web.direct import log_in_directly, open_direct_fetcher
 
     rows: list[dict[str, Any]] = []
     failures = 0
-    try:
-        jar = await log_in_directly(limits, request, role="try") if request.cookie_jar else None
-    except TaskFailed as exc:
-        print_error(exc.detail, None)
-        return [], len(urls)
     async with contextlib.AsyncExitStack() as stack:
-        fetcher = await stack.enter_async_context(open_direct_fetcher(limits, role="try"))
         parser = await stack.enter_async_context(open_parser(max_processes=1))
-        renderer = None
-        if spec.get("render"):
-            jar = jar or Cookies()  # a page's scripts need the cookies that the page sets
-            program = Path(name) if (name := os.environ.get("SWARM_BROWSER")) else None
-            renderer = await stack.enter_async_context(
-                open_direct_renderer(fetcher, parser, request, jar, program=program, record_json=True)
-            )
+        site = open_direct_site(limits, request, parser, renders="render" in spec, record_json=True)
+        try:
+            fetch, renderer = await stack.enter_async_context(site)
+        except TaskFailed as exc:
+            print_error(exc.detail, None)
+            return [], len(urls)
         for number, (url, input_rows) in enumerate(urls):
             if number:
                 await trio.sleep(PAUSE_S)
             try:
-                records = await _try_one(await fetcher.get(url, options=request, cookies=jar), spec, parser, renderer)
+                records = await _try_one(await fetch(url), spec, parser, renderer)
             except TaskFailed as exc:
                 failures += 1
                 print_error(f"{url}: {exc}", ADVICE.get(exc.reason))
@@ -208,11 +198,11 @@ async def _try_one(
 
 
 def _save_screenshot(url: str, image: bytes) -> str:
-    from swarm.api.downloads import name_file
+    from swarm.api.results import name_screenshot
     from swarm.content.cid import raw_cid
     from swarm.outputs.outfile import open_outfile
 
-    name = name_file(f"{url.partition('?')[0].rstrip('/#')}.png", "image/png", raw_cid(image))
+    name = name_screenshot(url, raw_cid(image))
     Path(name).parent.mkdir(exist_ok=True)
     with open_outfile(name, "wb") as file:
         file.write(image)

@@ -11,7 +11,8 @@ import msgspec
 import orjson
 
 from swarm.errors import SwarmError
-from swarm.examples.site import Fetch, open_site
+from swarm.examples.site import open_site
+from swarm.executors.direct import Fetch
 from swarm.executors.parser import Parser, open_parser
 from swarm.extract.learning.learn import Candidate
 from swarm.extract.parse import is_found
@@ -77,10 +78,8 @@ class Evidence:
         return 2 * sum(found) > len(found)
 
 
-async def gather_evidence(
-    job: JobDefinition, urls: Sequence[str], request: RequestOptions, *, check: bool
-) -> Evidence | SwarmError:
-    """Read the pages. An error is returned, because the browser's nurseries would wrap it in a group."""
+async def gather_evidence(job: JobDefinition, urls: Sequence[str], request: RequestOptions, *, check: bool) -> Evidence:
+    """Read the pages. See ``learn_selectors`` for the arguments and errors."""
     if request.method == "GET":
         request = msgspec.structs.replace(request, sites=tuple(urls))
     async with contextlib.AsyncExitStack() as stack:
@@ -90,9 +89,7 @@ async def gather_evidence(
             page = await fetch(urls[0])
             evidence = await _propose(job, page, parser)
         except (TaskFailed, TaskDeferred) as exc:
-            return PageUnavailable(f"cannot learn from {urls[0]}: {exc}", reason=exc.reason)
-        except SwarmError as exc:
-            return exc
+            raise PageUnavailable(f"cannot learn from {urls[0]}: {exc}", reason=exc.reason) from exc
         if check and request.method == "GET":
             await _check(evidence, job, urls, page, fetch=fetch, parser=parser)
     return evidence

@@ -8,7 +8,6 @@ from functools import partial
 import anyio.from_thread
 import attrs
 
-from swarm.errors import SwarmError
 from swarm.examples.evidence import gather_evidence
 from swarm.examples.report import describe_learning, list_warnings
 from swarm.extract.learning.learn import choose_candidate
@@ -74,11 +73,10 @@ def learn_selectors(
         PageUnavailable: The page could not be fetched.
     """
     draft_job(job, interface=interface)
-    gather = partial(gather_evidence, job, normalize_start_urls(urls), request or PLAIN, check=check)
+    urls = normalize_start_urls(urls, keep_routes=bool(job["render"]))
+    gather = partial(gather_evidence, job, urls, request or PLAIN, check=check)
     with anyio.from_thread.start_blocking_portal("trio") as portal:  # the caller may have its own event loop
         evidence = portal.call(gather)
-    if isinstance(evidence, SwarmError):
-        raise evidence
     similar, other = ([row for rows in pages.values() for row in rows] for pages in (evidence.similar, evidence.other))
     chosen = {name: choose_candidate(one, evidence.own, similar, other) for name, one in evidence.candidates.items()}
     fields = {name: candidate.expression for name, candidate in chosen.items()}

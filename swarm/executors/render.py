@@ -7,30 +7,27 @@ from __future__ import annotations
 
 import contextlib
 import re
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from functools import partial
-from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final, Literal
 
 import attrs
 import msgspec
 from msgspec import Meta
 
-from swarm.browser.model import BrowserSettings, RenderedPage, RenderOptions
+from swarm.browser.model import RenderedPage, RenderOptions
 from swarm.content.login import LOGIN_REQUIRED
 from swarm.content.outlinks import Outlinks
 from swarm.errors import MalformedInput
 from swarm.executors.base import Capture, Renderer, TaskFailed
 from swarm.executors.login import check_login
-from swarm.executors.parser import Parsed, Parser
+from swarm.executors.parser import Parsed
 from swarm.executors.spec import Spec
 from swarm.urls.canonical import canonical
 from swarm.web.capture import TaskDeclined
 
 if TYPE_CHECKING:
-    from swarm.web.cookies import Cookies
-    from swarm.web.fetcher import Fetcher
-    from swarm.wire import RequestOptions
+    pass
 
 __all__: list[str] = []
 
@@ -162,36 +159,6 @@ async def _read(
 def get_request_failure(page: Capture) -> TaskFailed | None:
     """Return the first failure among the requests of a page's scripts, if it was rendered."""
     return page.page.failure if isinstance(page, RenderedCapture) else None
-
-
-@contextlib.asynccontextmanager
-async def open_direct_renderer(
-    fetcher: Fetcher,
-    parser: Parser,
-    request: RequestOptions,
-    cookies: Cookies | None,
-    *,
-    program: Path | str | None = None,
-    record_json: bool = False,
-) -> AsyncIterator[Renderer]:
-    """Open a renderer for use without a worker. The browser starts with the first page that needs it.
-
-    Raises:
-        ConfigurationError: No browser is installed.
-    """
-    from swarm.browser.pool import open_browser
-    from swarm.browser.program import find_browser
-    from swarm.executors.adaptive import AdaptivePolicy
-
-    async with open_browser(BrowserSettings(program=find_browser(program), max_tabs=1)) as browser:
-
-        async def render(response: Capture, options: RenderOptions, *, request: RequestOptions) -> RenderedPage:
-            options = attrs.evolve(options, record_json=record_json)
-            return await browser.render(
-                response, options, context="", fetcher=fetcher, request=request, cookies=cookies
-            )
-
-        yield Renderer(render=render, policy=AdaptivePolicy(), parser=parser, job="", request=request)
 
 
 async def _render(response: Capture, spec: RenderSpec, renderer: Renderer) -> RenderedCapture:

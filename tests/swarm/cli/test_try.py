@@ -334,3 +334,16 @@ def test_rendering_names_the_json_endpoint(capsys: pytest.CaptureFixture[str], m
     assert "not found in it: price" in errors
     assert direct == [{"_url": f"{site.url}/api", "name": name} for name in ("Sencha", "Bancha")]
     assert site.requests[-1].body == b'{"q":1}'
+
+
+@pytest.mark.parametrize(
+    ("route", "value", "options"),
+    [("#/sencha", "location.hash.slice(2)", ()), ("", "document.cookie.slice(4)", ("--no-cookie-jar",))],
+)
+def test_examples_are_learned_with_the_route_and_cookies_of_the_page(capsys, route, value, options) -> None:
+    app = f"<h1></h1><script>document.querySelector('h1').textContent = {value}</script>".encode()
+    with open_site({"/": reply(app, headers=HTML | {"Set-Cookie": "tea=sencha"})}) as site:
+        url = f"{site.url}/{route}"
+        _, rows, _ = run_try(capsys, url, "--render", "always", "--example", "name=sencha", "--pages", "1", *options)
+
+    assert rows == [{"_url": url, "name": "sencha"}]
