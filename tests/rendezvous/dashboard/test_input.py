@@ -61,7 +61,7 @@ async def test_worker_with_special_characters_can_be_quarantined(tmp_path: Path)
 
 
 def test_every_failure_reason_has_an_explanation() -> None:
-    assert set(EXPLANATIONS) >= set(Reason)
+    assert set(EXPLANATIONS) == {*Reason, "render_crash", "render_incomplete", "render_memory", "render_timeout"}
 
 
 async def test_action_without_target_is_rejected(tmp_path: Path) -> None:
