@@ -27,6 +27,7 @@ from swarm.api.open_jobs import OpenJobCalls
 from swarm.api.results import MAX_CONTENT_BYTES, Result
 from swarm.api.schedules import ScheduleCalls
 from swarm.api.submissions import chunks, common_fields, new_job_fields
+from swarm.content import walk
 from swarm.errors import ApiError, MalformedInput
 from swarm.model import Cid, JobId, Settle, Status, TaskId
 from swarm.wire import (
@@ -463,6 +464,10 @@ class Client(ScheduleCalls, OpenJobCalls):
             ApiError: The content does not exist or is not yours (``not_found``).
         """
         return self._reader.read(cid, max_bytes)
+
+    def stream_content(self, cid: Cid) -> Iterator[bytes]:
+        """Download a stored file of any size, and yield it in verified pieces. Raises the errors of ``content``."""
+        return (data for _, _, data in self._reader.walk(cid, walk.MAX_CONTENT_BYTES, {}))
 
     def contents(self, cids: Sequence[Cid]) -> Iterator[bytes]:
         """Download stored files in batches and yield them in order. Raises the same errors as ``content``."""

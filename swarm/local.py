@@ -38,6 +38,8 @@ SHARED_PORT: Final = 8765
 #: The free space without which the swarm does not start, and the space below which a failure is blamed on the disk.
 MIN_FREE_BYTES: Final = 2 * 1024**2
 LOW_DISK_BYTES: Final = 64 * 1024**2
+#: The worker's limits that a user can change, although the commands have no options for them.
+_WORKER_VARIABLES: Final = ("SWARM_MAX_BODY", "SWARM_MAX_FILE", "SWARM_FETCH_TIMEOUT")
 #: Slow modules that both the root and the worker use. They are imported once, before the fork.
 _SHARED_MODULES: Final = (
     "swarm.process.logs",
@@ -180,6 +182,7 @@ def open_local(settings: LocalSettings, environment: Mapping[str, str]) -> Local
         return LocalClient(running["door"], _read_operator_key(running), ChildProcesses(), None)
     ready.unlink(missing_ok=True)
     child_env = {name: value for name, value in environment.items() if not name.startswith("SWARM_")}
+    child_env |= {name: environment[name] for name in _WORKER_VARIABLES if name in environment}
     if browser is not None:
         child_env |= {"SWARM_RENDER": "on", "SWARM_BROWSER": str(browser)}
         child_env |= {name: environment[name] for name in ("SWARM_RENDER_TABS",) if name in environment}

@@ -174,9 +174,8 @@ def _read_part(result: Result, role: Role) -> _Part:
         return _Part(error=f"{result.reason or result.status}: {result.detail or url}")
     outcome = result.manifest.outcomes[0]
     if role == "file" and outcome.body is not None:
-        return _Part(
-            path=name_file(url, outcome.headers.get("content-type", ""), outcome.body.cid), cid=outcome.body.cid
-        )
+        path = name_file(url, outcome.headers.get("content-type", ""), outcome.body.cid, outcome.file_name)
+        return _Part(path=path, cid=outcome.body.cid)
     if not result.records:
         return _Part(error=f"no_match: no selector matched on {url}")
     record = {name: value for name, value in result.records[0].items() if name != DETAIL_URL}
@@ -184,4 +183,5 @@ def _read_part(result: Result, role: Role) -> _Part:
 
 
 def _base_url(result: Result) -> str:
-    return (result.manifest and result.manifest.outcomes[0].final_url) or result.urls[0]
+    outcome = result.manifest.outcomes[0] if result.manifest else None
+    return (outcome and (outcome.base_url or outcome.final_url)) or result.urls[0]

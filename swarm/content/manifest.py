@@ -39,6 +39,8 @@ SECRET_HEADERS: Final = frozenset({"set-cookie", "set-cookie2", "authentication-
 MAX_HEADS_CHARS: Final = 8 * 1024
 #: The start of a failure message that goes on to name the proxy's address.
 PROXY_FAILURE: Final = "cannot reach the proxy"
+#: The limit of most file systems.
+MAX_FILE_NAME_CHARS: Final = 255
 #: The label of workers that render pages.
 RENDER_LABEL: Final = "render"
 #: Per page. The browser summarises its warnings before they reach this number.
@@ -105,6 +107,10 @@ class UrlOutcome(Response, frozen=True):
     sealed_head: bytes = b""
     #: Set if a browser ran the page's scripts. ``body``, ``final_url`` and the content type then describe its DOM.
     rendering: Rendering | None = None
+    #: The page's ``<base href>``, if its rows link to detail pages or files.
+    base_url: Url | None = None
+    #: The name that the site gave to a downloaded file, if the URL does not have it.
+    file_name: Annotated[str, Meta(max_length=MAX_FILE_NAME_CHARS)] | None = None
 
     def __post_init__(self) -> None:
         """Accept the first release's positional order, too: ``..., record_count, reason, detail, took_s``.

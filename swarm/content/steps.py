@@ -43,6 +43,10 @@ class Step(Response, frozen=True, kw_only=True):
     is_probe: bool = False
     #: The offset grew by more or less than the number of rows on the previous page.
     is_misaligned: bool = False
+    #: The page with the row, after redirects, unless that is ``origin``.
+    source: Url | None = None
+    #: The URL as the page wrote it, if its escapes differ. A signature may cover them.
+    spelling: Url | None = None
 
 
 class Join(Response, frozen=True, kw_only=True):
@@ -91,10 +95,17 @@ def resolve_link(value: object, base_url: str, *, keep_route: bool = False) -> s
 def list_links(
     record: Mapping[str, Any], download: Iterable[str], base_url: str, *, keep_route: bool = False
 ) -> Iterator[tuple[Role, str]]:
-    """Yield the role and URL of a record's detail page and files."""
+    """Return the role and URL of a record's detail page and files."""
+    return ((role, url) for role, url, _ in list_written_links(record, download, base_url, keep_route=keep_route))
+
+
+def list_written_links(
+    record: Mapping[str, Any], download: Iterable[str], base_url: str, *, keep_route: bool = False
+) -> Iterator[tuple[Role, str, str]]:
+    """Like ``list_links``, and also yield each absolute URL before it was made canonical."""
     if url := resolve_link(record.get(DETAIL_URL), base_url, keep_route=keep_route):
-        yield "detail", url
+        yield "detail", url, join_url(base_url, record[DETAIL_URL].strip())
     for value in map(record.get, download):
         for link in value if isinstance(value, list) else [value]:
             if url := resolve_link(link, base_url):
-                yield "file", url
+                yield "file", url, join_url(base_url, link.strip())

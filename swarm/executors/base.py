@@ -13,6 +13,7 @@ import attrs
 
 from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.web.capture import Capture, TaskDeferred, TaskFailed
+from swarm.web.response import BodyWriter
 from swarm.wire import RequestOptions, TaskBody
 
 if TYPE_CHECKING:
@@ -29,10 +30,10 @@ Conditions = Mapping[str, Mapping[str, str]]
 class _Variant:
     """A function that may be used in place of ``base``."""
 
-    function: Callable[..., Awaitable[Any]]
+    function: Callable[..., Any]
     base: object
 
-    def __call__(self, *args: Any, **kwargs: Any) -> Awaitable[Any]:
+    def __call__(self, *args: Any, **kwargs: Any) -> Any:
         return self.function(*args, **kwargs)
 
 
@@ -62,7 +63,8 @@ class Tools:
     """The services available to an executor.
 
     A plugin can pass on a copy with another ``store`` or ``fetch``, using ``attrs.evolve``. The copy drops the variants
-    of the replaced function (``store_all``, or ``refetch`` and ``download``), so that nothing bypasses the new one.
+    of the replaced function (``store_all`` and ``open_writer``, or ``refetch`` and ``download``), so that nothing
+    bypasses the new one.
 
     Args:
         fetch: Fetches a URL, subject to the address guard, robots.txt and size limits. Raises ``TaskFailed`` or
@@ -73,8 +75,9 @@ class Tools:
         sitemaps: Returns the sitemaps listed in the robots.txt of a URL's site.
         store_all: Like ``store``, for several items at little extra cost. Returns the references in order.
         refetch: Like ``fetch``, with conditional request headers by URL. The response may be a 304.
-        download: Like ``refetch``, with the ``skip_body`` and ``is_sitemap`` arguments of ``Fetcher.get``.
+        download: Like ``refetch``, with the keyword arguments of ``Fetcher.get``.
         renderer: The browser, if the worker's owner has turned rendering on.
+        open_writer: Like ``store``, for content that arrives in pieces. Pass it to ``download``.
     """
 
     fetch: Callable[[str], Awaitable[Capture]]
@@ -86,6 +89,7 @@ class Tools:
     store_all: Callable[..., Awaitable[Sequence[ContentRef]]] = attrs.field()
     download: Callable[..., Awaitable[Capture]] | None = None
     renderer: Renderer | None = None
+    open_writer: Callable[[], BodyWriter] | None = None
 
     @store_all.default
     def _default_store_all(self) -> Callable[..., Awaitable[Sequence[ContentRef]]]:
@@ -95,7 +99,8 @@ class Tools:
         return store_all
 
     def __attrs_post_init__(self) -> None:
-        for name, base in (("store_all", self.store), ("refetch", self.fetch), ("download", self.fetch)):
+        bases = {"store_all": self.store, "open_writer": self.store, "refetch": self.fetch, "download": self.fetch}
+        for name, base in bases.items():
             variant = getattr(self, name)
             if isinstance(variant, _Variant) and variant.base is not base:
                 variant = self._default_store_all() if name == "store_all" else None

@@ -37,6 +37,8 @@ PLAIN: Final = re.compile(
 )
 #: A bare ``#/`` is the page itself, and a bare ``#!`` is a link that does nothing. A second ``#`` starts an anchor.
 _ROUTE: Final = re.compile(r"(?:!/?+|/)[^#]+")
+#: A URL with a path that can be put in a request line.
+_SENDABLE: Final = re.compile(r"https?://[^/]+/[!-\[\]-~]*")
 CONTROL: Final = re.compile(r"[\x00-\x1f\x7f]")
 NUMBER: Final = re.compile(r"[0-9]+|0x[0-9a-f]*")
 MAX_HOST_CHARACTERS: Final = 253
@@ -107,6 +109,22 @@ def route_of(url: str) -> str:
     match = _ROUTE.match(url.partition("#")[2].rstrip(" \t\r\n"))
     route = _escape(match[0], TO_ESCAPE_IN_QUERY).rstrip("?") if match else ""
     return f"#{route}" if _ROUTE.match(route) else ""
+
+
+def keep_spelling(url: str, written: str | None) -> str | None:
+    """Return the URL to send instead of the canonical ``url`` so that the escapes of a link stay as they were written.
+
+    Returns None if they are the same, or if ``written`` is not a spelling of ``url``.
+    """
+    if written is None or "%" not in written or not (match := URL.fullmatch(written)):
+        return None
+    url = url.partition("#")[0]
+    spelling = "/".join(url.split("/", 3)[:3]) + match[3] + (f"?{match[4]}" if match[4] else "")
+    try:
+        is_usable = spelling != url and _SENDABLE.fullmatch(spelling) and canonical(spelling) == url
+    except MalformedInput:
+        return None
+    return spelling if is_usable else None
 
 
 def _check_length(url: str) -> str:

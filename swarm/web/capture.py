@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 import attrs
 
 if TYPE_CHECKING:
-    from swarm.content.manifest import ResponseHead
+    from swarm.content.manifest import ContentRef, ResponseHead
 
 
 class TaskFailed(Exception):
@@ -81,6 +81,7 @@ class Capture:
         took_s: The time from the first request to the last byte.
         answers: The response heads of the whole redirect chain, in order.
         full_head: For an exchange, the complete response head, including secret headers.
+        stored_body: The body, if it was streamed into storage. ``body`` is then only its start.
     """
 
     url: str
@@ -92,3 +93,4 @@ class Capture:
     took_s: float
     answers: tuple[ResponseHead, ...] = ()
     full_head: str = attrs.field(default="", repr=False)
+    stored_body: ContentRef | None = None

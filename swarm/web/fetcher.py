@@ -18,7 +18,7 @@ import anyio.to_thread
 import attrs
 import trio
 
-from swarm.content.manifest import MAX_HEADS_CHARS, STORED_HEADERS, ResponseHead
+from swarm.content.manifest import MAX_HEADS_CHARS, STORED_HEADERS, ContentRef, ResponseHead
 from swarm.model import AGENT, Address, Reason
 from swarm.urls.canonical import host_of
 from swarm.web.agent import trusted_cas, user_agent
@@ -33,7 +33,7 @@ from swarm.web.origins import OriginCache, OriginState
 from swarm.web.own_request import PLAIN, RequestBuilder, proxy_of
 from swarm.web.pool import ConnectionPool, open_pool
 from swarm.web.refresh import refresh_of
-from swarm.web.response import Caps
+from swarm.web.response import BodyWriter, Caps
 from swarm.web.robots import LONG_RULES_CHARS, RobotsRules
 from swarm.web.robots_source import ROBOTS_UNAVAILABLE, ProxiedRobotsQuery, RobotsQuery, RobotsSource
 from swarm.web.signature import RequestSigner
@@ -66,6 +66,7 @@ class FetchSettings:
         site_ca_file: A PEM file of additional CA certificates to trust for sites.
         task_filter: The hosts that may be contacted, as sites or as proxies.
         allow_unresolved: Leave names that do not resolve on this machine to the proxy in the environment.
+        max_file_bytes: The limit for a body that is streamed into storage, unless ``max_bytes`` has been lowered.
     """
 
     max_bytes: int = _DEFAULT_MAX_BYTES
@@ -78,6 +79,7 @@ class FetchSettings:
     site_ca_file: Path | None = None
     task_filter: TaskFilter | None = None
     allow_unresolved: bool = False
+    max_file_bytes: int = 256 * 1024 * 1024
 
     def build_guard(self, resolve: Resolve = resolve_name) -> Guard:
         return Guard(
@@ -178,6 +180,9 @@ class Fetcher:
         is_sitemap: bool = False,
         cookies: Cookies | None = None,
         gate: Gate = OPEN,
+        referrer: str | None = None,
+        spelling: str | None = None,
+        open_writer: Callable[[], BodyWriter] | None = None,
     ) -> Capture:
         """Fetch a URL and follow its redirects.
 
@@ -189,6 +194,9 @@ class Fetcher:
             is_sitemap: Allow the size of the largest valid sitemap.
             cookies: The jar to use and update. By default, cookies last only for this redirect chain.
             gate: Admits each request.
+            referrer: The page that links to the URL. Only its origin is sent.
+            spelling: The URL as it was written. Its escapes are sent unchanged.
+            open_writer: Returns the destination of a large body, which may then have the size of a file.
 
         Returns:
             The final response, whatever its status, unless it is a block.
@@ -200,14 +208,21 @@ class Fetcher:
                 fetched.
             TaskDeferred: The robots.txt of the URL's own site is not available yet, or the worker declines a host.
         """
-        settings = _extend_for_sitemap(self._settings) if is_sitemap else self._settings
+        settings = self._settings
+        if open_writer is not None:
+            settings = _extend_for_file(settings)
+        elif is_sitemap:
+            settings = _extend_for_sitemap(settings)
         cookies = cookies or Cookies()
         responses: list[ResponseHead] = []
         started_at = trio.current_time()
         next_url = canonical_or_refused(url)
-        builder = RequestBuilder(options, next_url, cookies)
+        builder = RequestBuilder(options, next_url, cookies, referrer=referrer, spelling=spelling)
         with trio.move_on_after(settings.timeout_s) as timeout:
             caps = _build_caps(settings, gate, timeout)
+            if open_writer is not None:
+                caps.open_writer = lambda: _TimedWriter(open_writer(), timeout, settings.timeout_s)
+                caps.setting = "max-file" if settings is not self._settings else caps.setting
             for _ in range(settings.max_redirects + 1):
                 try:
                     request = builder.build(next_url, conditions.get(next_url, {}))
@@ -340,6 +355,7 @@ class Fetcher:
             took_s=took_s,
             answers=_trim_heads(responses),
             full_head=hop.full_head,
+            stored_body=hop.stored_body,
         )
 
 
@@ -357,6 +373,7 @@ def _build_caps(settings: FetchSettings, gate: Gate, timeout: trio.CancelScope) 
         max_decompressed_bytes=settings.max_decompressed_bytes,
         reserve=reserve,
         meter=meter if gate.is_metered else None,
+        setting="max-body",
     )
 
 
@@ -366,6 +383,33 @@ def _extend_for_sitemap(settings: FetchSettings) -> FetchSettings:
         return settings
     timeout_s = settings.timeout_s * _MAX_SITEMAP_BYTES / settings.max_bytes
     return attrs.evolve(settings, max_bytes=_MAX_SITEMAP_BYTES, timeout_s=timeout_s)
+
+
+def _extend_for_file(settings: FetchSettings) -> FetchSettings:
+    """Use the size limit for files, unless the owner has lowered the one for pages."""
+    if settings.max_bytes < _DEFAULT_MAX_BYTES:
+        return settings
+    max_bytes = max(settings.max_bytes, settings.max_file_bytes)
+    decompressed_bytes = max(settings.max_decompressed_bytes, max_bytes)
+    return attrs.evolve(settings, max_bytes=max_bytes, max_decompressed_bytes=decompressed_bytes)
+
+
+@attrs.frozen
+class _TimedWriter:
+    """A writer that renews the time limit with every piece, so that a large file fails only if it stalls."""
+
+    _writer: BodyWriter
+    _timeout: trio.CancelScope
+    _timeout_s: float
+
+    async def write(self, data: bytes) -> None:
+        with _pause_deadline(self._timeout):
+            await self._writer.write(data)
+        self._timeout.deadline = trio.current_time() + self._timeout_s
+
+    async def finish(self) -> ContentRef:
+        with _pause_deadline(self._timeout):
+            return await self._writer.finish()
 
 
 def _trim_heads(responses: Sequence[ResponseHead]) -> tuple[ResponseHead, ...]:

@@ -251,6 +251,7 @@ class Inflater:
         self._layers = [_Layer(label, max_bytes=max_bytes) for label in reversed(labels)]
         self._max_bytes = max_bytes
         self._body = bytearray()
+        self._taken_bytes = 0
 
     def feed(self, chunk: bytes) -> None:
         """Add the next chunk of the body.
@@ -268,15 +269,22 @@ class Inflater:
         try:
             for piece in pieces:
                 self._body += piece
-                if len(self._body) > self._max_bytes:
+                if self._taken_bytes + len(self._body) > self._max_bytes:
                     raise TaskFailed(Reason.TOO_LARGE, f"the body is over {self._max_bytes} bytes when decompressed")
         except _DECOMPRESSION_ERRORS as exc:
             raise TaskFailed(Reason.BAD_ENCODING, str(exc)) from exc
 
     @property
     def size_bytes(self) -> int:
-        """The size of the data decompressed so far."""
+        """The size of the decompressed data in the buffer."""
         return len(self._body)
+
+    def take(self) -> bytes:
+        """Remove and return the buffered data, except for the end, which shows whether the body is complete."""
+        data = bytes(self._body[:-_TAIL_BYTES])
+        del self._body[: len(data)]
+        self._taken_bytes += len(data)
+        return data
 
     def so_far(self) -> bytes:
         """Return the data decompressed so far, truncated to the limit."""

@@ -11,15 +11,16 @@ from collections.abc import Mapping
 from typing import Any, Final
 from urllib.parse import urlsplit
 
+import attrs
 import msgspec
 
 from swarm.errors import MalformedInput
 from swarm.model import Reason
 from swarm.net.proxy import MAX_SOCKS_LOGIN_BYTES, proxy_of
-from swarm.urls.canonical import canonical
+from swarm.urls.canonical import canonical, keep_spelling
 from swarm.web.capture import TaskFailed
 from swarm.web.cookies import Cookies
-from swarm.web.transfer import Hop, RequestParts
+from swarm.web.transfer import Hop, RequestParts, origin_of
 from swarm.wire import RequestOptions
 from swarm.wire.fetching import MAX_BODY_BYTES
 
@@ -119,9 +120,21 @@ class RequestBuilder:
         options: The job's validated options.
         url: The first URL.
         cookies: The cookies set by sites, which override the job's.
+        referrer: The page that links to the URL. Its origin is sent as the ``Referer``, unless the options set one.
+        spelling: The first URL as it was written.
     """
 
-    def __init__(self, options: RequestOptions, url: str, cookies: Cookies) -> None:
+    def __init__(
+        self,
+        options: RequestOptions,
+        url: str,
+        cookies: Cookies,
+        *,
+        referrer: str | None = None,
+        spelling: str | None = None,
+    ) -> None:
+        self._referrer = referrer and origin_of(canonical(referrer)) + "/"
+        self._spelling = keep_spelling(url, spelling)
         self._options = options
         self._sites = options.sites or (url,)
         self._cookies = cookies
@@ -134,6 +147,14 @@ class RequestBuilder:
             url: The hop's canonical URL.
             headers: Additional headers from the fetcher.
         """
+        parts = self._apply_options(url, headers)
+        if self._referrer and "referer" not in map(str.lower, parts.headers):
+            is_downgrade = self._referrer.startswith("https:") and url.startswith("http:")
+            if not is_downgrade:
+                parts = attrs.evolve(parts, headers={**parts.headers, "Referer": self._referrer})
+        return attrs.evolve(parts, spelling=self._spelling) if self._spelling else parts
+
+    def _apply_options(self, url: str, headers: Mapping[str, str]) -> RequestParts:
         if self._options.is_exchange:
             return RequestParts(method=self._method, headers=self._options.headers, body=self._body, is_exchange=True)
         if self._options is PLAIN or not any(is_same_site(site, url) for site in self._sites):
@@ -150,11 +171,12 @@ class RequestBuilder:
         return RequestParts(method=self._method, headers=merged, cookies=tuple(job_cookies), body=self._body)
 
     def follow(self, hop: Hop, target: str) -> None:
-        """Update the method and body for a redirect.
+        """Update the request for a redirect.
 
         Raises:
             TaskFailed: With reason ``bad_redirect``, if a POST would be sent to another site.
         """
+        self._spelling = hop.location_spelling
         if self._method == "GET":
             return
         if hop.status in _SEE_OTHER or hop.location is None:

@@ -10,7 +10,9 @@ from typing import Final
 
 from w3lib.html import get_base_url, get_meta_refresh
 
+from swarm.errors import MalformedInput
 from swarm.model import Reason
+from swarm.urls.canonical import canonical
 from swarm.web.capture import TaskFailed
 from swarm.web.transfer import Hop, resolve_redirect
 
@@ -42,13 +44,14 @@ def refresh_of(hop: Hop) -> str | None:
         raise TaskFailed(Reason.BAD_REDIRECT, f"{hop.url[:200]} redirects to an invalid URL: {exc}") from exc
     if delay_s is None or not target or delay_s > MAX_DELAY_S:
         return None
-    url = resolve_redirect(_base_url(page, hop.url), target)
+    url = resolve_redirect(find_base_url(head, hop.url), target)
     return url if url != hop.url else None
 
 
-def _base_url(page: str, url: str) -> str:
-    """Return the page's ``<base href>``, or its URL if that is missing or invalid."""
+def find_base_url(page: bytes, url: str) -> str:
+    """Return a page's ``<base href>``, or its URL if that is missing or invalid."""
+    head = page[:_MAX_SCANNED_BYTES]
     try:
-        return get_base_url(page, url)
-    except ValueError:
+        return canonical(get_base_url(head.decode("utf-8", "replace"), url)) if b"<base" in head.lower() else url
+    except (MalformedInput, ValueError):
         return url

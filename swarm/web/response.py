@@ -5,11 +5,12 @@ from __future__ import annotations
 import contextlib
 import math
 from collections.abc import Awaitable, Callable
-from typing import Final
+from typing import Final, Protocol
 
 import anyio
 import attrs
 
+from swarm.content.manifest import ContentRef
 from swarm.model import Reason
 from swarm.web.capture import TaskFailed
 from swarm.web.chunked import ChunkedDecoder
@@ -24,6 +25,18 @@ __all__: list[str] = []
 MAX_HEADER_BYTES: Final = 64 * 1024
 WITHOUT_BODY: Final = frozenset({204, 304})
 _SWITCHING_PROTOCOLS: Final = 101
+#: A body is handed to a ``BodyWriter`` in pieces of this size. A smaller body stays in memory.
+STREAMED_PIECE_BYTES: Final = 1024 * 1024
+
+
+class BodyWriter(Protocol):
+    """The destination of a body that is too large to keep in memory."""
+
+    async def write(self, data: bytes) -> None:
+        """Store the next piece."""
+
+    async def finish(self) -> ContentRef:
+        """Return the reference to the whole body."""
 
 
 @attrs.define(kw_only=True)
@@ -36,6 +49,8 @@ class Caps:
         truncate: Truncate an oversized body instead of failing.
         reserve: Waits for memory, like ``Gate.reserve``.
         meter: Counts received bytes and limits their rate, like ``Gate.receive``.
+        open_writer: Returns the destination of a large body. By default, bodies stay in memory.
+        setting: The worker's option that sets the limits.
     """
 
     max_bytes: int
@@ -43,6 +58,8 @@ class Caps:
     truncate: bool = False
     reserve: Callable[[int], Awaitable[None]] = OPEN.reserve
     meter: Callable[[int], Awaitable[None]] | None = None
+    open_writer: Callable[[], BodyWriter] | None = None
+    setting: str | None = None
     read_bytes: int = attrs.field(init=False, default=0)
 
     def count(self, size_bytes: int) -> None:
@@ -53,7 +70,14 @@ class Caps:
         """
         self.read_bytes += size_bytes
         if self.read_bytes > self.max_bytes:
-            raise TaskFailed(Reason.TOO_LARGE, f"the download exceeds {self.max_bytes} bytes")
+            raise self.build_error(f"the download exceeds {self.max_bytes} bytes")
+
+    def build_error(self, problem: str) -> TaskFailed:
+        """Return a ``too_large`` failure that names the setting to change."""
+        if self.setting is not None:
+            variable = "SWARM_" + self.setting.upper().replace("-", "_")
+            problem += f"; raise the limit with {variable}, or with swarm-worker --{self.setting}"
+        return TaskFailed(Reason.TOO_LARGE, problem)
 
 
 class BodyStalled(Exception):
@@ -84,6 +108,7 @@ class ResponseReader:
         ended_exactly: True if the whole response, and nothing more, has been read. Otherwise the connection must not be
             reused.
         is_misframed: True if the body turned out to be longer or shorter than declared.
+        stored_body: The body, if it went to a ``BodyWriter``.
     """
 
     def __init__(self, connection: Connection, caps: Caps) -> None:
@@ -92,6 +117,9 @@ class ResponseReader:
         self._buffer = b""
         self.ended_exactly = False
         self.is_misframed = False
+        self.stored_body: ContentRef | None = None
+        self._writer: BodyWriter | None = None
+        self._body_start = b""
 
     async def read_head(self) -> Head:
         """Read the status line and headers, skipping informational responses.
@@ -123,7 +151,7 @@ class ResponseReader:
             self.ended_exactly = decoder.feed(self._buffer) and decoder.ended_exactly
 
     async def read_body(self, head: Head, *, stall_timeout_s: float) -> bytes:
-        """Read and decompress the body.
+        """Read and decompress the body. If it goes to a ``BodyWriter``, return only its start.
 
         Raises:
             anyio.EndOfStream: The server closed the connection too early.
@@ -134,7 +162,15 @@ class ResponseReader:
         caps = self._caps
         inflater = Inflater(head.headers.get("content-encoding", ""), max_bytes=caps.max_decompressed_bytes)
         if not caps.truncate and (head.content_length or 0) > caps.max_bytes:
-            raise TaskFailed(Reason.TOO_LARGE, f"Content-Length is over {caps.max_bytes} bytes")
+            raise caps.build_error(f"Content-Length is over {caps.max_bytes} bytes")
+        body = await self._inflate_body(head, inflater, stall_timeout_s)
+        if self._writer is None:
+            return body
+        await self._writer.write(body)
+        self.stored_body = await self._writer.finish()
+        return self._body_start
+
+    async def _inflate_body(self, head: Head, inflater: Inflater, stall_timeout_s: float) -> bytes:
         try:
             await self._feed_body(head, inflater, stall_timeout_s)
             return inflater.finish()
@@ -143,7 +179,7 @@ class ResponseReader:
                 raise
             self.is_misframed = True
         except TaskFailed as exc:
-            if not caps.truncate or exc.reason != Reason.TOO_LARGE:
+            if not self._caps.truncate or exc.reason != Reason.TOO_LARGE:
                 raise
         return inflater.so_far()
 
@@ -154,6 +190,7 @@ class ResponseReader:
                 is_complete = decoder.feed(data)
                 if inflater.size_bytes > SMALL_BODY_BYTES:
                     await self._caps.reserve(inflater.size_bytes)
+                    await self._stream(inflater)
                 if is_complete:
                     break
                 with anyio.move_on_after(stall_timeout_s) as stall:
@@ -166,6 +203,14 @@ class ResponseReader:
                 raise
         self.ended_exactly = decoder.ended_exactly
         self.is_misframed = head.is_persistent and not head.is_chunked and not decoder.ended_exactly
+
+    async def _stream(self, inflater: Inflater) -> None:
+        if self._caps.open_writer is None or inflater.size_bytes < STREAMED_PIECE_BYTES:
+            return
+        piece = inflater.take()
+        if self._writer is None:
+            self._writer, self._body_start = self._caps.open_writer(), piece[:SMALL_BODY_BYTES]
+        await self._writer.write(piece)
 
     async def _count(self, data: bytes) -> None:
         if self._caps.meter is not None:

@@ -20,12 +20,12 @@ from urllib.parse import urlsplit
 import anyio.lowlevel
 import attrs
 
-from swarm.content.manifest import PROXY_FAILURE, SECRET_HEADERS
+from swarm.content.manifest import PROXY_FAILURE, SECRET_HEADERS, ContentRef
 from swarm.errors import MalformedInput
 from swarm.model import Reason
 from swarm.net.certificates import speaks_plain_http
 from swarm.net.proxy import Proxy
-from swarm.urls.canonical import canonical, join_url
+from swarm.urls.canonical import canonical, join_url, keep_spelling
 from swarm.web.capture import HostUnreachable, TaskFailed
 from swarm.web.connection import Connection, dial
 from swarm.web.cookies import Cookies
@@ -67,6 +67,8 @@ class Hop:
         body: The decompressed body. Empty for a redirect or if it was skipped.
         head: The status line and headers as received, without secret headers.
         full_head: The same with secret headers, for an exchange only.
+        stored_body: The body, if it was streamed into storage. ``body`` is then only its start.
+        location_spelling: The redirect target as it was written, if its escapes differ.
     """
 
     url: str
@@ -76,6 +78,8 @@ class Hop:
     body: bytes
     head: str = ""
     full_head: str = attrs.field(default="", repr=False)
+    stored_body: ContentRef | None = None
+    location_spelling: str | None = None
 
 
 @attrs.frozen(kw_only=True)
@@ -88,6 +92,8 @@ class RequestParts:
     body: bytes = attrs.field(default=b"", repr=False)
     #: Treat a redirect like any other response, and keep the secret headers.
     is_exchange: bool = False
+    #: The URL with the escapes to send, from ``keep_spelling``.
+    spelling: str | None = None
 
 
 def canonical_or_refused(url: str) -> str:
@@ -305,7 +311,8 @@ class _Exchange:
 
     def _encode_request(self, *, keep_alive: bool) -> bytes:
         sent, signer, proxy = self.sent, self.signer, self._forwarding_proxy
-        _, _, authority, path = self.url.split("/", 3)
+        url = sent.spelling or self.url
+        _, _, authority, path = url.split("/", 3)
         cookies = (*(self.cookies.headers_for(self.url) if self.cookies else ()), *sent.cookies)
         fields = [
             ("Host", authority),
@@ -319,14 +326,15 @@ class _Exchange:
             *([("Content-Length", str(len(sent.body)))] if sent.body or sent.method != "GET" else []),
             *([] if proxy is None else proxy.headers),
         ]
-        return _encode_head(sent.method, f"/{path}" if proxy is None else self.url, fields) + sent.body
+        return _encode_head(sent.method, f"/{path}" if proxy is None else url, fields) + sent.body
 
     async def _read_response(self, reader: ResponseReader, head: Head, *, keep_alive: bool) -> Hop:
         if head.status == _PROXY_AUTHENTICATION_REQUIRED and self._forwarding_proxy is not None:
             raise _proxy_error(head.status)
         if self.cookies is not None:
             self.cookies.extract(self.url, head.get_all("set-cookie"))
-        location = None if self.sent.is_exchange else _redirect_target(self.url, head)
+        reference = None if self.sent.is_exchange else _read_location(self.url, head)
+        location = None if reference is None else resolve_redirect(self.url, reference)
         body = b""
         if location is None and self._needs_body(head):
             body = await reader.read_body(head, stall_timeout_s=STALL_TIMEOUT_S if keep_alive else math.inf)
@@ -340,6 +348,8 @@ class _Exchange:
             body=body,
             head=_format_head(head),
             full_head=_format_head(head, omit=()) if self.sent.is_exchange else "",
+            stored_body=reader.stored_body,
+            location_spelling=location and keep_spelling(location, join_url(self.url, reference or "")),
         )
 
     def _needs_body(self, head: Head) -> bool:
@@ -388,8 +398,8 @@ def _format_head(head: Head, omit: Container[str] = SECRET_HEADERS) -> str:
     return "\r\n".join([f"HTTP/{head.version} {head.status} {head.phrase[:MAX_PHRASE_BYTES]}", *lines])
 
 
-def _redirect_target(url: str, head: Head) -> str | None:
-    """Return the canonical redirect target of a response, or None.
+def _read_location(url: str, head: Head) -> str | None:
+    """Return the ``Location`` of a redirect, or None for any other response.
 
     Raises:
         TaskFailed: With reason ``bad_redirect``.
@@ -399,7 +409,7 @@ def _redirect_target(url: str, head: Head) -> str | None:
         return None
     if len(locations) > 1:
         raise TaskFailed(Reason.BAD_REDIRECT, f"{url[:200]} sent {len(locations)} different Location headers")
-    return resolve_redirect(url, _decode_location(locations.pop()))
+    return _decode_location(locations.pop())
 
 
 def _decode_location(location: bytes) -> str:

@@ -131,6 +131,13 @@ class WorkerSettings:
         parse=bytes_size,
         unit="bytes",
     )
+    max_file_bytes: int = setting(
+        "size limit per downloaded file; if --max-body is lowered, that applies instead",
+        option="max-file",
+        default=256 * 1024**2,
+        parse=bytes_size,
+        unit="bytes",
+    )
     fetch_timeout_s: float = setting(
         "download timeout per page", option="fetch-timeout", default=60.0, parse=duration_s, unit="seconds"
     )

@@ -44,6 +44,7 @@ def fetcher_for(settings: WorkerSettings, identity: Identity, api: ApiClient) ->
     limits = FetchSettings(
         max_bytes=settings.max_body_bytes,
         max_decompressed_bytes=DECOMPRESSED_PER_BYTE * settings.max_body_bytes,
+        max_file_bytes=settings.max_file_bytes,
         timeout_s=settings.fetch_timeout_s,
         allow_private=settings.allow_private,
         allow_unresolved=settings.allow_unresolved,
@@ -113,7 +114,7 @@ def tools_for(
         except TaskFailed:
             counters.requests_failed += 1
             raise
-        counters.bytes_downloaded += len(capture.body)
+        counters.bytes_downloaded += capture.stored_body.size_bytes if capture.stored_body else len(capture.body)
         return capture
 
     async def render(
@@ -124,10 +125,12 @@ def tools_for(
         counters.requests_sent += sum(page.requests.values())
         return page
 
+    def check_size(size_bytes: int) -> None:
+        if size_bytes > max_bytes:
+            raise TaskFailed(Reason.TOO_LARGE, f"{size_bytes} bytes exceeds this worker's storage limit of {max_bytes}")
+
     async def store_all(fence: int, *contents: bytes) -> list[ContentRef]:
-        longest = max(map(len, contents))
-        if longest > max_bytes:
-            raise TaskFailed(Reason.TOO_LARGE, f"{longest} bytes exceeds this worker's storage limit of {max_bytes}")
+        check_size(max(map(len, contents)))
         return await storage.store_all(fence, *contents)
 
     async def store(fence: int, data: bytes) -> ContentRef:
@@ -170,6 +173,7 @@ def tools_for(
             refetch=grant_fetch,
             download=grant_fetch,
             renderer=renderer,
+            open_writer=partial(storage.open_writer, grant.fence, check_size),
         )
 
     return build_tools

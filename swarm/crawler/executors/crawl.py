@@ -22,6 +22,7 @@ from swarm.crawler.executors.each_url import check_status, each_url, outcome_of,
 from swarm.crawler.executors.login import check_login, flag_login_form
 from swarm.crawler.executors.pagination import NEXT_LINK_HEADER, announces_more
 from swarm.crawler.executors.render import read_page
+from swarm.crawler.executors.row_links import prepare_link, read_base_url
 from swarm.crawler.executors.scrape import FieldName, Selector, check_fields
 from swarm.crawler.executors.sitemaps import add_sitemaps, resolve_all
 from swarm.crawler.executors.steps import StepSpec, add_row_steps, prepare_fetch, process_step
@@ -101,7 +102,10 @@ class Crawl:
         previous = _read_previous(task, spec)
         if previous is not None and previous.is_unmodified:
             return Execution(outcomes=(msgspec.structs.replace(previous.unchanged(task.urls[0]), is_assumed=True),))
-        page_tools = prepare_fetch(task, spec, tools) if spec.is_step else _limit_fetch(task, spec, tools, previous)
+        if spec.is_step:
+            page_tools = prepare_fetch(task, spec, prepare_link(spec.step, tools))
+        else:
+            page_tools = _limit_fetch(task, spec, tools, previous)
         async with ensure_parser(tools.parser) as parser:
             await parser.warm_up()
 
@@ -242,7 +246,8 @@ async def _store_parsed(page: Capture, parsed: Parsed, outlinks: Outlinks, spec:
     elif spec.extract or not is_source:
         outlinks, count = _without_rows(outlinks, page), 0
     contents["links"] = msgspec.json.encode(outlinks)
-    return await store_page(page, tools, contents, record_count=count, detail=missing[:MAX_DETAIL_CHARS])
+    fields = {"base_url": read_base_url(page) if outlinks.steps else None, "detail": missing[:MAX_DETAIL_CHARS]}
+    return await store_page(page, tools, contents, record_count=count, **fields)
 
 
 def _add_next_page(outlinks: Outlinks, capture: Capture) -> Outlinks:

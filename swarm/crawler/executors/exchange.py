@@ -7,6 +7,7 @@ challenge page is a failure.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import partial
 from typing import Annotated, Any
 
 from msgspec import Meta
@@ -45,7 +46,9 @@ class Exchange:
         spec = self.read(task.spec)
         if task.request is None or len(task.urls) > 1:
             raise TaskFailed(Reason.BAD_SPEC, "an exchange needs exactly one URL, and request options")
-        capture = await tools.fetch(task.urls[0])
+        fetch = partial(tools.download, open_writer=tools.open_writer) if tools.download else tools.fetch
+        capture = await fetch(task.urls[0])
         is_complete = capture.full_head == capture.answers[-1].head
         sealed_head = b"" if is_complete else seal(capture.full_head.encode("latin-1"), spec.public_key)
-        return Execution(outcomes=(outcome_of(capture, body=await tools.store(capture.body), sealed_head=sealed_head),))
+        body = capture.stored_body or await tools.store(capture.body)
+        return Execution(outcomes=(outcome_of(capture, body=body, sealed_head=sealed_head),))

@@ -17,8 +17,8 @@ from msgspec import Meta
 from msgspec.structs import replace
 
 from swarm.content.manifest import UrlOutcome
-from swarm.content.outlinks import MAX_LINKS, Outlinks
-from swarm.content.steps import DETAIL_URL, Step, list_links, read_increment, resolve_link
+from swarm.content.outlinks import Outlinks
+from swarm.content.steps import DETAIL_URL, Step, read_increment, resolve_link
 from swarm.crawler.executors.each_url import check_status, outcome_of, store_page
 from swarm.crawler.executors.login import check_login
 from swarm.crawler.executors.pagination import (
@@ -30,6 +30,7 @@ from swarm.crawler.executors.pagination import (
     is_cursor,
 )
 from swarm.crawler.executors.render import get_request_failure, read_page
+from swarm.crawler.executors.row_links import check_detail_page, list_row_steps, read_base_url, store_file
 from swarm.crawler.executors.scrape import FieldName, ScrapeSpec, Selector
 from swarm.crawler.extract.fields import JSON, source_of
 from swarm.crawler.extract.parse import check_selectors
@@ -132,12 +133,14 @@ async def process_step(capture: Capture, task: TaskBody, spec: StepSpec, tools: 
     check_status(capture, spec.ok_status)
     check_login(capture, task.request)
     if page.role == "file":
-        return outcome_of(capture, body=await tools.store(capture.body))
+        return await store_file(capture, page, tools)
 
     parse = partial(parser.extract, selectors=spec.selectors, each=spec.each, schema=spec.schema)
     capture, parsed = await read_page(
         capture, spec, tools.renderer, parse, fields=spec.selectors, may_be_empty=may_be_past_end
     )
+    if page.role == "detail":
+        check_detail_page(capture, page)
     missing = describe_missing(spec.require, parsed.found)
     records = parsed.records if parsed.found and not missing else b""
     steps, problem = _list_row_steps(records, spec, capture), None
@@ -159,7 +162,8 @@ async def process_step(capture: Capture, task: TaskBody, spec: StepSpec, tools: 
     )
     contents = {"links": msgspec.json.encode(outlinks)} | ({"records": records} if records else {})
     count = parsed.count if records else 0
-    return await store_page(capture, tools, contents, record_count=count, detail=missing[:MAX_DETAIL_CHARS])
+    fields = {"base_url": read_base_url(capture) if steps else None, "detail": missing[:MAX_DETAIL_CHARS]}
+    return await store_page(capture, tools, contents, record_count=count, **fields)
 
 
 def add_row_steps(outlinks: Outlinks, records: bytes, spec: StepSpec, capture: Capture) -> Outlinks:
@@ -175,15 +179,8 @@ def add_row_steps(outlinks: Outlinks, records: bytes, spec: StepSpec, capture: C
 def _list_row_steps(records: bytes, spec: StepSpec, capture: Capture) -> tuple[Step, ...]:
     if not (spec.detail or spec.download):
         return ()
-    rows = (row for row in map(orjson.loads, records.splitlines()) if "_reason" not in row)
-    list_row_links = partial(
-        list_links, download=spec.download, base_url=capture.final_url, keep_route=bool(spec.render)
-    )
-    links = dict.fromkeys(link for row in rows for link in list_row_links(row))
-    if len(links) >= MAX_LINKS:
-        raise TaskFailed(Reason.TOO_LARGE, f"the page's rows link to {len(links)} pages and files")
     origin = spec.step.origin if spec.step else capture.url
-    return tuple(Step(role=role, url=url, origin=origin) for role, url in links)
+    return list_row_steps(records, capture, origin=origin, download=spec.download, keep_route=bool(spec.render))
 
 
 async def _end_pagination(capture: Capture, tools: Tools) -> UrlOutcome:

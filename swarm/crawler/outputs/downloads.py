@@ -17,8 +17,7 @@ def save_files(client: Client, result: Result, directory: Path = Path()) -> Resu
     """Save a result's files, and return the result. Names depend on the content, so existing files are kept."""
     for name, cid in result.files.items():
         if not (path := directory / name).exists():
-            content = client.content(cid)
             path.parent.mkdir(exist_ok=True)
             with open_outfile(str(path), "wb") as file:
-                file.write(content)
+                file.writelines(client.stream_content(cid))
     return result

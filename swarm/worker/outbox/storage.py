@@ -8,13 +8,13 @@ results. When it is full, all unneeded blocks are evicted.
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from typing import Final
 
 import structlog
 import trio
 
-from swarm.content.cid import LEAF_BYTES, build
+from swarm.content.cid import LEAF_BYTES, FileBuilder, build
 from swarm.content.frames import CompressedBlock, compress, decompress
 from swarm.content.manifest import ContentRef
 from swarm.content.walk import MissingWalk
@@ -37,7 +37,33 @@ class ContentLostError(SwarmError):
 
 def compress_file(data: bytes) -> list[CompressedBlock]:
     """Split content into compressed blocks. The last one is the root."""
-    return [CompressedBlock(cid, len(block), compress(block)) for cid, block in build(data).blocks.items()]
+    return _compress_blocks(build(data).blocks.items())
+
+
+def _compress_blocks(blocks: Iterable[tuple[Cid, bytes]]) -> list[CompressedBlock]:
+    return [CompressedBlock(cid, len(block), compress(block)) for cid, block in blocks]
+
+
+class FileWriter:
+    """A writer of content that arrives in pieces. Create it with ``Storage.open_writer``."""
+
+    def __init__(
+        self, save: Callable[[Sequence[CompressedBlock]], Awaitable[None]], check_size: Callable[[int], None]
+    ) -> None:
+        self._save, self._check_size = save, check_size
+        self._builder = FileBuilder()
+        self._size_bytes = 0
+
+    async def write(self, data: bytes) -> None:
+        """Store the next piece."""
+        self._size_bytes += len(data)
+        self._check_size(self._size_bytes)
+        await self._save(await trio.to_thread.run_sync(_compress_blocks, self._builder.feed(data)))
+
+    async def finish(self) -> ContentRef:
+        """Store the remaining blocks, and return the reference to the content."""
+        await self._save(await trio.to_thread.run_sync(_compress_blocks, self._builder.finish()))
+        return ContentRef(cid=self._builder.root, size_bytes=self._size_bytes)
 
 
 class Storage:
@@ -96,6 +122,15 @@ class Storage:
         if unbuffered:
             await self._write(unbuffered)
         return refs
+
+    def open_writer(self, fence: int, check_size: Callable[[int], None]) -> FileWriter:
+        """Return a writer that stores and pins an execution's content, and passes its growing size to a check."""
+
+        async def save(blocks: Sequence[CompressedBlock]) -> None:
+            self._pins.setdefault(fence, set()).update(block.cid for block in blocks)
+            await self._write(blocks)
+
+        return FileWriter(save, check_size)
 
     def take_buffered(self, fence: int) -> list[CompressedBlock]:
         """Remove and return an execution's buffered content."""
