@@ -3,11 +3,14 @@
 lexbor builds the tree according to the HTML Standard and evaluates CSS. For XPath, the tree is copied to libxml2.
 Copying takes four times as long as parsing, so it is done on demand and once per page.
 
+Streamed content is in its place, and text that comments divide is joined: see ``document``.
+
 The tree adapts to the selector, so that selectors written for other parsers still match:
 
 - Both ``table > tr`` and ``table > tbody > tr`` match rows, although browsers always insert a ``tbody``.
 - The content of a ``template`` is visible only to selectors that name that element.
 - ``head > meta`` matches after a ``noscript`` with an image, which normally ends the head if scripting is disabled.
+- Text stays divided for XPath that selects comments or counts text nodes, such as ``text()[2]``.
 """
 
 from __future__ import annotations
@@ -15,13 +18,14 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Iterator
 from functools import cached_property
-from typing import Final
+from typing import Final, NamedTuple
 
 import attrs
 from lxml import etree
 from parsel import Selector as Node
 from selectolax.lexbor import LexborHTMLParser, LexborNode
 
+from swarm.crawler.extract.document import is_streamed, join_divided_text, may_have_divided_text, place_streamed_content
 from swarm.crawler.extract.selectors import ALL_TEXT, ROW, TEXT, Selector, read_selector
 from swarm.crawler.extract.xpath import NOT_XML, all_of, first_of, nodes_of
 
@@ -35,7 +39,15 @@ _DOUBLE_HYPHEN: Final = re.compile(r"-(?=-|$)")
 _NAME: Final = re.compile(r"[^&<>/\"'\s]+")
 #: An AJAX response may consist of rows without a table. A standard parser would drop those tags.
 _BARE_ROWS: Final = re.compile(r"\s*<(?:tr|td|th|tbody|thead|tfoot)[\s>]", re.IGNORECASE)
+_COUNTS_NODES: Final = re.compile(r"comment\(\)|(?:text|node)\(\)[\s)]*\[\s*(?:\d|last\(|position\()")
 _BASE: Final = read_selector("base", "base::attr(href)")
+
+
+class _Variant(NamedTuple):
+    has_added_tbody: bool
+    has_templates: bool
+    has_whole_head: bool
+    has_divided_text: bool
 
 
 class HtmlPage:
@@ -43,7 +55,7 @@ class HtmlPage:
 
     def __init__(self, text: str) -> None:
         self._text = f"<table>{text}" if _BARE_ROWS.match(text) else text
-        self._trees: dict[tuple[bool, bool, bool], _Tree] = {}
+        self._trees: dict[_Variant, _Tree] = {}
 
     @property
     def base(self) -> str | None:
@@ -83,23 +95,28 @@ class HtmlPage:
         return self._tree(each, each, *fields).rows(each)
 
     def _tree(self, shape: Selector, *content: Selector) -> _Tree:
-        key = (
+        key = _Variant(
             shape.names("tbody"),
             any(selector.names("template") for selector in content),
             shape.names("head") and not any(selector.names("noscript") for selector in content),
+            any(_COUNTS_NODES.search(selector.text) for selector in content),
         )
         if key not in self._trees:
-            self._trees[key] = _Tree(self._text, has_added_tbody=key[0], has_templates=key[1], has_whole_head=key[2])
+            self._trees[key] = _Tree(self._text, key)
         return self._trees[key]
 
 
 class _Tree:
-    def __init__(self, text: str, *, has_added_tbody: bool, has_templates: bool, has_whole_head: bool) -> None:
-        marked, marker_count = (text, 0) if has_added_tbody else _TBODY.subn(rf"\g<0>{_TBODY_MARKER}", text)
+    def __init__(self, text: str, variant: _Variant) -> None:
+        marked, marker_count = (text, 0) if variant.has_added_tbody else _TBODY.subn(rf"\g<0>{_TBODY_MARKER}", text)
         self.is_marked = marker_count > 0
-        self.has_templates = has_templates
-        self.lexbor = LexborHTMLParser(marked.encode("utf-8", "replace"), scripting=has_whole_head)
-        if not has_added_tbody:
+        self.has_templates = variant.has_templates
+        self.lexbor = LexborHTMLParser(marked.encode("utf-8", "replace"), scripting=variant.has_whole_head)
+        if is_streamed(text):
+            place_streamed_content(self.lexbor)
+        if not variant.has_divided_text and may_have_divided_text(text):
+            join_divided_text(self.lexbor)
+        if not variant.has_added_tbody:
             for body in self.lexbor.css("tbody"):
                 if _TBODY_MARKER.strip() in body.attrs:
                     del body.attrs[_TBODY_MARKER.strip()]

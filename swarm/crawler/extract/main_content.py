@@ -17,6 +17,7 @@ import trafilatura
 from selectolax.lexbor import LexborHTMLParser, LexborNode
 
 from swarm.crawler.extract.boilerplate import BOILERPLATE, COMMENTS, MAIN, NEVER_CONTENT, describe
+from swarm.crawler.extract.document import is_streamed, place_streamed_content
 from swarm.crawler.extract.visible_text import BLOCK, is_hidden
 
 _ARTICLE_META: Final = 'meta[property="og:type"][content=article i]'
@@ -59,6 +60,9 @@ class _Letters:
 def select_content(page: str) -> LexborNode | None:
     """Return the element that holds a page's main content, with boilerplate removed."""
     tree = LexborHTMLParser(page.encode("utf-8", "replace"))
+    if is_streamed(page):
+        place_streamed_content(tree)
+        page = tree.html or ""
     body = tree.body
     if body is None:
         return None

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from swarm.crawler.extract.hints import MIN_TEXT_CHARS, ScriptSigns, is_placeholder
 from swarm.crawler.extract.html_tree import HtmlPage
 from swarm.crawler.extract.links import extract_links
+from swarm.crawler.extract.visible_text import remove_hidden
 from swarm.urls.canonical import host_of
 
 if TYPE_CHECKING:
@@ -69,6 +70,7 @@ def find_signs(page: HtmlPage) -> ScriptSigns:
     has_placeholder = any(map(is_placeholder, _copy_without(body, _LITERAL).text(separator="\0").split("\0")))
     has_mount_point = any(_MOUNT_POINT.fullmatch(name) for gap in content_gaps for name in (gap.tag, gap.name))
     content = _copy_without(body, _PAGE_FRAME)
+    remove_hidden(content)  # only now, because scripts also fill containers that a style hides
     is_blank = not content.text(strip=True) and content.css_first("img") is None
     is_thin = len(_read_text(content, "a")) < MIN_TEXT_CHARS  # menus are not always marked as such
 
@@ -97,7 +99,8 @@ def compare_pages(pages: Sequence[tuple[HtmlPage | XmlPage, PageData]]) -> tuple
 
 
 def _read_text(node: LexborNode, without: str) -> str:
-    return "".join(_copy_without(node, without).text().split())
+    remove_hidden(copy := _copy_without(node, without))
+    return "".join(copy.text().split())
 
 
 def _copy_without(node: LexborNode, css: str) -> LexborNode:

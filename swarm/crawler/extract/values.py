@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from decimal import Decimal
 from typing import Final
 
-from swarm.crawler.extract.visible_text import LINE_BREAK, Run, read_runs
+from swarm.crawler.extract.visible_text import CURRENCY, LINE_BREAK, Run, join_text, read_runs
 
 __all__ = ["CURRENCY", "number_in", "text_in"]
 
@@ -21,10 +21,6 @@ _POINT: Final = "\N{ARABIC DECIMAL SEPARATOR}"
 _BOUNDARY: Final = "\0"
 _ASCII_FORMS: Final = str.maketrans("，．－＄￥％’\N{ARABIC THOUSANDS SEPARATOR}", ",.-$¥%''")
 
-CURRENCY: Final = (
-    r"(?:[A-Z]{0,2}\$|[£¥฿円元원\u20a0-\u20c0]|(?<![^\W\d])(?:USD|EUR|GBP|CHF|JPY|CNY|INR|CAD|AUD|NZD|HKD|SGD|SEK|NOK|DKK"
-    r"|PLN|CZK|HUF|RON|RUB|UAH|TRY|BRL|MXN|ZAR|KRW|AED|TL|Rs|Rp|RM|Ft|Kč|zł|kr|lei|руб|грн)(?![^\W\d]))"
-)
 _HAS_CURRENCY: Final = re.compile(CURRENCY)
 #: Cents that are set apart from the whole amount. Without this much evidence, ``12, 14`` is a list.
 _DETACHED_CENTS: Final = re.compile(
@@ -75,7 +71,7 @@ _GROUP_RUN: Final = re.compile(rf"\d{{3}}(?:[.,]\d*)?\s?{CURRENCY}?")
 
 def text_in(piece: str) -> str:
     """Return the visible text of a string that may be HTML, with whitespace collapsed."""
-    return " ".join("".join(run.text for run in read_runs(piece)).split())
+    return join_text(read_runs(piece))
 
 
 def number_in(text: str, decimal_mark: str = "") -> int | float | None:
@@ -100,8 +96,15 @@ def number_in(text: str, decimal_mark: str = "") -> int | float | None:
 
 
 def number_in_html(fragment: str, decimal_mark: str = "") -> int | float | None:
-    """Return the number in a string that may be HTML. A struck-out number counts only if none replaces it."""
-    runs = list(read_runs(fragment))
+    """Return the number in a string that may be HTML. Form values and text for screen readers are a last resort."""
+    runs = [run for run in read_runs(fragment) if not run.is_footnote]
+    printed = [run for run in runs if not (run.is_control or run.is_for_screen_readers)]
+    number = _number_in_runs(printed, decimal_mark)
+    return _number_in_runs(runs, decimal_mark) if number is None and len(printed) < len(runs) else number
+
+
+def _number_in_runs(runs: Sequence[Run], decimal_mark: str) -> int | float | None:
+    """Return the number in formatted text. A struck-out number counts only if none replaces it."""
     if _POWER_OF_TEN.match("".join("^" * (run.is_superscript and not run.is_cents) + run.text for run in runs)):
         return None
     if struck := "".join(run.text for run in runs if run.is_struck):
@@ -138,7 +141,7 @@ def _join_runs(runs: Sequence[Run]) -> str:
         content = run.text.strip()
         if not content:
             gap += _BOUNDARY if run is LINE_BREAK else run.text
-        elif not (run.is_superscript and (run.is_footnote or content.startswith("["))):
+        else:
             before, _, after = run.text.partition(content)
             current, tail = run._replace(text=content), text[-_LOOKBEHIND:]
             joint = _choose_joint(tail, gap + before, previous, current, is_price=is_price)

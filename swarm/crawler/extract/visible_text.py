@@ -1,14 +1,28 @@
-"""The text of an HTML fragment that a reader sees, split at element boundaries."""
+"""What a reader sees of an element: the rules that all extractors share, and a walker that applies them.
+
+Style sheets are not loaded, so an element is judged by its own markup, including conventional class names.
+
+| Element | Rule | Exceptions |
+|---|---|---|
+| hidden | ``is_hidden``: never read | The element that the user selected; a wrapper of the whole page |
+| text for screen readers | ``is_for_screen_readers``: read if nothing else is | ``text:``, lists and prose keep it |
+| footnote mark | ``is_footnote_mark``: not part of a value | ``text:``, lists and prose keep it |
+| form control | ``read_control``: its displayed value | Lists, products and prose skip controls |
+| superscript | ``separate_superscripts``: never extends a number | Markdown keeps the tag |
+"""
 
 from __future__ import annotations
 
 import html
 import html.entities
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Mapping
+from functools import lru_cache
 from typing import Final, NamedTuple
 
 from selectolax.lexbor import LexborHTMLParser, LexborNode
+
+from swarm.crawler.extract.document import join_divided_text, may_have_divided_text
 
 #: Elements that start a new line or cell.
 BLOCK: Final = re.compile(
@@ -16,9 +30,42 @@ BLOCK: Final = re.compile(
     r"|form|h[1-6]|header|hr|legend|li|main|nav|ol|option|p|pre|section|summary|table|tbody|td|tfoot|th|thead|tr|ul"
 )
 _NOT_RENDERED: Final = frozenset({"script", "style", "template", "noscript", "iframe", "datalist"})
-_METADATA: Final = "svg title, svg desc, svg metadata, math annotation"
+#: Descriptions inside SVG and MathML.
+_METADATA: Final = frozenset({"title", "desc", "metadata", "annotation"})
+#: Utility classes of Tailwind, Bootstrap and Bulma, and Wikipedia's sort keys. A desktop's width is assumed.
+_HIDING_CLASS: Final = re.compile(
+    r"(?<!\S)(?:(?:(?:sm|md|lg):)?!?(?:tw[-:]|is-|u-)?hidden!?|hide|d-(?:(?:sm|md|lg)-)?none|sort-?key)(?!\S)"
+)
+#: A class that shows the element again at some width or in some state, as in ``hidden md:block``.
+_SHOWING_CLASS: Final = re.compile(
+    r"(?:(?<!print):!?(?:tw-)?|(?<!\S)d-(?:sm|md|lg|xx?l)-)"
+    r"(?:(?:inline-)?(?:block|flex|grid|table)|inline|table-[a-z-]+|contents|list-item|flow-root)!?(?!\S)"
+    r"|(?<!\S)(?:visible|show)"
+)
+_MAY_BE_HIDDEN: Final = (
+    f":is({', '.join(sorted(_NOT_RENDERED))}, dialog, [hidden], [style], [class*=hid], [class*=-none], [class*=sort])"
+)
+_SCREEN_READER_CLASS: Final = re.compile(r"(?<!\S)(?:(?:tw-)?sr-only|visually-?hidden|screen-reader-text)(?!\S)")
+_FOOTNOTE_CLASS: Final = re.compile(r"(?<!\S)footnote-?ref(?:erence)?(?!\S)")
+_INPUTS_WITHOUT_TEXT: Final = frozenset(
+    {"hidden", "password", "checkbox", "radio", "file", "image", "submit", "reset", "button"}
+)
+#: A walker inserts this noncharacter where a superscript starts, and then calls ``separate_superscripts``.
+SUPERSCRIPT: Final = "\ufdd1"
+CURRENCY: Final = (
+    r"(?:[A-Z]{0,2}\$|[£¥฿円元원\u20a0-\u20c0]|(?<![^\W\d])(?:USD|EUR|GBP|CHF|JPY|CNY|INR|CAD|AUD|NZD|HKD|SGD|SEK|NOK|DKK"
+    r"|PLN|CZK|HUF|RON|RUB|UAH|TRY|BRL|MXN|ZAR|KRW|AED|TL|Rs|Rp|RM|Ft|Kč|zł|kr|lei|руб|грн)(?![^\W\d]))"
+)
+_RAISED_CENTS: Final = re.compile(
+    rf"(?P<before>{CURRENCY}\s?)?(?<![\d.,])(?P<whole>\d{{1,3}}(?:[.,]\d{{3}}){{1,4}}|\d{{1,15}})"
+    rf"{SUPERSCRIPT}(?=\d\d(?!\d))(?(before)|(?=\d\d\s?{SUPERSCRIPT}?{CURRENCY}))"
+)
+_RAISED_DIGITS: Final = re.compile(rf"(?<=\d){SUPERSCRIPT}(?=[-−+]?\d)")
 _HIDING_STYLE: Final = re.compile(r"(?<![\w-])(?:display\s*:\s*none|visibility\s*:\s*hidden)", re.IGNORECASE)
 _CENTS_CLASS: Final = re.compile(r"(?:(?<![a-zA-Z])c|C)ents?(?![a-z])|(?i:decimal|fraction)")
+#: Other elements pass on their parent's formatting.
+_STYLED_TAGS: Final = frozenset({"del", "s", "strike", "sup", "svg"})
+_STYLE_ATTRIBUTES: Final = frozenset({"class", "style", "role", "aria-hidden"})
 #: An end tag, a tag with an attribute, or one that is often left open. ``List<String>`` and ``a<b`` have none.
 _MARKUP: Final = re.compile(
     r"</[^\W\d][\w:.-]*\s*>|<[a-zA-Z][\w:.-]*(?:\s[^<>=]*=[^<>]*|\s*/)>|<(?:p|(?i:br|hr|li|div|img|input|wbr))>|<!--"
@@ -37,6 +84,11 @@ class Run(NamedTuple):
     is_cents: bool = False
     is_footnote: bool = False
     is_aria_hidden: bool = False
+    is_for_screen_readers: bool = False
+    #: The value of a form control.
+    is_control: bool = False
+    #: Text in an SVG image.
+    is_drawn: bool = False
 
 
 #: The edge of a block element. Compare by identity.
@@ -52,13 +104,88 @@ def decode_entities(text: str) -> str:
 
 
 def is_hidden(element: LexborNode) -> bool:
-    """Return whether an element is invisible, judging by its own markup and not by style sheets."""
+    """Return whether an element is invisible."""
+    return is_hidden_markup(element.tag, element.attributes)
+
+
+def is_hidden_markup(tag: str | None, attributes: Mapping[str, str | None]) -> bool:
+    """Do the same as ``is_hidden``, for a walker that has already read the tag and the attributes."""
+    if tag in _NOT_RENDERED or (tag == "dialog" and "open" not in attributes):
+        return True
+    if attributes.get("hidden", "until-found") != "until-found":
+        return True
+    if (style := attributes.get("style")) and _HIDING_STYLE.search(style):
+        return True
+    classes = attributes.get("class")
+    return classes is not None and _has_hiding_class(classes)
+
+
+@lru_cache(maxsize=4096)
+def _has_hiding_class(classes: str) -> bool:
+    return _HIDING_CLASS.search(classes) is not None and _SHOWING_CLASS.search(classes) is None
+
+
+def remove_hidden(root: LexborNode) -> None:
+    """Remove the hidden descendants of an element, except a wrapper of the whole page, which a script reveals."""
+    for element in root.css(_MAY_BE_HIDDEN):
+        if element.mem_id != root.mem_id and is_hidden(element) and element.css_first("h1, main") is None:
+            element.decompose(recursive=False)
+
+
+def is_for_screen_readers(attributes: Mapping[str, str | None]) -> bool:
+    """Return whether an element is read aloud but not displayed."""
+    classes = attributes.get("class") or ""
+    return _SCREEN_READER_CLASS.search(classes) is not None and "not-sr-only" not in classes
+
+
+def is_footnote_mark(element: LexborNode) -> bool:
+    """Return whether an element refers to a note, like ``[1]``."""
     attributes = element.attributes
-    return (
-        element.tag in _NOT_RENDERED
-        or attributes.get("hidden", "until-found") != "until-found"
-        or _HIDING_STYLE.search(attributes.get("style") or "") is not None
-    )
+    classes = attributes.get("class") or ""
+    if element.tag == "sup" and (
+        "reference" in classes
+        or element.text().lstrip()[:1] == "["
+        or element.css_first('a[href^="#"]') is not None
+        or (element.parent is not None and _is_mark_link(element.parent, element))
+    ):
+        return True
+    return attributes.get("role") == "doc-noteref" or _FOOTNOTE_CLASS.search(classes) is not None
+
+
+def _is_mark_link(link: LexborNode, mark: LexborNode) -> bool:
+    return link.tag == "a" and (link.attributes.get("href") or "").startswith("#") and link.text() == mark.text()
+
+
+def read_control(element: LexborNode) -> str:
+    """Return the text that an ``input`` or ``select`` displays. Buttons, check boxes and passwords have none."""
+    attributes = element.attributes
+    if element.tag == "input":
+        return "" if (attributes.get("type") or "").lower() in _INPUTS_WITHOUT_TEXT else attributes.get("value") or ""
+    options = element.css("option[selected]")
+    if "multiple" not in attributes:
+        options = options[-1:] or element.css("option:not([disabled])")[:1]
+    return ", ".join(option.attributes.get("label") or option.text().strip() for option in options)
+
+
+def separate_superscripts(text: str) -> str:
+    """Replace each ``SUPERSCRIPT``, giving ``$19.99`` for raised cents and ``10^3`` for other raised digits."""
+    if SUPERSCRIPT not in text:
+        return text
+    text = _RAISED_CENTS.sub(lambda match: match[0][:-1] + ("," if "." in match["whole"] else "."), text)
+    return _RAISED_DIGITS.sub("^", text).replace(SUPERSCRIPT, "")
+
+
+def join_text(runs: Iterable[Run]) -> str:
+    """Return the text of runs, with whitespace collapsed."""
+    pieces = []
+    was_raised = False
+    for run in runs:
+        # A class such as "fraction" may also hold the whole amount, so it counts only for two digits.
+        if (run.is_superscript and not was_raised) or (run.is_cents and len(run.text) == len("99")):
+            pieces.append(SUPERSCRIPT)
+        pieces.append(run.text)
+        was_raised = run.is_superscript
+    return " ".join(separate_superscripts("".join(pieces)).split())
 
 
 def read_runs(fragment: str) -> Iterator[Run]:
@@ -71,13 +198,19 @@ def read_runs(fragment: str) -> Iterator[Run]:
         return
     tag = match[1] if (match := _FIRST_TAG.match(fragment)) else ""
     context = "<table>" if tag in _TABLE_PARTS else "<body>"
-    tree = LexborHTMLParser(context + fragment.replace("<!-- -->", ""))  # React puts these between text nodes
-    for metadata in reversed(tree.css(_METADATA)):
-        metadata.decompose()
+    tree = LexborHTMLParser(context + fragment)
+    if may_have_divided_text(fragment):
+        join_divided_text(tree)
     root = tree.css_first(tag) if tag else None
-    if root is None or root.next is not None:
+    if root is None or root.next is not None or tag == "input":
         root = tree.body
-    pending: list[tuple[LexborNode | None, Run]] = [(root.first_child if root else None, Run())]
+    if root is not None:
+        yield from iter_runs(root)
+
+
+def iter_runs(root: LexborNode) -> Iterator[Run]:
+    """Yield the visible text inside an element."""
+    pending: list[tuple[LexborNode | None, Run]] = [(root.first_child, Run())]
     while pending:  # pages nest too deeply for recursion
         node, style = pending.pop()
         if style is LINE_BREAK:
@@ -86,20 +219,27 @@ def read_runs(fragment: str) -> Iterator[Run]:
             continue
         pending.append((node.next, style))
         if node.is_text_node:
-            yield style._replace(text=node.text_content or "")
-        elif node.is_element_node and not is_hidden(node):
-            if BLOCK.fullmatch(node.tag or ""):
-                yield LINE_BREAK
-                pending.append((None, LINE_BREAK))
-            pending.append((node.first_child, _inherit(style, node)))
+            yield Run(node.text_content or "", *style[1:])
+        elif node.is_element_node and not is_hidden_markup(tag := node.tag or "", attributes := node.attributes):
+            if tag in ("input", "select"):
+                if value := read_control(node):
+                    yield Run(f" {value} ", is_control=True)
+            elif tag not in _METADATA or not node.css_matches("svg *, math *"):
+                if BLOCK.fullmatch(tag):
+                    yield LINE_BREAK
+                    pending.append((None, LINE_BREAK))
+                pending.append((node.first_child, _inherit(style, node, tag, attributes)))
 
 
-def _inherit(style: Run, element: LexborNode) -> Run:
-    tag, attributes = element.tag, element.attributes
+def _inherit(style: Run, element: LexborNode, tag: str, attributes: Mapping[str, str | None]) -> Run:
+    if tag not in _STYLED_TAGS and _STYLE_ATTRIBUTES.isdisjoint(attributes):
+        return style
     return Run(
         is_struck=style.is_struck or tag in ("del", "s", "strike") or "line-through" in (attributes.get("style") or ""),
         is_superscript=style.is_superscript or tag == "sup",
         is_cents=style.is_cents or _CENTS_CLASS.search(attributes.get("class") or "") is not None,
-        is_footnote=style.is_footnote or (tag == "a" and (attributes.get("href") or "").startswith("#")),
+        is_footnote=style.is_footnote or is_footnote_mark(element),
         is_aria_hidden=style.is_aria_hidden or attributes.get("aria-hidden") == "true",
+        is_for_screen_readers=style.is_for_screen_readers or is_for_screen_readers(attributes),
+        is_drawn=style.is_drawn or tag == "svg",
     )

@@ -14,7 +14,7 @@ import attrs
 from selectolax.lexbor import LexborNode
 
 from swarm.crawler.extract.boilerplate import BOILERPLATE, COMMENTS, NEVER_CONTENT, describe
-from swarm.crawler.extract.visible_text import BLOCK, is_hidden
+from swarm.crawler.extract.visible_text import BLOCK, SUPERSCRIPT, is_hidden, separate_superscripts
 
 _BODY_MARKUP: Final = "[itemprop~=articleBody], .entry-content, .e-content, .post-content, .wp-block-post-content"
 #: Page builders make every paragraph a "widget", and most "hidden" classes apply to a label or one screen size.
@@ -137,7 +137,7 @@ class Outline:
 
         def end_paragraph() -> None:
             nonlocal link_chars
-            text = "".join(runs)
+            text = separate_superscripts("".join(runs))
             if text := text.strip("\n").rstrip() if pre_depth else " ".join(text.split()):
                 self.paragraphs.append(Paragraph(text, link_chars, blocks[-1]))
             runs.clear()
@@ -164,6 +164,8 @@ class Outline:
             elif node.is_element_node and not self._is_skipped(node, skipped):
                 tag = node.tag or ""
                 link_depth += tag == "a"
+                if tag == "sup" and runs:
+                    runs.append(SUPERSCRIPT)
                 if _is_block(tag):
                     end_paragraph()
                     pre_depth += tag == "pre"

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 import attrs
 
-from swarm.crawler.extract.visible_text import BLOCK, is_hidden
+from swarm.crawler.extract.visible_text import BLOCK, SUPERSCRIPT, is_hidden_markup, separate_superscripts
 
 if TYPE_CHECKING:
     from selectolax.lexbor import LexborNode
@@ -28,6 +28,7 @@ _WORD: Final = re.compile(r"[A-Z]?[a-z]+|[A-Z]+")
 _INLINE_EDGE: Final = "\0"
 #: Words in neighbouring inline elements, which style sheets set apart: ``<i>1999</i><i>2h</i>``.
 _ADJACENT: Final = re.compile(r"\0(?<=\w\0)\0+(?=\w)")
+_AT_SUPERSCRIPT: Final = re.compile(f"\0*{SUPERSCRIPT}\0*")
 _DIGITS: Final = re.compile(r"\d+")
 
 
@@ -88,6 +89,8 @@ class Layout:
     def read_text(self, box: Box) -> str:
         if box.text is None:
             text = "".join(self.texts[box.text_start : box.text_stop])
+            if SUPERSCRIPT in text:
+                text = separate_superscripts(_AT_SUPERSCRIPT.sub(SUPERSCRIPT, text))
             if _INLINE_EDGE in text:
                 text = _ADJACENT.sub(" ", text).replace(_INLINE_EDGE, "")
             box.text = " ".join(text.split())
@@ -119,7 +122,8 @@ class Layout:
                         owners[len(texts)] = box
                     texts.append(text)
                 elif tag not in _NO_CONTENT and not _is_skipped(node, tag, attributes := node.attributes):
-                    texts.append(gap := _get_gap(tag))
+                    gap = _get_gap(tag)
+                    texts.append(SUPERSCRIPT if tag == "sup" else gap)
                     path = paths.setdefault((box.path, tag), len(paths) + 1)
                     href = _read_href(attributes) if tag == "a" else box.href
                     box = Box(node, tag, attributes, box, path, href, len(boxes), len(texts))
@@ -135,11 +139,8 @@ class Layout:
 def _is_skipped(element: LexborNode, tag: str, attributes: dict[str, str | None]) -> bool:
     if tag in _MENU_TAGS or attributes.get("role") in _MENU_ROLES:
         is_skipped = tag not in ("header", "footer") or len(element.css("a")) > MAX_RECORD_LINKS
-    elif "hidden" in attributes or "style" in attributes:
-        # React streams finished parts of a page in hidden elements named S:0, S:1 and so on.
-        is_skipped = is_hidden(element) and not (attributes.get("id") or "").startswith("S:")
     else:
-        return False
+        is_skipped = is_hidden_markup(tag, attributes)
     # Scripts reveal a hidden page, and an unclosed nav swallows the rest of one.
     return is_skipped and element.css_first("h1:not(header *), main") is None
 

@@ -7,7 +7,7 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from swarm.crawler.extract.visible_text import is_hidden
+from swarm.crawler.extract.visible_text import is_hidden_markup
 
 if TYPE_CHECKING:
     from selectolax.lexbor import LexborNode
@@ -35,7 +35,6 @@ IDENTIFIER: Final = re.compile(r"(?=[\w./-]*\d)[A-Za-z0-9][\w./-]{1,38}[A-Za-z0-
 _WORD: Final = re.compile(r"[\u2e80-\ud7ff]|[^\W\u2e80-\ud7ff]+")
 _SUBHEADINGS: Final = "body :is(h2, [itemprop=name], [class*=product i]:is([class*=title i], [class*=name i]))"
 _SKIPPED_TAGS: Final = frozenset("dialog footer head iframe nav noscript script select style svg textarea".split())  # noqa: SIM905
-_HIDDEN_CLASSES: Final = frozenset({"hidden", "hide", "modal"})
 _NAME_ATTRIBUTES: Final = ("class", "id", "itemprop", "style", "data-test", "data-qa", "data-price-type")
 _CAMEL_CASE: Final = re.compile("(?<=[a-z])(?=[A-Z])")
 _PURCHASE: Final = re.compile(
@@ -123,11 +122,10 @@ def _walk(start: LexborNode, *, is_forward: bool) -> Iterator[tuple[str, LexborN
 
 
 def _is_skipped(element: LexborNode) -> bool:
-    attributes = element.attributes
-    if element.tag in _SKIPPED_TAGS or (("style" in attributes or "hidden" in attributes) and is_hidden(element)):
-        return True
-    classes = attributes.get("class") or ""
-    return ":" not in classes and not _HIDDEN_CLASSES.isdisjoint(classes.split())  # "hidden md:block" is visible
+    tag, attributes = element.tag, element.attributes
+    return (
+        tag in _SKIPPED_TAGS or is_hidden_markup(tag, attributes) or "modal" in (attributes.get("class") or "").split()
+    )
 
 
 def list_ancestors(element: LexborNode | None) -> list[LexborNode]:

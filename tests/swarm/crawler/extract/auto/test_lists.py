@@ -54,7 +54,7 @@ def test_record_has_typed_columns_and_its_element():
         f"<div>{cards(TEAS[:2])}</div><div>{cards(TEAS[2:4])}</div><div>{cards(TEAS[4:])}</div>",
         f"<div>{cards(TEAS[:3])}</div><section><div>{cards(TEAS[3:])}</div></section>",
         f"<h1>Teas</h1>{cards()}{PROSE * 30}",
-        f'<div hidden id="S:0">{cards()}</div>',
+        f'<div><!--$?--><template id="B:0"></template><!--/$--></div><div hidden id="S:0">{cards()}</div>',
         "<ul>" + "".join(f'<li><a href="{tea}">{tea}</a>: a tea that we import from the grower' for tea in TEAS),
         "<div>" * 3000 + cards(),
     ],

@@ -1,0 +1,134 @@
+"""All extractors read a page as a browser shows it."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from swarm.crawler.extract.html_tree import HtmlPage
+from swarm.crawler.extract.links import extract_links
+from swarm.crawler.extract.parse import extract
+
+pytestmark = pytest.mark.filterwarnings("ignore:SOCKS support in urllib3")  # on importing trafilatura
+
+EARLY = "The leaves are steamed at once, so that they stay green, and rolled until they look like needles. " * 3
+LATE = "Pour the water when it has cooled a little, and wait for one minute before you serve the first cup. " * 3
+ARTICLE = "<html><meta property=og:type content=article><main><article><h1>Tea</h1><p>By Ann Lee, 1 May 2024</p>"
+
+
+def read_rows(page: str, each: str | None = None, **fields: str) -> list[dict[str, Any]]:
+    return extract(page.encode(), "utf-8", fields, base_url="http://site/teas/sencha", each=each)
+
+
+def read(page: str, field: str, each: str | None = None) -> Any:
+    return read_rows(page, each, value=field)[0]["value"]
+
+
+def pending(number: int, fallback: str = "<p>Loading</p>") -> str:
+    return f'<!--$?--><template id="B:{number}"></template>{fallback}<!--/$-->'
+
+
+def late(number: int, content: str) -> str:
+    return f'<div hidden id="S:{number}">{content}</div><script>$RC("B:{number}","S:{number}")</script>'
+
+
+@pytest.mark.parametrize(
+    ("field", "each"),
+    [("article text:", None), ("string(//article)", None), ("markdown:", None), ("auto:text", "auto:article")],
+)
+def test_the_streamed_part_of_an_article_is_read(field: str, each: str | None) -> None:
+    page = f"{ARTICLE}<p>{EARLY}</p>{pending(0)}</article></main>"
+    text = read(page + "<div hidden><p>Secret</p></div>" + late(0, f"<p>{LATE}</p>"), field, each)
+    assert " ".join(text.split()).endswith(EARLY + LATE.strip())
+
+
+@pytest.mark.parametrize(
+    ("main", "rest", "text"),
+    [
+        (f"a{pending(0)}d", late(0, f"b{pending(1)}") + late(1, "c"), "abcd"),
+        (f"a{pending(0, f'x{pending(1)}y')}c", late(0, "b") + late(1, "z"), "abc"),
+        (
+            pending(0),
+            '<div hidden id="S:0">a<template id="P:1"></template>c</div><div hidden id="S:1">b</div>'
+            '<script>$RS("S:1","P:1");$RR("B:0","S:0",[["/a.css","high"]])</script>',
+            "abc",
+        ),
+        (pending(0), '<div hidden id="S:0">a<template id="P:1"></template></div>', "Loading"),
+        ("a", late(0, pending(0)), "a"),
+    ],
+    ids=["nested", "in-fallback", "segment", "failed", "circular"],
+)
+def test_streamed_parts_are_placed_as_react_places_them(main: str, rest: str, text: str) -> None:
+    assert read(f"<main>{main}</main>{rest}", "main text:") == text
+
+
+def test_streamed_rows_join_their_table() -> None:
+    page = (
+        f"<table><thead><tr><th>Name<th>Stock<tbody>{pending(0, '<tr><td>Loading<td></tr>')}</table>"
+        '<table hidden><tbody id="S:0"><tr><td>Tea<td>4<tr><td>Pot<td>2</table><script>$RC("B:0","S:0")</script>'
+    )
+    assert read_rows(page, "auto:table", Name="auto:Name") == [
+        {"_table": 1, "Name": "Tea", "Stock": "4"},
+        {"_table": 1, "Name": "Pot", "Stock": "2"},
+    ]
+    assert len(read(page, "table all:")) == 1
+
+
+def test_the_links_of_a_fallback_are_still_followed() -> None:
+    page = f"<main>{pending(0, '<p><a href=/all>All teas</a></p>')}</main>{late(0, '<a href=/sencha>Sencha</a>')}"
+    links = extract_links(HtmlPage(page), "", b"", url="http://site/").links
+    assert set(links) == {"http://site/all", "http://site/sencha"}
+    assert read(page, "body text:") == "Sencha"
+
+
+@pytest.mark.parametrize(
+    ("content", "field", "value"),
+    [
+        ("$<!-- -->9.11", "p::text", "$9.11"),
+        ("$<!-- -->9.11", "//p/text()", "$9.11"),
+        ("$<!-- -->9<!-- -->.11<b>each</b>", "p ::text all:", ["$9.11", "each"]),
+        ("Ann<!-- --> <!-- -->Lee", "p::text", "Ann Lee"),
+        ("<!--[-->K-<!--]--><!--[-->1003<!--]-->", "p::text", "K-1003"),
+        ("$<!-- -->9.11", "//p/text()[2]", "9.11"),
+        ("Price: <!--price-->9.11", "//comment()/following-sibling::text()", "9.11"),
+        ("a<!-- id 7 -->b", r"p regex:id (\d)", "7"),
+        ("<script>a<!-- -->b</script>", "script::text", "a<!-- -->b"),
+    ],
+)
+def test_comments_do_not_divide_text(content: str, field: str, value: Any) -> None:
+    assert read(f"<p>{content}</p>", field) == value
+
+
+@pytest.mark.parametrize("attribute", ["class=sku", ""])
+def test_a_divided_sku_is_read_whole(attribute: str) -> None:
+    page = f"<h1>Tea</h1><p class=price>$<!-- -->9.11<p {attribute}>SKU: K-<!-- -->1003</p><button>Add to cart</button>"
+    assert read(page, "auto:sku", "auto:product") == "K-1003"
+
+
+@pytest.mark.parametrize(
+    ("classes", "is_visible"),
+    [
+        ("raw-content tw-hidden", False),
+        ("column hidden", False),
+        ("d-none", False),
+        ("flex md:hidden", False),
+        ("hidden md:flex-row", False),
+        ("hidden md:block", True),
+        ("hidden lg:table-row", True),
+        ("d-none d-md-inline", True),
+        ("overflow-hidden hidden-xs max-md:hidden", True),
+    ],
+)
+def test_extractors_agree_on_what_a_class_hides(classes: str, is_visible: bool) -> None:
+    word = f'<span class="{classes}"> Extra</span>'
+    prose = f"{ARTICLE}<p>{EARLY}{word}</p><p>{LATE}</p></article></main>"
+    cards = "".join(f"<li><h2><a href=/{number}>Green tea {number}{word}</a></h2>" for number in range(9))
+    texts = [
+        read(prose, "article text:"),
+        read(prose, "markdown:"),
+        read(prose, "auto:text", "auto:article"),
+        read(f"<table><tr><th>A<th>B<tr><td>a{word}<td>b</table>", "auto:A", "auto:table"),
+        read(f"<ul>{cards}</ul>", "auto:title", "auto:list"),
+    ]
+    assert ["Extra" in text for text in texts] == [is_visible] * len(texts)
