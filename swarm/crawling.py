@@ -16,13 +16,14 @@ from swarm.crawler.jobs.crawls import MAX_TIME_S, build_rules, build_submission,
 from swarm.crawler.jobs.definition import JobDefinition
 from swarm.crawler.jobs.options import OPTIONS, Part, options_of
 from swarm.crawler.jobs.resume import ResumeFile, rules_key
-from swarm.errors import BadRun, MalformedInput, SwarmError
+from swarm.errors import BadRun, IncompleteRun, MalformedInput, SwarmError
 from swarm.model import DISCARDED, Settle
 from swarm.web.exposure import EXPOSURE_WARNING
 
 if TYPE_CHECKING:
     from swarm.client import Client, Receipt
-    from swarm.wire import AcceptedBy, CrawlRules, NewTask, OnDrop, RequestOptions, Submission
+    from swarm.crawler.outputs.verdict import Evidence, Verdict
+    from swarm.wire import AcceptedBy, CrawlRules, FieldWarning, JobView, NewTask, OnDrop, RequestOptions, Submission
 
 __all__ = ["acrawl", "crawl", "normalize_start_urls", "start_crawl", "submission_of"]
 
@@ -87,12 +88,14 @@ def crawl(
 
     Returns:
         An iterator of dictionaries with ``_url`` and the extracted fields. Pages where no selector matches produce no
-        row. If no fields are given, each row has the response body in ``_body``.
+        row. If no fields are given, each row has the response body in ``_body``. After the last row, its ``verdict``
+        says whether the crawl is complete. An incomplete crawl is also logged as a warning.
 
     Raises:
         MalformedInput: A URL, a selector, the schema or the request options are invalid, or an example is not on the
             first page.
         BadRun: The login expired, or rows from the previous run are missing. Raised after the last row.
+        IncompleteRun: The option ``strict`` is set, and the crawl is incomplete. Raised after the last row.
         SwarmError: The swarm failed to start or rejected the job, a result was unreadable, or every page failed.
 
     Example:
@@ -135,7 +138,7 @@ def crawl(
         "site_ca_file": site_ca_file and str(site_ca_file),
     }
     job = JobDefinition("crawl", urls, {**values, **newer, **(rules or {}), **other_options}, interface="python")
-    if unsupported := [*job.select(Part.COMMAND), *job.select(Part.REQUEST)]:
+    if unsupported := [name for name in (*job.select(Part.COMMAND), *job.select(Part.REQUEST)) if name != "strict"]:
         hint = "pass it in request=" if OPTIONS[unsupported[0]].part is Part.REQUEST else "use swarm crawl"
         raise MalformedInput(f"the option {unsupported[0]} is not accepted in options=; {hint}")
     if client is None:
@@ -166,7 +169,12 @@ def crawl(
         *filter(None, [job["example"], job["trusted_only"]]),
     )
     resume_file = ResumeFile.of(key, os.environ) if resumable else None
-    return Rows(_run_crawl(open_swarm, prepare, resume_file, has_fields="extract" in draft.spec))
+    verdicts: list[Verdict] = []  # a reference to the iterator would keep a discarded crawl running
+    has_fields, is_strict = "extract" in draft.spec, job["strict"]
+    steps = _run_crawl(
+        open_swarm, prepare, resume_file, has_fields=has_fields, is_strict=is_strict, on_verdict=verdicts.append
+    )
+    return Rows(steps, verdicts)
 
 
 def _learn(job: JobDefinition, request: RequestOptions | None) -> JobDefinition:
@@ -184,10 +192,17 @@ class Rows(Iterator[dict[str, Any]]):
 
     Args:
         steps: A generator of rows. It also yields None after each poll, so that ``acrawl`` can be cancelled.
+        verdicts: A list to which the generator appends the verdict.
     """
 
-    def __init__(self, steps: Generator[dict[str, Any] | None]) -> None:
+    def __init__(self, steps: Generator[dict[str, Any] | None], verdicts: Sequence[Verdict] = ()) -> None:
         self.steps = steps
+        self._verdicts = verdicts
+
+    @property
+    def verdict(self) -> Verdict | None:
+        """Whether the crawl is complete. None until the iterator is exhausted."""
+        return next(iter(self._verdicts), None)
 
     def __next__(self) -> dict[str, Any]:
         while (row := next(self.steps)) is None:
@@ -205,7 +220,12 @@ def _run_crawl(
     resume_file: ResumeFile | None,
     *,
     has_fields: bool,
+    is_strict: bool,
+    on_verdict: Callable[[Verdict], object],
 ) -> Generator[dict[str, Any] | None]:
+    from swarm.crawler.outputs.verdict import Evidence
+
+    evidence = Evidence()
     with open_swarm() as client:
         job, is_complete = None if resume_file is None else resume_file.job(client, warn=_log.warning), False
         if job is None:
@@ -213,10 +233,15 @@ def _run_crawl(
         if resume_file is not None:
             resume_file.save(job)
         try:
-            yield from _iter_rows(client, job, has_fields=has_fields)
+            yield from _iter_rows(client, job, evidence, has_fields=has_fields)
             is_complete = True
-            _log_skips(client, job)
-            _report_warnings(client, job)
+            found, view = client.warnings(job), client.job(job)
+            verdict = evidence.judge(view, found)
+            _log_verdict(view, verdict)
+            on_verdict(verdict)
+            _report_warnings(found)
+            if is_strict and not verdict.is_complete:
+                raise IncompleteRun(str(verdict))
         finally:
             if is_complete and resume_file is not None:
                 resume_file.delete()
@@ -225,28 +250,21 @@ def _run_crawl(
                     client.cancel_job(job)
 
 
-def _log_skips(client: Client, job: str) -> None:
-    from swarm.crawler.links.skips import HEURISTIC_SKIPS, PAGINATION_ENDS, Skip, explain
+def _log_verdict(job: JobView, verdict: Verdict) -> None:
+    from swarm.crawler.links.skips import Skip
+    from swarm.crawler.outputs.verdict import describe_skip, is_gap
 
-    if (view := client.job(job).crawl) is not None:
-        for reason, count in view.left_out.items():
-            if reason in PAGINATION_ENDS:
-                _log.warning("Pagination ended at %s: %s", view.examples.get(reason), PAGINATION_ENDS[reason])
-                continue
-            level = (
-                logging.WARNING
-                if reason in {*HEURISTIC_SKIPS, Skip.NOFOLLOW, Skip.MAX_PAGES, Skip.BUDGET}
-                else logging.INFO
-            )
-            description, _ = explain(reason, view.rules)
-            _log.log(level, "Links not followed: %d (%s), such as %s", count, description, view.examples.get(reason))
+    for reason in job.crawl.left_out if job.crawl else ():
+        if job.crawl and not is_gap(reason, job.crawl.rules):
+            level = logging.WARNING if reason in (Skip.NOFOLLOW, Skip.MAX_PAGES) else logging.INFO
+            _log.log(level, "%s", describe_skip(reason, job.crawl))
+    for repair in job.repairs:
+        _log.warning("%s", repair.describe(job.id))
+    _log.log(logging.INFO if verdict.is_complete else logging.WARNING, "%s", verdict)
 
 
-def _report_warnings(client: Client, job: str) -> None:
-    """Log each repair and warn of each broken field, then raise ``BadRun`` if the whole run is bad."""
-    found = client.warnings(job)
-    for repair in client.job(job).repairs:
-        _log.warning("%s", repair.describe(job))
+def _report_warnings(found: Iterable[FieldWarning]) -> None:
+    """Warn of each broken field, then raise ``BadRun`` if the whole run is bad."""
     for warning in sorted(found, key=lambda warning: warning.is_bad_run):
         message = "; ".join(filter(None, (warning.message, f"see {', '.join(warning.pages)}", warning.diagnosis)))
         if warning.is_bad_run:
@@ -254,7 +272,7 @@ def _report_warnings(client: Client, job: str) -> None:
         warnings.warn(message, stacklevel=1)
 
 
-def _iter_rows(client: Client, job: str, *, has_fields: bool) -> Iterator[dict[str, Any] | None]:
+def _iter_rows(client: Client, job: str, evidence: Evidence, *, has_fields: bool) -> Iterator[dict[str, Any] | None]:
     """Yield a job's rows as its pages finish, and None after each poll."""
     from swarm.api.results import describe_rendering
     from swarm.crawler.outputs.downloads import save_files
@@ -267,6 +285,7 @@ def _iter_rows(client: Client, job: str, *, has_fields: bool) -> Iterator[dict[s
     for batch in client.results_together(job):
         yield None
         for result in batch:
+            evidence.record(result)
             if result.problem is not None:
                 unreadable.append(f"{result.urls[0]}: {result.problem}")
                 continue

@@ -211,6 +211,10 @@ class BadRun(SwarmError):
     """A run lost access to the site or lost its rows, so its results should not replace earlier ones."""
 
 
+class IncompleteRun(SwarmError):
+    """A strict crawl may lack data."""
+
+
 class InvalidArchive(SwarmError):
     """A job archive is damaged, incomplete or too large, or it is not a job archive."""
 

@@ -39,12 +39,14 @@ from rendezvous.policy.outputs import AllowedOutput
 from rendezvous.robots.cache import RobotsCache
 from rendezvous.store import RootStore
 from rendezvous.store.cleanup import Cleanup
+from swarm.crawler.outputs.verdict import Evidence
 from swarm.model import Refusal, Wei
 
 log = structlog.get_logger()
 
 #: Cache lifetime of the ledger and store gauges.
 GAUGE_TTL_S: Final = 1.0
+EVIDENCE_TTL_S: Final = 600.0
 
 
 class ChainSeen(Protocol):
@@ -103,6 +105,7 @@ class ApiServer:
         webhook: posts alerts, or None if there is no ``--alert-webhook``.
         uploads: holds request bodies that arrive in parts.
         descriptors: tells whether the root is short of file descriptors.
+        evidence: caches what the results of finished jobs say about their completeness.
     """
 
     ledger: Ledger
@@ -144,6 +147,7 @@ class ApiServer:
     uploads: PendingUploads = attrs.field(factory=PendingUploads)
     logins: Logins = attrs.Factory(lambda self: Logins(self.ledger, self.robots), takes_self=True)
     descriptors: DescriptorReserve = attrs.field(factory=DescriptorReserve)
+    evidence: AsyncCache[Evidence] = attrs.field(factory=lambda: AsyncCache(ttl_s=EVIDENCE_TTL_S, clock=time.monotonic))
 
     def step_down(self, successor: str, *, term: int) -> None:
         """Shut down because a root with a higher term has taken over at the URL ``successor``."""

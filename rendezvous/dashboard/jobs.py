@@ -16,6 +16,7 @@ from rendezvous.dashboard.failures import EXPLANATIONS
 from rendezvous.dashboard.page import Page, PageRequest
 from rendezvous.dashboard.progress import chart_of, forecasts
 from rendezvous.dashboard.submissions import read_submission
+from rendezvous.dashboard.verdicts import MAX_JUDGED_TASKS, find_verdict
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.ledger.readers.jobs import slowest_s
 from rendezvous.policy.pauses import Scope
@@ -60,7 +61,7 @@ async def jobs(server: ApiServer, request: PageRequest) -> Page:
 
 
 async def job(server: ApiServer, request: PageRequest) -> Page | Refusal:
-    """Show a job's progress, queued sites, fields, failures and skipped links."""
+    """Show a job's progress, verdict, queued sites, fields, failures and skipped links."""
     job_id, now = request.path("id"), server.wall()
 
     def load(reader: LedgerReader) -> dict[str, Any] | None:
@@ -97,6 +98,8 @@ async def job(server: ApiServer, request: PageRequest) -> Page | Refusal:
                 diagnosis.task: _describe_wait(diagnosis) for diagnosis in diagnoses if isinstance(diagnosis, WhyView)
             },
             "stalls": await find_job_stalls(server, view),
+            "verdict": await find_verdict(server, view),
+            "is_judged": view.total <= MAX_JUDGED_TASKS,
             "explanations": EXPLANATIONS,
             "explain_skip": explain,
         },

@@ -108,16 +108,17 @@ async def _result_batches(
 
     start = None if at is None else await ledger.read(lambda reader: reader.task(at.task))
     position = 0 if start is None else start.position
+    async for batch in read_results(ledger, store, job):
+        pages = (result for result in batch if result.role == "list" and result.position >= position)
+        yield [result for result in pages if result.records or result.problem]
 
-    def select(results: list[Result]) -> list[Result]:
-        return [result for result in results if result.role == "list" and result.position >= position]
 
+async def read_results(ledger: Ledger, store: RootStore, job: JobId) -> AsyncGenerator[list[Result]]:
+    """Yield all of a job's finished tasks in batches, with their rows joined."""
     joiner = Joiner()
     async for batch in _read_batches(ledger, store, job, None, None):
-        yield select(
-            [result for result in await asyncio.to_thread(joiner.add, batch) if result.records or result.problem]
-        )
-    yield select(await asyncio.to_thread(joiner.finish))
+        yield await asyncio.to_thread(joiner.add, batch)
+    yield await asyncio.to_thread(joiner.finish)
 
 
 async def _read_batches(

@@ -49,8 +49,8 @@ FAILURE_CLASSES = {"TaskFailed", "HostUnreachable", "ExtractionError"}
 INTERNAL_REASONS = {"unreachable"}
 
 PYTHON_API = {
-    "Crawling": ["swarm.crawl", "swarm.acrawl"],
-    "Client": ["swarm.client.Client", "swarm.client.Result", "swarm.outputs.save"],
+    "Crawling": ["swarm.crawl", "swarm.acrawl", "swarm.outputs.Verdict", "swarm.outputs.Gap"],
+    "Client": ["swarm.client.Client", "swarm.client.Result", "swarm.outputs.save", "swarm.outputs.read_verdict"],
     "Jobs and tasks": [
         "swarm.wire.NewTask",
         "swarm.wire.Requires",

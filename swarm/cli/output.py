@@ -18,6 +18,7 @@ import msgspec
 import orjson
 
 from swarm.cli.base import is_logged_in
+from swarm.formatting.counts import number_of as number_of  # noqa: PLC0414
 from swarm.formatting.durations import age
 from swarm.formatting.terminal import escape_text, unwrap, wrap
 from swarm.model import Reason, Status
@@ -141,11 +142,6 @@ def format_size(size_bytes: int | None) -> str | None:
     from rich.filesize import decimal
 
     return None if size_bytes is None else decimal(size_bytes)
-
-
-def number_of(count: int, noun: str) -> str:
-    """Format a count with its noun, as in ``1 task`` or ``2 tasks``."""
-    return f"{count} {noun}{'' if count == 1 else 's'}"
 
 
 def find_advice(reason: str, detail: str | None) -> str | None:

@@ -1,5 +1,6 @@
-"""The documented name of ``save``, which exports a job's results. The code is in ``swarm.crawler.outputs``."""
+"""The documented names for exporting and judging a job's results. The code is in ``swarm.crawler.outputs``."""
 
 from swarm.crawler.outputs.saving import save
+from swarm.crawler.outputs.verdict import Gap, Verdict, read_verdict
 
-__all__ = ["save"]
+__all__ = ["Gap", "Verdict", "read_verdict", "save"]

@@ -22,6 +22,6 @@ def test_a_crawl_pays_for_its_pages_and_reports_stopping_at_its_budget(scene: Sc
         )
 
         assert crawl.wait(TEST_TIMEOUT_S) == 4
-        assert "error: the crawl is incomplete: its budget or your allowance ran out" in crawl.log.read_text()
+        assert "over the job's budget or your allowance" in crawl.log.read_text().partition("Incomplete:")[2]
         assert len(table.read_text().splitlines()) == 1 + 5
         until(lambda: paid.ether(worker.address) == 5 * REWARD, "five rewards", guard=[root.process])

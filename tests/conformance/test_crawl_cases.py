@@ -150,7 +150,7 @@ def test_python_callers_are_told_of_failures_and_skips(swarm, site, caplog):
 
     assert [row["t"] for row in rows] == site.titles
     assert "/missing: http_4xx" in caplog.text
-    assert "Links not followed: 1 (marked nofollow)" in caplog.text
+    assert "1 link not followed: marked nofollow" in caplog.text
 
 
 def test_the_command_applies_strict_and_parse_keeps_extract_from(swarm, site, tmp_path):
@@ -395,7 +395,8 @@ def test_a_trap_ends_after_some_dozens_of_pages_and_is_reported(site, crawl, ent
 
     assert site.titles[0] in run.rows
     assert run.requests < 48
-    assert f"(override: --disable-guard traps)\n    such as {entry[:3]}" in run.summary
+    assert f"led to no new rows\n      such as {entry[:3]}" in run.summary
+    assert run.summary.endswith("use --disable-guard traps\n")
     assert not run.passes_strict
     assert crawl(disabled_guards=("traps",), max_pages=50).skipped.keys() == {"max_pages"}
 
@@ -532,7 +533,7 @@ def test_unreadable_and_truncated_sitemaps_are_reported(site, crawl):
     run = crawl()
 
     assert run.is_complete
-    assert "1 page failed: bad_sitemap, such as /broken.xml" in run.summary
+    assert "1 page failed: bad_sitemap\n      such as /broken.xml" in run.summary
     assert "1 link list read only in part" in run.summary
     assert "truncated" in run.why("/cut.xml")
 

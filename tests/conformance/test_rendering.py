@@ -157,7 +157,7 @@ def test_counted_pagination_ends_where_the_api_rejects_the_number_and_strict_rep
     assert titles(result) == ["1", "2"]
     assert "past the last page" in result.err
     assert "render_incomplete" not in result.err
-    assert "--strict: 1 rendered page may be incomplete" in result.err
+    assert "Incomplete:\n  1 page may lack content" in result.err
     assert result.code != 0
 
 
@@ -189,10 +189,10 @@ def test_refused_request_is_a_warning_on_a_page_with_data_and_a_failure_on_one_w
     (row,) = result.rows
     assert row["title"] == "Tea"
     assert "localhost" in row["_warning"]
-    assert "1 rendered page may be incomplete" in result.err
+    assert "1 page may lack content" in result.err
     job = last_job(client).id
     (task,) = client.tasks(job=job, status=Status.COMPLETED)
-    assert "1 rendered page may be incomplete" in swarm("watch", job).err
+    assert "1 page may lack content" in swarm("watch", job).err
     assert "localhost" in swarm("show", task.id).out
     assert "render_incomplete" in result.err
     assert not other_site.requests

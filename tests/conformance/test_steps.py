@@ -167,7 +167,7 @@ def test_offset_increment_that_is_not_the_page_size_is_a_warning(swarm, site, in
     site.pages["/"] = lambda query: items(min(int(query.get("offset", 0)), last_offset))
     options = ("--each", "json:items", "-e", "n=json:n", "--next-param", f"offset=+{increment}", "--strict")
     result = swarm("crawl", site.url, *options)
-    assert ("warning: the --next-param increment is not the page size" in result.err) == bool(code)
+    assert ("the --next-param increment is not the page size" in result.err) == bool(code)
     assert result.code == code
 
 
@@ -226,7 +226,7 @@ def test_link_selectors_may_contain_commas(client, site, next_link, detail):
 def test_cursor_that_leads_to_a_page_without_rows_is_a_warning(client, site, caplog):
     site.pages["/"] = lambda query: {"message": "Try again later"} if query else items(0) | {"end": "c2"}
     assert numbers(client, site.url, "after=json:end") == [0, 1, 2]
-    assert f"Pagination ended at {site.url}/?after=c2: the page has no rows" in caplog.text
+    assert f"pagination ended at {site.url}/?after=c2: the page has no rows" in caplog.text
 
 
 def test_unique_key_that_lacks_its_detail_field_removes_no_row(client, site):
@@ -301,7 +301,7 @@ def test_scheduled_run_passes_spot_checks_and_is_exported_with_its_details(root,
 def test_crawl_without_pagination_options_warns_of_further_pages(swarm, site):
     site.pages["/"] = items(0) | {"has_next": True}
     result = swarm("crawl", site.url, "--each", "json:items", "-e", "n=json:n", "--strict")
-    assert f"warning: pagination ended at {site.url}/:" in result.err
+    assert f"pagination ended at {site.url}/:" in result.err
     assert "--next-param" in result.err
     assert result.code == 4
 
@@ -330,7 +330,7 @@ def test_rows_get_their_details_and_files_or_a_reason_in_every_command(swarm, cl
     assert path.startswith("files/con-")
     assert set(site.requests.values()) == {1}
     assert "1 repeated row removed" in result.err
-    assert "5 rows incomplete" in result.err
+    assert "5 rows without a detail page or file" in result.err
     assert [json.loads(line) for line in swarm("results").out.splitlines()] == rows
     assert swarm("parse", "-e", "title=h1::text").code == 2
 

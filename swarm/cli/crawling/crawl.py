@@ -29,8 +29,8 @@ from swarm.cli.options.payment import check_account, check_budget
 from swarm.cli.options.requests import RequestArguments
 from swarm.cli.options.sources import is_file
 from swarm.cli.results.archives import report_archive
-from swarm.cli.results.bad_runs import report_budget_stop, report_kept_output
-from swarm.cli.results.fields import announce_held_rows, print_repairs, print_warnings
+from swarm.cli.results.bad_runs import report_kept_output
+from swarm.cli.results.fields import announce_held_rows
 from swarm.crawler.jobs.options import Part
 from swarm.crawler.outputs.formats import write_rows
 from swarm.errors import BadRun, ConfigurationError, JobPaused
@@ -188,21 +188,19 @@ def crawl(definition: JobDefinition) -> int:
             _print_changes(stats, written=written)
         view = client.job(job)
         extract = definition["extract"]
-        print_summary(client, view, stats, has_fields=bool(draft["extract"]))
         if target and output_existed and stats.failed and not (stats.pages or stats.discarded):
             click.echo(f"{target.name} was left unchanged", err=True)
         has_nofollow = view.crawl is not None and "nofollow" in view.crawl.left_out  # the likelier cause
         if extract and not written and stats.pages and not (stats.broken or is_bad or has_nofollow):
             _suggest_try(definition, crawl_rules.start[0])
-        print_repairs(view)
-        print_warnings(warnings)
-        is_cut_short = report_budget_stop(view)
+        print_summary(client, view, stats, has_fields=bool(draft["extract"]))
         if rejection and target:
             report_kept_output(rejection, job, target, output_format=output_format, chosen=chosen)
     if stats.problems or (stats.failed and not stats.pages):
         return EXIT_REFUSED
     if warnings or rejection:
         return EXIT_FIELD_DROPPED
+    is_cut_short = view.crawl is not None and "budget" in view.crawl.left_out
     return EXIT_TASKS_FAILED if (strict and not check_strict(view, stats)) or is_cut_short else 0
 
 

@@ -11,17 +11,20 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 import click
 
 from swarm.api.results import MAX_CONTENT_BYTES
-from swarm.cli.options.extraction import report_invalid_rows, valid_rows
+from swarm.cli.options.extraction import valid_rows
 from swarm.cli.options.output import without_ids
-from swarm.cli.output import failure_text, number_of
+from swarm.cli.output import number_of
+from swarm.cli.results.fields import print_repairs, print_warnings
 from swarm.cli.results.joins import JoinStats
+from swarm.cli.results.verdicts import format_gap, print_verdict
 from swarm.content.manifest import Manifest, decode_manifest
 from swarm.content.outlinks import Outlinks
-from swarm.crawler.links.skips import HEURISTIC_SKIPS, PAGINATION_ENDS, Skip, explain
+from swarm.crawler.links.skips import Skip
 from swarm.crawler.links.suggestions import CrawledPage, group_by_pattern, suggest_options
 from swarm.crawler.outputs.render_stats import RenderStats
 from swarm.crawler.outputs.row_notes import RowNotes
 from swarm.crawler.outputs.rows import rows_of
+from swarm.crawler.outputs.verdict import Evidence, Verdict, describe_skip, is_gap
 from swarm.errors import SwarmError
 from swarm.formatting import shell
 from swarm.model import DISCARDED, DUPLICATE, OUT_OF_SCOPE, Cid, Reason
@@ -64,6 +67,7 @@ class CrawlStats:
         self.joins = JoinStats()
         self.rendering = RenderStats()
         self.notes = RowNotes()
+        self.evidence = Evidence()
         #: Completed tasks whose pages were dropped, and one of their URLs, by reason.
         self.discarded: Counter[str] = Counter()
         self.examples: dict[str, str] = {}
@@ -94,6 +98,7 @@ class CrawlStats:
         self.joins.record(result)
         self.rendering.record(result)
         self.notes.record(result)
+        self.evidence.record(result)
         self.failed.pop(result.task, None)  # the task was retried manually
         if result.problem is not None:
             self.problems.append(f"{result.urls[0]}: {result.problem}")
@@ -120,37 +125,34 @@ class CrawlStats:
         self.examples.setdefault(reason, url)
 
 
-def print_summary(client: Client, job: JobView, stats: CrawlStats, *, has_fields: bool) -> None:
-    """Print where the rows came from, what was skipped and why, and options for a better crawl."""
-    for problem in stats.problems:
-        click.echo(f"error: {problem}", err=True)
-    report_invalid_rows(stats.broken, f"; list them with: swarm results {job.id} --failed")
+def print_summary(client: Client, job: JobView, stats: CrawlStats, *, has_fields: bool) -> Verdict:
+    """Print where the rows came from, what was skipped and why, options for a better crawl, and the verdict."""
+    warnings = client.warnings(job.id)
+    verdict = stats.evidence.judge(job, warnings)
     pages: dict[str, CrawledPage] = {}
     if has_fields and not stats.joins.is_joined and len(stats.manifests) <= MAX_ANALYSED_PAGES:
         with contextlib.suppress(SwarmError):  # the rows are written; the analysis is only advice
             pages = _load_link_graph(client, stats)
-    lines = [*_describe_rows(pages), *_describe_failures(stats), *_describe_discarded(stats), *stats.joins.describe()]
+    lines = [*_describe_rows(pages), *(line for gap in verdict.dead_links for line in format_gap(gap))]
+    lines += [*_describe_discarded(stats), *stats.joins.describe()]
     lines += [*(message for _, message in stats.rendering.describe(client)), *stats.notes.describe()]
     if job.crawl is not None:
         lines += [*_describe_skips(job.crawl), *_suggest(job.crawl, pages, stats)]
-    lines.append(f"Run 'swarm why URL' to see what happened to a URL, or 'swarm results {job.id}' to print the rows.")
+    lines += ["To see what happened to a URL: swarm why URL", f"To print the rows: swarm results {job.id}"]
     click.echo("\n".join(lines), err=True)
+    print_repairs(job)
+    print_warnings(warnings)
+    print_verdict(verdict)
+    return verdict
 
 
 def check_strict(job: JobView, stats: CrawlStats) -> bool:
-    """Return whether a crawl passes ``--strict``; if not, print why."""
-    failed = sum(result.reason != Reason.ROBOTS for result in stats.failed.values())
-    guessed = (
-        sum(count for reason, count in job.crawl.left_out.items() if reason in HEURISTIC_SKIPS) if job.crawl else 0
-    )
-    if failed or guessed:
-        click.echo(
-            f"error: --strict: {number_of(failed, 'page')} failed, {number_of(guessed, 'link')} skipped by heuristics",
-            err=True,
-        )
-    if incomplete := stats.rendering.incomplete_pages:
-        click.echo(f"error: --strict: {number_of(incomplete, 'rendered page')} may be incomplete", err=True)
-    return not (failed or guessed or incomplete)
+    """Return whether a crawl passes ``--strict``. If a complete crawl does not, print why."""
+    verdict = stats.evidence.judge(job, job.warnings)
+    has_broken_links = any(gap.reason != Reason.ROBOTS for gap in verdict.dead_links)
+    if verdict.is_complete and has_broken_links:
+        click.echo("error: --strict does not accept broken links; --exclude skips them", err=True)
+    return verdict.is_complete and not has_broken_links
 
 
 def _load_link_graph(client: Client, stats: CrawlStats) -> dict[str, CrawledPage]:
@@ -194,18 +196,6 @@ def _describe_rows(pages: Mapping[str, CrawledPage]) -> Iterator[str]:
     yield from (f"{count:>8}  {text}" for count, text in table)
 
 
-def _describe_failures(stats: CrawlStats) -> Iterator[str]:
-    failures: dict[str, list[Result]] = {}
-    for result in stats.failed.values():
-        failures.setdefault(result.reason or result.status, []).append(result)
-    for reason, results in sorted(failures.items()):
-        pages, url = number_of(len(results), "page"), results[0].urls[0]
-        if reason == Reason.ROBOTS:
-            yield f"{pages} disallowed by robots.txt, such as {url}"
-        else:
-            yield f"{pages} failed: {failure_text(reason, url, results[0].detail)}"
-
-
 def _describe_discarded(stats: CrawlStats) -> Iterator[str]:
     for reason, count in stats.discarded.most_common():
         noun, description = _DISCARDED[reason]
@@ -214,24 +204,11 @@ def _describe_discarded(stats: CrawlStats) -> Iterator[str]:
 
 
 def _describe_skips(crawl: CrawlView) -> Iterator[str]:
-    for reason, count in Counter(crawl.left_out).most_common():
-        description, override = explain(reason, crawl.rules)
-        if reason in PAGINATION_ENDS:
-            others = f" and {number_of(count - 1, 'other page')}" if count > 1 else ""
-            yield f"{'warning: ' if override else ''}pagination ended at {crawl.examples.get(reason)}{others}:"
-            yield f"    {description}"
-            yield from [f"    to follow them, use {override}"] if override else []
-            continue
-        if reason == Skip.WRONG_INCREMENT:
-            yield f"warning: {description}"
-            yield f"    for example, between the previous page and {crawl.examples.get(reason)}"
-            continue
-        subject = (
-            number_of(count, "link list") if reason == Skip.INCOMPLETE else f"{number_of(count, 'link')} not followed:"
-        )
-        yield f"{subject} {description}" + (f" (override: {override})" if override else "")
-        if reason in crawl.examples:
-            yield f"    such as {crawl.examples[reason]}"
+    for reason, _ in Counter(crawl.left_out).most_common():
+        if not is_gap(reason, crawl.rules):
+            skip = describe_skip(reason, crawl)
+            yield skip.cause + (skip.remedy and f" (override: {skip.remedy.removeprefix('use ')})")
+            yield from [f"    such as {skip.example}"] if skip.example else []
 
 
 def _suggest(crawl: CrawlView, pages: Mapping[str, CrawledPage], stats: CrawlStats) -> Iterator[str]:

@@ -14,19 +14,16 @@ from typing import Any, Final
 
 import attrs
 
-from swarm.api.joins import ERROR
-from swarm.api.results import WARNING
-from swarm.cli.options.extraction import valid_rows
 from swarm.cli.options.output import without_ids
 from swarm.cli.output import number_of
 from swarm.client import Client, Result
-from swarm.crawler.links.skips import DESCRIPTIONS, PAGINATION_ENDS, Skip
+from swarm.crawler.links.skips import PAGINATION_ENDS
 from swarm.crawler.outputs.guard import has_values
-from swarm.crawler.outputs.rows import rows_of
 from swarm.crawler.outputs.saving import default_rows, save
 from swarm.crawler.outputs.target import ARCHIVE_FORMATS, Target, read_target
+from swarm.crawler.outputs.verdict import NO_ROWS, Evidence, is_gap
 from swarm.errors import BadRun, SwarmError
-from swarm.model import Reason, Status
+from swarm.model import Status
 from swarm.process.platform import exit_with_parent
 from swarm.protocol.deliveries import DeliveryState, DeliveryView, ExportRequest
 from swarm.storage.outfile import clean_up_on_signals
@@ -36,10 +33,6 @@ __all__: list[str] = []
 
 #: The root's requests take priority over an export.
 NICENESS: Final = 10
-#: Limits that cut a crawl short.
-_LIMITS: Final = (Skip.MAX_PAGES, Skip.BUDGET)
-#: Most sites have some broken or disallowed links. They are reported, but do not make a crawl incomplete.
-_DEAD_LINKS: Final = (Reason.HTTP_4XX, Reason.ROBOTS)
 
 
 class _Unreadable(Exception):
@@ -105,52 +98,38 @@ def _describe_problem(result: Result) -> str:
 
 
 class _Gaps:
-    """A row filter that also records what is missing from a run."""
+    """A row filter that also records what is missing from a delivery."""
 
     def __init__(self, request: ExportRequest) -> None:
         self._request = request
-        self._invalid: list[str] = []
-        self._unreadable = 0
-        self._dead_links = 0
-        self._incomplete_rows = 0
-        self._warned_rows = 0
+        self._evidence = Evidence()
         self._files: set[str] = set()
 
     def select_rows(self, result: Result) -> Iterator[dict[str, Any]]:
-        return without_ids(valid_rows(rows_of(result), self._invalid), self._request.output.no_ids)
+        return without_ids(default_rows(result), self._request.output.no_ids)
 
     def record(self, result: Result) -> None:
         if result.problem is not None and not self._request.force:
             raise _Unreadable(_describe_problem(result))
-        self._incomplete_rows += sum(bool(record.get(ERROR)) for record in result.records if result.role)
-        self._warned_rows += sum(WARNING in record for record in result.records)
+        self._evidence.record(result)
         self._files.update(result.files)
-        self._unreadable += result.problem is not None
-        self._dead_links += result.status is Status.FAILED and result.reason in _DEAD_LINKS
 
     def describe(self, job: JobView) -> tuple[list[str], list[str]]:
-        """Return the gaps that make the run incomplete, and those that do not."""
-        dead_links = self._dead_links if job.crawl else 0
-        counts = [
-            (job.counts.get(Status.FAILED, 0) - dead_links, "task", "failed"),
-            (job.counts.get(Status.CANCELLED, 0), "task", "cancelled"),
-            (self._unreadable, "result", "unreadable"),
-            (len(self._invalid), "row", "rejected by the schema"),
-            (self._incomplete_rows, "row", "without a detail page or file"),
-            (self._warned_rows, "row", "that may be incomplete (see _warning)"),
-            (len(self._files), "file", "not written to the output"),
-            (job.crawl.left_out.get(Skip.PAGINATED, 0) if job.crawl else 0, "page", "with unfollowed pagination"),
-            *((job.crawl.left_out.get(limit, 0), "link", DESCRIPTIONS[limit]) for limit in _LIMITS if job.crawl),
-        ]
-        missing = [f"{number_of(count, noun)} {text}" for count, noun, text in counts if count]
-        missing += [warning.message for warning in job.warnings]
+        """Return the gaps that make the delivery incomplete, and those that do not."""
+        verdict = self._evidence.judge(job, job.warnings)
+        # A run without rows is written only by force.
+        missing = [gap.cause for gap in verdict.gaps if gap.reason != NO_ROWS]
+        # A site can outgrow a limit long after the schedule was made.
+        missing += [f"the crawl reached {limit}" for limit in verdict.limits if limit.startswith("--max-pages")]
+        if self._files:
+            missing.append(f"{number_of(len(self._files), 'file')} not written to the output")
         if self._request.is_truncated:
             missing.append("part of the URL list was not submitted")
-        notes = [f"{number_of(dead_links, 'link')} broken or disallowed"] if dead_links else []
-        if job.crawl and job.crawl.left_out.get(Skip.WRONG_INCREMENT):
-            notes.append(DESCRIPTIONS[Skip.WRONG_INCREMENT])
-        ends = [end for end in PAGINATION_ENDS if end != Skip.PAGINATED and job.crawl and job.crawl.left_out.get(end)]
-        return missing, notes + [f"pagination ended because {PAGINATION_ENDS[end]}" for end in ends]
+        notes = [gap.cause for gap in verdict.dead_links]
+        if crawl := job.crawl:
+            ends = (end for end in crawl.left_out if end in PAGINATION_ENDS and not is_gap(end, crawl.rules))
+            notes += [f"pagination ended because {PAGINATION_ENDS[end]}" for end in ends]
+        return missing, notes
 
 
 def main() -> None:

@@ -134,13 +134,19 @@ def _report_failures(client: Client, view: JobView) -> None:
 
 
 def _report_rendering(client: Client, job: str) -> None:
-    """Print the number of rendered and incomplete pages. Only the results have it, so other jobs are skipped."""
+    """Print the number of rendered pages and any gaps. Only the results have them, so other jobs are skipped."""
     if not any("render" in task.spec for task in islice(client.tasks(job=job), 1)):
         return
+    from swarm.cli.results.verdicts import format_gap
     from swarm.crawler.outputs.render_stats import RenderStats
+    from swarm.crawler.outputs.verdict import PARTIAL_PAGES, Evidence
 
-    stats = RenderStats()
+    stats, evidence = RenderStats(), Evidence()
     for result in client.results(job):
         stats.record(result)
+        evidence.record(result)
     for _, message in stats.describe(client):
         click.echo(message, err=True)
+    for gap in evidence.judge(client.job(job), ()).gaps:
+        if gap.reason == PARTIAL_PAGES:
+            click.echo("\n".join(format_gap(gap)), err=True)

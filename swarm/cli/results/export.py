@@ -25,7 +25,7 @@ from swarm.cli.base import (
     job_argument,
 )
 from swarm.cli.help import OPTION_SECTIONS
-from swarm.cli.options.extraction import report_invalid_rows, valid_rows
+from swarm.cli.options.extraction import valid_rows
 from swarm.cli.options.output import output_options, target_of, without_ids
 from swarm.cli.output import show_live
 from swarm.cli.results.archives import (
@@ -36,8 +36,8 @@ from swarm.cli.results.archives import (
     open_job,
     report_archive,
 )
-from swarm.cli.results.bad_runs import accept_run, report_budget_stop, report_kept_output
-from swarm.cli.results.fields import print_repairs, print_warnings, report_warnings
+from swarm.cli.results.bad_runs import accept_run, report_kept_output
+from swarm.cli.results.fields import print_repairs, print_warnings
 from swarm.cli.results.joins import JoinStats
 from swarm.crawler.outputs.downloads import save_files
 from swarm.crawler.outputs.formats import write_rows
@@ -94,7 +94,7 @@ MAX_NAME_CHARS: Final = 150
 @click.option(
     "--accept",
     is_flag=True,
-    help="Accept a bad or empty run: let it replace the output and become the --since baseline.",
+    help="Accept a bad, empty or incomplete run: let it replace the output and become the --since baseline.",
 )
 @ipfs_options
 def results(
@@ -202,7 +202,8 @@ def write_job(
     ``name`` is the ``JOB`` argument of suggested commands, if that is not the job's ID.
     """
     from swarm.cli.output import number_of
-    from swarm.model import TERMINAL, Status
+    from swarm.cli.results.verdicts import print_verdict
+    from swarm.model import Status
 
     name = name or job
     argument = shell.join([name])
@@ -220,7 +221,8 @@ def write_job(
         try:
             written = _save(client, job, view, target, collector, force=accept)
         except BadRun as exc:
-            report_warnings(client, job)
+            print_warnings(warnings := client.warnings(job))
+            print_verdict(collector.evidence.judge(client.job(job), warnings))
             report_kept_output(exc, name, target, output_format=output_format, chosen=collector.chosen)
             return collector.report_problems() or EXIT_FIELD_DROPPED
         if written is None:
@@ -241,22 +243,19 @@ def write_job(
         click.echo(line, err=True)
     for _, message in collector.rendering.describe(client):
         click.echo(message, err=True)
-    failed_count = view.counts.get(Status.FAILED, 0)
-    if failed_count and not failed:
+    warnings = client.warnings(job) if view.done else ()
+    if view.repairs or view.awaits_repair:
+        print_repairs(client.job(job))
+    print_warnings(warnings)
+    verdict = collector.evidence.judge(view, warnings)
+    if (failed_count := view.counts.get(Status.FAILED, 0)) and not failed:
         click.echo(
             f"{number_of(failed_count, 'task')} failed; to see why, run: swarm results {argument} --failed", err=True
         )
-    report_invalid_rows(collector.broken, f"; list them with: swarm results {argument} --failed")
-    if open_tasks := view.total - sum(view.counts.get(status, 0) for status in TERMINAL):
-        click.echo(
-            f"{open_tasks} of {view.total} tasks are unfinished; follow progress with: swarm watch {job}", err=True
-        )
-    report_budget_stop(view)
-    verdicts = [warning for warning in client.warnings(job) if warning.is_bad_run] if view.done else []
-    if view.repairs or view.awaits_repair:
-        print_repairs(client.job(job))
-    print_warnings(verdicts)
-    return collector.report_problems() or (EXIT_FIELD_DROPPED if verdicts and target is not None else 0)
+    if not verdict.is_complete:
+        print_verdict(verdict)
+    is_bad = any(warning.is_bad_run for warning in warnings)
+    return collector.report_problems() or (EXIT_FIELD_DROPPED if is_bad and target is not None else 0)
 
 
 def _save(
@@ -325,6 +324,7 @@ class _ResultCollector:
     def __init__(self, save: Callable[[Result], None] | None, *, failed: bool, changed: bool, no_ids: bool) -> None:
         from swarm.crawler.outputs.render_stats import RenderStats
         from swarm.crawler.outputs.row_notes import RowNotes
+        from swarm.crawler.outputs.verdict import Evidence
 
         self._save = save
         self._failed, self._changed, self._no_ids = failed, changed, no_ids
@@ -340,6 +340,7 @@ class _ResultCollector:
         self.joins = JoinStats()
         self.rendering = RenderStats()
         self.notes = RowNotes()
+        self.evidence = Evidence()
 
     def collect_rows(self, results: Iterable[Result]) -> Iterator[dict[str, Any]]:
         """Record each result and yield its rows."""
@@ -363,6 +364,7 @@ class _ResultCollector:
 
     def record(self, result: Result) -> None:
         """Record a result's problems and save its bodies."""
+        self.evidence.record(result)
         if result.problem is not None:
             self.problems.append(f"task {result.task} ({result.urls[0]}): {result.problem}; omitted from the output")
             return

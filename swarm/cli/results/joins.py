@@ -16,8 +16,6 @@ class JoinStats:
 
     def __init__(self) -> None:
         self.is_joined = False
-        self.incomplete_rows = 0
-        self._first_error = ""
         self._repeated_rows = 0
         self._files: set[str] = set()
         self._row_hashes: set[int] = set()
@@ -28,10 +26,7 @@ class JoinStats:
         self._files.update(result.files)
         if result.role is None:
             return
-        errors = [record["_error"] for record in result.records if record.get("_error")]
         self.is_joined = True
-        self.incomplete_rows += len(errors)
-        self._first_error = self._first_error or next(iter(errors), "")
         self._repeated_rows += result.repeated_rows
         for record in result.records:  # a detail URL often differs only in the list page that it returns to
             row_hash = hash(repr([value for name, value in record.items() if not name.startswith("_")]))
@@ -49,6 +44,3 @@ class JoinStats:
             yield f"{number_of(self._repeated_rows, 'repeated row')} removed by --unique"
         if self._identical_rows:
             yield f"{number_of(self._identical_rows, 'row')} identical to an earlier one; --unique FIELD removes these"
-        if self.incomplete_rows:
-            yield f"{number_of(self.incomplete_rows, 'row')} incomplete, with the reason in _error"
-            yield f"    such as {self._first_error}"

@@ -46,7 +46,7 @@ PAGINATION_ENDS: Final[dict[str, str]] = {
     Skip.REPEATED_PAGE: "the page repeats the rows of an earlier page",
     Skip.PAGE_LOOP: "the next page has already been requested",
 }
-#: Skips that may have lost rows although neither the user nor the site asked for them. ``--strict`` fails on these.
+#: Skips that may have lost rows although neither the user nor the site asked for them. These make a crawl incomplete.
 HEURISTIC_SKIPS: Final = frozenset(
     {Skip.FILE_TYPE, Skip.TRAP, Skip.ACTION, Skip.INCOMPLETE, Skip.ROUTE}
     | {Skip.PAGINATED, Skip.WRONG_INCREMENT, Skip.NO_NEXT_PAGE, Skip.BAD_NEXT_LINK, Skip.EMPTY_PAGE}
@@ -81,6 +81,7 @@ _OVERRIDES: Final[dict[str, str]] = {
     Skip.SCOPE: "a wider --scope, or another start URL",
     Skip.DEPTH: "a higher --depth",
     Skip.MAX_PAGES: "a higher --max-pages",
+    Skip.BUDGET: "a higher --budget or a lower --reward",
     Skip.NOFOLLOW: "--follow-nofollow",
     Skip.MEDIA: "--disable-guard file-types",
     Skip.FILE_TYPE: "--disable-guard file-types",

@@ -72,6 +72,16 @@ def write_excel(rows: Iterable[Mapping[str, Any]], file: IO[str]) -> int:
     return write_csv(rows, file, delimiter="\t")
 
 
+def count_csv(path: str, *, encoding: str = "utf-8") -> int:
+    """Count the rows below a file's header. A line break ends a row unless it is inside quotes."""
+    rows = quotes = 0
+    with open(path, encoding=encoding, errors="replace") as file:
+        for line in file:
+            quotes += line.count('"')
+            rows += quotes % 2 == 0 and not line.isspace()
+    return max(rows - 1, 0)
+
+
 def _cell(value: Any, delimiter: str) -> Any:
     if isinstance(value, (list, dict)):
         value = orjson.dumps(value).decode()

@@ -7,7 +7,7 @@ Rows of other URLs are kept. ``_run`` identifies the job and options that wrote 
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from swarm.crawler.outputs.sql import Database
@@ -55,6 +55,8 @@ class Table:
         self._columns: dict[str, str] = {}
         self._pending: dict[TaskId, Sequence[Mapping[str, Any]]] = {}
         self._emptied: list[str] = []
+        #: Written rows count as final, so some that are not wait until the end. A resumed export reads them again.
+        self._held: dict[TaskId, Sequence[Mapping[str, Any]]] = {}
         self._ensure_columns([name for name in METADATA_COLUMNS if name not in self._existing_columns])
         self.known = database.known(run)
         self.has_previous = database.has_other_runs(run)
@@ -69,7 +71,9 @@ class Table:
         position: int = 0,
     ) -> None:
         """Add a task's rows to the next batch."""
-        self._pending[task] = found
+        self._held.pop(task, None)
+        is_held = found and not is_final and len(self._held) < TASKS_PER_TRANSACTION
+        (self._held if is_held else self._pending)[task] = found
         self._emptied += emptied
         if len(self._pending) >= TASKS_PER_TRANSACTION:
             self.flush()
@@ -87,8 +91,13 @@ class Table:
         self._pending.clear()
         self._emptied.clear()
 
-    def finish(self) -> int:
-        """Write the remaining rows, and return this run's row count."""
+    def count_at(self, urls: Iterable[str]) -> int:
+        """Return the number of rows that these URLs have."""
+        return sum(map(self._database.count_at, urls))
+
+    def finish(self, *, may_shrink: bool = True) -> int:
+        """Write the remaining rows, and return this run's row count. No other run has rows to protect."""
+        self._pending |= self._held
         self.flush()
         return self._database.count(self._run)
 

@@ -8,12 +8,13 @@ from __future__ import annotations
 import io
 import sys
 from collections.abc import Callable, Iterable, Mapping
+from functools import partial
 from typing import IO, Any, Final
 
 import attrs
 import orjson
 
-from swarm.crawler.outputs.csv_file import write_csv, write_excel, write_tsv
+from swarm.crawler.outputs.csv_file import count_csv, write_csv, write_excel, write_tsv
 from swarm.formatting.terminal import wrap
 from swarm.storage.outfile import open_outfile
 
@@ -29,10 +30,12 @@ class Format:
     Args:
         write: Writes rows to an open file and returns their number.
         encoding: The text encoding, or None for a binary format.
+        count: Returns the number of rows in the file at a path.
     """
 
     write: Callable[[Iterable[Row], IO[Any]], int]
     encoding: str | None = "utf-8"
+    count: Callable[[str], int] | None = None
 
 
 def write_rows(rows: Iterable[Row], output_format: str, output: str | None) -> int:
@@ -78,12 +81,18 @@ def _write_parquet(rows: Iterable[Row], file: IO[bytes]) -> int:
     return write_parquet(rows, file)
 
 
+def _count_json(path: str) -> int:
+    """Count the lines that start an object. Both JSON formats have one row per line."""
+    with open(path, "rb") as file:
+        return sum(line.lstrip().startswith(b"{") for line in file)
+
+
 FORMATS: Final[Mapping[str, Format]] = {
-    "jsonl": Format(_write_jsonl),
-    "csv": Format(write_csv),
-    "tsv": Format(write_tsv),
-    "json": Format(_write_json),
+    "jsonl": Format(_write_jsonl, count=_count_json),
+    "csv": Format(write_csv, count=count_csv),
+    "tsv": Format(write_tsv, count=count_csv),
+    "json": Format(_write_json, count=_count_json),
     # Excel recognises UTF-16 in every locale, but UTF-8 only with a byte order mark.
-    "excel": Format(write_excel, "utf-16-le"),
+    "excel": Format(write_excel, "utf-16-le", partial(count_csv, encoding="utf-16-le")),
     "parquet": Format(_write_parquet, None),
 }

@@ -16,6 +16,7 @@ from typing import IO, TYPE_CHECKING, Any, Protocol
 import orjson
 
 from swarm.crawler.outputs.formats import FORMATS
+from swarm.crawler.outputs.incomplete import check_size
 from swarm.crawler.outputs.spool import Spool, spool_directory
 from swarm.crawler.outputs.target import ARCHIVE_FORMATS, DATABASES, Target
 from swarm.errors import SwarmError
@@ -61,8 +62,12 @@ class Output(Protocol):
     def flush(self) -> None:
         """Persist the added rows so that they survive a crash."""
 
-    def finish(self) -> int:
-        """Complete the output and return the number of rows or pages."""
+    def finish(self, *, may_shrink: bool = True) -> int:
+        """Complete the output and return the number of rows or pages.
+
+        Raises:
+            BadRun: ``may_shrink`` is false, and existing data would be replaced with less.
+        """
 
 
 @contextlib.contextmanager
@@ -88,7 +93,7 @@ class _StagedTable:
     has_previous = True
 
     def __init__(self, target: Target, run: str, table: Table) -> None:
-        self._name, self._table = target.name, table
+        self._target, self._name, self._table = target, target.name, table
         self._spool = Spool(spool_directory(os.environ), (run, target.name, target.table))
         self.known = table.known | self._spool.known
 
@@ -108,8 +113,14 @@ class _StagedTable:
         with translate_write_errors(self._name):
             self._spool.flush()
 
-    def finish(self) -> int:
+    def finish(self, *, may_shrink: bool = True) -> int:
         self.flush()
+        if not may_shrink:
+            before = after = 0
+            for _, rows, emptied in map(orjson.loads, self._spool):
+                before += self._table.count_at({*emptied, *filter(None, (row.get("_url") for row in rows))})
+                after += len(rows)
+            check_size(self._target, before, after, "row")
         for task, rows, emptied in map(orjson.loads, self._spool):
             self._table.add(task, rows, emptied=emptied)
         written = self._table.finish()
@@ -141,11 +152,13 @@ class _File:
 
     @property
     def has_previous(self) -> bool:
-        if self._bucket is not None:
-            size_bytes = self._bucket.read_size()
-        else:
-            size_bytes = os.path.getsize(self._target.location) if self._target.has_content else 0
+        size_bytes = self._read_size()
         return size_bytes is None or size_bytes > self._measure_empty()
+
+    def _read_size(self) -> int | None:
+        if self._bucket is not None:
+            return self._bucket.read_size()
+        return os.path.getsize(self._target.location) if self._target.has_content else 0
 
     def _measure_empty(self) -> int:
         """Return the size of a file without rows, which may still have a header."""
@@ -172,14 +185,24 @@ class _File:
         with self._discard_on_error():
             self._spool.flush()
 
-    def finish(self) -> int:
+    def finish(self, *, may_shrink: bool = True) -> int:
         with self._discard_on_error():
             self._spool.flush()
         mode, encoding = ("wb", "") if self._encoding is None else ("w", self._encoding)
         with self._open(mode, encoding) as file:
             written = self._write(self._spool, file)
+            if not may_shrink:
+                self._check_size(written, file)
         self._spool.delete()
         return written
+
+    def _check_size(self, written: int, file: IO[Any]) -> None:
+        """Compare the new file with the existing one: by rows if they can be counted, and otherwise by bytes."""
+        row_format = FORMATS.get(self._target.format)
+        if row_format and row_format.count and self._target.has_content:
+            check_size(self._target, row_format.count(self._target.location), written, "row")
+        else:
+            check_size(self._target, self._read_size() or 0, file.seek(0, os.SEEK_END), "byte")
 
     def close(self) -> None:
         self._spool.close()

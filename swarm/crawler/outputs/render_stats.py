@@ -36,8 +36,7 @@ class RenderStats:
 
     def __init__(self) -> None:
         self._task: str | None = None
-        self._pages = self._rendered = self.incomplete_pages = 0
-        self._first_warning = ""
+        self._pages = self._rendered = 0
         self._has_rows = False
         self._samples: dict[object, _Sample] = {}
 
@@ -52,9 +51,6 @@ class RenderStats:
             self._pages += 1
             if outcome.rendering is not None:
                 self._rendered += 1
-                if outcome.rendering.warnings:
-                    self.incomplete_pages += 1
-                    self._first_warning = self._first_warning or f"{outcome.url}: {outcome.rendering.warnings[0]}"
             elif len(self._samples) < MAX_SAMPLES and outcome.body.size_bytes <= MAX_SAMPLE_BYTES:
                 doubts = list_row_doubts(result.records[:1])
                 self._has_rows = self._has_rows or NO_ROWS not in doubts
@@ -76,10 +72,6 @@ class RenderStats:
             elif url := self._find_script_built_page(client):
                 advice = f"to run the scripts in a browser, use {option}"
                 yield logging.WARNING, f"some pages appear to be built by JavaScript, such as {url}\n    {advice}"
-        if self.incomplete_pages:
-            pages = f"{self.incomplete_pages} rendered page{'s' * (self.incomplete_pages > 1)}"
-            example = f"such as {self._first_warning}"
-            yield logging.WARNING, f"{pages} may be incomplete, with the reason in _warning\n    {example}"
 
     def _find_script_built_page(self, client: Client) -> str | None:
         samples = list(self._samples.values())

@@ -12,9 +12,11 @@ from attrs import evolve
 from swarm.crawler.outputs.downloads import save_files
 from swarm.crawler.outputs.formats import write_rows
 from swarm.crawler.outputs.guard import check_empty_run, check_verdict, has_values
+from swarm.crawler.outputs.incomplete import may_shrink, record_verdict
 from swarm.crawler.outputs.output import open_output
 from swarm.crawler.outputs.rows import rows_of
 from swarm.crawler.outputs.target import ARCHIVE_FORMATS, DATABASES, TABLE, Target, read_target
+from swarm.crawler.outputs.verdict import Evidence
 from swarm.errors import ApiError, ContentMismatch, MalformedInput
 from swarm.model import DISCARDED, Status
 from swarm.wire import RECHECK_KEY
@@ -50,7 +52,7 @@ def save(
     """Export a job's rows or pages, waiting for the job to finish.
 
     Repeat the call to resume after an interruption. Existing data is kept if the run is bad, extracted nothing or had
-    only failures.
+    only failures, or if it is incomplete and would replace a complete output with fewer rows.
 
     Args:
         client: A client for the job's swarm.
@@ -62,7 +64,7 @@ def save(
         rows: A function that returns the rows to write for a ``Result``. The default omits failures.
         chosen: A label for a custom ``rows`` function. A call resumes only an export with the same label.
         each: Called with every ``Result``. Results that an earlier call wrote have no manifest or records.
-        force: Replace existing data even if the run is bad or empty.
+        force: Replace existing data even if the run is bad, empty or incomplete.
         save_downloads: Save the files of a crawl with ``download`` in ``files/``, which is next to the output if that
             is a file, and otherwise in the current directory.
         on_archive: Called after a ``.car`` output is written, with an object that has its ``cid`` and its ``signer``.
@@ -72,7 +74,7 @@ def save(
         The total number of rows, or of pages for an archive. It is 0 if every task failed.
 
     Raises:
-        BadRun: Existing data was kept because the run is bad or extracted nothing.
+        BadRun: Existing data was kept because the run is bad, extracted nothing, or is incomplete and smaller.
         ConfigurationError: The output or its format is not supported.
         OSError: The file cannot be created.
         SwarmError: Writing failed, or the root became unreachable.
@@ -103,29 +105,35 @@ def save(
 
     load = partial(_with_pages, client) if target.format in ARCHIVE_FORMATS else partial(_with_rows, rows)
     with open_output(target, f"{job}+{chosen}" if chosen else job) as writer:
-        has_data, pages = bool(writer.known), 0
+        has_data, pages, evidence = bool(writer.known), 0, Evidence()
         for batch in client.results_together(job, known=writer.known):
             for result, items in load(batch):
                 on_result(result)
+                is_whole = evidence.record(result)
                 pages += result.status != Status.FAILED
                 # Joined rows are written again, because a detail page may have been retried since.
                 if result.problem is None and (result.task not in writer.known or result.role):
                     is_extracted = result.records and target.format not in ARCHIVE_FORMATS
                     has_data = has_data or (has_values(result.records) if is_extracted else bool(items))
                     # Nothing is final before there is data, so a known task proves that the run is not empty.
-                    is_final = has_data and bool(items) and result.manifest is not None
+                    # Nor is a result with a gap, which the verdict needs to see.
+                    is_final = has_data and bool(items) and result.manifest is not None and is_whole
                     emptied = _list_emptied_urls(result) if target.format in DATABASES else ()
                     if items or emptied:
                         writer.add(result.task, items, is_final=is_final, emptied=emptied, position=result.position)
             writer.flush()
-        if not force and writer.has_previous:
+        is_guarded, warnings = not force and writer.has_previous, client.warnings(job)
+        if is_guarded:
             if not (has_data or pages):
                 return 0
-            check_verdict(target, client.warnings(job))
+            check_verdict(target, warnings)
             if not has_data:
                 check_empty_run(target, pages=pages)
-        client.job(job)  # raises an error if the job was deleted meanwhile, in which case rows may be missing
-        return writer.finish()
+        # This raises an error if the job was deleted meanwhile, in which case rows may be missing.
+        verdict = evidence.judge(client.job(job), warnings)
+        written = writer.finish(may_shrink=not is_guarded or may_shrink(target, verdict))
+    record_verdict(target, verdict)
+    return written
 
 
 def _list_emptied_urls(result: Result) -> Sequence[str]:

@@ -45,6 +45,10 @@ class Database(ABC):
         """Return the number of rows that this run has written."""
         return int(self._select(f"SELECT count(*) FROM {self._table} WHERE _run = {self._placeholder}", run)[0])
 
+    def count_at(self, url: str) -> int:
+        """Return the number of rows of a URL."""
+        return int(self._select(f"SELECT count(*) FROM {self._table} WHERE _url = {self._placeholder}", url)[0])
+
     def has_other_runs(self, run: str) -> bool:
         """Return whether the table has rows that this run did not write."""
         query = f"SELECT 1 FROM {self._table} WHERE _run IS NULL OR _run <> {self._placeholder} LIMIT 1"

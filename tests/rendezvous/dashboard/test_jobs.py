@@ -93,6 +93,7 @@ def test_crawl_can_be_started_paused_retried_and_downloaded(operator: Page, shop
 
     work_ms = TEST_TIMEOUT_S * 1000
     expect(page.get_by_role("heading", name="finished")).to_be_visible(timeout=work_ms)  # updates live
+    expect(page.locator("#verdict")).to_contain_text("No data is known to be missing")  # a broken link
     shop.is_complete = True
     page.get_by_role("row", name="http_4xx").get_by_role("link", name=f"/product/{PRODUCTS}").click()
     expect(page.get_by_role("heading", name="failed")).to_be_visible()

@@ -232,7 +232,7 @@ async def test_empty_run_raises_alert_and_can_be_forced(swarm: Commands, stage: 
 @pytest.mark.parametrize(
     ("flaw", "summary"),
     [
-        ("failed", "incomplete: 1 task failed; 9 rows in out.csv"),
+        ("failed", "incomplete: 1 page failed: http_4xx; 9 rows in out.csv"),
         ("broken", "incomplete: price .*; 10 rows in out.csv"),
         ("bad", "not delivered: (no rows|every selector)"),
         ("cancelled", "not delivered: the run was cancelled with 1 task left"),

@@ -682,7 +682,7 @@ def test_crawl_prints_summary(api: FakeApi, swarm: Swarm) -> None:
 
     assert (result.code, result.out.count('"_url"')) == (0, 2)
     assert "2 rows, from 2 pages" in result.err
-    assert "1 page disallowed by robots.txt, such as https://b.example/" in result.err
+    assert "1 page disallowed by robots.txt\n      such as https://b.example/" in result.err
     assert "timeout" not in result.err  # that task was retried
 
 

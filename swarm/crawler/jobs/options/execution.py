@@ -63,7 +63,7 @@ JOB: Final = (
         "strict",
         Kind.FLAG,
         Part.COMMAND,
-        "Exit with code 4 if a page failed or a heuristic skipped a link.",
+        "Exit with code 4 if the crawl is incomplete or a link is broken.",
         commands=CRAWL,
     ),
     Option("label", Kind.LIST, Part.JOB, "Run only on workers with this label.", "LABEL", limit="Requires.labels"),

@@ -10,8 +10,10 @@ from typing import IO, TYPE_CHECKING, Any
 from swarm.api.job_polling import check_paused
 from swarm.crawler.outputs.car.writer import WrittenArchive, write_archive
 from swarm.crawler.outputs.guard import check_empty_run, check_verdict
+from swarm.crawler.outputs.incomplete import check_size, may_shrink, record_verdict
 from swarm.crawler.outputs.s3 import Bucket
 from swarm.crawler.outputs.spool import spool_directory
+from swarm.crawler.outputs.verdict import Evidence
 from swarm.errors import ConfigurationError
 from swarm.model import Status
 from swarm.storage.car_file import CarWriter
@@ -31,11 +33,17 @@ def save_archive(
     """Wait for a job to finish, and write its archive. Return None if all tasks failed and an earlier file was kept.
 
     Raises:
-        BadRun: An earlier file was kept because the run is bad or has no pages.
+        BadRun: An earlier file was kept because the run is bad, has no pages, or is incomplete and smaller.
     """
     bucket = Bucket(target) if target.is_object else None
     view = wait_until_final(client, job)
-    is_guarded = not force and (target.has_content if bucket is None else bucket.read_size() != 0)
+    size_bytes = bucket.read_size() if bucket else os.path.getsize(target.location) if target.has_content else 0
+    is_guarded, evidence = not force and size_bytes != 0, Evidence()
+
+    def record(result: Result) -> None:
+        evidence.record(result)
+        each(result)
+
     if is_guarded:
         if view.counts.get(Status.FAILED, 0) == view.total:
             for result in client.results(job):
@@ -46,10 +54,14 @@ def save_archive(
         if not file.seekable():
             raise ConfigurationError(f"{target.name}: an archive cannot be written to a pipe", hint="use a file")
         car = CarWriter(file)
-        archive = write_archive(client, job, car.put, each=each)
+        archive = write_archive(client, job, car.put, each=record)
         if is_guarded and not (archive.pages or archive.rows):
             check_empty_run(target, pages=view.total)
+        verdict = evidence.judge(view, view.warnings)
+        if is_guarded and not may_shrink(target, verdict):
+            check_size(target, size_bytes or 0, file.tell(), "byte")
         car.finish(archive.cid)
+    record_verdict(target, verdict)
     return archive
 
 

@@ -48,16 +48,13 @@ def test_job_that_renders_reports_counts_instead():
     pages = (ARTICLE, None, ()), (ARTICLE, None, ("a request failed",))
     assert summarize(*pages, spec={"render": "always"}).splitlines() == [
         "2 of 2 HTML pages rendered in a browser",
-        "1 rendered page may be incomplete, with the reason in _warning",
-        "    such as https://shop.example/1: a request failed",
     ]
 
 
-def test_rows_with_warnings_and_guesses_are_counted():
+def test_guesses_are_counted():
     notes, manifest = RowNotes(), Manifest(task="task", worker="worker", kind="scrape")
     rows = ({"_guessed": ["brand", "price"]}, {"_guessed": ["price"], "_warning": "page 2 is scanned"}, {})
     notes.record(Result(task="task", urls=("a.pdf",), status=Status.COMPLETED, manifest=manifest, records=rows))
     assert list(notes.describe()) == [
-        "1 row may be incomplete, with the reason in _warning\n    such as a.pdf: page 2 is scanned",
         "inferred from the page layout: price in 2 rows, brand in 1 row (see the _guessed column)",
     ]
