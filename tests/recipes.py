@@ -53,8 +53,14 @@ def build_site() -> dict[str, Page]:
             _path("orders", page): _require_login(_listing("orders", page, orders)),
             f"/api/items?page={page}": _json({"items": ITEMS[shown]}),
             f"/api/feed{cursor}": _json({"items": ITEMS[shown], "next_cursor": next_cursor}),
+            f"/api/events{cursor.replace('cursor', 'token')}": _json(
+                {"items": ITEMS[shown]}, {"X-Next-Page-Token": next_cursor or ""}
+            ),
+            f"/more?page={page}": _json({"html": "".join(map(_format_quote, QUOTES[shown]))}),
         }
     pages[f"/api/items?page={PAGES + 1}"] = _json({"items": []})
+    pages[f"/more?page={PAGES + 1}"] = _json({"html": ""})
+    pages["/orders.aspx"] = _post_back
     for tag in TAGS:
         pages[f"/tag/{tag}"] = _html("".join(_format_quote(quote) for quote in QUOTES if tag in quote["tags"]))
     for number, book in zip(NUMBERS, BOOKS, strict=True):
@@ -98,6 +104,20 @@ def _log_in(request: ReceivedRequest) -> bytes:
     return _html(f"<form method=post>{inputs}<button>Log in</button></form>", {"Set-Cookie": "csrf=t0ken; Path=/"})
 
 
+def _post_back(request: ReceivedRequest) -> bytes:
+    """Serve a Web Forms grid, whose page number is in a large view state."""
+    form = {name: value for name, (value,) in parse_qs(request.body.decode()).items()}
+    page = int(form.get("__VIEWSTATE", "1")[0])
+    if "__VIEWSTATE" in form and form.get("__EVENTVALIDATION") != f"valid+{page}":
+        return reply(status=500)
+    page += form.get("__EVENTTARGET") == "pager$next"
+    fields = {"__VIEWSTATE": f"{page}{'/w+=' * 25_000}", "__EVENTVALIDATION": f"valid+{page}"}
+    inputs = "".join(f'<input type=hidden name={name} id={name} value="{value}">' for name, value in fields.items())
+    orders = "".join(map(_format_order, NUMBERS[(page - 1) * PAGE_SIZE : page * PAGE_SIZE]))
+    link = """<a class=next href="javascript:__doPostBack('pager$next','')">Next</a>""" * (page < PAGES)
+    return _html(f"<form method=post>{inputs}{orders}{link}</form>")
+
+
 def _require_login(response: bytes) -> Page:
     return lambda request: response if "session=s3ssion" in request.headers.get("cookie", "") else redirect("/login")
 
@@ -107,5 +127,5 @@ def _html(body: str, headers: dict[str, str] | None = None) -> bytes:
     return reply(page, headers={"Content-Type": "text/html; charset=utf-8", **(headers or {})})
 
 
-def _json(value: object) -> bytes:
-    return reply(json.dumps(value).encode(), headers={"Content-Type": "application/json"})
+def _json(value: object, headers: dict[str, str] | None = None) -> bytes:
+    return reply(json.dumps(value).encode(), headers={"Content-Type": "application/json", **(headers or {})})

@@ -107,6 +107,7 @@ def _build_follows(item: DoneItem, body: bytes, worker: WorkerRef) -> Iterator[F
         feeds=outlinks.feeds,
         actions=outlinks.actions,
         problems=outlinks.problems,
+        progress=outlinks.progress,
     )
     modified_at = dict(zip(outlinks.links, outlinks.modified, strict=False))
     originals: dict[str, list[str]] = {}

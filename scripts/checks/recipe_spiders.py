@@ -89,6 +89,36 @@ class FeedSpider(ListSpider):
             yield scrapy.Request(add_or_replace_parameter(response.url, "cursor", cursor))
 
 
+class EventsSpider(ListSpider):
+    name, path = "events", "/api/events"
+
+    def parse(self, response: Any) -> Iterator[Any]:
+        yield from response.json()["items"]
+        if token := response.headers.get("X-Next-Page-Token"):
+            yield scrapy.Request(add_or_replace_parameter(response.url, "token", token.decode()))
+
+
+class MoreSpider(ListSpider):
+    name, path = "more", "/more?page=1"
+
+    def parse(self, response: Any) -> Iterator[Any]:
+        if quotes := scrapy.Selector(text=response.json()["html"], type="html").css(".quote"):
+            for quote in quotes:
+                yield {"text": quote.css(".text::text").get(), "author": quote.css(".author::text").get()}
+            page = int(url_query_parameter(response.url, "page", "1"))
+            yield scrapy.Request(add_or_replace_parameter(response.url, "page", str(page + 1)))
+
+
+class GridSpider(ListSpider):
+    name, path = "grid", "/orders.aspx"
+
+    def parse(self, response: Any) -> Iterator[Any]:
+        for order in response.css(".order"):
+            yield {"number": order.css(".number::text").get(), "total": int(order.css(".total::text").re_first(r"\d+"))}
+        if target := response.css("a.next::attr(href)").re_first("'(.+?)'"):
+            yield scrapy.FormRequest.from_response(response, formdata={"__EVENTTARGET": target})
+
+
 class CoverPath:
     """A pipeline that replaces the output of ``FilesPipeline`` with the file's path."""
 

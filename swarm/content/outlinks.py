@@ -6,7 +6,7 @@ from typing import Annotated, Final
 
 from msgspec import Meta, field
 
-from swarm.content.steps import Step
+from swarm.content.steps import Progress, Step
 from swarm.wire import Count, Response, Url
 
 __all__ = ["MAX_LINKS", "MAX_NAMES", "Outlinks"]
@@ -67,3 +67,5 @@ class Outlinks(Response, frozen=True, kw_only=True):
     problems: Annotated[dict[Url, _Digest], Meta(max_length=2 * MAX_PROBLEMS)] = field(default_factory=dict)
     #: The next page, if any, then the detail pages and files of the rows.
     steps: Annotated[tuple[Step, ...], Meta(max_length=MAX_LINKS)] = ()
+    #: The state of the pagination after this page.
+    progress: Progress | None = None

@@ -14,7 +14,7 @@ from msgspec import Meta, field
 
 from swarm.errors import MalformedInput
 from swarm.urls.canonical import canonical, join_url
-from swarm.wire import Response, Url
+from swarm.wire import Count, Response, Url
 
 __all__: list[str] = []
 
@@ -23,9 +23,53 @@ DETAIL_URL: Final = "_detail_url"
 #: A key in the ``meta`` of every task of a crawl whose rows need joining. Its value is a ``Join``.
 JOIN_KEY: Final = "_join"
 
+#: The number of a page's rows that are compared with those of other pages.
+MAX_SAMPLE_ROWS: Final = 20
+
 _COUNTER: Final = re.compile(r"\+([1-9][0-9]{0,8})")
 
 Role = Literal["next", "detail", "file"]
+
+
+_Digest = Annotated[str, Meta(max_length=64)]
+
+
+class Sample(Response, frozen=True, kw_only=True):
+    """The digests of a page's rows: of all together, and of each of the first ones."""
+
+    digest: _Digest = ""
+    #: The number of all its rows.
+    size: Count = 0
+    rows: Annotated[tuple[_Digest, ...], Meta(max_length=MAX_SAMPLE_ROWS)] = ()
+
+
+class Progress(Response, frozen=True, kw_only=True):
+    """What the pages of a pagination have contained and declared so far."""
+
+    #: The number of pages with rows.
+    pages: Count = 0
+    #: The number of rows, or None if it is unknown, for example because the crawl began in the middle of the list.
+    rows: Count | None = None
+    #: The number of rows that the site declares.
+    total: Count | None = None
+    #: The latest explicit statement of whether more pages follow.
+    has_more: bool | None = None
+    #: The first page shows no sign of a second.
+    may_be_only_page: bool = False
+    first: Sample = Sample()
+    latest: Sample = Sample()
+
+    @property
+    def is_short(self) -> bool:
+        """True if the site declares more rows than were read."""
+        return self.rows is not None and self.total is not None and self.rows < self.total
+
+    @property
+    def is_complete(self) -> bool:
+        """True if the site has said that the list has no further rows."""
+        # A total that equals the size of the first page may describe only that page.
+        is_total_reached = self.pages > 1 and self.total is not None and self.rows == self.total
+        return is_total_reached or (self.has_more is False and not self.is_short)
 
 
 class Step(Response, frozen=True, kw_only=True):
@@ -39,7 +83,7 @@ class Step(Response, frozen=True, kw_only=True):
     body_params: Annotated[dict[str, Any], Meta(max_length=100)] = field(default_factory=dict)
     #: The previous page said that this one exists.
     is_expected: bool = False
-    #: The first page had no number, so this page may be the same one.
+    #: The previous page lacked its number or one of its cursors, so this page may be the same one.
     is_probe: bool = False
     #: The offset grew by more or less than the number of rows on the previous page.
     is_misaligned: bool = False
@@ -47,6 +91,10 @@ class Step(Response, frozen=True, kw_only=True):
     source: Url | None = None
     #: The URL as the page wrote it, if its escapes differ. A signature may cover them.
     spelling: Url | None = None
+    #: The request is the same as the previous one, so only the site can know the position. Set by the root.
+    is_repeat: bool = False
+    #: The state after the previous page. Set by the root, unless it or that page's worker is an older release.
+    progress: Progress | None = None
 
 
 class Join(Response, frozen=True, kw_only=True):

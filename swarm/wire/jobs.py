@@ -19,6 +19,8 @@ class CrawlView(Response, frozen=True):
     looks_back: bool = False
     #: One skipped URL for each reason in ``left_out``.
     examples: dict[str, str] = {}
+    #: For some reasons, more about that URL, such as "9 of 30 rows" for the end of a pagination.
+    details: dict[str, str] = {}
 
 
 class AddressView(Response, frozen=True):

@@ -8,7 +8,7 @@ import msgspec
 
 import swarm
 from swarm.content.manifest import RENDER_LABEL
-from swarm.crawler.extract.fields import AUTO, FIELDS, LISTS, MARKDOWN, SELECTORS, VALUES, has_markdown
+from swarm.crawler.extract.fields import AUTO, EMBEDDED, FIELDS, LISTS, MARKDOWN, SELECTORS, VALUES, has_markdown
 from swarm.crawler.extract.pdf import PDF
 from swarm.crawler.jobs.options import OPTIONS
 from swarm.executors.registry import Executors
@@ -36,6 +36,7 @@ def hello_of(settings: WorkerSettings, identity: Identity, executors: Executors)
             SELECTORS,
             VALUES,
             LISTS,
+            EMBEDDED,
             REQUESTS_LABEL,
             LOGIN_LABEL,
             *option_labels,

@@ -25,6 +25,9 @@ EXPECTED = {
     "orders": (ORDERS, ("number", "total")),
     "items": (ITEMS, ("id", "name")),
     "feed": (ITEMS, ("id", "name")),
+    "events": (ITEMS, ("id", "name")),
+    "more": (QUOTES, ("author", "text")),
+    "grid": (ORDERS, ("number", "total")),
     "covers": (BOOKS, ("cover", "title")),
 }
 
@@ -81,7 +84,7 @@ def test_every_recipe_is_tested():
 
 @pytest.mark.parametrize("recipe", EXPECTED)
 def test_recipe_yields_each_row_once(site, recipe):
-    swarm(*read_recipes(site.url)[recipe])
+    swarm(*read_recipes(site.url)[recipe], "--strict")
 
     data, fields = EXPECTED[recipe]
     expected = [{name: item[name] for name in fields} for item in data]

@@ -211,7 +211,7 @@ def test_failed_page_that_was_announced_makes_the_run_bad(client, site, params, 
 def test_parameter_that_the_site_ignores_is_a_warning(client, site, caplog, params):
     site.pages["/"] = items(0) | {"next_cursor": "c2"}
     assert numbers(client, site.url, params) == [0, 1, 2]
-    assert "there are more pages" in caplog.text
+    assert "the site returned an earlier page" in caplog.text
 
 
 @pytest.mark.parametrize(
@@ -221,12 +221,6 @@ def test_link_selectors_may_contain_commas(client, site, next_link, detail):
     site.pages |= {"/": listing("a", next_link="/2"), "/2": listing("b"), "/p/a": "<i>1</i>", "/p/b": "<i>2</i>"}
     options = {"next": next_link, "detail": detail, "detail-extract": "sku=i::text"}
     assert [row["sku"] for row in crawl(site.url, client=client, options=options, **LIST)] == ["1", "2"]
-
-
-def test_cursor_that_leads_to_a_page_without_rows_is_a_warning(client, site, caplog):
-    site.pages["/"] = lambda query: {"message": "Try again later"} if query else items(0) | {"end": "c2"}
-    assert numbers(client, site.url, "after=json:end") == [0, 1, 2]
-    assert f"pagination ended at {site.url}/?after=c2: the page has no rows" in caplog.text
 
 
 def test_unique_key_that_lacks_its_detail_field_removes_no_row(client, site):
@@ -247,7 +241,7 @@ def test_rows_follow_the_order_in_which_pages_were_queued(swarm, site, unique):
 
 
 def test_summary_reports_identical_rows_and_an_unmatched_next_selector(swarm, site):
-    site.pages["/"] = "<li><b>tea</b><a href=/tea?a>x</a></li><li><b>tea</b><a href=/tea?b>x</a></li>"
+    site.pages["/"] = "<li><b>tea</b><a href=/tea?a>x</a></li><li><b>tea</b><a href=/tea?b>x</a></li><a href=/2>2</a>"
     site.pages["/tea"] = "<i>1</i>"
     detail = ("--detail", "a", "--detail-extract", "sku=i::text")
     result = swarm("crawl", site.url, "--each", "li", "-e", "name=b::text", *detail, "--next", ".next", "--strict")

@@ -32,7 +32,7 @@ from rendezvous.store import RootStore
 from rendezvous.store.manifests import load_manifest
 from swarm.api.results import MAX_CONTENT_BYTES
 from swarm.content.manifest import UrlOutcome, decode_manifest
-from swarm.content.steps import is_counted, selectors_of
+from swarm.content.steps import is_paginated, selectors_of
 from swarm.crawler.extract.mentions import leaves
 from swarm.crawler.links.scope import matches
 from swarm.errors import ContentMismatch, MalformedInput
@@ -212,7 +212,7 @@ class SpotChecks:
             return None  # reused from a previous crawl, which had its own checks
         if records is None and (task.kind == SCRAPE or "html" not in content_type):
             return None if task.kind == CRAWL else Difference("the result has no rows")
-        if records is None and is_counted(task.spec) and (outcome.status or 0) >= 400:
+        if records is None and is_paginated(task.spec) and (outcome.status or 0) >= 400:
             return None  # past the last page
         if outcome.body is None:
             return None if outcome.change == "gone" else Difference(f"the page {outcome.url} was not stored")

@@ -10,13 +10,15 @@ import msgspec
 import orjson
 
 from rendezvous.ledger.crawler.frontier.batch import load_rules
+from rendezvous.ledger.crawler.frontier.guards import Trail
 from rendezvous.ledger.crawler.operations import key_of
 from rendezvous.ledger.crawler.repairs import RepairReader
 from rendezvous.ledger.models.views import unpack
 from rendezvous.ledger.tasks.submit import dedupe_digest
 from rendezvous.policy.crawler.repairs import apply_repairs
+from swarm.crawler.links.endings import describe_progress
 from swarm.crawler.links.scope import clean_url
-from swarm.crawler.links.skips import DEFAULT_SITEMAP, DESCRIPTIONS, Skip, explain
+from swarm.crawler.links.skips import DEFAULT_SITEMAP, DESCRIPTIONS, PAGINATION_ENDS, Skip, explain
 from swarm.model import GONE, OUT_OF_SCOPE, Cid, JobId, Status
 from swarm.urls.canonical import canonical
 from swarm.wire import LAST, RUN_WARNINGS, AddressView, CrawlRules, CrawlView
@@ -69,6 +71,7 @@ class CrawlReader(RepairReader):
                 left_out=orjson.loads(row.left_out),
                 looks_back=row.asked_to is not None,
                 examples=self._skip_examples(row.job, orjson.loads(row.left_out)),
+                details=self._skip_details(row.job, orjson.loads(row.left_out)),
             )
             for row in self._database.rows(sql, jobs=list(jobs))
         }
@@ -76,6 +79,19 @@ class CrawlReader(RepairReader):
     def _skip_examples(self, job: int, reasons: Iterable[str]) -> dict[str, str]:
         sql = "SELECT url FROM crawl_names WHERE job = :job AND reason = :reason LIMIT 1"
         return {reason: row.url for reason in reasons for row in self._database.rows(sql, job=job, reason=reason)}
+
+    def _skip_details(self, job: int, reasons: Iterable[str]) -> dict[str, str]:
+        sql = """
+            SELECT trail FROM crawl_names LEFT JOIN crawl_trails ON crawl_trails.digest = crawl_names.digest
+            WHERE job = :job AND reason = :reason AND url = :url
+        """
+        examples = self._skip_examples(job, PAGINATION_ENDS.keys() & reasons)
+        return {
+            reason: describe_progress(progress)
+            for reason, url in examples.items()
+            for row in self._database.rows(sql, job=job, reason=reason, url=url)
+            if row.trail and (progress := msgspec.json.decode(row.trail, type=Trail).progress) and progress.is_short
+        }
 
     def crawl_before(self, rules: CrawlRules, *, owner: str, before: int = 2**62) -> JobId | None:
         """Return the owner's crawl that ``rules.since`` names, if there is one.

@@ -16,7 +16,7 @@ from msgspec import field
 from rendezvous.ledger.models.base import Operation, Value, WorkerFacts, WorkerRef
 from swarm.content.manifest import ContentRef
 from swarm.content.outlinks import Fingerprint
-from swarm.content.steps import Step
+from swarm.content.steps import Progress, Step
 from swarm.model import Actor, Address, Cid, JobId, Refusal, Settle, Status, TaskId, Transition, Via, Wei
 from swarm.protocol.poll import HostTerms
 from swarm.wire import CrawlRules, Requires, SigningKey, TaskBody
@@ -119,6 +119,7 @@ class Follow(Operation[TaskId | None], frozen=True, kw_only=True):
     actions: tuple[str, ...] = ()
     problems: dict[str, str] = msgspec.field(default_factory=dict)
     steps: tuple[Step, ...] = ()
+    progress: Progress | None = None
 
 
 class ChangeRules(Operation[tuple[int, str | None] | Refusal], frozen=True, kw_only=True):

@@ -204,6 +204,10 @@ async def _suggest(
     from swarm.crawler.extract.parse import check_selectors, is_found
     from swarm.errors import MalformedInput
 
+    if "json" in capture.headers.get("content-type", "") and not selector.lstrip().startswith("json:"):
+        example = shell.quote(f"json:KEY css:{selector}{filters}")
+        click.echo(f"  the response is JSON; to search the HTML in one of its keys: {option}{example}", err=True)
+        return
     candidates = []
     for candidate in (near + filters for near in near_selectors(selector, page)):
         try:

@@ -20,12 +20,13 @@ from swarm.content.outlinks import MAX_LINKS, Fingerprint, Outlinks
 from swarm.content.previous import GONE_STATUS, PreviousPage
 from swarm.crawler.executors.each_url import check_status, each_url, outcome_of, store_page
 from swarm.crawler.executors.login import check_login, flag_login_form
-from swarm.crawler.executors.pagination import NEXT_LINK_HEADER, announces_more
+from swarm.crawler.executors.pagination import announces_more, read_headers
 from swarm.crawler.executors.render import read_page
 from swarm.crawler.executors.row_links import prepare_link, read_base_url
 from swarm.crawler.executors.scrape import FieldName, Selector, check_fields
 from swarm.crawler.executors.sitemaps import add_sitemaps, resolve_all
 from swarm.crawler.executors.steps import StepSpec, add_row_steps, prepare_fetch, process_step
+from swarm.crawler.extract.claims import read_link_header
 from swarm.crawler.extract.fields import JSON, source_of
 from swarm.crawler.extract.pdf import NO_PDF, describe_missing_extra, has_pdf, is_pdf_type, wants_pdf
 from swarm.crawler.extract.required import describe_missing
@@ -198,6 +199,8 @@ async def _store_if_unparsable(capture: Capture, spec: CrawlSpec, tools: Tools) 
         raise TaskFailed(NO_PDF, describe_missing_extra(), retryable=True)
     if _is_unreadable(spec, capture.url, content_type):
         detail = "not downloaded: the selectors cannot read this content type"
+        if _is_json(capture):
+            detail = "not downloaded: the response is JSON; use json:KEY, or 'json:KEY css:SELECTOR' for HTML in it"
         return outcome_of(capture, links=await tools.store(_FILE), record_count=0, detail=detail)
     if spec.is_sitemap or _is_text(capture) or (_is_json(capture) and _wants_json(spec)):
         return None
@@ -252,9 +255,9 @@ async def _store_parsed(page: Capture, parsed: Parsed, outlinks: Outlinks, spec:
 
 def _add_next_page(outlinks: Outlinks, capture: Capture) -> Outlinks:
     """Add the next page of a JSON API, from the ``Link`` header."""
-    if not _is_json(capture) or not (match := NEXT_LINK_HEADER.search(capture.answers[-1].head)):
+    if not _is_json(capture) or not (url := read_link_header(read_headers(capture).get("link", "")).get("next")):
         return outlinks
-    links = (*outlinks.links[: MAX_LINKS - 1], *resolve_all(capture.final_url, [match[1]]))
+    links = (*outlinks.links[: MAX_LINKS - 1], *resolve_all(capture.final_url, [url]))
     return msgspec.structs.replace(outlinks, links=tuple(dict.fromkeys(links)))
 
 

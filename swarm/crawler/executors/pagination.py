@@ -3,59 +3,275 @@
 from __future__ import annotations
 
 import contextlib
+import hashlib
 import re
 from collections.abc import Mapping
 from typing import Any, Final
+from urllib.parse import parse_qsl
 
+import attrs
+import msgspec
 import orjson
+from msgspec.structs import replace
 
-from swarm.content.steps import Step, read_increment, resolve_link
-from swarm.crawler.extract.pagination import has_more_pages
+from swarm.content.outlinks import Outlinks
+from swarm.content.steps import MAX_SAMPLE_ROWS, Progress, Sample, Step, read_increment, resolve_link
+from swarm.crawler.extract.claims import Claims, read_json_claims, read_link_header
+from swarm.crawler.extract.fields import JSON, source_of
+from swarm.crawler.extract.pagination import read_json_path, translate_header
+from swarm.crawler.links.endings import describe_progress, judge_end
+from swarm.crawler.links.skips import Skip
+from swarm.crawler.parsing.parser import Parsed, Parser
 from swarm.errors import MalformedInput
 from swarm.executors.base import Capture, TaskFailed
 from swarm.model import Reason
+from swarm.urls.canonical import MAX_URL_CHARACTERS
 from swarm.web.parameters import read_body, read_query, update_body, update_query
 
 __all__: list[str] = []
 
 #: The name of a ``next_param`` whose selector returns an object of parameters.
 ALL_PARAMS: Final = "*"
-#: Failure reason: a page has no rows and reports an error, or is not JSON although the selectors need it.
+#: Failure reason: a page has no rows, and is an error message instead of an empty list.
 ERROR_PAGE: Final = "error_page"
 #: Failure reason: the request for the next page cannot be built.
 BAD_NEXT: Final = "bad_next_page"
 #: The statuses with which sites reject a page number that is too high.
 OUT_OF_RANGE: Final = frozenset({400, 404, 416, 422})
-#: An API's pagination header: ``Link: <https://…?page=2>; rel="next"``.
-NEXT_LINK_HEADER: Final = re.compile(r'^link:.*<([^<>]+)>[^<\r\n]*;\s*rel="?next\b', re.IGNORECASE | re.MULTILINE)
-#: The limit on a task's URL, and on the parameters that it sets in its body.
-_MAX_STEP_CHARS: Final = 4_096
+_NEXT: Final = "next"
+#: The limit on the parameters that a task sets in its body. An ASP.NET view state can be hundreds of kilobytes long.
+_MAX_BODY_PARAMS_BYTES: Final = 512 * 1024
 #: Larger responses are not searched for hints, because that would block the event loop.
 _MAX_HINT_BYTES: Final = 4 * 1024 * 1024
+#: The usual parameters for a position in a list, and their values on its first page.
+_POSITION: Final = re.compile(r"_?(p|pg|paged?|offset|start|skip|from|cursor|after|next)|page\W?(number|offset)\W?")
+_START_VALUES: Final = (None, "", "*", "0", "1", 0, 1)
+
+
+@attrs.frozen(kw_only=True)
+class Pagination:
+    """One page of a pagination, and the job's options for it.
+
+    Args:
+        page: The step that led to the page. The first page has one without progress.
+        is_first: The page is a start URL.
+        link: The ``next`` option.
+        params: The ``next_param`` option.
+        body: The first page's request body.
+        each: The selector of the rows.
+        fields: The selectors of the fields.
+        keeps_routes: Links keep their hash routes.
+    """
+
+    page: Step
+    is_first: bool
+    link: str | None
+    params: Mapping[str, str]
+    body: bytes
+    each: str | None
+    fields: Mapping[str, str]
+    keeps_routes: bool
+
+    @property
+    def before(self) -> Progress:
+        """The state before this page."""
+        return self.page.progress or Progress(pages=0 if self.is_first else 1)
+
+    @property
+    def may_be_past_end(self) -> bool:
+        """True if nothing said that this page exists, so that the site may reject the request."""
+        is_counted = not list_cursors(self.link, self.params)
+        return not self.is_first and (self.before.is_complete or (is_counted and not self.page.is_expected))
+
+    def report_rejection(self, capture: Capture) -> Outlinks:
+        """Report that the site rejected a page that may be past the end."""
+        problem = judge_end(self.before, Skip.PAST_LAST_PAGE)
+        return Outlinks(problems={capture.url: problem} if problem else {}, progress=self.page.progress)
+
+    async def report(self, capture: Capture, parsed: Parsed, parser: Parser) -> Outlinks:
+        """Report the next page, or else any doubt that this is the last one.
+
+        Raises:
+            TaskFailed: The response is an error message, or the next request cannot be built.
+        """
+        headers = read_headers(capture)
+        arguments = {"headers": headers, "path": read_json_path(self._row_selector), "is_first": self.is_first}
+        claims = msgspec.convert(await parser.analyze("claims.read_claims", [capture], **arguments), Claims)
+        rows = parsed.records.splitlines() if parsed.found else []
+        if not (rows or self.before.is_complete):
+            self._check_empty_page(capture, claims)
+        progress = self._advance(claims, rows)
+        cursors = await self._read_cursors(capture, headers, parser)
+        following = self._find_next(capture, claims, cursors, len(rows)) if rows or not progress.is_complete else None
+        problem = Skip.PARTIAL_PAGE if rows and claims.is_partial else None
+        if not isinstance(following, Step):
+            problem = problem or judge_end(progress, following)
+        return Outlinks(
+            rows=self._identify(progress.latest, claims) if rows else "",
+            steps=(following,) if isinstance(following, Step) else (),
+            problems={capture.url: problem} if problem else {},
+            progress=progress,
+        )
+
+    @property
+    def _row_selector(self) -> str:
+        return self.each or next(iter(self.fields.values()), "")
+
+    def _check_empty_page(self, capture: Capture, claims: Claims) -> None:
+        """Raise ``TaskFailed`` unless a page without rows is a well-formed empty list."""
+        needs_json, is_retryable = source_of(self._row_selector) == JSON, True
+        is_blank = capture.body.strip() in (b"", b"null", b"false", b"0")
+        if claims.error:
+            problem = f"an error: {claims.error}"
+        elif claims.is_json and not needs_json and self.is_first:
+            problem, is_retryable = "JSON; select HTML in it with --each 'json:KEY css:SELECTOR'", False
+        elif claims.is_json or claims.says_empty or is_blank:
+            return
+        elif needs_json:
+            problem = f"{'HTML' if capture.body.lstrip().startswith(b'<') else 'text'} instead of JSON"
+        elif self.page.is_expected and not claims.has_links:
+            problem = "neither rows nor links, although the previous page links to it"
+        else:
+            return
+        done = f" after {done}" if (done := describe_progress(self.before)) else ""
+        raise TaskFailed(ERROR_PAGE, f"{capture.final_url[:200]}{done} returned {problem}", retryable=is_retryable)
+
+    def _advance(self, claims: Claims, rows: list[bytes]) -> Progress:
+        """Return the state after this page."""
+        before = self.before
+        if self.is_first and not (claims.has_previous or self._starts_late()):
+            before = Progress(rows=0)
+        if not rows:  # an empty page often has a total of 0
+            has_more = True if claims.items else claims.has_more
+            total = claims.total if before.total is None else before.total
+            return replace(before, total=total, has_more=before.has_more if has_more is None else has_more)
+        size = claims.items if claims.items is not None else len(rows) if self.each else None
+        # If a ``count`` is the page size, it exceeds the rows only of a list that has one page.
+        totals = (claims.total, before.total, claims.count if before.pages and not self.page.is_probe else None)
+        digests = tuple(_hash(row, 4) for row in rows[:MAX_SAMPLE_ROWS])
+        sample = Sample(digest=_hash(b"\n".join(rows) + b"\n", 16), size=len(rows), rows=digests)
+        # An API is more likely to ignore an unknown parameter than to repeat its only page.
+        is_whole = size is not None and claims.total == size and not claims.announces_more
+        is_plain = not (claims.announces_more or (not self.link if claims.is_json else claims.has_pager))
+        return Progress(
+            pages=before.pages + 1,
+            rows=None if before.rows is None or size is None else before.rows + size,
+            total=next((total for total in totals if total is not None), None),
+            has_more=claims.has_more,
+            may_be_only_page=is_whole or is_plain,
+            first=before.first if before.pages else sample,
+            latest=sample,
+        )
+
+    def _starts_late(self) -> bool:
+        """Return whether the first request names a position after the start of the list."""
+        query = parse_qsl(self.page.url.partition("?")[2])
+        values = [value for name, value in query if name in self.params or _POSITION.fullmatch(name.lower())]
+        with contextlib.suppress(MalformedInput):
+            values += [read_body(self.body, name) for name in self.params]
+        return any(value not in _START_VALUES for value in values) or bool(re.search(r"/page/(?!1\b)\d", self.page.url))
+
+    def _identify(self, sample: Sample, claims: Claims) -> str:
+        """Return the digest of this page's rows, or of the page that it repeats except for a few."""
+        first, latest = self.before.first, self.before.latest
+        is_guess = self.page.is_repeat or not (self.page.is_expected or list_cursors(self.link, self.params))
+        if is_guess and first.size and not (claims.has_more or self.before.is_short):
+            for earlier, other in ((latest, first), (first, latest)):
+                if _is_near_copy(sample, earlier, other):
+                    return earlier.digest
+        return sample.digest
+
+    async def _read_cursors(self, capture: Capture, headers: Mapping[str, str], parser: Parser) -> dict[str, Any]:
+        selectors = list_cursors(self.link, self.params)
+        in_headers = {name: query for name, text in selectors.items() if (query := translate_header(text))}
+        in_body = {name: text for name, text in selectors.items() if name not in in_headers}
+        if self.link and in_headers.get(_NEXT) == 'json:"link"':
+            return {_NEXT: read_link_header(headers.get("link", "")).get("next")}
+        head = attrs.evolve(capture, body=orjson.dumps(headers), charset="utf-8", headers={})
+        values: dict[str, Any] = {}
+        for page, queries in ((capture, in_body), (head, in_headers)):
+            values |= orjson.loads((await parser.extract(page, queries)).records) if queries else {}
+        return {name: values[name] for name in selectors}
+
+    def _find_next(self, capture: Capture, claims: Claims, cursors: Mapping[str, Any], rows: int) -> Step | Skip | None:
+        """Return the next page or, if there is none, what that suggests."""
+        if not (any(map(is_cursor, cursors.values())) if cursors else rows):
+            return self._explain_last_page(claims, has_cursors=bool(cursors), has_rows=bool(rows))
+        if self.link:
+            return self._follow_link(cursors[_NEXT], capture, claims)
+        step = build_next_step(self.page, self.body, self.params, cursors)
+        page_sizes = set(map(read_increment, self.params.values())) - {None, 1}  # +1 counts pages, not rows
+        counters = {pair for pair in parse_qsl(step.url.partition("?")[2]) if pair[0] in self.params}
+        # A pager also links to the first page's own number.
+        queries = claims.next_queries if step.is_probe else claims.queries
+        is_linked = bool(counters) and any(counters <= set(parse_qsl(query)) for query in queries)
+        lacks_cursor = not all(map(is_cursor, cursors.values())) and not (self.is_first and claims.has_pager)
+        return replace(
+            step,
+            is_expected=claims.announces_more or (is_linked and claims.has_more is None),
+            is_probe=(step.is_probe and not is_linked) or lacks_cursor,
+            is_misaligned=bool(self.each and page_sizes) and (claims.items or rows) not in page_sizes,
+        )
+
+    def _follow_link(self, link: Any, capture: Capture, claims: Claims) -> Step | Skip | None:
+        if isinstance(link, str) and link.lower().startswith("javascript:") and not self.is_first:
+            return Skip.PAGINATED if claims.announces_more else None  # the placeholder of a last page
+        url = resolve_link(link, capture.final_url, keep_route=self.keeps_routes)
+        if url is None or (self.is_first and url == capture.final_url and claims.has_script_link):
+            return Skip.BAD_NEXT_LINK
+        url = self.page.url if url == capture.final_url else url
+        return Step(role="next", url=url, origin=self.page.origin, is_expected=url != self.page.url)
+
+    def _explain_last_page(self, claims: Claims, *, has_cursors: bool, has_rows: bool) -> Skip | None:
+        if has_rows and claims.announces_more:
+            return Skip.PAGINATED
+        if self.is_first:
+            return None if not has_cursors else Skip.NO_NEXT_PAGE if claims.has_pager else Skip.ONLY_PAGE
+        if has_rows:
+            return None
+        if claims.is_json or claims.says_empty:
+            has_more = self.before.has_more if claims.has_more is None else claims.has_more
+            return Skip.EMPTY_PAGE if has_more or claims.items else None
+        return Skip.EMPTY_PAGE if has_cursors or self.page.is_expected else None
+
+
+def list_cursors(link: str | None, params: Mapping[str, str]) -> dict[str, str]:
+    """Return the selectors that lead to the next page, given the options ``next`` and ``next_param``."""
+    return {_NEXT: link} if link else {name: text for name, text in params.items() if not read_increment(text)}
+
+
+def read_headers(capture: Capture) -> dict[str, str]:
+    """Return all headers of a response by lowercase name. Repeated ones are joined by commas."""
+    headers: dict[str, list[str]] = {}
+    for line in capture.answers[-1].head.split("\r\n")[1:] if capture.answers else ():
+        name, _, value = line.partition(":")
+        headers.setdefault(name.lower(), []).append(value.strip())
+    return {name: ", ".join(values) for name, values in headers.items()}
 
 
 def announces_more(capture: Capture, *, is_first: bool) -> bool:
-    """Return whether a response's headers or JSON say that another page follows."""
-    if capture.answers and NEXT_LINK_HEADER.search(capture.answers[-1].head):
-        return True
-    return has_more_pages(_decode_json(capture), is_first=is_first)
-
-
-def find_error(capture: Capture, *, needs_json: bool) -> str | None:
-    """Describe the error in a successful response that has no rows. Some APIs report errors with status 200."""
-    data = _decode_json(capture)
-    if isinstance(data, dict) and (error := data.get("error") or data.get("errors")):
-        return f"{capture.final_url[:200]} returned an error: {orjson.dumps(error).decode()[:200]}"
-    if needs_json and capture.body.lstrip().startswith(b"<"):
-        return f"{capture.final_url[:200]} returned HTML instead of JSON"
-    return None
-
-
-def _decode_json(capture: Capture) -> Any:
-    if "json" in capture.headers.get("content-type", "").lower() and len(capture.body) <= _MAX_HINT_BYTES:
+    """Return whether a JSON response says that another page follows."""
+    data = None
+    if len(capture.body) <= _MAX_HINT_BYTES:
         with contextlib.suppress(orjson.JSONDecodeError):
-            return orjson.loads(capture.body)
-    return None
+            data = orjson.loads(capture.body)
+    return read_json_claims(data, read_headers(capture), url=capture.final_url, is_first=is_first).announces_more
+
+
+def _is_near_copy(page: Sample, earlier: Sample, other: Sample) -> bool:
+    """Return whether a page has the rows of an earlier one in the same places, apart from a few such as adverts.
+
+    Rows that are also on ``other``, a third page, are pinned to every page and prove nothing.
+    """
+    if page.size != earlier.size or len(set(page.rows)) < len(page.rows):
+        return False
+    matches = [row == old for row, old in zip(page.rows, earlier.rows, strict=False) if row not in other.rows]
+    min_matches = 1 if page.size < other.size else 2  # a last page may have only one row besides the advert
+    return sum(matches) >= min_matches and matches.count(False) <= max(1, len(matches) // 4)
+
+
+def _hash(data: bytes, size_bytes: int) -> str:
+    return hashlib.blake2b(data, digest_size=size_bytes).hexdigest()
 
 
 def is_cursor(value: Any) -> bool:
@@ -108,6 +324,7 @@ def build_next_step(page: Step, body: bytes, params: Mapping[str, str], cursors:
     body_params = {name: values.pop(name) for name in [*values] if is_in_body(name)}
     next_query = update_query(query, values)
     url = resolve_link(f"{path}?{next_query}" if next_query else path, path)
-    if url is None or max(len(url), len(orjson.dumps(body_params))) > _MAX_STEP_CHARS:
-        raise TaskFailed(BAD_NEXT, f"the next page's parameters exceed {_MAX_STEP_CHARS} characters", retryable=False)
+    if url is None or len(orjson.dumps(body_params)) > _MAX_BODY_PARAMS_BYTES:
+        limits = f"{MAX_URL_CHARACTERS} characters in a URL, or {_MAX_BODY_PARAMS_BYTES // 1024} KiB with --body"
+        raise TaskFailed(BAD_NEXT, f"the next page's parameters exceed the limit of {limits}", retryable=False)
     return Step(role="next", url=url, origin=page.origin, body_params=body_params, is_probe=is_probe)

@@ -5,38 +5,28 @@ They report only further steps, and none of their other links. See ``swarm.conte
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Mapping
 from functools import partial
-from typing import Annotated, Any, Final
+from typing import Annotated
 
 import attrs
 import msgspec
-import orjson
 from msgspec import Meta
 from msgspec.structs import replace
 
 from swarm.content.manifest import UrlOutcome
 from swarm.content.outlinks import Outlinks
-from swarm.content.steps import DETAIL_URL, Step, read_increment, resolve_link
+from swarm.content.steps import DETAIL_URL, Step
 from swarm.crawler.executors.each_url import check_status, outcome_of, store_page
 from swarm.crawler.executors.login import check_login
-from swarm.crawler.executors.pagination import (
-    ERROR_PAGE,
-    OUT_OF_RANGE,
-    announces_more,
-    build_next_step,
-    find_error,
-    is_cursor,
-)
+from swarm.crawler.executors.pagination import OUT_OF_RANGE, Pagination, list_cursors
 from swarm.crawler.executors.render import get_request_failure, read_page
 from swarm.crawler.executors.row_links import check_detail_page, list_row_steps, read_base_url, store_file
 from swarm.crawler.executors.scrape import FieldName, ScrapeSpec, Selector
-from swarm.crawler.extract.fields import JSON, source_of
+from swarm.crawler.extract.pagination import translate_header
 from swarm.crawler.extract.parse import check_selectors
 from swarm.crawler.extract.required import describe_missing
 from swarm.crawler.links.scope import clean_url
-from swarm.crawler.links.skips import Skip
 from swarm.crawler.parsing.parser import Parser
 from swarm.errors import MalformedInput
 from swarm.executors.base import Capture, TaskFailed, Tools
@@ -46,8 +36,6 @@ from swarm.web.parameters import update_body
 from swarm.wire import TaskBody
 
 __all__: list[str] = []
-
-_NEXT: Final = "next"
 
 _Selectors = Annotated[dict[FieldName, Selector], Meta(max_length=100)]
 _Names = Annotated[tuple[FieldName, ...], Meta(max_length=100)]
@@ -87,15 +75,13 @@ class StepSpec(ScrapeSpec, frozen=True, kw_only=True):
     @property
     def cursor_selectors(self) -> dict[str, str]:
         """The selectors that lead to the next page."""
-        if self.next:
-            return {_NEXT: self.next}
-        return {name: text for name, text in self.next_param.items() if not read_increment(text)}
+        return list_cursors(self.next, self.next_param)
 
     def check_steps(self) -> None:
         """Raise ``TaskFailed`` with reason ``bad_spec`` if a selector is invalid."""
         try:
-            if self.cursor_selectors:
-                check_selectors(self.cursor_selectors)
+            if cursors := self.cursor_selectors:
+                check_selectors({name: translate_header(text) or text for name, text in cursors.items()})
             if self.detail:
                 check_selectors(self.selectors, each=self.each)
         except MalformedInput as exc:
@@ -125,11 +111,11 @@ def prepare_fetch(task: TaskBody, spec: StepSpec, tools: Tools) -> Tools:
 async def process_step(capture: Capture, task: TaskBody, spec: StepSpec, tools: Tools, parser: Parser) -> UrlOutcome:
     """Store a response with its rows and steps."""
     page = spec.step or Step(role="next", url=capture.url, origin=capture.url)
-    may_be_past_end = (
-        spec.step is not None and bool(spec.next_param) and not (spec.cursor_selectors or page.is_expected)
-    )
-    if may_be_past_end and capture.status in OUT_OF_RANGE:
-        return await _end_pagination(capture, tools)
+    pagination = _open_pagination(page, task, spec)
+    may_be_past_end = pagination is not None and pagination.may_be_past_end
+    if pagination and may_be_past_end and capture.status in OUT_OF_RANGE:  # the body is not a page, so it is not stored
+        links = await tools.store(msgspec.json.encode(pagination.report_rejection(capture)))
+        return outcome_of(capture, links=links, record_count=0)
     check_status(capture, spec.ok_status)
     check_login(capture, task.request)
     if page.role == "file":
@@ -143,26 +129,16 @@ async def process_step(capture: Capture, task: TaskBody, spec: StepSpec, tools: 
         check_detail_page(capture, page)
     missing = describe_missing(spec.require, parsed.found)
     records = parsed.records if parsed.found and not missing else b""
-    steps, problem = _list_row_steps(records, spec, capture), None
-    if page.role == "next":
-        needs_json = source_of(spec.each or next(iter(spec.extract.values()), "")) == JSON
-        if not parsed.found and (error := find_error(capture, needs_json=needs_json)):
-            raise TaskFailed(ERROR_PAGE, error, retryable=True)
-        following = await _find_next_page(capture, page, task, spec, parser, rows=parsed.count if parsed.found else 0)
-        if isinstance(following, Step):
-            steps = (following, *steps)
-        elif may_be_past_end and not parsed.found and get_request_failure(capture):
-            problem = Skip.PAST_LAST_PAGE  # the site's API may have rejected the number
-        else:
-            problem = following
-    outlinks = Outlinks(
-        rows=hashlib.blake2b(parsed.records, digest_size=16).hexdigest() if parsed.found else "",
-        steps=steps,
-        problems={capture.url: problem} if problem else {},
-    )
+    if pagination is None:
+        outlinks = Outlinks()
+    elif may_be_past_end and not parsed.found and get_request_failure(capture):
+        outlinks = pagination.report_rejection(capture)  # the site's API may have rejected the number
+    else:
+        outlinks = await pagination.report(capture, parsed, parser)
+    outlinks = replace(outlinks, steps=(*outlinks.steps, *_list_row_steps(records, spec, capture)))
     contents = {"links": msgspec.json.encode(outlinks)} | ({"records": records} if records else {})
     count = parsed.count if records else 0
-    fields = {"base_url": read_base_url(capture) if steps else None, "detail": missing[:MAX_DETAIL_CHARS]}
+    fields = {"base_url": read_base_url(capture) if outlinks.steps else None, "detail": missing[:MAX_DETAIL_CHARS]}
     return await store_page(capture, tools, contents, record_count=count, **fields)
 
 
@@ -183,31 +159,16 @@ def _list_row_steps(records: bytes, spec: StepSpec, capture: Capture) -> tuple[S
     return list_row_steps(records, capture, origin=origin, download=spec.download, keep_route=bool(spec.render))
 
 
-async def _end_pagination(capture: Capture, tools: Tools) -> UrlOutcome:
-    """Report an error response as the end of the pagination. Its body is not a page, so it is not stored."""
-    links = await tools.store(msgspec.json.encode(Outlinks(problems={capture.url: Skip.PAST_LAST_PAGE})))
-    return outcome_of(capture, links=links, record_count=0)
-
-
-async def _find_next_page(
-    capture: Capture, page: Step, task: TaskBody, spec: StepSpec, parser: Parser, *, rows: int
-) -> Step | Skip | None:
-    """Return the next page or, if the pagination ends in a way that the user should check, a description of that."""
-    has_rows = rows > 0
-    cursors: dict[str, Any] = {}
-    if selectors := spec.cursor_selectors:
-        cursors = orjson.loads((await parser.extract(capture, selectors)).records)
-    has_more = announces_more(capture, is_first=spec.step is None)
-    if not (any(map(is_cursor, cursors.values())) if selectors else has_rows):
-        if has_more and has_rows:
-            return Skip.PAGINATED
-        if selectors and spec.step is None:
-            return Skip.NO_NEXT_PAGE
-        return Skip.EMPTY_PAGE if not has_rows and (selectors or page.is_expected) else None
-    if spec.next:
-        url = resolve_link(cursors[_NEXT], capture.final_url, keep_route=bool(spec.render))
-        return Step(role="next", url=url, origin=page.origin) if url else Skip.BAD_NEXT_LINK
-    step = build_next_step(page, task.request.body if task.request else b"", spec.next_param, cursors)
-    page_sizes = set(map(read_increment, spec.next_param.values())) - {None, 1}  # +1 counts pages, not rows
-    is_misaligned = bool(spec.each and page_sizes) and rows not in page_sizes
-    return replace(step, is_misaligned=is_misaligned, is_expected=has_more)
+def _open_pagination(page: Step, task: TaskBody, spec: StepSpec) -> Pagination | None:
+    if page.role != "next":
+        return None
+    return Pagination(
+        page=page,
+        is_first=spec.step is None,
+        link=spec.next,
+        params=spec.next_param,
+        body=task.request.body if task.request else b"",
+        each=spec.each,
+        fields=spec.extract,
+        keeps_routes=bool(spec.render),
+    )

@@ -9,6 +9,7 @@ filters are keywords that end in a colon, and do not collide with any HTML selec
     a.tag::text all:                        a list of all matches; the other filters apply to each
     json:items[0].name                      a JMESPath query on a JSON response
     #__NEXT_DATA__::text json:props.title   a query on JSON embedded in the page
+    json:html css:h2::text                  a selector on HTML embedded in JSON
     jsonld:Product[0].name                  a query on the page's JSON-LD
     links:, markdown:                       all links, or the main content
     auto:Price number:                      a column of a row that ``--each auto:TYPE`` found
@@ -69,6 +70,11 @@ VALUES: Final = "values"
 LISTS: Final = "lists"
 #: The label of workers that accept extended selector syntax (``Selector.is_extended``).
 SELECTORS: Final = "selectors"
+#: The label of workers that support ``css:``, and ``headers:`` in the selectors of the next page.
+EMBEDDED: Final = "embedded"
+_HEADERS: Final = re.compile(r"\s*headers:")
+#: ``css:`` outside quotes and JMESPath's braces.
+_CSS: Final = re.compile(r""""[^"]*"|'[^']*'|\{[^{}]*\}|(\scss:)""")
 #: A data source, which replaces the selector.
 _SOURCE: Final = re.compile(rf"\s*({JSON}|{JSONLD}|{LINKS}|{MARKDOWN}|{AUTO}):")
 #: A filter keyword outside quotes. ``text:``, ``number:`` and ``all:`` count only if their argument is empty or a
@@ -103,6 +109,7 @@ class Field:
         steps: The filters, in order. They are never called with None.
         gives_json: True if the last source or filter returns JSON, which may be a list or an object.
         is_list: True if the field has the ``all:`` filter.
+        markup: The part before ``css:``, which gives the HTML that ``selector`` searches.
     """
 
     selector: Selector | None = None
@@ -111,6 +118,7 @@ class Field:
     steps: tuple[Step, ...] = ()
     gives_json: bool = False
     is_list: bool = False
+    markup: Field | None = None
 
     def apply_steps(self, value: Any) -> Any:
         """Apply the filters to a value. For a list field with a selector, that is the list of its matches."""
@@ -132,6 +140,13 @@ def read_field(name: str, text: str, *, in_row: bool = False, in_xml: bool = Fal
 
     if len(text) > MAX_SELECTOR_CHARACTERS:
         raise MalformedInput(f"selector {name!r} has more than {MAX_SELECTOR_CHARACTERS} characters")
+    if _HEADERS.match(text):
+        raise MalformedInput(f"selector {name!r}: headers:NAME can be used only to find the next page")
+    if embedded := split_embedded(text):
+        inner = read_field(name, embedded[1])
+        if inner.selector is None or inner.markup is not None:
+            raise MalformedInput(f"selector {name!r}: css: must be followed by one CSS or XPath selector")
+        return attrs.evolve(inner, markup=read_field(name, embedded[0], in_row=in_row, in_xml=in_xml))
     match = _SOURCE.match(text)
     source = match[1] if match else ""
     (_, first), *rest = _split(text[match.end() :] if match else text)
@@ -157,6 +172,15 @@ def read_field(name: str, text: str, *, in_row: bool = False, in_xml: bool = Fal
         gives_json=last in (JSON, JSONLD, LINKS),
         is_list=is_list,
     )
+
+
+def split_embedded(text: str) -> tuple[str, str] | None:
+    """Return the parts of a field before and after ``css:``, if that follows a JSON query."""
+    if match := next((match for match in _CSS.finditer(text) if match[1]), None):
+        outer = text[: match.start()]
+        if (_split(outer)[-1][0] or source_of(outer)) in (JSON, JSONLD):
+            return outer, text[match.end() :].strip()
+    return None
 
 
 def source_of(text: str) -> str:
@@ -187,6 +211,7 @@ def labels_of(spec: Mapping[str, Any]) -> tuple[str, ...]:
         LISTS: ALL in keywords,
         AUTO: any(source_of(text) == AUTO for text in fields),
         SELECTORS: any(_has_extended_selector(text) for text in fields if text),
+        EMBEDDED: any(_HEADERS.match(text) or split_embedded(text) for text in fields),
     }
     return tuple(label for label, is_needed in needed.items() if is_needed)
 

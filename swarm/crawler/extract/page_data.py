@@ -72,6 +72,11 @@ class PageData:
         """False if the response declares another type, such as a text file that quotes HTML."""
         return "html" in (self._content_type or "html").lower()
 
+    @property
+    def is_json(self) -> bool:
+        """True if the response is a JSON object or array, whatever type it declares."""
+        return _strip_guards(self._text)[:1] in ("{", "[") and isinstance(self.json, dict | list)
+
     @cached_property
     def json(self) -> Any:
         """The value of a JSON response, or None for any other response.

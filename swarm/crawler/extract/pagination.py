@@ -1,31 +1,38 @@
-"""Selectors for links to follow, and recognition of JSON responses that announce more pages."""
+"""The selectors of ``next`` and ``next_param``, which may also read a response's headers."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
-from typing import Any, Final
+from typing import Final
 
 from swarm.errors import MalformedInput
 
 __all__: list[str] = []
 
-#: Keys are compared in lowercase and without punctuation.
-_MORE: Final = re.compile(
-    r"has(next|more)(pages?|results|items)?|more|continue|continuation(token)?|(cursor|pagination)next"
-    r"|next(page)?(cursor|token|offset|number|url|link)?|odatanextlink"
-)
-_PAGE_COUNT: Final = frozenset({"totalpages", "pagecount", "numpages", "nbpages", "lastpage", "pages"})
-_PAGE_NUMBER: Final = frozenset({"page", "currentpage", "pagenumber"})
-_MAX_DEPTH: Final = 4
+_HEADER: Final = re.compile(r"\s*headers:\s*([\w-]+)(?=\s|$)")
+_JSON_PATH: Final = re.compile(r"""\s*json:\s*((?:(?:\w+|"[^"]*")\.?)*)""")
+
+
+def translate_header(text: str) -> str | None:
+    """Return ``headers:NAME`` as a query on a JSON object of the headers, or None for any other selector."""
+    match = _HEADER.match(text)
+    return f'json:"{match[1].lower()}"{text[match.end() :]}' if match else None
+
+
+def read_json_path(text: str) -> list[str]:
+    """Return the keys with which a ``json:`` selector starts."""
+    match = _JSON_PATH.match(text)
+    return [key.strip('"') for key in re.findall(r'\w+|"[^"]*"', match[1])] if match else []
 
 
 def parse_link_selector(text: str) -> str:
     """Return a selector that gives a URL. One that matches an element gets its ``href``."""
-    from swarm.crawler.extract.fields import read_field
+    from swarm.crawler.extract.fields import read_field, split_embedded
     from swarm.crawler.extract.parse import check_selectors
 
-    field = read_field("link", text)
+    if embedded := split_embedded(text):
+        return f"{embedded[0]} css:{parse_link_selector(embedded[1])}"
+    field = read_field("link", translate_header(text) or text)
     if field.is_list:
         raise ValueError("must select one link, so all: cannot be used")
     selector = field.selector
@@ -38,27 +45,3 @@ def parse_link_selector(text: str) -> str:
     except MalformedInput:
         return f"({text})/@href"
     return f"{text}::attr(href)"
-
-
-def has_more_pages(data: Any, *, is_first: bool) -> bool:
-    """Return whether a response announces another page. Items of lists are not searched.
-
-    Args:
-        data: The decoded response.
-        is_first: Assume that it is the first page if it has no page number.
-    """
-    for fields in _iter_objects(data, _MAX_DEPTH):
-        if any(value and _MORE.fullmatch(name) for name, value in fields.items()):
-            return True
-        numbers = {name: value for name, value in fields.items() if type(value) is int}
-        page = next((numbers[name] for name in _PAGE_NUMBER & numbers.keys()), 1 if is_first else None)
-        if page is not None and any(numbers[name] > max(page, 1) for name in _PAGE_COUNT & numbers.keys()):
-            return True
-    return False
-
-
-def _iter_objects(data: Any, depth: int) -> Iterator[dict[str, Any]]:
-    if isinstance(data, dict) and depth:
-        yield {"".join(filter(str.isalpha, name.lower())): value for name, value in data.items()}
-        for value in data.values():
-            yield from _iter_objects(value, depth - 1)

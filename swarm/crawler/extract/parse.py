@@ -15,6 +15,7 @@ import io
 import re
 import zlib
 from collections.abc import Mapping, Sequence
+from html import escape
 from typing import TYPE_CHECKING, Any, Final
 
 import orjson
@@ -116,7 +117,15 @@ def open_page(page: bytes, charset: str | None, content_type: str | None = None)
     from swarm.crawler.extract.xml_tree import open_xml
 
     text = decode(_decompress(page), charset)
+    if "<" in text and _is_json(text):  # the tags in its strings are still escaped, so they must not become elements
+        return HtmlPage(escape(text, quote=False)), text
     return open_xml(text, content_type) or HtmlPage(text), text
+
+
+def _is_json(text: str) -> bool:
+    with contextlib.suppress(orjson.JSONDecodeError):
+        return text[:64].lstrip()[:1] in ("{", "[") and orjson.loads(text) is not None
+    return False
 
 
 def records_of(
@@ -179,6 +188,8 @@ def _find_auto_rows(
 def _select_rows(page: HtmlPage | XmlPage, data: PageData, row: Field, fields: Mapping[str, Field]) -> Sequence[Any]:
     """Return the elements or JSON items that ``each`` matches. A JSON value other than a list is one row."""
     if not row.gives_json and row.selector is not None:
+        if row.markup is not None:
+            page = _open_markup(row.markup, "each", page, data, is_json_row=False)
         return page.rows(row.selector, [field.selector for field in fields.values() if field.selector is not None])
     value = row.apply_steps(_select_value(row, "each", page, data, is_json_row=False))
     if isinstance(value, list):
@@ -193,6 +204,8 @@ def _select_value(field: Field, name: str, context: Any, data: PageData, *, is_j
     """
     if field.selector is None:
         return context if is_json_row and field.source == "json" else getattr(data, field.source)
+    if field.markup is not None:
+        context = _open_markup(field.markup, name, context, data, is_json_row=is_json_row)
     if field.is_list:
         values = [match.strip() for match in context.all(field.selector, name)]
         if field.selector.is_url:
@@ -204,6 +217,14 @@ def _select_value(field: Field, name: str, context: Any, data: PageData, *, is_j
         if field.selector.is_url:
             value = absolute(value, data.base_url)
     return value
+
+
+def _open_markup(field: Field, name: str, context: Any, data: PageData, *, is_json_row: bool) -> HtmlPage:
+    """Parse the HTML in a JSON string, or in a list of them."""
+    from swarm.crawler.extract.html_tree import HtmlPage
+
+    value = field.apply_steps(_select_value(field, name, context, data, is_json_row=is_json_row))
+    return HtmlPage("".join(part for part in (value if isinstance(value, list) else [value]) if isinstance(part, str)))
 
 
 def _json_length(value: Any) -> int:
@@ -260,10 +281,10 @@ def _read_fields(
     if not row.gives_json and (row.selector is None or row.steps):
         raise MalformedInput(f"selector 'each' ({each[:200]}) returns text, but a row must be an element or JSON")
     for name, field in fields.items():
-        if row.gives_json and field.selector is not None:
+        if row.gives_json and (field.markup or field).selector is not None:
             raise MalformedInput(
                 f"selector {name!r} ({selectors[name][:200]}) selects an element, but the rows are JSON: "
-                f"use {JSON}:{name}"
+                f"use {JSON}:{name}, or for HTML in a JSON string, --each '{JSON}:KEY css:SELECTOR'"
             )
     return row, fields
 

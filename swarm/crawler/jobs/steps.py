@@ -73,9 +73,12 @@ def _check_body(body: bytes) -> None:
 
 
 def _check_selectors(job: JobDefinition, name: str, selectors: Mapping[str, str], each: str | None = None) -> None:
+    from swarm.crawler.extract.pagination import translate_header
     from swarm.crawler.extract.parse import check_selectors
 
     option = OPTIONS[name]
+    if name in ("next", "next_param"):
+        selectors = {key: translate_header(text) or text for key, text in selectors.items()}
     try:
         check_selectors(selectors, each=each)
     except MalformedInput as exc:

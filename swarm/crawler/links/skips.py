@@ -34,28 +34,46 @@ class Skip(StrEnum):
     REPEATED_PAGE = "repeated_page"
     PAGE_LOOP = "page_loop"
     WRONG_INCREMENT = "wrong_increment"
+    ONLY_PAGE = "only_page"
+    MISSING_ROWS = "missing_rows"
+    STUCK_PAGE = "stuck_page"
+    SHARED_PAGE = "shared_page"
+    PARTIAL_PAGE = "partial_page"
+    RETRIED_PAGE = "retried_page"
 
 
 #: The ways in which a pagination can end without a clear last page. Each is recorded for the page where it ended.
 PAGINATION_ENDS: Final[dict[str, str]] = {
     Skip.PAGINATED: "the response says that there are more pages, but no next page was found",
     Skip.NO_NEXT_PAGE: "the selector for the next page found no link or value on the first page",
+    Skip.ONLY_PAGE: "the first page has no link or value for a next page, and no other sign of one",
     Skip.BAD_NEXT_LINK: "the link to the next page is not an HTTP URL",
     Skip.EMPTY_PAGE: "the page has no rows, although the previous page announced it",
     Skip.PAST_LAST_PAGE: "the site rejected the page number, which was taken to be past the last page",
     Skip.REPEATED_PAGE: "the page repeats the rows of an earlier page",
-    Skip.PAGE_LOOP: "the next page has already been requested",
+    Skip.STUCK_PAGE: "the site returned an earlier page in place of the next one",
+    Skip.PAGE_LOOP: "the link or cursor for the next page leads back to an earlier one",
+    Skip.SHARED_PAGE: "the lists of two start URLs have the same next page, so the session probably holds the query",
+    Skip.MISSING_ROWS: "the pages ended before the total that the site declares",
+}
+#: The ends that are recognised as the end of the list.
+_NORMAL_ENDS: Final = frozenset({Skip.ONLY_PAGE, Skip.PAST_LAST_PAGE, Skip.REPEATED_PAGE})
+#: The ways in which a pagination can lose rows and go on.
+PAGINATION_GAPS: Final[dict[str, str]] = {
+    Skip.WRONG_INCREMENT: "the --next-param increment is not the page size, so rows may be missing or repeated",
+    Skip.PARTIAL_PAGE: "the response reports errors beside its data, so rows or values may be missing",
+    Skip.RETRIED_PAGE: "a request was retried although the site keeps the position, so a page may have been skipped",
 }
 #: Skips that may have lost rows although neither the user nor the site asked for them. These make a crawl incomplete.
 HEURISTIC_SKIPS: Final = frozenset(
     {Skip.FILE_TYPE, Skip.TRAP, Skip.ACTION, Skip.INCOMPLETE, Skip.ROUTE}
-    | {Skip.PAGINATED, Skip.WRONG_INCREMENT, Skip.NO_NEXT_PAGE, Skip.BAD_NEXT_LINK, Skip.EMPTY_PAGE}
+    | {*PAGINATION_ENDS, *PAGINATION_GAPS} - _NORMAL_ENDS
 )
 #: Recorded for ``/sitemap.xml``, which is fetched with the start page and has no task. It isn't counted as a skip.
 DEFAULT_SITEMAP: Final = "default_sitemap"
 #: Reported by workers in ``Found.problems``. No change of rules makes these links followable.
 PROBLEMS: Final = frozenset(
-    {Skip.INVALID, Skip.INCOMPLETE, Skip.ROUTE, Skip.WRONG_INCREMENT, DEFAULT_SITEMAP, *PAGINATION_ENDS}
+    {Skip.INVALID, Skip.INCOMPLETE, Skip.ROUTE, DEFAULT_SITEMAP, *PAGINATION_ENDS, *PAGINATION_GAPS}
 )
 
 DESCRIPTIONS: Final[dict[str, str]] = {
@@ -74,7 +92,7 @@ DESCRIPTIONS: Final[dict[str, str]] = {
     Skip.INVALID: "not a valid URL",
     Skip.INCOMPLETE: "read only in part, because it is truncated or has over 50,000 links",
     Skip.ROUTE: "a #/ route, which only a browser can open",
-    Skip.WRONG_INCREMENT: "the --next-param increment is not the page size, so rows may be missing or repeated",
+    **PAGINATION_GAPS,
     **PAGINATION_ENDS,
 }
 _OVERRIDES: Final[dict[str, str]] = {
@@ -91,6 +109,16 @@ _OVERRIDES: Final[dict[str, str]] = {
     Skip.REWRITTEN: "--disable-guard parameters",
     Skip.ROUTE: "--render auto",
     Skip.PAGINATED: "--next with the path of the next URL, or --next-param with a parameter that the API supports",
+    Skip.NO_NEXT_PAGE: "a selector that matches in swarm try",
+    Skip.BAD_NEXT_LINK: "--next-param for a cursor or a form (see docs/recipes.md), or --click for a button",
+    Skip.EMPTY_PAGE: "a lower --rate, or selectors that also match on that page",
+    Skip.STUCK_PAGE: "the parameter or link that the site's own Next button uses",
+    Skip.PAGE_LOOP: "a selector that matches only the Next link or cursor",
+    Skip.SHARED_PAGE: "a separate crawl for each start URL",
+    Skip.MISSING_ROWS: "narrower queries or the API's cursor, because the site may limit how far a list goes",
+    Skip.WRONG_INCREMENT: "the number of rows on a page as the increment",
+    Skip.PARTIAL_PAGE: "a query without the fields that fail, or a lower --rate",
+    Skip.RETRIED_PAGE: "a new crawl",
 }
 
 

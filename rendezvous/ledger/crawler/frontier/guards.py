@@ -15,7 +15,7 @@ from typing import Final
 import msgspec
 
 from rendezvous.ledger.crawler.frontier.quotas import Quota, kind_of, shorten, terms_of
-from swarm.content.steps import Step
+from swarm.content.steps import Progress, Step
 from swarm.crawler.links.scope import extension_of, is_variant, pattern_of, strip_visitor_parameters
 
 #: This many consecutive unproductive pages count as a loop even if they do not resemble each other.
@@ -50,6 +50,8 @@ class Trail(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     is_demoted: bool = False
     #: Set if the crawl's options asked for this request.
     step: Step | None = None
+    #: Set for the page at which a pagination ended.
+    progress: Progress | None = None
 
     @property
     def trap_quotas(self) -> tuple[str, ...]:

@@ -22,11 +22,11 @@ from rendezvous.ledger.models.rows import TaskRow
 from rendezvous.ledger.state.rules import RECOVERIES
 from rendezvous.ledger.tasks.request_options import request_of
 from swarm.content.login import has_credentials
-from swarm.content.steps import JOIN_KEY, Join, Step
+from swarm.content.steps import JOIN_KEY, Join, Progress, Step
 from swarm.crawler.extract.actions import is_action_url, is_logout_url
 from swarm.crawler.extract.pdf import PDF, wants_pdf
 from swarm.crawler.links.scope import extension_of, matches
-from swarm.crawler.links.skips import DEFAULT_SITEMAP, PROBLEMS, Skip
+from swarm.crawler.links.skips import DEFAULT_SITEMAP, PAGINATION_ENDS, PROBLEMS, Skip
 from swarm.model import TaskId
 from swarm.wire import MAX_REQUIRED_LABELS, REQUEST_DIGEST_KEY, CrawlGuard
 
@@ -85,7 +85,7 @@ class Frontier:
         """Check whether a guard is on."""
         return guard not in self.crawl.rules.disabled_guards
 
-    def add_problems(self, problems: Mapping[str, str]) -> None:
+    def add_problems(self, problems: Mapping[str, str], progress: Progress | None = None) -> None:
         """Record unreadable links and link lists. They have their own keys, since the URL may also have a task."""
         new = {
             self.digests[f"problem {url}"]: url for url in problems if problems[url] in PROBLEMS and url.isprintable()
@@ -95,6 +95,8 @@ class Frontier:
         self.crawl.skips.update(problems[url] for url in new.values() if problems[url] != DEFAULT_SITEMAP)
         for digest, url in new.items():
             self.names.put(digest, self.task, url, problems[url])
+            if progress is not None and problems[url] in PAGINATION_ENDS:
+                self._batch.trails[digest] = Trail(progress=progress)
 
     def admit(self, links: Sequence[Link]) -> int:
         """Queue each link or record why it was skipped, and return the number queued."""

@@ -1,0 +1,267 @@
+"""What a page of a pagination says about itself and the rest of the list, apart from its rows."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Final
+from urllib.parse import urlsplit
+
+import msgspec
+import orjson
+
+from swarm.crawler.extract.page_data import PageData, absolute
+
+if TYPE_CHECKING:
+    from selectolax.lexbor import LexborNode
+
+    from swarm.crawler.extract.html_tree import HtmlPage
+    from swarm.crawler.extract.xml_tree import XmlPage
+
+__all__: list[str] = []
+
+# The names of JSON keys and headers are compared in lowercase and without punctuation.
+_FLAG: Final = re.compile(r"has(next|more)(pages?|results|items)?|more")
+_NEXT: Final = re.compile(
+    r"continue|continuation(token)?|(cursor|pagination)next|next(page)?(cursor|token|offset|number|url|link)?"
+    r"|odatanextlink"
+)
+_CURSOR: Final = re.compile(r"next|cursor|token|after|scroll|marker|continu|^(end|last)")
+_PREVIOUS: Final = re.compile(r"(has)?prev(ious)?(page)?(url|link)?|offset|start|skip|startat")
+_PAGE_COUNT: Final = re.compile(r"totalpages|pagecount|numpages|nbpages|lastpage|pages")
+_PAGE_NUMBER: Final = re.compile(r"page|currentpage|pagenumber")
+#: In order of preference.
+_TOTALS: Final = (
+    re.compile(r"recordsfiltered|total(count|items|results|records|elements|entries|hits|rows)|numfound|nbhits"),
+    re.compile(r"total|odatacount"),
+)
+#: Objects that describe the list beside them. The totals of other objects count something else.
+_METADATA: Final = re.compile(r"meta(data)?|pagination|paging|pager|page|(page|search)?info|cursor")
+_MESSAGE: Final = re.compile(r"message|msg|detail")
+_MAX_DEPTH: Final = 4
+
+_ERROR_TEXT: Final = re.compile(
+    r"try again|too many requests|rate.?limit|unavailable|maintenance|went wrong|server error|timed out|captcha"
+    r"|access denied|session (has )?expired",
+    re.IGNORECASE,
+)
+_EMPTY_TEXT: Final = re.compile(r"\bno (more|results|items|data|records|posts|products)\b|^(ok|success)\b", re.I)
+#: On a longer page, only the headings can tell an error from a word in the navigation or in a hidden dialog.
+_MAX_NOTICE_CHARS: Final = 300
+_NEXT_LABEL: Final = re.compile(r"(next( page)?|(load|show) more\b.*|older( \w+)?)\W*|[>›»→]+", re.IGNORECASE)
+_SECOND_PAGE: Final = re.compile(r"(?:page[\w-]*[=/-]|[?&]pg?=)2\b|[?&](?:offset|start|cursor|after)=[^0&]", re.I)
+_DISABLED: Final = '[disabled], [aria-disabled=true], [class*="disabled" i]'
+_LINK_HEADER: Final = re.compile(r"""<([^<>]+)>[^<]*?;\s*rel\s*=\s*(?:"([^"]*)"|([^\s,;]+))""", re.IGNORECASE)
+
+_Fields = list[tuple[str, Any]]
+
+
+class Claims(msgspec.Struct, kw_only=True):
+    """The statements of one response."""
+
+    is_json: bool = False
+    #: The error that it reports, which matters if it has no rows.
+    error: str = ""
+    #: It has data, and errors in place of the rest, as in GraphQL.
+    is_partial: bool = False
+    #: It says in words that there are no further rows.
+    says_empty: bool = False
+    #: The length of the JSON list that the rows come from.
+    items: int | None = None
+    #: The number of items on all pages.
+    total: int | None = None
+    #: A ``count``, which is either the total or the requested page size.
+    count: int | None = None
+    #: An explicit statement of whether this is the last page.
+    has_more: bool | None = None
+    #: It has a link or a token for the next page. Many sites also give one that leads to an empty page.
+    links_next: bool = False
+    #: It has anything that could lead to another page, such as a Next button or a key named ``cursor``.
+    has_pager: bool = False
+    has_previous: bool = False
+    #: It has a Next button that only a script can follow.
+    has_script_link: bool = False
+    has_links: bool = False
+    #: The query strings of its links to its own path, and of those among them that are labelled as the next page.
+    queries: list[str] = []
+    next_queries: list[str] = []
+
+    @property
+    def announces_more(self) -> bool:
+        """True if another page must exist."""
+        return self.links_next if self.has_more is None else self.has_more
+
+
+def read_claims(
+    pages: Sequence[tuple[HtmlPage | XmlPage, PageData]], *, headers: Mapping[str, str], path: list[str], is_first: bool
+) -> Claims:
+    """Read the claims of a response, in the parser process. See ``read_json_claims`` for the arguments."""
+    from swarm.crawler.extract.html_tree import HtmlPage
+
+    ((page, data),) = pages
+    claims = read_json_claims(data.json if data.is_json else None, headers, path, url=data.url, is_first=is_first)
+    if not claims.is_json and isinstance(page, HtmlPage):
+        _add_pager(claims, page, data)
+        _add_notice(claims, page)
+    return claims
+
+
+def read_json_claims(
+    data: Any, headers: Mapping[str, str], path: Sequence[str] = (), *, url: str, is_first: bool
+) -> Claims:
+    """Read the claims of a response's headers and JSON.
+
+    Args:
+        data: The decoded JSON, or None.
+        headers: The headers by lowercase name.
+        path: The keys that lead to the rows.
+        url: The response's URL.
+        is_first: Assume that it is the first page if it has no page number.
+    """
+    parents: list[dict[str, Any]] = []
+    rows = data
+    for key in path:
+        if not isinstance(rows, dict):
+            break
+        parents.insert(0, rows)
+        rows = rows.get(key)
+    links = read_link_header(headers.get("link", ""))
+    header_fields = [(_normalize(re.sub(r"^x-(wp-|pagination-)?", "", name)), text) for name, text in headers.items()]
+    near = [field for parent in parents for field in _iter_fields(parent, 3, only=_METADATA)] + header_fields
+    # Without a list, there is no telling which objects describe the rows.
+    fields = near if isinstance(rows, list) else [*_iter_fields(data, _MAX_DEPTH), *header_fields]
+    fields = [*fields, *(field for parent in parents for field in _iter_fields(parent.get("links"), 1))]
+
+    claims = Claims(is_json=data is not None, items=len(rows) if isinstance(rows, list) else None)
+    targets = [value for name, value in (*fields, *links.items()) if _NEXT.fullmatch(name)]
+    claims.links_next = any(target and absolute(str(target), url) != url for target in targets)
+    claims.next_queries = [target.partition("?")[2] for target in targets if isinstance(target, str)]
+    claims.has_pager = claims.links_next or any(value and _CURSOR.search(name) for name, value in fields)
+    page = _find_number(fields, _PAGE_NUMBER)
+    claims.has_previous = (page or 0) > 1 or not links.keys().isdisjoint(("prev", "previous"))
+    claims.has_previous |= any(value not in (None, 0, "", "0") and _PREVIOUS.fullmatch(name) for name, value in near)
+    if data is None or isinstance(rows, list | str):
+        claims.total = next((total for name in _TOTALS if (total := _find_number(near, name)) is not None), None)
+        claims.count = _find_number(near, re.compile("count"))
+    claims.has_more = _read_has_more(fields, page if page is not None or not is_first else 1)
+    if claims.has_more is None and targets and not any(targets):
+        claims.has_more = False
+    if isinstance(data, dict):
+        _add_json_error(claims, data)
+    return claims
+
+
+def read_link_header(value: str) -> dict[str, str]:
+    """Return the targets of a ``Link`` header by relation."""
+    links = reversed(_LINK_HEADER.findall(value))
+    return {relation: url for url, quoted, bare in links for relation in (quoted or bare).lower().split()}
+
+
+def _read_has_more(fields: _Fields, page: int | None) -> bool | None:
+    if flags := [bool(value) and value not in ("false", "0") for name, value in fields if _FLAG.fullmatch(name)]:
+        return any(flags)
+    page_count = _find_number(fields, _PAGE_COUNT)
+    return None if page is None or page_count is None else page_count > max(page, 1)
+
+
+def _add_json_error(claims: Claims, data: Mapping[str, Any]) -> None:
+    fields = {_normalize(name): value for name, value in data.items()}
+    message = " ".join(value for name, value in fields.items() if _MESSAGE.fullmatch(name) and isinstance(value, str))
+    codes = [fields.get(name) for name in ("code", "status", "statuscode")]
+    error = fields.get("error") or fields.get("errors")
+    has_failed = (
+        error
+        or False in (fields.get("success"), fields.get("ok"))
+        or any(code in ("error", "fail", "failed") or (type(code) is int and 400 <= code < 600) for code in codes)
+    )
+    claims.is_partial = bool(fields.get("data") and fields.get("errors"))
+    claims.says_empty = not (has_failed and message[:2].lower() != "no") and bool(_EMPTY_TEXT.search(message))
+    if _ERROR_TEXT.search(message) or (not claims.says_empty and (has_failed or (message and claims.items is None))):
+        claims.error = orjson.dumps(error or data).decode()[:200]
+
+
+def _add_pager(claims: Claims, page: HtmlPage, data: PageData) -> None:
+    """Add what the links and buttons of an HTML page say."""
+    url = urlsplit(data.url)
+    has_next = has_disabled_next = False
+    for control in page.elements(f"a, button, input[type=submit], link[rel~=next i], {_DISABLED}"):
+        attributes = control.attributes
+        href = (attributes.get("href") or "").strip()
+        label = (attributes.get("value") or control.text(deep=True)).strip()
+        try:
+            target = urlsplit(absolute(href, data.base_url))
+        except ValueError:
+            continue
+        is_same_path = target[1:3] == url[1:3]
+        is_link = href[:1] not in ("", "#")
+        claims.has_links |= is_link
+        if is_link and is_same_path and not _is_disabled(control):
+            claims.queries.append(target.query)
+        is_next = "next" in (attributes.get("rel") or "").lower().split()
+        if not (is_next or _NEXT_LABEL.fullmatch(label) or _is_named_next(control)):
+            claims.has_pager |= label == "2" or bool(_SECOND_PAGE.search(href))
+        elif _is_disabled(control):
+            has_disabled_next = True
+        elif not (is_link and is_same_path and target.query == url.query):
+            has_next = True
+            claims.has_script_link |= href.startswith("#")
+            claims.next_queries += [target.query] if is_same_path else []
+            # Elsewhere, ``rel=next`` may be the next chapter or post.
+            claims.links_next |= is_next and is_link and _stem(target.path) == _stem(url.path)
+    claims.has_pager |= has_next
+    if has_disabled_next and not (has_next or claims.links_next) and claims.has_more is None:
+        claims.has_more = False
+
+
+def _is_named_next(control: LexborNode) -> bool:
+    names = (control.attributes.get(name) or "" for name in ("class", "id", "aria-label"))
+    parent_class = control.parent.attributes.get("class") if control.parent else ""
+    return bool(re.search("next|load.?more", " ".join((*names, parent_class or "")), re.IGNORECASE))
+
+
+def _is_disabled(control: LexborNode) -> bool:
+    return any(
+        "disabled" in attributes
+        or attributes.get("aria-disabled") == "true"
+        or re.search(r"disabled(?!:)", attributes.get("class") or "", re.IGNORECASE)  # not Tailwind's variant
+        for attributes in (node.attributes for node in (control, control.parent) if node is not None)
+    )
+
+
+def _stem(path: str) -> str:
+    """Return a path without its page number."""
+    return re.sub(r"(/(page|p)?[/-]?\d+(\.\w+)?)?/?$", "", path)
+
+
+def _add_notice(claims: Claims, page: HtmlPage) -> None:
+    """Add what the text of an HTML page says about errors and missing rows."""
+    parts = page.elements("body > :not(script, style)")
+    text = " ".join(" ".join(node.text(separator=" ") for node in parts or page.elements("body")).split())
+    if len(text) > _MAX_NOTICE_CHARS:
+        text = " ".join(" ".join(node.text() for node in page.elements("title, h1")).split())
+    if _ERROR_TEXT.search(text):
+        claims.error = text[:200]
+    claims.says_empty = bool(_EMPTY_TEXT.search(text))
+
+
+def _iter_fields(data: Any, depth: int, only: re.Pattern[str] | None = None) -> Iterator[tuple[str, Any]]:
+    """Yield the fields of an object, then those of the objects in it whose names match ``only``."""
+    if isinstance(data, dict) and depth:
+        fields = [(_normalize(name), value) for name, value in data.items()]
+        yield from fields
+        for name, value in fields:
+            if only is None or only.fullmatch(name):
+                yield from _iter_fields(value, depth - 1, only)
+
+
+def _find_number(fields: _Fields, name: re.Pattern[str]) -> int | None:
+    for key, value in fields:
+        if name.fullmatch(key):
+            is_exact = isinstance(value, dict) and value.get("relation") == "eq"  # Elasticsearch
+            if re.fullmatch("[0-9]{1,12}", text := str(value.get("value") if is_exact else value)):
+                return int(text)
+    return None
+
+
+def _normalize(name: str) -> str:
+    return "".join(filter(str.isalpha, name.lower()))

@@ -1,0 +1,28 @@
+"""The rule that decides whether a pagination ended at the end of its list.
+
+The worker applies it to a page that leads to no other, and the root to a page or a request that repeats.
+"""
+
+from __future__ import annotations
+
+from swarm.content.steps import Progress
+from swarm.crawler.links.skips import HEURISTIC_SKIPS, Skip
+
+__all__: list[str] = []
+
+
+def judge_end(progress: Progress, cause: Skip | None) -> Skip | None:
+    """Return the skip to record for the end of a pagination. The list is incomplete if it is in ``HEURISTIC_SKIPS``.
+
+    Args:
+        progress: What the pages have declared. It overrules the appearance of the last one.
+        cause: What the last page alone suggests, or None if it is an ordinary last page.
+    """
+    if progress.is_complete:
+        return None
+    return Skip.MISSING_ROWS if progress.is_short and cause not in HEURISTIC_SKIPS else cause
+
+
+def describe_progress(progress: Progress) -> str:
+    """Return how much of the list was read, or an empty string if the site declared no higher total."""
+    return f"{progress.rows:,} of {progress.total:,} rows" if progress.is_short else ""

@@ -1,0 +1,126 @@
+"""A crawl of an in-memory site by the real executor and the real ledger, without a network or a worker."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Container, Mapping
+from typing import Any
+from urllib.parse import parse_qsl
+
+import attrs
+from msgspec.structs import replace
+from uuid_utils import uuid7
+
+from rendezvous.crawler.links import _build_follows
+from rendezvous.ledger.crawler.operations import KIND, key_of
+from rendezvous.ledger.models.ops import DoneItem, Granted, LeaseRef, Submit
+from swarm.content.manifest import ResponseHead
+from swarm.crawler.executors.crawl import Crawl
+from swarm.crawler.extract.pagination import parse_link_selector
+from swarm.crawler.links.skips import HEURISTIC_SKIPS
+from swarm.crawler.parsing.parser import Parser
+from swarm.executors.base import Capture, TaskFailed, Tools
+from swarm.wire import CrawlRules, JobView, RequestOptions
+from tests.rendezvous.ledger_harness import ALICE, CID, World, facts, new_task
+from tests.swarm.crawler.executors.test_executors import Store
+
+ORIGIN = "https://site.test"
+MAX_PAGES = 30
+#: Longer than any delay before a retry.
+RETRY_S = 4_000
+API = {"each": "json:items", "extract": {"n": "json:n"}}
+LIST = {"each": "li.row", "extract": {"n": "b number:"}}
+
+
+@attrs.frozen
+class Reply:
+    """A response. A string is sent as HTML, and any other body as JSON."""
+
+    body: Any
+    status: int = 200
+    headers: Mapping[str, str] = attrs.field(factory=dict)
+
+
+#: Maps the parameters of a request's URL and form to a ``Reply``, or to its body.
+Site = Callable[[dict[str, str]], Any]
+
+
+@attrs.frozen
+class Result:
+    numbers: list[int]
+    job: JobView
+    failures: list[TaskFailed]
+
+    @property
+    def causes(self) -> set[str]:
+        """The reasons why the crawl is incomplete."""
+        return {failure.reason for failure in self.failures} | (self.job.crawl.left_out.keys() & HEURISTIC_SKIPS)
+
+
+def listing(numbers, extra: str = "") -> str:
+    rows = "".join(f"<li class=row><b>{number}</b></li>" for number in numbers)
+    return f"<!doctype html><title>Shop</title><a href=/about>About</a><ul>{rows}</ul>{extra}"
+
+
+def items(numbers, **fields) -> dict[str, Any]:
+    return {"items": [{"n": number} for number in numbers], **fields}
+
+
+@attrs.frozen
+class Crawler:
+    world: World
+    parser: Parser
+
+    async def crawl(
+        self, site: Site, spec: Mapping[str, Any], *queries: str, body: bytes = b"", old_pages: Container[int] = ()
+    ) -> Result:
+        """Crawl from ``/list`` with each query. At the depths in ``old_pages``, report as a format 3 worker does."""
+        job, start = str(uuid7()), tuple(f"{ORIGIN}/list{query}" for query in queries or [""])
+        spec = {**spec, **({"next": parse_link_selector(spec["next"])} if "next" in spec else {})}
+        tasks = tuple(new_task(kind=KIND, urls=(url,), spec=spec, dedupe_key=key_of(job, url)) for url in start)
+        rules = CrawlRules(start=start, max_pages=MAX_PAGES, has_steps=True)
+        self.world.apply(Submit(owner="owner", job=job, job_named=False, name=None, tasks=tasks, crawl=rules))
+        request = RequestOptions(method="POST", body=body) if body else None
+        numbers, failures = [], []
+        while grants := self.world.poll(ALICE, facts=facts(kinds=frozenset({KIND})), want=1, partial=True).granted:
+            (grant,) = grants
+            try:
+                numbers += await self._run(grant, site, request, is_old=grant.task.spec.get("depth", 0) in old_pages)
+            except TaskFailed as exc:
+                lease = LeaseRef(grant.task.id, grant.fence)
+                if self.world.fail(ALICE, lease, exc.reason, detail=exc.detail, retryable=exc.retryable) == "failed":
+                    failures.append(exc)
+                self.world.advance(RETRY_S)
+        view = self.world.reader.job(job)
+        assert view.done
+        return Result(numbers, view, failures)
+
+    async def _run(self, grant: Granted, site: Site, request: RequestOptions | None, *, is_old: bool) -> list[int]:
+        async def fetch(url: str, options: RequestOptions | None = request) -> Capture:
+            form = options.body.decode() if options else ""
+            return _build_capture(url, site(dict(parse_qsl(f"{url.partition('?')[2]}&{form}"))))
+
+        store = Store()
+        tools = Tools(fetch=fetch, download=fetch, store=store.put, worker="alice", parser=self.parser)
+        (outcome,) = (await Crawl().run(replace(grant.task, request=request), tools)).outcomes
+        done = DoneItem(task=grant.task.id, fence=grant.fence, cid=CID, size_bytes=1)
+        (follow,) = _build_follows(done, store.read(outcome.links), ALICE)
+        original = self.world.apply(replace(follow, progress=None) if is_old else follow)
+        self.world.complete(ALICE, LeaseRef(done.task, done.fence), same_as=original)
+        return [row["n"] for row in store.records(outcome.records)] if outcome.records and not original else []
+
+
+def _build_capture(url: str, reply: Any) -> Capture:
+    reply = reply if isinstance(reply, Reply) else Reply(reply)
+    is_html = isinstance(reply.body, str)
+    head = "".join(f"\r\n{name}: {value}" for name, value in reply.headers.items())
+    return Capture(
+        url=url,
+        final_url=url,
+        status=reply.status,
+        headers={"content-type": "text/html" if is_html else "application/json"},
+        body=(reply.body if is_html else json.dumps(reply.body)).encode(),
+        charset="utf-8",
+        took_s=0,
+        answers=(ResponseHead(url=url, head=f"HTTP/1.1 {reply.status} Status{head}"),),
+    )

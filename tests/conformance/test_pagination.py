@@ -1,0 +1,266 @@
+"""The ways in which a pagination ends, and whether each is reported as complete."""
+
+import itertools
+from contextlib import closing
+
+import pytest
+
+from swarm.crawler.parsing.parser import open_parser
+from tests.conformance.paginated import API, LIST, Crawler, Reply, items, listing
+from tests.rendezvous.ledger_harness import World
+
+ALL = [*range(15)]
+PAGE = {"next_param": {"page": "+1"}}
+OFFSET = {"next_param": {"offset": "+3"}}
+NEXT = {"next": "a.next"}
+
+
+@pytest.fixture
+async def crawl(tmp_path):
+    with closing(World(tmp_path / "ledger.sqlite")) as world:
+        async with open_parser(max_processes=1) as parser:
+            yield Crawler(world, parser).crawl
+
+
+def page_of(number):
+    return ALL[3 * number - 3 : 3 * number]
+
+
+def numbered(build, name="page"):
+    """Return a site that builds each response from its page number."""
+    return lambda query: build(int(query.get(name, 1)))
+
+
+def link(href, is_shown=True):
+    return f'<a class=next href="{href}">Next</a>' * is_shown
+
+
+def linked(number):
+    return listing(page_of(number), link(f"?page={number + 1}", number < 5))
+
+
+async def test_error_with_status_200_is_retried_and_then_fails(crawl):
+    for spec, build, error in (
+        (API, lambda n: items(page_of(n)), {"success": False, "code": 429, "message": "Slow down"}),
+        (API, lambda n: items(page_of(n)), {"items": [], "status": "error"}),
+        (API, lambda n: items(page_of(n)), {"code": 10001, "msg": "busy", "items": None}),
+        (API, lambda n: items(page_of(n)), "Busy"),
+        (LIST, lambda n: listing(page_of(n)), "<h1>Please try again later</h1>"),
+        (LIST, linked, "<h1>Bitte warten</h1>"),
+    ):
+        for times, numbers, causes in ((1, ALL, set()), (9, ALL[:6], {"error_page"})):
+            errors = [error] * times
+            site = numbered(lambda n, errors=errors, build=build: errors.pop() if n == 3 and errors else build(n))
+            result = await crawl(site, spec | PAGE, "?page=1")
+            assert (result.numbers, result.causes) == (numbers, causes), error
+
+
+async def test_well_formed_empty_page_is_the_end(crawl):
+    for end in (
+        items([]),
+        items([], total=0),
+        {"items": None, "message": "OK"},
+        {"kind": "books"},
+        {"success": False, "message": "No more results"},
+        Reply("", 200),
+        Reply({"error": "invalid page"}, 400),
+    ):
+        result = await crawl(numbered(lambda n, end=end: items(page_of(n)) if n <= 5 else end), API | PAGE, "?page=1")
+        assert (result.numbers, result.causes) == (ALL, set()), end
+
+
+async def test_errors_beside_partial_data_are_reported(crawl):
+    def site(query):
+        data = {"data": items(ALL[int(query.get("after", 0)) :][:9], end=None if query else 9)}
+        return data | ({} if query else {"errors": [{"message": "timeout", "path": ["items", 9]}]})
+
+    result = await crawl(site, API | {"each": "json:data.items", "next_param": {"after": "json:data.end"}})
+    assert (result.numbers, result.causes) == (ALL, {"partial_page"})
+
+
+async def test_declared_total_must_be_reached(crawl):
+    for fields, headers in (
+        ({"total": 30}, {}),
+        ({"meta": {"total_count": "30"}}, {}),
+        ({"total": {"value": 30, "relation": "eq"}}, {}),
+        ({"count": 30}, {}),
+        ({}, {"X-Total-Count": "30"}),
+    ):
+        for end in (items([]), Reply({}, 400), items([6, 7, 8])):
+
+            def site(query, fields=fields, headers=headers, end=end):
+                offset = int(query.get("offset", 0))
+                return Reply(items(ALL[offset : offset + 3], **fields), headers=headers) if offset < 9 else end
+
+            result = await crawl(site, API | OFFSET)
+            assert (result.numbers, result.causes) == (ALL[:9], {"missing_rows"})
+            assert result.job.crawl.details == {"missing_rows": "9 of 30 rows"}
+
+
+async def test_numbers_that_are_not_the_total_of_the_rows_are_ignored(crawl):
+    for fields, each, start, numbers in (
+        ({"total": 3}, "json:items", 1, ALL),  # the page size
+        ({"total": 5}, "json:items", 1, ALL),  # the number of pages
+        ({"stars": {"totalCount": 900}}, "json:items", 1, ALL),
+        ({"total": 15}, "json:items[?n != `4`]", 1, ALL[:4] + ALL[5:]),
+        ({"total": 15}, "json:items", 3, ALL[6:]),
+    ):
+        site = numbered(lambda n, fields=fields: items(page_of(n), **fields))
+        result = await crawl(site, API | PAGE | {"each": each}, f"?page={start}")
+        assert (result.numbers, result.causes) == (numbers, set()), fields
+    result = await crawl(numbered(lambda n: items([0, 1] * (n == 1), count=20)), API | PAGE)
+    assert (result.numbers, result.causes) == ([0, 1], set())
+
+
+async def test_error_after_the_declared_total_is_the_end(crawl):
+    site = numbered(lambda n: items(page_of(n), total=15, next=n + 1) if n <= 5 else {"error": "out of range"})
+    result = await crawl(site, API | PAGE, "?page=1")
+    assert (result.numbers, result.causes) == (ALL, set())
+
+
+async def test_request_is_repeated_while_its_rows_are_new(crawl):
+    for spec, build in (
+        (API | {"next_param": {"scroll": "json:scroll"}}, lambda n: items(page_of(n), scroll="s1")),
+        (LIST | NEXT, lambda n: listing(page_of(n), link("?action=next", n < 5))),
+        (LIST | NEXT, lambda n: listing(page_of(min(n, 5)), link("?action=next"))),
+    ):
+        position = itertools.count(1)
+        result = await crawl(lambda _, build=build, position=position: build(next(position)), spec)
+        assert (result.numbers, result.causes) == (ALL, set())
+
+
+async def test_retry_of_a_repeated_request_may_have_skipped_a_page(crawl):
+    position = itertools.count(1)
+
+    def site(_):
+        number = next(position)
+        return Reply("", 502) if number == 3 else items(page_of(number), scroll="s1")
+
+    result = await crawl(site, API | {"next_param": {"scroll": "json:scroll"}})
+    assert (result.numbers, result.causes) == (ALL[:6] + ALL[9:], {"retried_page"})
+
+
+async def test_next_page_that_does_not_advance_is_incomplete(crawl):
+    def arrows(n):
+        return listing(page_of(n), link(f"?page={n - 1}", n > 1) + link(f"?page={n + 1}"))
+
+    for spec, site, count, cause in (
+        (LIST | NEXT, numbered(arrows), 6, "page_loop"),
+        (LIST | NEXT, lambda _: listing(page_of(1), link("#")), 3, "bad_next_link"),
+        (LIST | NEXT, lambda _: listing(page_of(1), link("?page=2")), 3, "stuck_page"),
+        (LIST | PAGE, lambda _: listing(page_of(1), "<a rel=next href=?pg=2>More</a>"), 3, "stuck_page"),
+        (LIST | PAGE, lambda _: listing(page_of(1), "<button>Load more</button>"), 3, "stuck_page"),
+        (API | PAGE, lambda _: items(page_of(1)), 3, "stuck_page"),
+        (LIST | {"next": "a.typo"}, numbered(linked), 3, "no_next_page"),
+        (API | {"next_param": {"scroll": "json:typo"}}, lambda _: items(page_of(1), scroll="s"), 3, "no_next_page"),
+    ):
+        result = await crawl(site, spec)
+        assert (result.numbers, result.causes) == (ALL[:count], {cause})
+
+
+async def test_lists_that_share_a_next_page_are_incomplete(crawl):
+    def site(query):
+        return listing(page_of({"oak": 1, "elm": 3}.get(query.get("q"), 4)), link("?p=2", "q" in query))
+
+    result = await crawl(site, LIST | NEXT, "?q=oak", "?q=elm")
+    assert (sorted(result.numbers), result.causes) == (ALL[:3] + ALL[6:12], {"shared_page"})
+
+
+async def test_start_urls_may_be_pages_of_one_list(crawl):
+    site = numbered(lambda n: items(page_of(n), total=15, next=n < 5 and f"?page={n + 1}"))
+    result = await crawl(site, API | {"next": "json:next"}, "?page=1", "?page=3")
+    assert (sorted(result.numbers), result.causes) == (ALL, set())
+
+
+async def test_last_page_may_have_a_link_that_leads_nowhere(crawl):
+    for href in ("?page=5", "#", "javascript:void(0)"):
+        site = numbered(lambda n, href=href: linked(n) + link(href, n == 5))
+        result = await crawl(site, LIST | NEXT)
+        assert (result.numbers, result.causes) == (ALL, set())
+
+
+async def test_list_may_have_only_one_page(crawl):
+    for spec, page in (
+        (LIST | NEXT, listing([0, 1])),
+        (LIST | NEXT, listing([0, 1], f"<span class=disabled>{link('#')}</span>")),
+        (LIST | NEXT, listing([0, 1], link("/list"))),
+        (LIST | PAGE, listing([0, 1])),
+        (API | PAGE, items([0, 1], total=2)),
+        (API | {"next": "json:next"}, items([0, 1], next=None)),
+        (API | {"next": "json:next"}, items([0, 1], next="/list")),
+    ):
+        result = await crawl(lambda _, page=page: page, spec)
+        assert (result.numbers, result.causes) == ([0, 1], set()), page
+
+
+async def test_repeated_page_is_recognised_despite_a_rotating_advert(crawl):
+    for past_end in (3, 1):
+        adverts = itertools.count(100)
+        site = numbered(lambda n, end=past_end, ads=adverts: listing([*page_of(n if n <= 3 else end), next(ads)]))
+        result = await crawl(site, LIST | PAGE, "?page=1")
+        assert (result.numbers, result.causes) == ([0, 1, 2, 100, 3, 4, 5, 101, 6, 7, 8, 102], set())
+
+
+async def test_pinned_or_shifted_rows_are_not_a_repeated_page(crawl):
+    for pages in (
+        [[90, 91, 92, n] for n in range(4)],
+        [[0, 1, 80, 81], [2, 3, 90, 91], [4, 5, 90, 91], [6]],
+        [[0, 1, 2], [3, 4, 5], [4, 5, 6], [7]],
+        [[*range(10 * n)] for n in range(1, 5)],
+    ):
+        site = numbered(lambda n, pages=pages: listing(pages[n - 1] if n <= len(pages) else []))
+        result = await crawl(site, LIST | PAGE, "?page=1")
+        assert (result.numbers, result.causes) == ([*itertools.chain(*pages)], set())
+
+
+async def test_cursor_from_the_last_row_ends_at_an_empty_page(crawl):
+    def site(query):
+        return items(ALL[int(query.get("after", -1)) + 1 :][:3])
+
+    result = await crawl(site, API | {"next_param": {"after": "json:items[-1].n"}})
+    assert (result.numbers, result.causes) == (ALL, set())
+
+
+async def test_next_page_may_be_in_a_header(crawl):
+    for options, name, value in (
+        ({"next": "headers:Link"}, "Link", '<?page=1>; rel=first, <?page={}>; title="a, b"; rel="last next"'),
+        ({"next_param": {"page": "headers:X-Next-Page-Token"}}, "x-next-page-token", "{}"),
+        ({"next_param": {"page": r"headers:range regex:\d+"}}, "Range", "from {}"),
+    ):
+
+        def build(n, name=name, value=value):
+            return Reply(items(page_of(n)), headers={name: value.format(n + 1)} if n < 5 else {})
+
+        result = await crawl(numbered(build), API | options)
+        assert (result.numbers, result.causes) == (ALL, set())
+
+
+async def test_rows_and_next_link_may_be_html_in_json(crawl):
+    site = numbered(lambda n: {"html": linked(n), "total": 15})
+    result = await crawl(site, LIST | {"each": "json:html css:li.row", "next": "json:html css://a[@class='next']"})
+    assert (result.numbers, result.causes) == (ALL, set())
+    result = await crawl(site, LIST | PAGE | {"each": "li"})
+    assert result.numbers == []
+    assert "returned JSON; select HTML in it with --each 'json:KEY css:SELECTOR'" in result.failures[0].detail
+
+
+async def test_postback_sends_a_large_view_state_until_there_is_no_target(crawl):
+    requests = itertools.count()
+
+    def site(form):
+        number = int(form.get("state", "1")[0]) + ("target" in form)
+        state = f"<input name=state value={number}{'+/' * 50_000}{next(requests)}>"
+        return listing(page_of(number), state + link("javascript:__doPostBack('grid$next','')", number < 5))
+
+    params = {"state": "input::attr(value)", "target": "a.next::attr(href) regex:'(.+?)'"}
+    result = await crawl(site, LIST | {"next_param": params}, body=b"q=")
+    assert (result.numbers, result.causes) == (ALL, set())
+    result = await crawl(site, LIST | {"next_param": params | {"target": "a.typo::attr(href)"}}, body=b"q=")
+    assert (result.numbers, result.causes) == (ALL[:3], {"stuck_page"})
+
+
+async def test_workers_that_report_no_progress_cause_no_false_alarm(crawl):
+    for old_pages, past_end in itertools.product(({0}, {1}, {3}, {4}, {*range(9)}), (1, 5, 6)):
+        site = numbered(lambda n, end=past_end: items(page_of(n if n <= 5 else end), total=15))
+        result = await crawl(site, API | PAGE, "?page=1", old_pages=old_pages)
+        assert (result.numbers, result.causes) == (ALL, set()), (old_pages, past_end)
