@@ -1,8 +1,11 @@
 """All sites, by name."""
 
+from .django_sites import Machina, Oscar
 from .file_sites import Autoindex, Cgit, HttpServer, Manual
-from .php_sites import DokuWiki, LoggedInWordPress, MediaWiki, WordPress
-from .python_sites import Datasette, DjangoAdmin, Pelican, Trac
+from .node_sites import NextJs, VitePress
+from .php_sites import Adminer, DokuWiki, LoggedInWordPress, MediaWiki, WordPress
+from .python_sites import Datasette, DjangoAdmin, Pelican, Sphinx, Trac
+from .trackers import Gitea, Redmine
 
 SITES = {
     site.name: site
@@ -16,6 +19,14 @@ SITES = {
         DokuWiki(),
         Trac(),
         Pelican(),
+        Gitea(),
+        NextJs(),
+        Sphinx(),
+        VitePress(),
+        Adminer(),
+        Redmine(),
+        Oscar(),
+        Machina(),
         HttpServer(),
         Autoindex(),
         Manual("sqlite3-doc", "sqlite3"),

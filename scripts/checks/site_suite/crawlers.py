@@ -14,13 +14,14 @@ import tempfile
 import time
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import attrs
 from w3lib.encoding import html_to_unicode
 from warcio.archiveiterator import ArchiveIterator
 
 from .scoring import Crawl
-from .site import RunningSite, Site, format_article, open_site
+from .site import RunningSite, Site, open_site
 from .system import Command, open_process, wait_until
 
 #: Time for an interrupted crawler to write its rows and summary.
@@ -35,19 +36,26 @@ class Limits:
     max_requests: int
 
 
-def run_swarm(
-    site: Site, output: Path, limits: Limits, executable: Path, options: list[str], *, articles: bool = False
-) -> Crawl:
-    """Crawl a site with its selector, or with `--auto article`."""
-    fields = ["--auto", "article"] if articles else ["-e", f"t={site.selector}"]
+def run_swarm(site: Site, output: Path, limits: Limits, executable: Path, options: list[str]) -> Crawl:
+    """Crawl a fresh copy of a site with its selector."""
+    with open_site(site, output) as running:
+        arguments = [site.url, "-e", f"t={site.selector}", *options]
+        crawl, rows = crawl_rows(running, output, limits, executable, arguments)
+    return attrs.evolve(crawl, values=[row["t"] or "" for row in rows])
+
+
+def crawl_rows(
+    running: RunningSite, output: Path, limits: Limits, executable: Path, arguments: list[str]
+) -> tuple[Crawl, list[dict[str, Any]]]:
+    """Run `swarm crawl` against a running site, and save its rows and summary in the output directory."""
+    output.mkdir(parents=True, exist_ok=True)
     rows = output / "rows.jsonl"
     rows.unlink(missing_ok=True)
-
-    with open_site(site, output) as running, _open_environment() as env:
-        command: list[str | Path] = [executable, "crawl", site.url, *fields, "-o", rows]
-        command += ["--allow-private", "on", "--rate", "0", *options]
-        if running.cookie:
-            command += ["--cookie", running.cookie]
+    command: list[str | Path] = [executable, "crawl", *arguments, "-o", rows, "--strict"]
+    command += ["--allow-private", "on", "--rate", "0"]
+    if running.cookie:
+        command += ["--cookie", running.cookie]
+    with _open_environment() as env:
         crawl = _run_crawler(command, env, running, output, limits)
         if not rows.exists():  # An interrupted crawl writes no file, but its rows are stored.
             with (
@@ -55,9 +63,7 @@ def run_swarm(
                 open_process([executable, "results"], env=env, stdout=file, stderr=subprocess.DEVNULL) as process,
             ):
                 wait_until(lambda: process.poll() is not None, SHUTDOWN_TIMEOUT_S)
-    records = map(json.loads, rows.read_bytes().splitlines())
-    values = [format_article(row["title"], row["date"], row["text"]) if articles else row["t"] or "" for row in records]
-    return attrs.evolve(crawl, values=values)
+    return crawl, list(map(json.loads, rows.read_bytes().splitlines()))
 
 
 def parse_suggested_options(summary: str) -> list[str]:
@@ -87,21 +93,20 @@ def run_shell(site: Site, output: Path, command: str) -> int:
 
 def _run_crawler(command: Command, env: dict[str, str], running: RunningSite, output: Path, limits: Limits) -> Crawl:
     summary = output / "summary.txt"
-    started = time.monotonic()
+    started, earlier_requests = time.monotonic(), running.count_requests()
+    max_requests = earlier_requests + limits.max_requests
     with (
         summary.open("w") as log,
         open_process(command, env=env, cwd=env["HOME"], stdout=log, stderr=log) as process,
     ):
-        wait_until(
-            lambda: process.poll() is not None or running.count_requests() >= limits.max_requests, limits.timeout_s
-        )
+        wait_until(lambda: process.poll() is not None or running.count_requests() >= max_requests, limits.timeout_s)
         duration_s = time.monotonic() - started
         exit_code = process.poll()
         if exit_code is None:
             process.send_signal(signal.SIGINT)
             wait_until(lambda: process.poll() is not None, SHUTDOWN_TIMEOUT_S)
     return Crawl(
-        requests=running.count_requests(),
+        requests=running.count_requests() - earlier_requests,
         duration_s=duration_s,
         exit_code=exit_code,
         logged_out=running.is_logged_out(),

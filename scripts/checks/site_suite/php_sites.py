@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import secrets
+import sqlite3
 from pathlib import Path
 
-from .content import make_date, make_text, make_titles
-from .site import BACKEND, BACKEND_PORT, FASTCGI, ORIGIN, Site, format_article
-from .system import Command, open_server, run
+from .content import ITEMS, PASSWORD, make_date, make_text, make_titles
+from .site import BACKEND, BACKEND_PORT, FASTCGI, ORIGIN, Site
+from .system import Command, open_server, run, write_file
 
 PHP_PACKAGES = ("php-cgi", "php-cli")
 PHP_SERVER = ("env", "PHP_FCGI_CHILDREN=2", "PHP_FCGI_MAX_REQUESTS=0", "php-cgi", "-b", BACKEND)
@@ -113,15 +115,6 @@ class WordPress(Site):
     def list_items(self) -> list[str]:
         return [*self.installer_titles, *(title for title in self.titles if title not in self.private_titles)]
 
-    def list_articles(self) -> list[str]:
-        """Return the public posts. "Sample Page" is not one. Some archives show a single whole post."""
-        welcome = "Welcome to WordPress. This is your first post. Edit or delete it, then start writing!"
-        return [format_article("Hello world!", "2021-12-27", welcome)] + [
-            format_article(title, f"{make_date(index):%F}", make_text(title))
-            for index, title in enumerate(self.titles)
-            if title not in self.private_titles
-        ]
-
     def build(self, directory: Path) -> None:
         run("cp", "--recursive", "--dereference", "/usr/share/wordpress", directory / "www")
         (directory / "www/wp-config.php").write_text(WORDPRESS_CONFIG)
@@ -154,9 +147,6 @@ class LoggedInWordPress(WordPress):
 
     def list_items(self) -> list[str]:
         return [*super().list_items(), *(f"Private: {title}" for title in self.private_titles)]
-
-    def list_articles(self) -> list[str]:
-        return []
 
 
 class DokuWiki(Site):
@@ -192,3 +182,36 @@ class DokuWiki(Site):
 
     def list_servers(self, directory: Path) -> dict[int, Command]:
         return {BACKEND_PORT: [*PHP_SERVER, "-d", f"auto_prepend_file={directory}/prepend.php"]}
+
+
+#: Adminer refuses databases that have no password, such as SQLite, unless a subclass checks one.
+ADMINER_INDEX = """<?php
+function adminer_object() {
+    class Shop extends Adminer {
+        function credentials() { return ['', '', '']; }
+        function login($user, $password) { return $password === file_get_contents(__DIR__ . '/../password'); }
+    }
+    return new Shop;
+}
+$_COOKIE['adminer_version'] = '0';  // Do not check for a new version.
+ini_set('session.save_path', __DIR__ . '/..');
+require '/usr/share/adminer/adminer.php';
+"""
+
+
+class Adminer(Site):
+    """One SQLite table behind a login, which is too long for one page."""
+
+    name = "adminer"
+    debian_packages = (*PHP_PACKAGES, "adminer", "php-sqlite3")
+    nginx = f"root www; {PHP_DIRECTIVES}"
+
+    def build(self, directory: Path) -> None:
+        write_file(directory / "www/index.php", ADMINER_INDEX)
+        (directory / "password").write_text(PASSWORD)
+        with contextlib.closing(sqlite3.connect(directory / "www/shop.db")) as db, db:
+            db.execute("CREATE TABLE products (id INTEGER PRIMARY KEY, name TEXT, sku TEXT, price REAL, buyer TEXT)")
+            db.executemany("INSERT INTO products VALUES (:number, :title, :sku, :price, :author)", ITEMS)
+
+    def list_servers(self, directory: Path) -> dict[int, Command]:
+        return {BACKEND_PORT: PHP_SERVER}

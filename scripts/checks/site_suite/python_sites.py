@@ -7,9 +7,9 @@ import json
 import sqlite3
 from pathlib import Path
 
-from .content import make_date, make_text, make_titles
-from .site import BACKEND, BACKEND_PORT, Site, format_article
-from .system import Command, run
+from .content import ITEMS, make_date, make_manual_page, make_text, make_titles
+from .site import BACKEND, BACKEND_PORT, Site
+from .system import Command, run, write_file
 
 
 class Datasette(Site):
@@ -127,13 +127,6 @@ class Pelican(Site):
     def list_items(self) -> list[str]:
         return make_titles(100)
 
-    def list_articles(self) -> list[str]:
-        """Return the posts. The first page of each category and tag also shows a whole post."""
-        return [
-            format_article(title, f"{make_date(index):%F}", make_text(title))
-            for index, title in enumerate(self.list_items())
-        ]
-
     def build(self, directory: Path) -> None:
         (directory / "content").mkdir()
         for index, title in enumerate(self.list_items()):
@@ -142,3 +135,20 @@ class Pelican(Site):
             article = f"{title}\n{'=' * len(title)}\n\n{metadata}\n\n{make_text(title)}\n"
             (directory / f"content/{index}.rst").write_text(article)
         run(self.venv / "bin/pelican", "content", cwd=directory)
+
+
+class Sphinx(Site):
+    """A manual with the Furo theme, whose pages link to their sources."""
+
+    name = "sphinx"
+    python_packages = ("sphinx==8.2.3", "furo==2025.12.19", "myst-parser==4.0.1")
+    nginx = "root output;"
+
+    def build(self, directory: Path) -> None:
+        config = 'project = "Teaware"\nhtml_theme = "furo"\nextensions = ["myst_parser"]\n'
+        write_file(directory / "source/conf.py", config)
+        pages = {f"guide/{item['number']}": make_manual_page(item, "```{{topic}} Limits\n{}\n```") for item in ITEMS}
+        pages["index"] = "\n".join(["# Contents", "```{toctree}", *pages, "```"])
+        for name, text in pages.items():
+            write_file(directory / f"source/{name}.md", text)
+        run(self.venv / "bin/sphinx-build", "source", "output", cwd=directory)

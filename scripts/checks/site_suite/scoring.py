@@ -9,6 +9,8 @@ from collections.abc import Sequence
 import attrs
 
 MAX_REPEATED_FRACTION = 0.02
+#: The meaning of the exit code under --strict.
+VERDICTS = {0: "complete", 4: "incomplete", None: "did not end"}
 ROW_FORMAT = "{:<17} {:<7} {:>9} {:>7} {:>5} {:>8} {:>8} {:>7} {:<5}  {}"
 
 
@@ -22,6 +24,13 @@ class Crawl:
     exit_code: int | None
     logged_out: bool
     summary: str
+
+    @property
+    def verdict(self) -> str:
+        return VERDICTS.get(self.exit_code, f"exit code {self.exit_code}")
+
+    def has_right_verdict(self, *, is_complete: bool) -> bool:
+        return self.verdict == ("complete" if is_complete else "incomplete")
 
 
 @attrs.frozen(kw_only=True)
@@ -53,7 +62,7 @@ def find_missed_targets(score: Score, max_requests_per_item: float) -> list[str]
     checks = {
         "items missing": bool(score.missing),
         "did not end": crawl.exit_code is None,
-        f"exit code {crawl.exit_code}": bool(crawl.exit_code),
+        f"exit code {crawl.exit_code}": crawl.exit_code not in VERDICTS,
         f"over {MAX_REPEATED_FRACTION:.0%} repeats": score.repeated > MAX_REPEATED_FRACTION * len(crawl.values),
         f"over {max_requests_per_item} requests per item": score.requests_per_item > max_requests_per_item,
         "logged out": crawl.logged_out,

@@ -17,9 +17,9 @@ import attrs
 import parsel
 
 from .content import make_text, make_titles
-from .system import CACHE, build_once, open_server, run
+from .site import SOURCES
+from .system import CACHE, build_once, install_npm_packages, open_server, run, write_file
 
-SOURCES = Path(__file__).with_name("apps")
 PAGE_COUNT = 60
 VITE = "vite@8.4.6"
 NGINX_CONFIG = """
@@ -68,7 +68,7 @@ class App:
         def create(root: Path) -> None:
             with tempfile.TemporaryDirectory() as project:
                 shutil.copytree(SOURCES / self.name, project, dirs_exist_ok=True)
-                run("npm", "install", "--prefix", project, "--ignore-scripts", "--no-audit", *self.npm_packages)
+                install_npm_packages(project, self.npm_packages)
                 self.build(Path(project), root)
 
         build_once(self.directory, create)
@@ -95,9 +95,9 @@ class Shop(App):
             items.append({"id": index, "title": page["title"]})
             seller = f"/api/sellers/{index % 7}.json"
             details = {"text": make_text(page["title"]), "seller": seller}
-            _write(root / f"api/items/{index}.json", json.dumps(items[-1] | details))
-            _write(root / seller[1:], json.dumps({"name": page["seller"]}))
-        _write(root / "api/items.json", json.dumps(items))
+            write_file(root / f"api/items/{index}.json", json.dumps(items[-1] | details))
+            write_file(root / seller[1:], json.dumps({"name": page["seller"]}))
+        write_file(root / "api/items.json", json.dumps(items))
 
 
 class React(Shop):
@@ -130,10 +130,10 @@ class Docsify(App):
         links = []
         for index, title in enumerate(make_titles(PAGE_COUNT)):
             sections = (f"## Part {part}\n\n{make_text(title)}\n\n```js\nlet part = {part};\n```" for part in range(8))
-            _write(root / f"page-{index}.md", "\n\n".join([f"# {title}", *sections]))
+            write_file(root / f"page-{index}.md", "\n\n".join([f"# {title}", *sections]))
             links.append(f"- [{title}](page-{index}.md)\n")
-        _write(root / "_sidebar.md", "".join(links))
-        _write(root / "README.md", "Choose a page.")
+        write_file(root / "_sidebar.md", "".join(links))
+        write_file(root / "README.md", "Choose a page.")
 
 
 class Swagger(App):
@@ -163,12 +163,12 @@ class Swagger(App):
                 for n in range(20)
             }
             info = {"title": title, "version": "1", "description": make_text(title)}
-            _write(
+            write_file(
                 root / path[1:] / "openapi.json", json.dumps({"openapi": "3.0.3", "info": info, "paths": operations})
             )
             shutil.copy(project / "index.html", root / path[1:])
             links.append(f'<li><a href="{path}">{title}</a>')
-        _write(root / "index.html", f"<!doctype html><title>APIs</title><ul>{''.join(links)}</ul>")
+        write_file(root / "index.html", f"<!doctype html><title>APIs</title><ul>{''.join(links)}</ul>")
 
 
 APPS = (React(), Vue(), Docsify(), Swagger())
@@ -195,8 +195,3 @@ def open_app(app: App) -> Iterator[RunningApp]:
         with open_server(app.port, ["nginx", "-p", directory, "-c", "nginx.conf", "-e", "stderr"], directory):
             origin = f"https://127.0.0.1:{app.port}"
             yield RunningApp(origin=origin, ca_file=directory / "certificate.pem", log=directory / "requests.log")
-
-
-def _write(path: Path, text: str) -> None:
-    path.parent.mkdir(parents=True, exist_ok=True)
-    path.write_text(text)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import hashlib
 import inspect
+import shutil
 import sys
 import tempfile
 import urllib.request
@@ -15,12 +16,15 @@ import attrs
 import parsel
 
 from . import content
-from .system import CACHE, SERVER_TIMEOUT_S, Command, SetupError, build_once, open_server, run
+from .system import CACHE, SERVER_TIMEOUT_S, Command, SetupError, build_once, install_npm_packages, open_server, run
 
+#: A site's directory starts as a copy of the subdirectory with its name, if there is one.
+SOURCES = Path(__file__).with_name("apps")
 ORIGIN = "http://127.0.0.1"
 BACKEND_PORT = 9000
 BACKEND = f"127.0.0.1:{BACKEND_PORT}"
 FASTCGI = f"include /etc/nginx/fastcgi.conf; fastcgi_pass {BACKEND};"
+#: A crawl can make one URL fail by naming its path and query in the header X-Fail.
 NGINX_CONFIG = """
 daemon off; master_process off; user root; pid nginx.pid;
 events {{}}
@@ -31,7 +35,11 @@ http {{
     log_format requests '$status $request_method $request_uri $sent_http_content_type';
     map $http_user_agent $is_crawler {{ health-check 0; default 1; }}
     access_log "{log}" requests if=$is_crawler;
-    server {{ listen 127.0.0.1:80; {directives} }}
+    server {{
+        listen 127.0.0.1:80;
+        if ($http_x_fail = $request_uri) {{ return 404; }}
+        {directives}
+    }}
 }}
 """
 
@@ -43,10 +51,13 @@ class Site:
     """
 
     name: str
-    selector: str
+    #: The field that identifies an item. Without one, the site is only crawled for its values (see `jobs`).
+    selector = ""
     start_path = "/"
     debian_packages: tuple[str, ...] = ()
     python_packages: tuple[str, ...] = ()
+    npm_packages: tuple[str, ...] = ()
+    conda_packages: tuple[str, ...] = ()
     #: Directives of nginx's server block. Paths are relative to the site's directory.
     nginx = f"location / {{ proxy_pass http://{BACKEND}; proxy_set_header Host $host; }}"
     #: Text that the start page contains only for a logged-in user. If set, `build` writes a file named "cookie".
@@ -57,12 +68,8 @@ class Site:
         """Return the selector's expected value for each reachable item."""
         raise NotImplementedError
 
-    def list_articles(self) -> list[str]:
-        """Return the expected rows of `--auto article`, as `format_article` writes them, if the site is a blog."""
-        return []
-
     def build(self, directory: Path) -> None:
-        """Write the configuration and content to an empty directory."""
+        """Write the configuration and content to the site's directory."""
 
     def list_servers(self, directory: Path) -> dict[int, Command]:
         """Return the commands of the servers behind nginx, by port."""
@@ -74,16 +81,21 @@ class Site:
 
     @property
     def venv(self) -> Path:
-        return CACHE / f"{self.name}-venv-{_digest(sys.version, *self.python_packages)}"
+        """Return the directory of the site's Python, npm or conda packages."""
+        packages = (*self.python_packages, *self.npm_packages, *self.conda_packages)
+        return CACHE / f"{self.name}-venv-{_digest(sys.version, *packages)}"
 
     def install(self) -> None:
-        """Install the site's Python packages in a virtual environment of their own."""
-
         def create(venv: Path) -> None:
-            run(sys.executable, "-m", "venv", venv)
-            run(venv / "bin/pip", "install", *self.python_packages)
+            if self.python_packages:
+                run(sys.executable, "-m", "venv", venv)
+                run(venv / "bin/pip", "install", *self.python_packages)
+            if self.npm_packages:
+                install_npm_packages(venv, self.npm_packages)
+            if self.conda_packages:
+                run("micromamba", "create", "--yes", "-p", venv / "conda", "-c", "conda-forge", *self.conda_packages)
 
-        if self.python_packages:
+        if self.python_packages or self.npm_packages or self.conda_packages:
             build_once(self.venv, create)
 
     def extract_value(self, html: str) -> str:
@@ -119,8 +131,7 @@ class RunningSite:
 @contextlib.contextmanager
 def open_site(site: Site, output: Path) -> Iterator[RunningSite]:
     """Serve a fresh copy of a site, and log its requests in the output directory."""
-    cached = CACHE / f"{site.name}-{_digest(Path(inspect.getfile(type(site))).read_text(), inspect.getsource(content))}"
-    build_once(cached, site.build)
+    cached = _build_site(site)
     output.mkdir(parents=True, exist_ok=True)
     log = output / "requests.log"
     log.write_text("")
@@ -138,8 +149,19 @@ def open_site(site: Site, output: Path) -> Iterator[RunningSite]:
         yield running
 
 
-def format_article(title: str | None, date: str | None, text: str | None) -> str:
-    return f"{title} | {date} | {text}"
+def _build_site(site: Site) -> Path:
+    """Return the site's cached directory, and build it first if its definition has changed."""
+    sources = SOURCES / site.name
+    files = [inspect.getfile(type(site)), content.__file__, *sorted(filter(Path.is_file, sources.rglob("*")))]
+    cached = CACHE / f"{site.name}-{_digest(*(Path(file).read_text() for file in files))}"
+
+    def build(directory: Path) -> None:
+        if sources.exists():
+            shutil.copytree(sources, directory, dirs_exist_ok=True)
+        site.build(directory)
+
+    build_once(cached, build)
+    return cached
 
 
 def _digest(*parts: str) -> str:

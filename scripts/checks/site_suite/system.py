@@ -47,6 +47,15 @@ def install_debian_packages(packages: Iterable[str]) -> None:
         run(*apt, "install", "--yes", "--no-install-recommends", *missing)
 
 
+def install_npm_packages(directory: str | Path, packages: Iterable[str]) -> None:
+    run("npm", "install", "--prefix", directory, "--ignore-scripts", "--no-audit", *packages)
+
+
+def write_file(path: Path, text: str) -> None:
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(text)
+
+
 def build_once(directory: Path, build: Callable[[Path], None]) -> None:
     """Fill a cache directory, unless a previous or concurrent run has completed it."""
     directory.parent.mkdir(parents=True, exist_ok=True)
