@@ -74,6 +74,8 @@ class Fleet:
         self.has_leftovers = False
         #: A recent copy of the trusted addresses. The ledger has the last word on every grant.
         self.trusted: frozenset[Address] = frozenset()
+        #: The reason for a pause of the swarm, as last seen. Polls that skip the ledger are answered with it.
+        self.paused: str | None = None
 
     # ── updates ───────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -198,6 +200,7 @@ class Fleet:
 
     def pause(self, reason: str | None) -> None:
         """Notify all sessions that the swarm was paused, or resumed if ``reason`` is None."""
+        self.paused = reason
         for worker in self._workers.values():
             if worker.session is not None:
                 worker.session.pause(reason)

@@ -163,12 +163,12 @@ class PollHandler:
             self._fleet.record_poll(worker, free=poll.free, gossip=poll.gossip, seen_at=seen_at)
             if skip_ledger:
                 worker.wants_work = True
-                response = self._build_response(poll, PollResult(), [], ())
+                response = self._build_empty_response(poll)
             # A claim of offers alone is never postponed, because each task is offered only once.
             elif poll.want and self._fleet.postpone_claim(worker):
                 response = await self._postpone_claim(worker, poll, received)
             elif not poll.want and not _has_content(poll) and self._fleet.load_meter.is_overloaded():
-                response = self._build_response(poll, PollResult(), [], ())
+                response = self._build_empty_response(poll)
             else:
                 response = await self._process(worker, poll, received)
             if poll.boot not in state.responses and len(state.responses) >= MAX_CACHED_BOOTS:
@@ -200,7 +200,7 @@ class PollHandler:
         if _has_content(poll):
             response = await self._process(worker, poll, received)
         else:
-            response = self._build_response(poll, PollResult(), [], ())
+            response = self._build_empty_response(poll)
         worker.woken = True  # it polls by itself after the delay
         jitter = random.Random(f"{poll.boot}/{poll.n}").random()  # noqa: S311 -- seeded, so that simulations repeat
         delay_s = compute_retry_after_s(self._fleet.live_count(), jitter=jitter)
@@ -257,6 +257,8 @@ class PollHandler:
                 room=poll.free,
             )
         )
+        if not result.outdated:  # the ledger does not tell a previous boot about pauses
+            self._fleet.paused = result.paused
         granted = await attach_baseline(result.granted, store=self._store, ledger=self._ledger)
         result = msgspec.structs.replace(result, granted=granted)
         self._fleet.set_free(worker, poll.free - len(result.granted))
@@ -291,6 +293,10 @@ class PollHandler:
         ]
         worker.urgent = worker.urgent.intersection(entry.fence for entry in poll.held).union(urgent)
         meter.record_grants(worker.ref, len(grants) - len(urgent))
+
+    def _build_empty_response(self, poll: PollRequest) -> PollResponse:
+        """Answer a poll without the ledger. A response that omitted the pause would end it for the worker."""
+        return self._build_response(poll, PollResult(paused=self._fleet.paused), [], ())
 
     def _build_response(
         self, poll: PollRequest, result: PollResult, rejected: list[TaskOutcome], vouchers: tuple[SignedVoucher, ...]

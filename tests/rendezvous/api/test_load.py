@@ -12,8 +12,10 @@ import aiohttp
 import pytest
 
 from rendezvous.fleet.load import STUCK_S, WINDOW_S, LoadMeter
+from rendezvous.ledger.models.admin_ops import Pause
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.policy.load import MAX_IN_PROGRESS, MAX_REPORT_AFTER_S
+from rendezvous.policy.pauses import Scope
 from swarm.wire import Requires
 from tests.acceptance.harness import Scene
 from tests.patience import TEST_TIMEOUT_S
@@ -127,6 +129,25 @@ async def test_overloaded_root_accepts_results_and_postpones_claims(tmp_path: Pa
             assert "grants" not in response
             assert response["retry_after_s"] >= 1
         assert len((await alice.poll(want=1))["grants"]) == 1
+
+
+@pytest.mark.parametrize("want", [0, 1])
+@pytest.mark.parametrize("is_other_root", [False, True])
+async def test_overloaded_root_keeps_reporting_a_pause(tmp_path: Path, want: int, is_other_root: bool) -> None:
+    async with running_api(tmp_path) as api:
+        alice = await api.worker("alice")
+        await alice.poll()
+        if is_other_root:
+            await api.server.ledger.call(Pause(scope=Scope.SWARM, name="", who="bob", why="maintenance"))
+            await alice.poll()
+        else:
+            await api.operator.post("/v1/admin/pause", {"why": "maintenance"})
+        with contextlib.ExitStack() as stack:
+            for _ in range(MAX_IN_PROGRESS):
+                stack.enter_context(api.server.fleet.load_meter.track_request())
+            assert (await alice.poll(want=want))["paused"].endswith("maintenance")
+            await api.operator.post("/v1/admin/resume", {})
+            assert "paused" not in await alice.poll(want=want)
 
 
 async def test_root_keeps_the_session_alive_while_a_poll_waits(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
