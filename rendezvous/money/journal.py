@@ -144,8 +144,8 @@ RETRY_PARKED: Final = Sql("""
 """)
 #: Filter intents to those that can be signed. A settlement requires a final funding.
 SIGNABLE: Final = Sql("""
-    SELECT n, kind FROM json_each(:ns) AS j JOIN intents ON intents.n = j.value
-    WHERE sender = :sender AND state = 'queued' AND (slot <> 'settle' OR EXISTS (
+    SELECT n, kind FROM json_each(:ns) AS j CROSS JOIN intents
+    WHERE intents.n = j.value AND sender = :sender AND state = 'queued' AND (slot <> 'settle' OR EXISTS (
         SELECT 1 FROM intents AS funding
         WHERE funding.slot = 'create' AND funding.key = intents.key AND funding.state = 'done'))
 """)

@@ -49,7 +49,8 @@ class Sql:
     """A statement written in SQLite's dialect and translated for PostgreSQL.
 
     Parameters are written ``:name``. A list parameter is read with ``json_each``: use ``json_each(:names) AS j`` to
-    join on ``j.value``, or ``IN (SELECT value FROM json_each(:names))`` to test membership.
+    join on ``j.value``, or ``IN (SELECT value FROM json_each(:names))`` to test membership. If the joined table has
+    another indexed condition, use ``CROSS JOIN``, or SQLite scans the list once for each row that meets it.
 
     On PostgreSQL, ``INSERT … VALUES`` and ``UPDATE table SET … WHERE table.…`` write a whole batch at once if their
     parameters are named after the table's columns. A parameter such as ``:was_name`` is a guard that holds the column's

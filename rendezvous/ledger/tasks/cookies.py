@@ -42,7 +42,7 @@ _CLEAR: Final = Sql("DELETE FROM job_cookies WHERE job = :job AND digest = :dige
 _BODY: Final = Sql("SELECT body FROM task_bodies WHERE seq = :seq")
 _LOAD: Final = Sql("""
     SELECT domain, cookies, saved_at FROM json_each(:domains) AS j
-    JOIN job_cookies ON job = :job AND digest = :digest AND domain = j.value
+    CROSS JOIN job_cookies WHERE job = :job AND digest = :digest AND domain = j.value
 """)
 _HAS_CAPACITY: Final = Sql("""
     SELECT 1 WHERE EXISTS (SELECT 1 FROM job_cookies WHERE job = :job AND digest = :digest AND domain = :domain)

@@ -19,8 +19,8 @@ from swarm.crawler.links.skips import Skip
 from swarm.wire import CrawlGuard
 
 _LOAD: Final = Sql("""
-    SELECT pattern, known, coalesce(hits, 0) FROM json_each(:keys) AS j JOIN crawl_patterns ON pattern = j.value
-    WHERE job = :job
+    SELECT pattern, known, coalesce(hits, 0) FROM json_each(:keys) AS j CROSS JOIN crawl_patterns
+    WHERE job = :job AND pattern = j.value
 """)
 _SAVE: Final = Sql("""
     INSERT INTO crawl_patterns (job, pattern, known, hits) VALUES (:job, :pattern, :known, :hits)
