@@ -15,7 +15,7 @@ import queue
 import random
 import threading
 import time
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
 from functools import partial
@@ -31,6 +31,7 @@ from rendezvous.ledger.cluster.election import Cluster, LeaderRole, SingleRoot
 from rendezvous.ledger.cluster.event_delivery import EventDelivery
 from rendezvous.ledger.core import Group, LedgerCore, list_follows, weight_of
 from rendezvous.ledger.db.engine import BUSY_TIMEOUT_MS, open_engine, open_reading_engine
+from rendezvous.ledger.db.errors import name_of
 from rendezvous.ledger.db.migrate import migrate
 from rendezvous.ledger.db.postgres import OpenConnections, database_time
 from rendezvous.ledger.histogram import COMMIT_BOUNDS_S, Histogram
@@ -440,6 +441,18 @@ class Ledger:
         self._core.close()
 
 
+@contextlib.contextmanager
+def _warn_if_slow(engine: Engine) -> Iterator[None]:
+    """Explain a long start. PostgreSQL waits for a missing standby without a timeout or a message."""
+    todo = "unless it is being upgraded, check that its synchronous standby is running"
+    warn = partial(log.warning, "ledger_slow_to_open", address=name_of(engine.url), todo=todo)
+    timer = asyncio.get_running_loop().call_later(SILENT_S, warn)
+    try:
+        yield
+    finally:
+        timer.cancel()
+
+
 @asynccontextmanager
 async def open_ledger(
     location: str,
@@ -473,8 +486,9 @@ async def open_ledger(
     connections = [OpenConnections(engine)] if shared else []
     reading: Engine | None = None
     try:
-        await asyncio.to_thread(migrate, engine)
-        await asyncio.to_thread(apply_default_rate_limit, engine, settings)
+        with _warn_if_slow(engine) if shared else contextlib.nullcontext():
+            await asyncio.to_thread(migrate, engine)
+            await asyncio.to_thread(apply_default_rate_limit, engine, settings)
         reading = open_reading_engine(location)
         if shared:
             connections.append(OpenConnections(reading))

@@ -120,7 +120,10 @@ class Connection:
                 self._has_responded = True
                 if "unknown field" in str(exc):
                     exc.hint = "the root is too old for this option; ask its operator to upgrade it"
-                if exc.code in _ROOT_ERRORS and self._move_from(http, tried):
+                is_untried = exc.code in _ROOT_ERRORS and self._move_from(http, tried)
+                if exc.code == RefusalCode.IPFS_UNAVAILABLE and self._failover is not None:
+                    self._reported_url = self._failover.http.url  # the store failed, so do not blame the root
+                if is_untried:
                     continue
                 if exc.status not in RETRY_STATUSES:
                     raise

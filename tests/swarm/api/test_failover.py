@@ -88,12 +88,13 @@ def test_client_learns_of_a_root_that_was_added_later():
 
 
 @pytest.mark.parametrize("code", ["ledger_unavailable", "ipfs_unavailable", "shutting_down"])
-def test_client_leaves_a_root_that_cannot_serve_it(code):
+def test_client_leaves_a_root_that_cannot_serve_it(code, caplog):
     cluster = Cluster(ONE, TWO)
     with cluster.connect() as client:
         client.status()
         cluster.errors[ONE] = code
         assert client.status()["root"] == TWO
+        assert bool(caplog.messages) == (code != "ipfs_unavailable")
         cluster.errors[TWO] = code
         with pytest.raises(ApiError, match="later"):
             client.status()

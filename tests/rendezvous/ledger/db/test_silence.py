@@ -143,6 +143,18 @@ def test_recently_active_sessions_are_not_terminated(postgres_database: str) -> 
     engine.dispose()
 
 
+async def test_slow_start_suggests_a_missing_standby(postgres_database: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(ledger_module, "SILENT_S", 0.2)
+    async with contextlib.AsyncExitStack() as stack:
+        with capture_logs() as logs, psycopg.connect(postgres_database) as other:
+            other.execute(f"SELECT pg_advisory_xact_lock({lock_key(WRITE_LOCK)})".encode())
+            opening = asyncio.create_task(stack.enter_async_context(opened(postgres_database)))
+            await until(logged(logs, "ledger_slow_to_open"))
+        monkeypatch.undo()
+        await opening
+    assert "standby" in logs[0]["todo"]
+
+
 async def test_unresponsive_database_is_logged_and_calls_fail_until_it_recovers(
     postgres_database: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
