@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, Self
 import attrs
 
 from swarm.api.connection import UNSUPPORTED_STATUSES, Connection
-from swarm.api.content import ContentReader, Page, prefetch
+from swarm.api.content import ContentReader, Page, measure_result, prefetch, split_results
 from swarm.api.failover import Failover
 from swarm.api.job_polling import poll_finished_tasks, poll_job
 from swarm.api.joins import join_batches
@@ -416,7 +416,7 @@ class Client(ScheduleCalls, OpenJobCalls):
             for batch in self.results_together(job):
                 yield from batch
         else:
-            for batch in join_batches(prefetch(self._list_results(job), self._reader.read_results)):
+            for batch in join_batches(split_results(prefetch(self._list_results(job), self._reader.read_results))):
                 yield from batch
 
     def results_together(self, job: JobId, *, known: Container[TaskId] = ()) -> Iterator[list[Result]]:
@@ -438,15 +438,16 @@ class Client(ScheduleCalls, OpenJobCalls):
         """
         get_page = partial(self._connection.get_page, f"/v1/jobs/{job}/results", ResultView)
         batches = poll_finished_tasks(partial(self._poll, job), get_page, self._sleep)
-        yield from join_batches(self._reader.read_results(views, known) for views in batches)
+        yield from join_batches(split_results(self._reader.read_results(views, known) for views in batches))
 
     def pages(self, job: JobId) -> Iterator[list[Page]]:
         """Iterate over a job's stored pages in batches, in task order. No requests are sent to the sites."""
-        return prefetch(self._list_results(job), lambda views: self.pages_of(self._reader.read_results(views)))
+        batches = prefetch(self._list_results(job), self._reader.read_results)
+        return prefetch((result for batch in batches for result in batch), self.pages_of, measure_result)
 
-    def pages_of(self, results: Iterable[Result]) -> list[Page]:
-        """Download the stored pages of some results as one batch."""
-        return self._reader.read_pages(results)
+    def pages_of(self, results: Iterable[Result], *, with_responses: bool = False) -> list[Page]:
+        """Download the stored pages of some results as one batch, optionally with each ``Page.response``."""
+        return self._reader.read_pages(results, with_responses=with_responses)
 
     def content(self, cid: Cid, *, max_bytes: int = MAX_CONTENT_BYTES) -> bytes:
         """Download a stored file, such as a response body, and verify every block.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-import itertools
+import sys
 from collections import deque
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from functools import partial
@@ -13,10 +13,10 @@ from typing import Final, TypeVar
 import attrs
 
 from swarm.api.connection import PAGE_SIZE, UNSUPPORTED_STATUSES, Connection
-from swarm.api.results import MAX_CONTENT_BYTES, Result, raise_if_outage, result_of
+from swarm.api.results import MAX_CONTENT_BYTES, Result, raise_if_outage, read_ref, result_of
 from swarm.content.car import CarReader
 from swarm.content.cid import is_raw, verify_block
-from swarm.content.manifest import UrlOutcome, decode_manifest
+from swarm.content.manifest import ContentRef, Manifest, UrlOutcome, decode_manifest
 from swarm.content.steps import JOIN_KEY
 from swarm.content.walk import FileWalk
 from swarm.errors import ApiError, ContentMismatch, MalformedInput
@@ -27,6 +27,9 @@ from swarm.wire import MAX_CONTENTS_PER_CALL, ResultView, encode
 BATCH_SIZE: Final = 25
 #: The root serves a batch in milliseconds, so concurrency mainly hides network latency.
 CONCURRENT_REQUESTS: Final = 8
+#: A batch of blocks, results or pages ends at this size, and no more than ``PREFETCH_BYTES`` of pages are read ahead.
+BATCH_BYTES: Final = 8 * 1024 * 1024
+PREFETCH_BYTES: Final = 4 * BATCH_BYTES
 
 T = TypeVar("T")
 Item = TypeVar("Item")
@@ -79,44 +82,58 @@ class ContentReader:
             blocks = self.fetch_blocks(batch)
             yield from (self.read(cid, blocks=blocks) for cid in batch)
 
-    def read_results(self, views: Sequence[ResultView], known: Container[TaskId] = ()) -> list[Result]:
-        """Download a batch's manifests in one request and its records in another, except those of ``known`` tasks.
+    def open_task(self, task: TaskId, blocks: Mapping[Cid, bytes]) -> Callable[[Cid, int], bytes]:
+        """Return a function that reads one task's files, given a CID and a size limit."""
+        return partial(self.read, blocks=blocks)
+
+    def fetch_results(
+        self, cids: Sequence[Cid], select: Callable[[Manifest], Iterable[ContentRef]]
+    ) -> dict[Cid, bytes]:
+        """Download manifests in one request, and the first block of each selected file in another."""
+        blocks = self.fetch_blocks(cids)
+        files: list[Cid] = []
+        for block in blocks.values():
+            with contextlib.suppress(MalformedInput):  # reported when the result is read
+                files += [ref.cid for ref in select(decode_manifest(block))]
+        return blocks | self.fetch_blocks(files)
+
+    def read_results(self, views: Sequence[ResultView], known: Container[TaskId] = ()) -> Iterator[Result]:
+        """Download a batch now, except the content of ``known`` tasks, and assemble each result when it is needed.
 
         Results that need joining are always downloaded, because other tasks' rows depend on them.
         """
         known = {view.task for view in views if view.task in known and JOIN_KEY not in view.meta}
         wanted = (view for view in views if view.task not in known and view.reason not in DISCARDED)
-        blocks = self.fetch_blocks([view.result for view in wanted if view.result is not None])
-        record_cids: list[Cid] = []
-        for block in blocks.values():
-            with contextlib.suppress(MalformedInput):  # reported below, in Result.problem
-                record_cids += [outcome.records.cid for outcome in decode_manifest(block).outcomes if outcome.records]
-        blocks |= self.fetch_blocks(record_cids)
-        read = partial(self.read, blocks=blocks)
-        return [result_of(view, None if view.task in known else read) for view in views]
+        blocks = self.fetch_results([view.result for view in wanted if view.result is not None], _list_records)
+        return (result_of(view, None if view.task in known else self.open_task(view.task, blocks)) for view in views)
 
-    def read_pages(self, results: Iterable[Result]) -> list[Page]:
-        stored = [
-            (result, outcome, outcome.body.cid)
-            for result in results
-            for outcome in (result.manifest.outcomes if result.manifest else ())
-            if outcome.body is not None
-        ]
-        blocks = self.fetch_blocks([cid for _, _, cid in stored])
+    def read_pages(self, results: Iterable[Result], *, with_responses: bool = False) -> list[Page]:
+        stored = [(result, result.manifest.outcomes) for result in results if result.manifest]
+        blocks = self.fetch_blocks([outcome.body.cid for _, outcomes in stored for outcome in outcomes if outcome.body])
         pages = []
-        for result, outcome, cid in stored:
-            try:
-                body, problem = self.read(cid, blocks=blocks), None
-            except (ContentMismatch, MalformedInput, ApiError) as exc:
-                raise_if_outage(exc)
-                body, problem = b"", str(exc)
-            pages.append(Page(result=result, outcome=outcome, body=body, problem=problem))
+        for result, outcomes in stored:
+            read = self.open_task(result.task, blocks)
+            for outcome in outcomes:
+                if outcome.body is None:
+                    continue
+                page = partial(Page, result=result, outcome=outcome)
+                try:
+                    body, response = read_ref(outcome.body, read), None
+                    if with_responses and outcome.rendering is not None:
+                        response = read_ref(outcome.rendering.response, read)
+                    pages.append(page(body=body, response=response))
+                except (ContentMismatch, MalformedInput, ApiError) as exc:
+                    raise_if_outage(exc)
+                    pages.append(page(body=b"", problem=str(exc)))
         return pages
 
     def fetch_blocks(self, cids: Sequence[Cid]) -> dict[Cid, bytes]:
-        """Download unverified blocks. Those that the root lacks are missing, or all of them with an older root."""
+        """Download unverified blocks, until there are ``BATCH_BYTES`` of them.
+
+        Those that the root lacks are missing, or all of them with an older root.
+        """
         blocks: dict[Cid, bytes] = {}
-        while len(cids) > 1 and self._supports_batches:
+        while len(cids) > 1 and self._supports_batches and sum(map(len, blocks.values())) < BATCH_BYTES:
             try:
                 body = encode({"cids": cids[:MAX_CONTENTS_PER_CALL]})
                 blocks.update(CarReader().feed(self._connection.send("POST", "/v1/contents", body=body)))
@@ -131,20 +148,51 @@ class ContentReader:
         return blocks
 
 
-def prefetch(views: Iterable[Item], read: Callable[[Sequence[Item]], T]) -> Iterator[T]:
-    """Yield ``read(batch)`` for each batch in order, while threads read the following batches."""
+def _list_records(manifest: Manifest) -> list[ContentRef]:
+    return [outcome.records for outcome in manifest.outcomes if outcome.records]
+
+
+def measure_result(result: Result) -> int:
+    """Return the size of a result with its files. No file is read beyond its declared size."""
+    if result.manifest is None:
+        return 0
+    return len(encode(result.manifest)) + sum(ref.size_bytes for ref in result.manifest.content_refs())
+
+
+def split_results(batches: Iterable[Iterable[Result]]) -> Iterator[list[Result]]:
+    """Split the batches that exceed ``BATCH_BYTES``. Empty batches are kept."""
+    for results in batches:
+        parts = _batches(results, sys.maxsize, measure_result)
+        yield next(parts, [])
+        yield from parts
+
+
+def prefetch(
+    views: Iterable[Item], read: Callable[[Sequence[Item]], T], measure: Callable[[Item], int] = lambda _: 0
+) -> Iterator[T]:
+    """Yield ``read(batch)`` for each batch in order, while threads read the following batches.
+
+    ``measure`` returns the number of bytes that an item takes once it has been read.
+    """
     # ThreadPoolExecutor joins its threads at exit, which could delay Ctrl-C by 60 s per request.
     with ThreadPool(CONCURRENT_REQUESTS) as pool:
-        pending: deque[AsyncResult[T]] = deque()
-        for batch in _batches(views, BATCH_SIZE):
-            pending.append(pool.apply_async(read, (batch,)))
-            if len(pending) > CONCURRENT_REQUESTS:
-                yield pending.popleft().get()
+        pending: deque[tuple[AsyncResult[T], int]] = deque()
+        for batch in _batches(views, BATCH_SIZE, measure):
+            pending.append((pool.apply_async(read, (batch,)), sum(map(measure, batch))))
+            while len(pending) > CONCURRENT_REQUESTS or sum(size for _, size in pending) > PREFETCH_BYTES:
+                yield pending.popleft()[0].get()
         while pending:
-            yield pending.popleft().get()
+            yield pending.popleft()[0].get()
 
 
-def _batches(items: Iterable[T], size: int) -> Iterator[list[T]]:
-    iterator = iter(items)
-    while batch := list(itertools.islice(iterator, size)):
+def _batches(items: Iterable[T], size: int, measure: Callable[[T], int] = lambda _: 0) -> Iterator[list[T]]:
+    """Yield lists that end at ``size`` items, or with the item that brings them to ``BATCH_BYTES``."""
+    batch, size_bytes = [], 0
+    for item in items:
+        batch.append(item)
+        size_bytes += measure(item)
+        if len(batch) == size or size_bytes >= BATCH_BYTES:
+            yield batch
+            batch, size_bytes = [], 0
+    if batch:
         yield batch

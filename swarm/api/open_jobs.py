@@ -144,7 +144,7 @@ class OpenJobCalls:
     def responses_of(self, finished: Iterable[Result | ResultView]) -> list[ExchangeResponse]:
         """Download the responses of finished ``exchange`` tasks as one batch, and return them in the same order."""
         items = list(finished)
-        loaded = iter(self._reader.read_results([item for item in items if isinstance(item, ResultView)]))
+        loaded = self._reader.read_results([item for item in items if isinstance(item, ResultView)])
         results = [item if isinstance(item, Result) else next(loaded) for item in items]
         pages = {page.result.task: page for page in self._reader.read_pages(results)}
         return [self._build_response(result, pages.get(result.task)) for result in results]

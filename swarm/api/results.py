@@ -11,7 +11,7 @@ import attrs
 import orjson
 
 from swarm.api.downloads import name_file
-from swarm.content.manifest import SCHEMA_VIOLATION, Manifest, UrlOutcome, decode_manifest
+from swarm.content.manifest import SCHEMA_VIOLATION, ContentRef, Manifest, UrlOutcome, decode_manifest
 from swarm.errors import ApiError, ContentMismatch, MalformedInput, PeerError
 from swarm.model import DISCARDED, Cid, Status, TaskId
 from swarm.wire import MAX_MANIFEST_BYTES, ResultView
@@ -132,10 +132,15 @@ def name_screenshot(url: str, cid: Cid) -> str:
     return name_file(url.partition("?")[0].rstrip("/#") + ".png", "image/png", cid)
 
 
+def read_ref(ref: ContentRef, content: Callable[[Cid, int], bytes]) -> bytes:
+    """Read a manifest's file, unless it is larger than the manifest declares."""
+    return content(ref.cid, min(ref.size_bytes, MAX_CONTENT_BYTES))
+
+
 def _read_records(outcome: UrlOutcome, content: Callable[[Cid, int], bytes]) -> list[dict[str, Any]]:
     if outcome.records is None:
         return []
-    records = [orjson.loads(line) for line in content(outcome.records.cid, MAX_CONTENT_BYTES).splitlines() if line]
+    records = [orjson.loads(line) for line in read_ref(outcome.records, content).splitlines() if line]
     if not all(isinstance(record, dict) for record in records):
         raise MalformedInput(f"a record in {outcome.records.cid} is not a JSON object")
     fields = describe_rendering(outcome)

@@ -165,7 +165,7 @@ def _parse_job(
     """Yield the rows of each task that is not in ``known``. The pages of a batch are parsed concurrently."""
     from anyio.from_thread import start_blocking_portal
 
-    from swarm.api.content import prefetch
+    from swarm.api.content import measure_result, prefetch
     from swarm.crawler.links.scope import matches
     from swarm.crawler.parsing.parser import open_parser
 
@@ -176,7 +176,7 @@ def _parse_job(
         start_blocking_portal("trio") as portal,
         portal.wrap_async_context_manager(open_parser(max_processes=os.cpu_count() or 1)) as parser,
     ):
-        for pages in prefetch(_list_readable(client, job, errors), client.pages_of):
+        for pages in prefetch(_list_readable(client, job, errors), client.pages_of, measure_result):
             selected = [page for page in pages if not _is_sitemap_or_feed(page) and page.result.task not in known]
             if selected and globs is None:
                 globs = tuple(client.task(selected[0].result.task).spec.get("extract_from", ()))

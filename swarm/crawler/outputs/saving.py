@@ -17,7 +17,6 @@ from swarm.crawler.outputs.output import open_output
 from swarm.crawler.outputs.rows import rows_of
 from swarm.crawler.outputs.target import ARCHIVE_FORMATS, DATABASES, TABLE, Target, read_target
 from swarm.crawler.outputs.verdict import Evidence
-from swarm.errors import ApiError, ContentMismatch, MalformedInput
 from swarm.model import DISCARDED, Status
 from swarm.wire import RECHECK_KEY
 
@@ -159,21 +158,12 @@ def _with_pages(client: Client, results: Sequence[Result]) -> Iterator[tuple[Res
     for start in range(0, len(results), PAGE_BATCH_SIZE):
         batch = results[start : start + PAGE_BATCH_SIZE]
         pages: dict[str, list[Page]] = {}
-        for page in client.pages_of(batch):
-            pages.setdefault(page.result.task, []).append(_with_response(client, page))
+        for page in client.pages_of(batch, with_responses=True):
+            pages.setdefault(page.result.task, []).append(page)
         for result in batch:
             items = pages.get(result.task, [])
             problem = next((page.problem for page in items if page.problem is not None), result.problem)
             yield evolve(result, problem=problem), items
-
-
-def _with_response(client: Client, page: Page) -> Page:
-    if page.outcome.rendering is None:
-        return page
-    try:
-        return evolve(page, response=client.content(page.outcome.rendering.response.cid))
-    except (ContentMismatch, MalformedInput, ApiError) as exc:
-        return evolve(page, problem=str(exc))
 
 
 def _stream_rows(

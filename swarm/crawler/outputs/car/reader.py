@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 from collections import Counter
 from collections.abc import Callable, Iterator
+from itertools import starmap
 from typing import Final
 
 import msgspec
@@ -17,6 +18,7 @@ from swarm.content.cid import parse_cid, verify_block
 from swarm.content.directory import parse_directory
 from swarm.content.walk import MAX_CONTENT_BYTES, FileWalk
 from swarm.crawler.outputs.car import layout
+from swarm.crawler.outputs.car.repeats import RepeatLimit
 from swarm.errors import ContentMismatch, InvalidArchive, MalformedInput, PeerError
 from swarm.model import Cid
 from swarm.protocol.archives import (
@@ -34,7 +36,8 @@ __all__: list[str] = []
 
 MAX_SUMMARY_BYTES: Final = 4 * 1024 * 1024
 #: A line has less than the task that it describes, apart from a few fields about its outcome.
-MAX_TASK_LIST_BYTES: Final = layout.PART_TASKS * 2 * MAX_TASK_BYTES
+MAX_LINE_BYTES: Final = 2 * MAX_TASK_BYTES
+MAX_TASK_LIST_BYTES: Final = layout.PART_TASKS * MAX_LINE_BYTES
 
 
 class _Versioned(msgspec.Struct):
@@ -83,8 +86,7 @@ class Archive:
 
     def read_tasks(self, task_list: Cid) -> list[bytes]:
         """Return the encoded tasks of one part. Any excess is one item, since short lines multiply the memory used."""
-        data = b"".join(self._stream_file(task_list, MAX_TASK_LIST_BYTES)).removesuffix(b"\n")
-        return data.split(b"\n", layout.PART_TASKS)
+        return self._read_file(task_list, MAX_TASK_LIST_BYTES).removesuffix(b"\n").split(b"\n", layout.PART_TASKS)
 
     def read_remaining_blocks(self) -> None:
         """Read the blocks that a reader of results does not need: the rows, and the directories within each part."""
@@ -97,7 +99,7 @@ class Archive:
 
     def _read_summary(self, cid: Cid) -> tuple[SignedSummary, JobSummary]:
         with self._blame(cid):
-            summary = decode(b"".join(self._stream_file(cid, MAX_SUMMARY_BYTES)), SignedSummary)
+            summary = decode(self._read_file(cid, MAX_SUMMARY_BYTES), SignedSummary)
             if (version := decode(bytes(summary.data), _Versioned).v) != FORMAT_VERSION:
                 message = f"{self.name} has format version {version}; expected version {FORMAT_VERSION}"
                 raise InvalidArchive(message, hint="upgrade swarm to read it")
@@ -116,7 +118,7 @@ class Archive:
             with self._blame(task_list):
                 if statuses.total() % layout.PART_TASKS or len(lines) > layout.PART_TASKS:
                     raise MalformedInput(f"every part but the last must have {layout.PART_TASKS} tasks")
-                for task in (decode(line, ArchivedTask) for line in lines):
+                for task in (decode(line, ArchivedTask, max_bytes=MAX_LINE_BYTES) for line in lines):
                     # This also stops a small archive from repeating one part without end.
                     if task.position <= position:
                         raise MalformedInput(f"task {task.task} is repeated or out of order")
@@ -143,11 +145,14 @@ class Archive:
         with self._blame(cid):
             return parse_directory(self.read_block(cid))
 
-    def _stream_file(self, cid: Cid, max_bytes: int) -> Iterator[bytes]:
+    def _read_file(self, cid: Cid, max_bytes: int) -> bytes:
+        return b"".join(starmap(RepeatLimit(self.name).count, self._stream_file(cid, max_bytes)))
+
+    def _stream_file(self, cid: Cid, max_bytes: int) -> Iterator[tuple[Cid, bytes]]:
         with self._blame(cid):
             walk = FileWalk(cid, max_bytes=max_bytes)
             while walk.wanted is not None:
-                yield walk.feed(self.read_block(walk.wanted))
+                yield walk.wanted, walk.feed(self.read_block(walk.wanted))
 
     @contextlib.contextmanager
     def _blame(self, cid: Cid) -> Iterator[None]:

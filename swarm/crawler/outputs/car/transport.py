@@ -5,30 +5,30 @@ from __future__ import annotations
 import functools
 from collections.abc import Iterator
 from http import HTTPStatus
-from typing import Final
 
 import httpx
 import msgspec
 import orjson
 
 from swarm.api.connection import PAGE_SIZE
+from swarm.api.content import BATCH_BYTES
 from swarm.client import Client
 from swarm.content.car import encode_car
 from swarm.crawler.outputs.car.layout import PART_TASKS
 from swarm.crawler.outputs.car.reader import Archive
+from swarm.crawler.outputs.car.repeats import ArchiveContentReader
 from swarm.model import Cid, RefusalCode
 from swarm.protocol.archives import ArchivedTask, ArchivePage
 from swarm.wire import DEFAULT_TIER, ErrorBody, FieldsView, Page, TaskView, decode, encode
 
 __all__: list[str] = []
 
-#: Like a root, the transport ends a batch of blocks at this size, and the client requests the rest.
-MAX_RESPONSE_BYTES: Final = 8 * 1024 * 1024
-
 
 def connect_archive(archive: Archive) -> Client:
     """Return a client whose only job is the archived one, under any ID. It makes no network requests itself."""
-    return Client("http://archive.invalid", "none", transport=_ArchiveTransport(archive))
+    client = Client("http://archive.invalid", "none", transport=_ArchiveTransport(archive))
+    client._reader = ArchiveContentReader(client._connection)
+    return client
 
 
 class _ArchiveTransport(httpx.BaseTransport):
@@ -73,7 +73,7 @@ class _ArchiveTransport(httpx.BaseTransport):
         for cid in dict.fromkeys(cids):
             block = self._archive.read_block(cid)
             yield cid, block
-            if (size_bytes := size_bytes + len(block)) >= MAX_RESPONSE_BYTES:
+            if (size_bytes := size_bytes + len(block)) >= BATCH_BYTES:  # the client requests the rest
                 return
 
     def _list_tasks(self, start: int) -> tuple[tuple[msgspec.Raw, ...], str | None]:

@@ -19,6 +19,7 @@ from swarm.content.cid import FileBuilder
 from swarm.content.directory import Entry, encode_directory
 from swarm.content.manifest import SECRET_HEADERS, Manifest, UrlOutcome, decode_manifest
 from swarm.crawler.outputs.car import layout
+from swarm.crawler.outputs.car.repeats import ArchiveContentReader
 from swarm.crawler.outputs.rows import rows_of
 from swarm.errors import ApiError, PeerError, SwarmError
 from swarm.model import DISCARDED, Cid
@@ -90,25 +91,28 @@ def write_archive(
             summaries.extend(filter(None, [page.summary]))
             yield from map(bytes, page.tasks)
 
-    builder = _Builder(client._reader, put, each)
-    for batch in prefetch(list_tasks(), partial(_download, client._reader)):
+    reader = ArchiveContentReader(client._connection)  # rows that could not be read back are not written
+    builder = _Builder(reader, put, each)
+    for batch in prefetch(list_tasks(), partial(_download, reader)):
         for download in batch:
             inspect(download.task, download.manifest)
             builder.add(download)
     return builder.finish(summaries[-1])
 
 
-def _download(reader: ContentReader, lines: Sequence[bytes]) -> list[_Download]:
-    """Download a batch's manifests in one request, and the first block of each of their files in another."""
+def _download(reader: ContentReader, lines: Sequence[bytes]) -> Iterator[_Download]:
+    """Download a batch now, and decode each manifest when it is needed."""
     tasks = [decode(line, ArchivedTask) for line in lines]
-    kept = [(task, task.result) for task in tasks if task.result is not None and task.reason not in DISCARDED]
-    blocks = reader.fetch_blocks([cid for _, cid in kept])
-    manifests = {}
-    for task, cid in kept:
-        with _explain_errors(task, cid):
-            manifests[task.task] = decode_manifest(reader.read(cid, MAX_MANIFEST_BYTES, blocks=blocks))
-    blocks |= reader.fetch_blocks([ref.cid for manifest in manifests.values() for ref in manifest.content_refs()])
-    return [_Download(line, task, manifests.get(task.task), blocks) for line, task in zip(lines, tasks, strict=True)]
+    kept = [task.result for task in tasks if task.result is not None and task.reason not in DISCARDED]
+    blocks = reader.fetch_results(kept, Manifest.content_refs)
+
+    def read_manifest(task: ArchivedTask) -> Manifest | None:
+        if task.result is None or task.reason in DISCARDED:
+            return None
+        with _explain_errors(task, task.result):
+            return decode_manifest(reader.read(task.result, MAX_MANIFEST_BYTES, blocks=blocks))
+
+    return (_Download(line, task, read_manifest(task), blocks) for line, task in zip(lines, tasks, strict=True))
 
 
 @contextlib.contextmanager
@@ -144,7 +148,7 @@ class _Builder:
                 if ref.cid not in self._content:
                     self._content[ref.cid] = self._copy_file(ref.cid, download)
             self._page_count += sum(outcome.body is not None for outcome in manifest.outcomes)
-        self._add_rows(self._joiner.add([result_of(task, partial(self._reader.read, blocks=blocks))]))
+        self._add_rows(self._joiner.add([result_of(task, self._reader.open_task(task.task, blocks))]))
         self._statuses[task.status] += 1
         self._lines.append(line + b"\n")
         if len(self._lines) == layout.PART_TASKS:

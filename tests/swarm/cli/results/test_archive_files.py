@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import gc
 import io
 import json
@@ -9,8 +10,9 @@ import os
 import sys
 import tracemalloc
 from collections.abc import Callable, Iterator
+from itertools import chain
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 import msgspec
 import pytest
@@ -19,6 +21,9 @@ from swarm.content.car import encode_car, read_car
 from swarm.content.cid import MAX_BLOCK_BYTES, build, raw_cid
 from swarm.content.directory import Entry, encode_directory, parse_directory
 from swarm.content.manifest import ContentRef, Manifest, ResponseHead, UrlOutcome, encode_manifest
+from swarm.crawler.outputs.car.reader import Archive
+from swarm.crawler.outputs.car.transport import connect_archive
+from swarm.errors import MalformedInput
 from swarm.model import DISCARDED
 from swarm.protocol.archives import NO_TASKS, SignedSummary, extend_digest, sign_summary
 from swarm.protocol.signing import peer_id_from_seed
@@ -27,6 +32,8 @@ from swarm.wire import decode, encode
 from tests.command import Swarm
 from tests.fake_api import WORKER, FakeApi
 from tests.kubo import Kubo, running_kubo
+
+T = TypeVar("T")
 
 SEED = bytes(range(32))
 KEY = peer_id_from_seed(SEED)
@@ -70,7 +77,9 @@ class Car:
         Path("job.car").write_bytes(b"".join(encode_car([(self.root, self.blocks[self.root]), *self.blocks.items()])))
 
     def _measure(self, cid: str) -> int:
-        children = () if cid.startswith("bafk") else parse_directory(self.blocks[cid]).values()
+        children = ()
+        with contextlib.suppress(MalformedInput):  # a file
+            children = () if cid.startswith("bafk") else parse_directory(self.blocks[cid]).values()
         return len(self.blocks[cid]) + sum(map(self._measure, children))
 
 
@@ -280,19 +289,106 @@ def test_cancelled_tasks_and_skipped_pages_are_reported(swarm: Swarm, api: FakeA
         assert "scope" not in result.err
 
 
+def trace_peak(call: Callable[[], T]) -> tuple[T, int]:
+    """Return a call's result and its peak memory in bytes."""
+    tracemalloc.start()
+    try:
+        return call(), tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+
+
 def test_task_list_of_short_lines_is_rejected_in_little_memory(swarm: Swarm, car: Car) -> None:
     lines = b"{}\n" * 300_000
     car.write(TASKS, lines)
     swarm("results", "job.car")  # imports the modules
-    tracemalloc.start()
-    try:
-        result = swarm("results", "job.car")
-        _, peak_bytes = tracemalloc.get_traced_memory()
-    finally:
-        tracemalloc.stop()
+
+    result, peak_bytes = trace_peak(lambda: swarm("results", "job.car"))
 
     assert "must have 1000 tasks" in result.err
     assert peak_bytes < 8 * len(lines)
+
+
+MIB = 1024 * 1024
+#: A row that fills one block.
+LARGE_ROW = b'{"text": "tea"}'.ljust(MIB - 1) + b"\n"
+
+
+def test_task_list_of_repeated_blocks_is_rejected(swarm: Swarm, car: Car) -> None:
+    car.write(TASKS, LARGE_ROW * 12)
+
+    result = swarm("results", "job.car")
+
+    assert result.code == 1
+    assert f"job.car is oversized: it repeats block {raw_cid(LARGE_ROW)}" in result.err
+
+
+def test_task_with_a_long_line_is_rejected(swarm: Swarm, car: Car) -> None:
+    car.write(TASKS, car.read(TASKS).replace(b"{", b"{" + b" " * 200_000, 1))
+
+    assert f"block {car.find(TASKS)}: " in swarm("results", "job.car").err
+
+
+@pytest.mark.parametrize(
+    ("field", "command"),
+    [
+        ("records", ("results", "-o", "rows.csv")),
+        ("records", ("verify",)),
+        ("body", ("results", "-o", "pages.warc")),
+        ("body", ("parse", "-e", "title=h1::text", "-o", "rows.csv")),
+    ],
+)
+def test_result_of_repeated_blocks_is_rejected(
+    swarm: Swarm, api: FakeApi, monkeypatch: pytest.MonkeyPatch, field: str, command: tuple[str, ...]
+) -> None:
+    finish_with(swarm, api, status=200, **{field: api.store(LARGE_ROW * 12)})
+    with monkeypatch.context() as patch:
+        patch.setattr("swarm.crawler.outputs.car.repeats.MAX_REPEATED_BYTES", 12 * MIB)
+        assert swarm("results", "-o", "job.car").code == 0
+
+    result = swarm(*command, "job.car")
+
+    assert (result.code, result.out, sorted(os.listdir())) == (1, "", ["job.car", "state"])
+    assert f"is oversized: it repeats block {raw_cid(LARGE_ROW)}" in result.err
+
+
+def test_rows_that_an_archive_would_reject_are_read_from_the_root_but_not_archived(swarm: Swarm, api: FakeApi) -> None:
+    finish_with(swarm, api, records=api.store(LARGE_ROW * 12))
+
+    assert [row["text"] for row in swarm("results").rows] == ["tea"] * 12
+    assert "is oversized" in swarm("results", "-o", "job.car").err
+
+
+def test_file_that_is_larger_than_declared_is_not_read(swarm: Swarm, api: FakeApi) -> None:
+    cid = api.store(LARGE_ROW * 2).cid
+    finish_with(swarm, api, records=ContentRef(cid, 100))
+
+    assert f"{cid} has {2 * MIB} bytes; the limit is 100" in swarm("results").err
+
+
+@pytest.mark.parametrize("method", ["results", "results_together", "pages"])
+def test_large_results_are_read_in_bounded_memory(
+    swarm: Swarm, api: FakeApi, monkeypatch: pytest.MonkeyPatch, method: str
+) -> None:
+    monkeypatch.setattr("swarm.api.content.BATCH_BYTES", MIB // 4)
+    monkeypatch.setattr("swarm.api.content.PREFETCH_BYTES", MIB)
+    swarm("submit", *(f"http://site/{number}" for number in range(50)), "-e", "text=p::text")
+    for task in api.tasks:
+        api.finish(task, {"text": "t" * 400_000}, body=b"tea")
+    swarm("results", "-o", "job.car")
+    file = CarFile("job.car")
+
+    def measure_rows() -> list[int]:
+        with connect_archive(Archive("job.car", file.root, file.get)) as client:
+            items = getattr(client, method)("job")
+            items = items if method == "results" else chain.from_iterable(items)
+            return [len(getattr(item, "result", item).records[0]["text"]) for item in items]
+
+    sizes, peak_bytes = trace_peak(measure_rows)
+    file.close()
+
+    assert sizes == [400_000] * 50
+    assert peak_bytes < sum(sizes) / 2
 
 
 def test_job_with_a_lost_page_is_not_archived(swarm: Swarm, api: FakeApi) -> None:
