@@ -491,6 +491,45 @@ def test_the_suggested_options_remove_repeated_rows_and_noindex_views(site, craw
     assert crawl(exclude=tuple(re.findall("--exclude '(.*?)'", summary))).is_complete
 
 
+@pytest.mark.parametrize("separator", [";", "&"])
+def test_views_are_excluded_by_a_parameters_value(site, crawl, separator):
+    views = {do: [f"/view?do={do}{separator}id={n}" for n in range(12)] for do in ("show", "diff", "tree")}
+    site.pages["/"] = html("", *views["show"])
+    for n in range(12):
+        for do, urls in views.items():
+            site.pages[urls[n]] = html(f"<h1>Item {n}</h1><p>{do}</p>", *(others[n] for others in views.values()))
+
+    assert "Suggested options: --exclude '*do=diff*' --exclude '*do=tree*'\n" in crawl().summary
+
+
+def test_the_sources_of_pages_are_excluded(site, crawl):
+    site.pages["/"] = html("", *(f"/{word}.html" for word in WORDS[:6]), "/notes.txt")
+    site.pages["/notes.txt"] = Response(b"Notes", content_type="text/plain")
+    for word in WORDS[:6]:
+        site.pages[f"/{word}.html"] = html(f"<h1>{word}</h1>", f"/_sources/{word}.rst.txt")
+        site.pages[f"/_sources/{word}.rst.txt"] = attrs.evolve(site.pages["/notes.txt"], body=f"{word}\n===".encode())
+
+    summary = crawl(selector="markdown:").summary
+
+    assert "Suggested options: --exclude '/_sources/*'\n" in summary
+    assert "removed 6 page sources" in summary
+
+
+def test_a_field_that_only_lists_lack_is_required(site, crawl):
+    products = [f"/p/{n}" for n in range(8)]
+    for n, path in enumerate(products):
+        site.pages[path] = html(f"<h1>{WORDS[n]}</h1><b>{n}</b>")
+    site.pages["/"] = html("", "/list/1", "/list/2")
+    site.pages["/list/1"], site.pages["/list/2"] = html("<b>0</b>", *products[:4]), html("<b>4</b>", *products[4:])
+    spec = {"extract": {"t": "h1::text", "price": "b::text"}}
+
+    assert "Suggested options: --require t\n    they would have removed 2 rows without t\n" in crawl(spec=spec).summary
+
+    site.pages["/list/1"], site.pages["/list/2"] = html("", *products[:4]), html("", *products[4:])
+    site.pages["/p/0"], site.pages["/p/1"] = html("<h1>Sold out</h1>"), html("<h1>Soon</h1>")
+    assert "Suggested" not in crawl(spec=spec).summary
+
+
 def test_noindex_pages_of_a_list_are_not_suggested_as_junk(site, crawl):
     for word in WORDS[:6]:
         site.pages[f"/{word}"] = html(f"<li>{word} 1<li>{word} 2", "?from=3")

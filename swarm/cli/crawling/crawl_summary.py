@@ -5,9 +5,10 @@ from __future__ import annotations
 import contextlib
 import sys
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+import attrs
 import click
 
 from swarm.api.results import MAX_CONTENT_BYTES
@@ -20,7 +21,14 @@ from swarm.cli.results.verdicts import format_gap, print_verdict
 from swarm.content.manifest import Manifest, decode_manifest
 from swarm.content.outlinks import Outlinks
 from swarm.crawler.links.skips import Skip
-from swarm.crawler.links.suggestions import CrawledPage, group_by_pattern, suggest_options
+from swarm.crawler.links.suggestions import (
+    CrawledPage,
+    find_page_sources,
+    group_by_pattern,
+    suggest_options,
+    suggest_required_field,
+)
+from swarm.crawler.outputs.guard import has_values
 from swarm.crawler.outputs.render_stats import RenderStats
 from swarm.crawler.outputs.row_notes import RowNotes
 from swarm.crawler.outputs.rows import rows_of
@@ -50,10 +58,14 @@ class _StoredPage(NamedTuple):
     url: str
     links: Cid
     record_count: int
+    fields: frozenset[str]
 
 
-def _list_pages(manifest: Manifest) -> list[_StoredPage]:
-    return [_StoredPage(page.url, page.links.cid, page.record_count or 0) for page in manifest.outcomes if page.links]
+def _list_pages(manifest: Manifest, records: Sequence[Mapping[str, Any]] = ()) -> list[_StoredPage]:
+    row = records[0] if len(records) == 1 else {}
+    fields = frozenset(name for name, value in row.items() if has_values([{name: value}]))
+    pages = manifest.outcomes
+    return [_StoredPage(page.url, page.links.cid, page.record_count or 0, fields) for page in pages if page.links]
 
 
 class CrawlStats:
@@ -118,7 +130,7 @@ class CrawlStats:
             if len(self.manifests) <= MAX_ANALYSED_PAGES:
                 self.manifests[result.cid] = result.reason not in DISCARDED
                 if result.manifest is not None:
-                    self.stored_pages[result.cid] = _list_pages(result.manifest)
+                    self.stored_pages[result.cid] = _list_pages(result.manifest, result.records)
 
     def _discard(self, reason: str, url: str) -> None:
         self.discarded[reason] += 1
@@ -171,6 +183,7 @@ def _load_link_graph(client: Client, stats: CrawlStats) -> dict[str, CrawledPage
             nofollow=tuple(map(sys.intern, outlinks.nofollow)),
             rows=outlinks.fingerprint.rows[:count] or [(outlinks.rows, index) for index in range(count)],
             noindex=outlinks.fingerprint.noindex,
+            fields=page.fields,
         )
     return pages
 
@@ -216,13 +229,21 @@ def _suggest(crawl: CrawlView, pages: Mapping[str, CrawledPage], stats: CrawlSta
     results = sum(bool(page.rows) for page in pages.values()) if pages else stats.pages
     if Skip.NOFOLLOW in crawl.left_out and results < _FEW_PAGES:
         yield "Suggested options: --follow-nofollow"
-    elif suggestion := suggest_options(pages, crawl.rules):
-        options = [part for glob in suggestion.exclude for part in ("--exclude", glob)]
+        return
+    options, removed, requests = [], [], 0
+    if required := suggest_required_field(pages):
+        field, lists = required
+        pages = {**pages, **{url: attrs.evolve(pages[url], rows=()) for url in lists}}
+        options += ["--require", field]
+        removed.append(f"{number_of(len(lists), 'row')} without {field}")
+    if suggestion := suggest_options(pages, crawl.rules):
+        options += [part for glob in suggestion.exclude for part in ("--exclude", glob)]
         options += ["--extract-from", suggestion.extract_from] if suggestion.extract_from else []
+        view = "page source" if find_page_sources(pages) else "distinct noindex row"
+        counts = {"repeated row": suggestion.rows - suggestion.noindex_rows, view: suggestion.noindex_rows}
+        removed += [number_of(count, noun) for noun, count in counts.items() if count]
+        requests = suggestion.requests
+    if options:
         yield f"Suggested options: {shell.join(options)}"
-        removed = {
-            "repeated row": suggestion.rows - suggestion.noindex_rows,
-            "distinct noindex row": suggestion.noindex_rows,
-        }
-        rows = " and ".join(number_of(count, noun) for noun, count in removed.items() if count) or "no rows"
-        yield f"    they would have saved {number_of(suggestion.requests, 'request')} and removed {rows}"
+        saved = f"saved {number_of(requests, 'request')} and " if requests else ""
+        yield f"    they would have {saved}removed {' and '.join(removed) or 'no rows'}"

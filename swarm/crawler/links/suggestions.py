@@ -1,14 +1,14 @@
 """Analysis of a finished crawl: rows by URL pattern, and options that would remove junk. No I/O.
 
 An option is suggested only if replaying the crawl's link graph with it still reaches every distinct row, apart from
-those of ``noindex`` views.
+those of ``noindex`` views, of pages' sources and of list pages that match only a few fields.
 """
 
 from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Hashable, Iterable, Mapping, Sequence, Set
+from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence, Set
 from typing import Final
 
 import attrs
@@ -29,6 +29,9 @@ _MIN_DISTINCT_SHARE: Final = 0.8
 _MIN_DISTINCT_ROWS: Final = 5
 _PAGING: Final = re.compile(r"p|pg|paged?|page_?n\w+|start|offset", re.IGNORECASE)
 _NUMBER: Final = re.compile(r"\d")
+#: A parameter whose value is a word, such as ``do=diff``.
+_VIEW_PARAMETER: Final = re.compile(r"(?<=[?&;])[\w-]+=[A-Za-z_-]+(?=[&;]|$)")
+_SOURCE_EXTENSIONS: Final = ("txt", "md", "rst")
 
 
 @attrs.frozen(kw_only=True)
@@ -39,6 +42,8 @@ class CrawledPage:
     nofollow: Sequence[str] = ()
     rows: Sequence[Hashable] = ()
     noindex: bool = False
+    #: The fields with a value, if the page has one row.
+    fields: frozenset[str] = frozenset()
 
 
 @attrs.frozen(kw_only=True)
@@ -49,7 +54,7 @@ class Suggestion:
     extract_from: str | None
     requests: int
     rows: int
-    #: The distinct rows among them that no remaining page has. They all come from ``noindex`` pages.
+    #: The distinct rows among them that no remaining page has. They come from ``noindex`` views and pages' sources.
     noindex_rows: int
 
 
@@ -80,6 +85,8 @@ def suggest_options(pages: Mapping[str, CrawledPage], rules: CrawlRules) -> Sugg
     indexed = {url: page_rows for url, page_rows in rows.items() if not _is_noindex_view(url, pages[url])}
     if sum(not pages[url].noindex for url in rows) >= _MIN_DISTINCT_ROWS:  # private sites mark every page
         rows = indexed
+    sources = find_page_sources(pages)
+    rows = {url: page_rows for url, page_rows in rows.items() if url not in sources}
     if not rows:
         return None
     replay = _Replay(pages, rules, rows)
@@ -88,6 +95,39 @@ def suggest_options(pages: Mapping[str, CrawledPage], rules: CrawlRules) -> Sugg
     if len(replay.wanted) >= max(_MIN_DISTINCT_ROWS, _MIN_DISTINCT_SHARE * remaining):
         return suggestion
     return _Replay(pages, rules, {url: {(url, row) for row in page_rows} for url, page_rows in rows.items()}).search()
+
+
+def find_page_sources(pages: Mapping[str, CrawledPage]) -> set[str]:
+    """Return the text files that a page of the same name links to, as Sphinx's "Show source" does."""
+    return {
+        link
+        for url, page in pages.items()
+        if page.rows and extension_of(url) not in _SOURCE_EXTENSIONS
+        for link in page.links
+        if link.endswith(_SOURCE_EXTENSIONS) and extension_of(link) in _SOURCE_EXTENSIONS
+        if _read_stem(link) in (_read_stem(url), "index" if url.endswith("/") else None)
+    }
+
+
+def _read_stem(url: str) -> str:
+    return url.rstrip("/").rpartition("/")[2].partition(".")[0]
+
+
+def suggest_required_field(pages: Mapping[str, CrawledPage]) -> tuple[str, list[str]] | None:
+    """Find a field that only lists lack, and those pages: they match at most half of the fields and have other URLs."""
+    fields = {url: page.fields for url, page in pages.items() if page.rows and page.fields}
+    most = max(map(len, fields.values()), default=0)
+    lists = [url for url, names in fields.items() if len(names) <= most / 2]
+    items = fields.keys() - lists
+    if len(lists) < 2 or len(items) < _MIN_DISTINCT_ROWS:
+        return None
+    groups = group_by_pattern(fields).values()
+    # An item among others may just lack a value.
+    mixed = [url for urls in groups if not items.isdisjoint(urls) for url in urls if url not in items]
+    if len(mixed) > len(lists) / 2:
+        return None
+    names = frozenset.intersection(*(fields[url] for url in items)).difference(*(fields[url] for url in lists))
+    return (min(names), lists) if names else None
 
 
 def _is_noindex_view(url: str, page: CrawledPage) -> bool:
@@ -116,6 +156,7 @@ class _Replay:
         min_requests = max(_MIN_REQUESTS, _MIN_REQUEST_SHARE * len(kept))
         min_junk = max(2, _MIN_JUNK_SHARE * len(self.wanted))
         candidates = Counter(glob for url in self._pages for glob in _candidate_globs(url))
+        candidates.update(f"*{pair}*" for url in self._list_repeats() for pair in _VIEW_PARAMETER.findall(url))
         for glob, count in candidates.most_common(_MAX_CANDIDATES):
             if count < min(min_junk, min_requests) or len(exclude) == _MAX_GLOBS:
                 break
@@ -144,6 +185,14 @@ class _Replay:
             noindex_rows=len(lost),
         )
 
+    def _list_repeats(self) -> Iterator[str]:
+        """Yield the pages that add no row to those nearer to the start."""
+        seen: set[Hashable] = set()
+        for url in self._walk(self._roots, self._pages.keys()):
+            if seen.issuperset(rows := self._rows.get(url, ())):
+                yield url
+            seen.update(rows)
+
     def count_rows(self, urls: Iterable[str]) -> int:
         """Count the rows of pages, junk included."""
         return sum(len(self._pages[url].rows) for url in urls)
@@ -155,11 +204,14 @@ class _Replay:
         return len(self._distinct(urls)) == len(self.wanted)
 
     def _reach(self, roots: Set[str], allowed: Set[str]) -> set[str]:
-        reached: set[str] = set()
-        level = roots & allowed
+        return set(self._walk(roots, allowed))
+
+    def _walk(self, roots: Set[str], allowed: Set[str]) -> Iterable[str]:
+        """Return the pages that can be reached, breadth first and in the order of their links."""
+        reached = dict.fromkeys(level := sorted(roots & allowed))
         while level:
-            reached.update(level)
-            level = {link for url in level for link in self._links[url] if link in allowed} - reached
+            links = (link for url in level for link in self._links[url] if link in allowed and link not in reached)
+            reached |= dict.fromkeys(level := [*dict.fromkeys(links)])
         return reached
 
 
