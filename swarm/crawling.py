@@ -6,7 +6,7 @@ import logging
 import os
 import warnings
 from collections.abc import AsyncIterator, Callable, Generator, Iterable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, nullcontext, suppress
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
@@ -14,6 +14,7 @@ import msgspec
 
 from swarm.crawler.jobs.crawls import MAX_TIME_S, build_rules, build_submission, normalize_start_urls, submission_of
 from swarm.crawler.jobs.definition import JobDefinition
+from swarm.crawler.jobs.keywords import split_keywords
 from swarm.crawler.jobs.options import OPTIONS, Part, options_of
 from swarm.crawler.jobs.resume import ResumeFile, rules_key
 from swarm.errors import BadRun, IncompleteRun, MalformedInput, SwarmError
@@ -27,15 +28,15 @@ if TYPE_CHECKING:
 
 __all__ = ["acrawl", "crawl", "normalize_start_urls", "start_crawl", "submission_of"]
 
-#: Keyword arguments that are probably misplaced rules, not fields. Extending this list would break existing calls.
-_RESERVED_RULES: Final = ("scope", "include", "exclude", "depth", "max_pages", "since", "follow_nofollow")
 _END: Final[Any] = object()
 
 _log = logging.getLogger(__name__)
+#: The data directories of the local swarms that iterators are keeping open.
+_open_directories: set[Path] = set()
 
 
 def crawl(
-    *urls: str,
+    *urls: str | Iterable[str],
     extract: Mapping[str, str] | None = None,
     each: str | None = None,
     require: str | Sequence[str] = (),
@@ -61,7 +62,7 @@ def crawl(
     ``allow_private``, ``contact``, ``site_ca_file`` and the concurrency limits apply only to that local swarm.
 
     Args:
-        urls: The start URLs.
+        urls: The start URLs, or lists of them.
         extract: A mapping of field names to selectors, for names that cannot be passed as keyword arguments.
         each: A selector. Each matching element produces a row, instead of one row per page.
         require: One or more required fields. Pages without them produce no rows.
@@ -85,6 +86,8 @@ def crawl(
             They take precedence over the arguments above. Output and request options are not accepted here.
             ``{"example": {"price": "12.50"}}`` learns selectors from values on the first page, and logs them.
         fields: Field names and their selectors. ``markdown=True``, ``jsonld=True`` and ``links=True`` need none.
+            Keywords such as ``auto="product"`` and ``render="auto"``, whose value is one of an option's choices, set
+            that option.
 
     Returns:
         An iterator of dictionaries with ``_url`` and the extracted fields. Pages where no selector matches produce no
@@ -105,7 +108,6 @@ def crawl(
                 print(row["title"], row["price"])
     """
     from swarm.crawler.extract.fields import check_dependencies
-    from swarm.local import LocalSettings, open_local
     from swarm.web.own_request import read_options
 
     # These parameters are newer than fields of the same name.
@@ -113,15 +115,10 @@ def crawl(
     fields |= {name: newer.pop(name) for name, value in list(newer.items()) if isinstance(value, str)}
     other_options = newer.pop("options", None) or {}
     rule_names = [option.name for option in options_of("crawl", Part.RULES)]
-    for name, text in fields.items():
-        if name in _RESERVED_RULES or not isinstance(text, str | bool):
-            raise MalformedInput(
-                f"{name}={text!r} is not a field selector; pass crawl rules in rules=, headers and "
-                "cookies in request=, or a field with this name in extract="
-            )
+    selectors, keyword_options = split_keywords(fields, crawl.__kwdefaults__ or ())
+    other_options = {**keyword_options, **other_options}
     if unknown := [name for name in rules or () if name not in rule_names]:
         raise MalformedInput(f"unknown rule {unknown[0]}; valid rules are {', '.join(rule_names)}")
-    selectors = {name: f"{name}:" if text is True else text for name, text in fields.items() if text is not False}
     if (each or schema) and not (extract or selectors or other_options):  # released versions accept this
         warnings.warn("each and schema are ignored without fields", stacklevel=2)
         each = schema = None
@@ -137,7 +134,8 @@ def crawl(
         "contact": contact,
         "site_ca_file": site_ca_file and str(site_ca_file),
     }
-    job = JobDefinition("crawl", urls, {**values, **newer, **(rules or {}), **other_options}, interface="python")
+    starts = [url for item in urls for url in ([item] if isinstance(item, str) else item)]
+    job = JobDefinition("crawl", starts, {**values, **newer, **(rules or {}), **other_options}, interface="python")
     if unsupported := [name for name in (*job.select(Part.COMMAND), *job.select(Part.REQUEST)) if name != "strict"]:
         hint = "pass it in request=" if OPTIONS[unsupported[0]].part is Part.REQUEST else "use swarm crawl"
         raise MalformedInput(f"the option {unsupported[0]} is not accepted in options=; {hint}")
@@ -158,7 +156,7 @@ def crawl(
     def open_swarm() -> AbstractContextManager[Client]:
         if client is not None:
             return nullcontext(client)
-        return open_local(LocalSettings(workers=1, render=bool(job["render"]), **job.select(Part.LOCAL)), os.environ)
+        return _open_local(job)
 
     # The key has the rules as they were passed: lists stay lists.
     key = (
@@ -175,6 +173,24 @@ def crawl(
         open_swarm, prepare, resume_file, has_fields=has_fields, is_strict=is_strict, on_verdict=verdicts.append
     )
     return Rows(steps, verdicts)
+
+
+@contextmanager
+def _open_local(job: JobDefinition) -> Iterator[Client]:
+    from swarm.local import LocalSettings, data_directory, open_local
+
+    if (directory := data_directory(os.environ)) in _open_directories:
+        raise SwarmError(
+            "an unfinished crawl in this process is using the local swarm; exhaust its iterator or call its close()"
+        )
+    with open_local(
+        LocalSettings(workers=1, render=bool(job["render"]), **job.select(Part.LOCAL)), os.environ
+    ) as client:
+        _open_directories.add(directory)
+        try:
+            yield client
+        finally:
+            _open_directories.remove(directory)
 
 
 def _learn(job: JobDefinition, request: RequestOptions | None) -> JobDefinition:
@@ -319,7 +335,7 @@ def _iter_rows(client: Client, job: str, evidence: Evidence, *, has_fields: bool
         raise SwarmError(f"no page could be fetched: {failure.urls[0]}: {failure.reason}: {failure.detail}")
 
 
-async def acrawl(*urls: str, **options: Any) -> AsyncIterator[dict[str, Any]]:
+async def acrawl(*urls: str | Iterable[str], **options: Any) -> AsyncIterator[dict[str, Any]]:
     """Crawl a site asynchronously, under asyncio or trio.
 
     The crawl runs in a thread, so it does not block the event loop. It raises the same errors as ``crawl``.

@@ -33,6 +33,9 @@ EXIT_INTERRUPTED: Final = 130
 #: Errors caused by a full or broken device.
 DISK_ERRNOS: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO})
 
+#: The key in a context's ``meta`` of the command's arguments, in their order.
+ARGUMENTS_KEY: Final = "swarm.arguments"
+
 
 class Command(click.Command):
     """A command whose help has option sections and examples.
@@ -69,6 +72,7 @@ class Command(click.Command):
             if is_switch.get(args[index]) and value and not value.strip().isalnum():
                 args.insert(index + 1, "on")
             index += 2 if args[index] in is_switch else 1
+        ctx.meta[ARGUMENTS_KEY] = tuple(args)
         return super().parse_args(ctx, args)
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:

@@ -21,10 +21,62 @@ def test_arguments_are_validated_before_starting() -> None:
         swarm.crawl("ftp://shop.example/", title="h1")
 
 
-@pytest.mark.parametrize("options", [{"scope": "page"}, {"max_pages": 3}, {"headers": {"Accept-Language": "de"}}])
-def test_misplaced_option_gets_hint(options: dict[str, Any]) -> None:
-    with pytest.raises(MalformedInput, match="rules"):
+@pytest.mark.parametrize(
+    ("options", "spelling"),
+    [
+        ({"scope": "page"}, "rules={'scope': 'page'}"),
+        ({"max_pages": 3}, "rules={'max_pages': 3}"),
+        ({"rate": 50}, "rate_per_s=50"),
+        ({"max_time": 60}, "max_time_s=60"),
+        ({"strict": True}, "options={'strict': True}"),
+        ({"headers": {"Authorization": "secret"}}, "request={'headers': …}"),
+    ],
+)
+def test_misplaced_option_gets_its_spelling(options: dict[str, Any], spelling: str) -> None:
+    with pytest.raises(MalformedInput) as error:
         swarm.crawl("https://shop.example/", title="h1::text", **options)
+    assert str(error.value).endswith(f"use {spelling}")
+
+
+def submit(*urls, **keywords):
+    """Return the tasks that a call submits."""
+    api = FakeApi()
+    api.on_job_request = lambda job: [api.finish(task, {"title": "one"}) for task in api.tasks]
+    with api.served() as url, Client(url, KEY) as client:
+        list(swarm.crawl(*urls, client=client, **keywords))
+    return list(api.tasks.values())
+
+
+def test_an_options_choice_sets_the_option() -> None:
+    (task,) = submit("http://site/", auto="product", render="auto")
+    assert (task["spec"]["each"], task["spec"]["render"]) == ("auto:product", "auto")
+    assert not task["spec"]["extract"].keys() & {"auto", "render"}
+
+
+def test_a_keyword_that_is_also_an_option_stays_a_field() -> None:
+    fields = {"name": "h1", "next": "a.next::attr(href)", "detail": ".detail text:"}
+    assert submit("http://site/", **fields)[0]["spec"]["extract"] == fields
+    with pytest.warns(UserWarning, match=r"options=\{'next': 'a.next'\}") as caught:
+        assert submit("http://site/", next="a.next")[0]["spec"]["extract"] == {"next": "a.next"}
+    assert caught[0].filename == __file__
+
+
+def test_start_urls_may_be_a_list() -> None:
+    tasks = submit(["http://site/a", "http://site/b"], title="h1::text")
+    assert [task["urls"] for task in tasks] == [["http://site/a"], ["http://site/b"]]
+
+
+def test_an_unfinished_iterator_is_named_as_the_obstacle(monkeypatch) -> None:
+    api = FakeApi()
+    api.on_job_request = lambda job: [api.finish(task, {"title": "one"}) for task in api.tasks]
+    with api.served() as url:
+        monkeypatch.setattr("swarm.local.open_local", lambda *_: Client(url, KEY))
+        first = swarm.crawl("http://site/a", title="h1::text")
+        next(first)
+        with pytest.raises(SwarmError, match=r"call its close\(\)"):
+            next(swarm.crawl("http://site/b", title="h1::text"))
+        first.close()
+        assert next(swarm.crawl("http://site/b", title="h1::text"))["_url"] == "http://site/b"
 
 
 def test_start_url_scheme_is_optional() -> None:

@@ -13,9 +13,11 @@ from click.core import ParameterSource
 
 from swarm.cli.base import is_logged_in
 from swarm.cli.flags import add_flags
+from swarm.cli.options.quoting import check_quotes
 from swarm.crawler.jobs.options import OPTIONS, options_of
 from swarm.errors import ConfigurationError
 from swarm.formatting import shell
+from swarm.process.command_line import ARGUMENTS_KEY
 
 if TYPE_CHECKING:
     from swarm.crawler.jobs.definition import JobDefinition
@@ -37,7 +39,9 @@ def job_options(name: str) -> Callable[[Callable[..., Any]], Callable[..., Any]]
     def decorate(command: Callable[..., Any]) -> Callable[..., Any]:
         @functools.wraps(command)
         def with_job(*, save: Path | None = None, **parameters: Any) -> Any:
-            job = _define_job(name, given_values(click.get_current_context()))
+            context = click.get_current_context()
+            check_quotes(context.meta.get(ARGUMENTS_KEY, ()), parameters["urls"], options)
+            job = _define_job(name, given_values(context))
             if save is not None:
                 _save_job(job, save)
             return command(job, **{key: value for key, value in parameters.items() if key not in names})

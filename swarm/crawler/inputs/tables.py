@@ -267,6 +267,11 @@ def _is_spaced(lines: Sequence[str], delimiter: str) -> bool:
     return any(f'{delimiter} "' in line for line in lines) or first.count(delimiter) == first.count(f"{delimiter} ") > 0
 
 
+def is_address(cell: str) -> bool:
+    """Return whether a cell is a URL, with or without a scheme."""
+    return _is_url(cell) or _is_host_first(cell)
+
+
 def _is_url(cell: str) -> bool:
     return URL_START.match(cell.lstrip("\"'<(")) is not None and len(cell.split()) == 1
 

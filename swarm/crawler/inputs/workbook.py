@@ -20,7 +20,7 @@ from openpyxl.packaging.relationship import get_dependents, get_rels_path
 from openpyxl.utils import coordinate_to_tuple
 from openpyxl.xml.constants import MAX_ROW, REL_NS, SHEET_MAIN_NS
 
-from swarm.crawler.inputs.tables import URL_START
+from swarm.crawler.inputs.tables import URL_START, is_address
 from swarm.errors import ConfigurationError
 
 __all__: list[str] = []
@@ -76,7 +76,7 @@ class _TextBudget:
 
 
 def read_sheet(file: BinaryIO, name: str | None = None) -> Sheet:
-    """Convert the named sheet, or else the first visible one that is not empty.
+    """Convert the named sheet, or else the first visible one that has URLs or, failing that, any content.
 
     Raises:
         ConfigurationError: The workbook is damaged or too large, or has no such sheet.
@@ -112,15 +112,24 @@ def _choose_sheet(archive: zipfile.ZipFile, worksheets: list[Any], name: str | N
                 return _convert(archive, worksheet, budget)
         titles = ", ".join(worksheet.title for worksheet in worksheets)
         raise ConfigurationError(f"there is no sheet {name}", hint=f"the sheets are {titles}")
-    for worksheet in worksheets:
-        if worksheet.sheet_state != "visible":
-            continue
+    chosen: tuple[Any, Sheet] | None = None
+    for worksheet in (worksheet for worksheet in worksheets if worksheet.sheet_state == "visible"):
         sheet = _convert(archive, worksheet, budget)
-        if sheet.notes or any(map(str.strip, sheet.lines)):
-            if others := ", ".join(other.title for other in worksheets if other is not worksheet):
-                sheet.notes.insert(0, f"reading sheet {worksheet.title}, not {others}; --sheet selects another")
-            return sheet
-    return Sheet(lines=[], notes=[])
+        if _has_urls(sheet):
+            chosen = worksheet, sheet
+            break
+        if chosen is None and (sheet.notes or any(map(str.strip, sheet.lines))):
+            chosen = worksheet, sheet
+    if chosen is None:
+        return Sheet(lines=[], notes=[])
+    worksheet, sheet = chosen
+    if others := ", ".join(other.title for other in worksheets if other is not worksheet):
+        sheet.notes.insert(0, f"reading sheet {worksheet.title}, not {others}; --sheet selects another")
+    return sheet
+
+
+def _has_urls(sheet: Sheet) -> bool:
+    return any(is_address(cell) for line in sheet.lines for cell in line.split("\t"))
 
 
 def _convert(archive: zipfile.ZipFile, worksheet: Any, budget: _TextBudget) -> Sheet:

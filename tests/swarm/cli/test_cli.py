@@ -18,10 +18,12 @@ from pathlib import Path
 import pytest
 
 from swarm.api.profile import Profile, write_profile
+from swarm.cli.options.quoting import check_quotes
 from swarm.cli.progress import progress_shown
 from swarm.cli.swarm import COMMANDS
 from swarm.client import Client
 from swarm.crawler.extract.parse import extract
+from swarm.crawler.jobs.options import options_of
 from swarm.net.certificates import plain_hint
 from swarm.wire import NewTask
 from tests.command import Swarm
@@ -684,6 +686,29 @@ def test_crawl_prints_summary(api: FakeApi, swarm: Swarm) -> None:
     assert "2 rows, from 2 pages" in result.err
     assert "1 page disallowed by robots.txt\n      such as https://b.example/" in result.err
     assert "timeout" not in result.err  # that task was retried
+
+
+@pytest.mark.parametrize(
+    ("command", "words", "quoted"),
+    [
+        ("crawl", "-e price=.price number: -o x.csv", "-e 'price=.price number:'"),
+        ("crawl", "--extract=name=.card h2 a::text", "--extract 'name=.card h2 a::text'"),
+        ("crawl", "-e t=a::text --next li.next a.link", "--next 'li.next a.link'"),
+        ("crawl", "--example name=Green tea", "--example 'name=Green tea'"),
+        ("submit", "-e t=title text:", "-e 't=title text:'"),
+        ("try", "--each ul .item -e t=b", "--each 'ul .item'"),
+    ],
+)
+def test_unquoted_selector_is_rejected(swarm: Swarm, command: str, words: str, quoted: str) -> None:
+    result = swarm(command, "http://site/", *words.split())
+
+    assert result.code == 2
+    assert f"use: {quoted}" in result.err
+
+
+@pytest.mark.parametrize("url", ["shop.example", "code.org/a", "localhost:80", "[::1]:80", "wiki:80", "http://wiki/"])
+def test_url_may_follow_a_selector(url: str) -> None:
+    assert check_quotes(["http://site/", "-e", "t=h1", url], ["http://site/", url], options_of("crawl")) is None
 
 
 def test_crawl_of_file_suggests_submit(swarm: Swarm, tmp_path: Path) -> None:

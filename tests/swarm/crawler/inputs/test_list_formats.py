@@ -245,3 +245,10 @@ def test_text_around_json_is_named_as_the_cause(read: Read, text: str) -> None:
     with pytest.raises(ConfigurationError) as raised:
         read(text)
     assert "comments or a code fence" in str(raised.value.hint)
+
+
+def test_a_sheet_of_notes_is_passed_over(read: Read, capsys: pytest.CaptureFixture[str]) -> None:
+    workbook = make_workbook(["Read me"], ["Prices are in euros. See https://shop.example/help for details."])
+    workbook.create_sheet("Tea").append([A])
+    assert read(workbook) == {A: []}
+    assert "reading sheet Tea, not Sheet" in capsys.readouterr().err
