@@ -8,9 +8,14 @@ from typing import Final
 from selectolax.lexbor import LexborNode
 
 MAIN: Final = "main, [role=main]"
+#: The line numbers and the language's name that highlighters put beside code.
+CODE_LABELS: Final = (
+    ":is(.linenos, .lineno, .line-numbers-wrapper, .line-numbers[aria-hidden], td.gutter, td.rouge-gutter,"
+    ' td.hljs-ln-numbers, td.lntd:first-child, [class*="language-"] > span.lang)'
+)
 NEVER_CONTENT: Final = (
     ":is(script, style, template, iframe, svg, select, textarea, dialog, video, audio, annotation, nav,"
-    " [role=navigation]):not(body)"
+    f" [role=navigation], {CODE_LABELS}):not(body)"
 )
 #: Words in the tag, class or ID of elements that surround content.
 BOILERPLATE: Final = re.compile(

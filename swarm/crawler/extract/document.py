@@ -6,15 +6,14 @@ Each change is preceded by a test of the source, so that pages that do not need 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
 from typing import Final
 
 from selectolax.lexbor import LexborHTMLParser, LexborNode
 
 __all__: list[str] = []
 
-#: React's comments around a Suspense boundary whose content is still to come, and around any boundary.
-_PENDING: Final = "<!--$?-->"
+_PLACEHOLDER: Final = '<template id="'
+#: React's comments at the start and the end of a Suspense or Activity boundary.
 _BOUNDARY_DEPTH: Final = {"$": 1, "$?": 1, "$~": 1, "$!": 1, "&": 1, "/$": -1, "/&": -1}
 #: The part ``S:1`` replaces the placeholder ``B:1`` of a boundary, or ``P:1`` of a segment inside another part.
 _PART_ID: Final = re.compile(r"(.*)S:([0-9a-f]+)")
@@ -26,7 +25,7 @@ _TEXT_AFTER_COMMENT: Final = re.compile(r"-->\s*+[^<]")
 
 def is_streamed(source: str) -> bool:
     """Return whether React may have sent parts of a page after their placeholders."""
-    return _PENDING in source
+    return _PLACEHOLDER in source
 
 
 def place_streamed_content(tree: LexborHTMLParser) -> None:
@@ -38,7 +37,7 @@ def place_streamed_content(tree: LexborHTMLParser) -> None:
             target = targets.pop(f"{match[1]}{kind}:{match[2]}", None)
             # A boundary that still lacks a segment failed on the server, and keeps its fallback.
             if target is not None and not _contains(part, target) and (kind == "P" or not part.css_first(_SEGMENTS)):
-                _replace([target, *_iter_fallback(target)] if kind == "B" else [target], part, tree)
+                _replace([target, *_list_fallback(target)] if kind == "B" else [target], part, tree)
 
 
 def _replace(placeholder: list[LexborNode], part: LexborNode, tree: LexborHTMLParser) -> None:
@@ -60,15 +59,17 @@ def _contains(outer: LexborNode, inner: LexborNode | None) -> bool:
     return inner is not None
 
 
-def _iter_fallback(target: LexborNode) -> Iterator[LexborNode]:
-    """Yield the nodes that are shown while a boundary is pending."""
+def _list_fallback(target: LexborNode) -> list[LexborNode]:
+    """Return the nodes that are shown while a boundary is pending. They are unknown if its comments were stripped."""
+    nodes: list[LexborNode] = []
     depth, node = 0, target.next
     while node is not None:
         depth += _BOUNDARY_DEPTH.get(node.comment_content or "", 0) if node.is_comment_node else 0
         if depth < 0:
-            return
-        yield node
+            return nodes
+        nodes.append(node)
         node = node.next
+    return []
 
 
 def _keep_links(fallback: LexborNode, tree: LexborHTMLParser) -> None:

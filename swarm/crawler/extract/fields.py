@@ -110,6 +110,7 @@ class Field:
         gives_json: True if the last source or filter returns JSON, which may be a list or an object.
         is_list: True if the field has the ``all:`` filter.
         markup: The part before ``css:``, which gives the HTML that ``selector`` searches.
+        element_steps: For an ``auto`` field that starts with ``number:``, the filters for its column's element.
     """
 
     selector: Selector | None = None
@@ -119,6 +120,7 @@ class Field:
     gives_json: bool = False
     is_list: bool = False
     markup: Field | None = None
+    element_steps: tuple[Step, ...] = ()
 
     def apply_steps(self, value: Any) -> Any:
         """Apply the filters to a value. For a list field with a selector, that is the list of its matches."""
@@ -164,6 +166,7 @@ def read_field(name: str, text: str, *, in_row: bool = False, in_xml: bool = Fal
     except (ValueError, re.error, OverflowError, RecursionError) as exc:  # jmespath's errors are ValueErrors
         raise selector_error(name, text, exc) from exc
     last = rest[-1][0] if rest else source
+    reads_element = source == AUTO and not is_list and bool(rest) and rest[0][0] == NUMBER
     return Field(
         selector=selector,
         source=f"{source}_by_type" if source == JSONLD and first else source,
@@ -171,6 +174,7 @@ def read_field(name: str, text: str, *, in_row: bool = False, in_xml: bool = Fal
         steps=tuple(steps),
         gives_json=last in (JSON, JSONLD, LINKS),
         is_list=is_list,
+        element_steps=tuple(_build_steps(rest, _Input.MARKUP, is_list=False)) if reads_element else (),
     )
 
 

@@ -24,6 +24,9 @@ _ARTICLE_META: Final = 'meta[property="og:type"][content=article i]'
 _ARTICLE_TYPE: Final = re.compile(r'(?:NewsArticle|BlogPosting)"')
 _FORUM_TYPE: Final = re.compile(r'(?:DiscussionForumPosting|QAPage)"')
 _NOTE: Final = re.compile(r"admonition|callout|caution|danger|important|note|\btip|warning")
+_INSET_NAME: Final = re.compile(r"aside|sidebar")
+#: An ``aside`` with more of its text in links lists related pages.
+_MAX_INSET_LINK_SHARE: Final = 0.3
 _NOT_LETTER: Final = re.compile(r"[\W_]+")
 #: Text is compared in pieces of this many letters, so that a dropped word does not disqualify its paragraph.
 _PIECE_LETTERS: Final = 24
@@ -171,9 +174,24 @@ def _is_boilerplate(element: LexborNode, letters: _Letters, page_kept: int, *, i
         return False
     if is_hidden(element):  # unless it is the whole content, waiting for a script to reveal it
         return letters.kept <= 0.75 * page_kept
+    if _is_inset(element, letters) or (element.tag == "p" and element.parent and element.parent.tag == "aside"):
+        names = _INSET_NAME.sub("", names)
     if is_kept or _NOTE.search(names) or (not is_article and (letters.tabular or element.tag in ("a", "span"))):
         return False
     return BOILERPLATE.search(names) is not None
+
+
+def _is_inset(element: LexborNode, letters: _Letters) -> bool:
+    """Return whether an element is an ``aside`` of prose among the paragraphs of the content."""
+    if element.tag != "aside" or element.parent is None or letters.linked > _MAX_INSET_LINK_SHARE * letters.total:
+        return False
+    is_among_paragraphs = any(sibling.tag == "p" for sibling in element.parent.iter())
+    return (
+        is_among_paragraphs
+        and element.parent.tag != "body"
+        and element.css_first("p") is not None
+        and element.css_first("form, blockquote") is None
+    )
 
 
 def _is_teaser(element: LexborNode, letters: _Letters) -> bool:

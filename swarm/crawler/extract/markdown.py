@@ -22,6 +22,7 @@ _ESCAPE: Final = "\ufdd0"
 _MAX_DEPTH: Final = 200
 #: Highlighters make line numbers unselectable, by class or inline style.
 _LINE_NUMBERS: Final = 'pre span:is(.ln, .lnt, .line-number, [style*="user-select"])'
+_LANGUAGE: Final = re.compile(r"(?<!\S)language-[\w+#-]+")
 _OPTIONS: Final = ConversionOptions(
     bullets="-",
     compact_tables=True,
@@ -64,9 +65,11 @@ def _limit_depth(content: LexborNode) -> None:
 
 def _flatten_code(content: LexborNode) -> None:
     """Reduce code to its text, without line numbers. Markdown has no links or emphasis inside code."""
-    for gutter in reversed(content.css(":is(.linenos, .lineno, td.gutter, pre button)")):
-        if gutter.mem_id != content.mem_id:
-            gutter.decompose()
+    for button in reversed(content.css("pre button")):
+        button.decompose()
+    for wrapper in content.css('div[class*="language-"]'):  # the converter looks only at the block itself
+        if (match := _LANGUAGE.search(wrapper.attributes["class"] or "")) and len(blocks := wrapper.css("pre")) == 1:
+            blocks[0].attrs["class"] = match[0]
     for number in reversed(content.css(_LINE_NUMBERS)):
         if number.text().strip().isdigit():
             number.decompose()

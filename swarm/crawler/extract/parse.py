@@ -18,9 +18,11 @@ from collections.abc import Mapping, Sequence
 from html import escape
 from typing import TYPE_CHECKING, Any, Final
 
+import attrs
 import orjson
 
 from swarm.crawler.extract.auto.page_types import GUESSED, PAGE_TYPES, find_rows
+from swarm.crawler.extract.auto.rows import AutoRow
 from swarm.crawler.extract.page_data import PageData, absolute, is_pdf
 from swarm.errors import MalformedInput
 from swarm.web.encodings import decode
@@ -53,6 +55,7 @@ MAX_RECORD_CHARACTERS: Final = 32 * 1024 * 1024
 #: Each task validates its selectors, and all tasks of a job have the same ones.
 SELECTOR_CACHE_SIZE: Final = 1_024
 _SITEMAP_START: Final = re.compile(rb"<(?:urlset|sitemapindex)\b|^https?://")
+_NO_COLUMNS: Final = AutoRow({})
 _GZIP: Final = b"\x1f\x8b"
 
 ExtractedRecord = dict[str, Any]
@@ -138,22 +141,22 @@ def records_of(
     row, fields = _read_fields(selectors, each, in_xml=isinstance(page, XmlPage))
     if data.is_pdf:
         return [dict.fromkeys(fields)] if row is None else []
-    rows: list[tuple[Any, Mapping[str, Any]]] = [(page, {})]
+    rows: list[tuple[Any, AutoRow]] = [(page, _NO_COLUMNS)]
     if row is not None and row.source == AUTO:
         rows = _find_auto_rows(page, data, row, fields)
     elif row is not None:
-        rows = [(context, {}) for context in _select_rows(page, data, row, fields)]
+        rows = [(context, _NO_COLUMNS) for context in _select_rows(page, data, row, fields)]
     if len(rows) > MAX_RECORDS:
         raise MalformedInput(f"{len(rows)} records exceed the limit of {MAX_RECORDS} per page")
     is_json_row = row is not None and row.gives_json
     records: list[ExtractedRecord] = []
     characters = 0
-    for context, columns in rows:
-        record = dict(columns)
-        characters += _json_length(columns) if columns else 0
+    for context, auto in rows:
+        record = dict(auto.values)
+        characters += _json_length(record) if record else 0
         for name, field in fields.items():
             if field.source == AUTO:
-                value = field.apply_steps(columns.get(field.argument))
+                value = _read_column(field, auto)
             else:
                 value = field.apply_steps(_select_value(field, name, context, data, is_json_row=is_json_row))
             if isinstance(value, str):
@@ -171,7 +174,7 @@ def records_of(
 
 def _find_auto_rows(
     page: HtmlPage | XmlPage, data: PageData, row: Field, fields: Mapping[str, Field]
-) -> list[tuple[Any, Mapping[str, Any]]]:
+) -> list[tuple[Any, AutoRow]]:
     """Return the search context and the columns of each row that ``auto:TYPE`` finds."""
     from swarm.crawler.extract.html_tree import HtmlPage
 
@@ -180,9 +183,19 @@ def _find_auto_rows(
     page_type, tables = _read_auto(row)
     rows = find_rows(page_type, page, data, **({"within": page.elements(tables)} if tables else {}))
     if not PAGE_TYPES[page_type].is_whole_page:
-        return [(page if one.element is None else page.context_of(one.element), one.values) for one in rows]
+        return [(page if one.element is None else page.context_of(one.element), one) for one in rows]
     overridden = {name for name, field in fields.items() if field.argument != name}
-    return [(page, {**one.values, GUESSED: [name for name in one.guessed if name not in overridden]}) for one in rows]
+    return [
+        (page, AutoRow({**one.values, GUESSED: [name for name in one.guessed if name not in overridden]}))
+        for one in rows
+    ]
+
+
+def _read_column(field: Field, row: AutoRow) -> Any:
+    """Return the value of an ``auto:`` field. ``number:`` sees a cell's markup, as it does after a selector."""
+    if field.element_steps and (element := row.sources.get(field.argument)) is not None:
+        return attrs.evolve(field, steps=field.element_steps).apply_steps(element.html)
+    return field.apply_steps(row.values.get(field.argument))
 
 
 def _select_rows(page: HtmlPage | XmlPage, data: PageData, row: Field, fields: Mapping[str, Field]) -> Sequence[Any]:

@@ -10,13 +10,15 @@ if TYPE_CHECKING:
     from selectolax.lexbor import LexborNode
 
 
-def read_text(element: LexborNode, *, with_labels: bool = False) -> str:
+def read_text(element: LexborNode, *, with_labels: bool = False, with_controls: bool = True) -> str:
     """Return an element's text with whitespace collapsed, without hidden descendants, icons and footnote marks.
 
-    ``with_labels`` includes the text for screen readers.
+    ``with_labels`` includes the text for screen readers, and ``with_controls`` the values of form controls.
     """
     return join_text(
         run
         for run in iter_runs(element)
-        if not (run.is_footnote or run.is_drawn) and (with_labels or not run.is_for_screen_readers)
+        if not (run.is_footnote or run.is_drawn)
+        and (with_labels or not run.is_for_screen_readers)
+        and (with_controls or not run.is_control)
     )

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator, Sequence
+from itertools import pairwise
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from swarm.crawler.extract.auto.element_text import read_text
@@ -35,6 +36,8 @@ MAX_CHARACTERS: Final = 50_000_000
 MAX_NAME_BYTES: Final = 63
 #: Longer text in a full-width ``td`` is a note, not a heading.
 MAX_HEADING_CHARACTERS: Final = 80
+#: A longer table is not just the header of the next.
+MAX_HEADER_ROWS: Final = 4
 _SPAN: Final = re.compile(r"\s*\+?0*([0-9]{1,6})")
 #: They follow the heading of the sorted column, whose name must not depend on the order.
 _SORT_ARROWS: Final = "▲▼▴▾ "
@@ -46,6 +49,18 @@ _SURROUNDINGS: Final = (
 )
 _NOT_DATA: Final = "table[role=presentation], table[role=none], table.toc, table.highlighttable"
 _PAGE_STRUCTURE: Final = "table, h1, main, nav, article, textarea, input[type=password]"
+_CONTROLS: Final = "select, textarea, input:not([type=hidden i])"
+#: Controls whose text is not data by itself, unlike the text beside a check box.
+_ENTRIES: Final = f":is({_CONTROLS}):not([type=checkbox i], [type=radio i])"
+#: The whole text of a pager: positions such as "1..50 out of 60", page numbers, and the names or arrows of its links.
+_PAGER: Final = re.compile(
+    r"(?:\b(?:showing|pages?|rows|results|entries|records|items|per|to|out|of|go|first|prev(?:ious)?|next|last|older"
+    r"|newer)\b|[\W\d])++",
+    re.IGNORECASE,
+)
+_PAGER_SIGN: Final = re.compile(
+    r"\d (?:out )?of \d|\b(?:prev(?:ious)?|next)\b|[«»‹›]|\b\d{1,3}\W+\d{1,3}\b", re.IGNORECASE
+)
 
 
 class _Cell(NamedTuple):
@@ -90,6 +105,7 @@ def find_table_rows(page: HtmlPage, data: PageData, *, within: Sequence[LexborNo
     else:
         tables = list({table.mem_id: table for element in within for table in element.css("table")}.values())
         selected, skipped = {element.mem_id for element in within}, set()
+    previous_tables = {table.mem_id: previous for previous, table in pairwise(page.elements("table"))}
     found: list[AutoRow] = []
     number = 0
     for table in tables:
@@ -97,8 +113,10 @@ def find_table_rows(page: HtmlPage, data: PageData, *, within: Sequence[LexborNo
         if not is_selected and (table.mem_id in skipped or _is_layout(table)):
             continue
         rows = _place_cells(table)
-        header, body = _split_header(rows)
-        if not (is_selected or header or _is_grid(body)):
+        header, body = _split_header([row for row in rows if not _is_pager(row)])
+        if not header and body:
+            header = _find_detached_header(previous_tables.get(table.mem_id), body)
+        if not is_selected and (_is_form(header or body) or not (header or _is_grid(body))):
             continue
         if table_rows := _build_rows(header, body, number + 1, _read_first_section(table)):
             number += 1
@@ -133,10 +151,46 @@ def _is_layout(table: LexborNode) -> bool:
 def _is_grid(rows: list[_Row]) -> bool:
     """Return whether rows without a header are data: at least two, and half of all, have several values.
 
-    A drop-down list is not a value, so a form that is laid out as a table is not data.
+    An input or a drop-down list does not count as a value.
     """
-    counts = [sum(bool(cell.text) and not cell.element.css_first("select") for cell in row.cells) for row in rows]
+    counts = [sum(bool(cell.text) and not cell.element.css_first(_ENTRIES) for cell in row.cells) for row in rows]
     return sum(count > 1 for count in counts) >= max(2, sum(map(bool, counts)) / 2)
+
+
+def _is_form(rows: list[_Row]) -> bool:
+    """Return whether at least half of the rows are only labels and the controls that follow them."""
+
+    def is_label(cell: _Cell) -> bool:
+        return cell.element.tag == "th" or cell.text.endswith(":") or cell.element.css_first("label") is not None
+
+    def has_fields(row: _Row) -> bool:
+        if row.group == "thead" or row.element.css_first(_CONTROLS) is None:
+            return False
+        controls = [cell.element.tag == "td" and bool(cell.element.css_first(_CONTROLS)) for cell in row.cells]
+        others = [cell for cell, is_control in zip(row.cells, controls, strict=True) if cell.text and not is_control]
+        labelled = sum(is_label(cell) and is_next for cell, is_next in zip(row.cells, controls[1:], strict=False))
+        return 0 < len(others) <= labelled and all(map(is_label, others))
+
+    return bool(rows) and 2 * sum(map(has_fields, rows)) >= len(rows)
+
+
+def _is_pager(row: _Row) -> bool:
+    """Return whether a row is one wide cell with links to other pages, or with the position among them."""
+    cell = row.cells[0]
+    if len(row.cells) > 1 or cell.start + 1 == cell.end or not _PAGER.fullmatch(cell.text):
+        return False
+    has_links = cell.element.css_first("a[href], button") is not None
+    return _PAGER_SIGN.search(cell.text) is not None and (has_links or " of " in cell.text)
+
+
+def _find_detached_header(above: LexborNode | None, body: list[_Row]) -> list[_Row]:
+    """Return the rows of the preceding table if it is only a header for these columns, which stays as they scroll."""
+    if above is None or len(above.css("tr")) > MAX_HEADER_ROWS:
+        return []
+    header, rest = _split_header(_place_cells(above))
+    named = max((cell.end for row in header for cell in row.cells if cell.text), default=0)
+    width = max((row.cells[-1].end for row in header), default=0)  # an empty cell may sit above the scroll bar
+    return header if not rest and 1 < named <= max(row.cells[-1].end for row in body) <= width else []
 
 
 def _place_cells(table: LexborNode) -> list[_Row]:
@@ -171,8 +225,13 @@ def _read_span(value: str | None) -> int:
 
 def _read_cell(cell: LexborNode) -> str:
     """Return a cell's text. An icon such as a check mark stands for its alternative text."""
-    if text := read_text(cell):
+    is_heading = cell.tag == "th" or bool(cell.parent and cell.parent.parent and cell.parent.parent.tag == "thead")
+    if text := read_text(cell, with_controls=not is_heading):  # a control in a heading filters its column
         return text
+    if not is_heading and (text := read_text(cell, with_labels=True)):
+        return text
+    if not is_heading and cell.css_first("input[type=checkbox i][checked]"):
+        return "checked"
     labels = (image.attributes["alt"] or "" for image in cell.css("img[alt]"))
     return " ".join(word for label in labels if not _FILE_NAME.search(label) for word in label.split())
 
@@ -261,8 +320,14 @@ def _build_rows(header: list[_Row], body: list[_Row], number: int, first_section
         values.update((name, texts[index] or None) for name, (_, texts) in zip(names, columns, strict=True))
         if has_sections:
             values["_section"] = section or first_section
-        rows.append(AutoRow(values, row.element))
+        marked_up = {cell.text: cell.element for cell in row.cells if _has_marked_up_text(cell.element)}
+        sources = {name: marked_up[text] for name, text in values.items() if text in marked_up}
+        rows.append(AutoRow(values, row.element, sources=sources))
     return rows
+
+
+def _has_marked_up_text(cell: LexborNode) -> bool:
+    return next(cell.iter(), None) is not None and bool(cell.text(strip=True))
 
 
 def _is_full_width(row: _Row, starts: list[int]) -> bool:

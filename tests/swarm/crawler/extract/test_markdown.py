@@ -39,6 +39,17 @@ def convert(page: str, content_type: str = "text/html") -> str:
             "See [pots](http://site/pots.html), [cups and saucers](http://site/c).",
         ),
         ("<aside class=warning><p>Never boil it dry.</p></aside>", "Never boil it dry."),
+        (
+            "<aside class=topic><p class=topic-title>Limits</p><p>At most ten jobs run at once.</p></aside>",
+            "Limits\n\nAt most ten jobs run at once.",
+        ),
+        ("<aside class=sidebar><p class=sidebar-title>Pots</p><p>Use clay.</p></aside>", "Pots\n\nUse clay."),
+        ("<aside><p>See also</p><p><a href=/x>Ten coffees to try</a></p></aside><h2>Pots</h2>", "## Pots"),
+        (
+            "<div class=language-js><span class=lang>js</span><pre><code>a()\nb()</code></pre>"
+            "<div class=line-numbers-wrapper aria-hidden=true><span>1</span><br><span>2</span></div></div>",
+            "```js\na()\nb()\n```",
+        ),
         ("<figure><img src=a><figcaption>A pot</figcaption></figure>", "*A pot*"),
         ("<table><tr><td>a<td>b<tr><td>c<td>d</table>", "| a | b |\n| --- | --- |\n| c | d |"),
         ("<ul><li><p>Pour\n     slowly</ul>", "- Pour slowly"),
@@ -67,6 +78,13 @@ def test_teasers_in_an_article_are_left_out() -> None:
     teasers = "<div class=share>Share this</div><p><a href=/x>Ten coffees to try</a></p>"
     page = f"<html>{ARTICLE}<article><p>{BEFORE}</p>{teasers}<p>{AFTER}</p></article>"
     assert convert(page) == f"{BEFORE.strip()}\n\n{AFTER.strip()}"
+
+
+def test_a_hidden_copy_of_the_text_is_left_out() -> None:
+    page = (
+        f'<html><main><div class=markup><p>{BEFORE}</p></div><div class="raw-content tw-hidden">{BEFORE}</div></main>'
+    )
+    assert convert(page) == BEFORE.strip()
 
 
 def test_a_table_of_contents_is_content() -> None:

@@ -55,9 +55,10 @@ def test_the_streamed_part_of_an_article_is_read(field: str, each: str | None) -
             "abc",
         ),
         (pending(0), '<div hidden id="S:0">a<template id="P:1"></template></div>', "Loading"),
+        ('a<template id="B:0"></template>c', late(0, "b"), "abc"),
         ("a", late(0, pending(0)), "a"),
     ],
-    ids=["nested", "in-fallback", "segment", "failed", "circular"],
+    ids=["nested", "in-fallback", "segment", "failed", "minified", "circular"],
 )
 def test_streamed_parts_are_placed_as_react_places_them(main: str, rest: str, text: str) -> None:
     assert read(f"<main>{main}</main>{rest}", "main text:") == text
@@ -132,3 +133,44 @@ def test_extractors_agree_on_what_a_class_hides(classes: str, is_visible: bool) 
         read(f"<ul>{cards}</ul>", "auto:title", "auto:list"),
     ]
     assert ["Extra" in text for text in texts] == [is_visible] * len(texts)
+
+
+@pytest.mark.parametrize(
+    ("cell", "text", "number"),
+    [
+        ("$19<sup>99</sup>", "$19.99", 19.99),
+        ("1.299<sup>95</sup> €", "1.299,95 €", 1299.95),
+        ("$19<span class=cents>99</span>", "$19.99", 19.99),
+        ("10<sup>3</sup>", "10^3", None),
+        ("250<sup>9</sup>", "250^9", 250),
+        ("25 m<sup>2</sup>", "25 m2", 25),
+        ("<del>$20</del> $15", "$20 $15", 15),
+        ("<span class=sortkey>0007</span>1.5", "1.5", 1.5),
+        ("<input value=12> kg", "12 kg", 12),
+        ("<input type=hidden value=7><input type=submit value=8>", None, None),
+        ("<select><option>1<option selected>2<option>3</select>", "2", 2),
+        ("<select><option>1<option>2</select>", "1", 1),
+    ],
+)
+def test_a_cell_agrees_with_the_filters(cell: str, text: str | None, number: float | None) -> None:
+    page = f"<table><tr><th>Tea<th>Price<tr><td>Sencha<td class=price>{cell}</table>"
+    (row,) = read_rows(page, "auto:table", auto="auto:Price number:", text=".price text:", number=".price number:")
+    assert (row["Price"], row["text"] or None, row["auto"], row["number"]) == (text, text, number, number)
+
+
+@pytest.mark.parametrize(
+    ("content", "number"),
+    [
+        ("<input value=1> $5", 5),
+        ("<span class=sr-only>Row 3</span> 45", 45),
+        ("<i aria-hidden=true>★★★★</i><span class=sr-only>4.5 out of 5</span>", 4.5),
+    ],
+)
+def test_form_values_and_labels_give_way_to_a_printed_number(content: str, number: float) -> None:
+    assert read(f"<p>{content}</p>", "p number:") == number
+
+
+def test_an_article_has_no_line_numbers_and_keeps_exponents_apart() -> None:
+    code = "<table><tr><td class=gutter><pre>1<br>2</pre><td><pre>boil()\npour()</pre></table>"
+    page = f"{ARTICLE}<p>{EARLY}It takes 10<sup>3</sup> leaves.</p>{code}<p>{LATE}</p></article></main>"
+    assert "10^3 leaves.\n\nboil()\npour()\n\nPour" in read(page, "auto:text", "auto:article")

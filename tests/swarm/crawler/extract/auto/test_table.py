@@ -180,3 +180,50 @@ def test_unclosed_thead_keeps_every_row(teas, cell):
     rows = extract(page.encode(), None, {"_table": "auto:_table"}, base_url="", each="auto:table")
 
     assert rows == [{"_table": 1, "Tea": tea, "Price": "4"} for tea in teas]
+
+
+def test_hidden_links_and_filters_are_not_part_of_a_heading():
+    links = '<span class="column hidden"><a href="?desc=1"> ↓</a><a href="#search"> =</a></span>'
+    header = f"<tr><th>Tea{links}<th>Price <select><option>All<option>Low</select>"
+    assert values_of(f"<table>{header}<tr><td>Sencha<td>007</table>") == [SENCHA]
+
+
+@pytest.mark.parametrize(
+    "pager",
+    [
+        '<tr><th colspan=2>1..2 out of 9 <a href="?from=2">next</a>',
+        "<tr><th colspan=2>9..9 out of 9",
+        "<tfoot><tr><td colspan=2><table><tr><td>1<td><a href=?p=2>2</a><td><a href=?p=3>3</a></table>",
+    ],
+)
+def test_a_pager_is_not_a_row(pager):
+    assert values_of(f"<table>{HEADER}<tr><td>Sencha<td>007{pager}</table>") == [SENCHA]
+
+
+@pytest.mark.parametrize("heading", ["<a href=/2024>2024</a>", "Next week", "10-12"])
+def test_a_section_is_not_a_pager(heading):
+    (row,) = values_of(f"<table>{HEADER}<tr><th colspan=2>{heading}<tr><td>Sencha<td>007</table>")
+    assert row["_section"] in heading
+
+
+@pytest.mark.parametrize("control", ["<select><option>date<option>name</select>", "<input value=1>", "<input>"])
+def test_a_form_is_not_data_but_a_table_in_a_form_is(control):
+    fields = f"<tr><th>Sort on:<td>{control}<th>Descending:<td><input type=checkbox>" * 2
+    assert values_of(f"<form>{TEAS}<table>{fields}</table></form>") == [SENCHA]
+
+
+def test_editable_rows_are_data():
+    header = "<tr><td><input type=checkbox><th>Tea<th>Stock<th>Green"
+    row = "<tr><td><input type=checkbox><th>Sencha<td><input value=12><td><input type=checkbox checked disabled>"
+    assert cells_of(header + row) == [["Sencha", "12", "checked"]]
+
+
+@pytest.mark.parametrize("within", [None, ".body"])
+def test_a_header_in_its_own_table_names_the_columns_below(within):
+    html = f"<div><table><thead>{HEADER}<th></table></div><div class=body><table><tr><td>Sencha<td>007</table></div>"
+    assert values_of(html, within) == [SENCHA]
+
+
+def test_the_header_of_an_empty_table_with_other_columns_is_not_used():
+    rows = values_of(f"<table>{HEADER}</table><table><tr><td>a<td>b<td>c<tr><td>d<td>e<td>f</table>")
+    assert list(rows[0]) == ["_table", "column_1", "column_2", "column_3"]
