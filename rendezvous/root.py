@@ -242,6 +242,7 @@ async def open_root(settings: RootSettings, *, stop: asyncio.Event) -> AsyncIter
             signer=signer,
         )
         stack.push_async_callback(server.checks.aclose)
+        stack.push_async_callback(server.baselines.aclose)
         stack.push_async_callback(save_workers, server)
         intakes = await stack.enter_async_context(
             open_intakes(

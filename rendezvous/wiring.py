@@ -36,6 +36,7 @@ from rendezvous.api.readiness import Readiness
 from rendezvous.api.resources import ApiServer
 from rendezvous.api.stalls import update_stall_alerts
 from rendezvous.crawler.preview import Previews
+from rendezvous.crawler.quality.baselines import Baselines
 from rendezvous.crawler.quality.field_guard import FieldGuard
 from rendezvous.crawler.quality.recheck import Rechecks
 from rendezvous.directory import RootDirectory
@@ -178,8 +179,11 @@ async def build_server(
         },
     )
     rules_of = _cached_rules_lookup(robots)
+    baselines = Baselines(ledger, store)
     if settings.mode == "assign":
-        waker: Waker = Assigner(ledger, fleet, metrics, rng=rng, store=store, rules_of=rules_of, clock=time.monotonic)
+        waker: Waker = Assigner(
+            ledger, fleet, metrics, rng=rng, store=store, rules_of=rules_of, clock=time.monotonic, baselines=baselines
+        )
     else:
         waker = Waker(ledger, fleet, metrics, rng=rng)
     checks = SpotChecks(ledger, store, metrics, fleet)
@@ -193,7 +197,9 @@ async def build_server(
         fleet=fleet,
         keys=Keys(ledger, clock=time.monotonic),
         publisher=publisher,
+        baselines=baselines,
         polls=PollHandler(
+            baselines=baselines,
             ledger=ledger,
             store=store,
             fleet=fleet,

@@ -32,6 +32,7 @@ from rendezvous.api.metrics import Metrics, Values
 from rendezvous.api.readiness import Readiness
 from rendezvous.crawler.logins import Logins
 from rendezvous.crawler.preview import Previews
+from rendezvous.crawler.quality.baselines import Baselines
 from rendezvous.crawler.quality.field_guard import FieldGuard
 from rendezvous.fleet.registry import Fleet
 from rendezvous.ledger.ledger import Ledger
@@ -106,6 +107,7 @@ class ApiServer:
         uploads: holds request bodies that arrive in parts.
         descriptors: tells whether the root is short of file descriptors.
         evidence: caches what the results of finished jobs say about their completeness.
+        baselines: extracts the rows of an older release again for ``--since``.
     """
 
     ledger: Ledger
@@ -148,6 +150,7 @@ class ApiServer:
     logins: Logins = attrs.Factory(lambda self: Logins(self.ledger, self.robots), takes_self=True)
     descriptors: DescriptorReserve = attrs.field(factory=DescriptorReserve)
     evidence: AsyncCache[Evidence] = attrs.field(factory=lambda: AsyncCache(ttl_s=EVIDENCE_TTL_S, clock=time.monotonic))
+    baselines: Baselines = attrs.Factory(lambda self: Baselines(self.ledger, self.store), takes_self=True)
 
     def step_down(self, successor: str, *, term: int) -> None:
         """Shut down because a root with a higher term has taken over at the URL ``successor``."""

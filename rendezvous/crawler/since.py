@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 import zlib
 from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -11,6 +12,7 @@ from typing import Any, Final
 import attrs
 import msgspec
 
+from rendezvous.crawler.quality.baselines import Baselines
 from rendezvous.ledger.crawler.crawl_reader import PreviousPageRow
 from rendezvous.ledger.crawler.operations import KIND, MODIFIED, SINCE
 from rendezvous.ledger.ledger import Ledger
@@ -20,6 +22,7 @@ from rendezvous.store import RootStore
 from rendezvous.store.verify import read_manifests
 from swarm.content.manifest import Manifest
 from swarm.content.previous import PreviousPage
+from swarm.crawler.extract.versions import VERSIONS
 from swarm.crawler.jobs.options import list_spec_keys
 from swarm.crawler.jobs.options.types import Affects
 from swarm.model import JobId, Refusal, RefusalCode, TaskId
@@ -31,6 +34,8 @@ __all__: list[str] = []
 MIN_CONFIRMED_PAGES: Final = 10
 #: After that, one page in this many is still fetched.
 PROBE_INTERVAL: Final = 20
+#: The time for extracting the baseline's pages again, per batch of grants, whose leases are already running.
+MAX_EXTRACTION_S: Final = 10.0
 #: The keys of a ``spec`` that decide which rows a page yields. Only the API can set ``ok_status``.
 _EXTRACTION_KEYS: Final = (*list_spec_keys(Affects.ROWS, Affects.PAGES), "ok_status")
 
@@ -56,8 +61,22 @@ async def resolve_baseline(
     return msgspec.structs.replace(rules, since=since), compared
 
 
-async def attach_baseline(granted: Sequence[Granted], *, store: RootStore, ledger: Ledger) -> tuple[Granted, ...]:
+async def attach_baseline(
+    granted: Sequence[Granted],
+    *,
+    store: RootStore,
+    ledger: Ledger,
+    baselines: Baselines | None = None,
+    versions: Mapping[TaskId, str | None] | None = None,
+) -> tuple[Granted, ...]:
     """Attach the baseline's version of the page to each grant of an incremental crawl.
+
+    Args:
+        granted: the grants.
+        store: holds the baseline's results.
+        ledger: finds them.
+        baselines: extracts the rows of an older release again, for workers that run this one.
+        versions: the version of the executor that will run each task.
 
     Raises:
         SwarmError: the ledger or the store is unavailable.
@@ -82,11 +101,20 @@ async def attach_baseline(granted: Sequence[Granted], *, store: RootStore, ledge
 
     unfetched: Counter[str] = Counter()
     updated = {}
+    deadline = time.monotonic() + MAX_EXTRACTION_S
     for grant in incremental:
         task = grant.task
         page = pages[str(task.spec[SINCE])].get(task.urls[0])
         parsed = None if page is None else manifests.get(page.result)
-        previous = PreviousPage() if page is None or parsed is None else _build_earlier(page, *parsed, task.spec)
+        previous, version = PreviousPage(), (versions or {}).get(task.id)
+        if page is not None and parsed is not None:
+            previous = _build_earlier(page, *parsed, task.spec)
+            if previous.outcome is not None and version and parsed[0].versions.get(KIND, version) != version:
+                # Another version finds other rows and links, so its results are compared but never reused.
+                previous = msgspec.structs.replace(previous, is_asked_alike=False)
+                if baselines and version == VERSIONS[KIND] and previous.is_alike and time.monotonic() < deadline:
+                    outcome = await baselines.read_outcome(parsed[0], page.spec)
+                    previous = msgspec.structs.replace(previous, outcome=outcome)
         dated = msgspec.structs.replace(previous, modified=task.spec.get(MODIFIED, 0))
         if dated.is_unmodified and _get_audit(task.job, grant.host).allow_skip(task, previous):
             previous = dated
@@ -106,15 +134,12 @@ def _build_earlier(page: PreviousPageRow, manifest: Manifest, is_stored: bool, s
     outcome = msgspec.structs.replace(manifest.outcomes[0], is_assumed=False)
     if outcome.change == "gone":  # the page existed but had lost its rows
         outcome = msgspec.structs.replace(outcome, records=None, record_count=0)
-    # Version 1 misread some values and dropped links, so its results are compared but never reused.
-    is_outdated = manifest.versions.get(KIND) == "1"
     # Scripts can change a page although its response, validators and ``lastmod`` stay the same.
     is_rendered = "render" in spec or "render" in page.spec
     return PreviousPage(
         outcome=outcome,
         is_alike=all(page.spec.get(key) == spec.get(key) for key in _EXTRACTION_KEYS),
-        is_asked_alike=page.spec.get(REQUEST_DIGEST_KEY) == spec.get(REQUEST_DIGEST_KEY)
-        and not (is_outdated or is_rendered),
+        is_asked_alike=page.spec.get(REQUEST_DIGEST_KEY) == spec.get(REQUEST_DIGEST_KEY) and not is_rendered,
         is_here=is_stored,
         begun_at=page.started_at,
     )

@@ -24,6 +24,7 @@ from rendezvous.api.dispatch.spot_checks import SpotChecks
 from rendezvous.api.http.envelope import copy_as, error_body, outcome_of
 from rendezvous.api.metrics import Metrics
 from rendezvous.crawler.links import follow_all
+from rendezvous.crawler.quality.baselines import Baselines
 from rendezvous.crawler.since import attach_baseline
 from rendezvous.fleet.registry import Fleet
 from rendezvous.fleet.worker import Worker
@@ -92,7 +93,9 @@ class PollHandler:
         checks: SpotChecks,
         vouchers: Vouchers | None = None,
         grants_from: float = 0.0,
+        baselines: Baselines | None = None,
     ) -> None:
+        self._baselines = baselines
         self._checks = checks
         self._vouchers = vouchers
         self._grants_from = grants_from
@@ -259,7 +262,10 @@ class PollHandler:
         )
         if not result.outdated:  # the ledger does not tell a previous boot about pauses
             self._fleet.paused = result.paused
-        granted = await attach_baseline(result.granted, store=self._store, ledger=self._ledger)
+        versions = {grant.task.id: worker.facts.versions.get(grant.task.kind) for grant in result.granted}
+        granted = await attach_baseline(
+            result.granted, store=self._store, ledger=self._ledger, baselines=self._baselines, versions=versions
+        )
         result = msgspec.structs.replace(result, granted=granted)
         self._fleet.set_free(worker, poll.free - len(result.granted))
         self._fleet.set_at_limit(worker, result.at_limit)

@@ -3,6 +3,9 @@
 Only a sample of results is checked, and only in jobs with ``acceptance: spot-check``; other jobs have no overhead. A
 result that cannot be checked, for example because its task kind extracts no rows, is accepted. Some results are also
 held back until a second worker has fetched the same page.
+
+Another version of an executor may read a page differently. Its rows are accepted if their values occur in the page, and
+are otherwise rejected without counting towards a ban. A version that the operator has not approved gets no allowance.
 """
 
 from __future__ import annotations
@@ -31,9 +34,11 @@ from rendezvous.policy.spot_checks import check_rate, compare, refetch_rate
 from rendezvous.store import RootStore
 from rendezvous.store.manifests import load_manifest
 from swarm.api.results import MAX_CONTENT_BYTES
-from swarm.content.manifest import UrlOutcome, decode_manifest
+from swarm.content.manifest import Manifest, UrlOutcome, decode_manifest
 from swarm.content.steps import is_paginated, selectors_of
+from swarm.crawler.extract.fields import AUTO, source_of
 from swarm.crawler.extract.mentions import leaves
+from swarm.crawler.extract.versions import find_other_version
 from swarm.crawler.links.scope import matches
 from swarm.errors import ContentMismatch, MalformedInput
 from swarm.model import Address, Refusal, RefusalCode
@@ -64,10 +69,12 @@ class Difference:
     Args:
         description: a description of the difference, or an empty string if they match.
         may_be_misread: whether every reported value appears somewhere on the page, which suggests a parsing difference.
+        is_in_rows: whether the result is well-formed, and only its rows differ.
     """
 
     description: str = ""
     may_be_misread: bool = False
+    is_in_rows: bool = False
 
 
 class SpotChecks:
@@ -192,16 +199,27 @@ class SpotChecks:
         is_conclusive = False
         try:
             manifest = decode_manifest(item.manifest) if item.manifest else await load_manifest(self._store, item.cid)
+            is_other_version = await self._is_other_version(manifest, task.kind)
             for outcome in manifest.outcomes:
                 if outcome.url not in task.urls:
                     return Difference(f"the result includes {outcome.url}, which is not a URL of the task")
                 difference = None if outcome.reason is not None else await self._compare_page(outcome, task, rows)
+                if difference is not None and difference.description and is_other_version:
+                    difference = _allow_other_reading(difference, task)
                 if difference is not None and difference.description:
                     return difference
                 is_conclusive = is_conclusive or difference is not None
         except (ContentMismatch, MalformedInput):  # the stored data was corrupted after verification
             return None
         return Difference() if is_conclusive else None
+
+    async def _is_other_version(self, manifest: Manifest, kind: str) -> bool:
+        """Return whether a result names a version of its executor that differs from the root's, and is approved."""
+        if (version := find_other_version(manifest, kind)) is None:
+            return False
+        approvals = await self._ledger.read(lambda reader: reader.approvals(), brief=True)
+        pinned = {approval.version for approval in approvals if approval.name == kind}
+        return not pinned or version in pinned
 
     async def _compare_page(
         self, outcome: UrlOutcome, task: CheckedTask, extracted: list[Mapping[str, Any]]
@@ -244,7 +262,7 @@ class SpotChecks:
             )
             rows = [] if is_link_list else rows
             extracted += rows
-            return Difference(describe_difference([], rows), may_be_misread=True)
+            return Difference(describe_difference([], rows), may_be_misread=True, is_in_rows=True)
         extracted += rows
         stored = await self._store.read(records.cid, MAX_CONTENT_BYTES)
         if stored is None:
@@ -256,6 +274,7 @@ class SpotChecks:
         message = describe_difference(reported, rows)
         return Difference(
             message,
+            is_in_rows=True,
             may_be_misread=bool(message)
             and await self._page_contains(page, decoding, find_unexpected_values(reported, rows)),
         )
@@ -264,6 +283,16 @@ class SpotChecks:
         """Return whether the values appear anywhere in the page."""
         response = await self._parser.parse({**decoding, "values": values}, page)
         return response is None or response[0].get("mentions", True)
+
+
+def _allow_other_reading(difference: Difference, task: CheckedTask) -> Difference:
+    """Return what remains of a difference if the worker's executor is not the root's version."""
+    if not difference.is_in_rows:
+        return difference
+    # Automatic rows have values that no page needs to contain, such as a currency code or the number of a table.
+    if difference.may_be_misread or source_of(task.spec.get("each") or "") == AUTO:
+        return Difference()
+    return attrs.evolve(difference, may_be_misread=True)
 
 
 def rows_of(lines: bytes) -> list[dict[str, Any]]:

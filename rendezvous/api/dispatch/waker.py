@@ -21,6 +21,7 @@ import structlog
 
 from rendezvous.api.dispatch.poll import grant_of
 from rendezvous.api.metrics import Metrics
+from rendezvous.crawler.quality.baselines import Baselines
 from rendezvous.crawler.since import attach_baseline
 from rendezvous.fleet.registry import Fleet
 from rendezvous.fleet.timing import MAX_SIMULTANEOUS_CLAIMANTS
@@ -189,8 +190,10 @@ class Assigner(Waker):
         store: RootStore,
         rules_of: Callable[[str], str | None],
         clock: Callable[[], float],
+        baselines: Baselines | None = None,
     ) -> None:
         super().__init__(ledger, fleet, metrics, rng=rng)
+        self._baselines = baselines
         self._store = store
         self._get_robots_rules = rules_of
         self._clock = clock
@@ -225,7 +228,16 @@ class Assigner(Waker):
             )
         )
         all_grants = [grant for assignment in assigned for grant in assignment.granted]
-        granted = iter(await attach_baseline(all_grants, store=self._store, ledger=self._ledger))
+        versions = {
+            grant.task.id: free[assignment.worker].facts.versions.get(grant.task.kind)
+            for assignment in assigned
+            for grant in assignment.granted
+        }
+        granted = iter(
+            await attach_baseline(
+                all_grants, store=self._store, ledger=self._ledger, baselines=self._baselines, versions=versions
+            )
+        )
         for assignment in assigned:
             self._push(
                 free[assignment.worker], [*islice(granted, len(assignment.granted))], *last_polls[assignment.worker]

@@ -76,7 +76,10 @@ async def claim(server: ApiServer, call: Posted[Claim]) -> Grant | Refusal:
     task_id = call.path("id")
     result = await _partial_poll(server, worker, boot=body.boot, facts=worker.facts, offers=(task_id,), explain=True)
     if result.granted:
-        (granted,) = await attach_baseline(result.granted, store=server.store, ledger=server.ledger)
+        versions = {grant.task.id: worker.facts.versions.get(grant.task.kind) for grant in result.granted}
+        (granted,) = await attach_baseline(
+            result.granted, store=server.store, ledger=server.ledger, baselines=server.baselines, versions=versions
+        )
         return grant_of(granted)
     return result.refused.get(task_id) or _task_not_found(task_id)
 

@@ -22,6 +22,7 @@ import structlog
 
 from rendezvous.alerts.board import Alerts
 from rendezvous.alerts.watch import DROPPED
+from rendezvous.crawler.quality.baselines import Baselines
 from rendezvous.crawler.quality.field_warnings import build_warnings
 from rendezvous.crawler.quality.recheck import Rechecks
 from rendezvous.crawler.quality.repairs import Repairer
@@ -112,12 +113,17 @@ class FieldGuard:
         self._position = 0
         #: The statistics of each job's last good run, by job number.
         self._baselines: Final[dict[int, FieldCounts | None]] = {}
-        self._reviewer: Final = RunReviewer(ledger, store, self.wait_until_checked)
-        self._repairer: Final = Repairer(ledger, store, self._reviewer.review)
+        self._earlier_runs: Final = Baselines(ledger, store)
+        self._reviewer: Final = RunReviewer(ledger, store, self.wait_until_checked, self._earlier_runs)
+        self._repairer: Final = Repairer(ledger, store, self._reviewer.review, self._earlier_runs)
 
     async def run(self) -> None:
         """Check running jobs and review finished ones until cancelled."""
-        async with contextlib.aclosing(self._repairer), asyncio.TaskGroup() as group:
+        async with (
+            contextlib.aclosing(self._earlier_runs),
+            contextlib.aclosing(self._repairer),
+            asyncio.TaskGroup() as group,
+        ):
             group.create_task(self._reviewer.run(POLL_S, self.review))
             await self._watch()
 
@@ -227,6 +233,8 @@ class FieldGuard:
             if len(self._baselines) >= MAX_CACHED_BASELINES:
                 self._baselines.clear()
             previous = await self._ledger.read(partial(LedgerReader.fields_before, job=run.n, run=run.run))
+            if previous is not None:
+                await self._earlier_runs.discard_outdated_series(previous[1])
             self._baselines[run.n] = None if previous is None else previous[1]
         return self._baselines[run.n]
 

@@ -12,6 +12,7 @@ import attrs
 from msgspec.structs import replace
 
 from rendezvous.crawler.page_parser import PageParser
+from rendezvous.crawler.quality.baselines import Baselines
 from rendezvous.crawler.quality.repair_pages import StoredPages, UnreadablePage, is_parsed_html, parse_rows
 from rendezvous.ledger.crawler.repairs import SaveRepairedResults
 from rendezvous.ledger.crawler.run_reader import FinishedTask
@@ -47,6 +48,7 @@ class Reextraction:
     _store: RootStore
     _pages: StoredPages
     _parser: PageParser
+    _baselines: Baselines
     _job: JobView
     _repairs: Sequence[SelectorRepair]
     rows: Counter[str] = attrs.field(factory=Counter, init=False)
@@ -83,7 +85,8 @@ class Reextraction:
             # Pages with the old layout keep the values that they have.
             repairs = [repair for repair in self._repairs if is_affected(rows, repair)]
             spec = apply_repairs(task.spec, repairs)
-            if repairs and (extracted := await self._extract(outcome, spec)) and parse_rows(extracted[0]) != rows:
+            extracted = await self._pages.extract(outcome, spec, self._parser) if repairs else None
+            if extracted and parse_rows(extracted[0]) != rows:
                 outcome, rows = await self._amend(outcome, task, *extracted), parse_rows(extracted[0])
                 self.rows.update({repair.field: len(rows) for repair in repairs if not is_affected(rows, repair)})
         except UnreadablePage:
@@ -91,18 +94,6 @@ class Reextraction:
         else:
             self.counts.add(outcome.url, selectors_of(task.spec), rows)
         return outcome
-
-    async def _extract(self, outcome: UrlOutcome, spec: Mapping[str, Any]) -> tuple[bytes, int] | None:
-        """Return a page's records and the number of valid ones, or None if it yields no rows."""
-        page = await self._pages.read_source(outcome)
-        request: dict[str, Any] = {"charset": page.charset, "content_type": page.content_type, "base_url": page.url}
-        request |= {"selectors": selectors_of(spec), "each": spec.get("each"), "schema": spec.get("schema")}
-        response = await self._parser.parse(request, page.body)
-        if response is None or "error" in response[0]:
-            raise UnreadablePage
-        head, records = response
-        has_rows = head["found"] and set(head["found"]).issuperset(spec.get("require", ()))
-        return (records, head["count"]) if has_rows else None
 
     async def _amend(self, outcome: UrlOutcome, task: FinishedTask, records: bytes, count: int) -> UrlOutcome:
         reused = tuple(one for one in outcome.taken_over if outcome.records is None or one != outcome.records.cid)
@@ -114,10 +105,12 @@ class Reextraction:
         since = self._job.crawl and self._job.crawl.rules.since
         pages = await self._ledger.read(partial(LedgerReader.pages_before, job=since or "", urls=[task.url]))
         manifests = await self._pages.read_manifests([page.result for page in pages.values()])
-        previous = next((one for manifest in manifests.values() for one in manifest.outcomes), None)
-        if previous is not None and previous.change == "gone":  # its records are those of an even earlier run
-            previous = None
-        return PreviousPage(outcome=previous).compared(outcome).change
+        for page in pages.values():
+            manifest = manifests.get(page.result)
+            if manifest is not None and manifest.outcomes and manifest.change != "gone":
+                previous = await self._baselines.read_outcome(manifest, page.spec)
+                return PreviousPage(outcome=previous).compared(outcome).change
+        return "new"
 
     def _add_file(self, content: bytes) -> ContentRef:
         dag = cid.build(content)

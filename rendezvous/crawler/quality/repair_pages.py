@@ -13,6 +13,7 @@ import attrs
 import msgspec
 import orjson
 
+from rendezvous.crawler.page_parser import PageParser
 from rendezvous.ledger.crawler.run_reader import FinishedTask
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.reader import LedgerReader
@@ -21,6 +22,7 @@ from rendezvous.policy.crawler.fields import EMPTY, url_pattern
 from rendezvous.store import RootStore
 from rendezvous.store.manifests import load_manifests
 from swarm.content.manifest import Manifest, UrlOutcome
+from swarm.content.steps import selectors_of
 from swarm.content.walk import MAX_CONTENT_BYTES
 from swarm.crawler.links.scope import matches
 from swarm.crawler.parsing.parser_client import PageSource
@@ -91,6 +93,20 @@ class StoredPages:
         content_type = outcome.headers.get("content-type", "")
         body = await self._read(outcome.body.cid)
         return PageSource(outcome.final_url or outcome.url, body, charset_of(content_type), content_type or None)
+
+    async def extract(
+        self, outcome: UrlOutcome, spec: Mapping[str, Any], parser: PageParser
+    ) -> tuple[bytes, int] | None:
+        """Return a page's records and the number of valid ones, or None if it yields no rows."""
+        page = await self.read_source(outcome)
+        request: dict[str, Any] = {"charset": page.charset, "content_type": page.content_type, "base_url": page.url}
+        request |= {"selectors": selectors_of(spec), "each": spec.get("each"), "schema": spec.get("schema")}
+        response = await parser.parse(request, page.body)
+        if response is None or "error" in response[0]:
+            raise UnreadablePage
+        head, records = response
+        has_rows = head["found"] and set(head["found"]).issuperset(spec.get("require", ()))
+        return (records, head["count"]) if has_rows else None
 
     async def pair_with_run(self, tasks: Sequence[FinishedTask], earlier_job: int) -> list[PagePair]:
         """Return pages of every URL pattern that an earlier job has fetched too."""

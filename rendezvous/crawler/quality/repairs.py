@@ -21,6 +21,7 @@ import structlog
 from msgspec.structs import replace
 
 from rendezvous.crawler.page_parser import PageParser
+from rendezvous.crawler.quality.baselines import Baselines
 from rendezvous.crawler.quality.field_warnings import build_repair_command
 from rendezvous.crawler.quality.reextraction import Reextraction
 from rendezvous.crawler.quality.repair_pages import PagePair, StoredPages, can_have_rows
@@ -70,9 +71,13 @@ class Repairer:
         ledger: Stores the warnings and repairs.
         store: Holds the pages and rows.
         judge: Brings a job's warnings and its verdict up to date.
+        baselines: Extracts the rows of an older ``--since`` baseline again.
     """
 
-    def __init__(self, ledger: Ledger, store: RootStore, judge: Callable[[JobId], Awaitable[None]]) -> None:
+    def __init__(
+        self, ledger: Ledger, store: RootStore, judge: Callable[[JobId], Awaitable[None]], baselines: Baselines
+    ) -> None:
+        self._baselines: Final = baselines
         self._ledger: Final = ledger
         self._store: Final = store
         self._pages: Final = StoredPages(ledger, store)
@@ -136,7 +141,13 @@ class Repairer:
         repairs = [*job.repairs, *(diagnosis.applicable if job.done and job.awaits_repair else ())]
         if own := [repair for repair in repairs if repair.job == job.id]:
             rows = Reextraction(
-                ledger=self._ledger, store=self._store, pages=self._pages, parser=parser, job=job, repairs=own
+                ledger=self._ledger,
+                store=self._store,
+                pages=self._pages,
+                parser=parser,
+                baselines=self._baselines,
+                job=job,
+                repairs=own,
             )
             await rows.run(run.n)
             run.counts.fields |= rows.counts.fields

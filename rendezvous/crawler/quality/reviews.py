@@ -16,6 +16,7 @@ from weakref import WeakValueDictionary
 import attrs
 import structlog
 
+from rendezvous.crawler.quality.baselines import Baselines
 from rendezvous.crawler.quality.field_warnings import build_warnings
 from rendezvous.crawler.quality.run_sample import load_run
 from rendezvous.ledger.crawler.field_stats import FieldRun, StoredWarning
@@ -40,7 +41,14 @@ EXAMPLE_URLS: Final = 3
 class RunReviewer:
     """A service that applies ``rendezvous.policy.crawler.runs`` to finished jobs and stores the verdicts."""
 
-    def __init__(self, ledger: Ledger, store: RootStore, wait_for_counts: Callable[[JobId], Awaitable[None]]) -> None:
+    def __init__(
+        self,
+        ledger: Ledger,
+        store: RootStore,
+        wait_for_counts: Callable[[JobId], Awaitable[None]],
+        baselines: Baselines,
+    ) -> None:
+        self._baselines: Final = baselines
         self._ledger: Final = ledger
         self._store: Final = store
         self._wait_for_counts: Final = wait_for_counts
@@ -116,6 +124,9 @@ class RunReviewer:
                 **{warning.field: decode(warning.warning, FieldWarning) for warning in new_warnings},
             }
             name, verdict = ROWS_LOST, check_rows(run, baseline)
+            # An upgrade may explain fewer rows, but a run without any must not replace an output.
+            if verdict is not None and previous is not None and any(page.rows for page in run.pages):
+                verdict = check_rows(run, await load(previous, baselines=self._baselines) or baseline)
             if verdict is None and baseline.extraction in (None, run.extraction):  # new selectors may be narrower
                 verdict = _check_fields(names, warnings)
         if verdict is not None:
@@ -143,6 +154,8 @@ class RunReviewer:
             if name not in fields.warned and not count.examples:
                 query = partial(LedgerReader.find_field_baseline, job=fields.n, run=fields.run, field=name)
                 baseline = await self._ledger.read(query)
+                if fields.counts.find_total_drop(name, baseline):
+                    await self._baselines.discard_outdated_series(baseline)
                 if drop := fields.counts.find_total_drop(name, baseline):
                     drops.append((name, *drop))
         return list(build_warnings(attrs.evolve(fields, pauses=False), drops, baseline)) if drops else []

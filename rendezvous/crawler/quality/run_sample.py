@@ -12,6 +12,7 @@ from urllib.parse import urlsplit
 import attrs
 import msgspec
 
+from rendezvous.crawler.quality.baselines import Baselines
 from rendezvous.ledger.crawler.run_reader import SAMPLE_PAGES, FinishedJob, FinishedTask
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.policy.crawler.repairs import apply_repairs
@@ -45,11 +46,17 @@ _STATUS: Final = re.compile(r"\b(?:answered|returned|HTTP) (\d{3})\b")
 
 
 async def load_run(
-    job: FinishedJob, *, ledger: Ledger, store: RootStore, repairs: Iterable[SelectorRepair] = ()
+    job: FinishedJob,
+    *,
+    ledger: Ledger,
+    store: RootStore,
+    repairs: Iterable[SelectorRepair] = (),
+    baselines: Baselines | None = None,
 ) -> Run | None:
     """Load a sample of a job's pages. Return None if their results have been deleted.
 
-    Runs whose selectors differ only by ``repairs`` have the same ``extraction``.
+    Runs whose selectors differ only by ``repairs`` have the same ``extraction``. With ``baselines``, the rows of
+    an older release are extracted again.
     """
     tasks = await ledger.read(lambda reader: reader.sample_tasks(job.n))
     repaired = await ledger.read(lambda reader: reader.find_repaired_results(task.result for task in tasks))
@@ -59,6 +66,10 @@ async def load_run(
     if not tasks or len(manifests.blocks) < len(results):
         return None
     outcomes = {cid: manifest.outcomes[0] for cid, manifest in manifests.valid.items() if manifest.outcomes}
+    for task in tasks:
+        if baselines is not None and task.result in outcomes and not task.reason:
+            manifest = manifests.valid[task.result]
+            outcomes[task.result] = await baselines.read_outcome(manifest, apply_repairs(task.spec, repairs))
     spec = apply_repairs(tasks[0].spec, repairs)
     obstacles = _find_unexpected_login_forms(outcomes.values())
     if _sent_credentials(spec):

@@ -30,6 +30,7 @@ from swarm.crawler.extract.claims import read_link_header
 from swarm.crawler.extract.fields import JSON, source_of
 from swarm.crawler.extract.pdf import NO_PDF, describe_missing_extra, has_pdf, is_pdf_type, wants_pdf
 from swarm.crawler.extract.required import describe_missing
+from swarm.crawler.extract.versions import VERSIONS
 from swarm.crawler.links.scope import clean_url, matches
 from swarm.crawler.links.skips import Skip
 from swarm.crawler.parsing.parser import Parsed, Parser, ensure_parser
@@ -82,7 +83,7 @@ class CrawlSpec(StepSpec, frozen=True):
 class Crawl:
     """The executor for ``crawl-page`` tasks."""
 
-    version = "2"
+    version = VERSIONS["crawl-page"]
 
     @staticmethod
     def read(spec: Mapping[str, Any]) -> CrawlSpec:

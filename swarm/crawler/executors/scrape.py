@@ -19,6 +19,7 @@ from swarm.crawler.executors.render import RenderSpec, read_page
 from swarm.crawler.extract.parse import check_selectors
 from swarm.crawler.extract.required import describe_missing
 from swarm.crawler.extract.row_schema import read_schema
+from swarm.crawler.extract.versions import VERSIONS
 from swarm.crawler.parsing.parser import ensure_parser
 from swarm.errors import MalformedInput
 from swarm.executors.base import Capture, Execution, TaskFailed, Tools
@@ -70,7 +71,7 @@ def check_fields(spec: ScrapeSpec) -> None:
 class Scrape:
     """The executor for ``scrape`` tasks."""
 
-    version = "1"
+    version = VERSIONS["scrape"]
 
     @staticmethod
     def read(spec: Mapping[str, Any]) -> ScrapeSpec:

@@ -19,6 +19,7 @@ from rendezvous.policy.spot_checks import MAX_FAILED_CHECKS, REFETCH_UNTIL
 from rendezvous.wiring import new_trusted_invite
 from swarm.content.cid import raw_cid
 from swarm.content.manifest import ContentRef, UrlOutcome
+from swarm.crawler.extract.versions import VERSIONS
 from swarm.protocol.receipts import check_receipt
 from swarm.wire import Hello, NewTask, Receipt, Requires
 from tests.rendezvous.api.dispatch.test_session import open_session
@@ -27,6 +28,8 @@ from tests.rendezvous.api_harness import ApiHarness, Worker, running_api
 
 HTML = {"content-type": "text/html"}
 TEA = b"<h1>Tea</h1><p class=price>3.50</p>"
+#: Version 1 of ``scrape`` reads only "EUR".
+DIVIDED = b"<p class=price>EUR<!-- --> 3.50</p>"
 SPEC = {"extract": {"title": "h1::text", "price": ".price number:"}}
 RIGHT = {"title": "Tea", "price": 3.5}
 WRONG = {"title": "Tea", "price": 2.5}
@@ -61,6 +64,7 @@ async def result(
     grant: dict[str, Any],
     rows: Sequence[dict[str, Any]] | bytes | None,
     page: bytes = TEA,
+    **manifest: Any,
 ) -> dict[str, Any]:
     """Store a page and its rows, and build the completion."""
     refs = {}
@@ -72,7 +76,7 @@ async def result(
     url = grant["task"]["urls"][0]
     count = len(lines.splitlines()) if lines else 0
     outcome = UrlOutcome(url=url, final_url=url, status=200, headers=HTML, record_count=count, **refs)
-    return worker.done(grant, outcomes=(outcome,), kind="scrape")
+    return worker.done(grant, outcomes=(outcome,), kind="scrape", **manifest)
 
 
 async def report(
@@ -191,6 +195,40 @@ async def test_parsing_differences_are_rejected_without_quarantine(tmp_path: Pat
         assert (await report(api, alice, grant, [RIGHT], page))["status"] == "completed"
         (view,) = (await api.operator.get("/v1/workers")).data["items"]
         assert "refuted" not in view
+
+
+async def report_as(api: ApiHarness, worker: Worker, version: str, row: dict[str, Any]) -> dict[str, Any]:
+    (grant,) = await take(api, worker)
+    done = await result(api, worker, grant, [row], DIVIDED, versions={"scrape": version})
+    return (await worker.poll(done=[done]))["outcomes"][0]
+
+
+async def test_an_older_executor_is_not_penalised_for_its_reading(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api:
+        await submit(api, 2 * MAX_FAILED_CHECKS + 1, spec={"extract": {"price": ".price::text"}})
+        alice = await scraper(api, "alice")
+        for _ in range(MAX_FAILED_CHECKS):
+            assert (await report_as(api, alice, "1", {"price": "EUR"}))["status"] == "completed"
+        (view,) = (await api.operator.get("/v1/workers")).data["items"]
+        assert view["found_right"] == MAX_FAILED_CHECKS
+
+        for _ in range(MAX_FAILED_CHECKS):
+            assert (await report_as(api, alice, "1", {"price": "USD 77"}))["error"]["code"] == "result_refuted"
+        assert (await api.operator.get("/v1/rules")).data["items"] == []
+
+
+@pytest.mark.parametrize(("version", "pinned"), [(VERSIONS["scrape"], False), ("1", True)])
+async def test_a_current_or_unapproved_version_must_read_as_the_root(
+    tmp_path: Path, version: str, pinned: bool
+) -> None:
+    async with running_api(tmp_path) as api:
+        await submit(api, spec={"extract": {"price": ".price::text"}})
+        if pinned:
+            pin = {"name": "scrape", "version": VERSIONS["scrape"], "why": "upgrade"}
+            assert (await api.operator.post("/v1/admin/approve-version", pin)).status == 200
+        mallory = await api.worker("mallory")
+        await mallory.poll(hello=msgspec.structs.replace(SCRAPER, kinds=dict(VERSIONS)))
+        assert (await report_as(api, mallory, version, {"price": "EUR"}))["error"]["code"] == "result_refuted"
 
 
 async def test_omitted_rows_fail_check(tmp_path: Path) -> None:

@@ -1,0 +1,23 @@
+"""The versions of the executors that extract rows, by task kind.
+
+Raise them, once per release, when the same page and fields may give different rows. The root then extracts an older
+baseline again before it compares runs, and does not hold a different reading against an older worker.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from swarm.content.manifest import Manifest
+
+__all__: list[str] = []
+
+VERSIONS: Final[Mapping[str, str]] = {"scrape": "2", "crawl-page": "3"}
+
+
+def find_other_version(manifest: Manifest, kind: str) -> str | None:
+    """Return the version of the executor that produced a result, if it is not this release's."""
+    version = manifest.versions.get(kind)
+    return version if kind in VERSIONS and version != VERSIONS[kind] else None
