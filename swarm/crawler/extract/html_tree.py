@@ -99,7 +99,7 @@ class HtmlPage:
             shape.names("tbody"),
             any(selector.names("template") for selector in content),
             shape.names("head") and not any(selector.names("noscript") for selector in content),
-            any(_COUNTS_NODES.search(selector.text) for selector in content),
+            _counts_nodes(shape),
         )
         if key not in self._trees:
             self._trees[key] = _Tree(self._text, key)
@@ -109,6 +109,7 @@ class HtmlPage:
 class _Tree:
     def __init__(self, text: str, variant: _Variant) -> None:
         marked, marker_count = (text, 0) if variant.has_added_tbody else _TBODY.subn(rf"\g<0>{_TBODY_MARKER}", text)
+        self._text, self._variant = text, variant
         self.is_marked = marker_count > 0
         self.has_templates = variant.has_templates
         self.lexbor = LexborHTMLParser(marked.encode("utf-8", "replace"), scripting=variant.has_whole_head)
@@ -139,6 +140,14 @@ class _Tree:
             self._copy = _LxmlCopy(self.lexbor, has_templates=self.has_templates)
         return self._copy
 
+    @cached_property
+    def divided(self) -> dict[etree._Element, etree._Element]:
+        """The counterpart of each element of ``copy`` in a tree where comments still divide the text."""
+        if self._variant.has_divided_text or not may_have_divided_text(self._text):
+            return {}
+        other = _Tree(self._text, self._variant._replace(has_divided_text=True))
+        return dict(zip(self.copy.page.root.iter("*"), other.copy.page.root.iter("*"), strict=True))
+
 
 @attrs.frozen
 class _Context:
@@ -151,7 +160,7 @@ class _Context:
     def first(self, selector: Selector, name: str) -> str | None:
         matches = self._match(selector)
         if matches is None:
-            value = first_of(self._node(), selector.html, selector, name)
+            value = first_of(self._node_for(selector), selector.html, selector, name)
         else:
             value = _extract_value(matches, selector.take)
         return value.replace(_TBODY_MARKER, "") if value is not None and self.tree.is_marked else value
@@ -159,7 +168,7 @@ class _Context:
     def all(self, selector: Selector, name: str) -> list[str]:
         matches = self._match(selector)
         if matches is None:
-            values = all_of(self._node(), selector.html, selector, name)
+            values = all_of(self._node_for(selector), selector.html, selector, name)
         else:
             values = _extract_values(matches, selector.take)
         return [value.replace(_TBODY_MARKER, "") for value in values] if self.tree.is_marked else values
@@ -170,6 +179,12 @@ class _Context:
             return _Context(self.tree, row, None)._match(selector)
         css = selector.css if self.row is None else selector.css_in_row
         return None if css is None or self.node is not None or self.tree.has_templates else self._select(css)
+
+    def _node_for(self, selector: Selector) -> Node:
+        node = self._node()
+        if _counts_nodes(selector) and (element := self.tree.divided.get(node.root)) is not None:
+            return Node(root=element, type="html")
+        return node
 
     def _node(self) -> Node:
         if self.node is not None:
@@ -186,6 +201,10 @@ class _Context:
         matches = self.row.css(css)
         del self.row.attrs[ROW]
         return matches
+
+
+def _counts_nodes(selector: Selector) -> bool:
+    return "()" in selector.text and _COUNTS_NODES.search(selector.text) is not None
 
 
 def _extract_value(matches: list[LexborNode], take: str) -> str | None:

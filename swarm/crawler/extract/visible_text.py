@@ -220,7 +220,10 @@ def iter_runs(root: LexborNode) -> Iterator[Run]:
         pending.append((node.next, style))
         if node.is_text_node:
             yield Run(node.text_content or "", *style[1:])
-        elif node.is_element_node and not is_hidden_markup(tag := node.tag or "", attributes := node.attributes):
+        elif node.is_element_node:
+            tag, attributes = node.tag or "", node.attributes
+            if is_hidden_markup(tag, attributes) and node.css_first("main") is None:  # a script reveals the page
+                continue
             if tag in ("input", "select"):
                 if value := read_control(node):
                     yield Run(f" {value} ", is_control=True)

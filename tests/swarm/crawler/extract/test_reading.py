@@ -174,3 +174,14 @@ def test_an_article_has_no_line_numbers_and_keeps_exponents_apart() -> None:
     code = "<table><tr><td class=gutter><pre>1<br>2</pre><td><pre>boil()\npour()</pre></table>"
     page = f"{ARTICLE}<p>{EARLY}It takes 10<sup>3</sup> leaves.</p>{code}<p>{LATE}</p></article></main>"
     assert "10^3 leaves.\n\nboil()\npour()\n\nPour" in read(page, "auto:text", "auto:article")
+
+
+@pytest.mark.parametrize("each", ["tr", "//tr", "auto:table"])
+def test_a_field_that_counts_text_nodes_does_not_divide_the_others(each: str) -> None:
+    page = "<table><thead><tr><th>Tea<th>Price</thead><tr><td>Sencha<td class=price>$<!-- -->9.11</table>"
+    row = read_rows(page, each, whole=".price::text", amount="./td[2]/text()[2]")[-1]
+    assert (row["whole"], row["amount"]) == ("$9.11", "9.11")
+
+
+def test_a_page_that_a_script_reveals_is_read() -> None:
+    assert read("<div class=hidden><main>Tea<p class=hidden>Menu</p></main></div>", "body text:") == "Tea"
