@@ -56,6 +56,8 @@ async def call(
     except (httpx.HTTPError, httpx.InvalidURL, trio.TooSlowError, ssl.SSLError) as exc:
         tls_hint = "if you trust this certificate, pass it with --ca-file" if is_untrusted(exc) else None
         raise unreachable(url, exc, hint=tls_hint or _proxy_hint(url)) from exc
+    # The stream refers back to the response. That cycle would keep each uploaded body until the next collection.
+    response.stream = httpx.ByteStream(b"")
     if response.is_success:
         return content
     error = parse_error_response(response.status_code, content) or parse_proxy_error(url, response.status_code)

@@ -183,6 +183,7 @@ class Fetcher:
         referrer: str | None = None,
         spelling: str | None = None,
         open_writer: Callable[[], BodyWriter] | None = None,
+        keep_body: Callable[[bytes], bool] | None = None,
     ) -> Capture:
         """Fetch a URL and follow its redirects.
 
@@ -197,6 +198,7 @@ class Fetcher:
             referrer: The page that links to the URL. Only its origin is sent.
             spelling: The URL as it was written. Its escapes are sent unchanged.
             open_writer: Returns the destination of a large body, which may then have the size of a file.
+            keep_body: Given the start of a body that would be skipped, returns whether to read it after all.
 
         Returns:
             The final response, whatever its status, unless it is a block.
@@ -226,7 +228,9 @@ class Fetcher:
             for _ in range(settings.max_redirects + 1):
                 try:
                     request = builder.build(next_url, conditions.get(next_url, {}))
-                    send_request = partial(get_once, caps=caps, cookies=cookies, sent=request, skip_body=skip_body)
+                    send_request = partial(
+                        get_once, caps=caps, cookies=cookies, sent=request, skip_body=skip_body, keep_body=keep_body
+                    )
                     hop = await self._fetch_hop(next_url, send_request, timeout, options.proxy, gate)
                 except TaskDeferred as exc:
                     if not exc.site_held or host_of(next_url) == host_of(url):

@@ -150,6 +150,22 @@ class ResponseReader:
         with contextlib.suppress(ProtocolError, TaskFailed):
             self.ended_exactly = decoder.feed(self._buffer) and decoder.ended_exactly
 
+    async def peek(self, head: Head, size_bytes: int, *, timeout_s: float) -> bytes:
+        """Return the start of the decompressed body without consuming it. It is shorter if no more can be read."""
+        start = b""
+        with anyio.move_on_after(timeout_s), contextlib.suppress(anyio.EndOfStream, ProtocolError):
+            while True:
+                inflater = Inflater(head.headers.get("content-encoding", ""), max_bytes=size_bytes)
+                is_complete = True
+                with contextlib.suppress(TaskFailed):  # there is enough, or it is corrupt
+                    is_complete = _create_decoder(head, inflater.feed).feed(self._buffer)
+                start = inflater.so_far()
+                if is_complete or len(start) >= size_bytes or len(self._buffer) > SMALL_BODY_BYTES:
+                    break
+                self._buffer += (data := await self._connection.receive())
+                await self._count(data)
+        return start
+
     async def read_body(self, head: Head, *, stall_timeout_s: float) -> bytes:
         """Read and decompress the body. If it goes to a ``BodyWriter``, return only its start.
 

@@ -44,6 +44,8 @@ STALL_TIMEOUT_S: Final = 10.0
 CONNECT_TIMEOUT_S: Final = 10.0
 #: Standard reason phrases are shorter than 40 bytes.
 MAX_PHRASE_BYTES: Final = 100
+#: Enough of a body to recognise its format.
+_SIGNATURE_BYTES: Final = 64
 _REDIRECTS: Final = frozenset({301, 302, 303, 307, 308})
 _DEFAULT_PORTS: Final = {"http": 80, "https": 443}
 _REQUEST_TIMEOUT: Final = 408
@@ -177,6 +179,7 @@ async def get_once(
     signer: RequestSigner | None = None,
     skip_body: Callable[[str], bool] | None = None,
     pool: ConnectionPool | None = None,
+    keep_body: Callable[[bytes], bool] | None = None,
 ) -> Hop:
     """Send one request, without following redirects.
 
@@ -193,11 +196,14 @@ async def get_once(
         signer: Signs the request, replacing any signature headers in ``sent``.
         skip_body: Given the Content-Type of a 2xx response, returns whether to stop at the headers.
         pool: The keep-alive connections, all opened under the same guard and TLS context.
+        keep_body: Given the start of a body that would be skipped, returns whether to read it after all.
 
     Raises:
         TaskFailed: With reason ``connect``, ``timeout``, ``tls``, ``too_large``, ``bad_encoding`` or ``bad_redirect``.
     """
-    exchange = _Exchange(url, addresses, user_agent, tls, caps, body_of, cookies, sent, proxy, signer, skip_body)
+    exchange = _Exchange(
+        url, addresses, user_agent, tls, caps, body_of, cookies, sent, proxy, signer, skip_body, keep_body
+    )
     try:
         return await exchange.run(pool if sent.method == "GET" else None)
     except (anyio.EndOfStream, OSError) as exc:
@@ -226,6 +232,7 @@ class _Exchange:
     proxy: Proxy | None
     signer: RequestSigner | None
     skip_body: Callable[[str], bool] | None
+    keep_body: Callable[[bytes], bool] | None
 
     async def run(self, pool: ConnectionPool | None) -> Hop:
         """Send the request, falling back from an idle connection to a new one, and then to one without keep-alive."""
@@ -336,7 +343,7 @@ class _Exchange:
         reference = None if self.sent.is_exchange else _read_location(self.url, head)
         location = None if reference is None else resolve_redirect(self.url, reference)
         body = b""
-        if location is None and self._needs_body(head):
+        if location is None and await self._needs_body(reader, head):
             body = await reader.read_body(head, stall_timeout_s=STALL_TIMEOUT_S if keep_alive else math.inf)
         else:
             reader.skip_body(head)
@@ -352,10 +359,14 @@ class _Exchange:
             location_spelling=location and keep_spelling(location, join_url(self.url, reference or "")),
         )
 
-    def _needs_body(self, head: Head) -> bool:
+    async def _needs_body(self, reader: ResponseReader, head: Head) -> bool:
         if head.status in WITHOUT_BODY or head.status not in self.body_of or self.sent.method == "HEAD":
             return False
-        return self.skip_body is None or head.status >= 300 or not self.skip_body(head.headers.get("content-type", ""))
+        if self.skip_body is None or head.status >= 300 or not self.skip_body(head.headers.get("content-type", "")):
+            return True
+        if self.keep_body is None:
+            return False
+        return self.keep_body(await reader.peek(head, _SIGNATURE_BYTES, timeout_s=STALL_TIMEOUT_S))
 
 
 def _encode_head(method: str, target: str, fields: Sequence[tuple[str, str]]) -> bytes:

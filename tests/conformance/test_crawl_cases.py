@@ -583,6 +583,7 @@ def test_linked_pdfs_are_read_or_reported_and_pass_spot_checks(swarm, site):
     files |= {"/files/tea.pdf": build_pdf(show("1 <b> 2 &amp; tea")), "/get?id=1": build_pdf(show("Cover"), SCAN)}
     site.pages |= {path: Response(body, content_type="application/pdf") for path, body in files.items()}
     site.pages["/files/cup.pdf"] = Response(build_pdf(show("Cup")), content_type="application/octet-stream")
+    site.pages["/bits/7/download"] = Response(build_pdf(show("Pot")), content_type="application/octet-stream")
     site.page("/", *site.pages)
     with open_sites({"site": site}) as sites:
         origin = sites["site"].origin
@@ -594,8 +595,9 @@ def test_linked_pdfs_are_read_or_reported_and_pass_spot_checks(swarm, site):
 
     assert rows["/files/tea.pdf"]["text"] == rows["/files/tea.pdf"]["markdown"] == "1 <b> 2 &amp; tea"
     assert rows["/files/cup.pdf"]["text"] == "Cup"
+    assert rows["/bits/7/download"]["text"] == "Pot"
     assert "1 of 2 PDF pages" in rows["/get?id=1"]["_warning"]
     assert [rows[f"/files/scan{number}.pdf"]["_reason"] for number in range(3)] == ["pdf_no_text"] * 3
     assert "pdf" in client.task(rows["/files/tea.pdf"]["_task"]).requires.labels
     metrics = httpx.get(f"{root.url}/metrics", headers={"Authorization": f"Bearer {root.operator_key}"}).text
-    assert 'swarm_spot_checks_total{found="right"} 4' in metrics
+    assert 'swarm_spot_checks_total{found="right"} 5' in metrics

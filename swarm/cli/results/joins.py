@@ -40,6 +40,8 @@ class JoinStats:
 
         if self._files:
             yield f"{number_of(len(self._files), 'file')} in {DIRECTORY}/"
+        if 0 < len(pages := sorted(name for name in self._files if name.endswith(".html"))) < len(self._files):
+            yield f"    including {number_of(len(pages), 'HTML page')}, which may be error pages, such as {pages[0]}"
         if self._repeated_rows:
             yield f"{number_of(self._repeated_rows, 'repeated row')} removed by --unique"
         if self._identical_rows:

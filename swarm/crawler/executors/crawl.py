@@ -28,6 +28,7 @@ from swarm.crawler.executors.sitemaps import add_sitemaps, resolve_all
 from swarm.crawler.executors.steps import StepSpec, add_row_steps, prepare_fetch, process_step
 from swarm.crawler.extract.claims import read_link_header
 from swarm.crawler.extract.fields import JSON, source_of
+from swarm.crawler.extract.page_data import starts_as_pdf
 from swarm.crawler.extract.pdf import NO_PDF, describe_missing_extra, has_pdf, is_pdf_type, wants_pdf
 from swarm.crawler.extract.required import describe_missing
 from swarm.crawler.extract.versions import VERSIONS
@@ -142,6 +143,8 @@ def _limit_fetch(task: TaskBody, spec: CrawlSpec, tools: Tools, previous: Previo
     conditions = previous.conditions if previous is not None and not spec.sitemaps else {}
     if (download := tools.download) is not None:
         limits = {"skip_body": partial(_is_unreadable, spec, task.urls[0]), "is_sitemap": spec.is_sitemap}
+        if wants_pdf(spec.extract.values(), spec.each) and has_pdf():  # file servers often give no specific type
+            limits["keep_body"] = starts_as_pdf
         return attrs.evolve(tools, fetch=lambda url: download(url, conditions, **limits))
     if conditions and (refetch := tools.refetch) is not None:
         return attrs.evolve(tools, fetch=lambda url: refetch(url, conditions))
@@ -195,10 +198,10 @@ async def _parse_and_store(capture: Capture, spec: CrawlSpec, tools: Tools, pars
 async def _store_if_unparsable(capture: Capture, spec: CrawlSpec, tools: Tools) -> UrlOutcome | None:
     """Store a response that can have neither rows nor links. Return None for any other."""
     content_type = capture.headers.get("content-type", "")
-    is_pdf = _is_wanted_pdf(spec, capture.url, content_type)
+    is_pdf = _is_pdf(capture) and wants_pdf(spec.extract.values(), spec.each)
     if is_pdf and not has_pdf():
         raise TaskFailed(NO_PDF, describe_missing_extra(), retryable=True)
-    if _is_unreadable(spec, capture.url, content_type):
+    if not is_pdf and _is_unreadable(spec, capture.url, content_type):
         detail = "not downloaded: the selectors cannot read this content type"
         if _is_json(capture):
             detail = "not downloaded: the response is JSON; use json:KEY, or 'json:KEY css:SELECTOR' for HTML in it"
@@ -265,14 +268,14 @@ def _add_next_page(outlinks: Outlinks, capture: Capture) -> Outlinks:
 def _without_rows(outlinks: Outlinks, capture: Capture) -> Outlinks:
     """Clear the digests of rejected rows, so that they don't count as progress."""
     content_type = capture.headers.get("content-type", "html")
-    is_page = "html" in content_type.lower() or _is_json(capture) or is_pdf_type(content_type, capture.url)
+    is_page = "html" in content_type.lower() or _is_json(capture) or _is_pdf(capture)
     is_file = not (is_page or outlinks.links or outlinks.nofollow or outlinks.sitemaps)
     fingerprint = msgspec.structs.replace(outlinks.fingerprint, rows=(), is_file=is_file)
     return msgspec.structs.replace(outlinks, rows="", fingerprint=fingerprint)
 
 
-def _is_wanted_pdf(spec: CrawlSpec, url: str, content_type: str) -> bool:
-    return is_pdf_type(content_type, url) and wants_pdf(spec.extract.values(), spec.each)
+def _is_pdf(capture: Capture) -> bool:
+    return is_pdf_type(capture.headers.get("content-type", ""), capture.url) or starts_as_pdf(capture.body)
 
 
 def _is_unreadable(spec: CrawlSpec, url: str, content_type: str) -> bool:
@@ -280,7 +283,7 @@ def _is_unreadable(spec: CrawlSpec, url: str, content_type: str) -> bool:
     media_type = content_type.partition(";")[0].strip().lower()
     if not spec.extract or spec.is_sitemap or not media_type:
         return False
-    if _is_wanted_pdf(spec, url, content_type):
+    if is_pdf_type(content_type, url) and wants_pdf(spec.extract.values(), spec.each):
         return not has_pdf()
     if media_type.startswith("text/"):
         return spec.depth > 0 and media_type in _TEXT_EXPORTS

@@ -26,7 +26,11 @@ from swarm.urls.canonical import MAX_URL_CHARACTERS, canonical, host_of, join_ur
 
 __all__ = ["extract_links"]
 
-_LINKS: Final = "a[href], area[href], iframe[src], frame[src], link[href]"
+#: Embedded content of another type, such as a video, is not a document.
+_LINKS: Final = (
+    "a[href], area[href], iframe[src], frame[src], link[href], "
+    ':is(embed[src], object[data]):is([type*="pdf" i], [type*="html" i], :not([type]))'
+)
 _FEED_TYPE: Final = re.compile(r"(?:application|text)/(?:(?:rss|atom|rdf)\+)?xml\s*(?:;|$)", re.IGNORECASE)
 _NOT_HTTP: Final = re.compile(r"#(?![/!])|(?!https?:)[a-z][a-z0-9+.-]*:", re.IGNORECASE)
 _NON_ASCII: Final = re.compile(r"[^\x00-\x7f]+")
@@ -172,7 +176,8 @@ def _html_references(page: HtmlPage, encoding: Callable[[], str], *, nofollow: b
         is_translation = "alternate" in rel and "hreflang" in attributes
         if node.tag != "link" or is_feed or is_translation or "next" in rel or "prev" in rel:
             # Links to the sections of one page are then equal, and are resolved only once.
-            target, mark, fragment = (attributes.get("href") or attributes.get("src") or "").partition("#")
+            href = attributes.get("href") or attributes.get("src") or attributes.get("data") or ""
+            target, mark, fragment = href.partition("#")
             route = fragment if fragment.startswith(("/", "!")) else ""
             if not (target or route):
                 continue

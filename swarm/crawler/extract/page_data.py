@@ -63,6 +63,11 @@ class PageData:
         return absolute(self._page.base or "", self.url)
 
     @property
+    def source(self) -> str:
+        """The decoded response."""
+        return self._text
+
+    @property
     def is_pdf(self) -> bool:
         """True for an unread PDF, whose bytes must not be mistaken for text."""
         return is_pdf(self._text)
@@ -151,6 +156,11 @@ def next_pages(data: Any, *, within: int = MAX_NEXT_DEPTH) -> Iterator[str]:
                 yield url
         else:
             yield from next_pages(value, within=within - 1)
+
+
+def starts_as_pdf(body: bytes) -> bool:
+    """Do the same as ``is_pdf``, for a body that has not been decoded."""
+    return is_pdf(body[:64].decode("utf-8-sig", "replace"))
 
 
 def is_pdf(text: str) -> bool:

@@ -23,7 +23,7 @@ import orjson
 
 from swarm.crawler.extract.auto.page_types import GUESSED, PAGE_TYPES, find_rows
 from swarm.crawler.extract.auto.rows import AutoRow
-from swarm.crawler.extract.page_data import PageData, absolute, is_pdf
+from swarm.crawler.extract.page_data import PageData, absolute, starts_as_pdf
 from swarm.errors import MalformedInput
 from swarm.web.encodings import decode
 
@@ -98,7 +98,7 @@ def open_response(
     content_type: str | None = None,
 ) -> tuple[HtmlPage | XmlPage, str, PageData]:
     """Return a response's tree, text and data. A PDF is converted if the fields read it. See ``extract``."""
-    if is_pdf(page[:64].decode("utf-8-sig", "replace")):
+    if starts_as_pdf(page):
         from swarm.crawler.extract.html_tree import HtmlPage
         from swarm.crawler.extract.pdf import read_pdf, wants_pdf
 

@@ -29,7 +29,7 @@ from swarm.wire import (
 
 #: The default time limit for a crawl.
 MAX_TIME_S: Final[float] = JobDefinition("crawl", (), {})["max_time"]
-#: A rendered page waits for a tab, and for the rate limit on each of its requests.
+#: A rendered page waits for a tab, and for the rate limit on each of its requests. A large file takes as long.
 RENDER_MAX_RUN_S: Final = 900.0
 
 
@@ -105,7 +105,7 @@ def submission_of(
         "requires": Requires(labels=(*labels, *list_worker_labels(spec, rules))),
         "expires_in_s": max_time_s,
         "reward_wei": str(reward_wei),
-        **({"max_run_s": RENDER_MAX_RUN_S} if spec.get("render") else {}),
+        **({"max_run_s": RENDER_MAX_RUN_S} if spec.get("render") or spec.get("download") else {}),
     }
     if request is not None and request.method == "GET":  # a POST is sent only to its task's site
         request = msgspec.structs.replace(request, sites=rules.start)

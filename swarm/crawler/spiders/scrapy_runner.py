@@ -80,6 +80,7 @@ _NETWORK_ERRORS = {
     "timeout": getattr(exceptions, "DownloadTimeoutError", twisted_errors.TimeoutError),
     "connect": getattr(exceptions, "DownloadFailedError", twisted_errors.ConnectionLost),
 }
+_REFUSED_ERROR = getattr(exceptions, "DownloadConnectionRefusedError", twisted_errors.ConnectionRefusedError)
 
 
 class SwarmDownloadError(Exception):
@@ -295,7 +296,9 @@ def _build_error(fields: dict[str, Any]) -> Exception:
     if fields["reason"] == "robots":
         return exceptions.IgnoreRequest("Forbidden by robots.txt")
     default = TemporarySwarmError if fields["is_retryable"] else SwarmDownloadError
-    error: Exception = _NETWORK_ERRORS.get(fields["reason"], default)(f"{fields['reason']}: {fields['detail']}")
+    is_refused = fields["reason"] == "connect" and "connection refused" in fields["detail"].lower()
+    error_class = _REFUSED_ERROR if is_refused else _NETWORK_ERRORS.get(fields["reason"], default)
+    error: Exception = error_class(f"{fields['reason']}: {fields['detail']}")
     return error
 
 

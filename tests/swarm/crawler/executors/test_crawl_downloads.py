@@ -42,6 +42,11 @@ async def test_crawl_stops_at_the_headers_of_an_unreadable_type(content_type: st
     assert outcome.headers["content-type"] == content_type
 
 
+async def test_crawl_that_reads_pdfs_stops_at_the_start_of_another_file() -> None:
+    outcome = await crawl_huge_file("application/octet-stream", {"extract": {"text": "body text:"}})
+    assert (outcome.status, outcome.body, outcome.record_count) == (200, None, 0)
+
+
 @pytest.mark.parametrize(
     ("content_type", "spec", "limit_mib"),
     [

@@ -32,6 +32,11 @@ def test_links_are_resolved_cleaned_and_deduplicated() -> None:
     )
 
 
+def test_embedded_documents_are_followed_like_frames() -> None:
+    page = '<embed src="/a.pdf"><object data="/b" type="application/pdf"></object><embed src="/c" type="video/mp4">'
+    assert links_of(page).links == ("https://shop.example/a.pdf", "https://shop.example/b")
+
+
 def test_base_href_and_nofollow_are_honoured() -> None:
     assert links_of('<base href="/other/"><a href="1">one</a>').links == ("https://shop.example/other/1",)
     assert links_of('<a rel="ugc nofollow" href="1">one</a><a href="2">two</a>').links == (
