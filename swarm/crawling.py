@@ -272,7 +272,9 @@ def _log_verdict(job: JobView, verdict: Verdict) -> None:
 
     for reason in job.crawl.left_out if job.crawl else ():
         if job.crawl and not is_gap(reason, job.crawl.rules):
-            level = logging.WARNING if reason in (Skip.NOFOLLOW, Skip.MAX_PAGES) else logging.INFO
+            level = (
+                logging.WARNING if reason in (Skip.NOFOLLOW, Skip.MAX_PAGES, Skip.LOGIN_UNVERIFIED) else logging.INFO
+            )
             _log.log(level, "%s", describe_skip(reason, job.crawl))
     for repair in job.repairs:
         _log.warning("%s", repair.describe(job.id))

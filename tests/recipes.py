@@ -19,7 +19,10 @@ NUMBERS = range(1, PAGES * PAGE_SIZE + 1)
 TAGS = ("cedar", "delta", "ember")
 
 QUOTES = [{"text": f"“Quote {n}”", "author": f"Author {n % 5}", "tags": list(TAGS[: n % 4])} for n in NUMBERS]
-BOOKS = [{"title": f"Book {n}", "price": n + 0.5, "isbn": f"978-{n:04}", "cover": f"cover {n}"} for n in NUMBERS]
+BOOKS = [
+    {"title": f"Book {n}", "price": n + 0.5, "isbn": f"978-{n:04}", "cover": f"cover {n}", "file": f"text {n}"}
+    for n in NUMBERS
+]
 ORDERS = [{"number": f"A-{n}", "total": n * 10} for n in NUMBERS]
 ITEMS = [{"id": n, "name": f"Item {n}"} for n in NUMBERS]
 
@@ -35,14 +38,15 @@ def read_rows(file: Path) -> list[dict[str, Any]]:
     """Return a JSON Lines file's rows in a fixed order, without metadata, and with each downloaded file's content."""
     rows = [json.loads(line) for line in file.read_text().splitlines()]
     for row in rows:
-        if "cover_path" in row:
-            row["cover"] = (file.parent / row.pop("cover_path")).read_text()
+        for name in ("cover", "file"):
+            if f"{name}_path" in row:
+                row[name] = (file.parent / row.pop(f"{name}_path")).read_text()
     return sorted(({name: row[name] for name in sorted(row) if not name.startswith("_")} for row in rows), key=repr)
 
 
 def build_site() -> dict[str, Page]:
     """Return the site's pages. Like a real site, it has many links that the recipes must not follow."""
-    pages: dict[str, Page] = {"/login": _log_in, "/logout": redirect("/login")}
+    pages: dict[str, Page] = {"/login": _log_in, "/signin": _ask_for_name, "/logout": redirect("/login")}
     for page in range(1, PAGES + 1):
         shown = slice((page - 1) * PAGE_SIZE, page * PAGE_SIZE)
         books, orders = (map(format_item, NUMBERS[shown]) for format_item in (_format_book, _format_order))
@@ -66,6 +70,7 @@ def build_site() -> dict[str, Page]:
     for number, book in zip(NUMBERS, BOOKS, strict=True):
         pages[f"/book/{number}"] = _html(f"<h1>{book['title']}</h1><p class=isbn>{book['isbn']}</p>")
         pages[f"/covers/{number}/front.jpg"] = reply(book["cover"].encode(), headers={"Content-Type": "image/jpeg"})
+        pages[f"/ebooks/{number}.epub"] = _require_referer(reply(book["file"].encode()))
     return pages
 
 
@@ -87,7 +92,8 @@ def _format_quote(quote: dict[str, Any]) -> str:
 def _format_book(number: int) -> str:
     book = BOOKS[number - 1]
     link, image = f"<a href=/book/{number}>{book['title']}</a>", f"<img src=/covers/{number}/front.jpg>"
-    return f"<div class=book>{image}<h2>{link}</h2><p class=price>£{book['price']:.2f}</p></div>"
+    ebook = f"<a class=ebook href=/ebooks/{number}.epub>EPUB</a>"
+    return f"<div class=book>{image}<h2>{link}</h2><p class=price>£{book['price']:.2f}</p>{ebook}</div>"
 
 
 def _format_order(number: int) -> str:
@@ -116,6 +122,20 @@ def _post_back(request: ReceivedRequest) -> bytes:
     orders = "".join(map(_format_order, NUMBERS[(page - 1) * PAGE_SIZE : page * PAGE_SIZE]))
     link = """<a class=next href="javascript:__doPostBack('pager$next','')">Next</a>""" * (page < PAGES)
     return _html(f"<form method=post>{inputs}{orders}{link}</form>")
+
+
+def _ask_for_name(request: ReceivedRequest) -> bytes:
+    """Serve the first page of a two-page login, which leads to the form of ``_log_in``."""
+    if request.method == "GET":
+        return _html("<form method=post><input name=username><button>Next</button></form>")
+    name = parse_qs(request.body.decode())["username"][0]
+    hidden = f"<input type=hidden name=csrf value=t0ken><input type=hidden name=username value={name}>"
+    form = f"<form method=post action=/login>{hidden}<input type=password name=password></form>"
+    return _html(form, {"Set-Cookie": "csrf=t0ken; Path=/"})
+
+
+def _require_referer(response: bytes) -> Page:
+    return lambda request: response if "referer" in request.headers else reply(status=403)
 
 
 def _require_login(response: bytes) -> Page:

@@ -3,18 +3,27 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Mapping
+from contextlib import aclosing, suppress
 from functools import partial
-from typing import Final
+from typing import TYPE_CHECKING, Any, Final
 
+import orjson
 import structlog
 
-from rendezvous.ledger.crawler.logins import IN_PROGRESS, FinishLogin, LoginOrder, RequestSession
+from rendezvous.crawler.page_parser import PageParser
+from rendezvous.ledger.crawler.logins import IN_PROGRESS, FinishLogin, LoginOrder, PaceLogin, RequestSession
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.robots.cache import RobotsCache
+from swarm.crawler.parsing.parser_client import PageSource
 from swarm.errors import SwarmError
 from swarm.model import Reason, Refusal
-from swarm.web.capture import TaskDeferred, TaskFailed
+from swarm.urls.canonical import host_of
+from swarm.web.capture import Capture, TaskDeferred, TaskFailed
 from swarm.wire import LoginSession
+
+if TYPE_CHECKING:
+    from swarm.crawler.access.login import Session
 
 __all__: list[str] = []
 
@@ -40,11 +49,9 @@ class Logins:
         return IN_PROGRESS
 
     async def _log_in(self, order: LoginOrder) -> None:
-        from swarm.crawler.access.login import log_in
-
         finish = partial(FinishLogin, job=order.job, digest=order.digest, host=order.host)
         try:
-            cookies = await log_in(order.options, self._robots.access, partial(self._get_rules, order.options.proxy))
+            session = await self._open_session(order)
         except TaskFailed as exc:
             log.warning("login_failed", reason=exc.detail)
             outcome = finish(error=exc.detail, is_retryable=bool(exc.retryable))
@@ -53,12 +60,36 @@ class Logins:
             log.exception("login_failed")
             outcome = finish(error=f"cannot log in: unexpected {type(exc).__name__}; see the root's log")
         else:
-            outcome = finish(cookies=cookies.list_all())
-            log.info("logged_in", domain=outcome.cookies[0].domain)
+            unverified_for = None if session.is_verified else order.task
+            outcome = finish(cookies=session.cookies.list_all(), unverified_for=unverified_for)
+            log.info("logged_in", domain=order.host, is_verified=session.is_verified)
         try:
             await self._ledger.call(outcome)
         except SwarmError as exc:  # the login is repeated once the order has expired
             log.warning("login_not_saved", reason=str(exc))
+
+    async def _open_session(self, order: LoginOrder) -> Session:
+        from swarm.crawler.access.login import log_in
+        from swarm.crawler.access.login_client import LoginServices
+
+        async with aclosing(PageParser(niceness=0)) as parser:  # the job is waiting
+            services = LoginServices(
+                access=self._robots.access,
+                get_rules=partial(self._get_rules, order.options.proxy),
+                wait_turn=partial(self._wait_turn, order),
+                analyze=partial(_analyze, parser),
+            )
+            session = await log_in(order.options, services, page_url=order.page_url)
+        with suppress(TaskDeferred):
+            await self._wait_turn(order, order.page_url, 0.0)  # the waiting task sends its request at once
+        return session
+
+    async def _wait_turn(self, order: LoginOrder, url: str, delay_s: float) -> None:
+        pace = PaceLogin(job=order.job, digest=order.digest, host=host_of(url), delay_s=delay_s)
+        try:
+            await asyncio.sleep(await self._ledger.call(pace))
+        except SwarmError as exc:
+            raise TaskDeferred(str(exc), retry_after_s=0.0) from exc
 
     async def _get_rules(self, proxy: str | None, origin: str) -> str:
         response = await self._robots.rules(origin, proxy=proxy)
@@ -67,3 +98,9 @@ class Logins:
         if (response.details or {}).get("reason") == Reason.ADDRESS_REFUSED:
             raise TaskFailed(Reason.ADDRESS_REFUSED, response.message)
         raise TaskDeferred(response.message, retry_after_s=response.retry_after_s or 0.0)
+
+
+async def _analyze(parser: PageParser, function: str, page: Capture, arguments: Mapping[str, Any]) -> Any:
+    source = PageSource(page.url, page.body, page.charset, page.headers.get("content-type"))
+    result = await parser.analyze(function, [source], arguments)
+    return None if result is None else orjson.loads(result)

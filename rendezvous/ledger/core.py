@@ -92,6 +92,7 @@ HANDLERS: Final[Mapping[type, Callable[[Transaction, Any], Any]]] = {
     ops.KeepSigningKey: accounts.save_signing_key,
     SaveCookies: save_cookies,
     logins.RequestSession: logins.request_session,
+    logins.PaceLogin: logins.pace_login,
     logins.FinishLogin: logins.finish_login,
     SaveRobots: save_robots,
     HoldsProxy: holds_proxy,

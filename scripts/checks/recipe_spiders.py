@@ -70,6 +70,23 @@ class OrdersSpider(ListSpider):
         return {"number": order.css(".number::text").get(), "total": int(order.css(".total::text").re_first(r"\d+"))}
 
 
+class NumbersSpider(ListSpider):
+    name, path, entries = "numbers", "/orders/", ".order"
+
+    async def start(self) -> AsyncIterator[Any]:
+        yield scrapy.Request(f"{self.site}/signin", self.send_name)
+
+    def send_name(self, response: Any) -> Any:
+        return scrapy.FormRequest.from_response(response, formdata={"username": "alice"}, callback=self.send_password)
+
+    def send_password(self, response: Any) -> Any:
+        fields = {"password": Path("password.txt").read_text().strip()}
+        return scrapy.FormRequest.from_response(response, formdata=fields, callback=self.parse)
+
+    def parse_entry(self, order: Any, _: Any) -> Any:
+        return {"number": order.css(".number::text").get()}
+
+
 class ItemsSpider(ListSpider):
     name, path = "items", "/api/items?page=1"
 
@@ -135,6 +152,17 @@ class CoversSpider(ListSpider):
 
     def parse_entry(self, book: Any, response: Any) -> Any:
         return {"title": book.css("h2 a::text").get(), "file_urls": [response.urljoin(book.css("img").attrib["src"])]}
+
+
+class EbooksSpider(ListSpider):
+    name, path, entries = "ebooks", "/books/", ".book"
+
+    def parse_entry(self, book: Any, response: Any) -> Any:
+        title = book.css("h2 a::text").get()
+        return response.follow(book.css("a.ebook")[0], self.parse_file, cb_kwargs={"title": title})
+
+    def parse_file(self, response: Any, title: str) -> Any:
+        return {"title": title, "file": response.body.decode()}
 
 
 if __name__ == "__main__":

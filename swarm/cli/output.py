@@ -62,6 +62,7 @@ ADVICE: Final = {
     "address_refused": "pass --allow-private on to crawl localhost and private networks",
     "blocked": "the site is blocking or rate-limiting the crawler",
     "forbidden": "if the page needs a login, pass --cookie or --header",
+    "login_failed": "once the cause is fixed, run the command again",
     "login_required": "log in with --login, or pass a current session with --cookie or --header",
     "render_crash": "check the worker's log and free memory; fewer --render-tabs need less",
     "render_incomplete": "a request that the page's scripts need was refused or failed",

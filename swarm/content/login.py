@@ -13,6 +13,7 @@ from typing import Final
 from urllib.parse import parse_qsl, unquote, urlsplit
 
 from swarm.content.manifest import ResponseHead
+from swarm.urls.canonical import BASIC_AUTHENTICATION
 from swarm.wire import RequestOptions
 
 __all__: list[str] = []
@@ -52,6 +53,7 @@ SHOWS_LOGIN_FORM: Final = "shows a login form"
 #: Suffix of the request digest in a task's spec if the request has no credentials. It outlives the request's secrets.
 ANONYMOUS: Final = "-anonymous"
 _HARMLESS_HEADER: Final = re.compile(r"accept.*|referer|from|cache-control|dnt", re.IGNORECASE)
+_BASIC_CHALLENGE: Final = re.compile(r"^www-authenticate:.*\bbasic\b", re.IGNORECASE | re.MULTILINE)
 _PERMANENT_REDIRECT: Final = re.compile(r"\S+ 30[18]\b")
 
 
@@ -105,6 +107,11 @@ def has_credentials(request: RequestOptions | None) -> bool:
     if request is None:
         return False
     return bool(request.cookies or request.login) or (not all(map(_HARMLESS_HEADER.fullmatch, request.headers)))
+
+
+def suggest_authorization(status: int, head: str) -> str:
+    """Return the end of an error message for a response that asks for Basic authentication, or else ""."""
+    return f"; {BASIC_AUTHENTICATION}" if status == 401 and _BASIC_CHALLENGE.search(head) else ""
 
 
 def is_moved(responses: Sequence[ResponseHead]) -> bool:

@@ -156,4 +156,4 @@ def list_written_links(
     for value in map(record.get, download):
         for link in value if isinstance(value, list) else [value]:
             if url := resolve_link(link, base_url):
-                yield "file", url, join_url(base_url, link.strip())
+                yield "file", url, join_url(base_url, str(link).strip())

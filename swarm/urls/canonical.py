@@ -24,6 +24,7 @@ __all__ = ["MAX_URL_CHARACTERS", "canonical", "host_of", "is_same", "is_this_mac
 
 #: The length limit of ``swarm.wire.Url``.
 MAX_URL_CHARACTERS: Final = 4096
+BASIC_AUTHENTICATION: Final = "for Basic authentication, pass -H 'Authorization: Basic …' with USER:PASSWORD in base64"
 DEFAULT_PORTS: Final = {"http": 80, "https": 443}
 
 #: RFC 3986, appendix B, for URLs with an authority; the fragment is dropped.
@@ -174,7 +175,7 @@ def is_same(one: str, other: str) -> bool:
 @functools.lru_cache(maxsize=HOST_CACHE_SIZE)
 def _normalize_authority(authority: str, scheme: str) -> str:
     if "@" in authority:
-        raise MalformedInput("the URL contains a user name or password")
+        raise MalformedInput(f"the URL contains a user name or password; {BASIC_AUTHENTICATION}")
     match = AUTHORITY.fullmatch(authority)
     if match is None:
         raise MalformedInput("the URL has an invalid host or port")

@@ -22,7 +22,7 @@ MAX_DELAY_S: Final = 1.0
 _MAX_SCANNED_BYTES: Final = 16 * 1024
 
 
-def refresh_of(hop: Hop) -> str | None:
+def refresh_of(hop: Hop, *, max_delay_s: float = MAX_DELAY_S) -> str | None:
     """Return the canonical target of an immediate refresh, or None.
 
     A refresh inside ``<noscript>`` is ignored, because it leads away from the page that most visitors see.
@@ -42,7 +42,7 @@ def refresh_of(hop: Hop) -> str | None:
         delay_s, target = get_meta_refresh(header + page)
     except ValueError as exc:
         raise TaskFailed(Reason.BAD_REDIRECT, f"{hop.url[:200]} redirects to an invalid URL: {exc}") from exc
-    if delay_s is None or not target or delay_s > MAX_DELAY_S:
+    if delay_s is None or not target or delay_s > max_delay_s:
         return None
     url = resolve_redirect(find_base_url(head, hop.url), target)
     return url if url != hop.url else None

@@ -56,6 +56,8 @@ class Login(Request, frozen=True):
     fields: Annotated[dict[_FormText, _FormText], Meta(max_length=32)] = {}
     #: In a grant, instead of the fields: the number of the session that its cookies belong to, or 0 if there is none.
     session: Count = 0
+    #: A selector that matches only if the login has succeeded, on the job's first page or the page after the form.
+    check: _FormText | None = None
 
     def __repr__(self) -> str:
         return "Login(…)"

@@ -2,8 +2,13 @@
 
 from urllib.parse import parse_qs
 
+from swarm import crawl
+from swarm.cli.base import run as run_command
+from swarm.cli.swarm import cli
+from swarm.client import Client
 from tests.acceptance.harness import Scene
 from tests.sites import open_site, redirect, reply
+from tests.swarm.crawler.access import login_sites
 
 LOCAL = ("--p2p", "off", "--allow-private", "on")
 PASSWORD = "hunter2-&-more"
@@ -85,3 +90,28 @@ def test_root_logs_in_for_all_workers(scene: Scene):
 
     files = [path for path in scene.directory.rglob("*") if path.is_file()]
     assert not [path for path in files for secret in (b"s3cret", b"hunter2") if secret in path.read_bytes()]
+
+
+def test_unverified_login_is_a_notice_in_every_interface(scene: Scene, capsys, caplog, monkeypatch):
+    root = scene.root(*LOCAL, "--host-rate", "0")
+    scene.worker(root, *LOCAL, name="alice")
+    for name, value in {"SWARM_URL": root.url, "SWARM_KEY": root.operator_key}.items():
+        monkeypatch.setenv(name, value)
+    monkeypatch.setenv("XDG_STATE_HOME", str(scene.directory))
+    (scene.directory / "login.env").write_text('user=ada\npw="hunter2"\n')
+    with open_site(login_sites.Shop(failure="silence")) as site, Client(root.url, root.operator_key) as client:
+        url, login = f"{site.url}/prices", f"{site.url}/login"
+        options = (url, "-e", "price=.price::text", "--login", login, "--login-field", f"@{scene.directory}/login.env")
+        for command in (("crawl", "--strict"), ("try", "--allow-private")):
+            assert run_command(cli, (command[0], *options, *command[1:]), program="swarm") == 0
+            errors = capsys.readouterr().err
+            assert "--login-field pw: the value is sent as written, with its quotes" in errors
+            assert "the login could not be verified" in errors
+            assert "--login-check SELECTOR" in errors
+        assert run_command(cli, ("crawl", *options, "--login-check", "a.account"), program="swarm") == 1
+        assert "--login-check matches nothing" in capsys.readouterr().err
+
+        for password, price, is_unverified in (("hunter2", "8.00", False), ("guess", "10.00", True)):
+            request = {"login": {"url": login, "fields": {"user": "ada", "pw": password}}}
+            assert [row["price"] for row in crawl(url, client=client, request=request, price=".price::text")] == [price]
+            assert ("--login-check" in caplog.text) == is_unverified

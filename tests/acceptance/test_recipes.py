@@ -23,12 +23,14 @@ EXPECTED = {
     "tags": (QUOTES, ("tags", "text")),
     "books": (BOOKS, ("isbn", "price", "title")),
     "orders": (ORDERS, ("number", "total")),
+    "numbers": (ORDERS, ("number",)),
     "items": (ITEMS, ("id", "name")),
     "feed": (ITEMS, ("id", "name")),
     "events": (ITEMS, ("id", "name")),
     "more": (QUOTES, ("author", "text")),
     "grid": (ORDERS, ("number", "total")),
     "covers": (BOOKS, ("cover", "title")),
+    "ebooks": (BOOKS, ("file", "title")),
 }
 
 

@@ -8,20 +8,25 @@ from __future__ import annotations
 
 from typing import Final
 
+import attrs
 from msgspec.structs import replace
 
+from rendezvous.ledger.crawler.frontier.pages import read_origins
+from rendezvous.ledger.crawler.operations import record_problem
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.base import Operation, Value, WorkerRef
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.cookies import Jar, LoginState, open_jar
 from rendezvous.ledger.tasks.request_options import request_of
+from rendezvous.policy.rate_limit import opens_at
 from swarm.content.login import LOGIN_REQUIRED
+from swarm.crawler.links.skips import Skip
 from swarm.model import Refusal, RefusalCode, TaskId
 from swarm.wire import REQUEST_DIGEST_KEY, Cookie, LoginSession, RequestOptions
 
 __all__: list[str] = []
 
-#: After this long, the root that was logging in is presumed dead. It exceeds ``swarm.crawler.access.login.TIMEOUT_S``.
+#: A root that has been silent for this long during a login is presumed dead. It exceeds the time for one request.
 PENDING_S: Final = 70.0
 #: The time between attempts while the site is unreachable.
 RETRY_S: Final = 20.0
@@ -46,6 +51,9 @@ class LoginOrder(Value, frozen=True, kw_only=True):
     #: The host of the task that needs the session.
     host: str
     options: RequestOptions
+    task: TaskId = ""
+    #: The page on which to test the session.
+    page_url: str = ""
 
 
 class RequestSession(Operation[LoginSession | LoginOrder | Refusal], frozen=True, kw_only=True):
@@ -57,6 +65,15 @@ class RequestSession(Operation[LoginSession | LoginOrder | Refusal], frozen=True
     expired: int
 
 
+class PaceLogin(Operation[float], frozen=True, kw_only=True):
+    """A login's claim to send one request to a host. The result is the time to wait first, at least ``delay_s``."""
+
+    job: int
+    digest: str
+    host: str
+    delay_s: float
+
+
 class FinishLogin(Operation[None], frozen=True, kw_only=True):
     """The outcome of a login: the cookies, or an error."""
 
@@ -66,6 +83,8 @@ class FinishLogin(Operation[None], frozen=True, kw_only=True):
     cookies: tuple[Cookie, ...] = ()
     error: str | None = None
     is_retryable: bool = False
+    #: The task that asked for the session, if there is no evidence that the site accepted the login.
+    unverified_for: TaskId | None = None
 
 
 def request_session(tx: Transaction, op: RequestSession) -> LoginSession | LoginOrder | Refusal:
@@ -83,8 +102,20 @@ def request_session(tx: Transaction, op: RequestSession) -> LoginSession | Login
         return LoginSession(error=state.error, retry_after_s=RETRY_S - age_s if state.is_retryable else None)
     if state.number > op.expired or (state.number and age_s < COOLDOWN_S and not _is_login_useful(tx, jar.job)):
         return LoginSession(number=state.number, cookies=jar.load())
-    jar.save_login(LoginState(number=state.number, changed_at=tx.now, is_pending=True))
-    return LoginOrder(job=jar.job, digest=jar.digest, host=jar.host, options=options)
+    page_url = state.page_url or read_origins(tx.db, [op.task])[op.task].body["urls"][0]
+    jar.save_login(LoginState(number=state.number, changed_at=tx.now, is_pending=True, page_url=page_url))
+    return LoginOrder(job=jar.job, digest=jar.digest, host=jar.host, options=options, task=op.task, page_url=page_url)
+
+
+def pace_login(tx: Transaction, op: PaceLogin) -> float:
+    host = tx.hosts.named(op.host)
+    # The tasks that wait for the session may be in flight, and must not block it.
+    allowed_at = opens_at(attrs.evolve(host.bucket, paused=False, unfinished=None), now=tx.now) or tx.now
+    tx.hosts.charge(host.n, 1)
+    wait_s, jar = max(op.delay_s, allowed_at - tx.now), Jar(tx, op.job, op.digest)
+    if (state := jar.load_login()).is_pending:
+        jar.save_login(replace(state, changed_at=tx.now + wait_s))
+    return wait_s
 
 
 def _is_login_useful(tx: Transaction, job: int) -> bool:
@@ -105,3 +136,5 @@ def finish_login(tx: Transaction, op: FinishLogin) -> None:
             error = f"the login set no cookie for {op.host}; use a login page on that host, or pass --cookie"
             state = replace(state, error=error)
     jar.save_login(state)
+    if op.unverified_for and state.page_url and state.error is None:
+        record_problem(tx, op.unverified_for, state.page_url, Skip.LOGIN_UNVERIFIED)

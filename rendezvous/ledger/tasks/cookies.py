@@ -63,6 +63,8 @@ class LoginState(Value, frozen=True, kw_only=True):
     is_pending: bool = False
     error: str | None = None
     is_retryable: bool = False
+    #: The URL of the task that first needed a session. Every login is tested on it.
+    page_url: str | None = None
 
 
 class SaveCookies(Operation[Refusal | None], frozen=True, kw_only=True):

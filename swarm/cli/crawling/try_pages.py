@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from swarm.cli.base import EXIT_REFUSED, Command, is_logged_in, print_error
+from swarm.cli.base import EXIT_REFUSED, Command, is_logged_in, print_error, print_warning
 from swarm.cli.crawling.examples import apply_examples
 from swarm.cli.help import OPTION_SECTIONS
 from swarm.cli.local import warn_of_ignored_proxy
@@ -130,7 +130,15 @@ async def _try_all(
     failures = 0
     async with contextlib.AsyncExitStack() as stack:
         parser = await stack.enter_async_context(open_parser(max_processes=1))
-        site = open_direct_site(limits, request, parser, renders="render" in spec, record_json=True)
+        site = open_direct_site(
+            limits,
+            request,
+            parser,
+            renders="render" in spec,
+            record_json=True,
+            first_url=urls[0][0] if urls else "",
+            warn=print_warning,
+        )
         try:
             fetch, renderer = await stack.enter_async_context(site)
         except TaskFailed as exc:

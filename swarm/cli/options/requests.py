@@ -31,6 +31,13 @@ Decorated = TypeVar("Decorated", bound=Callable[..., Any])
 #: Header names that suggest credentials.
 _SECRET: Final = re.compile("auth|key|token|secret|session", re.IGNORECASE)
 
+#: What a shell or a ``.env`` file would remove from a value.
+_SUSPECT_PARTS: Final = (
+    (r"""^\s*(["']).*\1\s*(?:#.*)?$""", "its quotes"),
+    (r"^\s|\s$", "the spaces around it"),
+    (r"\s#", "the comment after it"),
+)
+
 _COOKIE_PREFIX: Final = re.compile(r"\s*cookie:", re.IGNORECASE)
 
 
@@ -46,6 +53,7 @@ class RequestArguments(NamedTuple):
     login: str | None = None
     login_fields: tuple[str, ...] = ()
     body_raw: str | None = None
+    login_check: str | None = None
 
     def for_urls(self, urls: Callable[[], Iterable[str]]) -> RequestOptions | None:
         """Build the options for a job's URLs, or return None if no option is set.
@@ -101,15 +109,20 @@ class RequestArguments(NamedTuple):
     def _read_login(self) -> dict[str, Any] | None:
         from swarm.urls.canonical import with_scheme
 
-        if not (self.login or self.login_fields):
+        if not (self.login or self.login_fields or self.login_check):
             return None
         if not (self.login and self.login_fields):
             raise ConfigurationError(
-                "--login and --login-field must be used together",
+                "--login and --login-field must be used together"
+                if self.login or self.login_fields
+                else "--login-check requires --login and --login-field",
                 hint="example: --login https://shop.example/login --login-field user=me --login-field password=@FILE",
             )
         fields = dict(pair for text in self.login_fields for pair in _read_login_fields(text))
-        return {"url": self.login if "://" in self.login else with_scheme(self.login), "fields": fields}
+        if self.login_check:
+            _check_selector(self.login_check)
+        url = self.login if "://" in self.login else with_scheme(self.login)
+        return {"url": url, "fields": fields, "check": self.login_check}
 
 
 def request_options(*, has_body: bool) -> Callable[[Decorated], Callable[..., Any]]:
@@ -146,17 +159,30 @@ def check_one_site(request: RequestOptions | None, urls: Iterable[str]) -> None:
         )
 
 
+def _check_selector(selector: str) -> None:
+    from swarm.crawler.extract.parse import check_selectors
+
+    try:
+        check_selectors({"--login-check": selector})
+    except MalformedInput as exc:
+        raise ConfigurationError(str(exc), hint="example: --login-check a.logout") from exc
+
+
 def _read_login_fields(text: str) -> Iterator[tuple[str, str]]:
     """Yield the names and values of one ``--login-field``. Values are not stripped: a password may end in a space."""
     for line in filter(str.strip, _read_lines("--login-field", text)):
         ((name, _),) = _split_pairs("--login-field", [line], "=", "password=@FILE")
         value = line.partition("=")[2]
+        is_from_file = text.startswith("@") or value.startswith("@")
         if value.startswith("@") and not text.startswith("@"):
             if not Path(value[1:]).exists():  # do not print the value, which may be a password
                 raise ConfigurationError(
                     f"--login-field {name}=@…: no such file", hint="put a value that starts with @ in a file"
                 )
             value = next(iter(_read_lines("--login-field", value)), "")
+        for pattern, part in _SUSPECT_PARTS if is_from_file else ():
+            if re.search(pattern, value):  # a failed login is not repeated, so the user should know beforehand
+                click.echo(f"warning: --login-field {name}: the value is sent as written, with {part}", err=True)
         yield name, value
 
 

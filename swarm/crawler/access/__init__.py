@@ -1,6 +1,6 @@
 """Logging in to sites with their own forms.
 
-It may import ``swarm.web``, but no other part of the crawler.
+It may import ``swarm.web`` and, of the crawler, only ``extract`` and ``links``.
 """
 
 __all__: list[str] = []

@@ -7,11 +7,15 @@ import time
 from collections.abc import AsyncIterator
 from typing import Final
 
-from swarm.crawler.access.login import log_in
+import anyio
+
+from swarm.crawler.access.login import Session, log_in
+from swarm.crawler.access.login_client import Analyze, LoginServices
+from swarm.urls.canonical import host_of
 from swarm.web.access import SiteAccess
 from swarm.web.agent import trusted_cas, user_agent
-from swarm.web.cookies import Cookies
 from swarm.web.fetcher import Fetcher, FetchSettings
+from swarm.web.gate import Gate
 from swarm.web.robots_file import fetch_robots, read_rules
 from swarm.wire import RequestOptions, RobotsAnswer
 
@@ -39,7 +43,9 @@ async def open_direct_fetcher(settings: FetchSettings, *, role: str) -> AsyncIte
     yield Fetcher(settings, robots=robots, agent=access.agent, guard=access.guard, tls=access.tls, clock=time.time)
 
 
-async def log_in_directly(settings: FetchSettings, options: RequestOptions, *, role: str) -> Cookies:
+async def log_in_directly(
+    settings: FetchSettings, options: RequestOptions, *, role: str, page_url: str, analyze: Analyze, gate: Gate
+) -> Session:
     """Log in from this machine, like ``swarm.crawler.access.login.log_in``."""
     access = _build_access(settings, role)
     rules: dict[str, str] = {}
@@ -49,7 +55,13 @@ async def log_in_directly(settings: FetchSettings, options: RequestOptions, *, r
             rules[origin] = await _fetch_rules(access, options.proxy, origin)
         return rules[origin]
 
-    return await log_in(options, access, get_rules)
+    async def wait_turn(url: str, delay_s: float) -> None:
+        await anyio.sleep(delay_s)
+        leave = await gate.enter(host_of(url), has_crawl_delay=bool(delay_s))
+        leave()
+
+    services = LoginServices(access=access, get_rules=get_rules, wait_turn=wait_turn, analyze=analyze)
+    return await log_in(options, services, page_url=page_url)
 
 
 def _build_access(settings: FetchSettings, role: str) -> SiteAccess:

@@ -1,117 +1,174 @@
-"""Filling in a login form as a browser would. The page is only tokenised, because building a tree can be slow."""
+"""Choosing the form for each step of a login, and building its request."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from html.parser import HTMLParser
+import codecs
+import re
+import secrets
+from collections.abc import Mapping, Sequence
 from typing import Final
+from urllib.parse import urlencode
 
 import attrs
 
+from swarm.crawler.extract.forms import BUTTONS, Control, Form
 from swarm.errors import MalformedInput
+from swarm.urls.canonical import canonical, join_url
 
 __all__: list[str] = []
 
-_BUTTONS: Final = frozenset({"submit", "image"})
-_NEVER_SENT: Final = frozenset({"button", "reset", "file"})
-_CHECKABLE: Final = frozenset({"checkbox", "radio"})
+_MULTIPART: Final = "multipart/form-data"
+_NEWLINE: Final = re.compile(r"\r\n?|\n")
+_ESCAPES_IN_NAME: Final = str.maketrans({'"': "%22", "\r": "%0D", "\n": "%0A"})
+#: Other forms that ask for a name or an email address. Submitting one could send mail.
+_OTHER_PURPOSE: Final = re.compile(r"newsletter|subscri|search|reset|forgot|recover|magic|regist|sign.?up", re.I)
 
 
-@attrs.define
-class Form:
-    """An HTML form. ``values`` has the fields that are sent by default, and ``types`` every field."""
+@attrs.frozen(kw_only=True, repr=False)
+class Submission:
+    """The request that submits a form."""
 
-    action: str = ""
-    method: str = "get"
-    values: list[tuple[str, str]] = attrs.field(factory=list, repr=False)
-    types: dict[str, str] = attrs.field(factory=dict)
-
-    def fill(self, fields: Mapping[str, str]) -> list[tuple[str, str]]:
-        """Return the values to submit."""
-        return [*((name, value) for name, value in self.values if name not in fields), *fields.items()]
+    url: str
+    is_post: bool
+    body: bytes = b""
+    content_type: str = ""
 
 
-def find_login_form(page: str, fields: Mapping[str, str]) -> tuple[Form, str]:
-    """Return the form that has a password field and all of ``fields``, and the page's ``<base href>``.
+def find_password_form(forms: Sequence[Form], fields: Mapping[str, str], sent: Mapping[str, str]) -> Form | None:
+    """Return the form that asks for the password, or None if no form has a password field.
+
+    Args:
+        forms: The page's forms.
+        fields: The values to fill in.
+        sent: Those of them that an earlier page took. The form need not have them.
 
     Raises:
-        MalformedInput: There is no such form, or ``fields`` lacks its password. The message lists the field names.
+        MalformedInput: The form lacks a field, or ``fields`` lacks its password. The message lists the field names.
     """
-    parser = _FormParser()
-    parser.feed(page)
+    needed = fields.keys() - sent
     # A sign-up form on the same page has more password fields, or more fields.
-    forms = sorted(
-        (form for form in parser.forms if "password" in form.types.values()),
-        key=lambda form: (len(fields.keys() - form.types), [*form.types.values()].count("password"), len(form.types)),
+    form = min(
+        (form for form in forms if "password" in form.kinds.values()),
+        key=lambda form: (len(needed - form.kinds.keys()), [*form.kinds.values()].count("password"), len(form.kinds)),
+        default=None,
     )
-    if not forms:
-        raise MalformedInput("the page has no form with a password field; if a script builds it, use --cookie")
-    form = forms[0]
-    names = ", ".join(_list_inputs(form))[:200]
-    if unknown := fields.keys() - form.types:
-        raise MalformedInput(f"the form has no field {min(unknown)!r}; its fields are {names}")
-    if not any(form.types[name] == "password" for name in fields):
-        raise MalformedInput(f"no password was given; the form's fields are {names}")
-    return form, parser.base
+    if form is None:
+        return None
+    if unknown := needed - form.kinds.keys():
+        raise MalformedInput(f"the form has no field {min(unknown)!r}; its fields are {_list_inputs(form)}")
+    if not any(form.kinds.get(name) == "password" for name in fields):
+        raise MalformedInput(f"no password was given; the form's fields are {_list_inputs(form)}")
+    return form
 
 
-def _list_inputs(form: Form) -> list[str]:
-    return [name for name, kind in form.types.items() if kind not in {"hidden", *_BUTTONS}]
+def find_name_form(forms: Sequence[Form], fields: Mapping[str, str]) -> Form:
+    """Return the first form of a login that asks for the password on a later page.
+
+    Raises:
+        MalformedInput: No form takes some of the fields and leaves others.
+    """
+    candidates = [form for form in forms if form.inputs and not _has_other_purpose(form)]
+    for form in candidates:
+        if any(control.name in fields for control in form.inputs) and not fields.keys() <= form.kinds.keys():
+            return form
+    problem = "the page has no form with a password field"
+    if candidates:
+        problem += f", and its first form has the fields {_list_inputs(candidates[0])}"
+    raise MalformedInput(f"{problem}; if a script builds the login form, use --cookie")
 
 
-class _FormParser(HTMLParser):
-    def __init__(self) -> None:
-        super().__init__()
-        self.forms: list[Form] = []
-        self.base = ""
-        self._form: Form | None = None
-        self._has_button = False
-        self._select: str | None = None
-        #: The field whose value is the text that follows.
-        self._text_field: str | None = None
+def _has_other_purpose(form: Form) -> bool:
+    button = _choose_button(form, {})
+    purpose = " ".join([form.settings["action"].partition("?")[0], *(button.values if button else ())])
+    return bool(_OTHER_PURPOSE.search(purpose) or re.search("newsletter|subscribe", form.text, re.IGNORECASE))
 
-    def parse_marked_section(self, i: int, report: bool = True) -> int:
-        """Treat ``<![…]>`` as a comment, as browsers do. The base class raises an error for unknown keywords."""
-        return self.parse_bogus_comment(i, report)
 
-    def handle_starttag(self, tag: str, attributes: list[tuple[str, str | None]]) -> None:
-        values = {name: value or "" for name, value in reversed(attributes)}
-        self._text_field = None
-        if tag == "base":
-            self.base = self.base or values.get("href", "")
-        elif tag == "form" and self._form is None:
-            self._form, self._has_button = Form(values.get("action", ""), values.get("method", "get").lower()), False
-            self.forms.append(self._form)
-        elif self._form is not None and "disabled" not in values:
-            self._add_control(self._form, tag, values)
+def _list_inputs(form: Form) -> str:
+    return ", ".join(dict.fromkeys(control.name for control in form.inputs if control.name))[:200]
 
-    def handle_data(self, data: str) -> None:
-        if self._form is not None and self._text_field is not None:
-            self._form.values = self._form.fill({self._text_field: data.strip()})
 
-    def handle_endtag(self, tag: str) -> None:
-        self._text_field = None
-        if tag == "form":
-            self._form = None
-        if tag in ("form", "select"):
-            self._select = None
+def build_submission(form: Form, fields: Mapping[str, str], *, url: str, base_url: str, encoding: str) -> Submission:
+    """Build the request that a browser sends when its user fills in the fields and presses Enter.
 
-    def _add_control(self, form: Form, tag: str, attributes: Mapping[str, str]) -> None:
-        name, value = attributes.get("name", ""), attributes.get("value", "")
-        kind = attributes.get("type", "submit" if tag == "button" else "text").lower()
-        if tag == "select" and name:
-            self._select, form.types[name] = name, tag
-        elif tag == "option" and self._select is not None:
-            if "selected" in attributes or all(self._select != other for other, _ in form.values):
-                form.values = form.fill({self._select: value})
-                self._text_field = None if "value" in attributes else self._select
-        elif tag == "textarea" and name:
-            self._text_field, form.types[name] = name, tag
-            form.values.append((name, ""))
-        elif tag in ("input", "button") and kind not in _NEVER_SENT:
-            is_sent = "checked" in attributes if kind in _CHECKABLE else not (kind in _BUTTONS and self._has_button)
-            self._has_button |= kind in _BUTTONS  # pressing Enter clicks the first button
-            if name:
-                form.types[name] = kind
-                if is_sent:
-                    form.values.append((name, value or ("on" if kind in _CHECKABLE else "")))
+    Args:
+        form: The form.
+        fields: The values to fill in. Those that the form lacks are left out. A button's name selects that button.
+        url: The page's URL.
+        base_url: The URL that its links are relative to.
+        encoding: The page's encoding.
+
+    Raises:
+        MalformedInput: The form's target is not a valid HTTP URL.
+    """
+    button = _choose_button(form, fields)
+    settings = form.settings | (button.overrides if button else {})
+    encoding = _choose_encoding(settings["accept-charset"], encoding)
+    entries = [
+        (_NEWLINE.sub("\r\n", name), _NEWLINE.sub("\r\n", value))
+        for name, value in _list_entries(form, fields, button, encoding)
+    ]
+    action = canonical(join_url(base_url, settings["action"])) if settings["action"].strip() else url
+    query = urlencode(entries, encoding=encoding, errors="xmlcharrefreplace")
+    if settings["method"].lower() != "post":
+        return Submission(url=canonical(f"{action.partition('?')[0]}?{query}"), is_post=False)
+    content_type = settings["enctype"].lower()
+    if content_type == _MULTIPART:
+        boundary = secrets.token_hex(16)
+        body, content_type = _encode_parts(entries, form, boundary), f"{_MULTIPART}; boundary={boundary}"
+    elif content_type == "text/plain":
+        body = "".join(f"{name}={value}\r\n" for name, value in entries)
+    else:
+        body, content_type = query, "application/x-www-form-urlencoded"
+    return Submission(
+        url=action, is_post=True, body=body.encode(encoding, "xmlcharrefreplace"), content_type=content_type
+    )
+
+
+def _choose_button(form: Form, fields: Mapping[str, str]) -> Control | None:
+    """Return the button that the fields name, or else the first. A script may enable one that is disabled."""
+    return min(
+        (control for control in form.controls if control.kind in BUTTONS),
+        key=lambda one: (one.name not in fields, (fields.get(one.name),) != one.values, one.is_disabled),
+        default=None,
+    )
+
+
+def _choose_encoding(accepted: str, default: str) -> str:
+    for label in (*accepted.replace(",", " ").split(), default):
+        try:
+            "".encode(label)
+        except (LookupError, ValueError):
+            continue
+        name = codecs.lookup(label).name
+        return "utf-8" if name.startswith("utf") else name
+    return "utf-8"
+
+
+def _list_entries(
+    form: Form, fields: Mapping[str, str], button: Control | None, encoding: str
+) -> list[tuple[str, str]]:
+    entries, filled = [], set()
+    for control in form.controls:
+        name = control.name
+        if control is not button and (control.is_disabled or control.kind in BUTTONS):
+            continue
+        if control.kind == "image":
+            entries += [(f"{name}.{axis}" if name else axis, "0") for axis in "xy"]
+        elif name in fields:
+            entries += [] if name in filled else [(name, fields[name])]
+            filled.add(name)
+        elif control.kind == "hidden" and name.lower() == "_charset_":
+            entries.append((name, encoding.upper()))
+        elif name:
+            entries += [(name, value) for value in control.values]
+    return entries
+
+
+def _encode_parts(entries: Sequence[tuple[str, str]], form: Form, boundary: str) -> str:
+    parts = []
+    for name, value in entries:
+        head = f'Content-Disposition: form-data; name="{name.translate(_ESCAPES_IN_NAME)}"'
+        if form.kinds.get(name) == "file":
+            head += '; filename=""\r\nContent-Type: application/octet-stream'
+        parts.append(f"--{boundary}\r\n{head}\r\n\r\n{value}\r\n")
+    return "".join(parts) + f"--{boundary}--\r\n"

@@ -85,7 +85,7 @@ async def gather_evidence(job: JobDefinition, urls: Sequence[str], request: Requ
     async with contextlib.AsyncExitStack() as stack:
         try:
             parser = await stack.enter_async_context(open_parser(max_processes=1))
-            fetch = await stack.enter_async_context(open_site(job, request, parser))
+            fetch = await stack.enter_async_context(open_site(job, request, parser, first_url=urls[0]))
             page = await fetch(urls[0])
             evidence = await _propose(job, page, parser)
         except (TaskFailed, TaskDeferred) as exc:

@@ -28,13 +28,18 @@ DEFAULT_RATE_PER_S: Final = 1.0
 
 
 @contextlib.asynccontextmanager
-async def open_site(job: JobDefinition, request: RequestOptions, parser: Parser) -> AsyncIterator[Fetch]:
+async def open_site(
+    job: JobDefinition, request: RequestOptions, parser: Parser, *, first_url: str
+) -> AsyncIterator[Fetch]:
     """Log in if necessary, and yield a function that fetches and renders a page within the rate limit."""
     settings = FetchSettings(**{name: one for name, one in job.select(Part.LOCAL).items() if name in FETCH_SETTINGS})
     rate_per_s = DEFAULT_RATE_PER_S if job["rate_per_s"] is None else job["rate_per_s"]
     # Without selectors, there is no way to tell whether a page needs its scripts.
     spec = RenderSpec.of(job.spec | {"render": job.spec.get("render") and "always", "screenshot": False})
-    async with open_direct_site(settings, request, parser, renders=bool(spec.render)) as (get, renderer):
+    async with open_direct_site(settings, request, parser, renders=bool(spec.render), first_url=first_url) as (
+        get,
+        renderer,
+    ):
         next_request_at = trio.current_time()
 
         async def fetch(url: str) -> Capture:

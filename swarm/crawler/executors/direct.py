@@ -4,18 +4,21 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from functools import partial
+from typing import Any
 
 import attrs
 
 from swarm.crawler.access.direct import log_in_directly, open_direct_fetcher
 from swarm.crawler.browser.model import BrowserSettings, RenderedPage, RenderOptions
+from swarm.crawler.links.skips import Skip, explain
 from swarm.crawler.parsing.parser import Parser
 from swarm.executors.base import Capture, Renderer
 from swarm.web.cookies import Cookies
 from swarm.web.fetcher import FetchSettings
-from swarm.wire import RequestOptions
+from swarm.web.gate import OPEN
+from swarm.wire import CrawlRules, RequestOptions
 
 __all__: list[str] = []
 
@@ -24,15 +27,31 @@ Fetch = Callable[[str], Awaitable[Capture]]
 
 @contextlib.asynccontextmanager
 async def open_direct_site(
-    settings: FetchSettings, request: RequestOptions, parser: Parser, *, renders: bool, record_json: bool = False
+    settings: FetchSettings,
+    request: RequestOptions,
+    parser: Parser,
+    *,
+    renders: bool,
+    record_json: bool = False,
+    first_url: str = "",
+    warn: Callable[[str], object] = lambda _: None,
 ) -> AsyncIterator[tuple[Fetch, Renderer | None]]:
     """Log in if necessary, and yield a fetch function and a renderer that share their cookies.
+
+    A login is tested on ``first_url``. If the result is inconclusive, ``warn`` is called.
 
     Raises:
         TaskFailed: The login failed.
         ConfigurationError: ``renders`` is set, but no browser is installed.
     """
-    cookies = await log_in_directly(settings, request, role="try") if request.cookie_jar else None
+
+    def analyze(function: str, page: Capture, arguments: Mapping[str, Any]) -> Awaitable[Any]:
+        return parser.analyze(function, [page], **arguments)
+
+    session = await log_in_directly(settings, request, role="try", page_url=first_url, analyze=analyze, gate=OPEN)
+    if not session.is_verified:
+        warn("{}; use {}".format(*explain(Skip.LOGIN_UNVERIFIED, CrawlRules(start=()))))
+    cookies = session.cookies if request.cookie_jar else None
     if renders and cookies is None:
         cookies = Cookies()  # a page's scripts need the cookies that the page sets
     async with open_direct_fetcher(settings, role="try") as fetcher:

@@ -10,6 +10,7 @@ import time
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from typing import Final
 
+from swarm.content.login import suggest_authorization
 from swarm.content.manifest import MAX_RENDER_WARNINGS, Rendering, UrlOutcome
 from swarm.crawler.executors.render import RenderedCapture
 from swarm.executors.base import Capture, Execution, TaskDeferred, TaskFailed, Tools
@@ -83,7 +84,9 @@ def check_status(capture: Capture, ok_status: Collection[int]) -> None:
         reason = Reason.HTTP_5XX
     elif status >= 400:
         reason = Reason.HTTP_4XX
-    raise TaskFailed(reason, f"{capture.final_url[:300]} returned HTTP {status}", retryable=False, retry_after_s=wait_s)
+    advice = suggest_authorization(status, capture.answers[-1].head if capture.answers else "")
+    detail = f"{capture.final_url[:300]} returned HTTP {status}{advice}"
+    raise TaskFailed(reason, detail, retryable=False, retry_after_s=wait_s)
 
 
 def outcome_of(capture: Capture, **fields: object) -> UrlOutcome:

@@ -40,6 +40,7 @@ class Skip(StrEnum):
     SHARED_PAGE = "shared_page"
     PARTIAL_PAGE = "partial_page"
     RETRIED_PAGE = "retried_page"
+    LOGIN_UNVERIFIED = "login_unverified"
 
 
 #: The ways in which a pagination can end without a clear last page. Each is recorded for the page where it ended.
@@ -74,6 +75,7 @@ DEFAULT_SITEMAP: Final = "default_sitemap"
 #: Reported by workers in ``Found.problems``. No change of rules makes these links followable.
 PROBLEMS: Final = frozenset(
     {Skip.INVALID, Skip.INCOMPLETE, Skip.ROUTE, DEFAULT_SITEMAP, *PAGINATION_ENDS, *PAGINATION_GAPS}
+    | {Skip.LOGIN_UNVERIFIED}
 )
 
 DESCRIPTIONS: Final[dict[str, str]] = {
@@ -88,6 +90,7 @@ DESCRIPTIONS: Final[dict[str, str]] = {
     Skip.TRAP: "similar URLs led to no new rows",
     Skip.ACTION: "might change data or end your session",
     Skip.LOGOUT: "would log you out",
+    Skip.LOGIN_UNVERIFIED: "the login could not be verified, so the rows may be those that guests see",
     Skip.REWRITTEN: "replaced by the URL without session and tracking parameters",
     Skip.INVALID: "not a valid URL",
     Skip.INCOMPLETE: "read only in part, because it is truncated or has over 50,000 links",
@@ -106,6 +109,7 @@ _OVERRIDES: Final[dict[str, str]] = {
     Skip.TRAP: "--disable-guard traps",
     Skip.ACTION: "--disable-guard actions",
     Skip.LOGOUT: "--disable-guard logout --disable-guard actions",
+    Skip.LOGIN_UNVERIFIED: "--login-check SELECTOR, with an element that only members see",
     Skip.REWRITTEN: "--disable-guard parameters",
     Skip.ROUTE: "--render auto",
     Skip.PAGINATED: "--next with the path of the next URL, or --next-param with a parameter that the API supports",

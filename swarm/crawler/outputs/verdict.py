@@ -193,6 +193,8 @@ def describe_skip(reason: str, crawl: CrawlView) -> Gap:
         cause, example = f"pagination ended{place}{others}: {description}", ""
     elif reason == Skip.WRONG_INCREMENT:
         cause = description
+    elif reason == Skip.LOGIN_UNVERIFIED:
+        cause, example = description, ""
     elif reason == Skip.INCOMPLETE:
         cause = f"{number_of(count, 'link list')} {description}"
     else:

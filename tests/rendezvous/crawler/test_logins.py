@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from rendezvous.crawler.logins import Logins
-from rendezvous.ledger.crawler.logins import FinishLogin, LoginOrder
+from rendezvous.ledger.crawler.logins import FinishLogin, LoginOrder, PaceLogin
 from swarm.web.access import SiteAccess
 from swarm.web.agent import trusted_cas
 from swarm.web.guard import Guard
@@ -29,10 +29,12 @@ class Ledger:
 
     def __init__(self, url):
         options = RequestOptions(login=Login(url, {"pw": "hunter2"}))
-        self.order = LoginOrder(job=1, digest="digest", host="127.0.0.1", options=options)
+        self.order = LoginOrder(job=1, digest="digest", host="127.0.0.1", options=options, page_url=url)
         self.outcome = asyncio.get_running_loop().create_future()
 
     async def call(self, operation):
+        if isinstance(operation, PaceLogin):
+            return 0.0
         return self.outcome.set_result(operation) if isinstance(operation, FinishLogin) else self.order
 
 

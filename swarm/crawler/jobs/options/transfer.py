@@ -185,6 +185,15 @@ REQUESTS: Final = (
         is_secret=True,
     ),
     Option(
+        "login-check",
+        Kind.TEXT,
+        Part.REQUEST,
+        "Accept the login only if this selector matches on the first page, or on the page that follows the form.",
+        metavar="SELECTOR",
+        commands=ALL,
+        example="a.logout",
+    ),
+    Option(
         "no-cookie-jar",
         Kind.FLAG,
         Part.REQUEST,

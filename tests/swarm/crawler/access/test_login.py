@@ -1,0 +1,131 @@
+"""Logging in, and the evidence that a login worked."""
+
+import random
+
+import msgspec
+import pytest
+
+from swarm.crawler.access.direct import log_in_directly
+from swarm.crawler.extract.login_page import read_login_page
+from swarm.crawler.extract.parse import open_response
+from swarm.web.capture import TaskFailed
+from swarm.web.fetcher import FetchSettings
+from swarm.web.gate import Gate
+from swarm.wire import Login, RequestOptions
+from tests.sites import certificate, open_site, redirect, reply
+from tests.swarm.crawler.access.login_sites import FAILURES, NAME, NOISES, PASSWORD, SECRET, SUCCESSES, Shop, html
+
+VERIFIED, UNVERIFIED = "verified", "unverified"
+
+
+class CountingGate(Gate):
+    requests = 0
+
+    async def enter(self, host, *, has_crawl_delay):
+        self.requests += 1
+        return lambda: None
+
+
+async def analyze(_function, page, arguments):
+    content_type = page.headers.get("content-type")
+    tree, _, data = open_response(page.body, page.charset, {}, base_url=page.url, content_type=content_type)
+    return msgspec.to_builtins(read_login_page([(tree, data)], **arguments))
+
+
+async def log_in(pages, password=PASSWORD, *, check=None, tls=None, ca_file=None):
+    """Return the outcome of a login, and the requests that had the password."""
+    with open_site(pages, tls=tls) as site:
+        options = RequestOptions(login=Login(f"{site.url}/login", {"user": "ada", "pw": password}, check=check))
+        settings, gate = FetchSettings(allow_private=True, site_ca_file=ca_file), CountingGate()
+        try:
+            session = await log_in_directly(
+                settings, options, role="test", page_url=f"{site.url}/prices", analyze=analyze, gate=gate
+            )
+        except TaskFailed as exc:
+            outcome = exc.detail
+        else:
+            outcome = VERIFIED if session.is_verified else UNVERIFIED
+    assert gate.requests == len([path for path in site.paths if path != "/robots.txt"])
+    return outcome, [one.target for one in site.requests if password in one.target + one.body.decode()]
+
+
+@pytest.mark.parametrize("failure", sorted(FAILURES.keys() - {"silence"}))
+async def test_refusal_fails_the_login(failure):
+    outcome, sent = await log_in(Shop(failure=failure), "guess")
+    assert ("one-time code" if failure == "code" else "check the user name and password") in outcome
+    assert sent == ["/login"]
+
+
+@pytest.mark.parametrize("success", SUCCESSES)
+async def test_login_that_keeps_its_cookie_is_verified_by_the_prices(success):
+    assert await log_in(Shop(success=success, keeps_cookie=True)) == (VERIFIED, ["/login"])
+
+
+@pytest.mark.parametrize("seed", range(4))
+async def test_generated_logins_never_pass_for_what_they_are_not(seed):
+    rng = random.Random(seed)
+    for _ in range(15):
+        shop = Shop(
+            success=rng.choice([*SUCCESSES]),
+            failure=rng.choice([*FAILURES]),
+            benefit=rng.choice(["prices", "access", "logout", "nothing"]),
+            noise=rng.choice(NOISES),
+            has_two_pages=rng.random() < 0.3,
+            keeps_cookie=rng.random() < 0.5,
+            rng=rng,
+        )
+        outcome, sent = await log_in(shop, "guess")
+        assert outcome != VERIFIED, shop
+        assert sent == ["/login"], shop
+        assert await log_in(shop) == (UNVERIFIED if shop.benefit == "nothing" else VERIFIED, ["/login"]), shop
+
+
+@pytest.mark.parametrize(
+    ("password", "check", "expected", "posts"),
+    [
+        (PASSWORD, ".price:contains('8.00')", VERIFIED, 1),
+        (PASSWORD, "h1:contains('Home')", VERIFIED, 1),
+        ("guess", ".price:contains('8.00')", "--login-check matches nothing", 1),
+        (PASSWORD, ".price", "--login-check also matches for guests", 0),
+    ],
+)
+async def test_check_decides(password, check, expected, posts):
+    outcome, sent = await log_in(Shop(failure="silence"), password, check=check)
+    assert expected in outcome
+    assert len(sent) == posts
+
+
+def form(action="", inputs=NAME + SECRET):
+    return html(f"<form method=post action='{action}'>{inputs}</form>")
+
+
+def forward(action, value="1"):
+    return html(f"<form method=post action={action}><input type=hidden name=t value={value}></form><script>f.submit()")
+
+
+@pytest.mark.parametrize(
+    ("pages", "message", "sent"),
+    [
+        ({"/login": form("http://localhost:1/in")}, "would send the password to http://localhost:1", []),
+        ({"/login": form("http://localhost:1/in", NAME)}, "would send the user name to http://localhost:1", []),
+        ({"/login": form("/login", NAME)}, "did not ask for a password after user", []),
+        ({"/login": form("/in"), "/in": forward("/again", PASSWORD)}, "password sent again", ["/in"]),
+        ({"/login": form("/in"), "/in": forward("http://localhost:1/")}, "continues at http://localhost:1", ["/in"]),
+        ({"/login": form("/in"), "/in": redirect("/in", 307)}, "redirects", ["/in"]),
+        ({"/login": reply(status=401, headers={"WWW-Authenticate": "Basic realm=x"})}, "'Authorization: Basic", []),
+    ],
+)
+async def test_password_goes_nowhere_else(pages, message, sent):
+    outcome, targets = await log_in(pages)
+    assert message in outcome
+    assert targets == sent
+
+
+async def test_password_is_not_sent_from_https_to_http(tmp_path):
+    def show_form(request):
+        return form(f"http://{request.headers['host']}/in")
+
+    tls, _ = certificate(tmp_path, "127.0.0.1")
+    outcome, sent = await log_in({"/login": show_form}, tls=tls, ca_file=tmp_path / "certificate.pem")
+    assert "would send the password to http://127.0.0.1" in outcome
+    assert sent == []
