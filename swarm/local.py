@@ -19,6 +19,7 @@ import attrs
 import orjson
 
 from swarm.client import Client, Receipt
+from swarm.content.manifest import RENDER_LABEL
 from swarm.crawler.browser.program import find_browser
 from swarm.errors import ApiError, SwarmError
 from swarm.model import Address, JobId
@@ -214,7 +215,7 @@ def open_local(settings: LocalSettings, environment: Mapping[str, str]) -> Local
             with suppress(BrokenPipeError), cast(IO[bytes], worker.stdin) as stdin:  # the worker may have exited
                 stdin.write(f"{link}\n".encode())
         if settings.workers:
-            _wait_for_workers(client, programs, settings.workers)
+            _wait_for_workers(client, programs, settings.workers, renders=browser is not None)
         return client
     except BaseException:
         if client is not None:
@@ -297,11 +298,17 @@ def _wait_until_ready(ready: Path, root: Child, log: Path) -> dict[str, Any]:
     raise SwarmError(f"the local swarm did not start within {START_TIMEOUT_S:.0f} s", hint=f"see {log}")
 
 
-def _wait_for_workers(client: LocalClient, programs: ChildProcesses, workers: int) -> None:
-    """Wait for the workers' sessions, to avoid a "no workers" warning. The root also lists workers of past runs."""
+def _wait_for_workers(client: LocalClient, programs: ChildProcesses, workers: int, *, renders: bool) -> None:
+    """Wait for the workers' first polls, to avoid a "no workers" warning."""
+
+    def is_ready(worker: Mapping[str, Any]) -> bool:
+        # Until a worker polls, the root lists the capabilities that it had in a past run.
+        is_capable = worker.get("kinds") and (not renders or RENDER_LABEL in worker.get("labels", ()))
+        return bool(worker.get("session") and worker.get("status") != "offline" and is_capable)
+
     deadline = time.monotonic() + START_TIMEOUT_S
     while time.monotonic() < deadline:
-        if sum(1 for worker in client.workers() if worker.get("session") and worker.get("kinds")) >= workers:
+        if sum(map(is_ready, client.workers())) >= workers:
             return
         _check_running(programs)
         time.sleep(2 * POLL_INTERVAL_S)

@@ -65,6 +65,13 @@ def build_site() -> dict[str, Page]:
     pages[f"/api/items?page={PAGES + 1}"] = _json({"items": []})
     pages[f"/more?page={PAGES + 1}"] = _json({"html": ""})
     pages["/orders.aspx"] = _post_back
+    pages["/stream"] = _scripted_list(
+        "onscroll = () => show(Math.min(2, scrollY / 1200 | 0))", "<hr style=height:5000px>"
+    )
+    pages["/table"] = _scripted_list(
+        "let at = 0; next.onclick = () => { show(++at); next.disabled = at == 2 }",
+        "<button id=next class=next>Next</button>",
+    )
     for tag in TAGS:
         pages[f"/tag/{tag}"] = _html("".join(_format_quote(quote) for quote in QUOTES if tag in quote["tags"]))
     for number, book in zip(NUMBERS, BOOKS, strict=True):
@@ -82,6 +89,14 @@ def _listing(section: str, page: int, items: Any) -> bytes:
     pager = f"<li class=previous><a href={_path(section, page - 1)}>Previous</a></li>" * (page > 1)
     pager += f"<li class=next><a href={_path(section, page + 1)}>Next</a></li>" * (page < PAGES)
     return _html(f"<a href=/logout>Log out</a>{''.join(items)}<ul>{pager}</ul>")
+
+
+def _scripted_list(script: str, html: str) -> bytes:
+    """Return a page whose script can call ``show(n)`` to replace its rows with those of page n."""
+    rows = [f"<p class=item><b>{item['name']}</b></p>" for item in ITEMS]
+    pages = json.dumps(["".join(rows[start : start + PAGE_SIZE]) for start in range(0, len(rows), PAGE_SIZE)])
+    show = f"const show = (n) => list.innerHTML = {pages}[n]; show(0);"
+    return _html(f"<main id=list></main>{html}<script>{show} {script}</script>")
 
 
 def _format_quote(quote: dict[str, Any]) -> str:

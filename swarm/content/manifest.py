@@ -78,6 +78,8 @@ class Rendering(Response, frozen=True):
     screenshot: ContentRef | None = None
     #: The reasons why the DOM may be incomplete.
     warnings: Annotated[tuple[DetailText, ...], Meta(max_length=MAX_RENDER_WARNINGS)] = ()
+    #: There was more to load when the job's limit on scrolls or clicks was reached.
+    is_limited: bool = False
 
 
 class UrlOutcome(Response, frozen=True):

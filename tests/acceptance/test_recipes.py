@@ -29,6 +29,8 @@ EXPECTED = {
     "events": (ITEMS, ("id", "name")),
     "more": (QUOTES, ("author", "text")),
     "grid": (ORDERS, ("number", "total")),
+    "stream": (ITEMS, ("name",)),
+    "table": (ITEMS, ("name",)),
     "covers": (BOOKS, ("cover", "title")),
     "ebooks": (BOOKS, ("file", "title")),
 }
@@ -38,7 +40,7 @@ EXPECTED = {
 def root(tmp_path_factory):
     with Scene(tmp_path_factory.mktemp("scene")) as scene:
         root = scene.root("--p2p", "off", "--allow-private", "on", "--host-rate", "0")
-        scene.worker(root, "--p2p", "off", "--allow-private", "on", name="alice")
+        scene.worker(root, "--p2p", "off", "--allow-private", "on", "--render", "on", name="alice")
         yield root
 
 

@@ -126,6 +126,18 @@ def test_list_is_scrolled_and_its_hash_routes_are_detail_pages(swarm, site):
     ]
 
 
+def test_next_button_gives_the_rows_of_all_pages_and_the_users_limit_is_no_warning(swarm, site):
+    site.pages["/"] = """<main></main><button onclick="show(++at)">Next</button><script>let at = 1;
+    const show = (n) => { document.querySelector('main').innerHTML = `<div class=row><b>${n}</b></div>` };
+    show(1)</script>"""
+    options = ("--click", "button", "--max-clicks", "2", "--each", ".row", "-e", "n=b::text", "--strict")
+
+    result = swarm("crawl", site.url, *RENDER, *options)
+
+    assert (result.code, [row["n"] for row in result.rows]) == (0, ["1", "2", "3"])
+    assert "1 page had more to load at the limit" in result.err
+
+
 def test_missing_button_is_a_warning_only_on_a_start_page(swarm, site):
     site.pages |= {"/": "<h1>Start</h1><a href=/a>a</a>", "/a": "<h1>Found</h1>"}
 
@@ -179,19 +191,21 @@ def test_screenshots_are_saved_beside_the_output_and_other_responses_are_not_ren
     assert b"<h1>Tea</h1>" in client.content(rows[urls[0]]["body"])
 
 
-def test_refused_request_is_a_warning_on_a_page_with_data_and_a_failure_on_one_without(swarm, client, site, other_site):
+def test_refused_script_is_a_warning_if_a_field_is_empty_and_a_failure_if_all_are(swarm, client, site, other_site):
     excluded = other_site.url.replace("127.0.0.1", "localhost")
     site.pages["/partial"] = f"<h1>Tea</h1><script src={excluded}/price.js></script>"
+    site.pages["/whole"] = f"<h1>Milk</h1><b>2.50</b><script src={excluded}/tracker.js></script>"
     site.pages["/empty"] = "<script src=/private/app.js></script>"
 
-    result = swarm("crawl", f"{site.url}/partial", f"{site.url}/empty", *RENDER, "-e", "title=h1::text")
+    urls = [f"{site.url}/{name}" for name in ("partial", "whole", "empty")]
 
-    (row,) = result.rows
-    assert row["title"] == "Tea"
-    assert "localhost" in row["_warning"]
+    result = swarm("crawl", *urls, *RENDER, "-e", "title=h1::text", "-e", "price=b::text")
+
+    warnings = {row["title"]: row.get("_warning") for row in result.rows}
+    assert ("localhost" in warnings["Tea"], warnings["Milk"]) == (True, None)
     assert "1 page may lack content" in result.err
     job = last_job(client).id
-    (task,) = client.tasks(job=job, status=Status.COMPLETED)
+    (task,) = [task for task in client.tasks(job=job, status=Status.COMPLETED) if urls[0] in task.urls]
     assert "1 page may lack content" in swarm("watch", job).err
     assert "localhost" in swarm("show", task.id).out
     assert "render_incomplete" in result.err

@@ -80,6 +80,18 @@ async def suggest_page_types(capture: Capture, parser: Parser, spec: Mapping[str
             click.echo(f"to extract the {page_type} on this page ({number_of(count, 'row')}): {command}", err=True)
 
 
+async def suggest_click(capture: Capture, parser: Parser, spec: Mapping[str, Any], records: Rows) -> None:
+    """Name the button that would load more rows, if the job clicks none."""
+    from swarm.crawler.extract.load_more import MIN_ROWS, format_advice
+
+    if len(records) < MIN_ROWS or spec.get("click"):
+        return
+    with contextlib.suppress(TaskFailed):  # the suggestion is optional
+        if selector := (await parser.analyze("load_more.find_buttons", [capture]))[0]:
+            options = format_advice(selector, renders="render" in spec)
+            click.echo(f"{capture.url}: a button may load more rows; add {options}", err=True)
+
+
 async def suggest_endpoint(capture: RenderedCapture, parser: Parser, fields: Mapping[str, str], records: Rows) -> None:
     """Name the JSON response that holds the fields, with the command that reads it."""
     responses = capture.page.json_responses

@@ -32,10 +32,9 @@ if TYPE_CHECKING:
     from swarm.crawler.parsing.parser import Parser
     from swarm.executors.base import Renderer
     from swarm.web.capture import Capture
+    from swarm.web.gate import Gate
     from swarm.wire import RequestOptions
 
-#: The delay between pages, which matches a swarm's default rate limit.
-PAUSE_S: Final = 1.0
 #: The fields to show if none is requested.
 OVERVIEW: Final = {"title": "normalize-space(//title)", "h1": "normalize-space(//h1)", "links": "count(//a[@href])"}
 FORMATS: Final = ("jsonl", "csv", "tsv", "json")
@@ -75,6 +74,7 @@ def try_pages(job: JobDefinition, *, pages: int, row_format: str | None) -> int:
     """
     import trio
 
+    from swarm.crawler.executors.direct import RateGate
     from swarm.crawler.outputs.formats import write_rows
     from swarm.crawler.outputs.rows import URL_FIELDS
     from swarm.web.fetcher import FetchSettings
@@ -84,10 +84,12 @@ def try_pages(job: JobDefinition, *, pages: int, row_format: str | None) -> int:
     with open_urls(job.urls, InputOptions.of(job, reserved_names=names or URL_FIELDS)) as urls:
         total, sample = len(urls), list(islice(urls, pages))
     request = RequestArguments(**job.select(Part.REQUEST)).for_urls(lambda: [url for url, _ in sample])
-    limits = FetchSettings(**job.select(Part.LOCAL))
+    local = job.select(Part.LOCAL)
+    gate = RateGate(local.pop("rate_per_s", None))
+    limits = FetchSettings(**local)
     warn_of_ignored_proxy()
     job = apply_examples(job, [url for url, _ in sample], request, check=pages > 1)
-    rows, failures = trio.run(partial(_try_all, sample, job.spec, limits, request or PLAIN))
+    rows, failures = trio.run(partial(_try_all, sample, job.spec, limits, request or PLAIN, gate))
     broken: list[str] = []
     rows = [*valid_rows(rows, broken)]
     if row_format or not sys.stdout.isatty():
@@ -116,11 +118,13 @@ def _suggest_commands(job: JobDefinition) -> None:
 
 
 async def _try_all(
-    urls: Sequence[tuple[str, list[dict[str, str]]]], spec: Mapping[str, Any], limits: Any, request: RequestOptions
+    urls: Sequence[tuple[str, list[dict[str, str]]]],
+    spec: Mapping[str, Any],
+    limits: Any,
+    request: RequestOptions,
+    gate: Gate,
 ) -> tuple[list[dict[str, Any]], int]:
     """Return the rows of all pages, and the number of pages that failed."""
-    import trio
-
     from swarm.cli.output import find_advice
     from swarm.crawler.executors.direct import open_direct_site
     from swarm.crawler.outputs.columns import merge_columns
@@ -138,15 +142,14 @@ async def _try_all(
             record_json=True,
             first_url=urls[0][0] if urls else "",
             warn=print_warning,
+            gate=gate,
         )
         try:
             fetch, renderer = await stack.enter_async_context(site)
         except TaskFailed as exc:
             print_error(exc.detail, None)
             return [], len(urls)
-        for number, (url, input_rows) in enumerate(urls):
-            if number:
-                await trio.sleep(PAUSE_S)
+        for url, input_rows in urls:
             try:
                 records = await _try_one(await fetch(url), spec, parser, renderer)
             except TaskFailed as exc:
@@ -183,10 +186,11 @@ async def _try_one(
         await try_hints.print_keys(response, parser, JSON, each=None)
         return [overview]
     parse = partial(parser.extract, selectors=fields or OVERVIEW, each=spec.get("each"), schema=spec.get("schema"))
-    page, parsed = await read_page(response, RenderSpec.of(spec), renderer, parse, fields=fields)
+    page, parsed = await read_page(response, RenderSpec.of(spec), renderer, parse, fields=fields, each=spec.get("each"))
     records = [orjson.loads(line) for line in parsed.records.splitlines()]
     if fields:
         await try_hints.explain_fields(page, parser, spec, records)
+        await try_hints.suggest_click(page, parser, spec, records)
     else:
         records = [overview | {"final_url": page.final_url} | records[0]]
         try_hints.warn_if_javascript(page, spec)
@@ -197,6 +201,11 @@ async def _try_one(
         return records
     if fields:
         await try_hints.suggest_endpoint(page, parser, fields, records)
+    if page.page.is_limited:
+        click.echo(f"{response.url}: there was more to load at the limit of --scroll or --max-clicks", err=True)
+    for note in (*page.page.doubts, *page.page.notices):
+        if note not in page.page.warnings:
+            click.echo(f"note: {response.url}: {note}", err=True)
     extra = {}
     if page.page.screenshot is not None:
         extra[SCREENSHOT] = _save_screenshot(response.url, page.page.screenshot)

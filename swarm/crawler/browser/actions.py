@@ -1,4 +1,8 @@
-"""Scrolling, clicking and screenshots."""
+"""Scrolling, clicking and screenshots.
+
+Loading ends when there is nothing more, when the button is gone or disabled, or at a limit that the user has set.
+Any other end is a warning. ``actions.js`` performs the steps, and ``history.js`` keeps the rows that they remove.
+"""
 
 from __future__ import annotations
 
@@ -7,8 +11,9 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 import msgspec
+import trio
 
-from swarm.crawler.browser.model import RenderOptions
+from swarm.crawler.browser.model import DEFAULT_MAX_CLICKS, RenderOptions
 from swarm.crawler.browser.problems import Problems
 from swarm.crawler.browser.tab import VIEWPORT_HEIGHT, VIEWPORT_WIDTH, Tab
 
@@ -16,55 +21,125 @@ __all__: list[str] = []
 
 #: Chromium cannot draw a larger image in one piece.
 MAX_SCREENSHOT_HEIGHT: Final = 16_384
-#: A spinner, a counter or a button may disappear without any loss of data.
-_MAX_HARMLESS_REMOVALS: Final = 5
+#: Shorter than the time limit of a task that renders, so that the rows loaded until then are returned.
+MAX_LOADING_S: Final = 600.0
 
 
-class _Change(msgspec.Struct, frozen=True):
-    """The number of texts, links and images that have appeared and disappeared."""
+class _Change(msgspec.Struct, frozen=True, rename="camel"):
+    """The effect of a step."""
 
-    added: int
-    removed: int
+    has_changed: bool
+    #: It added content, not counting rows that were there earlier.
+    has_grown: bool
+    #: It removed rows, which were kept.
+    has_replaced: bool
+    #: It removed other content.
+    has_lost: bool
+    #: It brought back an earlier state of the page.
+    is_repeat: bool
 
 
-async def load_more(
-    tab: Tab, options: RenderOptions, problems: Problems, settle: Callable[[], Awaitable[None]]
-) -> None:
-    """Scroll and click in turn, until neither adds content or both have reached their limits."""
+class Loader:
+    """The scrolls and clicks of one page. ``settle`` waits until the page has reacted."""
 
-    async def has_grown() -> bool:
-        await settle()
-        change = await tab.run_script(_Change, "measureChange")
-        if change.removed > max(_MAX_HARMLESS_REMOVALS, change.added // 2):
-            problems.warn("scrolling or clicking replaced content instead of adding to it; the earlier content is lost")
-        return change.added > change.removed
+    def __init__(
+        self, tab: Tab, options: RenderOptions, problems: Problems, settle: Callable[[], Awaitable[None]]
+    ) -> None:
+        self._tab = tab
+        self._options = options
+        self._problems = problems
+        self._settle = settle
+        self._deadline = trio.current_time() + MAX_LOADING_S
+        self._scrolls = self._clicks = 0
+        self._is_growing = True
+        self._has_click_worked = self._has_gone_back = False
 
-    await tab.run_script(_Change, "measureChange")
-    scrolls = clicks = 0
-    scroll_added = click_added = False
-    while True:
-        is_growing = False
-        if scrolls < options.scroll:
-            await tab.run_script(bool, "scroll")
-            is_growing = scroll_added = await has_grown()
-            scrolls += 1
-        if options.click and clicks < options.max_clicks and await tab.run_script(bool, "click", options.click):
-            click_added = await has_grown()
-            is_growing |= click_added
-            clicks += 1
-        if not is_growing:
-            break
-    if scroll_added:
-        problems.warn(f"the page was still growing after scroll {scrolls} of {scrolls}; raise --scroll to load more")
-    if options.click and options.expects_click and not clicks:
-        problems.warn(f"nothing was clicked, because no visible element matches {options.click!r}")
-    can_click = await tab.run_script(bool, "canClick", options.click) if options.click else False
-    if can_click:
-        problems.warn(
-            f"{options.click!r} still added content at click {clicks} of {clicks}; raise --max-clicks to load more"
-            if click_added
-            else f"{options.click!r} is still on the page, but clicking it added nothing"
-        )
+    async def run(self) -> bool:
+        """Scroll and click in turn while either has an effect. Return whether a limit of the user's stopped that."""
+        await self._tab.run_script(_Change, "record")
+        while await self._scroll() | await self._click():
+            if trio.current_time() > self._deadline:
+                self._problems.warn(
+                    f"the page was still loading after {MAX_LOADING_S / 60:g} minutes of scrolling and clicking;"
+                    " narrow the list, or run 'swarm try --render always' to find its JSON source"
+                )
+                return False
+        return await self._check_scrolling() | await self._check_clicking()
+
+    async def _scroll(self) -> bool:
+        """Scroll to where the page ends now, and return whether another scroll may load more."""
+        if self._scrolls >= self._options.scroll:
+            return False
+        changes = []
+        is_moving = await self._ask("startScroll")
+        while is_moving:
+            if trio.current_time() > self._deadline:
+                return True
+            is_moving = await self._ask("scroll")
+            changes.append(await self._record())
+        is_virtual = sum(change.has_replaced for change in changes) > 1
+        if not changes[-1].has_grown and await self._ask("expectLateWork"):
+            changes.append(await self._record())
+        was_growing, self._is_growing = self._is_growing, any(change.has_grown for change in changes)
+        has_room = await self._ask("canScroll")
+        # Reading a virtual list to its end loads nothing, so it does not count towards the limit.
+        if self._is_growing and (has_room or not is_virtual):
+            self._scrolls += 1
+        return self._is_growing or (was_growing and has_room)
+
+    async def _click(self) -> bool:
+        """Click the next button, and return whether there was one."""
+        selector = self._options.click
+        if not selector or self._clicks >= (self._options.max_clicks or DEFAULT_MAX_CLICKS):
+            return False
+        if not await self._ask("click", selector):
+            return False
+        self._clicks += 1
+        changes = [await self._record()]
+        if not await self._ask("canClick", selector) and await self._ask("expectLateWork"):
+            changes.append(await self._record())
+        self._has_click_worked |= any(change.has_changed for change in changes)
+        self._has_gone_back |= any(change.is_repeat for change in changes)
+        return True
+
+    async def _record(self) -> _Change:
+        await self._settle()
+        change = await self._tab.run_script(_Change, "record")
+        if change.has_lost:
+            self._problems.warn(
+                "scrolling or clicking replaced content that was not recognised as rows, so it is lost;"
+                " name the rows with a CSS selector in --each"
+            )
+        return change
+
+    async def _check_scrolling(self) -> bool:
+        """Warn if scrolling has ended for no recognised reason. Return whether its limit has left more to load."""
+        if not self._options.scroll:
+            return False
+        if await self._ask("isLocked"):
+            self._problems.warn("the page cannot be scrolled, probably because of a dialog; close it with --click")
+        return self._scrolls >= self._options.scroll and await self._ask("canScroll")
+
+    async def _check_clicking(self) -> bool:
+        """Warn if clicking has ended for no recognised reason. Return whether its limit has left more to load."""
+        selector, warn = self._options.click, self._problems.warn
+        if not selector:
+            return False
+        if await self._ask("canClick", selector):
+            if self._options.max_clicks:
+                return True
+            warn(f"{selector!r} could still be clicked after {self._clicks} clicks; raise --max-clicks to load more")
+        elif not self._clicks:
+            if self._options.expects_click and not await self._ask("hasDisabledButton", selector):
+                warn(f"nothing was clicked, because no visible element matches {selector!r}; check --click")
+        elif self._has_gone_back:
+            warn(f"clicking {selector!r} returned to earlier rows; make --click match only the Next button")
+        elif not self._has_click_worked and await self._ask("hasButton", selector):
+            warn(f"clicking {selector!r} had no effect; make --click match the button itself, or use --next for a link")
+        return False
+
+    async def _ask(self, function: str, *args: object) -> bool:
+        return await self._tab.run_script(bool, function, *args)
 
 
 async def take_screenshot(tab: Tab, problems: Problems) -> bytes:

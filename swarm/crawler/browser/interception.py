@@ -17,7 +17,7 @@ from swarm.content.login import LOGIN_REQUIRED
 from swarm.crawler.browser.connection import Message
 from swarm.crawler.browser.credentials import build_headers, is_job_site
 from swarm.crawler.browser.model import JsonResponse, RenderOptions
-from swarm.crawler.browser.problems import Problems, shorten_url
+from swarm.crawler.browser.problems import Problems, Severity, shorten_url
 from swarm.crawler.browser.responses import BLANK_IMAGE, AssetCache, Response, convert_capture, convert_hop
 from swarm.crawler.browser.tab import Tab
 from swarm.model import Reason
@@ -47,6 +47,10 @@ _ASSET_TYPES: Final = frozenset({"Script", "Stylesheet"})
 _SCREENSHOT_TYPES: Final = frozenset({"Image", "Font"})
 #: Rendering reads a site. Scripts also use POST for that, but not the other methods.
 _METHODS: Final = frozenset({"GET", "HEAD", "OPTIONS", "POST"})
+#: Headers with which browsers and frameworks request pages that the visitor may open next.
+_PREFETCH_HEADER: Final = re.compile(
+    r"(?:x-)?(?:sec-)?purpose: .*(?:prefetch|preview)|[\w-]+-prefetch: ", re.IGNORECASE
+)
 #: A random fraction, or a number whose first ten digits may be the Unix time.
 _CACHE_BUSTER: Final = re.compile(r"\b0\.\d{10,}|(\d{10})\d*")
 _MAX_TIMESTAMP_AGE_S: Final = 600
@@ -129,6 +133,10 @@ class Interceptor:
         self._repeats.clear()
         self._data_requests = 0
 
+    def abandon_requests(self) -> None:
+        """Stop waiting for the requests that are under way."""
+        self._awaited.clear()
+
     async def run(self, events: trio.MemoryReceiveChannel[Message]) -> None:
         """Handle ``Fetch.requestPaused`` events until cancelled.
 
@@ -161,7 +169,8 @@ class Interceptor:
             if self._documents == 1:
                 response = convert_capture(self._capture)
             elif not self.allows_navigation:
-                self._problems.warn(f"the page was kept from leaving for {shorten_url(request.url)}")
+                remedy = "to follow links to further pages, use --next"
+                self._problems.warn(f"the page was kept from leaving for {shorten_url(request.url)}; {remedy}")
             elif self._documents > MAX_NAVIGATIONS:
                 raise TaskFailed(Reason.TOO_MANY_REDIRECTS, f"scripts loaded more than {MAX_NAVIGATIONS} documents")
             else:
@@ -169,9 +178,12 @@ class Interceptor:
         elif not self._documents:
             pass  # left over from the tab's previous page
         elif request.type == "Document":
-            self._problems.warn(f"the frame {shorten_url(request.url)} was not loaded")
+            message = f"the frame {shorten_url(request.url)} was not loaded; to read it, crawl its URL"
+            self._problems.add_omission(request.url, message, Severity.DOUBT)
         elif request.type == "EventSource" or request.headers.get("Accept") == "text/event-stream":
-            self._problems.warn(f"the event stream {shorten_url(request.url)} was not loaded")
+            self._problems.add_omission(request.url, f"the event stream {shorten_url(request.url)} was not loaded")
+        elif _is_prefetch(request) and not self._options.click:
+            pass  # with clicks, the response may be what the next one shows
         elif request.type in _DATA_TYPES or request.type in self._asset_types or request.type == "Other":
             if not request.url.endswith("/favicon.ico"):
                 return True
@@ -193,21 +205,31 @@ class Interceptor:
             failure = TaskFailed(Reason.WORKER_DECLINED, exc.detail)
         except TaskDeferred as exc:
             failure = TaskFailed(ROBOTS_UNAVAILABLE, exc.detail, retryable=True)
+        is_data = request.type in _DATA_TYPES
         if failure is None:
             self._problems.clear_failure(request.url)
+            if is_data and response and response.status == 200 and (self._options.scroll or self._options.click):
+                self._problems.feeds.record(request.url, response.body or b"null")
         elif request.type == "Document":
             detail = f"a script navigated to {shorten_url(request.url)}: {failure.detail}"
             raise TaskFailed(failure.reason, detail, retryable=failure.retryable, retry_after_s=failure.retry_after_s)
         elif request.type in _SCREENSHOT_TYPES | {"Stylesheet"} and failure.reason != Reason.BLOCKED:
             if self._options.screenshot:
-                self._problems.warn(f"the screenshot lacks {shorten_url(request.url)} ({failure.reason})")
+                message = f"the screenshot lacks {shorten_url(request.url)} ({failure.reason})"
+                self._problems.add_omission(request.url, message)
         else:
-            self._problems.add_failure(request.url, failure)
+            is_ordinary = response is not None and self._is_ordinary(response.status)
+            self._problems.add_failure(request.url, failure, is_data=is_data, is_ordinary=is_ordinary)
         self._tab.answer(request.id, response)
         if request in self._awaited:
             del self._awaited[request]
             self.activity += 1
             self._idle.unpark_all()
+
+    def _is_ordinary(self, status: int) -> bool:
+        """Return whether a status is one that pages expect: for a missing file, or for a guest's profile."""
+        request = self._job.request
+        return status in (404, 410) or (status == 401 and not (request.login or request.cookies or request.headers))
 
     async def _load(self, request: _Request) -> Response:
         if request.type not in self._asset_types or request.method != "GET":
@@ -269,6 +291,10 @@ def _read_request(event: Message, *, is_main_frame: bool) -> _Request:
         body=b"".join(base64.b64decode(entry.get("bytes", "")) for entry in request.get("postDataEntries", ())),
         is_main_frame=is_main_frame,
     )
+
+
+def _is_prefetch(request: _Request) -> bool:
+    return any(_PREFETCH_HEADER.match(f"{name}: {value}") for name, value in request.headers.items())
 
 
 def _remove_cache_busters(url: str) -> str:

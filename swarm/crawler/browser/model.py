@@ -19,6 +19,8 @@ RENDER_CRASH: Final = "render_crash"
 #: Failure reason: the page exceeded ``BrowserSettings.max_page_bytes``.
 RENDER_MEMORY: Final = "render_memory"
 
+DEFAULT_MAX_CLICKS: Final = 20
+
 
 @attrs.frozen(kw_only=True)
 class BrowserSettings:
@@ -45,8 +47,9 @@ class RenderOptions:
     Args:
         wait_for: A CSS selector that must match before the page is complete.
         scroll: The maximum number of times to scroll to the bottom. Scrolling stops when it loads nothing new.
-        click: A CSS selector for a "load more" button, which is clicked until it disappears or loads nothing new.
-        max_clicks: The maximum number of clicks.
+        click: A CSS selector for buttons. Each is clicked once, and again for as long as that loads more.
+        max_clicks: The user's limit on clicks. Without one, reaching ``DEFAULT_MAX_CLICKS`` is a warning.
+        rows: The job's selector for rows. If it is CSS, it tells which elements to keep when the page removes them.
         expects_click: Warn if ``click`` matches nothing.
         screenshot: Load images and fonts, and take a screenshot of the whole page.
         record_json: Return the JSON responses that the page received.
@@ -55,7 +58,8 @@ class RenderOptions:
     wait_for: str | None = None
     scroll: int = 0
     click: str | None = None
-    max_clicks: int = 20
+    max_clicks: int | None = None
+    rows: str | None = None
     expects_click: bool = attrs.field(default=False, eq=False)  # pages with equal options share tabs
     screenshot: bool = False
     record_json: bool = False
@@ -81,8 +85,11 @@ class RenderedPage:
         screenshot: A PNG image, if one was requested.
         requests: The number of requests sent to each host (as in ``host_of``), excluding the captured document.
         warnings: The reasons why content may be missing, one sentence each. They must reach the user.
-        failure: The first script or data request that was refused or failed, if any. It is also among the warnings.
-            Raise it if the page turns out to have no data.
+        doubts: Problems that are warnings only if a field is empty, such as a library that was not loaded.
+        notices: Problems that are warnings only if the page looks unfinished, such as a refused tracker.
+        is_limited: Whether there was more to load when a limit of the user's ended scrolling or clicking.
+        failure: The first script or data request that was refused or failed, if any. Raise it if the page turns out to
+            have no data.
         is_unauthorized: Whether the page's site responded to one of its requests with 401.
         json_responses: The JSON responses in order of arrival, if they were requested.
         loaded_data: Whether a fetch or XHR call received a successful response with a body.
@@ -93,6 +100,9 @@ class RenderedPage:
     screenshot: bytes | None = None
     requests: Mapping[str, int] = attrs.field(factory=dict)
     warnings: tuple[str, ...] = ()
+    doubts: tuple[str, ...] = ()
+    notices: tuple[str, ...] = ()
+    is_limited: bool = False
     failure: TaskFailed | None = None
     is_unauthorized: bool = False
     json_responses: tuple[JsonResponse, ...] = ()

@@ -1,10 +1,13 @@
-// Runs before the scripts of every document. It tracks the work that they start, and defines __swarm for tab.py.
-function install(willScroll) {
+// Runs before the scripts of every document. It tracks the work that they start, and defines __swarm for tab.py,
+// which loads it together with actions.js and history.js.
+function install(willScroll, rowSelector) {
   "use strict";
   if (window !== top) return;
 
   // Longer timers are usually for carousels, session expiry and the like.
   const MAX_TIMER_MS = 2000;
+  // Before scrolling or clicking gives up, it also waits for the timers up to this length that it has started.
+  const MAX_LATE_TIMER_MS = 10000;
   // Work that repeats without changing the text is polling or animation, and is not waited for.
   const MAX_REPEATS = 3;
   const MAX_FRAMES = 60;
@@ -14,12 +17,17 @@ function install(willScroll) {
   const QUIET_TURNS = 3;
   // Content this far below the viewport is treated as visible, so that it loads without scrolling.
   const LAZY_MARGIN = "8000px";
-  const MAX_SCROLL_STEPS = 50;
+  const WHOLE_PAGE_MARGIN = "10000000px";
+  // A list with this many rows and this much blank space after them draws only its visible part.
+  const MIN_VIRTUAL_ROWS = 4;
+  const MIN_VIRTUAL_GAP_PX = 1000;
+  // Less space is enough in a box that has to be scrolled to see it.
+  const MIN_SCROLLED_GAP_PX = 100;
   const MAX_SOCKETS = 5;
   const MAX_ERROR_CHARS = 150;
 
   // Pages replace these, for example with polyfills.
-  const { Promise, Map, Set, Proxy, Reflect, setTimeout, requestAnimationFrame } = window;
+  const { Promise, Map, Set, Proxy, Reflect, setTimeout, requestAnimationFrame, IntersectionObserver } = window;
   const postTask = scheduler.postTask.bind(scheduler);
   const replaceState = history.replaceState.bind(history);
   const now = performance.now.bind(performance);
@@ -33,6 +41,8 @@ function install(willScroll) {
   const cleanups = [];
   // For each running interval, a function that makes its next tick pending.
   const intervals = new Map();
+  // For each long timer since the last action, a function that makes it pending.
+  const lateTimers = new Map();
   let activity = 0;
   let isStopped = false;
 
@@ -88,11 +98,16 @@ function install(willScroll) {
       };
       const id = call();
       const expect = () => ends.has(id) || ends.set(id, begin(key, limit));
+      if (delay > MAX_TIMER_MS) {
+        if (start === "setTimeout") lateTimers.set(id, expect);
+        return id;
+      }
       expect();
       if (start === "setInterval") intervals.set(id, expect);
       return id;
     });
     function finish(id) {
+      if (start === "setTimeout") lateTimers.delete(id);
       ends.get(id)?.();
       ends.delete(id);
     }
@@ -101,7 +116,7 @@ function install(willScroll) {
 
   // Delays are rounded, because polling often adds jitter.
   const describeTimer = (callback, ms) =>
-    ms <= MAX_TIMER_MS && `${Math.round(Math.log2(ms + 1))} ${Function.prototype.toString.call(callback).slice(0, 200)}`;
+    ms <= MAX_LATE_TIMER_MS && `${Math.round(Math.log2(ms + 1))} ${Function.prototype.toString.call(callback).slice(0, 200)}`;
   trackCallbacks("setTimeout", ["clearTimeout", "clearInterval"], describeTimer);
   trackCallbacks("setInterval", ["clearTimeout", "clearInterval"], describeTimer);
   for (const name of ["clearTimeout", "clearInterval"]) wrap(window, name, ([id], call) => (intervals.delete(id), call()));
@@ -113,7 +128,28 @@ function install(willScroll) {
     `${url} ${typeof body === "string" ? body : ""}`.replace(/\b0\.\d{10,}|(\d{10})\d*/g, (number, seconds) =>
       Math.abs(seconds - Date.now() / 1000) > MAX_TIMESTAMP_AGE_S ? number : "",
     );
-  wrap(window, "fetch", ([input, init], call) => trackPromise(call(), describeRequest(input?.url ?? input, init?.body)));
+
+  // For each URL, whether a script waits for the response, and whether that script is the site's own.
+  const requests = new Map();
+  const networkErrors = new WeakSet();
+  const isOwn = (source) => source.includes(`${location.origin}/`);
+  function noteRequest(url) {
+    const key = URL.canParse(url, document.baseURI) ? new URL(url, document.baseURI).href.split("#")[0] : "";
+    const request = requests.get(key) ?? { isRead: false, isOwn: false };
+    request.isOwn ||= isOwn(String(new Error().stack));
+    requests.set(key, request);
+    return request;
+  }
+
+  wrap(window, "fetch", ([input, init], call) => {
+    const request = noteRequest(String(input?.url ?? input));
+    const promise = trackPromise(call(), describeRequest(input?.url ?? input, init?.body));
+    promise.catch((error) => error instanceof Object && networkErrors.add(error));
+    if (init?.mode === "no-cors") return promise; // its response cannot be read
+    wrap(promise, "then", ([onResponse], then) => ((request.isRead ||= Boolean(onResponse)), then()));
+    promise.constructor = Object; // otherwise `await` would bypass `then`
+    return promise;
+  });
   for (const name of ["arrayBuffer", "blob", "json", "text"]) {
     wrap(Response.prototype, name, (_, call, response) => trackPromise(call(), describeRequest(response.url, name)));
   }
@@ -121,6 +157,7 @@ function install(willScroll) {
   wrap(XMLHttpRequest.prototype, "open", ([, url], call, request) => {
     requestUrls.get(request)?.end?.(); // opening a request again aborts it without an event
     requestUrls.set(request, { url });
+    noteRequest(String(url)).isRead = true;
     return call();
   });
   wrap(XMLHttpRequest.prototype, "send", ([body], call, request) => {
@@ -156,10 +193,11 @@ function install(willScroll) {
 
   let error = "";
   function noteError(source, value) {
-    if (!error && source.includes(`${location.origin}/`)) error = String(value).slice(0, MAX_ERROR_CHARS).toWellFormed();
+    if (!error && isOwn(source)) error = String(value).slice(0, MAX_ERROR_CHARS).toWellFormed();
   }
   addEventListener("error", (event) => event.error != null && noteError(event.filename, event.error));
-  addEventListener("unhandledrejection", ({ reason }) => noteError(String(reason?.stack), reason));
+  // The interceptor decides whether a failed request matters.
+  addEventListener("unhandledrejection", ({ reason }) => networkErrors.has(reason) || noteError(String(reason?.stack), reason));
 
   // Features that cannot work here
 
@@ -172,13 +210,41 @@ function install(willScroll) {
   delete Navigator.prototype.serviceWorker;
   delete window.SharedWorker;
 
-  if (!willScroll) {
-    wrap(window, "IntersectionObserver", (args, call) => {
-      args[1] = { ...args[1], rootMargin: LAZY_MARGIN };
-      const observer = call();
-      // The first results come with the next frame.
-      wrap(observer, "observe", (_, observe) => (trackPromise(nextFrame(), "observer"), observe()));
-      return observer;
+  // Lazy loading
+
+  // For each observer, its callback, its options and its targets.
+  const observers = new Map();
+  wrap(window, "IntersectionObserver", (args, call) => {
+    const [callback, options] = args;
+    const targets = new Set();
+    if (!willScroll) args[1] = { ...options, rootMargin: LAZY_MARGIN };
+    const observer = call();
+    wrap(observer, "observe", ([target], observe) => {
+      observe();
+      observers.set(observer, { callback, options, targets: targets.add(target) });
+      trackPromise(nextFrame(), "observer"); // the first results come with the next frame
+    });
+    wrap(observer, "unobserve", ([target], unobserve) => (targets.delete(target), unobserve()));
+    wrap(observer, "disconnect", (_, disconnect) => (targets.clear(), observers.delete(observer), disconnect()));
+    return observer;
+  });
+
+  const revealed = new WeakSet();
+  const isOutOfReach = (target) => !revealed.has(target) && target.getBoundingClientRect().top > innerHeight + parseInt(LAZY_MARGIN);
+
+  // Reports the targets that pass a test to their observers again, if they are within the margins. Returns all that pass.
+  function notifyObservers(test = () => true, margins = {}) {
+    return [...observers].flatMap(([observer, { callback, options, targets }]) => {
+      const chosen = [...targets].filter(test);
+      if (!chosen.length) return [];
+      const twin = new IntersectionObserver((entries) => {
+        twin.disconnect();
+        const visible = entries.filter((entry) => entry.isIntersecting && targets.has(entry.target));
+        if (visible.length) Reflect.apply(callback, observer, [visible, observer]);
+      }, { ...options, ...margins });
+      for (const target of chosen) twin.observe(target);
+      trackPromise(nextFrame().then(nextFrame));
+      return chosen;
     });
   }
 
@@ -189,7 +255,8 @@ function install(willScroll) {
   const lengths = new Set();
   const roots = [document];
   let hasChanged = true;
-  const observer = new MutationObserver(() => (hasChanged = true));
+  let mutations = 0;
+  const observer = new MutationObserver(() => ((hasChanged = true), mutations++));
   const observe = (root) => observer.observe(root, { subtree: true, childList: true, characterData: true });
   observe(document);
   wrap(Element.prototype, "attachShadow", (_, call, host) => {
@@ -223,6 +290,26 @@ function install(willScroll) {
     return false;
   }
 
+  // With scripts enabled, the content of <noscript> is text, which the copy would escape.
+  function copyMarkup(node, copy) {
+    try {
+      copy.innerHTML = node.innerHTML;
+    } catch {} // the page requires Trusted Types
+  }
+
+  // Form controls keep their current state in properties, which are not part of the HTML.
+  function storeFormState() {
+    for (const control of roots.flatMap((root) => [...root.querySelectorAll("input, option, textarea")])) {
+      const { localName, type, value } = control;
+      if (localName === "option") {
+        // A list selects its first option by default.
+        const isImplied = control.selected && !control.defaultSelected && control.index === 0 && !control.closest("select")?.multiple;
+        if (!isImplied) control.toggleAttribute("selected", control.selected);
+      } else if (type === "checkbox" || type === "radio") control.toggleAttribute("checked", control.checked);
+      else if (value !== control.defaultValue && type !== "password" && type !== "file") control.defaultValue = value;
+    }
+  }
+
   // Returns a copy of the page as it is displayed, and the original of each node. The copy runs no scripts.
   function flatten() {
     const inert = document.implementation.createHTMLDocument();
@@ -235,6 +322,7 @@ function install(willScroll) {
       }
       const copy = parent.appendChild(inert.importNode(node, node instanceof HTMLTemplateElement));
       originals.set(copy, node);
+      if (node.localName === "noscript") return copyMarkup(node, copy);
       const shadow = shadowOf(node);
       for (const child of (shadow ?? node).childNodes) copyInto(copy, child);
     }
@@ -250,45 +338,69 @@ function install(willScroll) {
     return [...matches, ...[...copy.querySelectorAll(selector)].map((match) => originals.get(match))];
   }
 
-  const findButton = (selector) =>
-    select(selector).find((match) => match.checkVisibility({ visibilityProperty: true }) && !match.matches(":disabled"));
-
-  function findScrollers() {
-    const isScroller = (element) =>
-      element.clientHeight > innerHeight / 4 &&
-      element.scrollHeight > element.clientHeight &&
-      /auto|scroll/.test(getComputedStyle(element).overflowY);
-    return [document.scrollingElement, ...[...walk(document)].filter(isScroller)].filter(Boolean);
-  }
-
-  // Grids that draw only their visible rows declare the total for screen readers.
-  function countMissingRows() {
+  // Lists that draw only their visible rows often declare the total for screen readers.
+  function countMissingRows(root) {
+    const countDrawn = (parent, name) => new Set([...parent.querySelectorAll(`[${name}]`)].map((row) => row.getAttribute(name))).size;
     let missing = 0;
-    for (const grid of roots.flatMap((root) => [...root.querySelectorAll("[aria-rowcount]")])) {
-      const drawn = new Set([...grid.querySelectorAll("[aria-rowindex]")].map((row) => row.ariaRowIndex)).size;
-      if (drawn && grid.isConnected) missing += Math.max(0, (grid.ariaRowCount | 0) - drawn);
+    for (const grid of root.querySelectorAll("[aria-rowcount]")) {
+      const drawn = countDrawn(grid, "aria-rowindex");
+      if (drawn) missing += Math.max(0, (grid.ariaRowCount | 0) - drawn);
     }
     return missing;
   }
 
-  let content = new Map();
+  // Others reserve the space of the missing rows, with an inline style on the list or on an empty element after them.
+  function hasUndrawnRows() {
+    return roots.some((root) => [...root.querySelectorAll('[style*="height"], [style*="padding"]')].some((element) => {
+      const { height, minHeight, paddingBottom } = element.style;
+      if (![height, minHeight, paddingBottom].some((size) => size.endsWith("px") && parseFloat(size) > MIN_SCROLLED_GAP_PX)) return false;
+      let list = element.textContent.trim() ? element : element.parentElement;
+      while (list?.childElementCount === 1) list = list.firstElementChild;
+      const rows = [...(list?.children ?? [])].filter((row) => row.textContent.trim() && row.checkVisibility());
+      if (rows.length < MIN_VIRTUAL_ROWS || new Set(rows.map((row) => row.localName)).size > 1) return false;
+      const boxes = rows.map((row) => row.getBoundingClientRect());
+      const drawn = Math.max(...boxes.map((box) => box.bottom)) - Math.min(...boxes.map((box) => box.top));
+      const gap = element.offsetHeight - (element.contains(list) ? drawn : 0);
+      const isScrolled = [list.parentElement, list.parentElement?.parentElement].some(
+        (box) => box && box !== element && box.clientHeight < drawn && box.scrollHeight >= drawn + gap - 1 && /auto|scroll/.test(getComputedStyle(box).overflowY),
+      );
+      return gap > (isScrolled ? MIN_SCROLLED_GAP_PX : Math.max(MIN_VIRTUAL_GAP_PX, drawn));
+    }));
+  }
 
-  function countContent() {
-    const counts = new Map();
-    const add = (value) => value && counts.set(value, (counts.get(value) ?? 0) + 1);
-    for (const element of walk(document)) {
-      if (element.matches("script, style, link")) continue;
-      add(element.getAttribute("href") ?? element.getAttribute("src"));
-      for (const child of element.childNodes) if (child.nodeType === Node.TEXT_NODE) add(child.data.trim());
+  const listRequests = (test) => [...requests].filter(([, request]) => test(request)).map(([url]) => url);
+  const listAsyncScripts = () =>
+    [...document.querySelectorAll("script[src]:not([type=module])")].filter(({ async }) => async).map(({ src }) => src);
+
+  function isSelector(selector) {
+    try {
+      document.querySelector(selector);
+      return true;
+    } catch {
+      return false;
     }
-    return counts;
   }
 
-  function countSurplus(counts, others) {
-    let surplus = 0;
-    for (const [value, count] of counts) surplus += Math.max(0, count - (others.get(value) ?? 0));
-    return surplus;
-  }
+  const states = createHistory(() => (storeFormState(), flatten()), rowSelector && isSelector(rowSelector) ? rowSelector : null);
+  const actions = createActions({
+    select,
+    walk,
+    nextFrame,
+    notifyObservers,
+    beginAction() {
+      repeats.clear();
+      lateTimers.clear();
+    },
+    expectIntervals() {
+      repeats.clear();
+      for (const expect of intervals.values()) expect();
+    },
+    // Returns a function that tells whether the page has since changed or has work left.
+    watch() {
+      const before = mutations;
+      return () => mutations !== before || pending.size > 0;
+    },
+  }, states);
 
   const api = {
     async settle(selector, timeoutMs) {
@@ -314,31 +426,30 @@ function install(willScroll) {
 
     getUrl: () => location.href,
 
-    canClick: (selector) => Boolean(findButton(selector)),
+    ...actions,
 
-    click(selector) {
+    isSelector,
+
+    // Makes the next `settle` wait for the long timers and the transitions of the last action. Returns whether it has any.
+    expectLateWork() {
       repeats.clear();
-      const button = findButton(selector);
-      button?.dispatchEvent(new MouseEvent("click", { bubbles: true, cancelable: true, composed: true, view: window }));
-      return Boolean(button);
+      const isFinite = (animation) => animation.playState === "running" && animation.effect?.getComputedTiming().endTime <= MAX_TIMER_MS;
+      const work = [...lateTimers.values(), ...document.getAnimations().filter(isFinite).map(({ finished }) => () => trackPromise(finished))];
+      for (const expect of work) expect();
+      return work.length > 0;
     },
 
-    // Scrolls one screen at a time, so that everything on the way becomes visible.
-    async scroll() {
-      repeats.clear();
-      for (const scroller of findScrollers()) {
-        const bottom = scroller.scrollHeight - scroller.clientHeight;
-        const step = Math.max(scroller.clientHeight, (bottom - scroller.scrollTop) / MAX_SCROLL_STEPS);
-        for (let top = scroller.scrollTop; top < bottom && step > 0; top += step) {
-          scroller.scrollTo({ top: Math.min(top + step, bottom), behavior: "instant" });
-          await nextFrame();
-          await nextFrame();
-        }
-      }
-      // Many pages check the scroll position periodically instead of on each event.
-      repeats.clear();
-      for (const expect of intervals.values()) expect();
+    // Stops waiting for work that has already outlasted a time limit.
+    abandonWork() {
+      pending.clear();
       return true;
+    },
+
+    // Treats everything below the lazy margin as visible, once. Returns whether there is anything new.
+    revealRest() {
+      const targets = notifyObservers(isOutOfReach, { rootMargin: WHOLE_PAGE_MARGIN, scrollMargin: WHOLE_PAGE_MARGIN });
+      for (const target of targets) revealed.add(target);
+      return targets.length > 0;
     },
 
     loadImages() {
@@ -346,35 +457,24 @@ function install(willScroll) {
       return true;
     },
 
-    measureChange() {
-      const before = content;
-      content = countContent();
-      return { added: countSurplus(content, before), removed: countSurplus(before, content) };
-    },
-
     snapshot(maxChars) {
-      for (const meta of document.querySelectorAll("meta[charset]")) meta.setAttribute("charset", "utf-8");
-      for (const meta of document.querySelectorAll('meta[http-equiv="content-type" i]')) {
+      storeFormState();
+      const root = states.restore() ?? (hasShadowTrees() ? flatten().copy : document).documentElement ?? document.createElement("html");
+      for (const meta of root.querySelectorAll("meta[charset]")) meta.setAttribute("charset", "utf-8");
+      for (const meta of root.querySelectorAll('meta[http-equiv="content-type" i]')) {
         meta.setAttribute("content", "text/html; charset=utf-8");
       }
-      const root = (hasShadowTrees() ? flatten().copy : document).documentElement;
-      const html = (document.compatMode === "CSS1Compat" ? "<!DOCTYPE html>" : "") + (root?.outerHTML ?? "");
+      const html = (document.compatMode === "CSS1Compat" ? "<!DOCTYPE html>" : "") + root.outerHTML;
       return {
         url: location.href,
         html: html.length > maxChars ? null : html.toWellFormed(),
         sockets: [...sockets],
-        missing: countMissingRows(),
+        missing: countMissingRows(root),
+        isVirtual: !willScroll && hasUndrawnRows(),
+        unread: listRequests((request) => !request.isRead),
+        optional: [...listRequests((request) => !request.isOwn), ...listAsyncScripts()],
         error,
       };
-    },
-
-    isSelector(selector) {
-      try {
-        document.querySelector(selector);
-        return true;
-      } catch {
-        return false;
-      }
     },
 
     // Leaves nothing that could run or be read when the tab loads its next page.

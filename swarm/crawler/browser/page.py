@@ -7,11 +7,11 @@ from typing import Final
 import msgspec
 import trio
 
-from swarm.crawler.browser.actions import load_more, take_screenshot
+from swarm.crawler.browser.actions import Loader, take_screenshot
 from swarm.crawler.browser.credentials import list_cookies
 from swarm.crawler.browser.interception import Interceptor, JobAccess
 from swarm.crawler.browser.model import RenderedPage, RenderOptions
-from swarm.crawler.browser.problems import Problems, shorten_url
+from swarm.crawler.browser.problems import Problems, Severity, shorten_url
 from swarm.crawler.browser.settling import GRACE_S, settle
 from swarm.crawler.browser.tab import Tab
 from swarm.model import Reason
@@ -22,15 +22,23 @@ __all__: list[str] = []
 
 #: As many characters as a response may have bytes by default.
 MAX_DOM_CHARS: Final = 16 * 1024**2
+#: Lazy content may contain lazy images. A page that has ever more of it is an endless list.
+_MAX_REVEALS: Final = 3
 
 
-class _Snapshot(msgspec.Struct, frozen=True):
+class _Snapshot(msgspec.Struct, frozen=True, rename="camel"):
     url: str
     #: None if the DOM is too large.
     html: str | None
     sockets: list[str]
     #: The number of rows that grids declare but have not drawn.
     missing: int
+    #: A list reserves space for rows that it has not drawn.
+    is_virtual: bool
+    #: The URLs whose response no script waits for.
+    unread: list[str]
+    #: The URLs of asynchronous scripts, and those that only scripts from other origins have requested.
+    optional: list[str]
     #: The first uncaught error in the site's scripts, if any.
     error: str
 
@@ -47,12 +55,14 @@ async def render_page(
         with tab.intercept() as requests:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(interceptor.run, requests)
-                url = await _load(tab, _get_address(capture), options, interceptor, problems, timeout_s=timeout_s)
-                snapshot = await _take_snapshot(tab, problems)
+                address = _get_address(capture)
+                url, is_limited = await _load(tab, address, options, interceptor, problems, timeout_s=timeout_s)
+                snapshot = await _take_snapshot(tab)
                 screenshot = await take_screenshot(tab, problems) if options.screenshot else None
                 nursery.cancel_scope.cancel()
     except ExceptionGroup as group:
         raise leaf_exceptions(group)[0] from None
+    _report_problems(snapshot, problems, is_limited=is_limited)
     if options.wait_for is None:  # otherwise the user has defined when the page is complete
         problems.raise_if_temporary()
     return RenderedPage(
@@ -60,7 +70,10 @@ async def render_page(
         html=(snapshot.html or "").encode(),
         screenshot=screenshot,
         requests=dict(interceptor.counts),
-        warnings=problems.list_warnings(),
+        warnings=problems.list_messages(Severity.WARNING),
+        doubts=problems.list_messages(Severity.DOUBT),
+        notices=problems.list_messages(Severity.NOTICE),
+        is_limited=is_limited,
         failure=next(iter(problems.list_failures()), None),
         is_unauthorized=problems.is_unauthorized,
         json_responses=tuple(interceptor.json_responses),
@@ -77,8 +90,12 @@ def _get_address(capture: Capture) -> str:
 
 async def _load(
     tab: Tab, url: str, options: RenderOptions, interceptor: Interceptor, problems: Problems, *, timeout_s: float
-) -> str | None:
-    """Open a page and perform the job's actions. If it scrolls or clicks, return the URL that it had before."""
+) -> tuple[str | None, bool]:
+    """Open a page and perform the job's actions.
+
+    Returns:
+        The URL that the page had before any scroll or click, and whether a limit of the user's ended those.
+    """
 
     async def settle_after_action() -> None:
         await settle(tab, interceptor, problems, timeout_s=timeout_s if is_settled else min(timeout_s, GRACE_S))
@@ -90,28 +107,49 @@ async def _load(
     await tab.navigate(url)
     is_settled = await settle(tab, interceptor, problems, timeout_s=timeout_s, wait_for=options.wait_for)
     interceptor.allows_navigation = False
-    first_url = None
+    reveals = 0
+    while not options.scroll and await tab.run_script(bool, "revealRest"):
+        await settle_after_action()
+        if (reveals := reveals + 1) == _MAX_REVEALS:
+            problems.warn("the page loads more content as it is scrolled; use --scroll N")
+            break
+    first_url, is_limited = None, False
     if options.scroll or options.click:
         # Endless lists rewrite their URL while they grow, which would look like a redirect to their last page.
         first_url = await tab.run_script(str, "getUrl")
         interceptor.expect_requests()
-        await load_more(tab, options, problems, settle_after_action)
+        is_limited = await Loader(tab, options, problems, settle_after_action).run()
     if options.screenshot:
         await tab.run_script(bool, "loadImages")
         await settle_after_action()
-    return first_url
+    return first_url, is_limited
 
 
-async def _take_snapshot(tab: Tab, problems: Problems) -> _Snapshot:
+async def _take_snapshot(tab: Tab) -> _Snapshot:
     snapshot = await tab.run_script(_Snapshot, "snapshot", MAX_DOM_CHARS)
     if snapshot.html is None or len(snapshot.html) > MAX_DOM_CHARS:
         raise TaskFailed(Reason.TOO_LARGE, f"the rendered page has more than {MAX_DOM_CHARS} characters")
     if not snapshot.url.startswith(("http://", "https://")):
         raise TaskFailed(Reason.BAD_REDIRECT, f"a script navigated to {shorten_url(snapshot.url)}")
-    for url in snapshot.sockets:
-        problems.warn(f"the WebSocket {shorten_url(url)} was not connected")
-    if snapshot.error and not problems.list_failures():  # a failed request is the better explanation
-        problems.warn(f"a script stopped with an error: {' '.join(snapshot.error.split())}")
-    if snapshot.missing:
-        problems.warn(f"a grid has {snapshot.missing} more rows than it displays; 'swarm try' may find its JSON source")
     return snapshot
+
+
+def _report_problems(snapshot: _Snapshot, problems: Problems, *, is_limited: bool) -> None:
+    """Add what the page has observed to what its requests have shown."""
+    for url in snapshot.unread:
+        problems.clear_failure(url)
+    problems.mark_optional(snapshot.optional)
+    for url in snapshot.sockets:
+        problems.add_omission(url, f"the WebSocket {shorten_url(url)} was not connected")
+    for url in problems.feeds.list_broken():
+        problems.warn(f"the last response from {shorten_url(url)} was not a list; try again with a lower --rate")
+    if snapshot.error and not problems.list_messages(Severity.WARNING):  # a failed request is the better explanation
+        causes = "".join(f"; {doubt}" for doubt in problems.list_messages(Severity.DOUBT)[:1])
+        problems.warn(f"a script stopped with an error: {' '.join(snapshot.error.split())}{causes}")
+    if is_limited:
+        return
+    if snapshot.missing:
+        remedy = "load them with --scroll N, or with --click for a Next button"
+        problems.warn(f"a grid has {snapshot.missing} more rows than it displays; {remedy}")
+    elif snapshot.is_virtual:
+        problems.warn("a list draws only its visible rows; use --scroll N to read all of them")

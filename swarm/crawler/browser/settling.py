@@ -16,7 +16,7 @@ import trio
 from swarm.crawler.browser.connection import CommandError
 from swarm.crawler.browser.interception import Interceptor
 from swarm.crawler.browser.model import RENDER_TIMEOUT
-from swarm.crawler.browser.problems import Problems, shorten_url
+from swarm.crawler.browser.problems import Problems, Severity, shorten_url
 from swarm.crawler.browser.tab import Tab
 from swarm.model import Reason
 from swarm.web.capture import TaskFailed
@@ -73,9 +73,14 @@ async def settle(
     for url in interceptor.pending_urls:
         problems.add_failure(url, TaskFailed(RENDER_TIMEOUT, "no response in time", retryable=True))
     if not state.has_match:
-        causes = "".join(f"; {warning}" for warning in problems.list_warnings()[:2])
+        messages = [message for severity in Severity for message in problems.list_messages(severity)]
+        causes = "".join(f"; {message}" for message in messages[:2])
         raise TaskFailed(Reason.SELECTOR_MISSING, f"nothing matched {wait_for!r} within {timeout_s:g} s{causes}")
     problems.warn(_describe_delay("settle", timeout_s, interceptor))
+    # Otherwise every later scroll or click would wait for the same work.
+    interceptor.abandon_requests()
+    with contextlib.suppress(CommandError):
+        await tab.run_script(bool, "abandonWork")
     return False
 
 

@@ -28,6 +28,7 @@ VIEWPORT_HEIGHT: Final = 800
 #: Without a screenshot, the page is laid out for the viewport but only this much of it is drawn. The full browser
 #: subtracts its toolbars from the height, and runs no animation frames if nothing is left.
 _DRAWN_SIZE: Final = {"width": 64, "height": 300}
+_SCRIPTS: Final = ("history.js", "actions.js", "page.js")
 
 T = TypeVar("T")
 
@@ -80,7 +81,8 @@ class Tab:
             mobile=False,
             dontSetVisibleSize=not options.screenshot,
         )
-        source = f"(\n{_read_script()})({json.dumps(bool(options.scroll))})"
+        arguments = json.dumps([bool(options.scroll), options.rows])
+        source = f"(() => {{\n{_read_scripts()}\ninstall(...{arguments})}})()"
         await self.call("Page.addScriptToEvaluateOnNewDocument", source=source, runImmediately=True)
 
     def close(self) -> None:
@@ -212,5 +214,5 @@ class Tab:
 
 
 @functools.cache
-def _read_script() -> str:
-    return resources.files(__package__).joinpath("page.js").read_text(encoding="utf-8")
+def _read_scripts() -> str:
+    return "\n".join(resources.files(__package__).joinpath(name).read_text(encoding="utf-8") for name in _SCRIPTS)

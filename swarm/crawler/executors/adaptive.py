@@ -130,7 +130,7 @@ async def _compare(
     report: RenderedPage = rendered.page
     adds_links, changes_text = await parser.analyze("script_signs.compare_pages", [response, rendered])
     differs = adds_links or (changes_text if is_archived else parsed.records != plain.records)
-    if report.warnings and not (differs and parsed.found >= plain.found):
+    if (report.warnings or (report.doubts and not parsed.found)) and not (differs and parsed.found >= plain.found):
         return None
     return Comparison(differs=differs, is_inert=not (changes_text or report.loaded_data))
 

@@ -229,7 +229,7 @@ async def _parse_page(capture: Capture, spec: CrawlSpec, tools: Tools, parser: P
     # Only the requested URL has the hash route.
     is_wanted = spec.extracts_from(capture.final_url) or spec.extracts_from(capture.url)
     fields = spec.selectors if is_wanted else {}
-    return await read_page(capture, spec, tools.renderer, parse, fields=fields, wants_rows=is_wanted)
+    return await read_page(capture, spec, tools.renderer, parse, fields=fields, wants_rows=is_wanted, each=spec.each)
 
 
 async def _collect_links(page: Capture, parsed: Parsed, spec: CrawlSpec, tools: Tools, parser: Parser) -> Outlinks:

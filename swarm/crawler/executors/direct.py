@@ -6,9 +6,10 @@ import contextlib
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 import attrs
+import trio
 
 from swarm.crawler.access.direct import log_in_directly, open_direct_fetcher
 from swarm.crawler.browser.model import BrowserSettings, RenderedPage, RenderOptions
@@ -17,12 +18,34 @@ from swarm.crawler.parsing.parser import Parser
 from swarm.executors.base import Capture, Renderer
 from swarm.web.cookies import Cookies
 from swarm.web.fetcher import FetchSettings
-from swarm.web.gate import OPEN
+from swarm.web.gate import Gate
 from swarm.wire import CrawlRules, RequestOptions
 
 __all__: list[str] = []
 
 Fetch = Callable[[str], Awaitable[Capture]]
+
+#: The same as a swarm's default rate limit.
+DEFAULT_RATE_PER_S: Final = 1.0
+
+
+class RateGate(Gate):
+    """A gate that spaces the requests to each host evenly. A rate of 0 is no limit, and None is the default."""
+
+    def __init__(self, rate_per_s: float | None = None) -> None:
+        rate_per_s = DEFAULT_RATE_PER_S if rate_per_s is None else rate_per_s
+        self._interval_s = 1 / rate_per_s if rate_per_s else 0.0
+        self._free_at: dict[str, float] = {}
+
+    async def enter(self, host: str, *, has_crawl_delay: bool) -> Callable[[], None]:
+        turn = max(trio.current_time(), self._free_at.get(host, 0.0))
+        self._free_at[host] = turn + self._interval_s
+        await trio.sleep_until(turn)
+        return await super().enter(host, has_crawl_delay=has_crawl_delay)
+
+    async def wait_until_free(self) -> None:
+        """Wait until every host may receive another request."""
+        await trio.sleep_until(max(self._free_at.values(), default=0.0))
 
 
 @contextlib.asynccontextmanager
@@ -35,8 +58,9 @@ async def open_direct_site(
     record_json: bool = False,
     first_url: str = "",
     warn: Callable[[str], object] = lambda _: None,
+    gate: Gate | None = None,
 ) -> AsyncIterator[tuple[Fetch, Renderer | None]]:
-    """Log in if necessary, and yield a fetch function and a renderer that share their cookies.
+    """Log in if necessary, and yield a fetch function and a renderer that share their cookies and their gate.
 
     A login is tested on ``first_url``. If the result is inconclusive, ``warn`` is called.
 
@@ -48,14 +72,15 @@ async def open_direct_site(
     def analyze(function: str, page: Capture, arguments: Mapping[str, Any]) -> Awaitable[Any]:
         return parser.analyze(function, [page], **arguments)
 
-    session = await log_in_directly(settings, request, role="try", page_url=first_url, analyze=analyze, gate=OPEN)
+    gate = gate or RateGate()
+    session = await log_in_directly(settings, request, role="try", page_url=first_url, analyze=analyze, gate=gate)
     if not session.is_verified:
         warn("{}; use {}".format(*explain(Skip.LOGIN_UNVERIFIED, CrawlRules(start=()))))
     cookies = session.cookies if request.cookie_jar else None
     if renders and cookies is None:
         cookies = Cookies()  # a page's scripts need the cookies that the page sets
     async with open_direct_fetcher(settings, role="try") as fetcher:
-        fetch = partial(fetcher.get, options=request, cookies=cookies)
+        fetch = partial(fetcher.get, options=request, cookies=cookies, gate=gate)
         if not renders:
             yield fetch, None
             return
@@ -69,7 +94,7 @@ async def open_direct_site(
             async def render(response: Capture, options: RenderOptions, *, request: RequestOptions) -> RenderedPage:
                 options = attrs.evolve(options, record_json=record_json)
                 return await browser.render(
-                    response, options, context="", fetcher=fetcher, request=request, cookies=cookies
+                    response, options, context="", fetcher=fetcher, request=request, cookies=cookies, gate=gate
                 )
 
             yield fetch, Renderer(render=render, policy=AdaptivePolicy(), parser=parser, job="", request=request)

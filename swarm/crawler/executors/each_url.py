@@ -112,7 +112,9 @@ async def store_page(page: Capture, tools: Tools, extracted: Mapping[str, bytes]
     refs = dict(zip(contents, await tools.store_all(*contents.values()), strict=True))
     if isinstance(page, RenderedCapture):
         warnings = tuple(map(clean, page.page.warnings[:MAX_RENDER_WARNINGS]))
-        fields["rendering"] = Rendering(refs.pop("response"), refs.pop("screenshot", None), warnings)
+        fields["rendering"] = Rendering(
+            refs.pop("response"), refs.pop("screenshot", None), warnings, page.page.is_limited
+        )
     return outcome_of(page, **refs, **fields)
 
 

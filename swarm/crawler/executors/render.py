@@ -9,25 +9,25 @@ import contextlib
 import re
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Annotated, Any, Final, Literal
+from typing import Annotated, Any, Final, Literal
 
 import attrs
 import msgspec
+import orjson
 from msgspec import Meta
 
 from swarm.content.login import LOGIN_REQUIRED
 from swarm.content.outlinks import Outlinks
 from swarm.crawler.browser.model import RenderedPage, RenderOptions
 from swarm.crawler.executors.login import check_login
-from swarm.crawler.parsing.parser import Parsed
+from swarm.crawler.extract.hints import ScriptSigns
+from swarm.crawler.extract.render_policy import list_relevant_problems, list_row_doubts
+from swarm.crawler.parsing.parser import Parsed, Parser
 from swarm.errors import MalformedInput
 from swarm.executors.base import Capture, Renderer, TaskFailed
 from swarm.executors.spec import Spec
 from swarm.urls.canonical import canonical
 from swarm.web.capture import TaskDeclined
-
-if TYPE_CHECKING:
-    pass
 
 __all__: list[str] = []
 
@@ -52,7 +52,7 @@ class RenderSpec(Spec, frozen=True, kw_only=True):
     wait_for: _Selector | None = None
     scroll: Annotated[int, Meta(ge=0, le=1_000)] = 0
     click: _Selector | None = None
-    max_clicks: Annotated[int, Meta(ge=1, le=1_000)] = RenderOptions().max_clicks
+    max_clicks: Annotated[int, Meta(ge=1, le=1_000)] | None = None
     screenshot: bool = False
 
     def __post_init__(self) -> None:
@@ -74,10 +74,10 @@ class RenderSpec(Spec, frozen=True, kw_only=True):
         """True if the user named the task's URL. Pages that a crawl finds may well have nothing to click."""
         return True
 
-    def build_render_options(self) -> RenderOptions:
-        """Return the instructions for the browser."""
+    def build_render_options(self, each: str | None = None) -> RenderOptions:
+        """Return the instructions for the browser, given the job's selector for rows."""
         options = {name: getattr(self, name) for name in RenderSpec.__struct_fields__ if name != "render"}
-        return RenderOptions(**options, expects_click=self.is_given_url)
+        return RenderOptions(**options, rows=each, expects_click=self.is_given_url)
 
 
 @attrs.frozen(kw_only=True)
@@ -102,6 +102,7 @@ async def read_page(
     fields: Collection[str] = (),
     wants_rows: bool = True,
     may_be_empty: bool = False,
+    each: str | None = None,
 ) -> tuple[Capture, Parsed]:
     """Render a response if the spec calls for it, and parse the result.
 
@@ -113,6 +114,7 @@ async def read_page(
         fields: The names of the fields that ``parse`` extracts.
         wants_rows: False if the job extracts fields, but only links from this page.
         may_be_empty: Return a page without data even if one of its requests failed.
+        each: The selector for rows that ``parse`` uses.
 
     Returns:
         The response or a ``RenderedCapture``, and its data.
@@ -127,7 +129,7 @@ async def read_page(
         raise TaskDeclined("this worker does not render pages; its owner can start it with --render on")
     if not wants_rows:  # the awaited element belongs to the pages with rows
         spec = msgspec.structs.replace(spec, wait_for=None)
-    read = partial(_read, response, spec, renderer, parse, fields=fields, wants_rows=wants_rows)
+    read = partial(_read, response, spec, renderer, parse, fields=fields, wants_rows=wants_rows, each=each)
     page, parsed = await renderer.in_session(read)
     failure = get_request_failure(page)
     if failure is not None and fields and not may_be_empty and _is_empty(parsed):
@@ -137,9 +139,17 @@ async def read_page(
 
 
 async def _read(
-    response: Capture, spec: RenderSpec, renderer: Renderer, parse: Parse, *, fields: Collection[str], wants_rows: bool
+    response: Capture,
+    spec: RenderSpec,
+    renderer: Renderer,
+    parse: Parse,
+    *,
+    fields: Collection[str],
+    wants_rows: bool,
+    each: str | None,
 ) -> tuple[Capture, Parsed]:
-    render = partial(_render, response, spec, renderer)
+    render = partial(_render, response, spec.build_render_options(each), renderer)
+    warnings: tuple[str, ...] = ()
     page: Capture
     if spec.renders_all:
         page = await render()
@@ -148,12 +158,26 @@ async def _read(
         page, parsed, warnings = await renderer.policy.read(
             renderer.job, response, parse, render, parser=renderer.parser, fields=fields, wants_rows=wants_rows
         )
-        if isinstance(page, RenderedCapture):
-            page = attrs.evolve(page, page=attrs.evolve(page.page, warnings=(*warnings, *page.page.warnings)))
+    if not isinstance(page, RenderedCapture):
+        return page, parsed
     # A page with data is accepted, because logging in again for every optional request could lock the account.
-    if renderer.request.login and isinstance(page, RenderedCapture) and page.page.is_unauthorized and not parsed.found:
+    if renderer.request.login and page.page.is_unauthorized and not parsed.found:
         raise TaskFailed(LOGIN_REQUIRED, "the site responded to the page's scripts with HTTP 401", retryable=False)
-    return page, parsed
+    warnings += page.page.warnings + await _weigh_problems(page, parsed if fields else None, renderer.parser)
+    return attrs.evolve(page, page=attrs.evolve(page.page, warnings=warnings)), parsed
+
+
+async def _weigh_problems(page: RenderedCapture, parsed: Parsed | None, parser: Parser) -> tuple[str, ...]:
+    """Return the doubts and notices that become warnings, because the page or its rows lack something."""
+    report = page.page
+    if not (report.doubts or report.notices):
+        return ()
+    if parsed is not None and _is_empty(parsed):
+        return report.doubts + report.notices
+    (signs,) = msgspec.convert(await parser.analyze("script_signs.read_signs", [page]), list[ScriptSigns])
+    row_doubts = list_row_doubts(map(orjson.loads, parsed.records.splitlines())) if parsed else set()
+    row_doubts -= {f"field {name}" for name in parsed.found} if parsed else set()  # some rows have it, so it has loaded
+    return list_relevant_problems(signs, row_doubts, doubts=report.doubts, notices=report.notices)
 
 
 def get_request_failure(page: Capture) -> TaskFailed | None:
@@ -161,8 +185,8 @@ def get_request_failure(page: Capture) -> TaskFailed | None:
     return page.page.failure if isinstance(page, RenderedCapture) else None
 
 
-async def _render(response: Capture, spec: RenderSpec, renderer: Renderer) -> RenderedCapture:
-    page = await renderer.render(response, spec.build_render_options(), request=renderer.request)
+async def _render(response: Capture, options: RenderOptions, renderer: Renderer) -> RenderedCapture:
+    page = await renderer.render(response, options, request=renderer.request)
     final_url = response.final_url
     with contextlib.suppress(MalformedInput):  # a script can set a URL that is too long, for example
         final_url = canonical(page.url, keep_route=True)

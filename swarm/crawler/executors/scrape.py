@@ -95,7 +95,9 @@ class Scrape:
                 check_status(capture, spec.ok_status)
                 if task.request is not None:
                     check_login(capture, task.request)
-                page, parsed = await read_page(capture, spec, tools.renderer, parse, fields=spec.extract)
+                page, parsed = await read_page(
+                    capture, spec, tools.renderer, parse, fields=spec.extract, each=spec.each
+                )
                 if missing := describe_missing(spec.require, parsed.found):
                     raise TaskFailed(Reason.SELECTOR_MISSING, missing)
                 return await store_page(page, tools, {"records": parsed.records}, record_count=parsed.count)

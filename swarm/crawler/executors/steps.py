@@ -123,7 +123,7 @@ async def process_step(capture: Capture, task: TaskBody, spec: StepSpec, tools: 
 
     parse = partial(parser.extract, selectors=spec.selectors, each=spec.each, schema=spec.schema)
     capture, parsed = await read_page(
-        capture, spec, tools.renderer, parse, fields=spec.selectors, may_be_empty=may_be_past_end
+        capture, spec, tools.renderer, parse, fields=spec.selectors, may_be_empty=may_be_past_end, each=spec.each
     )
     if page.role == "detail":
         check_detail_page(capture, page)

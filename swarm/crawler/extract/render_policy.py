@@ -119,6 +119,16 @@ def list_row_doubts(rows: Iterable[Mapping[str, Any]]) -> set[str]:
     return doubts
 
 
+def list_relevant_problems(
+    signs: ScriptSigns, row_doubts: Collection[str], *, doubts: Iterable[str], notices: Iterable[str]
+) -> tuple[str, ...]:
+    """Return the minor problems of a rendered page that may explain what it lacks. See ``RenderedPage``."""
+    if signs.is_shell or any(doubt.startswith("placeholder ") for doubt in row_doubts):
+        return (*doubts, *notices)
+    # A page without any row is usually an index.
+    return tuple(doubts) if row_doubts and (NO_ROWS not in row_doubts or signs.is_unfinished) else ()
+
+
 def generalize_url(url: str) -> str:
     """Return a URL's pattern without the names of items, such as the last segment of its path."""
     scheme, _, host, target = url.split("/", 3)

@@ -37,6 +37,9 @@ _CONTAINERS: Final = _LISTS | _INLINE | {"div", "section", "main", "article", "a
 _LIST_NAME: Final = re.compile(r"list|items|results|products|posts|links|grid|feed|catalog|pag(?:er|ination)")
 #: The IDs and tags of the elements into which frameworks render an application.
 _MOUNT_POINT: Final = re.compile(r"root|app|main|content|__\w+|[\w-]+-(?:app|ui)|app-root")
+_DECORATION: Final = re.compile(r"clear|spacer|divider|separator|icon|overlay|backdrop")
+_HEADING: Final = re.compile(r"h[1-6]")
+_MIN_INDEX_LINKS: Final = 15
 
 
 class _Gap(NamedTuple):
@@ -72,14 +75,24 @@ def find_signs(page: HtmlPage) -> ScriptSigns:
     content = _copy_without(body, _PAGE_FRAME)
     remove_hidden(content)  # only now, because scripts also fill containers that a style hides
     is_blank = not content.text(strip=True) and content.css_first("img") is None
-    is_thin = len(_read_text(content, "a")) < MIN_TEXT_CHARS  # menus are not always marked as such
+    # A page of links may be a table of contents, or a shell whose menu is not marked as such.
+    is_thin = len(_read_text(content, "a")) < MIN_TEXT_CHARS
+    is_index = len(content.css("a[href]")) >= _MIN_INDEX_LINKS
+    slots = [*_find_slots(content)] if is_thin else []
+    lacks_content = is_thin and (has_placeholder or bool(content_gaps) or any(map(_is_whole_section, slots)))
 
     words = set(_WORD.findall(code))
     layout = (sorted(sources), sorted({_DIGITS.sub("", repr(gap)) for gap in gaps}), adds_content, has_placeholder)
     return ScriptSigns(
         has_scripts=True,
-        is_shell=is_blank or has_mount_point or (is_thin and (has_placeholder or bool(content_gaps))),
-        is_unfinished=has_placeholder or adds_content or any(gap.is_list or gap.name in words for gap in gaps),
+        is_shell=is_blank or has_mount_point or (lacks_content and not is_index),
+        is_unfinished=(
+            lacks_content
+            or bool(slots)
+            or has_placeholder
+            or adds_content
+            or any(gap.is_list or gap.name in words for gap in gaps)
+        ),
         layout=blake2b(repr(layout).encode(), digest_size=8).hexdigest(),
     )
 
@@ -120,6 +133,19 @@ def _find_gaps(nodes: Iterable[LexborNode]) -> Iterator[_Gap]:
             is_list = tag not in _INLINE and "search" not in name and bool(tag in _LISTS or _LIST_NAME.search(name))
             if node.id or is_list or tag not in {"div", *_INLINE}:
                 yield _Gap(tag, name, is_list)
+
+
+def _find_slots(content: LexborNode) -> Iterator[LexborNode]:
+    """Yield the empty ``div`` elements, whatever their names. Utility classes such as ``flex`` reveal no purpose."""
+    for node in content.css("div:not(a *, button *)"):
+        if not any(map(_is_content, node.iter(include_text=True))) and not _DECORATION.search(node.html or ""):
+            yield node
+
+
+def _is_whole_section(node: LexborNode) -> bool:
+    """Return whether an element is all that follows a heading."""
+    siblings = [one for one in node.parent.iter(include_text=True) if _is_content(one)] if node.parent else []
+    return len(siblings) > 1 and siblings[-1].mem_id == node.mem_id and bool(_HEADING.fullmatch(siblings[-2].tag or ""))
 
 
 def _is_content(node: LexborNode) -> bool:

@@ -7,15 +7,18 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from collections.abc import Iterator
-from typing import TYPE_CHECKING, Final, NamedTuple
+from collections.abc import Iterator, Mapping
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from swarm.crawler.extract.load_more import MIN_ROWS, find_button, format_advice
 from swarm.crawler.extract.render_policy import NO_ROWS, generalize_url, list_row_doubts
 from swarm.errors import SwarmError
+from swarm.formatting.counts import number_of
 from swarm.wire import RECHECK_KEY
 
 if TYPE_CHECKING:
     from swarm.client import Client, Result
+    from swarm.crawler.extract.html_tree import HtmlPage
     from swarm.model import Cid
 
 __all__: list[str] = []
@@ -32,13 +35,14 @@ class _Sample(NamedTuple):
 
 
 class RenderStats:
-    """Counts of rendered pages, and samples of the others: the first page, and one with missing data per pattern."""
+    """Counts of rendered pages, and samples: the first page, and per pattern a list and a page with missing data."""
 
     def __init__(self) -> None:
         self._task: str | None = None
-        self._pages = self._rendered = 0
+        self._pages = self._rendered = self._limited = 0
         self._has_rows = False
         self._samples: dict[object, _Sample] = {}
+        self._lists: dict[str, _Sample] = {}
 
     def record(self, result: Result) -> None:
         """Count one result."""
@@ -49,9 +53,13 @@ class RenderStats:
             if outcome.body is None or "html" not in outcome.headers.get("content-type", "html"):
                 continue
             self._pages += 1
+            is_small = outcome.body.size_bytes <= MAX_SAMPLE_BYTES
+            if len(result.records) >= MIN_ROWS and len(self._lists) < MAX_SAMPLES and is_small:
+                self._lists.setdefault(generalize_url(outcome.url), _Sample(outcome.url, outcome.body.cid, set()))
             if outcome.rendering is not None:
                 self._rendered += 1
-            elif len(self._samples) < MAX_SAMPLES and outcome.body.size_bytes <= MAX_SAMPLE_BYTES:
+                self._limited += outcome.rendering.is_limited
+            elif len(self._samples) < MAX_SAMPLES and is_small:
                 doubts = list_row_doubts(result.records[:1])
                 self._has_rows = self._has_rows or NO_ROWS not in doubts
                 if doubts or not self._samples:
@@ -64,7 +72,8 @@ class RenderStats:
         if self._task is None or not self._pages:
             return
         with contextlib.suppress(SwarmError):  # the rows have been delivered; this is only advice
-            if mode := client.task(self._task).spec.get("render"):
+            spec = client.task(self._task).spec
+            if mode := spec.get("render"):
                 message = f"{self._rendered} of {self._pages} HTML pages rendered in a browser"
                 if mode == "auto" and (others := self._pages - self._rendered):
                     message += f"; {others} did not appear to need it (override: {option.replace('auto', 'always')})"
@@ -72,19 +81,38 @@ class RenderStats:
             elif url := self._find_script_built_page(client):
                 advice = f"to run the scripts in a browser, use {option}"
                 yield logging.WARNING, f"some pages appear to be built by JavaScript, such as {url}\n    {advice}"
+            if button_advice := self._suggest_click(client, spec):
+                yield logging.WARNING, button_advice
+        if self._limited:
+            pages = number_of(self._limited, "page")
+            yield logging.INFO, f"{pages} had more to load at the limit of --scroll or --max-clicks"
+
+    def _suggest_click(self, client: Client, spec: Mapping[str, Any]) -> str | None:
+        if any(spec.get(name) for name in ("click", "next", "next_param")):
+            return None
+        for sample, page in _load_pages(client, list(self._lists.values())):
+            if selector := find_button(page):
+                remedy = f"to click it, use {format_advice(selector, renders=bool(spec.get('render')))}"
+                return f"a button may load more rows on {sample.url}\n    {remedy}"
+        return None
 
     def _find_script_built_page(self, client: Client) -> str | None:
-        samples = list(self._samples.values())
-        for sample, body in zip(samples, client.contents([sample.body for sample in samples]), strict=True):
-            if b"<script" not in body.lower():
-                continue
-            from swarm.crawler.extract.html_tree import HtmlPage
+        for sample, page in _load_pages(client, list(self._samples.values())):
             from swarm.crawler.extract.script_signs import find_signs
-            from swarm.web.encodings import decode
 
-            signs = find_signs(HtmlPage(decode(body, None)))
+            signs = find_signs(page)
             # In a job that finds rows, a page without any is usually an index.
             lacks_data = bool(sample.doubts - {NO_ROWS}) or not self._has_rows
             if signs.is_shell or (signs.is_unfinished and lacks_data):
                 return sample.url
         return None
+
+
+def _load_pages(client: Client, samples: list[_Sample]) -> Iterator[tuple[_Sample, HtmlPage]]:
+    """Yield the samples that have scripts. The HTML parser is imported only if there are any."""
+    for sample, body in zip(samples, client.contents([sample.body for sample in samples]), strict=True):
+        if b"<script" in body.lower():
+            from swarm.crawler.extract.html_tree import HtmlPage
+            from swarm.web.encodings import decode
+
+            yield sample, HtmlPage(decode(body, None))

@@ -223,7 +223,7 @@ RENDERING: Final = (
         "click",
         Kind.TEXT,
         Part.SPEC,
-        "Click this 'load more' button until it disappears or nothing more loads.",
+        "Click this 'load more' or Next button until it is gone or disabled, or nothing more loads.",
         metavar="SELECTOR",
         commands=ALL,
         parse=_parse_browser_selector,

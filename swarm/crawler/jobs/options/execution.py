@@ -176,6 +176,7 @@ LOCAL_CRAWLS: Final = (
         "Maximum requests per second per site, or 0 for no limit.  [default: 1]",
         metavar="N",
         dest="rate_per_s",
+        commands=ALL,
         bounds=(0, None),
     ),
     Option(

@@ -7,13 +7,12 @@ from tests.swarm.crawler.browser.harness import open_renderer, page, select
 
 LIST = """
 let count = 0;
-const clear = () => document.querySelector('main').replaceChildren();
 const load = () => get('/items').then(() => { for (let i = 0; i < 10; i++) show(`item ${++count}`) });
 """
 TALL = "<style>p { height: 200px; margin: 0 }</style>"
 
 
-async def test_scrolling_stops_at_the_end_or_warns_at_the_limit():
+async def test_scrolling_stops_at_the_end_or_at_the_limit():
     source = f"""{LIST} load().then(() =>
         new IntersectionObserver(([end]) => end.isIntersecting && count < 30 && load())
             .observe(document.querySelector('hr')))"""
@@ -30,8 +29,7 @@ async def test_scrolling_stops_at_the_end_or_warns_at_the_limit():
 
     assert (len(select(whole)), whole.warnings) == (30, ())
     assert (len(select(inner)), inner.warnings, inner.url) == (20, (), f"{site.url}/panel")
-    assert len(select(limited)) == 20
-    assert limited.warnings == ("the page was still growing after scroll 1 of 1; raise --scroll to load more",)
+    assert (len(select(limited)), limited.warnings, limited.is_limited) == (20, (), True)
 
 
 async def test_scrolling_waits_for_a_page_that_polls_its_position():
@@ -51,7 +49,9 @@ async def test_grid_that_draws_only_some_rows_is_reported():
         async with open_renderer() as renderer:
             rendered = await renderer.render(f"{site.url}/")
 
-    assert rendered.warnings == ("a grid has 48 more rows than it displays; 'swarm try' may find its JSON source",)
+    assert rendered.warnings == (
+        "a grid has 48 more rows than it displays; load them with --scroll N, or with --click for a Next button",
+    )
 
 
 async def test_clicking_loads_everything_or_says_why_not():
@@ -59,23 +59,22 @@ async def test_clicking_loads_everything_or_says_why_not():
     prefix = f"{LIST} load(); const more = document.querySelector('button');"
     pages = {
         "/": page(f"{prefix} more.onclick = () => load().then(() => {{ more.hidden = count == 60 }})", button),
-        "/replacing": page(f"{prefix} more.onclick = () => {{ clear(); load() }}", button),
+        "/endless": page(f"{prefix} more.onclick = load", button),
         "/link": page(f"{LIST} load()", "<a href=/page/2><button>More</button></a>"),
         "/items": reply(b"[]"),
     }
     with open_site(pages) as site:
         async with open_renderer() as renderer:
-            whole, replacing, link = [
-                await renderer.render(site.url + path, click="button") for path in ("/", "/replacing", "/link")
+            whole, endless, link = [
+                await renderer.render(site.url + path, click="button") for path in ("/", "/endless", "/link")
             ]
             limited = await renderer.render(f"{site.url}/", click="button", max_clicks=1)
             absent = await renderer.render(f"{site.url}/", click=".more", expects_click=True)
 
     assert (len(select(whole)), whole.warnings) == (60, ())
-    assert len(select(limited)) == 20
-    assert limited.warnings == ("'button' still added content at click 1 of 1; raise --max-clicks to load more",)
-    assert absent.warnings == ("nothing was clicked, because no visible element matches '.more'",)
-    assert "replaced content" in replacing.warnings[0]
+    assert (len(select(limited)), limited.warnings, limited.is_limited) == (20, (), True)
+    assert endless.warnings == ("'button' could still be clicked after 20 clicks; raise --max-clicks to load more",)
+    assert absent.warnings == ("nothing was clicked, because no visible element matches '.more'; check --click",)
     assert (len(select(link)), link.url) == (10, f"{site.url}/link")
     assert f"kept from leaving for {site.url}/page/2" in link.warnings[0]
 

@@ -5,7 +5,7 @@ import gzip
 import pytest
 
 from swarm.crawler.browser.model import JsonResponse
-from swarm.crawler.browser.problems import Problems
+from swarm.crawler.browser.problems import Problems, Severity
 from swarm.model import Reason
 from swarm.web.capture import TaskDeclined, TaskFailed
 from swarm.web.cookies import Cookies
@@ -99,7 +99,9 @@ def test_subdomain_that_does_not_exist_is_only_a_warning():
 
     problems.raise_if_temporary()
 
-    assert problems.list_warnings() == ("the page's request for https://stats.shop.example/a.js failed: no such host",)
+    assert problems.list_messages(Severity.WARNING) == (
+        "the page's request for https://stats.shop.example/a.js failed: no such host",
+    )
 
 
 async def test_pages_share_static_scripts_within_a_job_and_nothing_else():
@@ -166,8 +168,32 @@ async def test_page_with_a_failed_request_does_not_look_complete():
     assert disallowed.failure.reason == leaving.reason == Reason.ROBOTS
     assert ["robots.txt" in disallowed.warnings[0], "429" in disallowed.warnings[1]] == [True, True]
     assert "token" not in disallowed.warnings[0]
-    assert live.warnings == (
-        f"the frame {site.url}/frame was not loaded",
-        f"the WebSocket ws://127.0.0.1:{site.port}/feed was not connected",
-    )
+    assert live.warnings == (f"the WebSocket ws://127.0.0.1:{site.port}/feed was not connected",)
+    assert live.doubts == (f"the frame {site.url}/frame was not loaded; to read it, crawl its URL",)
     assert not [path for path in site.paths if path.startswith(("/private", "/feed", "/frame"))]
+
+
+async def test_only_requests_that_the_page_depends_on_are_warnings():
+    tracker = "fetch(new URL('/private/hit', document.currentScript.src)).then(() => {})"
+    with open_site({"/t.js": script(tracker)}) as other:
+        elsewhere = other.url.replace("127.0.0.1", "localhost")
+        trackers = f"""<script src={elsewhere}/t.js></script><script async src={elsewhere}/private/ad.js></script>
+            <iframe src={elsewhere}/ad></iframe>"""
+        source = """fetch('/private/ping'); fetch('/503', {method: 'POST'}).catch(() => {});
+            get('/next?_rsc=1', {headers: {'Next-Router-Prefetch': '1'}}); get('/content?_rsc=1').then(show);
+            get('/me'); get('/missing')"""
+        pages = {
+            "/": page(source, f"{trackers}<link rel=prefetch href=/next>"),
+            "/awaited": page(f"(async () => {{ await fetch('{elsewhere}/private/items') }})()"),
+            "/content?_rsc=1": reply(b"done"),
+            "/me": reply(status=401),
+            "/503": reply(status=503),
+        }
+        with open_site(pages) as site:
+            async with open_renderer() as renderer:
+                harmless, awaited = [await renderer.render(site.url + path) for path in ("/", "/awaited")]
+
+    assert (select(harmless), harmless.warnings) == (["done"], ())
+    assert (len(harmless.doubts), len(harmless.notices)) == (2, 3)
+    assert not [path for path in site.paths if path.startswith("/next")]
+    assert ["/private/items failed" in warning for warning in awaited.warnings] == [True]

@@ -16,13 +16,13 @@ SHELL = f'<nav><a href="/">Home</a></nav><div id="view"></div><footer>{"Terms. "
 
 
 def summarize(*pages, spec=None):
-    """Each page is its HTML, its row, and the warnings of its rendering."""
+    """Each page is its HTML, its row or rows, and the warnings of its rendering."""
     stats = RenderStats()
     for number, (html, row, *warnings) in enumerate(pages):
         url, body = f"https://shop.example/{number}", ContentRef(html, len(html))
         outcome = UrlOutcome(url, body=body, rendering=Rendering(body, warnings=warnings[0]) if warnings else None)
         manifest = Manifest(task="task", worker="worker", kind="scrape", outcomes=(outcome,))
-        records = (row,) if row else ()
+        records = tuple(row) if isinstance(row, list) else (row,) if row else ()
         stats.record(Result(task="task", urls=(url,), status=Status.COMPLETED, manifest=manifest, records=records))
     client = SimpleNamespace(
         task=lambda _: SimpleNamespace(spec=spec or {}), contents=lambda cids: map(str.encode, cids)
@@ -39,6 +39,33 @@ def test_rendering_is_suggested_for_a_page_among_static_ones(page):
 
 def test_static_pages_without_data_get_no_suggestion():
     assert summarize((ARTICLE, None), (ARTICLE, {"name": "Tea", "price": None}), ("<div id=app></div>", None)) == ""
+
+
+def test_empty_container_is_advised_but_a_table_of_contents_is_not():
+    deals = f"<main><h2>Deals</h2><div class=flex></div></main>{SCRIPT}"
+    contents = f"<h1>Contents</h1>{'<a href=/a>A chapter</a>' * 30}<div id=notice></div>{SCRIPT}"
+
+    assert "use --render auto" in summarize((deals, None))
+    assert summarize((contents, {"markdown": "# Contents"}), (ARTICLE, {"markdown": "Tea"})) == ""
+
+
+@pytest.mark.parametrize(
+    ("button", "selector"),
+    [
+        ("<button>Load more</button>", "button"),
+        ("<button class=btn>Buy</button><button class='btn more'>Show 20 more…</button>", "button.more"),
+        ("<button>Buy</button><div id=end><button>Load more</button></div>", "'#end > button'"),
+        ("<nav class=pagination><button>1</button><button class=on aria-label=Next>›</button></nav>", "button.on"),
+        ("<div class=carousel><button>Next</button></div>", None),
+        ("<button disabled>Load more</button><a href='/?page=2'>Load more</a>", None),
+        ("<p><button>Show more</button>" * 3, None),
+    ],
+)
+def test_button_that_is_not_clicked_is_suggested(button, selector):
+    page = (ARTICLE + button, [{"name": "Tea"}] * 3)
+
+    assert summarize(page).partition("to click it, use --render auto --click ")[2] == (selector or "")
+    assert "--click" not in summarize(page, spec={"render": "auto", "click": "button"})
 
 
 def test_job_that_renders_reports_counts_instead():

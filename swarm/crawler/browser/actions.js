@@ -1,0 +1,134 @@
+// Scrolls and clicks for actions.py, which lets the page settle after each step and then calls `record`.
+function createActions(page, history) {
+  "use strict";
+
+  // Steps overlap, so that no row falls between two of them.
+  const STEP_SCREENS = 0.9;
+  const MIN_SCROLLER_PX = 40;
+  // A call returns after this many steps, to stay within its time limit.
+  const MAX_STEPS_PER_CALL = 30;
+  // A spinner, a counter or a button may disappear without any loss of data.
+  const MAX_HARMLESS_LOSSES = 5;
+  const DISABLED = ":disabled, [aria-disabled=true], .disabled, li.disabled > *";
+
+  let action = {};
+  let lastAdded = new Set();
+
+  // Scrolling
+
+  // The position of each scroller. Its scrollTop would skip rows, because browsers keep a visible footer in view.
+  let positions = new WeakMap();
+  let route = [];
+
+  const getBottom = (scroller) => scroller.scrollHeight - scroller.clientHeight;
+  const getPosition = (scroller) => Math.min(positions.get(scroller) ?? 0, scroller.scrollTop);
+
+  function findScrollers() {
+    const isScroller = (element) =>
+      element.clientHeight >= MIN_SCROLLER_PX && getBottom(element) > 0 && /auto|scroll/.test(getComputedStyle(element).overflowY);
+    return [...new Set([document.scrollingElement, ...[...page.walk(document)].filter(isScroller)])].filter(Boolean);
+  }
+
+  // Clicking
+
+  // For each button that was clicked, its label at the time and whether another click may load more.
+  const clicked = new WeakMap();
+  let hasClicked = false;
+  let mostButtons = 0;
+  let idleClicks = 0;
+
+  const getLabel = (button) => button.textContent.replace(/[\d\s,.]+/g, "");
+  const findButtons = (selector) =>
+    [...new Set(page.select(selector))].filter((match) => match?.checkVisibility({ visibilityProperty: true }) && !match.matches(DISABLED));
+
+  // Each match gets its turn, because every row may have a button. One that is now labelled "Hide" gets no other.
+  function chooseButton(selector) {
+    const buttons = findButtons(selector);
+    const isWorthRepeating = (button) =>
+      clicked.get(button).hasLoaded && (buttons.length === 1 || clicked.get(button).label === getLabel(button));
+    // A page that creates its buttons again has new ones after every click.
+    const fresh = buttons.find((button) => !clicked.has(button));
+    if (fresh) return idleClicks < Math.max(buttons.length, mostButtons) ? fresh : undefined;
+    return buttons.find(isWorthRepeating);
+  }
+
+  return {
+    // Plans a pass over every scroller, down to where it ends now.
+    startScroll() {
+      page.beginAction();
+      route = findScrollers().map((scroller) => ({ scroller, top: getPosition(scroller), bottom: getBottom(scroller) }));
+      // A list that is too short to scroll gets no event, and the element at its end never comes into view again.
+      for (const { scroller, top, bottom } of route) {
+        if (top >= bottom - 1) (scroller === document.scrollingElement ? document : scroller).dispatchEvent(new Event("scroll", { bubbles: true }));
+      }
+      page.notifyObservers();
+      return true;
+    },
+
+    // Scrolls a screen at a time until the page reacts. Returns whether the pass goes on.
+    async scroll() {
+      action = { isScroll: true };
+      const hasReacted = page.watch();
+      for (let steps = 0; route.length && steps < MAX_STEPS_PER_CALL && !hasReacted(); steps++) {
+        const [leg] = route;
+        const { scroller, bottom } = leg;
+        if (leg.top < bottom) {
+          if (scroller !== document.scrollingElement) scroller.scrollIntoView({ block: "nearest", behavior: "instant" });
+          // The first step returns to where the last pass ended.
+          if (scroller.scrollTop <= leg.top + 1 || leg.hasStarted) {
+            leg.top = Math.min(bottom, leg.top + STEP_SCREENS * Math.max(MIN_SCROLLER_PX, Math.min(scroller.clientHeight, innerHeight)));
+          }
+          leg.hasStarted = true;
+          scroller.scrollTo({ top: leg.top, behavior: "instant" });
+          positions.set(scroller, leg.top);
+          await page.nextFrame();
+          await page.nextFrame();
+        }
+        if (leg.top >= bottom) route.shift();
+      }
+      if (!route.length) page.expectIntervals(); // many pages check the position periodically instead of on each event
+      return route.length > 0;
+    },
+
+    canScroll: () => findScrollers().some((scroller) => getPosition(scroller) < getBottom(scroller) - 1),
+
+    // A dialog often holds the page in place by fixing its body.
+    isLocked: () =>
+      [document.body, ...(document.body?.children ?? [])].some(
+        (element) => element?.offsetHeight && element.scrollHeight > innerHeight &&
+          getComputedStyle(element).position === "fixed" && !/auto|scroll/.test(getComputedStyle(element).overflowY),
+      ) && getBottom(document.scrollingElement ?? document.documentElement) <= 0,
+
+    hasButton: (selector) => findButtons(selector).length > 0,
+
+    hasDisabledButton: (selector) => page.select(selector).some((match) => match?.matches(DISABLED)),
+
+    canClick: (selector) => Boolean(chooseButton(selector)),
+
+    click(selector) {
+      const button = chooseButton(selector);
+      if (!button) return false;
+      mostButtons = Math.max(mostButtons, findButtons(selector).length);
+      action = { button, rowButton: mostButtons > 1 ? button : null, isRepeated: hasClicked };
+      hasClicked = true;
+      clicked.set(button, { label: getLabel(button), hasLoaded: false });
+      idleClicks++;
+      page.beginAction();
+      button.dispatchEvent(new MouseEvent("click", { bubbles: true, cancelable: true, composed: true, view: window }));
+      return true;
+    },
+
+    record() {
+      const { lost, added, hasNewRows, ...change } = history.record(action);
+      // What one click has shown and the next has removed, such as a dialog, is lost however little it is.
+      const isOverwritten = action.button && !hasNewRows && !change.hasReplaced && added.length > 0 && lost.some((text) => lastAdded.has(text));
+      if (action.button && change.hasChanged) {
+        lastAdded = new Set(added);
+        clicked.get(action.button).hasLoaded ||= hasNewRows || (mostButtons === 1 && (change.hasGrown || added.length > 0));
+        if (change.hasGrown || added.length) idleClicks = 0;
+        if (change.hasReplaced) positions = new WeakMap(); // another page has to be scrolled from its top
+      }
+      return { ...change, hasLost: Boolean(isOverwritten) || lost.length > Math.max(MAX_HARMLESS_LOSSES, added.length / 2) };
+    },
+  };
+}

@@ -1,0 +1,70 @@
+"""The endpoints from which a page loads its lists.
+
+A list that stops growing has ended only if its endpoint still responds in the same form. Many APIs report an error with
+status 200, and the page then shows nothing.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+import orjson
+
+__all__: list[str] = []
+
+_DIGITS: Final = re.compile(r"\d+")
+#: The key of a response that is itself a list.
+_WHOLE: Final = ""
+
+
+class Feeds:
+    """The JSON endpoints that have returned a list to one page."""
+
+    def __init__(self) -> None:
+        #: For each endpoint, the keys under which it first returned a list.
+        self._keys: dict[str, set[str]] = {}
+        self._broken: dict[str, str] = {}
+
+    def __contains__(self, url: str) -> bool:
+        return _get_endpoint(url) in self._keys
+
+    def record(self, url: str, body: bytes) -> None:
+        """Record a successful response with a body."""
+        endpoint, fields = _get_endpoint(url), _read_fields(body)
+        if endpoint not in self._keys:
+            if keys := {key for key, value in fields.items() if _has_items(value)}:
+                self._keys[endpoint] = keys
+        elif self._keys[endpoint] & fields.keys() or body.strip() in (b"{}", b"null"):
+            self._broken.pop(endpoint, None)
+        else:
+            self._broken[endpoint] = url
+
+    def list_broken(self) -> list[str]:
+        """Return the URLs whose response was the last from its endpoint, and had no place for the list."""
+        return list(self._broken.values())
+
+
+def _get_endpoint(url: str) -> str:
+    return _DIGITS.sub("", url.partition("?")[0])
+
+
+def _read_fields(body: bytes) -> dict[str, object]:
+    try:
+        value = orjson.loads(body)
+    except orjson.JSONDecodeError:
+        return {}
+    if not isinstance(value, dict):
+        return {_WHOLE: value}
+    # Errors often come with "data": null.
+    return {key: field for key, field in value.items() if field is not None or not _reports_error(value)}
+
+
+def _reports_error(response: dict[str, object]) -> bool:
+    return bool(response.get("error") or response.get("errors")) or response.get("success") is False
+
+
+def _has_items(value: object, depth: int = 4) -> bool:
+    if isinstance(value, dict):
+        return depth > 0 and any(_has_items(field, depth - 1) for field in value.values())
+    return isinstance(value, list) and bool(value)

@@ -1,0 +1,94 @@
+"""Buttons that would load more rows, for suggesting ``--click``."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING, Final
+
+from swarm.formatting import shell
+
+if TYPE_CHECKING:
+    from selectolax.lexbor import LexborNode
+
+    from swarm.crawler.extract.html_tree import HtmlPage
+    from swarm.crawler.extract.page_data import PageData
+    from swarm.crawler.extract.xml_tree import XmlPage
+
+__all__: list[str] = []
+
+#: A page with fewer rows is not a list.
+MIN_ROWS: Final = 3
+#: A list may have a button above it and one below. More belong to its rows.
+_MAX_BUTTONS: Final = 2
+
+#: Links with a URL are followed without a click.
+_BUTTON: Final = ":is(button, [role=button], a:not([href]), a[href='#'], a[href^='javascript:'])"
+_INACTIVE: Final = "[disabled], [aria-disabled=true], [aria-expanded], .disabled, .disabled *, [hidden], [hidden] *"
+#: Elsewhere, a Next button belongs to a carousel or a form.
+_PAGER: Final = ":is([class*=pagin i], [class*=pager i], [aria-label*=pagin i])"
+_MORE: Final = re.compile(r"(?:load|show|view|see)(?: \d+)? more\b.{0,30}|more (?:results|items)\W*", re.IGNORECASE)
+_NEXT: Final = re.compile(r"(?:go to )?next(?: page)?\W*", re.IGNORECASE)
+_NAME: Final = re.compile(r"[a-zA-Z_][\w-]*")
+
+
+def find_buttons(pages: Sequence[tuple[HtmlPage | XmlPage, PageData]]) -> list[str | None]:
+    """Return the result of ``find_button`` for each page."""
+    from swarm.crawler.extract.html_tree import HtmlPage  # slow, and the summary of a job may not need it
+
+    return [find_button(page) if isinstance(page, HtmlPage) else None for page, _ in pages]
+
+
+def find_button(page: HtmlPage) -> str | None:
+    """Return a CSS selector for a "Load more" or Next button, if the page has one."""
+    active = f"{_BUTTON}:not({_INACTIVE})"
+    for css, label in ((active, _MORE), (f"{_PAGER} {active}", _NEXT)):
+        buttons = [node for node in page.elements(css) if label.fullmatch(_read_label(node))]
+        if 0 < len(buttons) <= _MAX_BUTTONS:
+            ids = {node.mem_id for node in buttons}
+            for selector in _list_selectors(buttons[-1]):
+                if {node.mem_id for node in page.elements(selector)} <= ids:
+                    return selector
+    return None
+
+
+def format_advice(selector: str, *, renders: bool) -> str:
+    """Return the options that click a button."""
+    return shell.join([*([] if renders else ["--render", "auto"]), "--click", selector])
+
+
+def _read_label(node: LexborNode) -> str:
+    return " ".join((node.attributes.get("aria-label") or node.text()).split())
+
+
+def _list_selectors(node: LexborNode) -> Iterator[str]:
+    """Yield ever longer selectors for an element."""
+    yield from _list_names(node)
+    if re.fullmatch(r"[\w ]+", label := node.attributes.get("aria-label") or ""):
+        yield f'{node.tag}[aria-label="{label}"]'
+    path = _format_position(node)
+    while (parent := node.parent) is not None and parent.is_element_node:
+        for name in _list_names(parent):
+            yield f"{name} > {path}"
+        node, path = parent, f"{_format_position(parent)} > {path}"
+    yield path
+
+
+def _list_names(node: LexborNode) -> Iterator[str]:
+    if _NAME.fullmatch(node.id or ""):
+        yield f"#{node.id}"
+    tag = _format_tag(node)
+    yield from (f"{tag}.{name}" for name in (node.attributes.get("class") or "").split() if _NAME.fullmatch(name))
+    yield tag
+
+
+def _format_position(node: LexborNode) -> str:
+    """Count from the end, because new rows are inserted before the button."""
+    siblings = [one.mem_id for one in node.parent.iter() if one.is_element_node] if node.parent else []
+    if len(siblings) < 2:
+        return _format_tag(node)
+    return f"{_format_tag(node)}:nth-last-child({len(siblings) - siblings.index(node.mem_id)})"
+
+
+def _format_tag(node: LexborNode) -> str:
+    return node.tag if node.tag and _NAME.fullmatch(node.tag) else "*"

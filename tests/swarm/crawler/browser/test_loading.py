@@ -1,0 +1,199 @@
+"""Scrolling and clicking return every row once, or a warning."""
+
+from __future__ import annotations
+
+import json
+
+import trio
+
+from tests.sites import open_site, reply
+from tests.swarm.crawler.browser.harness import open_renderer, page, select
+
+PRELUDE = """
+const $ = (selector) => document.querySelector(selector), main = $('main');
+const range = (from, to) => Array.from({length: Math.max(0, to - from)}, (_, n) => from + n);
+let count = 0;
+const load = (rows = 10) => range(count, count += rows).forEach((n) => show(`item ${n}`));
+const observe = (target, call) => new IntersectionObserver(([end]) => end.isIntersecting && call()).observe(target);
+"""
+STYLE = "<style>body { margin: 0 } p { height: 100px; margin: 0 }</style>"
+BUTTON = "<button>Next</button>"
+#: Draws the rows from `first` to `last` of a box of 400 px, with rows of 100 px.
+VIRTUAL = """main.style = 'height: 400px; overflow: auto';
+    main.innerHTML = '<div style="position: relative; height: 2400px">';
+    const list = main.firstChild, place = (n) => `position: absolute; top: ${n * 100}px`;
+    const update = () => { const first = main.scrollTop / 100 | 0; draw(range(first, Math.min(24, first + 6))) };
+    main.onscroll = update; update();"""
+REDRAW = "const draw = (rows) => list.innerHTML = rows.map((n) => `<p style='${place(n)}'>item ${n}`).join('');"
+#: Shows page `at` of 3 with `draw`, and disables the button on the last.
+PAGER = """let at = 0;
+    const turn = () => { draw(range(at * 4, Math.min(9, at * 4 + 4))); $('button').disabled = at == 2 };
+    $('button').onclick = () => { at++; turn() }; turn();"""
+REPLACE = "const draw = (rows) => main.innerHTML = rows.map((n) => `<p>item ${n}`).join('');"
+
+
+def items(count):
+    return [f"item {n}" for n in range(count)]
+
+
+async def render_all(cases, **routes):
+    """Render cases of a script, HTML and options. Return the rendered pages by name."""
+    pages = {f"/{name}": page(PRELUDE + source, STYLE + html) for name, (source, html, _) in cases.items()}
+    results = {}
+
+    async def render(name):
+        results[name] = await renderer.render(f"{site.url}/{name}", **cases[name][2])
+
+    with open_site(pages | {f"/{path}": route for path, route in routes.items()}) as site:
+        async with open_renderer(max_tabs=3) as renderer, trio.open_nursery() as nursery:
+            for name in cases:
+                nursery.start_soon(render, name)
+    return results
+
+
+def summarize(results):
+    return {name: (select(rendered), rendered.warnings, rendered.is_limited) for name, rendered in results.items()}
+
+
+async def test_lists_that_grow_are_loaded_to_their_end():
+    endless = "load(); observe($('hr'), () => count < 30 && load());"
+    scroll, click = {"scroll": 9}, {"click": "button"}
+    cases = {
+        "footer": (endless, "<hr><footer style='height: 1200px'>Terms</footer>", scroll),
+        "short": (f"{endless} main.style.zoom = 0.1", "<hr>", scroll),
+        "box": (
+            "load(); main.style = 'height: 180px; overflow: auto';"
+            "main.onscroll = () => main.scrollTop + 190 > main.scrollHeight && count < 30 && load()",
+            "",
+            scroll,
+        ),
+        "consent": (
+            f"{endless} document.body.style = 'position: fixed; height: 100%';"
+            "$('button').onclick = () => { document.body.style = ''; $('aside').remove() }",
+            f"<hr><aside>{'<h3>We use cookies</h3>' * 7}{BUTTON}</aside>",
+            scroll | click,
+        ),
+        "slow": (
+            "load(15); const more = $('button'); more.onclick = () => { more.hidden = true;"
+            "setTimeout(() => { load(count < 20 ? 5 : 10); more.hidden = count == 30 }, count < 20 ? 2500 : 0) }",
+            BUTTON,
+            click,
+        ),
+        "remains": (
+            "load(); $('button').onclick = () => count < 30 && load();"
+            "setInterval(() => $('time').innerHTML = `<span>12</span>:<span>${Date.now() % 1000 + 1000}</span>`, 50)",
+            f"{BUTTON}<time></time>",
+            scroll | click,
+        ),
+    }
+
+    assert summarize(await render_all(cases)) == dict.fromkeys(cases, (items(30), (), False))
+
+
+async def test_virtual_lists_give_each_row_once():
+    recycle = """const draw = (rows) => rows.forEach((n) => {
+        const row = list.children[n % 6] ?? list.appendChild(document.createElement('p'));
+        row.style = place(n); row.textContent = `item ${n}` });"""
+    delayed = REDRAW.replace("draw =", "paint =") + (
+        "const draw = (rows) => { list.innerHTML = rows.map((n) => `<p style='${place(n)}'>Loading…`).join('');"
+        "setTimeout(() => paint(rows), 50) };"
+    )
+    equal = REDRAW.replace("item ${n}", "item ${n / 3 | 0}")
+    sources = {"redrawn": REDRAW, "recycled": recycle, "delayed": delayed, "equal": equal}
+    cases = {name: (source + VIRTUAL, "", {"scroll": 1}) for name, source in sources.items()}
+
+    assert summarize(await render_all(cases)) == dict.fromkeys(cases, (items(24), (), False)) | {
+        "equal": (sorted(items(8) * 3), (), False)
+    }
+
+
+async def test_next_button_gives_the_rows_of_all_pages():
+    reuse = """load(4); const draw = (rows) =>
+        [...main.children].forEach((row, n) => n in rows ? row.textContent = `item ${rows[n]}` : row.remove());"""
+    table = """const draw = (rows) => main.innerHTML = `<h2>Page ${at + 1}</h2><table><tr><th>Name<th>Stock` +
+        rows.map((n) => `<tr><td><p>item ${n}<td>yes`).join('');"""
+    cards = """let at = 0; const draw = () => main.innerHTML = `<div class=card><p>item ${at}</p><b>${at}.50</b></div>`;
+        $('button').onclick = () => { at++; draw(); $('button').ariaDisabled = at == 8 }; draw()"""
+    click = {"click": "button"}
+    cases = {
+        "replaced": (REPLACE + PAGER, BUTTON, click),
+        "reused": (reuse + PAGER, BUTTON, click),
+        "table": (table + PAGER, BUTTON, click),
+        "empty-end": (REPLACE + PAGER.replace("at == 2", "at == 3"), BUTTON, click),
+        "one-per-page": (cards, BUTTON, click | {"rows": ".card"}),
+    }
+
+    results = await render_all(cases)
+
+    assert summarize(results) == dict.fromkeys(cases, (items(9), (), False))
+    assert select(results["table"], "h2, tr") == ["Page 3", "NameStock", *(f"{item}yes" for item in items(9))]
+
+
+async def test_button_of_each_row_is_clicked_once():
+    rows = "range(0, 5).forEach((n) => show(`item ${n}: <button>Show number</button>`));"
+    each = "document.querySelectorAll('button').forEach((button, n) => button.onclick = () =>"
+    toggle = "button.textContent = button.textContent[0] == 'S' ? `555-${n}` : 'Show number'"
+    cases = {
+        "replaced": (f"{rows} {each} button.replaceWith(`555-${{n}}`))", "", {"click": "button"}),
+        "toggled": (f"{rows} {each} {toggle})", "", {"click": "button", "rows": "p"}),
+    }
+
+    expected = [f"item {n}: 555-{n}" for n in range(5)]
+    assert summarize(await render_all(cases)) == dict.fromkeys(cases, (expected, (), False))
+
+
+async def test_other_ends_are_warnings_with_a_remedy():
+    def api(request):
+        is_first = request.target.endswith("=0")
+        return reply(json.dumps({"items": items(10)} if is_first else {"success": False}).encode())
+
+    feed = "const more = () => get(`/api?at=${count}`).then((text) => JSON.parse(text).items && load());"
+    slides = """let at = 0; const draw = () => main.innerHTML = `<h2>Slide ${at}</h2>`; draw();
+        $('button').onclick = () => { at++; draw(); $('button').disabled = at == 3 }"""
+    click = {"click": "button"}
+    cases = {
+        "locked": ("load(); document.body.style = 'position: fixed; height: 100%'", "", {"scroll": 3}),
+        "dead": ("load()", BUTTON, click),
+        "circular": (REPLACE + PAGER.replace("at++", "at = 1 - at"), BUTTON, click),
+        "error": (f"{feed} more(); $('button').onclick = () => {{ more(); $('button').remove() }}", BUTTON, click),
+        "slides": (slides, BUTTON, click),
+        "unscrolled": (REDRAW + VIRTUAL, "", {}),
+    }
+
+    results = await render_all(cases, **{"api?at=0": api, "api?at=10": api})
+
+    remedies = {name: [text.rpartition("; ")[2] for text in page.warnings] for name, page in results.items()}
+    assert remedies == {
+        "locked": ["close it with --click"],
+        "dead": ["make --click match the button itself, or use --next for a link"],
+        "circular": ["make --click match only the Next button"],
+        "error": ["try again with a lower --rate"],
+        "slides": ["name the rows with a CSS selector in --each"],
+        "unscrolled": ["use --scroll N to read all of them"],
+    }
+    assert select(results["circular"]) == items(8)
+
+
+async def test_dom_has_lazy_images_and_the_state_of_forms():
+    lazy = """range(0, 30).forEach((n) => show(`item ${n}<img src=/blank.gif data-src=/${n}.jpg>`));
+        for (const image of document.images) observe(image, () => image.src = image.dataset.src)"""
+    tall = "<style>p { height: 400px }</style>"
+    form = """<input value=1><input type=checkbox><input type=password><textarea>old</textarea>
+        <select><option selected>S<option>M</select>"""
+    fill = """const [amount, box, password] = document.querySelectorAll('input');
+        amount.value = 17; box.checked = true; password.value = 'x' + 1;
+        $('textarea').value = 'new'; $('select').value = 'M'"""
+    cases = {"lazy": (lazy, tall, {}), "scrolled": (lazy, tall, {"scroll": 3}), "form": (fill, form, {})}
+
+    results = await render_all(cases)
+
+    for name in ("lazy", "scrolled"):
+        assert (select(results[name], "p:has(img[src$=jpg])"), results[name].warnings) == (items(30), ())
+        assert select(results[name]) == items(30)
+    assert select(results["form"], "input[value='17'], input[checked], textarea, option[selected]") == [
+        "",
+        "",
+        "new",
+        "M",
+    ]
+    assert b"x1" not in results["form"].html
