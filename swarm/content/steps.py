@@ -25,6 +25,7 @@ JOIN_KEY: Final = "_join"
 
 #: The number of a page's rows that are compared with those of other pages.
 MAX_SAMPLE_ROWS: Final = 20
+MAX_KEYS: Final = 30
 
 _COUNTER: Final = re.compile(r"\+([1-9][0-9]{0,8})")
 
@@ -56,6 +57,8 @@ class Progress(Response, frozen=True, kw_only=True):
     has_more: bool | None = None
     #: The first page shows no sign of a second.
     may_be_only_page: bool = False
+    #: Digests of the top-level keys of the latest page, if it is JSON.
+    keys: Annotated[tuple[_Digest, ...], Meta(max_length=MAX_KEYS)] = ()
     first: Sample = Sample()
     latest: Sample = Sample()
 
@@ -83,7 +86,7 @@ class Step(Response, frozen=True, kw_only=True):
     body_params: Annotated[dict[str, Any], Meta(max_length=100)] = field(default_factory=dict)
     #: The previous page said that this one exists.
     is_expected: bool = False
-    #: The previous page lacked its number or one of its cursors, so this page may be the same one.
+    #: This page may be the previous one, which lacked its number or one of its cursors, or had a disabled link.
     is_probe: bool = False
     #: The offset grew by more or less than the number of rows on the previous page.
     is_misaligned: bool = False

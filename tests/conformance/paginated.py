@@ -14,13 +14,15 @@ from uuid_utils import uuid7
 from rendezvous.crawler.links import _build_follows
 from rendezvous.ledger.crawler.operations import KIND, key_of
 from rendezvous.ledger.models.ops import DoneItem, Granted, LeaseRef, Submit
+from swarm.api.results import Result as TaskResult
 from swarm.content.manifest import ResponseHead
 from swarm.crawler.executors.crawl import Crawl
 from swarm.crawler.extract.pagination import parse_link_selector
-from swarm.crawler.links.skips import HEURISTIC_SKIPS
+from swarm.crawler.outputs.verdict import Evidence, Verdict
 from swarm.crawler.parsing.parser import Parser
 from swarm.executors.base import Capture, TaskFailed, Tools
-from swarm.wire import CrawlRules, JobView, RequestOptions
+from swarm.model import Status
+from swarm.wire import ROWS_LOST, CrawlRules, FieldWarning, JobView, RequestOptions
 from tests.rendezvous.ledger_harness import ALICE, CID, World, facts, new_task
 from tests.swarm.crawler.executors.test_executors import Store
 
@@ -49,12 +51,12 @@ Site = Callable[[dict[str, str]], Any]
 class Result:
     numbers: list[int]
     job: JobView
-    failures: list[TaskFailed]
+    verdict: Verdict
 
     @property
     def causes(self) -> set[str]:
         """The reasons why the crawl is incomplete."""
-        return {failure.reason for failure in self.failures} | (self.job.crawl.left_out.keys() & HEURISTIC_SKIPS)
+        return {gap.reason for gap in self.verdict.gaps}
 
 
 def listing(numbers, extra: str = "") -> str:
@@ -81,7 +83,7 @@ class Crawler:
         rules = CrawlRules(start=start, max_pages=MAX_PAGES, has_steps=True)
         self.world.apply(Submit(owner="owner", job=job, job_named=False, name=None, tasks=tasks, crawl=rules))
         request = RequestOptions(method="POST", body=body) if body else None
-        numbers, failures = [], []
+        numbers, evidence = [], Evidence()
         while grants := self.world.poll(ALICE, facts=facts(kinds=frozenset({KIND})), want=1, partial=True).granted:
             (grant,) = grants
             try:
@@ -89,11 +91,14 @@ class Crawler:
             except TaskFailed as exc:
                 lease = LeaseRef(grant.task.id, grant.fence)
                 if self.world.fail(ALICE, lease, exc.reason, detail=exc.detail, retryable=exc.retryable) == "failed":
-                    failures.append(exc)
+                    failure = {"status": Status.FAILED, "reason": exc.reason, "detail": exc.detail}
+                    evidence.record(TaskResult(task=lease.task, urls=grant.task.urls, **failure))
                 self.world.advance(RETRY_S)
         view = self.world.reader.job(job)
-        assert view.done
-        return Result(numbers, view, failures)
+        # The root's review of a finished job does this.
+        has_failed_page = self.world.reader.find_failed_page(self.world.value("SELECT max(n) FROM jobs"))
+        warnings = [FieldWarning(field=ROWS_LOST, message="a page failed", hint="")] if has_failed_page else []
+        return Result(numbers, view, evidence.judge(view, warnings))
 
     async def _run(self, grant: Granted, site: Site, request: RequestOptions | None, *, is_old: bool) -> list[int]:
         async def fetch(url: str, options: RequestOptions | None = request) -> Capture:

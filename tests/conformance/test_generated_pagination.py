@@ -60,6 +60,7 @@ class GeneratedSite:
         failures: list[Any] = [Reply("", 500), Reply("", 403), "<h1>Too many requests</h1>"]
         if not self.is_html:
             failures += [{"success": False, "code": 429}, {"items": [], "errors": ["timeout"]}, {"message": "Busy"}]
+            failures += [{"wait": 5}] * bool(self.failing_page)
         is_declared = self.total_in or self.has_flag
         if self.failing_page and (is_declared or self.has_links or self.style not in COUNTED):
             failures += [Reply("", 404), Reply("", 400), self._build(0), self._build(self.failing_page - 1)]

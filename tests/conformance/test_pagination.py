@@ -48,7 +48,7 @@ async def test_error_with_status_200_is_retried_and_then_fails(crawl):
         (LIST, lambda n: listing(page_of(n)), "<h1>Please try again later</h1>"),
         (LIST, linked, "<h1>Bitte warten</h1>"),
     ):
-        for times, numbers, causes in ((1, ALL, set()), (9, ALL[:6], {"error_page"})):
+        for times, numbers, causes in ((1, ALL, set()), (9, ALL[:6], {"error_page", "bad_run"})):
             errors = [error] * times
             site = numbered(lambda n, errors=errors, build=build: errors.pop() if n == 3 and errors else build(n))
             result = await crawl(site, spec | PAGE, "?page=1")
@@ -65,8 +65,32 @@ async def test_well_formed_empty_page_is_the_end(crawl):
         Reply("", 200),
         Reply({"error": "invalid page"}, 400),
     ):
-        result = await crawl(numbered(lambda n, end=end: items(page_of(n)) if n <= 5 else end), API | PAGE, "?page=1")
+        result = await crawl(
+            numbered(lambda n, end=end: items(page_of(n), kind="books", message="OK") if n <= 5 else end),
+            API | PAGE,
+            "?page=1",
+        )
         assert (result.numbers, result.causes) == (ALL, set()), end
+
+
+async def test_json_of_another_shape_is_not_an_empty_page(crawl):
+    result = await crawl(numbered(lambda n: items(page_of(n)) if n < 3 else {"wait": 5}), API | PAGE, "?page=1")
+    assert (result.numbers, result.causes) == (ALL[:6], {"empty_page"})
+
+
+async def test_disabled_link_may_lead_past_the_end(crawl):
+    for options, end in itertools.product((NEXT, PAGE), (listing([]), Reply("", 404), None)):
+        last = listing(page_of(5), f"<span class=disabled>{link('?page=6')}</span>")
+        site = numbered(lambda n, end=end, last=last: linked(n) if n < 5 else end if n > 5 and end else last)
+        result = await crawl(site, LIST | options, "?page=1")
+        assert (result.numbers, result.causes) == (ALL, set()), (options, end)
+
+
+async def test_disabled_button_elsewhere_does_not_excuse_an_error(crawl):
+    site = numbered(lambda n: linked(n) + "<button class=next disabled></button>" if n < 3 else Reply("", 404))
+    for options in (NEXT, PAGE):
+        result = await crawl(site, LIST | options, "?page=1")
+        assert (result.numbers, result.causes) == (ALL[:6], {"bad_run"})
 
 
 async def test_errors_beside_partial_data_are_reported(crawl):
@@ -184,6 +208,7 @@ async def test_list_may_have_only_one_page(crawl):
         (LIST | NEXT, listing([0, 1])),
         (LIST | NEXT, listing([0, 1], f"<span class=disabled>{link('#')}</span>")),
         (LIST | NEXT, listing([0, 1], link("/list"))),
+        (LIST | NEXT, Reply(listing([0, 1]), headers={"Last-Modified": "today", "X-Nextjs-Cache": "HIT"})),
         (LIST | PAGE, listing([0, 1])),
         (API | PAGE, items([0, 1], total=2)),
         (API | {"next": "json:next"}, items([0, 1], next=None)),
@@ -241,7 +266,7 @@ async def test_rows_and_next_link_may_be_html_in_json(crawl):
     assert (result.numbers, result.causes) == (ALL, set())
     result = await crawl(site, LIST | PAGE | {"each": "li"})
     assert result.numbers == []
-    assert "returned JSON; select HTML in it with --each 'json:KEY css:SELECTOR'" in result.failures[0].detail
+    assert "returned JSON; select HTML in it with --each 'json:KEY css:SELECTOR'" in str(result.verdict)
 
 
 async def test_postback_sends_a_large_view_state_until_there_is_no_target(crawl):

@@ -223,6 +223,23 @@ def test_link_selectors_may_contain_commas(client, site, next_link, detail):
     assert [row["sku"] for row in crawl(site.url, client=client, options=options, **LIST)] == ["1", "2"]
 
 
+def test_repeated_request_gets_new_rows_until_the_total_is_missed(swarm, client, site):
+    starts = iter([0, 3, 6, 9])
+    site.pages["/"] = lambda _: items(next(starts)) | {"scroll": "s", "total": 30}
+    options = ("--each", "json:items", "-e", "n=json:n", "--next-param", "scroll=json:scroll", "--strict")
+    result = swarm("crawl", site.url, *options, "--acceptance", "spot-check")
+    assert [row["n"] for row in result.rows] == [*range(7)]
+    assert "the pages ended before the total that the site declares" in result.err
+    assert (result.code, last_job(client).crawl.details) == (4, {"missing_rows": "7 of 30 rows"})
+
+
+def test_css_selectors_on_a_json_response_give_no_rows_and_name_the_alternative(swarm, site):
+    site.pages["/"] = {"html": "<h2>Café</h2>"}
+    result = swarm("try", site.url, "--each", "h2", "-e", "name=::text", "--allow-private", "on")
+    assert result.rows == []
+    assert "the response is JSON; to search the HTML in one of its keys: --each 'json:KEY css:h2'" in result.err
+
+
 def test_unique_key_that_lacks_its_detail_field_removes_no_row(client, site):
     site.pages["/"] = "<li><b>tea</b><a href=/green>x</a></li><li><b>tea</b><a href=/black>x</a></li>"
     options = {"detail": "a", "detail-extract": "sku=i::text", "unique": ["name", "sku"]}

@@ -203,8 +203,6 @@ async def _store_if_unparsable(capture: Capture, spec: CrawlSpec, tools: Tools) 
         raise TaskFailed(NO_PDF, describe_missing_extra(), retryable=True)
     if not is_pdf and _is_unreadable(spec, capture.url, content_type):
         detail = "not downloaded: the selectors cannot read this content type"
-        if _is_json(capture):
-            detail = "not downloaded: the response is JSON; use json:KEY, or 'json:KEY css:SELECTOR' for HTML in it"
         return outcome_of(capture, links=await tools.store(_FILE), record_count=0, detail=detail)
     if spec.is_sitemap or _is_text(capture) or (_is_json(capture) and _wants_json(spec)):
         return None

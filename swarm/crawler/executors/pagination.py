@@ -15,7 +15,7 @@ import orjson
 from msgspec.structs import replace
 
 from swarm.content.outlinks import Outlinks
-from swarm.content.steps import MAX_SAMPLE_ROWS, Progress, Sample, Step, read_increment, resolve_link
+from swarm.content.steps import MAX_KEYS, MAX_SAMPLE_ROWS, Progress, Sample, Step, read_increment, resolve_link
 from swarm.crawler.extract.claims import Claims, read_json_claims, read_link_header
 from swarm.crawler.extract.fields import JSON, source_of
 from swarm.crawler.extract.pagination import read_json_path, translate_header
@@ -81,7 +81,8 @@ class Pagination:
     def may_be_past_end(self) -> bool:
         """True if nothing said that this page exists, so that the site may reject the request."""
         is_counted = not list_cursors(self.link, self.params)
-        return not self.is_first and (self.before.is_complete or (is_counted and not self.page.is_expected))
+        is_guess = not self.page.is_expected and (is_counted or bool(self.link and self.page.is_probe))
+        return not self.is_first and (is_guess or self.before.is_complete)
 
     def report_rejection(self, capture: Capture) -> Outlinks:
         """Report that the site rejected a page that may be past the end."""
@@ -159,6 +160,7 @@ class Pagination:
             total=next((total for total in totals if total is not None), None),
             has_more=claims.has_more,
             may_be_only_page=is_whole or is_plain,
+            keys=_hash_keys(claims),
             first=before.first if before.pages else sample,
             latest=sample,
         )
@@ -214,13 +216,16 @@ class Pagination:
         )
 
     def _follow_link(self, link: Any, capture: Capture, claims: Claims) -> Step | Skip | None:
-        if isinstance(link, str) and link.lower().startswith("javascript:") and not self.is_first:
-            return Skip.PAGINATED if claims.announces_more else None  # the placeholder of a last page
         url = resolve_link(link, capture.final_url, keep_route=self.keeps_routes)
-        if url is None or (self.is_first and url == capture.final_url and claims.has_script_link):
+        is_disabled = link in claims.disabled_links
+        is_script = str(link).lower().startswith("javascript:") or (url == capture.final_url and claims.has_script_link)
+        if url is None and (is_disabled or (is_script and not self.is_first)):  # the placeholder on a last page
+            return Skip.PAGINATED if claims.announces_more else None
+        if url is None or (is_script and self.is_first):
             return Skip.BAD_NEXT_LINK
         url = self.page.url if url == capture.final_url else url
-        return Step(role="next", url=url, origin=self.page.origin, is_expected=url != self.page.url)
+        is_expected = url != self.page.url and not is_disabled
+        return Step(role="next", url=url, origin=self.page.origin, is_expected=is_expected, is_probe=is_disabled)
 
     def _explain_last_page(self, claims: Claims, *, has_cursors: bool, has_rows: bool) -> Skip | None:
         if has_rows and claims.announces_more:
@@ -229,10 +234,13 @@ class Pagination:
             return None if not has_cursors else Skip.NO_NEXT_PAGE if claims.has_pager else Skip.ONLY_PAGE
         if has_rows:
             return None
-        if claims.is_json or claims.says_empty:
-            has_more = self.before.has_more if claims.has_more is None else claims.has_more
-            return Skip.EMPTY_PAGE if has_more or claims.items else None
-        return Skip.EMPTY_PAGE if has_cursors or self.page.is_expected else None
+        if not (claims.is_json or claims.says_empty):
+            return None if self.may_be_past_end else Skip.EMPTY_PAGE
+        has_more = self.before.has_more if claims.has_more is None else claims.has_more
+        # Some APIs omit an empty list, but the rest of the response is then as on the previous page.
+        has_new_keys = bool(self.before.keys) and not set(_hash_keys(claims)) <= set(self.before.keys)
+        is_malformed = claims.items is None and has_new_keys and not claims.says_empty
+        return Skip.EMPTY_PAGE if has_more or claims.items or is_malformed else None
 
 
 def list_cursors(link: str | None, params: Mapping[str, str]) -> dict[str, str]:
@@ -268,6 +276,10 @@ def _is_near_copy(page: Sample, earlier: Sample, other: Sample) -> bool:
     matches = [row == old for row, old in zip(page.rows, earlier.rows, strict=False) if row not in other.rows]
     min_matches = 1 if page.size < other.size else 2  # a last page may have only one row besides the advert
     return sum(matches) >= min_matches and matches.count(False) <= max(1, len(matches) // 4)
+
+
+def _hash_keys(claims: Claims) -> tuple[str, ...]:
+    return tuple(_hash(key.encode(), 4) for key in claims.keys[:MAX_KEYS])
 
 
 def _hash(data: bytes, size_bytes: int) -> str:

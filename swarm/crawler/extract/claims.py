@@ -26,7 +26,7 @@ _NEXT: Final = re.compile(
     r"continue|continuation(token)?|(cursor|pagination)next|next(page)?(cursor|token|offset|number|url|link)?"
     r"|odatanextlink"
 )
-_CURSOR: Final = re.compile(r"next|cursor|token|after|scroll|marker|continu|^(end|last)")
+_CURSOR: Final = re.compile(r"next(?!js)|cursor|scroll|marker|continu|pagetoken|^(token|after|end|last\w*(id|key))$")
 _PREVIOUS: Final = re.compile(r"(has)?prev(ious)?(page)?(url|link)?|offset|start|skip|startat")
 _PAGE_COUNT: Final = re.compile(r"totalpages|pagecount|numpages|nbpages|lastpage|pages")
 _PAGE_NUMBER: Final = re.compile(r"page|currentpage|pagenumber")
@@ -36,21 +36,21 @@ _TOTALS: Final = (
     re.compile(r"total|odatacount"),
 )
 #: Objects that describe the list beside them. The totals of other objects count something else.
-_METADATA: Final = re.compile(r"meta(data)?|pagination|paging|pager|page|(page|search)?info|cursor")
+_METADATA: Final = re.compile(r"(response)?meta(data)?|pagination|paging|pager?|(page|search|result)?info|cursor|links")
 _MESSAGE: Final = re.compile(r"message|msg|detail")
 _MAX_DEPTH: Final = 4
 
 _ERROR_TEXT: Final = re.compile(
-    r"try again|too many requests|rate.?limit|unavailable|maintenance|went wrong|server error|timed out|captcha"
-    r"|access denied|session (has )?expired",
+    r"try again|too many requests|rate.?limit|(service|temporarily) unavailable|(under|for) maintenance|went wrong"
+    r"|server error|timed out|access denied|session (has )?expired",
     re.IGNORECASE,
 )
-_EMPTY_TEXT: Final = re.compile(r"\bno (more|results|items|data|records|posts|products)\b|^(ok|success)\b", re.I)
+_EMPTY_TEXT: Final = re.compile(r"\bno (more|results|items|data|records|posts|products)\b", re.IGNORECASE)
+_SUCCESS_TEXT: Final = re.compile(r"\b(ok|success(ful(ly)?)?)\b", re.IGNORECASE)
 #: On a longer page, only the headings can tell an error from a word in the navigation or in a hidden dialog.
 _MAX_NOTICE_CHARS: Final = 300
 _NEXT_LABEL: Final = re.compile(r"(next( page)?|(load|show) more\b.*|older( \w+)?)\W*|[>›»→]+", re.IGNORECASE)
 _SECOND_PAGE: Final = re.compile(r"(?:page[\w-]*[=/-]|[?&]pg?=)2\b|[?&](?:offset|start|cursor|after)=[^0&]", re.I)
-_DISABLED: Final = '[disabled], [aria-disabled=true], [class*="disabled" i]'
 _LINK_HEADER: Final = re.compile(r"""<([^<>]+)>[^<]*?;\s*rel\s*=\s*(?:"([^"]*)"|([^\s,;]+))""", re.IGNORECASE)
 
 _Fields = list[tuple[str, Any]]
@@ -66,6 +66,8 @@ class Claims(msgspec.Struct, kw_only=True):
     is_partial: bool = False
     #: It says in words that there are no further rows.
     says_empty: bool = False
+    #: The top-level keys of its JSON that have a value.
+    keys: list[str] = []
     #: The length of the JSON list that the rows come from.
     items: int | None = None
     #: The number of items on all pages.
@@ -81,6 +83,8 @@ class Claims(msgspec.Struct, kw_only=True):
     has_previous: bool = False
     #: It has a Next button that only a script can follow.
     has_script_link: bool = False
+    #: The targets of its disabled Next buttons.
+    disabled_links: list[str] = []
     has_links: bool = False
     #: The query strings of its links to its own path, and of those among them that are labelled as the next page.
     queries: list[str] = []
@@ -130,7 +134,6 @@ def read_json_claims(
     near = [field for parent in parents for field in _iter_fields(parent, 3, only=_METADATA)] + header_fields
     # Without a list, there is no telling which objects describe the rows.
     fields = near if isinstance(rows, list) else [*_iter_fields(data, _MAX_DEPTH), *header_fields]
-    fields = [*fields, *(field for parent in parents for field in _iter_fields(parent.get("links"), 1))]
 
     claims = Claims(is_json=data is not None, items=len(rows) if isinstance(rows, list) else None)
     targets = [value for name, value in (*fields, *links.items()) if _NEXT.fullmatch(name)]
@@ -158,8 +161,8 @@ def read_link_header(value: str) -> dict[str, str]:
 
 
 def _read_has_more(fields: _Fields, page: int | None) -> bool | None:
-    if flags := [bool(value) and value not in ("false", "0") for name, value in fields if _FLAG.fullmatch(name)]:
-        return any(flags)
+    if flags := [value for name, value in fields if value is not None and _FLAG.fullmatch(name)]:
+        return any(flag and flag not in ("false", "0") for flag in flags)
     page_count = _find_number(fields, _PAGE_COUNT)
     return None if page is None or page_count is None else page_count > max(page, 1)
 
@@ -175,16 +178,18 @@ def _add_json_error(claims: Claims, data: Mapping[str, Any]) -> None:
         or any(code in ("error", "fail", "failed") or (type(code) is int and 400 <= code < 600) for code in codes)
     )
     claims.is_partial = bool(fields.get("data") and fields.get("errors"))
-    claims.says_empty = not (has_failed and message[:2].lower() != "no") and bool(_EMPTY_TEXT.search(message))
-    if _ERROR_TEXT.search(message) or (not claims.says_empty and (has_failed or (message and claims.items is None))):
+    claims.keys = [name for name, value in fields.items() if value]
+    claims.says_empty = bool(_EMPTY_TEXT.search(message))
+    has_list = any(isinstance(value, list) for _, value in _iter_fields(data, _MAX_DEPTH))
+    is_notice = message and not (has_list or _SUCCESS_TEXT.search(message))
+    if (has_failed or is_notice or _ERROR_TEXT.search(message)) and not claims.says_empty:
         claims.error = orjson.dumps(error or data).decode()[:200]
 
 
 def _add_pager(claims: Claims, page: HtmlPage, data: PageData) -> None:
     """Add what the links and buttons of an HTML page say."""
     url = urlsplit(data.url)
-    has_next = has_disabled_next = False
-    for control in page.elements(f"a, button, input[type=submit], link[rel~=next i], {_DISABLED}"):
+    for control in page.elements("a, button, input[type=submit], link[rel~=next i]"):
         attributes = control.attributes
         href = (attributes.get("href") or "").strip()
         label = (attributes.get("value") or control.text(deep=True)).strip()
@@ -201,16 +206,13 @@ def _add_pager(claims: Claims, page: HtmlPage, data: PageData) -> None:
         if not (is_next or _NEXT_LABEL.fullmatch(label) or _is_named_next(control)):
             claims.has_pager |= label == "2" or bool(_SECOND_PAGE.search(href))
         elif _is_disabled(control):
-            has_disabled_next = True
+            claims.disabled_links.append(absolute(href, data.base_url))
         elif not (is_link and is_same_path and target.query == url.query):
-            has_next = True
+            claims.has_pager = True
             claims.has_script_link |= href.startswith("#")
             claims.next_queries += [target.query] if is_same_path else []
             # Elsewhere, ``rel=next`` may be the next chapter or post.
             claims.links_next |= is_next and is_link and _stem(target.path) == _stem(url.path)
-    claims.has_pager |= has_next
-    if has_disabled_next and not (has_next or claims.links_next) and claims.has_more is None:
-        claims.has_more = False
 
 
 def _is_named_next(control: LexborNode) -> bool:
@@ -239,9 +241,9 @@ def _add_notice(claims: Claims, page: HtmlPage) -> None:
     text = " ".join(" ".join(node.text(separator=" ") for node in parts or page.elements("body")).split())
     if len(text) > _MAX_NOTICE_CHARS:
         text = " ".join(" ".join(node.text() for node in page.elements("title, h1")).split())
-    if _ERROR_TEXT.search(text):
-        claims.error = text[:200]
     claims.says_empty = bool(_EMPTY_TEXT.search(text))
+    if _ERROR_TEXT.search(text) and not claims.says_empty:
+        claims.error = text[:200]
 
 
 def _iter_fields(data: Any, depth: int, only: re.Pattern[str] | None = None) -> Iterator[tuple[str, Any]]:

@@ -49,7 +49,7 @@ PAGINATION_ENDS: Final[dict[str, str]] = {
     Skip.NO_NEXT_PAGE: "the selector for the next page found no link or value on the first page",
     Skip.ONLY_PAGE: "the first page has no link or value for a next page, and no other sign of one",
     Skip.BAD_NEXT_LINK: "the link to the next page is not an HTTP URL",
-    Skip.EMPTY_PAGE: "the page has no rows, although the previous page announced it",
+    Skip.EMPTY_PAGE: "the page has no rows, although it was announced or is not an empty list",
     Skip.PAST_LAST_PAGE: "the site rejected the page number, which was taken to be past the last page",
     Skip.REPEATED_PAGE: "the page repeats the rows of an earlier page",
     Skip.STUCK_PAGE: "the site returned an earlier page in place of the next one",

@@ -113,7 +113,7 @@ STEPS: Final = (
         "next",
         Kind.TEXT,
         Part.SPEC,
-        "Follow only this link to the next page, such as 'li.next a' or json:next_url.",
+        "Follow only this link to the next page, such as 'li.next a', json:next_url or headers:link.",
         metavar="SELECTOR",
         commands=CRAWL,
         parse=_parse_link_selector,
@@ -127,7 +127,7 @@ STEPS: Final = (
         Kind.PAIRS,
         Part.SPEC,
         "Request the next page by setting a parameter of the URL or of --body. page=+1 counts until a page is empty or "
-        "repeats. cursor=json:next_cursor copies a value from each response until there is none.",
+        "repeats. cursor=json:next_cursor or headers:X-Cursor copies a value from each response until there is none.",
         metavar="NAME=+N|SELECTOR",
         commands=CRAWL,
         example="page=+1",
