@@ -1,9 +1,10 @@
 """Scoring in scripts/checks/real_sites."""
 
+import attrs
 import pytest
 
 from scripts.checks.site_suite.crawlers import parse_suggested_options
-from scripts.checks.site_suite.scoring import Crawl, find_missed_targets, score_crawl
+from scripts.checks.site_suite.scoring import BROKEN_LINKS, Crawl, find_missed_targets, score_crawl
 from scripts.checks.site_suite.values import Job, Passage, Row, score_job
 
 ITEMS = [f"Item {number}" for number in range(98)]
@@ -54,21 +55,26 @@ def test_every_cell_of_a_missing_repeated_or_unknown_row_is_wrong() -> None:
 
 
 @pytest.mark.parametrize(
-    ("rows", "is_partial", "exit_code", "missed"),
+    ("rows", "is_partial", "summary", "exit_code", "missed"),
     [
-        (ROWS, False, 0, []),
-        ([{"name": "Item 0"}, *ROWS[1:]], False, 0, []),
-        (ROWS, False, 4, ["verdict"]),
-        (ROWS[1:], False, 4, ["cells"]),
-        (ROWS[1:], False, 0, ["cells", "verdict"]),
-        (ROWS[:9], True, 4, []),
-        (ROWS[:9], True, 0, ["verdict"]),
-        ([{**ROWS[0], "_error": "http_4xx"}, *ROWS[1:]], True, 0, ["verdict"]),
+        (ROWS, False, "Complete.", 0, []),
+        ([{"name": "Item 0"}, *ROWS[1:]], False, "Complete.", 0, []),
+        (ROWS, False, f"Complete.\nerror: {BROKEN_LINKS}", 4, []),
+        (ROWS, False, "Complete.", 4, ["verdict"]),
+        (ROWS, False, "", 0, ["verdict"]),
+        (ROWS, False, "Incomplete:", 4, ["verdict"]),
+        (ROWS[1:], False, "Incomplete:", 4, ["cells"]),
+        (ROWS[1:], False, "Complete.", 0, ["cells", "verdict"]),
+        (ROWS[:9], True, "Incomplete:", 4, []),
+        (ROWS[:9], True, "Incomplete:", 0, ["verdict"]),
+        ([{**ROWS[0], "_error": "http_4xx"}, *ROWS[1:]], True, "Complete.", 0, ["verdict"]),
     ],
 )
-def test_cells_and_verdict_are_targets(rows: list[Row], is_partial: bool, exit_code: int, missed: list[str]) -> None:
-    job = Job("list", "/", ROWS, is_partial=is_partial)
-    assert score_job(job, make_crawl([], exit_code=exit_code), rows).missed_targets == missed
+def test_cells_and_verdict_are_targets(
+    rows: list[Row], is_partial: bool, summary: str, exit_code: int, missed: list[str]
+) -> None:
+    crawl = attrs.evolve(make_crawl([], exit_code=exit_code), summary=summary)
+    assert score_job(Job("list", "/", ROWS, is_partial=is_partial), crawl, rows).missed_targets == missed
 
 
 @pytest.mark.parametrize(

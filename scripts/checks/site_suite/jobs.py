@@ -147,7 +147,7 @@ def list_adminer_jobs() -> list[Job]:
         Job(
             "login-table",
             f"{start} --auto table",
-            make_rows(id="{number}", name="{title}", sku="{sku}", price="{price}", buyer="{author}"),
+            make_rows(id="{number}", name="{title}", sku="{sku}", price="{price:g}", buyer="{author}"),
         ),
         Job(
             "login-fields",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 from collections import Counter
 from collections.abc import Sequence
@@ -9,8 +10,10 @@ from collections.abc import Sequence
 import attrs
 
 MAX_REPEATED_FRACTION = 0.02
-#: The meaning of the exit code under --strict.
-VERDICTS = {0: "complete", 4: "incomplete", None: "did not end"}
+#: The exit code of each verdict under --strict.
+EXIT_CODES = {"complete": 0, "incomplete": 4}
+#: A complete crawl that prints this also exits with 4.
+BROKEN_LINKS = "--strict does not accept broken links"
 ROW_FORMAT = "{:<17} {:<7} {:>9} {:>7} {:>5} {:>8} {:>8} {:>7} {:<5}  {}"
 
 
@@ -27,7 +30,13 @@ class Crawl:
 
     @property
     def verdict(self) -> str:
-        return VERDICTS.get(self.exit_code, f"exit code {self.exit_code}")
+        """Return the summary's verdict if the exit code agrees with it, and otherwise describe the exit."""
+        if self.exit_code is None:
+            return "did not end"
+        match = re.search(r"^(Complete|Incomplete)\b", self.summary, re.MULTILINE)
+        verdict = match[1].lower() if match else "no verdict"
+        expected_code = EXIT_CODES.get("incomplete" if BROKEN_LINKS in self.summary else verdict)
+        return verdict if self.exit_code == expected_code else f"{verdict}, exit code {self.exit_code}"
 
     def has_right_verdict(self, *, is_complete: bool) -> bool:
         return self.verdict == ("complete" if is_complete else "incomplete")
@@ -62,7 +71,7 @@ def find_missed_targets(score: Score, max_requests_per_item: float) -> list[str]
     checks = {
         "items missing": bool(score.missing),
         "did not end": crawl.exit_code is None,
-        f"exit code {crawl.exit_code}": crawl.exit_code not in VERDICTS,
+        f"exit code {crawl.exit_code}": crawl.exit_code not in {None, *EXIT_CODES.values()},
         f"over {MAX_REPEATED_FRACTION:.0%} repeats": score.repeated > MAX_REPEATED_FRACTION * len(crawl.values),
         f"over {max_requests_per_item} requests per item": score.requests_per_item > max_requests_per_item,
         "logged out": crawl.logged_out,
