@@ -15,6 +15,8 @@ def read_text(element: LexborNode, *, with_labels: bool = False, with_controls: 
 
     ``with_labels`` includes the text for screen readers, and ``with_controls`` the values of form controls.
     """
+    if next(element.iter(), None) is None:  # most table cells
+        return " ".join(element.text().split())
     return join_text(
         run
         for run in iter_runs(element)

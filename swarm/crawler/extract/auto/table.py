@@ -116,7 +116,8 @@ def find_table_rows(page: HtmlPage, data: PageData, *, within: Sequence[LexborNo
         header, body = _split_header([row for row in rows if not _is_pager(row)])
         if not header and body:
             header = _find_detached_header(previous_tables.get(table.mem_id), body)
-        if not is_selected and (_is_form(header or body) or not (header or _is_grid(body))):
+        is_form = table.css_first(_CONTROLS) is not None and _is_form(header or body)
+        if not is_selected and (is_form or not (header or _is_grid(body))):
             continue
         if table_rows := _build_rows(header, body, number + 1, _read_first_section(table)):
             number += 1
