@@ -1,4 +1,4 @@
-"""Shared code for the ``swarm`` commands: lazy loading, error hints, exit codes and job lookup.
+"""Shared code for the ``swarm`` commands: lazy loading, error hints and exit codes.
 
 A command's module is imported on demand, and slow dependencies such as httpx and rich only when the command runs. This
 keeps help and usage errors fast.
@@ -8,9 +8,8 @@ from __future__ import annotations
 
 import contextlib
 import importlib
-import itertools
 import os
-import re
+import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, TypeVar
@@ -28,6 +27,7 @@ from swarm.errors import (
     SwarmError,
     UnreachableError,
 )
+from swarm.formatting.terminal import fit
 from swarm.model import RefusalCode
 from swarm.process.command_line import EXIT_INTERRUPTED, EXIT_USAGE, Command, SectionedGroup, print_error
 from swarm.process.command_line import run as run_program
@@ -47,7 +47,6 @@ __all__ = [
     "explain_not_found",
     "is_logged_in",
     "job_argument",
-    "latest_job",
     "print_error",
     "print_warning",
     "run",
@@ -62,12 +61,6 @@ EXIT_TASKS_FAILED: Final = 4
 EXIT_KEY: Final = 5
 #: The job finished, but a field broke or the run is bad.
 EXIT_FIELD_DROPPED: Final = 6
-
-#: A job or task ID.
-_ID: Final = re.compile("[0-9a-f-]{36}")
-
-#: The number of recent jobs that are searched for one that was started by hand.
-_SEARCHED_JOBS: Final = 2_000
 
 INVALID_KEY_CODES: Final = frozenset({"unauthorized", "key_revoked"})
 
@@ -151,7 +144,7 @@ def _exit_code(error: SwarmError) -> int:
 
 def print_warning(message: str) -> None:
     """Print a warning to stderr."""
-    click.echo(f"warning: {message}", err=True)
+    click.echo(fit(f"warning: {message}", sys.stderr), err=True)
 
 
 def is_logged_in() -> bool:
@@ -184,37 +177,6 @@ def connect(*, timeout_s: float = 30.0) -> Client:
             return open_local(LocalSettings(), os.environ)
     profile = read_profile(os.environ)
     return Client(profile.url, profile.key, timeout_s=timeout_s, roots_file=roots_path(os.environ))
-
-
-def latest_job(client: Client, job: str | None) -> str:
-    """Resolve a ``JOB`` argument: a job ID, a schedule name for its last run, or None for the latest manual job.
-
-    Raises:
-        ConfigurationError: There is no such job yet.
-    """
-    if job is not None:
-        return job if _ID.fullmatch(job) else _last_run(client, job)
-    jobs = itertools.islice(client.jobs(), _SEARCHED_JOBS)
-    newest = next(jobs, None)
-    if newest is None:
-        raise ConfigurationError("no jobs yet", hint="create one with: swarm submit URL")
-    if not newest.is_scheduled:
-        return newest.id
-    view = next((view for view in jobs if not view.is_scheduled), newest)
-    origin = "the latest scheduled run" if view.is_scheduled else "the latest job started by hand"
-    click.echo(f"using job {view.id}, {origin}; for a schedule's last run, pass its name", err=True)
-    return view.id
-
-
-def _last_run(client: Client, name: str) -> str:
-    """Return the job of a schedule's last run, or ``name`` unchanged if it is not a schedule."""
-    try:
-        view = client.schedule(name)
-    except ApiError:
-        return name
-    if view.job is None:
-        raise ConfigurationError(f"{name} has not run yet", hint=f"start it now with: swarm schedule run {name}")
-    return view.job.id
 
 
 @contextlib.contextmanager

@@ -1,15 +1,11 @@
-"""Formatting of command output as tables, JSON and short summaries.
-
-On a terminal, tables are coloured and fit its width. Otherwise they are plain and never wrapped, so that ``grep`` and
-``cut`` see whole rows. Results go to stdout and messages to stderr.
-"""
+"""Formatting of command output as JSON and short summaries. Results go to stdout and messages to stderr."""
 
 from __future__ import annotations
 
 import contextlib
 import sys
 import time
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator
 from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING, Any, Final
 
@@ -18,13 +14,10 @@ import msgspec
 import orjson
 
 from swarm.cli.base import is_logged_in
-from swarm.formatting.counts import number_of as number_of  # noqa: PLC0414
+from swarm.formatting.counts import number_of
 from swarm.formatting.durations import age
-from swarm.formatting.terminal import escape_text, unwrap, wrap
+from swarm.formatting.terminal import wrap
 from swarm.model import Reason, Status
-
-if TYPE_CHECKING:
-    from swarm.wire import JobView
 
 if TYPE_CHECKING:
     from swarm.wire import JobView
@@ -38,21 +31,8 @@ __all__ = [
     "number_of",
     "print_json",
     "print_json_lines",
-    "print_pairs",
-    "print_table",
 ]
 
-STYLES: Final[Mapping[str, str]] = {
-    Status.WAITING: "yellow",
-    Status.PENDING: "yellow",
-    Status.ACTIVE: "cyan",
-    Status.COMPLETED: "green",
-    Status.FAILED: "red",
-    Status.CANCELLED: "dim",
-    "ready": "green",
-    "busy": "cyan",
-    "offline": "red",
-}
 STATUS_ORDER: Final = (
     *(Status.COMPLETED, Status.FAILED, Status.CANCELLED),
     *(Status.ACTIVE, Status.PENDING, Status.WAITING),
@@ -72,8 +52,6 @@ ADVICE: Final = {
     "robots_unavailable": "a site is not crawled while its robots.txt is unreadable",
     "robots": "workers always obey robots.txt",
 }
-#: The width for piped output, large enough that no row wraps.
-UNLIMITED_COLUMNS: Final = 10_000
 
 
 def print_json(value: Any) -> None:
@@ -87,22 +65,6 @@ def print_json_lines(values: Iterable[Any]) -> None:
         click.echo(orjson.dumps(msgspec.to_builtins(value)).decode())
 
 
-def print_table(columns: Sequence[str], rows: Iterable[Sequence[object]], *, empty: str) -> None:
-    """Print a table to stdout, or the message ``empty`` to stderr if there are no rows."""
-    from rich.console import Console
-    from rich.table import Table
-    from rich.text import Text
-
-    table = Table(*columns, box=None, pad_edge=False, header_style="bold")
-    for row in rows:
-        cells = ["" if cell is None else escape_text(str(cell)) for cell in row]
-        table.add_row(*(Text(cell, style=STYLES.get(cell, ""), overflow="fold") for cell in cells))
-    if not table.row_count:
-        click.echo(empty, err=True)
-        return
-    Console(file=unwrap(sys.stdout), width=None if sys.stdout.isatty() else UNLIMITED_COLUMNS).print(table)
-
-
 @contextlib.contextmanager
 def show_live(display: AbstractContextManager[object]) -> Iterator[None]:
     """Show a live display of rich. It replaces stderr with a stream that obeys escape sequences, so wrap that too."""
@@ -110,22 +72,10 @@ def show_live(display: AbstractContextManager[object]) -> Iterator[None]:
         yield
 
 
-def print_pairs(pairs: Iterable[tuple[str, object]]) -> None:
-    """Print aligned names and values, skipping empty values."""
-    shown = [(name, _text(value)) for name, value in pairs if value not in (None, "", {}, ())]
-    width = max((len(name) for name, _ in shown), default=0)
-    for name, value in shown:
-        click.echo(f"{name:<{width}}  {value}")
-
-
-def _text(value: object) -> str:
-    return orjson.dumps(value).decode() if isinstance(value, (dict, list)) else str(value)
-
-
 def counts_text(view: JobView) -> str:
     """Format a job's task counts, as in ``20 completed, 1 failed, 3 active``."""
     parts = [f"{view.counts[status]} {status}" for status in STATUS_ORDER if view.counts.get(status)]
-    return (", ".join(parts) or "no tasks") + (", open" if view.is_open else "")
+    return "paused: " * view.is_paused + (", ".join(parts) or "no tasks") + (", open" if view.is_open else "")
 
 
 def broken_text(view: JobView) -> str:

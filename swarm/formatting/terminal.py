@@ -1,4 +1,4 @@
-"""Escaping of control characters in text for people.
+"""Text for terminals: escaping of control characters, and wrapping.
 
 A site's text could otherwise clear the screen, set the clipboard or reorder a command that the user is about to copy.
 The programs replace their standard streams with ``EscapedStream``, so code that prints needs no precautions. Code that
@@ -9,8 +9,10 @@ Escapes have JSON's form, so an escaped JSON document still has the same value.
 
 from __future__ import annotations
 
+import os
 import re
 import sys
+import textwrap
 from collections.abc import Iterable
 from typing import Any, Final, TextIO, cast
 
@@ -21,6 +23,9 @@ __all__: list[str] = []
 _CONTROLS: Final = r"\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069\ud800-\udfff"
 _IN_LINE: Final = re.compile(rf"[\t\r\n{_CONTROLS}]")
 _IN_TEXT: Final = re.compile(rf"[{_CONTROLS}]|\r(?!\n)")
+_DEFAULT_COLUMNS: Final = 80
+#: The start of a suggested command or its options, as in ``run: swarm ls``.
+_COMMAND: Final = re.compile(r"(?:^[ →]*|: |\brun )((?:swarm[\w-]*|sudo|chmod|ipfs|pip|mkdir|export) |\./|--?\w)")
 
 
 def escape_text(text: str) -> str:
@@ -35,6 +40,36 @@ def escape_line(text: str) -> str:
 
 def _escape_match(match: re.Match[str]) -> str:
     return {"\t": r"\t", "\r": r"\r", "\n": r"\n"}.get(match[0]) or rf"\u{ord(match[0]):04x}"
+
+
+def measure_width(stream: TextIO) -> int | None:
+    """Return the number of columns of the terminal that a stream writes to, or None if it is not a terminal."""
+    if not stream.isatty():
+        return None
+    try:
+        return os.get_terminal_size(stream.fileno()).columns or _DEFAULT_COLUMNS
+    except OSError:
+        return _DEFAULT_COLUMNS
+
+
+def fit(text: str, stream: TextIO, *, indent: int | None = None) -> str:
+    """Wrap text at spaces if the stream is a terminal. A suggested command stays on one line, so that it can be copied.
+
+    A line continues at column ``indent``, which defaults to slightly more than its own indentation.
+    """
+    if (width := measure_width(stream)) is None:
+        return text
+    lines = []
+    for line in text.split("\n"):
+        margin = " " * (len(line) - len(line.lstrip()) + 2 if indent is None else indent)
+        start = command.start(1) if len(line) > width and (command := _COMMAND.search(line)) else len(line)
+        wrapper = textwrap.TextWrapper(width, subsequent_indent=margin, break_long_words=False, break_on_hyphens=False)
+        if not line[:start].strip(" →"):
+            lines.append(line)
+        else:
+            prose = wrapper.wrap(line[:start])
+            lines += [*prose, margin + line[start:]] if line[start:] else prose
+    return "\n".join(lines)
 
 
 class EscapedStream:

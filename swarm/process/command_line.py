@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 import click
 
 from swarm.errors import SwarmError
+from swarm.formatting.terminal import fit
 
 if TYPE_CHECKING:
     from swarm.process.settings import Declared
@@ -185,9 +186,9 @@ def run(
 
 def print_error(message: str, hint: str | None = None) -> None:
     """Print an error and an optional hint to stderr."""
-    click.echo(f"error: {message}", err=True)
-    for line in (hint or "").splitlines():
-        click.echo(f"       {line}", err=True)
+    label = "error: "
+    lines = [label + message, *(" " * len(label) + line for line in (hint or "").splitlines())]
+    click.echo(fit("\n".join(lines), sys.stderr, indent=len(label)), err=True)
 
 
 def _drop_stdout() -> None:

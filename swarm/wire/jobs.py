@@ -132,6 +132,8 @@ class JobView(Response, frozen=True):
     awaits_repair: bool = False
     #: True if only the workers that the operator trusts may run the job.
     trusted_only: bool = False
+    #: True if the job is unfinished and paused. Only lists of jobs report it.
+    is_paused: bool = False
 
 
 class DeletionView(Response, frozen=True):

@@ -52,7 +52,7 @@ def test_operator_can_pause_quarantine_revoke_and_fail(scene: Scene) -> None:
     job, tasks = _submit(root, *(noop(sleep_s=0.5) for _ in range(16)))
     root.api.wait_done(job)
     assert len({root.api.task(entry)["assignee"] for entry in tasks}) == 2
-    until(lambda: "workers.tasks_done" in scene.swarm("status"), "the workers to report their statistics")
+    until(lambda: "since the workers started" in scene.swarm("status"), "the workers to report their statistics")
 
     # Quarantine: the worker's task is reassigned, and it gets no more tasks for the host.
     hold = Hold(scene.directory)

@@ -287,9 +287,14 @@ async def progress(server: ApiServer, call: Call) -> JobProgress | Refusal:
 async def jobs(server: ApiServer, call: Call) -> Page | Refusal:
     """List your jobs, newest first."""
     params = call.queries
-    return await server.ledger.read(
-        lambda reader: reader.jobs(call.identity.owner_filter, params["cursor"], params["limit"])
-    )
+
+    def read(reader: LedgerReader) -> Page:
+        page = reader.jobs(call.identity.owner_filter, params["cursor"], params["limit"])
+        paused = pauses_of(reader.pauses()).jobs
+        items = (msgspec.structs.replace(job, is_paused=job.id in paused and not job.done) for job in page.items)
+        return Page(items=tuple(items), next=page.next)
+
+    return await server.ledger.read(read)
 
 
 async def results(server: ApiServer, call: Call) -> Page | Refusal:

@@ -35,6 +35,7 @@ from swarm.crawler.outputs.rows import rows_of
 from swarm.crawler.outputs.verdict import Evidence, Verdict, describe_skip, is_gap
 from swarm.errors import SwarmError
 from swarm.formatting import shell
+from swarm.formatting.terminal import fit
 from swarm.model import DISCARDED, DUPLICATE, OUT_OF_SCOPE, Cid, Reason
 from swarm.wire import RECHECK_KEY, decode
 
@@ -151,7 +152,7 @@ def print_summary(client: Client, job: JobView, stats: CrawlStats, *, has_fields
     if job.crawl is not None:
         lines += [*_describe_skips(job.crawl), *_suggest(job.crawl, pages, stats)]
     lines += ["To see what happened to a URL: swarm why URL", f"To print the rows: swarm results {job.id}"]
-    click.echo("\n".join(lines), err=True)
+    click.echo(fit("\n".join(lines), sys.stderr), err=True)
     print_repairs(job)
     print_warnings(warnings)
     print_verdict(verdict)

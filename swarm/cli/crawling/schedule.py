@@ -16,8 +16,11 @@ from swarm.cli.base import Command, LazyGroup, as_json, connect, is_logged_in
 from swarm.cli.flags import add_flags
 from swarm.cli.options.job import is_job_file
 from swarm.cli.options.submission_recorder import NO_OUTPUT, SubmissionRecorder, run_recorded
+from swarm.cli.references import find_job
+from swarm.cli.tables import Short
 from swarm.crawler.outputs.target import DATABASES
 from swarm.errors import ConfigurationError
+from swarm.formatting.ids import shorten_id
 from swarm.protocol.deliveries import ScheduleOutput, has_placeholders
 from swarm.protocol.schedules import SKIP_DESCRIPTIONS, AfterDowntime, Overlap
 from swarm.wire import REQUEST_DIGEST_KEY
@@ -176,7 +179,8 @@ def add_(name: str, cron: str, job: tuple[str, ...], timing: dict[str, Any], **o
 @as_json
 def list_(as_json: bool) -> None:
     """List schedules with their next run and last outcome."""
-    from swarm.cli.output import print_json_lines, print_table
+    from swarm.cli.output import print_json_lines
+    from swarm.cli.tables import print_table
 
     with connect() as client:
         schedules = client.schedules()
@@ -203,7 +207,8 @@ def list_(as_json: bool) -> None:
 @as_json
 def show_(name: str, as_json: bool) -> None:
     """Show a schedule's settings and recent runs."""
-    from swarm.cli.output import print_json, print_pairs, print_table
+    from swarm.cli.output import print_json
+    from swarm.cli.tables import print_pairs, print_table
 
     with connect() as client:
         view = client.schedule(name)
@@ -219,7 +224,10 @@ def show_(name: str, as_json: bool) -> None:
         pairs += [("kind", first.kind), ("urls", " ".join(crawl.start if crawl else first.urls)), ("spec", spec)]
     print_pairs([*pairs, ("output", view.output and _format_output(view.output))])
     click.echo()
-    rows = ((_format_time(run.due_at, view), run.job and run.job.id, _format_outcome(run)) for run in runs)
+    rows = (
+        (_format_time(run.due_at, view), run.job and Short(run.job.id, shorten_id(run.job.id)), _format_outcome(run))
+        for run in runs
+    )
     print_table(("due", "job", "outcome"), rows, empty="no runs yet")
 
 
@@ -249,7 +257,7 @@ def deliver_(name: str, job: str | None, force: bool) -> None:
     Use this after retrying a run's failed tasks, or to retry a failed delivery now. JOB defaults to the latest run.
     """
     with connect() as client:
-        client.deliver_run(name, job, force=force)
+        client.deliver_run(name, job and find_job(client, job, is_change=True), force=force)
     click.echo(f"the run is queued for delivery; see the outcome with: swarm schedule show {name}", err=True)
 
 

@@ -230,7 +230,7 @@ def _save_screenshot(url: str, image: bytes) -> str:
 def _print_rows(rows: Sequence[Mapping[str, Any]]) -> None:
     """Print each row as a block of names and values."""
     from swarm.cli.crawling.try_hints import abbreviate
-    from swarm.cli.output import print_pairs
+    from swarm.cli.tables import print_pairs
 
     for number, row in enumerate(rows):
         if number:

@@ -8,6 +8,7 @@ from typing import Any
 import click
 
 from swarm.cli.base import Command, as_json, connect
+from swarm.cli.references import find_job
 from swarm.errors import ApiError
 
 
@@ -17,6 +18,7 @@ from swarm.errors import ApiError
 def cancel(id_: str, as_json: bool) -> None:
     """Cancel a job or task. Finished tasks are kept."""
     with connect() as client:
+        id_ = find_job(client, id_, is_change=True)
         _print_response(_apply_to_job_or_task(id_, client.cancel_job, client.cancel), "cancelled", as_json)
 
 
@@ -30,6 +32,7 @@ def cancel(id_: str, as_json: bool) -> None:
 def retry(id_: str, as_json: bool) -> None:
     """Requeue a job's failed tasks, or a single task, and reset their attempt counts."""
     with connect() as client:
+        id_ = find_job(client, id_, is_change=True)
         _print_response(_apply_to_job_or_task(id_, client.retry_job, client.retry), "requeued", as_json)
 
 

@@ -7,9 +7,10 @@ from typing import Any, Final, TypeVar
 
 import click
 
-from swarm.cli.base import Command, connect, expect_job, job_argument, latest_job
+from swarm.cli.base import Command, connect, expect_job, job_argument
 from swarm.cli.flags import add_flags
 from swarm.cli.options.job import warn_of_unmatchable_globs
+from swarm.cli.references import latest_job
 from swarm.crawler.jobs.options import SECTIONS, Part
 from swarm.errors import ConfigurationError
 
@@ -55,7 +56,7 @@ def change(job: str | None, **options: Any) -> None:
     if not changes:
         raise ConfigurationError("no changes specified", hint="example: --max-pages 500000")
     with connect() as client:
-        job = latest_job(client, job)
+        job = latest_job(client, job, is_change=True)
         with expect_job(client, job):
             crawl = client.job(job).crawl
         if crawl is None:

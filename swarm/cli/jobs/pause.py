@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import click
 
-from swarm.cli.base import Command, connect, expect_job, is_logged_in, job_argument, latest_job
+from swarm.cli.base import Command, connect, expect_job, is_logged_in, job_argument
+from swarm.cli.references import latest_job
 
 
 @click.command(cls=Command, examples=[("pause the latest job", "swarm pause"), ("pause another", "swarm pause JOB")])
@@ -15,7 +16,7 @@ def pause(job: str | None) -> None:
     Running tasks finish, and no others start until you run swarm resume. A crawl's --max-time keeps counting.
     """
     with connect() as client:
-        job = latest_job(client, job)
+        job = latest_job(client, job, is_change=True)
         with expect_job(client, job):
             view = client.pause_job(job)
     click.echo(f"paused {view.name or job}; to continue, run: swarm resume {job}")
@@ -31,7 +32,7 @@ def resume(job: str | None) -> None:
     from swarm.api.job_polling import check_paused
 
     with connect() as client:
-        job = latest_job(client, job)
+        job = latest_job(client, job, is_change=True)
         with expect_job(client, job):
             check_paused(client.job(job))  # a field warning has its own remedy
             view = client.resume_job(job)

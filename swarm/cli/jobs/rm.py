@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from swarm.cli.base import EXIT_REFUSED, Command, connect, expect_job, is_logged_in, print_error
+from swarm.cli.references import find_job
 from swarm.errors import ApiError, ConfigurationError, SwarmError
 from swarm.model import RefusalCode
 
@@ -36,7 +37,7 @@ def rm(jobs: tuple[str, ...], yes: bool) -> int:
             "cannot ask for confirmation without a terminal", hint="pass --yes; nothing was deleted"
         )
     with connect() as client:
-        views = [_find_job(client, job) for job in dict.fromkeys(jobs)]
+        views = [*{view.id: view for view in (_load_job(client, job) for job in jobs)}.values()]
         if not yes:
             click.echo("\n".join(map(_describe, views)), err=True)
             click.confirm(
@@ -49,9 +50,8 @@ def rm(jobs: tuple[str, ...], yes: bool) -> int:
     return 0 if len(deleted) == len(views) else EXIT_REFUSED
 
 
-def _find_job(client: Client, job: str) -> JobView:
-    if not job.strip():
-        raise ConfigurationError("JOB is empty", hint="list your jobs with: swarm ls")
+def _load_job(client: Client, job: str) -> JobView:
+    job = find_job(client, job, is_change=True)
     with expect_job(client, job):
         return client.job(job)
 

@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import itertools
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from swarm.cli.base import Command, as_json, connect, expect_job, expect_task, latest_job
+from swarm.cli.base import Command, as_json, connect, expect_job, expect_task
 from swarm.cli.output import format_time
+from swarm.cli.references import latest_job
+from swarm.cli.tables import Short, print_pairs, print_table
 from swarm.errors import ApiError, ConfigurationError, SwarmError
+from swarm.formatting.ids import shorten_address, shorten_id
 from swarm.model import Status
 
 if TYPE_CHECKING:
@@ -46,7 +49,7 @@ def ls(job: str | None, status: str | None, limit: int, everything: bool, as_jso
 
     Sizes are uncompressed, and include pages that are shared with other jobs.
     """
-    from swarm.cli.output import print_json_lines, print_table
+    from swarm.cli.output import print_json_lines
 
     now = time.time()
     count = None if everything else limit
@@ -61,31 +64,46 @@ def ls(job: str | None, status: str | None, limit: int, everything: bool, as_jso
                 ("job", "name", "age", "tasks", "size", "status"),
                 rows,
                 empty="no jobs yet; create one with: swarm submit URL",
+                cut=("name", "status"),
             )
             return
         if job is not None:
-            if not job.strip():
-                raise ConfigurationError("JOB is empty", hint="list your jobs with: swarm ls")
+            job = latest_job(client, job)
             with expect_job(client, job):
                 client.job(job)
         tasks = itertools.islice(client.tasks(job=job, status=Status(status) if status else None), count)
         if as_json:
             print_json_lines(tasks)
             return
-        columns = ("task", "status", "url", "attempts", "reason or result")
-        print_table(columns, (_task_row(task) for task in tasks), empty="no matching tasks")
+        _print_tasks([*tasks])
 
 
 def _job_row(job: JobView, now: float) -> tuple[object, ...]:
     from swarm.cli.output import age, broken_text, counts_text, format_size
 
     status = counts_text(job) + broken_text(job)
-    return job.id, job.name, age(now - job.created_at), job.total, format_size(job.size_bytes), status
+    return (
+        Short(job.id, shorten_id(job.id)),
+        job.name,
+        age(now - job.created_at),
+        job.total,
+        format_size(job.size_bytes),
+        status,
+    )
 
 
-def _task_row(task: TaskView) -> tuple[object, ...]:
-    more = f" +{len(task.urls) - 1}" if len(task.urls) > 1 else ""
-    return task.id, task.status, task.urls[0] + more, task.attempts, task.result or task.reason
+def _print_tasks(tasks: Sequence[TaskView]) -> None:
+    origins = {"/".join(task.urls[0].split("/", 3)[:3]) for task in tasks}
+    origin = origins.pop() if len(origins) == 1 else ""
+    rows = []
+    for task in tasks:
+        url = task.urls[0] + (f" +{len(task.urls) - 1}" if len(task.urls) > 1 else "")
+        short_url = url.removeprefix(origin) if origin else url.partition("://")[2]
+        # A narrow terminal has no column for the reason.
+        status = Short(task.status, task.reason if task.status == Status.FAILED and task.reason else task.status)
+        rows.append((task.id, status, Short(url, short_url), task.attempts, task.result or task.reason))
+    columns = ("task", "status", "url", "attempts", "reason or result")
+    print_table(columns, rows, empty="no matching tasks", optional=("reason or result", "attempts"), cut=("url",))
 
 
 @click.command(
@@ -98,7 +116,7 @@ def show(id_: str | None, as_json: bool) -> None:
 
     Defaults to the latest job.
     """
-    from swarm.cli.output import counts_text, format_size, print_json, print_pairs
+    from swarm.cli.output import counts_text, format_size, print_json
     from swarm.cli.results.fields import print_repairs, warning_lines
 
     with connect() as client:
@@ -124,7 +142,7 @@ def show(id_: str | None, as_json: bool) -> None:
 
 
 def _show_task(client: Client, id_: str, as_json: bool) -> None:
-    from swarm.cli.output import print_json, print_pairs, print_table
+    from swarm.cli.output import print_json
     from swarm.eth.amounts import show_wei
 
     task, history = client.task(id_), list(client.history(id_))
@@ -143,10 +161,14 @@ def _show_task(client: Client, id_: str, as_json: bool) -> None:
     print_pairs([*pairs, *((flag, at and format_time(at)) for flag, at in flags.items())])
     click.echo()
     rows = (
-        (format_time(event.at), event.move, event.to, event.who or event.by, event.fence, event.reason)
+        (format_time(event.at), event.move, event.to, _format_actor(event.who or event.by), event.fence, event.reason)
         for event in history
     )
-    print_table(("time", "event", "status", "by", "fence", "reason"), rows, empty="no history")
+    print_table(("time", "event", "status", "by", "fence", "reason"), rows, empty="no history", optional=("fence",))
+
+
+def _format_actor(name: str) -> object:
+    return Short(name, shorten_address(name)) if name.startswith("0x") else name
 
 
 def _load_render_warnings(client: Client, result: str) -> list[str]:
@@ -174,7 +196,7 @@ def why(task: str, as_json: bool) -> None:
 
     For a task, shows rate limits, pauses, and each online worker's unmet requirements.
     """
-    from swarm.cli.output import print_json, print_table
+    from swarm.cli.output import print_json
 
     if task.startswith("/"):
         raise ConfigurationError(f"{task} is a path", hint="pass a full URL or a task ID")

@@ -19,13 +19,13 @@ from swarm.cli.base import (
     expect_job,
     is_logged_in,
     job_argument,
-    latest_job,
     print_error,
 )
 from swarm.cli.help import OPTION_SECTIONS
 from swarm.cli.local import format_options, local_options, open_swarm
 from swarm.cli.output import counts_text, failure_text, number_of
 from swarm.cli.progress import MAX_INSPECTED_TASKS, show_progress
+from swarm.cli.references import latest_job
 from swarm.cli.results.bad_runs import report_budget_stop
 from swarm.cli.results.fields import print_repairs, report_warnings
 from swarm.errors import JobPaused, UnreachableError

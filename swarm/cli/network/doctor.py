@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from swarm.cli.base import EXIT_REFUSED, Command, as_json, is_logged_in
-from swarm.formatting.terminal import escape_line, unwrap
+from swarm.formatting.terminal import escape_line, fit, unwrap
 
 if TYPE_CHECKING:
     from swarm.doctor.finding import Finding
@@ -84,23 +84,25 @@ def doctor(url: str | None, data: Path | None, as_json: bool) -> int:
 
 def _print_findings(initial: list[Finding], checks: Mapping[str, Check]) -> Iterator[Finding]:
     """Print and yield findings as they arrive, showing a spinner in between."""
-    spinner = _spinner(f"checking {', '.join(checks)}")
     findings = itertools.chain(initial, _run_checks(checks))
     while True:
-        with spinner:
+        with _spinner("checking"):
             finding = next(findings, None)
         if finding is None:
             return
         symbol, colour = SYMBOLS[finding.verdict]
-        step = f" → {finding.next_step}" if finding.next_step else ""
-        line = f"{LABELS.get(finding.check, finding.check):<12} {finding.says}{step}"
-        verdict = click.style(f"{symbol} {finding.verdict:<8}", fg=colour)
-        click.echo(f"{verdict} {escape_line(line)}", file=unwrap(sys.stdout))
+        verdict = f"{symbol} {finding.verdict:<8}"
+        label = f"{verdict} {LABELS.get(finding.check, finding.check):<12} "
+        line = fit(label + escape_line(finding.says), sys.stdout, indent=len(label))
+        if finding.next_step:  # on a terminal it has its own line, with room for a command
+            margin = "\n" + " " * len(verdict) if sys.stdout.isatty() else ""
+            line += fit(f"{margin} → {escape_line(finding.next_step)}", sys.stdout)
+        click.echo(click.style(verdict, fg=colour) + line.removeprefix(verdict), file=unwrap(sys.stdout))
         yield finding
 
 
 def _spinner(message: str) -> AbstractContextManager[object]:
-    """Return a context that shows a spinner if stderr is a terminal."""
+    """Return a context that shows a spinner if stderr is a terminal. It is not reusable: a restart erases lines."""
     if not sys.stderr.isatty():
         return nullcontext()
     from rich.console import Console

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any, Final
+import sys
+from collections.abc import Iterator, Mapping
+from typing import Any, Final
 
 import click
 
 from swarm.cli.base import Command, as_json, connect
-
-if TYPE_CHECKING:
-    pass
-from swarm.cli.output import format_time
+from swarm.cli.output import format_time, number_of
+from swarm.cli.tables import Short, print_pairs, print_table
+from swarm.formatting.durations import age
+from swarm.formatting.ids import shorten_address
+from swarm.formatting.sizes import format_bytes
+from swarm.formatting.terminal import fit
 
 __all__: list[str] = []
 
@@ -21,21 +24,36 @@ __all__: list[str] = []
 )
 @as_json
 def status(as_json: bool) -> None:
-    """Show swarm-wide totals (operators only)."""
-    from swarm.cli.output import print_json, print_pairs
+    """Summarise the swarm (operators only). --json has more details."""
+    from swarm.cli.output import print_json
 
     with connect() as client:
         response = client.status()
     if as_json:
         print_json(response)
     else:
-        response["workers"] |= response.pop("counted", {})  # each worker counts from its own start
         entries = [
-            (name, format_entry(entry))
-            for field, name, format_entry in _LIST_FIELDS
-            for entry in response.pop(field, [])
+            (name, describe(entry)) for field, name, describe in _LIST_FIELDS for entry in response.get(field, [])
         ]
-        print_pairs([*_flatten(response), *entries])
+        print_pairs([*_summarize(response), *entries])
+
+
+def _summarize(status: Mapping[str, Any]) -> Iterator[tuple[str, object]]:
+    def join(counts: Mapping[str, int]) -> str:
+        return ", ".join(f"{count:,} {name}" for name, count in counts.items() if count) or "none"
+
+    yield "swarm", f"{status['name']}, version {status['version']}, up for {age(status['uptime_s'])}"
+    slots = f"; {status['free_slots']:,} of {status['slots']:,} slots free" if status["slots"] else ""
+    yield "workers", join(status["workers"]) + slots
+    yield "tasks", join(status["tasks"])
+    if requests := (counted := status.get("counted", {})).get("requests_sent"):
+        size = format_bytes(counted.get("bytes_downloaded", 0))
+        yield "traffic", f"{number_of(requests, 'request')} and {size} since the workers started"
+    if (free_bytes := status.get("store_free_bytes")) is not None:
+        yield "store", f"{format_bytes(free_bytes)} free"
+    yield "peer", status.get("peer") or "peer-to-peer networking is off"
+    if accounts := status.get("awaiting_funding"):
+        yield "funding", f"awaited by {number_of(accounts, 'account')}"
 
 
 def _format_action(action: Mapping[str, Any]) -> str:
@@ -76,7 +94,7 @@ _LIST_FIELDS: Final = (
 @as_json
 def workers(as_json: bool) -> None:
     """List the swarm's workers (operators only)."""
-    from swarm.cli.output import print_json_lines, print_table
+    from swarm.cli.output import print_json_lines
 
     with connect() as client:
         views = list(client.workers())
@@ -88,20 +106,21 @@ def workers(as_json: bool) -> None:
         ("name", "worker", "status", "active", "slots", "done", "failed", "failed checks", "last seen", "version"),
         rows,
         empty="no workers yet",
+        optional=("version", "failed checks", "slots", "last seen"),
+        cut=("name",),
     )
     for worker in views:
         if stall := worker.get("stall"):
-            click.echo(f"{worker.get('name') or worker['address']}: {stall['message']}; {stall['hint']}", err=True)
+            message = f"{worker.get('name') or worker['address']}: {stall['message']}; {stall['hint']}"
+            click.echo(fit(message, sys.stderr), err=True)
 
 
 def _worker_row(worker: Mapping[str, Any]) -> tuple[object, ...]:
-    from swarm.cli.output import age
-
     stats = worker.get("stats") or {}
     seen = worker.get("last_seen_s")
     return (
         f"{worker.get('name') or ''} (trusted)".lstrip() if worker.get("is_trusted") else worker.get("name"),
-        worker.get("address"),
+        Short(worker["address"], shorten_address(worker["address"])),
         stall["code"] if (stall := worker.get("stall")) else worker.get("status"),
         worker.get("active"),
         worker.get("slots"),
@@ -111,20 +130,3 @@ def _worker_row(worker: Mapping[str, Any]) -> tuple[object, ...]:
         None if seen is None else f"{age(float(seen))} ago",
         worker.get("version"),
     )
-
-
-def _format_value(value: object) -> object:
-    if isinstance(value, list):
-        return ", ".join(map(str, value))
-    return round(value, 1) if isinstance(value, float) else value
-
-
-def _flatten(response: Mapping[str, Any], prefix: str = "") -> list[tuple[str, object]]:
-    """Flatten nested objects into pairs with dotted names."""
-    pairs: list[tuple[str, object]] = []
-    for name, value in response.items():
-        if isinstance(value, dict):
-            pairs += _flatten(value, f"{prefix}{name}.")
-        else:
-            pairs.append((prefix + name, _format_value(value)))
-    return pairs

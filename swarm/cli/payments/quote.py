@@ -57,7 +57,8 @@ def quote(
 
     Nothing is submitted or reserved. Exits with code 1 if the rewards exceed your remaining allowance.
     """
-    from swarm.cli.output import print_json, print_pairs
+    from swarm.cli.output import print_json
+    from swarm.cli.tables import print_pairs
     from swarm.eth.amounts import parse_wei, show_wei
     from swarm.eth.gas import path_a_gas, path_b_gas
     from swarm.protocol.refetches import estimate_refetches

@@ -138,7 +138,7 @@ def verify(
             raise ConfigurationError("--manifest requires a receipt, but the input is an archive")
         verify_archive(file, signer, ipfs, ipfs_timeout_s)
         return 0
-    from swarm.cli.output import print_pairs
+    from swarm.cli.tables import print_pairs
     from swarm.content.cid import verify_block
     from swarm.errors import ContentMismatch
     from swarm.eth.amounts import show_wei
@@ -180,7 +180,7 @@ def _verify_all(lines: list[bytes], signer: str | None) -> int:
     """Verify receipts and print the totals per worker."""
     from datetime import UTC, datetime
 
-    from swarm.cli.output import print_table
+    from swarm.cli.tables import print_table
     from swarm.errors import MalformedInput
     from swarm.eth.amounts import show_wei
     from swarm.protocol.receipts import accepted_work, check_receipt, read_receipt

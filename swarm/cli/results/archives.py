@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import click
 
-from swarm.cli.base import Decorated, connect, latest_job, print_warning
+from swarm.cli.base import Decorated, connect, print_warning
+from swarm.cli.references import latest_job
 from swarm.errors import ConfigurationError, MalformedInput
 
 if TYPE_CHECKING:

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import sys
 from typing import TYPE_CHECKING
 
 import click
 
-from swarm.cli.base import Command, as_json, connect, expect_job, job_argument, latest_job
+from swarm.cli.base import Command, as_json, connect, expect_job, job_argument
 from swarm.cli.flags import add_flags
+from swarm.cli.references import latest_job
+from swarm.formatting.terminal import fit
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -42,7 +45,8 @@ def fields(job: str | None, accept: tuple[str, ...], as_json: bool) -> None:
     Coverage is compared with the last good run of the same crawl or URL list. For fast jobs, it is based on a sample of
     the pages.
     """
-    from swarm.cli.output import number_of, print_json, print_table
+    from swarm.cli.output import number_of, print_json
+    from swarm.cli.tables import print_table
 
     with connect() as client:
         job = latest_job(client, job)
@@ -56,7 +60,7 @@ def fields(job: str | None, accept: tuple[str, ...], as_json: bool) -> None:
         for field in view.fields
     )
     empty_message = f"job {job} has no extracted fields yet; to select another job, run: swarm fields JOB"
-    print_table(("field", "found", "type", "last run", "example"), rows, empty=empty_message)
+    print_table(("field", "found", "type", "last run", "example"), rows, empty=empty_message, cut=("example",))
     if view.fields:
         click.echo(f"based on {number_of(view.pages, 'page')}", err=True)
     for repair in view.repairs:
@@ -82,7 +86,7 @@ def warning_lines(warnings: Iterable[FieldWarning]) -> list[str]:
 def print_warnings(warnings: Iterable[FieldWarning]) -> None:
     """Print warnings to stderr."""
     for line in warning_lines(warnings):
-        click.echo(line, err=True)
+        click.echo(fit(line, sys.stderr, indent=len("warning: ")), err=True)
 
 
 def print_repairs(job: JobView) -> None:

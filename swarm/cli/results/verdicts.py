@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
@@ -9,6 +10,7 @@ import click
 
 from swarm.cli.output import find_advice
 from swarm.crawler.outputs.verdict import BAD_RUN, BROKEN_FIELD
+from swarm.formatting.terminal import fit
 
 if TYPE_CHECKING:
     from swarm.crawler.outputs.verdict import Gap, Verdict
@@ -35,4 +37,4 @@ def print_verdict(verdict: Verdict) -> None:
         return
     lines = [line for gap in verdict.gaps if gap.reason not in _WARNED for line in format_gap(gap)]
     lines += [text for reason, text in _WARNED.items() if any(gap.reason == reason for gap in verdict.gaps)]
-    click.echo("\n  ".join(["Incomplete:", *lines]), err=True)
+    click.echo(fit("\n  ".join(["Incomplete:", *lines]), sys.stderr), err=True)

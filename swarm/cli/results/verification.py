@@ -53,9 +53,10 @@ def verify_archive(argument: str, signer: str | None, ipfs: str, timeout_s: floa
     Raises:
         SwarmError: The archive is invalid, unsigned, or signed with another key than ``signer``.
     """
-    from swarm.cli.output import counts_text, print_pairs
+    from swarm.cli.output import counts_text
     from swarm.cli.results.bad_runs import report_budget_stop
     from swarm.cli.results.fields import print_repairs, print_warnings
+    from swarm.cli.tables import print_pairs
     from swarm.crawler.outputs.car.transport import connect_archive
     from swarm.crawler.outputs.car.writer import write_archive
 

@@ -67,8 +67,7 @@ PAGINATION_GAPS: Final[dict[str, str]] = {
 }
 #: Skips that may have lost rows although neither the user nor the site asked for them. These make a crawl incomplete.
 HEURISTIC_SKIPS: Final = frozenset(
-    {Skip.TRAP, Skip.ACTION, Skip.INCOMPLETE, Skip.ROUTE}
-    | {*PAGINATION_ENDS, *PAGINATION_GAPS} - _NORMAL_ENDS
+    {Skip.TRAP, Skip.ACTION, Skip.INCOMPLETE, Skip.ROUTE} | {*PAGINATION_ENDS, *PAGINATION_GAPS} - _NORMAL_ENDS
 )
 #: Recorded for ``/sitemap.xml``, which is fetched with the start page and has no task. It isn't counted as a skip.
 DEFAULT_SITEMAP: Final = "default_sitemap"

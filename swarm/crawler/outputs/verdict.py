@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from swarm.client import Client
     from swarm.wire import CrawlView, FieldWarning, JobView
 
-__all__ = ["Gap", "Verdict", "read_verdict"]
+__all__: list[str] = []
 
 #: The reasons of gaps that are neither failures nor skipped links.
 UNREADABLE: Final = "unreadable"

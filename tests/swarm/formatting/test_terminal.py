@@ -15,7 +15,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarm.formatting.terminal import escape_line, escape_text, wrap
+from swarm.formatting.terminal import escape_line, escape_text, fit, wrap
 from tests.patience import TEST_TIMEOUT_S
 from tests.sites import open_site, reply
 from tests.tied import tied
@@ -65,7 +65,8 @@ import click, structlog
 from rich.console import Console
 from rich.live import Live
 from swarm import logs
-from swarm.cli.output import print_table, show_live
+from swarm.cli.output import show_live
+from swarm.cli.tables import print_table
 from swarm.process.fast_import import configure_process
 from swarm.formatting.terminal import unwrap
 
@@ -123,3 +124,14 @@ def test_ordinary_text_is_unchanged() -> None:
 @given(st.text())
 def test_escaped_json_has_the_same_value(text: str) -> None:
     assert json.loads(escape_text(json.dumps([text], ensure_ascii=False, indent=2))) == [text]
+
+
+def test_prose_is_wrapped_on_a_terminal_and_commands_are_not() -> None:
+    command = "swarm results " + "--option " * 9 + "JOB"
+    text = f"  {'word ' * 20}end\n\nto write them anyway: {command}\n  {command}"
+    controller, terminal = os.openpty()
+    with open(controller), open(terminal, "w") as stream:
+        lines = fit(text, stream).split("\n")
+    assert lines[:3] == ["  " + " ".join(["word"] * 15), "    " + "word " * 5 + "end", ""]
+    assert lines[3:] == ["to write them anyway:", f"  {command}", f"  {command}"]
+    assert fit(text, io.StringIO()) == text

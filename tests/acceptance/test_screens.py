@@ -1,0 +1,113 @@
+"""The ``swarm`` commands on a terminal of 80 columns, and the ways to name a job."""
+
+import json
+import re
+
+import pytest
+
+from swarm.cli.base import run
+from swarm.cli.swarm import cli
+from swarm.client import Client
+from swarm.wire import NewTask
+from tests.acceptance.harness import Scene, command
+from tests.command import CommandResult
+from tests.terminal import COLUMNS, read_screen
+
+pytestmark = [pytest.mark.acceptance, pytest.mark.xdist_group("screens")]
+
+LONG = "a-name-that-is-much-too-long-for-any-column-of-a-table"
+
+
+@pytest.fixture(scope="module")
+def world(tmp_path_factory):
+    """A swarm with two finished jobs named shop, and a newer, paused one."""
+    with Scene(tmp_path_factory.mktemp("screens")) as scene:
+        site = scene.site("--pages", "3")
+        root = scene.root("--p2p", "off", "--allow-private", "on", "--host-rate", "0")
+        scene.worker(root, "--p2p", "off", "--allow-private", "on", "--name", LONG, name="alice")
+        with Client(root.url, root.operator_key) as client:
+            urls = (f"{site}/?{LONG}", f"{site}/missing")
+            tasks = [NewTask(kind="scrape", urls=(url,), spec={"extract": {"t": "h1::text"}}) for url in urls]
+            jobs = []
+            for _ in range(2):
+                jobs.append(client.submit(tasks, name="shop").job)
+                root.api.wait_done(jobs[-1])
+            jobs.append(client.submit([NewTask(kind="unknown", urls=(site,))], name=LONG).job)
+            client.pause_job(jobs[-1])
+        yield {"SWARM_URL": root.url, "SWARM_KEY": root.operator_key}, jobs, root
+
+
+@pytest.fixture
+def screen(world):
+    def read(*arguments):
+        lines = read_screen([*command("swarm"), *arguments], world[0])
+        assert max(map(len, lines)) <= COLUMNS, "\n".join(lines)
+        return lines
+
+    return read
+
+
+@pytest.fixture
+def swarm(world, monkeypatch, capsys):
+    for name, value in world[0].items():
+        monkeypatch.setenv(name, value)
+
+    def call(*arguments):
+        code = run(cli, arguments, program="swarm")
+        out, err = capsys.readouterr()
+        return CommandResult(code=code, out=out, err=err)
+
+    return call
+
+
+def test_each_job_and_task_has_one_line(world, screen):
+    _, jobs, _ = world
+    _, *lines = screen("ls")
+    assert [line.split()[0] for line in lines] == [job[-8:] for job in reversed(jobs)]
+    assert lines[0].endswith("paused: 1 pending")
+    assert lines[1].endswith("1 completed, 1 failed")
+
+    _, completed, failed = screen("ls", "shop")
+    assert re.fullmatch(r"\S{36}  completed  /\?a-name\S*…", completed)
+    assert re.fullmatch(r"\S{36}  http_4xx   /missing", failed)
+
+
+def test_each_worker_has_one_line(screen):
+    heading, line = screen("workers")
+    assert heading.split() == ["name", "worker", "status", "active", "done", "failed"]
+    assert re.match(r"a-name\S*…  0x\w{4}…\w{4}  ready", line)
+
+
+def test_status_is_a_summary(screen):
+    lines = dict(line.split(maxsplit=1) for line in screen("status"))
+    assert lines["tasks"] == "1 pending, 2 completed, 2 failed"
+    assert re.fullmatch(r"[\d.]+ [MGT]B free", lines["store"])
+
+
+def test_doctor_keeps_its_findings(world, screen):
+    arguments = ("doctor", "--url", world[2].url)
+    wide = read_screen([*command("swarm"), *arguments], world[0], columns=400)
+    narrow = screen(*arguments)
+    assert len(wide) > 2
+    assert re.sub(r"[\s\d.]", "", "".join(narrow)) == re.sub(r"[\s\d.]", "", "".join(wide))
+
+
+def test_pipes_get_whole_values(world, swarm):
+    assert f"{world[1][2]}  {LONG}" in swarm("ls").out
+
+
+def test_a_job_is_found_by_its_name_or_part_of_its_id(world, swarm):
+    old, new, paused = world[1]
+    for reference, job in {"shop": new, "last": paused, old[-8:]: old, old[:-2]: old, LONG: paused}.items():
+        assert json.loads(swarm("show", reference, "--json").out)["id"] == job
+    assert len(swarm("results", "shop").rows) == 1
+    assert swarm("pause", LONG).code == 0
+    assert swarm("show", "nothing").code == 1
+
+
+@pytest.mark.parametrize("arguments", [("rm", "--yes"), ("cancel",), ("retry",), ("pause",), ("resume",)])
+def test_a_change_refuses_an_ambiguous_name(world, swarm, arguments):
+    old, new, _ = world[1]
+    result = swarm(*arguments, "shop")
+    assert result.code == 2
+    assert f"newest first: {new[-8:]}, {old[-8:]}" in result.err
