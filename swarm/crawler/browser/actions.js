@@ -9,6 +9,8 @@ function createActions(page, history) {
   const MAX_STEPS_PER_CALL = 30;
   // A spinner, a counter or a button may disappear without any loss of data.
   const MAX_HARMLESS_LOSSES = 5;
+  // A button that has loaded something gets a second chance, in case the page ignored a click.
+  const TRIES_AFTER_LOADING = 2;
   const DISABLED = ":disabled, [aria-disabled=true], .disabled, li.disabled > *";
 
   let action = {};
@@ -31,7 +33,7 @@ function createActions(page, history) {
 
   // Clicking
 
-  // For each button that was clicked, its label at the time and whether another click may load more.
+  // For each button that was clicked, its label at the time and the number of further clicks that it gets.
   const clicked = new WeakMap();
   let hasClicked = false;
   let mostButtons = 0;
@@ -45,7 +47,7 @@ function createActions(page, history) {
   function chooseButton(selector) {
     const buttons = findButtons(selector);
     const isWorthRepeating = (button) =>
-      clicked.get(button).hasLoaded && (buttons.length === 1 || clicked.get(button).label === getLabel(button));
+      clicked.get(button).tries > 0 && (buttons.length === 1 || clicked.get(button).label === getLabel(button));
     // A page that creates its buttons again has new ones after every click.
     const fresh = buttons.find((button) => !clicked.has(button));
     if (fresh) return idleClicks < Math.max(buttons.length, mostButtons) ? fresh : undefined;
@@ -95,7 +97,7 @@ function createActions(page, history) {
     // A dialog often holds the page in place by fixing its body.
     isLocked: () =>
       [document.body, ...(document.body?.children ?? [])].some(
-        (element) => element?.offsetHeight && element.scrollHeight > innerHeight &&
+        (element) => element?.offsetHeight && element.scrollHeight > innerHeight && element.innerText.length > document.body.innerText.length / 2 &&
           getComputedStyle(element).position === "fixed" && !/auto|scroll/.test(getComputedStyle(element).overflowY),
       ) && getBottom(document.scrollingElement ?? document.documentElement) <= 0,
 
@@ -111,7 +113,7 @@ function createActions(page, history) {
       mostButtons = Math.max(mostButtons, findButtons(selector).length);
       action = { button, rowButton: mostButtons > 1 ? button : null, isRepeated: hasClicked };
       hasClicked = true;
-      clicked.set(button, { label: getLabel(button), hasLoaded: false });
+      clicked.set(button, { label: getLabel(button), tries: (clicked.get(button)?.tries ?? 0) - 1 });
       idleClicks++;
       page.beginAction();
       button.dispatchEvent(new MouseEvent("click", { bubbles: true, cancelable: true, composed: true, view: window }));
@@ -122,13 +124,15 @@ function createActions(page, history) {
       const { lost, added, hasNewRows, ...change } = history.record(action);
       // What one click has shown and the next has removed, such as a dialog, is lost however little it is.
       const isOverwritten = action.button && !hasNewRows && !change.hasReplaced && added.length > 0 && lost.some((text) => lastAdded.has(text));
+      if (change.isRepeat) clicked.get(action.button).tries = 0;
       if (action.button && change.hasChanged) {
         lastAdded = new Set(added);
-        clicked.get(action.button).hasLoaded ||= hasNewRows || (mostButtons === 1 && (change.hasGrown || added.length > 0));
-        if (change.hasGrown || added.length) idleClicks = 0;
+        const hasLoaded = hasNewRows || change.hasGrown || added.length > 0;
+        if (hasNewRows || (hasLoaded && mostButtons === 1)) clicked.get(action.button).tries = TRIES_AFTER_LOADING;
+        if (hasLoaded) idleClicks = 0;
         if (change.hasReplaced) positions = new WeakMap(); // another page has to be scrolled from its top
       }
-      return { ...change, hasLost: Boolean(isOverwritten) || lost.length > Math.max(MAX_HARMLESS_LOSSES, added.length / 2) };
+      return { ...change, hasNewRows, hasLost: Boolean(isOverwritten) || lost.length > Math.max(MAX_HARMLESS_LOSSES, added.length / 2) };
     },
   };
 }

@@ -31,6 +31,7 @@ class _Change(msgspec.Struct, frozen=True, rename="camel"):
     has_changed: bool
     #: It added content, not counting rows that were there earlier.
     has_grown: bool
+    has_new_rows: bool
     #: It removed rows, which were kept.
     has_replaced: bool
     #: It removed other content.
@@ -96,7 +97,8 @@ class Loader:
             return False
         self._clicks += 1
         changes = [await self._record()]
-        if not await self._ask("canClick", selector) and await self._ask("expectLateWork"):
+        is_ready = changes[0].has_new_rows and await self._ask("canClick", selector)
+        if not is_ready and await self._ask("expectLateWork"):
             changes.append(await self._record())
         self._has_click_worked |= any(change.has_changed for change in changes)
         self._has_gone_back |= any(change.is_repeat for change in changes)

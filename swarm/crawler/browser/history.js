@@ -10,15 +10,18 @@ function createHistory(copyPage, rowSelector) {
   const SHAPE_DEPTH = 3;
   // A row is compared with this many siblings on each side.
   const NEIGHBOURS = 3;
+  const DISPLAY_ATTRIBUTES = ["hidden", "style", "class", "aria-hidden"];
   const PARKING_PX = 5000;
   const PLACEHOLDER = /^(loading|please wait)\W*$|^loading[\w ]*(\.\.\.|…)$/i;
-  // Clocks and counters change by themselves.
-  const VOLATILE = /^[\d\s:.,/+-]{0,4}$|\d:\d\d|\bago$/;
+  // Clocks, counters and quotes change by themselves.
+  const VOLATILE = /^[\d\s:.,/+-]{0,4}$|^\W*[\d,]+\.\d+\W*$|\d:\d\d|\bago$/;
 
   // Equal content gets the same key.
   const keys = new Map();
   // Kept rows move here, so that the rest of their state can be freed.
   const store = document.implementation.createHTMLDocument();
+  // For each element, the attributes that it had when it was last displayed, or null if it has always been hidden.
+  const displayed = new WeakMap();
   let current = null;
 
   // States
@@ -50,6 +53,21 @@ function createHistory(copyPage, rowSelector) {
     if (node.isNew) keys.set(content, keys.size);
     node.key = keys.get(content);
     return node;
+  }
+
+  // Some lists hide their other pages instead of removing them. Shows those rows in the copy, and returns whether any
+  // element has appeared for the first time.
+  function trackDisplay(node) {
+    const attributes = displayed.get(node.element);
+    if (node.height || getComputedStyle(node.element).display !== "none") {
+      displayed.set(node.element, DISPLAY_ATTRIBUTES.map((name) => [name, node.copy.getAttribute(name)]));
+      return node.children.map(trackDisplay).includes(true) || attributes === null;
+    }
+    if (!attributes) displayed.set(node.element, null);
+    else if (node.siblings && isRow(node)) {
+      for (const [name, value] of attributes) value === null ? node.copy.removeAttribute(name) : node.copy.setAttribute(name, value);
+    }
+    return false;
   }
 
   const collect = (node, name) => [...node[name], ...node.children.flatMap((child) => collect(child, name))];
@@ -142,8 +160,9 @@ function createHistory(copyPage, rowSelector) {
     const hasMoved = (node) => !node.hasKept && node.element.isConnected && !after.element.contains(node.element);
     const gone = before.children.filter((child) => !pairs.has(child) && !hasMoved(child) && !isPlaceholder(child));
     const rows = gone.filter(isRow);
-    // A click that changes one of several similar elements has more likely changed a field than turned a page.
-    const hasAdvanced = rows.length > (action.isScroll || before.kept.length || rows[0]?.isNamed ? 0 : 1);
+    // A click that replaces one of several similar elements has more likely changed a field than turned a page.
+    const isFieldChange = rows.length === 1 && !arrived.some((child) => child.index !== rows[0].index && areAlike(child, rows[0]));
+    const hasAdvanced = rows.length > 0 && (!isFieldChange || action.isScroll || before.kept.length > 0 || rows[0].isNamed);
     const isControl = (node) => node.element.contains(action.button) && !(isRow(node) || node.holdsNamed || node.hasKept);
     const isWorthKeeping = (node) => !isInNamedRow && (hasAdvanced || node.holdsNamed || node.hasKept || (!isRow(node) && holdsRows(node)));
     const kept = gone.filter((node) => isWorthKeeping(node) && !isControl(node));
@@ -152,13 +171,16 @@ function createHistory(copyPage, rowSelector) {
     // A list that scrolls back draws the same rows again.
     const hasReturned = (row) => action.isScroll && arrived.some((child) => child.key === row.key && isInPlace(row, child));
     after.kept = [...before.kept.filter((row) => !hasReturned(row)), ...kept];
-    after.start = Math.min(before.start, kept[0]?.index ?? Infinity);
+    // Kept rows go after the children that came before them, such as a header.
+    const start = Math.min(before.start, kept[0]?.index ?? Infinity);
+    if (after.kept.length) after.start = [...pairs.keys()].filter((child) => child.index < start).length;
     after.hasKept = after.kept.length > 0 || after.children.some((child) => child.hasKept);
 
     const dropped = gone.filter((node) => !kept.includes(node) && !isControl(node));
-    change.dropped.push(...before.texts, ...dropped.flatMap((node) => collect(node, "texts")));
+    const hasUpdated = action.isScroll && isInPlace(before, after);
+    change.dropped.push(...(hasUpdated ? [] : before.texts), ...dropped.flatMap((node) => collect(node, "texts")));
     change.kept += kept.length;
-    change.hasNewRows ||= arrived.some((child) => kept.length > 0 || isRow(child) || holdsRows(child));
+    change.hasNewRows ||= arrived.some((child) => !isPlaceholder(child) && (kept.length > 0 || isRow(child) || holdsRows(child)));
   }
 
   const measure = (node) =>
@@ -180,24 +202,26 @@ function createHistory(copyPage, rowSelector) {
       const { copy, originals } = copyPage();
       const [before, after] = [current, readNode(copy.documentElement, originals, null)];
       const result = { hasChanged: false, hasGrown: false, hasNewRows: false, hasReplaced: false, isRepeat: false, lost: [], added: [] };
+      const hasRevealed = trackDisplay(after);
       current = after;
       if (!before) return result;
       const [oldTexts, newTexts] = [before, after].map((node) => collect(node, "texts"));
-      const added = subtract(newTexts, oldTexts);
+      const label = action.button?.textContent.trim();
+      const added = subtract(newTexts, oldTexts).filter((text) => text !== label);
       const isLasting = (text) => !VOLATILE.test(text) && !PLACEHOLDER.test(text);
       const hasChanged = before.key !== after.key;
       // A button that returns to an earlier page, or folds up what it has shown, must not undo anything.
-      if (action.isRepeated && hasChanged && (!after.isNew || (!added.length && after.size < before.size))) {
+      if (action.isRepeated && hasChanged && !hasRevealed && (!after.isNew || (!added.length && after.size < before.size))) {
         current = before;
-        return { ...result, isRepeat: !after.isNew && added.length > 0 };
+        return { ...result, isRepeat: !after.isNew && added.some((text) => !PLACEHOLDER.test(text)) };
       }
       const size = measure(before);
-      const change = { dropped: [], kept: 0, hasNewRows: false };
+      const change = { dropped: [], kept: 0, hasNewRows: hasRevealed && Boolean(action.button) };
       merge(before, after, action, change, false);
       const shown = new Set(newTexts);
       const lost = change.dropped.filter((text) => !shown.has(text) && isLasting(text));
       const hasGrown = after.isNew && (measure(after) > size || change.hasNewRows);
-      return { ...result, hasChanged, hasGrown, hasNewRows: change.hasNewRows, hasReplaced: change.kept > 0, lost, added: added.filter(isLasting) };
+      return { ...result, hasChanged: hasChanged || hasRevealed, hasGrown, hasNewRows: change.hasNewRows, hasReplaced: change.kept > 0, lost, added: added.filter(isLasting) };
     },
 
     // Returns the last state's root element with all rows, or null if nothing was recorded.

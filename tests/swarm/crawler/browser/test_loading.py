@@ -79,6 +79,13 @@ async def test_lists_that_grow_are_loaded_to_their_end():
             BUTTON,
             click,
         ),
+        "ignored": ("load(); let n = 0; $('button').onclick = () => ++n != 2 && count < 30 && load()", BUTTON, click),
+        "folding": (
+            "load(); $('button').onclick = ({target}) => { main.replaceChildren(); count = 0;"
+            "load(target.textContent == 'Less' ? 10 : 30); target.textContent = count == 30 ? 'Less' : 'More' }",
+            BUTTON,
+            click,
+        ),
         "remains": (
             "load(); $('button').onclick = () => count < 30 && load();"
             "setInterval(() => $('time').innerHTML = `<span>12</span>:<span>${Date.now() % 1000 + 1000}</span>`, 50)",
@@ -114,8 +121,16 @@ async def test_next_button_gives_the_rows_of_all_pages():
         rows.map((n) => `<tr><td><p>item ${n}<td>yes`).join('');"""
     cards = """let at = 0; const draw = () => main.innerHTML = `<div class=card><p>item ${at}</p><b>${at}.50</b></div>`;
         $('button').onclick = () => { at++; draw(); $('button').ariaDisabled = at == 8 }; draw()"""
+    hide = "load(9); const draw = (rows) => [...main.children].forEach((row, n) => row.hidden = !rows.includes(n));"
+    slow = REPLACE.replace("draw =", "paint =") + (
+        "const draw = (rows) => { main.innerHTML = 'Loading…'; setTimeout(() => paint(rows), at ? 2100 : 0) };"
+    )
+    slide = PAGER.replace("at * 4, Math.min(9, at * 4 + 4)", "at, at + 7")
     click = {"click": "button"}
     cases = {
+        "slow": (slow + PAGER, BUTTON, click),
+        "hidden": (hide + PAGER, BUTTON, click),
+        "sliding": (REPLACE + slide, BUTTON, click),
         "replaced": (REPLACE + PAGER, BUTTON, click),
         "reused": (reuse + PAGER, BUTTON, click),
         "table": (table + PAGER, BUTTON, click),
@@ -126,6 +141,7 @@ async def test_next_button_gives_the_rows_of_all_pages():
     results = await render_all(cases)
 
     assert summarize(results) == dict.fromkeys(cases, (items(9), (), False))
+    assert select(results["hidden"], "[hidden]") == []
     assert select(results["table"], "h2, tr") == ["Page 3", "NameStock", *(f"{item}yes" for item in items(9))]
 
 
