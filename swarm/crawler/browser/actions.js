@@ -27,7 +27,9 @@ function createActions(page, history) {
 
   function findScrollers() {
     const isScroller = (element) =>
-      element.clientHeight >= MIN_SCROLLER_PX && getBottom(element) > 0 && /auto|scroll/.test(getComputedStyle(element).overflowY);
+      element.clientHeight >= MIN_SCROLLER_PX &&
+      getBottom(element) > 0 &&
+      /auto|scroll/.test(getComputedStyle(element).overflowY);
     return [...new Set([document.scrollingElement, ...[...page.walk(document)].filter(isScroller)])].filter(Boolean);
   }
 
@@ -41,7 +43,9 @@ function createActions(page, history) {
 
   const getLabel = (button) => button.textContent.replace(/[\d\s,.]+/g, "");
   const findButtons = (selector) =>
-    [...new Set(page.select(selector))].filter((match) => match?.checkVisibility({ visibilityProperty: true }) && !match.matches(DISABLED));
+    [...new Set(page.select(selector))].filter(
+      (match) => match?.checkVisibility({ visibilityProperty: true }) && !match.matches(DISABLED),
+    );
 
   // Each match gets its turn, because every row may have a button. One that is now labelled "Hide" gets no other.
   function chooseButton(selector) {
@@ -58,10 +62,17 @@ function createActions(page, history) {
     // Plans a pass over every scroller, down to where it ends now.
     startScroll() {
       page.beginAction();
-      route = findScrollers().map((scroller) => ({ scroller, top: getPosition(scroller), bottom: getBottom(scroller) }));
+      route = findScrollers().map((scroller) => ({
+        scroller,
+        top: getPosition(scroller),
+        bottom: getBottom(scroller),
+      }));
       // A list that is too short to scroll gets no event, and the element at its end never comes into view again.
       for (const { scroller, top, bottom } of route) {
-        if (top >= bottom - 1) (scroller === document.scrollingElement ? document : scroller).dispatchEvent(new Event("scroll", { bubbles: true }));
+        if (top >= bottom - 1)
+          (scroller === document.scrollingElement ? document : scroller).dispatchEvent(
+            new Event("scroll", { bubbles: true }),
+          );
       }
       page.notifyObservers();
       return true;
@@ -75,10 +86,14 @@ function createActions(page, history) {
         const [leg] = route;
         const { scroller, bottom } = leg;
         if (leg.top < bottom) {
-          if (scroller !== document.scrollingElement) scroller.scrollIntoView({ block: "nearest", behavior: "instant" });
+          if (scroller !== document.scrollingElement)
+            scroller.scrollIntoView({ block: "nearest", behavior: "instant" });
           // The first step returns to where the last pass ended.
           if (scroller.scrollTop <= leg.top + 1 || leg.hasStarted) {
-            leg.top = Math.min(bottom, leg.top + STEP_SCREENS * Math.max(MIN_SCROLLER_PX, Math.min(scroller.clientHeight, innerHeight)));
+            leg.top = Math.min(
+              bottom,
+              leg.top + STEP_SCREENS * Math.max(MIN_SCROLLER_PX, Math.min(scroller.clientHeight, innerHeight)),
+            );
           }
           leg.hasStarted = true;
           scroller.scrollTo({ top: leg.top, behavior: "instant" });
@@ -97,8 +112,12 @@ function createActions(page, history) {
     // A dialog often holds the page in place by fixing its body.
     isLocked: () =>
       [document.body, ...(document.body?.children ?? [])].some(
-        (element) => element?.offsetHeight && element.scrollHeight > innerHeight && element.innerText.length > document.body.innerText.length / 2 &&
-          getComputedStyle(element).position === "fixed" && !/auto|scroll/.test(getComputedStyle(element).overflowY),
+        (element) =>
+          element?.offsetHeight &&
+          element.scrollHeight > innerHeight &&
+          element.innerText.length > document.body.innerText.length / 2 &&
+          getComputedStyle(element).position === "fixed" &&
+          !/auto|scroll/.test(getComputedStyle(element).overflowY),
       ) && getBottom(document.scrollingElement ?? document.documentElement) <= 0,
 
     hasButton: (selector) => findButtons(selector).length > 0,
@@ -123,7 +142,12 @@ function createActions(page, history) {
     record() {
       const { lost, added, hasNewRows, ...change } = history.record(action);
       // What one click has shown and the next has removed, such as a dialog, is lost however little it is.
-      const isOverwritten = action.button && !hasNewRows && !change.hasReplaced && added.length > 0 && lost.some((text) => lastAdded.has(text));
+      const isOverwritten =
+        action.button &&
+        !hasNewRows &&
+        !change.hasReplaced &&
+        added.length > 0 &&
+        lost.some((text) => lastAdded.has(text));
       if (change.isRepeat) clicked.get(action.button).tries = 0;
       if (action.button && change.hasChanged) {
         lastAdded = new Set(added);
@@ -132,7 +156,11 @@ function createActions(page, history) {
         if (hasLoaded) idleClicks = 0;
         if (change.hasReplaced) positions = new WeakMap(); // another page has to be scrolled from its top
       }
-      return { ...change, hasNewRows, hasLost: Boolean(isOverwritten) || lost.length > Math.max(MAX_HARMLESS_LOSSES, added.length / 2) };
+      return {
+        ...change,
+        hasNewRows,
+        hasLost: Boolean(isOverwritten) || lost.length > Math.max(MAX_HARMLESS_LOSSES, added.length / 2),
+      };
     },
   };
 }

@@ -33,15 +33,21 @@ function createHistory(copyPage, rowSelector) {
     const node = { element, copy, tag: copy.localName, children: [], kept: [], start: Infinity, height, left };
     node.top = top + (parent?.scrollTop ?? 0);
     node.scrollTop = (parent?.scrollTop ?? 0) + element.scrollTop;
-    node.texts = [...copy.childNodes].map((child) => child.nodeType === Node.TEXT_NODE && child.data.trim()).filter(Boolean);
+    node.texts = [...copy.childNodes]
+      .map((child) => child.nodeType === Node.TEXT_NODE && child.data.trim())
+      .filter(Boolean);
     node.values = [...node.texts, ...["href", "src", "value"].map((name) => copy.getAttribute(name)).filter(Boolean)];
     node.children = [...copy.children].map((child) => readNode(child, originals, node)).filter(Boolean);
     // Lists that reuse their elements position them in any order, and park the spare ones out of sight.
-    node.isPositioned = node.children.length > 1 && node.children.every(({ element }) => getComputedStyle(element).position === "absolute");
+    node.isPositioned =
+      node.children.length > 1 &&
+      node.children.every(({ element }) => getComputedStyle(element).position === "absolute");
     if (node.isPositioned) {
       const isParked = (child) => child.top < node.top - PARKING_PX;
       for (const child of node.children.filter(isParked)) child.copy.remove();
-      node.children = node.children.filter((child) => !isParked(child)).sort((a, b) => a.top - b.top || a.left - b.left);
+      node.children = node.children
+        .filter((child) => !isParked(child))
+        .sort((a, b) => a.top - b.top || a.left - b.left);
     }
     node.size = node.children.reduce((size, child) => size + child.size, node.values.length);
     if (!node.size && parent) return null;
@@ -60,18 +66,23 @@ function createHistory(copyPage, rowSelector) {
   function trackDisplay(node) {
     const attributes = displayed.get(node.element);
     if (node.height || getComputedStyle(node.element).display !== "none") {
-      displayed.set(node.element, DISPLAY_ATTRIBUTES.map((name) => [name, node.copy.getAttribute(name)]));
+      displayed.set(
+        node.element,
+        DISPLAY_ATTRIBUTES.map((name) => [name, node.copy.getAttribute(name)]),
+      );
       return node.children.map(trackDisplay).includes(true) || attributes === null;
     }
     if (!attributes) displayed.set(node.element, null);
     else if (node.siblings && isRow(node)) {
-      for (const [name, value] of attributes) value === null ? node.copy.removeAttribute(name) : node.copy.setAttribute(name, value);
+      for (const [name, value] of attributes)
+        value === null ? node.copy.removeAttribute(name) : node.copy.setAttribute(name, value);
     }
     return false;
   }
 
   const collect = (node, name) => [...node[name], ...node.children.flatMap((child) => collect(child, name))];
-  const count = (values) => values.reduce((counts, value) => counts.set(value, (counts.get(value) ?? 0) + 1), new Map());
+  const count = (values) =>
+    values.reduce((counts, value) => counts.set(value, (counts.get(value) ?? 0) + 1), new Map());
 
   function subtract(values, others) {
     const counts = count(others);
@@ -92,19 +103,24 @@ function createHistory(copyPage, rowSelector) {
     return a.tag === b.tag && shared > MIN_LIKENESS * (one.size + other.size - shared);
   }
 
-  const isField = (node) => /^t[dh]$/.test(node.tag) || (/^(span|b|i|em|strong|time)$/.test(node.tag) && !node.children.length);
+  const isField = (node) =>
+    /^t[dh]$/.test(node.tag) || (/^(span|b|i|em|strong|time)$/.test(node.tag) && !node.children.length);
 
   function isRow(node) {
     if (node.isNamed || isField(node)) return node.isNamed;
     const near = node.siblings.slice(Math.max(0, node.index - NEIGHBOURS), node.index + NEIGHBOURS + 1);
-    return (node.isRow ??= near.some((other) => other !== node && other.holdsNamed === node.holdsNamed && areAlike(node, other)));
+    return (node.isRow ??= near.some(
+      (other) => other !== node && other.holdsNamed === node.holdsNamed && areAlike(node, other),
+    ));
   }
 
   const holdsRows = (node) => node.hasKept || node.children.some((child) => isRow(child) || holdsRows(child));
   const isPlaceholder = (node) => node.size === 1 && PLACEHOLDER.test(collect(node, "texts")[0]);
   const isInPlace = (a, b) => Math.abs(a.top - b.top) <= a.height / 2 && Math.abs(a.left - b.left) < 1;
   const haveSameNeighbour = (a, b) =>
-    [-1, 1].some((side) => a.siblings[a.index + side] && a.siblings[a.index + side].key === b.siblings[b.index + side]?.key);
+    [-1, 1].some(
+      (side) => a.siblings[a.index + side] && a.siblings[a.index + side].key === b.siblings[b.index + side]?.key,
+    );
 
   // Returns the new version of each child that is still there.
   function pairChildren(before, after, action) {
@@ -118,7 +134,7 @@ function createHistory(copyPage, rowSelector) {
       }
       for (const a of listUnpaired()) {
         const b = groups.get(a[property])?.find((b) => !taken.has(b) && test(a, b));
-        if (b) pairs.set(a, b), taken.add(b);
+        if (b) (pairs.set(a, b), taken.add(b));
       }
     }
 
@@ -142,7 +158,11 @@ function createHistory(copyPage, rowSelector) {
     pair("tag", (a, b) => isInPlace(a, b) && isUpdate(a, b));
 
     // The remaining rows are gone. Other elements may hold a list, or have been created again.
-    const rowTags = new Set(listUnpaired().filter(isRow).map((row) => row.tag));
+    const rowTags = new Set(
+      listUnpaired()
+        .filter(isRow)
+        .map((row) => row.tag),
+    );
     const isContainer = (node) => (node.holdsNamed && !isRow(node)) || !rowTags.has(node.tag);
     pair("element", isContainer);
     pair("tag", (a, b) => isContainer(a) && (a.copy.className === b.copy.className || areAlike(a, b)));
@@ -161,15 +181,20 @@ function createHistory(copyPage, rowSelector) {
     const gone = before.children.filter((child) => !pairs.has(child) && !hasMoved(child) && !isPlaceholder(child));
     const rows = gone.filter(isRow);
     // A click that replaces one of several similar elements has more likely changed a field than turned a page.
-    const isFieldChange = rows.length === 1 && !arrived.some((child) => child.index !== rows[0].index && areAlike(child, rows[0]));
-    const hasAdvanced = rows.length > 0 && (!isFieldChange || action.isScroll || before.kept.length > 0 || rows[0].isNamed);
-    const isControl = (node) => node.element.contains(action.button) && !(isRow(node) || node.holdsNamed || node.hasKept);
-    const isWorthKeeping = (node) => !isInNamedRow && (hasAdvanced || node.holdsNamed || node.hasKept || (!isRow(node) && holdsRows(node)));
+    const isFieldChange =
+      rows.length === 1 && !arrived.some((child) => child.index !== rows[0].index && areAlike(child, rows[0]));
+    const hasAdvanced =
+      rows.length > 0 && (!isFieldChange || action.isScroll || before.kept.length > 0 || rows[0].isNamed);
+    const isControl = (node) =>
+      node.element.contains(action.button) && !(isRow(node) || node.holdsNamed || node.hasKept);
+    const isWorthKeeping = (node) =>
+      !isInNamedRow && (hasAdvanced || node.holdsNamed || node.hasKept || (!isRow(node) && holdsRows(node)));
     const kept = gone.filter((node) => isWorthKeeping(node) && !isControl(node));
-    for (const node of kept) store.adoptNode(node.copy), (node.siblings = null);
+    for (const node of kept) (store.adoptNode(node.copy), (node.siblings = null));
 
     // A list that scrolls back draws the same rows again.
-    const hasReturned = (row) => action.isScroll && arrived.some((child) => child.key === row.key && isInPlace(row, child));
+    const hasReturned = (row) =>
+      action.isScroll && arrived.some((child) => child.key === row.key && isInPlace(row, child));
     after.kept = [...before.kept.filter((row) => !hasReturned(row)), ...kept];
     // Kept rows go after the children that came before them, such as a header.
     const start = Math.min(before.start, kept[0]?.index ?? Infinity);
@@ -180,11 +205,15 @@ function createHistory(copyPage, rowSelector) {
     const hasUpdated = action.isScroll && isInPlace(before, after);
     change.dropped.push(...(hasUpdated ? [] : before.texts), ...dropped.flatMap((node) => collect(node, "texts")));
     change.kept += kept.length;
-    change.hasNewRows ||= arrived.some((child) => !isPlaceholder(child) && (kept.length > 0 || isRow(child) || holdsRows(child)));
+    change.hasNewRows ||= arrived.some(
+      (child) => !isPlaceholder(child) && (kept.length > 0 || isRow(child) || holdsRows(child)),
+    );
   }
 
   const measure = (node) =>
-    node.hasKept ? [...node.kept, ...node.children].reduce((size, child) => size + measure(child), node.values.length) : node.size;
+    node.hasKept
+      ? [...node.kept, ...node.children].reduce((size, child) => size + measure(child), node.values.length)
+      : node.size;
 
   function restoreRows(node) {
     if (!node.hasKept) return;
@@ -201,7 +230,15 @@ function createHistory(copyPage, rowSelector) {
     record(action) {
       const { copy, originals } = copyPage();
       const [before, after] = [current, readNode(copy.documentElement, originals, null)];
-      const result = { hasChanged: false, hasGrown: false, hasNewRows: false, hasReplaced: false, isRepeat: false, lost: [], added: [] };
+      const result = {
+        hasChanged: false,
+        hasGrown: false,
+        hasNewRows: false,
+        hasReplaced: false,
+        isRepeat: false,
+        lost: [],
+        added: [],
+      };
       const hasRevealed = trackDisplay(after);
       current = after;
       if (!before) return result;
@@ -211,7 +248,12 @@ function createHistory(copyPage, rowSelector) {
       const isLasting = (text) => !VOLATILE.test(text) && !PLACEHOLDER.test(text);
       const hasChanged = before.key !== after.key;
       // A button that returns to an earlier page, or folds up what it has shown, must not undo anything.
-      if (action.isRepeated && hasChanged && !hasRevealed && (!after.isNew || (!added.length && after.size < before.size))) {
+      if (
+        action.isRepeated &&
+        hasChanged &&
+        !hasRevealed &&
+        (!after.isNew || (!added.length && after.size < before.size))
+      ) {
         current = before;
         return { ...result, isRepeat: !after.isNew && added.some((text) => !PLACEHOLDER.test(text)) };
       }
@@ -221,7 +263,15 @@ function createHistory(copyPage, rowSelector) {
       const shown = new Set(newTexts);
       const lost = change.dropped.filter((text) => !shown.has(text) && isLasting(text));
       const hasGrown = after.isNew && (measure(after) > size || change.hasNewRows);
-      return { ...result, hasChanged: hasChanged || hasRevealed, hasGrown, hasNewRows: change.hasNewRows, hasReplaced: change.kept > 0, lost, added: added.filter(isLasting) };
+      return {
+        ...result,
+        hasChanged: hasChanged || hasRevealed,
+        hasGrown,
+        hasNewRows: change.hasNewRows,
+        hasReplaced: change.kept > 0,
+        lost,
+        added: added.filter(isLasting),
+      };
     },
 
     // Returns the last state's root element with all rows, or null if nothing was recorded.

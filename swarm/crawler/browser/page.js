@@ -116,10 +116,12 @@ function install(willScroll, rowSelector) {
 
   // Delays are rounded, because polling often adds jitter.
   const describeTimer = (callback, ms) =>
-    ms <= MAX_LATE_TIMER_MS && `${Math.round(Math.log2(ms + 1))} ${Function.prototype.toString.call(callback).slice(0, 200)}`;
+    ms <= MAX_LATE_TIMER_MS &&
+    `${Math.round(Math.log2(ms + 1))} ${Function.prototype.toString.call(callback).slice(0, 200)}`;
   trackCallbacks("setTimeout", ["clearTimeout", "clearInterval"], describeTimer);
   trackCallbacks("setInterval", ["clearTimeout", "clearInterval"], describeTimer);
-  for (const name of ["clearTimeout", "clearInterval"]) wrap(window, name, ([id], call) => (intervals.delete(id), call()));
+  for (const name of ["clearTimeout", "clearInterval"])
+    wrap(window, name, ([id], call) => (intervals.delete(id), call()));
   trackCallbacks("requestAnimationFrame", ["cancelAnimationFrame"], () => "frame", MAX_FRAMES);
   trackCallbacks("requestIdleCallback", ["cancelIdleCallback"], () => "idle");
 
@@ -181,7 +183,10 @@ function install(willScroll, rowSelector) {
     return transaction;
   });
   // A worker may never reply, so it gets as long as a timer.
-  const trackReply = (worker) => (setTimeout(trackEvents(worker, ["message", "error"], "worker"), MAX_TIMER_MS), worker);
+  const trackReply = (worker) => (
+    setTimeout(trackEvents(worker, ["message", "error"], "worker"), MAX_TIMER_MS),
+    worker
+  );
   wrap(window, "Worker", (_, call) => {
     const worker = call();
     cleanups.push(() => worker.terminate());
@@ -197,7 +202,10 @@ function install(willScroll, rowSelector) {
   }
   addEventListener("error", (event) => event.error != null && noteError(event.filename, event.error));
   // The interceptor decides whether a failed request matters.
-  addEventListener("unhandledrejection", ({ reason }) => networkErrors.has(reason) || noteError(String(reason?.stack), reason));
+  addEventListener(
+    "unhandledrejection",
+    ({ reason }) => networkErrors.has(reason) || noteError(String(reason?.stack), reason),
+  );
 
   // Features that cannot work here
 
@@ -230,18 +238,22 @@ function install(willScroll, rowSelector) {
   });
 
   const revealed = new WeakSet();
-  const isOutOfReach = (target) => !revealed.has(target) && target.getBoundingClientRect().top > innerHeight + parseInt(LAZY_MARGIN);
+  const isOutOfReach = (target) =>
+    !revealed.has(target) && target.getBoundingClientRect().top > innerHeight + parseInt(LAZY_MARGIN);
 
   // Reports the targets that pass a test to their observers again, if they are within the margins. Returns all that pass.
   function notifyObservers(test = () => true, margins = {}) {
     return [...observers].flatMap(([observer, { callback, options, targets }]) => {
       const chosen = [...targets].filter(test);
       if (!chosen.length) return [];
-      const twin = new IntersectionObserver((entries) => {
-        twin.disconnect();
-        const visible = entries.filter((entry) => entry.isIntersecting && targets.has(entry.target));
-        if (visible.length) Reflect.apply(callback, observer, [visible, observer]);
-      }, { ...options, ...margins });
+      const twin = new IntersectionObserver(
+        (entries) => {
+          twin.disconnect();
+          const visible = entries.filter((entry) => entry.isIntersecting && targets.has(entry.target));
+          if (visible.length) Reflect.apply(callback, observer, [visible, observer]);
+        },
+        { ...options, ...margins },
+      );
       for (const target of chosen) twin.observe(target);
       trackPromise(nextFrame().then(nextFrame));
       return chosen;
@@ -303,7 +315,8 @@ function install(willScroll, rowSelector) {
       const { localName, type, value } = control;
       if (localName === "option") {
         // A list selects its first option by default.
-        const isImplied = control.selected && !control.defaultSelected && control.index === 0 && !control.closest("select")?.multiple;
+        const isImplied =
+          control.selected && !control.defaultSelected && control.index === 0 && !control.closest("select")?.multiple;
         if (!isImplied) control.toggleAttribute("selected", control.selected);
       } else if (type === "checkbox" || type === "radio") control.toggleAttribute("checked", control.checked);
       else if (value !== control.defaultValue && type !== "password" && type !== "file") control.defaultValue = value;
@@ -340,7 +353,8 @@ function install(willScroll, rowSelector) {
 
   // Lists that draw only their visible rows often declare the total for screen readers.
   function countMissingRows(root) {
-    const countDrawn = (parent, name) => new Set([...parent.querySelectorAll(`[${name}]`)].map((row) => row.getAttribute(name))).size;
+    const countDrawn = (parent, name) =>
+      new Set([...parent.querySelectorAll(`[${name}]`)].map((row) => row.getAttribute(name))).size;
     let missing = 0;
     for (const grid of root.querySelectorAll("[aria-rowcount]")) {
       const drawn = countDrawn(grid, "aria-rowindex");
@@ -351,21 +365,33 @@ function install(willScroll, rowSelector) {
 
   // Others reserve the space of the missing rows, with an inline style on the list or on an empty element after them.
   function hasUndrawnRows() {
-    return roots.some((root) => [...root.querySelectorAll('[style*="height"], [style*="padding"]')].some((element) => {
-      const { height, minHeight, paddingBottom } = element.style;
-      if (![height, minHeight, paddingBottom].some((size) => size.endsWith("px") && parseFloat(size) > MIN_SCROLLED_GAP_PX)) return false;
-      let list = element.textContent.trim() ? element : element.parentElement;
-      while (list?.childElementCount === 1) list = list.firstElementChild;
-      const rows = [...(list?.children ?? [])].filter((row) => row.textContent.trim() && row.checkVisibility());
-      if (rows.length < MIN_VIRTUAL_ROWS || new Set(rows.map((row) => row.localName)).size > 1) return false;
-      const boxes = rows.map((row) => row.getBoundingClientRect());
-      const drawn = Math.max(...boxes.map((box) => box.bottom)) - Math.min(...boxes.map((box) => box.top));
-      const gap = element.offsetHeight - (element.contains(list) ? drawn : 0);
-      const isScrolled = [list.parentElement, list.parentElement?.parentElement].some(
-        (box) => box && box !== element && box.clientHeight < drawn && box.scrollHeight >= drawn + gap - 1 && /auto|scroll/.test(getComputedStyle(box).overflowY),
-      );
-      return gap > (isScrolled ? MIN_SCROLLED_GAP_PX : Math.max(MIN_VIRTUAL_GAP_PX, drawn));
-    }));
+    return roots.some((root) =>
+      [...root.querySelectorAll('[style*="height"], [style*="padding"]')].some((element) => {
+        const { height, minHeight, paddingBottom } = element.style;
+        if (
+          ![height, minHeight, paddingBottom].some(
+            (size) => size.endsWith("px") && parseFloat(size) > MIN_SCROLLED_GAP_PX,
+          )
+        )
+          return false;
+        let list = element.textContent.trim() ? element : element.parentElement;
+        while (list?.childElementCount === 1) list = list.firstElementChild;
+        const rows = [...(list?.children ?? [])].filter((row) => row.textContent.trim() && row.checkVisibility());
+        if (rows.length < MIN_VIRTUAL_ROWS || new Set(rows.map((row) => row.localName)).size > 1) return false;
+        const boxes = rows.map((row) => row.getBoundingClientRect());
+        const drawn = Math.max(...boxes.map((box) => box.bottom)) - Math.min(...boxes.map((box) => box.top));
+        const gap = element.offsetHeight - (element.contains(list) ? drawn : 0);
+        const isScrolled = [list.parentElement, list.parentElement?.parentElement].some(
+          (box) =>
+            box &&
+            box !== element &&
+            box.clientHeight < drawn &&
+            box.scrollHeight >= drawn + gap - 1 &&
+            /auto|scroll/.test(getComputedStyle(box).overflowY),
+        );
+        return gap > (isScrolled ? MIN_SCROLLED_GAP_PX : Math.max(MIN_VIRTUAL_GAP_PX, drawn));
+      }),
+    );
   }
 
   const listRequests = (test) => [...requests].filter(([, request]) => test(request)).map(([url]) => url);
@@ -381,26 +407,32 @@ function install(willScroll, rowSelector) {
     }
   }
 
-  const states = createHistory(() => (storeFormState(), flatten()), rowSelector && isSelector(rowSelector) ? rowSelector : null);
-  const actions = createActions({
-    select,
-    walk,
-    nextFrame,
-    notifyObservers,
-    beginAction() {
-      repeats.clear();
-      lateTimers.clear();
+  const states = createHistory(
+    () => (storeFormState(), flatten()),
+    rowSelector && isSelector(rowSelector) ? rowSelector : null,
+  );
+  const actions = createActions(
+    {
+      select,
+      walk,
+      nextFrame,
+      notifyObservers,
+      beginAction() {
+        repeats.clear();
+        lateTimers.clear();
+      },
+      expectIntervals() {
+        repeats.clear();
+        for (const expect of intervals.values()) expect();
+      },
+      // Returns a function that tells whether the page has since changed or has work left.
+      watch() {
+        const before = mutations;
+        return () => mutations !== before || pending.size > 0;
+      },
     },
-    expectIntervals() {
-      repeats.clear();
-      for (const expect of intervals.values()) expect();
-    },
-    // Returns a function that tells whether the page has since changed or has work left.
-    watch() {
-      const before = mutations;
-      return () => mutations !== before || pending.size > 0;
-    },
-  }, states);
+    states,
+  );
 
   const api = {
     async settle(selector, timeoutMs) {
@@ -433,8 +465,19 @@ function install(willScroll, rowSelector) {
     // Makes the next `settle` wait for the long timers and the transitions of the last action. Returns whether it has any.
     expectLateWork() {
       repeats.clear();
-      const isFinite = (animation) => animation.playState === "running" && animation.effect?.getComputedTiming().endTime <= MAX_TIMER_MS;
-      const work = [...lateTimers.values(), ...document.getAnimations().filter(isFinite).map(({ finished }) => () => trackPromise(finished))];
+      const isFinite = (animation) =>
+        animation.playState === "running" && animation.effect?.getComputedTiming().endTime <= MAX_TIMER_MS;
+      const work = [
+        ...lateTimers.values(),
+        ...document
+          .getAnimations()
+          .filter(isFinite)
+          .map(
+            ({ finished }) =>
+              () =>
+                trackPromise(finished),
+          ),
+      ];
       for (const expect of work) expect();
       return work.length > 0;
     },
@@ -459,7 +502,10 @@ function install(willScroll, rowSelector) {
 
     snapshot(maxChars) {
       storeFormState();
-      const root = states.restore() ?? (hasShadowTrees() ? flatten().copy : document).documentElement ?? document.createElement("html");
+      const root =
+        states.restore() ??
+        (hasShadowTrees() ? flatten().copy : document).documentElement ??
+        document.createElement("html");
       for (const meta of root.querySelectorAll("meta[charset]")) meta.setAttribute("charset", "utf-8");
       for (const meta of root.querySelectorAll('meta[http-equiv="content-type" i]')) {
         meta.setAttribute("content", "text/html; charset=utf-8");

@@ -3,4 +3,7 @@ import { app, format, items } from "./shared.jsx";
 
 ModuleRegistry.registerModules([AllCommunityModule]);
 app.style.height = "700px";
-createGrid(app, { rowData: items, columnDefs: [{ field: "id" }, { field: "name", cellRenderer: ({ data }) => format(data) }] });
+createGrid(app, {
+  rowData: items,
+  columnDefs: [{ field: "id" }, { field: "name", cellRenderer: ({ data }) => format(data) }],
+});
