@@ -30,6 +30,7 @@ WEIGHTS: Final = {
     "clear_price": 1.0,
     "purchase_button": 1.0,
     "sku": 1.0,
+    "sold_out": 1.5,  # shops then remove the price and the button
     "home": -5.0,
     "other_url": -2.0,
     "list_markup": -1.5,
@@ -75,6 +76,7 @@ def find_products(page: HtmlPage, data: PageData) -> list[AutoRow]:
     url, types = urlsplit(data.url), data.jsonld_by_type.keys()
     price_score = prices[0].score if prices else 0
     has_price = "price" in stated or price_score >= MIN_PRICE_SCORE
+    availability = stated.get("availability") or layout.find_availability(texts)
     signals = {
         "item": bool(items),
         "stated_price": "price" in stated,
@@ -84,6 +86,7 @@ def find_products(page: HtmlPage, data: PageData) -> list[AutoRow]:
         "clear_price": price_score >= CLEAR_PRICE_SCORE,
         "purchase_button": layout.has_purchase_button(texts),
         "sku": bool(skus or "sku" in stated),
+        "sold_out": availability == "out_of_stock" and not prices,
         "home": bool(_HOME_PATH.fullmatch(url.path)) and not re.search("product|id=", url.query),
         "other_url": bool(_OTHER_URL.search(url.path)),
         "list_markup": not types.isdisjoint(_LIST_TYPES) or (len(products) > 2 and not items),
@@ -99,7 +102,7 @@ def find_products(page: HtmlPage, data: PageData) -> list[AutoRow]:
         **_select_price(prices, stated, page, url.hostname or ""),
         "sku": _select_sku(skus, stated, page, data.url),
         "brand": stated.get("brand") or layout.find_brand(texts),
-        "availability": stated.get("availability") or layout.find_availability(texts),
+        "availability": availability,
         "image": image,
     }
     stated.setdefault("sku", stated.get("id"))
@@ -127,8 +130,9 @@ def _merge_sources(sources: Sequence[Mapping[str, Any]], prices: Sequence[Price]
 def _select_price(prices: Sequence[Price], stated: Mapping[str, Any], page: HtmlPage, host: str) -> dict[str, Any]:
     amount, currency = stated.get("price"), stated.get("currency")
     printed = next((price for price in prices if price.amount == amount), None)
-    if prices and (prices[0].score >= MIN_PRICE_SCORE if amount is None else _overrules(prices[0], stated, printed)):
-        printed, amount = prices[0], prices[0].amount
+    best = prices[0] if prices and not prices[0].is_replaced else None
+    if best and (best.score >= MIN_PRICE_SCORE if amount is None else _overrules(best, stated, printed)):
+        printed, amount = best, best.amount
     if (
         printed is not None
         and currency not in (codes := list_codes(printed.sign))
@@ -143,7 +147,7 @@ def _overrules(best: Price, stated: Mapping[str, Any], printed: Price | None) ->
     if best.score < CLEAR_PRICE_SCORE or stated.get("currency") not in (None, *list_codes(best.sign)):
         return False
     if printed is not None:
-        return printed.is_struck and bool(printed.signals["former"])
+        return printed.is_replaced
     ratio: float = best.amount / stated["price"]
     return MIN_PRINTED_RATIO <= ratio <= MAX_PRINTED_RATIO or round(ratio, 6) in _SCALE_ERRORS
 

@@ -56,6 +56,7 @@ _FORMER_NAME: Final = re.compile(
     r"(?<![a-z])(?:old|was(?!h))|strike|through|crossed|compare.?(?:at|price)|price.{0,3}compare|before|previous"
     r"|original|list.?price|rrp|msrp|uvp|barr|^(?:del|s) "
 )
+_LINE_THROUGH: Final = re.compile(r"^(?:del|s|strike) |line-through")
 _OTHER_NAME: Final = re.compile(
     r"ship|deliver|sav(?:e|ing)|instal|month|financ|credit|coupon|warrant|total|conv|price-tax"
     r"|(?<![a-z])(?:unit|per|excl\w*|fee)(?![a-z])"
@@ -92,6 +93,11 @@ class Price:
     def score(self) -> float:
         """The weighted sum of the evidence."""
         return sum(WEIGHTS[name] * value for name, value in self.signals.items())
+
+    @property
+    def is_replaced(self) -> bool:
+        """True if it is struck out, and another amount has taken its place."""
+        return self.is_struck and bool(self.signals["former"])
 
     @property
     def is_doubtful(self) -> bool:
@@ -171,7 +177,16 @@ def _mark_former(prices: Sequence[Price]) -> None:
     current = [price for price in prices if price.amount not in struck and not price.is_doubtful]
     for price in prices:
         price.is_struck = price.amount in struck  # a copy for screen readers has no style
-        price.signals["former"] = any(_is_replaced(price, other) for other in current)
+        price.signals["former"] = any(_is_replaced(price, other) for other in current) or any(
+            _is_crossed_out_beside(price, other) for other in prices if other.amount not in struck
+        )
+
+
+def _is_crossed_out_beside(price: Price, other: Price) -> bool:
+    """Return whether the markup itself draws a line through a price next to another, whatever their ratio."""
+    return abs(other.position - price.position) <= _UNSTYLED_LIMITS[0] and any(
+        _LINE_THROUGH.search(describe(element)) for element in price.ancestors[:_DEPTH]
+    )
 
 
 def _is_replaced(price: Price, other: Price) -> bool:

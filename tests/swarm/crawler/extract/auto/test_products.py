@@ -97,6 +97,27 @@ def test_the_current_price_is_chosen(prices):
 
 
 @pytest.mark.parametrize(
+    ("prices", "price"),
+    [
+        ("<del>$80.00</del> <b>$9.50</b>", 9.5),
+        ('<b>$0.99</b> <span style="text-decoration: line-through">$80.00</span>', 0.99),
+        ("<s>$80.00</s> <b>Save $70.50</b>", None),
+    ],
+)
+def test_a_struck_price_beside_another_is_never_current(prices, price):
+    [row] = find(f"<h1>Green tea</h1><p class=price>{prices}</p>{BUY}", url="https://shop.example/p/tea")
+
+    assert row["price"] == price
+
+
+def test_an_unavailable_product_needs_no_price():
+    body = "<h1>Green tea</h1><p id=availability>Currently unavailable.</p><p>Item no. GT-1001</p>"
+    [row] = find(body, url="https://shop.example/p/gone.html")
+
+    assert (row["price"], row["sku"], row["availability"]) == (None, "GT-1001", "out_of_stock")
+
+
+@pytest.mark.parametrize(
     ("stated", "printed", "price"),
     [
         (20, "<del>€20.00</del> €12.50", 12.5),
@@ -181,9 +202,10 @@ def test_a_shared_currency_sign_needs_more_evidence(price, host, head, currency)
         ("<h1>Green tea</h1>" + linked(product(offers=offer(2))), "https://shop.example/en/"),
         ("<h1>Green tea</h1>" + linked({"@type": "BlogPosting"}, product(offers=offer(2))), URL),
         ("<h1>Green tea</h1><p>A cup costs $3 now.", URL),
+        ("<h1>Tea tasting</h1><p>Sold out", URL),
         ("", URL),
     ],
-    ids=["category", "short category", "marked-up category", "list of one", "home", "review", "text", "empty"],
+    ids=["category", "short category", "marked-up category", "list of one", "home", "review", "text", "event", "empty"],
 )
 def test_other_pages_give_no_row(body, url):
     assert find(body, url=url) == []
