@@ -1,10 +1,12 @@
-"""Articles, beside trafilatura: fields and page types on WCXB, text on Zyte's benchmark, and dates on htmldate's sets.
+"""Articles, beside trafilatura: fields and page types on WCXB, text on two news sets, and dates on htmldate's sets.
 
 Both are scored by the same rules, and a page that gives no row counts as wrong in every field. A title must have the
 label's words, and an author the label's words in any order, apart from "and". A date must be the label's day.
 
 Some date labels are the date of the last update, which swarm returns only if there is no publication date. Dates are
 therefore also scored without the pages whose markup or text gives the label as a modification date only.
+
+The model that chooses the text is trained on the tune split, so only the held-out split measures it.
 """
 
 from __future__ import annotations
@@ -14,17 +16,22 @@ import json
 import re
 from collections import Counter
 from collections.abc import Callable, Iterator
-from statistics import mean
+from statistics import mean, stdev
 from typing import Any, Final
 
 from swarm.crawler.extract.auto.article import find_articles
+from swarm.crawler.extract.auto.rows import AutoRow
 
 from .harness import Benchmark, Page, Score, read_gzip, run_extractor, site_key
 
+#: No setting of trafilatura is the best on every set.
+_SETTINGS: Final = ("", "fast", "favor_precision", "favor_recall")
 _TRAFILATURA: Final = """
 import trafilatura
 def extract(page):
-    document = trafilatura.bare_extraction(page[1], url=page[0], with_metadata=True, include_comments=False)
+    url, html, setting = page
+    options = {setting: True} if setting else {}
+    document = trafilatura.bare_extraction(html, url=url, with_metadata=True, include_comments=False, **options)
     return {name: getattr(document, name) for name in ("title", "author", "date", "text")}
 """
 
@@ -76,15 +83,40 @@ def run(benchmark: Benchmark) -> None:
     totals = Counter(page.labels["page_type"] for page in others)
     print("    rows for other types:", ", ".join(f"{name} {wrong[name]}/{totals[name]}" for name in sorted(totals)))
 
-    folder = benchmark.require("aeb", "a checkout of scrapinghub/article-extraction-benchmark")
-    news = [
-        Page(name, label["url"], read_gzip(folder / f"html/{name}.html.gz"), {"main_content": label["articleBody"]})
-        for name, label in json.loads((folder / "ground-truth.json").read_bytes()).items()
-        if benchmark.includes(site_key(label["url"]))
-    ]
-    _compare(benchmark, "AEB", news, run_length=4)
+    _compare(benchmark, "AEB", list(read_aeb(benchmark)), run_length=4)
+    _compare(benchmark, "Fundus", list(read_fundus(benchmark)), run_length=4)
     for name in ("default", "mediacloud_2020"):
         _compare(benchmark, f"htmldate {name}", list(read_htmldate(benchmark, name)))
+
+
+def read_aeb(benchmark: Benchmark) -> Iterator[Page]:
+    """Yield this split's pages of Zyte's article extraction benchmark."""
+    folder = benchmark.require("aeb", "a checkout of scrapinghub/article-extraction-benchmark")
+    for name, label in json.loads((folder / "ground-truth.json").read_bytes()).items():
+        if benchmark.includes(site_key(label["url"])):
+            html = read_gzip(folder / f"html/{name}.html.gz")
+            yield Page(name, label["url"], html, {"main_content": label["articleBody"]})
+
+
+def read_fundus(benchmark: Benchmark) -> Iterator[Page]:
+    """Yield this split's news pages from the tests of Fundus, whose labels come from a parser for each publisher."""
+    folder = benchmark.require("fundus", "tests/resources/parser/test_data of flairNLP/fundus")
+    for path in sorted(folder.glob("*/*.json")):
+        sources = json.loads((path.parent / "meta.info").read_bytes())
+        files = sorted(path.parent.glob(f"{path.stem}_[0-9]*.html.gz"))
+        versions = json.loads(path.read_bytes())
+        if len(files) != len(versions):  # each version of a parser has one page, in the order of their dates
+            continue
+        for file, version in zip(files, sorted(versions), strict=True):
+            url, label = sources[file.name]["url"], versions[version]
+            if benchmark.includes(site_key(url)) and (body := label.get("body")):
+                lines = [line for part in body["sections"] for line in part["headline"] + part["paragraphs"]]
+                labels = {
+                    "title": label.get("title"),
+                    "author": ", ".join(label.get("authors") or ()),
+                    "main_content": "\n\n".join(body["summary"] + lines),
+                }
+                yield Page(file.name, url, read_gzip(file), labels)
 
 
 def read_htmldate(benchmark: Benchmark, name: str) -> Iterator[Page]:
@@ -106,8 +138,9 @@ def _compare(benchmark: Benchmark, name: str, pages: list[Page], *, run_length: 
     results, cpu_ms = run_extractor(find_articles, pages)
     ours = [rows[0].values if rows else {} for rows in results]
     systems = {"swarm": (ours, cpu_ms)}
-    if peer := benchmark.run_peer(_TRAFILATURA, [(page.url, page.html) for page in pages]):
-        systems["trafilatura"] = ([values or {} for values in peer[0]], peer[1])
+    for setting in _SETTINGS if "main_content" in pages[0].labels else _SETTINGS[:1]:
+        if peer := benchmark.run_peer(_TRAFILATURA, [(page.url, page.html, setting) for page in pages]):
+            systems[f"trafilatura {setting}".strip()] = ([values or {} for values in peer[0]], peer[1])
     updates = {page.id for page in pages if is_update_label(page)}
     for system, (rows, cpu_ms) in systems.items():
         print(f"  {name}, {system}: rows for {sum(map(bool, rows))} of {len(pages)} articles, {cpu_ms:.1f} ms per page")
@@ -126,7 +159,16 @@ def _compare(benchmark: Benchmark, name: str, pages: list[Page], *, run_length: 
         ]
         common = [score for score, row in zip(scores, ours, strict=True) if row]
         print(f"    text    mean F1 {mean(scores):.3f}, or {mean(common):.3f} where swarm gives a row")
+        print(f"            standard error {stdev(common) / len(common) ** 0.5:.3f}")
+        if system == "swarm":
+            _print_guesses([rows[0] for rows in results if rows], common)
     return sum(map(bool, ours))
+
+
+def _print_guesses(rows: list[AutoRow], scores: list[float]) -> None:
+    for name, is_guessed in (("guessed", True), ("not guessed", False)):
+        group = [score for row, score in zip(rows, scores, strict=True) if ("text" in row.guessed) == is_guessed]
+        print(f"            {name}: {len(group)} texts, {sum(score < 0.9 for score in group)} with an F1 below 0.9")
 
 
 def _print_field(column: str, pairs: list[tuple[Page, dict[str, Any]]], *, shows_errors: bool) -> None:

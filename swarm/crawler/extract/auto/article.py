@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from functools import cached_property
+from itertools import dropwhile
 from typing import TYPE_CHECKING, Final
 from urllib.parse import SplitResult, unquote, urljoin, urlsplit
 
@@ -17,6 +18,7 @@ from swarm.crawler.extract.auto.rows import AutoRow
 if TYPE_CHECKING:
     from selectolax.lexbor import LexborNode
 
+    from swarm.crawler.extract.auto.body.layout import Layout
     from swarm.crawler.extract.html_tree import HtmlPage
     from swarm.crawler.extract.page_data import PageData
 
@@ -28,6 +30,7 @@ _ARCHIVE_TYPES: Final = ("CollectionPage", "SearchResultsPage", "ProfilePage")
 _FORUM_TYPES: Final = ("DiscussionForumPosting", "QAPage")
 _ARCHIVE_BODY: Final = "body:is(.archive, .search-results, .error404, .home.blog, .tag-template, .author-template)"
 _POST_CLASSES: Final = "body:is(.single, .single-post, .post-template), :is(.hentry, .h-entry):not(.type-page)"
+_BODY_MARKUP: Final = "[itemprop~=articleBody], .entry-content, .e-content, .post-content, .wp-block-post-content"
 _CART: Final = "form[action*=cart], [class*=add-to-cart i], [class*=addtocart i]"
 
 _AUTHOR_META: Final = ("author", "article:author", "dc.creator", "dcterms.creator", "parsely-author")
@@ -89,6 +92,12 @@ def find_articles(page: HtmlPage, data: PageData) -> list[AutoRow]:
     return [article.to_row()] if score >= MIN_SCORE else []
 
 
+def read_layout(page: HtmlPage, data: PageData) -> Layout:
+    """Return what the model sees when it chooses a page's text, in order to train it."""
+    article = _Article(page, data)
+    return article.outline.build_layout(article.headline_index)
+
+
 def _is_other_type(page: HtmlPage, data: PageData) -> bool:
     """Return whether the page is evidently a home page, an archive or a forum thread."""
     types = [name for item in data.jsonld for name in get_values(item, "@type")]
@@ -109,27 +118,28 @@ class _Article:
         self._url = urlsplit(data.url)
         self._meta = read_meta(page)
         root = page.elements("html")[0]
-        self._outline = Outline(root)
+        self.outline = Outline(root)
         self._headline = self._find_headline()
-        span = self._outline.locate(self._headline) if self._headline else None
-        indexes, self._is_text_marked = self._outline.select_body(span[-1] if span else -1)
+        span = self.outline.locate(self._headline) if self._headline else None
+        self.headline_index = span[-1] if span else -1
+        indexes, self._is_text_clear = self.outline.select_body(self.headline_index)
         self._start = span[-1] if span else min(indexes, default=0)
         self._end = max(indexes, default=self._start)
-        self._byline = Byline(self._outline, root, self._start, self._end)
+        self._byline = Byline(self.outline, root, self._start, self._end)
         self._dates = ArticleDates(page, data, self._items, self._meta, self._byline)
         self._date = self._dates.choose()
-        self._paragraphs = [self._outline.paragraphs[index].text for index in indexes]
+        self._paragraphs = [self.outline.paragraphs[index].text for index in dropwhile(self._byline.is_byline, indexes)]
         self.text = "\n\n".join(self._paragraphs)
 
     def to_row(self) -> AutoRow:
         values = {"title": self._title or None, "author": self._author, "date": self._date, "text": self.text}
-        is_declared = {
+        is_confirmed = {
             "title": any(_words(self._title) <= _words(title) for title in self._declared_titles),
             "author": self._author == self._declared_author,
             "date": self._date == self._dates.declared,
-            "text": self._is_text_marked,
+            "text": self._is_text_clear,
         }
-        return AutoRow(values, guessed=tuple(name for name in values if values[name] and not is_declared[name]))
+        return AutoRow(values, guessed=tuple(name for name in values if values[name] and not is_confirmed[name]))
 
     def is_teaser(self) -> bool:
         """Return whether the headline links to another page of the site, as in an archive that shows a whole post."""
@@ -142,11 +152,14 @@ class _Article:
     def list_signals(self) -> dict[str, bool]:
         path = f"/{self._url.fragment.lstrip('!/')}" if _HOME_PATH.fullmatch(self._url.path) else self._url.path
         open_graph_type = self._meta.get("og:type", "").lower()
-        following = [paragraph.text for paragraph in self._outline.paragraphs[self._start + 1 :]]
+        following = [paragraph.text for paragraph in self.outline.paragraphs[self._start + 1 :]]
         lines = [text for text in following[: self._end - self._start] if len(text) <= MAX_LINE_CHARS]
         long_chars = sum(len(text) for text in self._paragraphs if len(text) > LONG_PARAGRAPH_CHARS)
-        entries = (self._outline.locate(element) or () for element in self._page.elements("article"))
-        is_entry = self._is_text_marked or any(self._start in span and self._end in span for span in entries)
+        entries = (self.outline.locate(element) or () for element in self._page.elements("article"))
+        bodies = (self.outline.locate(element) or () for element in self._page.elements(_BODY_MARKUP))
+        is_entry = any(self._start in span and self._end in span for span in entries) or any(
+            self._end in span for span in bodies
+        )
         return {
             "article_item": bool(self._items),
             "open_graph_article": open_graph_type == "article",
@@ -174,8 +187,21 @@ class _Article:
     @cached_property
     def _title(self) -> str:
         if self._headline is not None:
-            return self._outline.read_text(self._headline)
+            return self._remove_kicker(self._headline)
         return next(map(_strip_site_name, self._declared_titles), "")
+
+    def _remove_kicker(self, heading: LexborNode) -> str:
+        """Return a heading's text, without the elements that precede a declared title in it."""
+        text = self.outline.read_text(heading)
+        pieces = (node.text_content or "" for node in heading.traverse(include_text=True) if node.is_text_node)
+        endings = [text]
+        for piece in filter(None, (" ".join(piece.split()) for piece in pieces)):
+            if endings[-1].startswith(piece):
+                endings.append(endings[-1].removeprefix(piece).lstrip(" :"))
+        titles = (form for title in self._declared_titles for form in (title, _strip_site_name(title)))
+        return next(
+            (ending for title in titles for ending in endings if ending and _words(ending) == _words(title)), text
+        )
 
     @cached_property
     def _head_titles(self) -> list[str]:
@@ -201,8 +227,8 @@ class _Article:
         titles = [_words(form) for title in self._declared_titles for form in (title, _strip_site_name(title))]
         best, best_score = None, MIN_HEADLINE_SCORE
         for element in self._page.elements(":is(h1, h2, h3, [class*=title i], [class*=headline i]):not(footer *)"):
-            span = self._outline.locate(element)
-            if not span or len(span) > 3 or not (words := _words(self._outline.read_text(element))):
+            span = self.outline.locate(element)
+            if not span or len(span) > 3 or not (words := _words(self.outline.read_text(element))):
                 continue
             score = max((len(words & title) / len(words | title) for title in titles), default=0)
             score += _HEADLINE_BONUS.get(element.tag or "", 0)
@@ -225,8 +251,11 @@ class _Article:
     def _author(self) -> str | None:
         declared, visible = self._declared_author, list(self._byline.find_authors())
         # Markup that contradicts the byline usually names the publisher, or the account that uploaded the text.
-        is_confirmed = declared is not None and any(_words(names) & _words(declared) for names in visible)
-        return visible[0] if visible and not is_confirmed else declared
+        if declared is None:
+            return next(iter(visible), None)
+        if any(_words(names) & _words(declared) for names in visible):
+            return declared
+        return next((names for names in visible if " " in names), declared)  # a single word may be any label
 
     @cached_property
     def _declared_author(self) -> str | None:

@@ -11,6 +11,7 @@ from selectolax.lexbor import LexborNode
 
 from swarm.crawler.extract.auto.dates import find_dates
 from swarm.crawler.extract.auto.outline import Outline
+from swarm.crawler.extract.auto.paragraph import Paragraph
 from swarm.crawler.extract.boilerplate import describe
 
 #: How many paragraphs before and after the headline, or after the text, a byline can be.
@@ -19,14 +20,16 @@ AFTER: Final = 12
 #: A longer paragraph is prose, whose dates and names are its subject.
 MAX_LINE_CHARS: Final = 140
 MAX_NAME_WORDS: Final = 5
+_MAX_DATE_CHARS: Final = len("Wednesday, September 30, 2024")
 
 _AUTHOR_ELEMENTS: Final = (
     ":is([rel~=author], [itemprop~=author], [class*=author i], [class*=byline i], [class*=writer i],"
     ' a[href*="/author"], [data-testid*=author i])'
 )
 _BY: Final = r"(?:(?:written|authored|posted|published|words|text|story|article)\s)?by\b(?!-)|auth?ors?\s?(?::|$)"
+_FOREIGN_BY: Final = r"(?:von|par|por|door)"
 _CREDIT: Final = re.compile(
-    rf"(?:(?:^|(?<=[\d|•·,—–])\s?|(?<=[ap]m|\s-)\s)(?:{_BY}|(?:von|par|por|door)\s)|\bwritten by)[\s:]*", re.IGNORECASE
+    rf"(?:(?:^|(?<=[\d|•·,—–])\s?|(?<=[ap]m|\s-)\s)(?:{_BY}|{_FOREIGN_BY}(?:\s|$))|\bwritten by)[\s:]*", re.IGNORECASE
 )
 _NAME_LABEL: Final = re.compile(rf"^\W*(?:(?:about(?:\sthe)?\s)?(?:{_BY})|about\b|.*posts by\b)?\W*", re.IGNORECASE)
 _NAME_END: Final = re.compile(
@@ -34,6 +37,8 @@ _NAME_END: Final = re.compile(
 )
 _NAME_SEPARATOR: Final = re.compile(r",|\s(?:and|&|und|et)\s")
 _UNRELATED: Final = re.compile(r"(?<![a-z])(?:comments?|related|recent|latest|card|teaser|next|prev|previous)(?![a-z])")
+#: The names in these elements are those of photographers.
+_CAPTION: Final = re.compile(r"caption|(?:image|photo)[-_ ]*(?:byline|credit|author)")
 _ARTICLE_FRAME: Final = re.compile(r"^main|article|post|entry")
 _SITE_FRAME: Final = re.compile(r"footer|masthead|sidebar|^aside|^header|copyright")
 
@@ -62,6 +67,8 @@ class Byline:
                 named.setdefault(span.start, []).append(element)
         for index in self._list_lines():
             text = self.outline.paragraphs[index].text
+            if _is_caption(self.outline.paragraphs[index]):
+                continue
             if credit := _CREDIT.search(text):
                 following = self.outline.paragraphs[index + 1 : index + 2]
                 if names := _read_names(text[credit.end() :] or "".join(line.text for line in following)):
@@ -69,6 +76,16 @@ class Byline:
             for element in sorted(named.get(index, []), key=lambda element: element.tag != "a"):
                 if names := _read_names(_first_text(element)):
                     yield names
+
+    def is_byline(self, index: int) -> bool:
+        """Return whether a paragraph only credits an author or states a date, as in "By Ann Lee"."""
+        paragraph = self.outline.paragraphs[index]
+        text = paragraph.text
+        if len(text) > MAX_LINE_CHARS or text.endswith(".") or paragraph.is_heading:
+            return False
+        if credit := _CREDIT.match(text):
+            return _read_names(text[credit.end() :]) is not None
+        return len(text) <= _MAX_DATE_CHARS and any(find_dates(text))
 
     def measure_distance(self, index: int) -> int:
         """Return a paragraph's distance from the headline. It counts double above, where bylines are rarer."""
@@ -105,10 +122,16 @@ class Byline:
         return is_framed
 
 
+def _is_caption(paragraph: Paragraph) -> bool:
+    elements = (paragraph.start, paragraph.element, paragraph.element.parent)
+    return any(_CAPTION.search(describe(element)) for element in elements if element and element.is_element_node)
+
+
 def _first_text(element: LexborNode) -> str:
     """Return an element's first text that is not just a label. A job title or a biography often follows the name."""
-    texts = (node.text_content or "" for node in element.traverse(include_text=True) if node.is_text_node)
-    return next(filter(clean_name, texts), "")
+    nodes = (node for node in element.traverse(include_text=True) if node.is_text_node)
+    texts = (node.text_content or "" for node in nodes if node.parent and node.parent.tag != "time")
+    return next((text for text in texts if clean_name(text) and not _CREDIT.fullmatch(text.strip())), "")
 
 
 def clean_name(text: str) -> str | None:
@@ -131,4 +154,6 @@ def _read_names(text: str) -> str | None:
 
 def _is_name(text: str) -> bool:
     words = text.split()
-    return 0 < len(words) <= MAX_NAME_WORDS and (len(words) == 1 or 2 * sum(map(str.islower, words)) < len(words))
+    if not 0 < len(words) <= MAX_NAME_WORDS or ":" in text:  # a colon follows another role, as in "Photo: Bo Chen"
+        return False
+    return len(words) == 1 or 2 * sum(map(str.islower, words)) < len(words)

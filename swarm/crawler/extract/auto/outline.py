@@ -5,51 +5,22 @@ Unlike ``main_content``, this module needs no optional dependency, so every inst
 
 from __future__ import annotations
 
-import itertools
-import re
+from collections import Counter
+from collections.abc import Iterator
 from functools import cache
 from typing import Final
 
-import attrs
 from selectolax.lexbor import LexborNode
 
-from swarm.crawler.extract.boilerplate import BOILERPLATE, COMMENTS, NEVER_CONTENT, describe
+from swarm.crawler.extract.auto.body.layout import Layout
+from swarm.crawler.extract.auto.body.model import choose_paragraphs
+from swarm.crawler.extract.auto.paragraph import Paragraph
+from swarm.crawler.extract.boilerplate import NEVER_CONTENT
 from swarm.crawler.extract.visible_text import BLOCK, SUPERSCRIPT, is_hidden, separate_superscripts
 
-_BODY_MARKUP: Final = "[itemprop~=articleBody], .entry-content, .e-content, .post-content, .wp-block-post-content"
-#: Page builders make every paragraph a "widget", and most "hidden" classes apply to a label or one screen size.
-_MISLEADING: Final = re.compile(r"widget|hidden|(?:has|with|no)[-_]\w+")
-_OUTSIDE: Final = re.compile(rf"^(?:footer|figcaption)\b|cookie|{COMMENTS.pattern}")
-_HEADING: Final = re.compile(r"h[1-6]")
-#: Labels, buttons and captions are about this long. Only the rest of a paragraph is evidence of content.
-LABEL_CHARS: Final = 25
-#: What a character of a link costs a container, where a character of prose earns 1.
-LINK_PENALTY: Final = 1.0
-#: The smallest container with this share of the best score wins, because wider ones add unrelated prose.
-MIN_SCORE_SHARE: Final = 0.85
-#: An element with more of the prose is a wrapper, although it is named like boilerplate ("has-sidebar").
-MAX_BOILERPLATE_SHARE: Final = 0.5
-MAX_LINK_SHARE: Final = 0.8
-#: An ``article`` element with less prose may hold only the headline and a summary.
-MIN_ARTICLE_CHARS: Final = 1000
-
-
-@attrs.frozen
-class Paragraph:
-    """Text that no block boundary or line break interrupts."""
-
-    text: str
-    link_chars: int
-    #: The innermost block element around the text.
-    element: LexborNode
-
-    @property
-    def prose_chars(self) -> int:
-        return max(0, len(self.text) - self.link_chars - LABEL_CHARS)
-
-    @property
-    def is_heading(self) -> bool:
-        return _HEADING.fullmatch(self.element.tag or "") is not None
+_DESCRIPTION: Final = 'meta[property="og:description"], meta[name=description]'
+#: A box with one of these is an advertisement, a teaser or a pull quote.
+_NOT_IN_NOTE: Final = "form, input, button, img, blockquote, q"
 
 
 class Outline:
@@ -60,8 +31,6 @@ class Outline:
         self._root = root
         #: The indexes of each visible element's paragraphs, by ``mem_id``.
         self._spans: dict[int, range] = {}
-        #: Block elements that contain text, innermost first.
-        self._blocks: list[LexborNode] = []
         self._read()
 
     def locate(self, element: LexborNode) -> range | None:
@@ -72,74 +41,48 @@ class Outline:
         return " ".join(self.paragraphs[index].text for index in self.locate(element) or ())
 
     def select_body(self, headline: int) -> tuple[list[int], bool]:
-        """Return the indexes of the paragraphs below a headline that are its text, and whether markup confirms it."""
-        end = self._find_end(headline)
-        prose = [line.prose_chars * (headline < index < end) for index, line in enumerate(self.paragraphs)]
-        dropped = self._find_boilerplate(prose, headline)
-        totals = _accumulate(
-            [
-                0 if index in dropped else prose[index] - LINK_PENALTY * paragraph.link_chars * (not prose[index])
-                for index, paragraph in enumerate(self.paragraphs)
-            ]
-        )
-        spans = [self._spans[element.mem_id] for element in self._blocks]
-        scores = [totals[span.stop] - totals[span.start] for span in spans]
-        threshold = MIN_SCORE_SHARE * max(scores, default=0)
-        marked = [span for element in self._root.css(_BODY_MARKUP) if (span := self.locate(element))]
-        candidates = [span for span, score in zip(spans, scores, strict=True) if score >= threshold > 0]
-        container = min(candidates, key=len, default=range(0))
-        # Markup restores the short paragraphs around a single long one.
-        container = next((span for span in marked if not container or _contains(span, container)), container)
-        body = [
-            index
-            for index in container
-            if headline < index < end and index not in dropped and not self._is_link(self.paragraphs[index])
-        ]
+        """Return the indexes of the paragraphs that are a headline's text, and whether the choice is clear."""
+        body, is_clear = choose_paragraphs(self.build_layout(headline))
         while body and self.paragraphs[body[-1]].is_heading:
             body.pop()
-        return body, container in marked
+        return sorted({*body, *self._find_other_lines(body), *self._find_notes(body)}), is_clear
 
-    def _find_end(self, headline: int) -> int:
-        """Return where the headline's ``article`` element ends. Some sites append further articles to a page."""
-        for element in reversed(self._root.css("article")):
-            span = self.locate(element) or range(0)
-            if headline in span and sum(self.paragraphs[index].prose_chars for index in span) >= MIN_ARTICLE_CHARS:
-                return span.stop
-        return len(self.paragraphs)
+    def build_layout(self, headline: int) -> Layout:
+        """Return the input of the model that chooses the text."""
+        meta = self._root.css_first(_DESCRIPTION)
+        description = (meta.attributes.get("content") if meta else None) or ""
+        return Layout(self.paragraphs, self.locate, headline, " ".join(description.split()))
 
-    def _is_link(self, paragraph: Paragraph) -> bool:
-        return (
-            paragraph.link_chars > MAX_LINK_SHARE * len(paragraph.text)
-            and not paragraph.is_heading
-            and not paragraph.text.endswith(".")
-        )
+    def _find_other_lines(self, body: list[int]) -> Iterator[int]:
+        """Yield the lines of each ``p`` element of which at least half was chosen, such as the verses of a poem."""
+        elements = (self.paragraphs[index].element for index in body)
+        for span, count in Counter(self._spans[element.mem_id] for element in elements if element.tag == "p").items():
+            if 2 * count >= len(span):
+                yield from span
 
-    def _find_boilerplate(self, prose: list[int], headline: int) -> set[int]:
-        named = [
-            (self._spans[element.mem_id], _MISLEADING.sub("", describe(element)))
-            for element in self._blocks
-            if headline not in self._spans[element.mem_id]
-        ]
-        dropped = {index for span, names in named if _OUTSIDE.search(names) for index in span}
-        totals = _accumulate([chars * (index not in dropped) for index, chars in enumerate(prose)])
-        for span, names in named:
-            if totals[span.stop] - totals[span.start] <= MAX_BOILERPLATE_SHARE * totals[-1] and BOILERPLATE.search(
-                names
-            ):
-                dropped.update(span)
-        return dropped
+    def _find_notes(self, body: list[int]) -> Iterator[int]:
+        """Yield the paragraphs of the boxes of prose within a text. The model's training labels leave most out."""
+        for box in self._root.css("aside, .admonition, [role=note]") if body else ():
+            span = self.locate(box)
+            if span and body[0] < span.start and span.stop <= body[-1] and not box.css_first(_NOT_IN_NOTE):
+                note = self.paragraphs[span.start : span.stop]
+                if note[-1].text.endswith(".") and all(2 * line.link_chars < len(line.text) for line in note):
+                    yield from span
 
     def _read(self) -> None:
         skipped = {element.mem_id for element in self._root.css(f"head, {NEVER_CONTENT}")}
         runs: list[str] = []
         link_chars = link_depth = pre_depth = 0
         blocks = [self._root]
+        first: LexborNode | None = None
 
         def end_paragraph() -> None:
             nonlocal link_chars
+            if not runs:
+                return
             text = separate_superscripts("".join(runs))
             if text := text.strip("\n").rstrip() if pre_depth else " ".join(text.split()):
-                self.paragraphs.append(Paragraph(text, link_chars, blocks[-1]))
+                self.paragraphs.append(Paragraph(text, link_chars, blocks[-1], first))
             runs.clear()
             link_chars = 0
 
@@ -153,12 +96,11 @@ class Outline:
                     end_paragraph()
                     pre_depth -= tag == "pre"
                     blocks.pop()
-                    if len(self.paragraphs) > start:
-                        self._blocks.append(node)
                 self._spans[node.mem_id] = range(start, len(self.paragraphs) + (not _is_block(tag) and bool(runs)))
             elif node.is_text_node:
                 text = node.text_content or ""
                 if runs or not text.isspace():
+                    first = first if runs else node.parent
                     runs.append(text)
                     link_chars += len(text.strip()) if link_depth else 0
             elif node.is_element_node and not self._is_skipped(node, skipped):
@@ -166,6 +108,10 @@ class Outline:
                 link_depth += tag == "a"
                 if tag == "sup" and runs:
                     runs.append(SUPERSCRIPT)
+                if tag == "br" and pre_depth and runs:
+                    runs.append("\n")
+                    node = node.next
+                    continue
                 if _is_block(tag):
                     end_paragraph()
                     pre_depth += tag == "pre"
@@ -183,11 +129,3 @@ class Outline:
 @cache
 def _is_block(tag: str) -> bool:
     return BLOCK.fullmatch(tag) is not None
-
-
-def _contains(outer: range, inner: range) -> bool:
-    return outer.start <= inner.start and inner.stop <= outer.stop
-
-
-def _accumulate(values: list[float] | list[int]) -> list[float]:
-    return [0, *itertools.accumulate(values)]

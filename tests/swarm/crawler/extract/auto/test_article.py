@@ -45,7 +45,7 @@ def read(column, *args, url=URL, **kwargs):
 def test_columns_from_the_layout_are_reported_as_guessed():
     (row,) = find(make_page("<p>By Ada Leaf | 5 March 2024</p>"))
     assert row.values == {"title": TITLE, "author": "Ada Leaf", "date": "2024-03-05", "text": f"{FIRST}\n\n{SECOND}"}
-    assert row.guessed == ("author", "date", "text")
+    assert row.guessed == ("author", "date")
 
 
 def test_columns_from_markup_are_not_guessed():
@@ -226,3 +226,129 @@ def test_product_gives_no_row():
 @pytest.mark.parametrize("html", ["", "<frameset></frameset>", make_page("")])
 def test_empty_or_short_undated_page_gives_no_row(html):
     assert find(html, "https://tea.example/about") == []
+
+
+HEADLINE = "A good year for tea"
+LEAD = "Growers expect the largest harvest in ten years, and lower prices."
+PROSE = " ".join(["Tea growers in the valley report a good harvest after a mild and wet spring."] * 3)
+THREE = f"<p>{PROSE}</p>" * 3
+
+
+def find_news(body, *, heading=HEADLINE, author="Ann Lee", after=""):
+    item = {"@type": "NewsArticle", "headline": HEADLINE, "datePublished": "2024-05-01", "author": {"name": author}}
+    (row,) = find(
+        f"{jsonld(item)}<article><h1>{heading}</h1>{body}</article>{after}", "https://tea.example/news/1.html"
+    )
+    return row
+
+
+def read_paragraphs(body, **options):
+    return find_news(body, **options).values["text"].split("\n\n")
+
+
+@pytest.mark.parametrize(
+    "insertion",
+    [
+        """<div class=teaser><h2><a href="/x">Coffee prices rise</a></h2>
+        <p>Roasters expect to pay more for beans this winter.</p></div>
+        <div class=visually-hidden>Article content</div><div class=image-caption>A picker at work.</div>""",
+        "<figure><img src=a.jpg><figcaption>A picker at work in the valley, early in May.</figcaption></figure>",
+        '<aside><h2>Related</h2><ul><li><a href="/x">Coffee prices rise</a><li><a href="/y">Cocoa too</a></ul></aside>',
+        "<aside class=newsletter><p>Get our best stories every week.</p><form><input name=email></form></aside>",
+        f'<div class="raw-content tw-hidden">{PROSE}</div>',
+    ],
+    ids=["teaser and labels", "figure", "related links", "newsletter", "hidden copy"],
+)
+def test_insertions_are_not_text(insertion):
+    assert read_paragraphs(f"<div>{THREE}{insertion}{THREE}</div>") == [PROSE] * 6
+
+
+@pytest.mark.parametrize(
+    ("body", "count"), [(f"<div>{THREE * 2}</div>", 6), (f"<div class=sidebar-grid>{THREE}</div>" * 3, 9)]
+)
+def test_text_has_the_lead_and_every_section(body, count):
+    assert read_paragraphs(f"<p class=lead>{LEAD}</p>{body}") == [LEAD, *[PROSE] * count]
+
+
+@pytest.mark.parametrize(
+    ("markup", "paragraphs"),
+    [
+        ("<p>Yes.</p><h2>Prices</h2><ul><li>Green<li>Black</ul>", ["Yes.", "Prices", "Green", "Black"]),
+        ("<table><tr><th>Tea<th>Price<tr><td>Sencha<td>4</table>", ["Tea", "Price", "Sencha", "4"]),
+        ("<p>The kettle sings<br>the leaves unfold</p>", ["The kettle sings", "the leaves unfold"]),
+        (f"<blockquote><p>{LEAD}</p></blockquote>", [LEAD]),
+        (f"<aside class=topic><p class=topic-title>Limits</p><p>{LEAD}</p></aside>", ["Limits", LEAD]),
+        (f"<aside class=sidebar><p class=sidebar-title>Limits</p><p>{LEAD}</p></aside>", ["Limits", LEAD]),
+        (f'<div class="admonition note"><p class=admonition-title>Note</p><p>{LEAD}</p></div>', ["Note", LEAD]),
+        ("<table><tr><td class=gutter><pre>1<br>2</pre><td><pre>a()<br>b()</pre></table>", ["a()\nb()"]),
+        (
+            """<div class=language-js><span class=lang>js</span><pre><code>a()\nb()</code></pre>
+            <div class=line-numbers-wrapper aria-hidden=true><span>1</span><br><span>2</span></div></div>""",
+            ["a()\nb()"],
+        ),
+    ],
+    ids=["short", "table", "verse", "quotation", "topic", "sidebar", "note", "gutter", "line numbers"],
+)
+def test_structure_within_the_text_is_kept(markup, paragraphs):
+    assert read_paragraphs(f"{THREE}{markup}{THREE}") == [*[PROSE] * 3, *paragraphs, *[PROSE] * 3]
+
+
+@pytest.mark.parametrize(
+    ("markup", "paragraphs"),
+    [
+        ("<h2>Ingredients</h2><ul><li>2 eggs<li>Salt</ul>", ["Ingredients", "2 eggs", "Salt"]),
+        ("<table><tr><th>Tea<th>Price<tr><td>Sencha<td>4</table>", ["Tea", "Price", "Sencha", "4"]),
+        ("<pre>pip install tea</pre>", ["pip install tea"]),
+    ],
+)
+def test_text_starts_after_the_byline_and_may_end_without_prose(markup, paragraphs):
+    assert read_paragraphs(f"<p>By Ann Lee, 1 May 2024</p><p>{PROSE}</p>{markup}") == [PROSE, *paragraphs]
+
+
+def test_text_may_end_in_an_empty_inline_element():
+    assert read_paragraphs(f"<b><p>{PROSE}</p>\ufdd1</b>") == [PROSE]
+
+
+def test_streamed_part_of_the_text_is_read():
+    body = f'<p>{PROSE}</p><!--$?--><template id="B:0"></template><div class=pulse></div><!--/$-->'
+    after = f'<div hidden id="S:0"><p>{FIRST}</p></div><script>$RC("B:0","S:0")</script>'
+    assert read_paragraphs(body, after=after) == [PROSE, FIRST]
+
+
+def test_text_is_a_guess_only_if_the_choice_is_close():
+    assert find_news(THREE).guessed == ()
+    assert find_news("<div class=a>Tea in May</div><div class=b>A mild spring.</div><div>Good news!</div>").guessed == (
+        "text",
+    )
+
+
+@pytest.mark.parametrize("author", ["Ann Lee", None])
+@pytest.mark.parametrize(
+    "markup",
+    [
+        "<figure><figcaption><span class=image-byline>Photo: Bo Chen</span></figcaption></figure>",
+        "<figure><figcaption>By Bo Chen</figcaption></figure>",
+        "<p class=byline>Illustration: Bo Chen</p>",
+        "<p class=article-author>von</p>",
+        "<p class=byline><time>Veröffentlicht am 01.05.24</time></p>",
+    ],
+)
+def test_labels_and_picture_credits_are_not_authors(markup, author):
+    assert find_news(markup + THREE, author=author).values["author"] == author
+
+
+def test_single_word_does_not_override_the_declared_author():
+    assert find_news(f"<p class=author>Redaktion</p>{THREE}").values["author"] == "Ann Lee"
+
+
+@pytest.mark.parametrize(
+    ("heading", "title"),
+    [
+        (f"<span class=kicker>Farming</span>{HEADLINE}", HEADLINE),
+        (f"<span>Farming</span><span>: </span><span>{HEADLINE}</span>", HEADLINE),
+        ("<em>A good year</em> for tea", HEADLINE),
+        (f"Not {HEADLINE}", f"Not {HEADLINE}"),
+    ],
+)
+def test_kicker_is_not_part_of_the_title(heading, title):
+    assert find_news(THREE, heading=heading).values["title"] == title
