@@ -1,4 +1,4 @@
-"""A thin wrapper around libpq's pipeline mode: statements are sent at once, and results are read on demand.
+"""A thin wrapper around libpq's pipeline mode: statements are queued, and results are read on demand.
 
 This costs 8 µs of CPU time per statement, against 50 µs for psycopg's cursors. The writer sends about thirty statements
 per group while other roots wait for the write lock.
@@ -23,6 +23,9 @@ __all__ = ["Pipeline", "Reply"]
 _PARAMETER: Final = re.compile(r"%\((\w+)\)s")
 #: PostgreSQL type OIDs.
 _BYTES, _BIGINT, _TEXT, _FLOAT, _TEXTS, _BIGINTS = 17, 20, 25, 701, 1009, 1016
+#: Statements are sent once their values reach this size, so that the server works on them while the next are built.
+#: Sending each small one would cost both sides a context switch.
+_FLUSH_BYTES: Final = 8_192
 _DONE: Final = (ExecStatus.COMMAND_OK, ExecStatus.TUPLES_OK, ExecStatus.PIPELINE_SYNC)
 
 
@@ -60,6 +63,7 @@ class Pipeline:
         self._poller: Final = select.poll()
         #: True if the server has been asked to flush the results of all statements sent so far.
         self._flush_requested = True
+        self._unsent_bytes = 0
 
     @property
     def is_active(self) -> bool:
@@ -67,7 +71,7 @@ class Pipeline:
         return bool(self._pgconn.pipeline_status)
 
     def send(self, text: str, values: Mapping[str, Any] | None = None, *, once: bool = False) -> Reply:
-        """Send a statement without waiting for its result.
+        """Queue a statement without waiting for its result. It is sent at the latest when a result is awaited.
 
         Args:
             text: SQL with ``%(name)s`` parameters.
@@ -91,8 +95,10 @@ class Pipeline:
                 self._pgconn.send_prepare(name, query, types)
                 self._pending.append(Reply(self))
             self._pgconn.send_query_prepared(name, [value for value, _ in encoded], result_format=Format.BINARY)
+            self._unsent_bytes += sum([len(value) for value, _ in encoded if value])
         self._flush_requested = False
-        self._flush()
+        if self._unsent_bytes >= _FLUSH_BYTES:
+            self._flush()
         reply = Reply(self)
         self._pending.append(reply)
         return reply
@@ -151,6 +157,7 @@ class Pipeline:
 
     def _flush(self) -> bool:
         """Send buffered output without blocking. Return True if some remains."""
+        self._unsent_bytes = 0
         try:
             return bool(self._pgconn.flush())
         except OperationalError:
@@ -177,8 +184,9 @@ def _encode_value(value: Any) -> tuple[bytes | None, int]:
     if isinstance(value, bytes):
         return b"\\x" + value.hex().encode(), _BYTES
     if value and isinstance(value[0], str):
-        quoted = [item.replace("\\", "\\\\").replace('"', '\\"') for item in value]
-        return _encode_text('{"' + '","'.join(quoted) + '"}'), _TEXTS
+        if "\\" in (text := "".join(value)) or '"' in text:
+            value = [item.replace("\\", "\\\\").replace('"', '\\"') for item in value]
+        return _encode_text('{"' + '","'.join(value) + '"}'), _TEXTS
     return b"{%b}" % b",".join([b"%d" % item for item in value]), _BIGINTS
 
 
