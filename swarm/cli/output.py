@@ -14,6 +14,7 @@ import msgspec
 import orjson
 
 from swarm.cli.base import is_logged_in
+from swarm.crawler.outputs.advice import ADVICE, find_advice
 from swarm.formatting.counts import number_of
 from swarm.formatting.durations import age
 from swarm.formatting.terminal import wrap
@@ -23,7 +24,6 @@ if TYPE_CHECKING:
     from swarm.wire import JobView
 
 __all__ = [
-    "ADVICE",
     "age",
     "broken_text",
     "counts_text",
@@ -37,21 +37,6 @@ STATUS_ORDER: Final = (
     *(Status.COMPLETED, Status.FAILED, Status.CANCELLED),
     *(Status.ACTIVE, Status.PENDING, Status.WAITING),
 )
-#: Hints for failure reasons that need an explanation.
-ADVICE: Final = {
-    "address_refused": "pass --allow-private on to crawl localhost and private networks",
-    "blocked": "the site is blocking or rate-limiting the crawler",
-    "forbidden": "if the page needs a login, pass --cookie or --header",
-    "login_failed": "once the cause is fixed, run the command again",
-    "login_required": "log in with --login, or pass a current session with --cookie or --header",
-    "render_crash": "check the worker's log and free memory; fewer --render-tabs need less",
-    "render_incomplete": "a request that the page's scripts need was refused or failed",
-    "render_memory": "lower --scroll or --max-clicks, or --exclude the page",
-    "render_timeout": "the page's scripts never finished; try it without --render, or --exclude it",
-    "no_pdf": "to leave PDFs out of a crawl, pass --exclude '*.pdf'",
-    "robots_unavailable": "a site is not crawled while its robots.txt is unreadable",
-    "robots": "workers always obey robots.txt",
-}
 
 
 def print_json(value: Any) -> None:
@@ -93,13 +78,6 @@ def format_size(size_bytes: int | None) -> str | None:
     from rich.filesize import decimal
 
     return None if size_bytes is None else decimal(size_bytes)
-
-
-def find_advice(reason: str, detail: str | None) -> str | None:
-    """Return the hint for a failure, if there is one."""
-    if reason == Reason.ADDRESS_REFUSED and "--allow-unresolved" in (detail or ""):
-        return "if the name is right and the proxy is safe, use --allow-unresolved on"
-    return ADVICE.get(reason)
 
 
 def failure_text(reason: str, url: str, detail: str | None) -> str:

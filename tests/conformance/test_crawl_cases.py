@@ -432,7 +432,8 @@ def test_feeds_exports_and_images_are_sampled(site, crawl):
     run = crawl()
 
     assert run.is_complete
-    assert run.skipped == {"trap": 10, "file_type": 10, "no_page": 28}
+    assert run.skipped == {"view": 10, "file_type": 10, "no_page": 28}
+    assert run.passes_strict
     assert not any("oembed" in target for target in run.served.requests)
 
 

@@ -43,7 +43,7 @@ def test_every_interface_gives_the_same_verdict(swarm, client, root, site, tmp_p
 
     assert result.code == 0
     assert f"Incomplete:\n  {cause}\n      such as {site.url}/b" in result.err
-    assert result.err.endswith("pass --cookie or --header\n")
+    assert result.err.endswith("--login, --cookie or --header\n")
     assert swarm("crawl", site.url, *FIELDS, "--strict").code == 4
     assert f"Incomplete:\n  {cause}" in swarm("results", job).err
     assert rows.verdict is None

@@ -36,6 +36,8 @@ class Crawl:
         match = re.search(r"^(Complete|Incomplete)\b", self.summary, re.MULTILINE)
         verdict = match[1].lower() if match else "no verdict"
         expected_code = EXIT_CODES.get("incomplete" if BROKEN_LINKS in self.summary else verdict)
+        if "bad run:" in self.summary:  # such as a pagination with a failed page
+            expected_code = 6
         return verdict if self.exit_code == expected_code else f"{verdict}, exit code {self.exit_code}"
 
     def has_right_verdict(self, *, is_complete: bool) -> bool:

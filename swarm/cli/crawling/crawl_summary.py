@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import logging
 import sys
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -148,14 +149,19 @@ def print_summary(client: Client, job: JobView, stats: CrawlStats, *, has_fields
             pages = _load_link_graph(client, stats)
     lines = [*_describe_rows(pages), *(line for gap in verdict.dead_links for line in format_gap(gap))]
     lines += [*_describe_discarded(stats), *stats.joins.describe()]
-    lines += [*(message for _, message in stats.rendering.describe(client)), *stats.notes.describe()]
+    advice = [*stats.rendering.describe(client)]
+    doubts = [message for level, message in advice if level >= logging.WARNING]
+    lines += [*(message for _, message in advice if message not in doubts), *stats.notes.describe()]
     if job.crawl is not None:
         lines += [*_describe_skips(job.crawl), *_suggest(job.crawl, pages, stats)]
+        if Skip.LOGIN_UNVERIFIED in job.crawl.left_out:
+            doubts.append("\n".join(format_gap(describe_skip(Skip.LOGIN_UNVERIFIED, job.crawl))))
     lines += ["To see what happened to a URL: swarm why URL", f"To print the rows: swarm results {job.id}"]
+    lines += [f"warning: {doubt}" for doubt in doubts]
     click.echo(fit("\n".join(lines), sys.stderr), err=True)
     print_repairs(job)
     print_warnings(warnings)
-    print_verdict(verdict)
+    print_verdict(verdict, has_doubts=bool(doubts))
     return verdict
 
 
@@ -219,7 +225,7 @@ def _describe_discarded(stats: CrawlStats) -> Iterator[str]:
 
 def _describe_skips(crawl: CrawlView) -> Iterator[str]:
     for reason, _ in Counter(crawl.left_out).most_common():
-        if not is_gap(reason, crawl.rules):
+        if not (is_gap(reason, crawl.rules) or reason == Skip.LOGIN_UNVERIFIED):
             skip = describe_skip(reason, crawl)
             yield skip.cause + (skip.remedy and f" (override: {skip.remedy.removeprefix('use ')})")
             yield from [f"    such as {skip.example}"] if skip.example else []

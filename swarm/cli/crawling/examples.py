@@ -20,9 +20,9 @@ def apply_examples(
     """Replace a job's examples, if it has any, with selectors, and print them. See ``learn_selectors``."""
     if not (job["example"] and urls):
         return job
-    from swarm.cli.output import find_advice
     from swarm.crawler.by_example.evidence import PageUnavailable
     from swarm.crawler.by_example.job import learn_selectors
+    from swarm.crawler.outputs.advice import find_advice
 
     try:
         learned = learn_selectors(job, urls, request, check=check)

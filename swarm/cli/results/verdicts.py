@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
+import re
 import sys
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 import click
 
-from swarm.cli.output import find_advice
 from swarm.crawler.outputs.verdict import BAD_RUN, BROKEN_FIELD
 from swarm.formatting.terminal import fit
 
@@ -17,8 +17,7 @@ if TYPE_CHECKING:
 
 __all__: list[str] = []
 
-#: The causes of gaps for which the command has printed a detailed warning.
-_WARNED = {BAD_RUN: "the run is bad; see the warning above", BROKEN_FIELD: "a field broke; see the warning above"}
+_WARNED = (BAD_RUN, BROKEN_FIELD)
 
 
 def format_gap(gap: Gap) -> Iterator[str]:
@@ -26,15 +25,16 @@ def format_gap(gap: Gap) -> Iterator[str]:
     yield gap.cause
     if gap.example:
         yield f"    such as {gap.example}"
-    if remedy := find_advice(gap.reason, gap.example) or gap.remedy:
-        yield f"    {remedy}"
+    if gap.remedy:
+        yield f"    {gap.remedy}"
 
 
-def print_verdict(verdict: Verdict) -> None:
-    """Print a verdict to stderr. The job's warnings must have been printed."""
+def print_verdict(verdict: Verdict, *, has_doubts: bool = False) -> None:
+    """Print a verdict to stderr, after the job's warnings. ``has_doubts`` means that a warning has questioned it."""
     if verdict.is_complete:
-        click.echo(f"{verdict}.", err=True)
+        click.echo(f"{verdict}{', unless a warning above applies' * has_doubts}.", err=True)
         return
-    lines = [line for gap in verdict.gaps if gap.reason not in _WARNED for line in format_gap(gap)]
-    lines += [text for reason, text in _WARNED.items() if any(gap.reason == reason for gap in verdict.gaps)]
+    lines = []
+    for gap in verdict.gaps:  # a warning has the examples and the remedy, so its first clause is enough
+        lines += [re.split(r"[;(]|: \d", gap.cause)[0].strip()] if gap.reason in _WARNED else format_gap(gap)
     click.echo(fit("\n  ".join(["Incomplete:", *lines]), sys.stderr), err=True)

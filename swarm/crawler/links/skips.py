@@ -20,6 +20,7 @@ class Skip(StrEnum):
     MEDIA = "no_page"
     FILE_TYPE = "file_type"
     TRAP = "trap"
+    VIEW = "view"
     ACTION = "action"
     LOGOUT = "logout"
     REWRITTEN = "rewritten"
@@ -87,6 +88,7 @@ DESCRIPTIONS: Final[dict[str, str]] = {
     Skip.MEDIA: "image, archive or other binary file, judging by the extension",
     Skip.FILE_TYPE: "similar URLs returned files, not pages",
     Skip.TRAP: "similar URLs led to no new rows",
+    Skip.VIEW: "similar feeds or sorted and filtered views had no new rows",
     Skip.ACTION: "might change data or end your session",
     Skip.LOGOUT: "would log you out",
     Skip.LOGIN_UNVERIFIED: "the login could not be verified, so the rows may be those that guests see",
@@ -106,6 +108,7 @@ _OVERRIDES: Final[dict[str, str]] = {
     Skip.MEDIA: "--disable-guard file-types",
     Skip.FILE_TYPE: "--disable-guard file-types",
     Skip.TRAP: "--disable-guard traps",
+    Skip.VIEW: "--disable-guard traps",
     Skip.ACTION: "--disable-guard actions",
     Skip.LOGOUT: "--disable-guard logout --disable-guard actions",
     Skip.LOGIN_UNVERIFIED: "--login-check SELECTOR, with an element that only members see",

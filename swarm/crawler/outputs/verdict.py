@@ -13,7 +13,8 @@ import attrs
 
 from swarm.api.joins import ERROR
 from swarm.api.results import WARNING, describe_rendering
-from swarm.crawler.links.skips import HEURISTIC_SKIPS, PAGINATION_ENDS, Skip, explain
+from swarm.crawler.links.skips import HEURISTIC_SKIPS, PAGINATION_ENDS, PAGINATION_GAPS, Skip, explain
+from swarm.crawler.outputs.advice import find_advice
 from swarm.formatting.counts import number_of
 from swarm.model import TERMINAL, Reason, Status
 from swarm.wire import RECHECK_KEY, CrawlRules
@@ -155,7 +156,7 @@ class Evidence:
                 gap = Gap(reason, f"{pages} disallowed by robots.txt", url, is_failure=True)
             else:
                 example = f"{url}: {detail.removeprefix(f'{url} ')}" if detail else url
-                remedy = "" if is_dead else f"try again with: swarm retry {job.id}"
+                remedy = "" if is_dead else find_advice(reason, detail) or f"try again with: swarm retry {job.id}"
                 gap = Gap(reason, f"{pages} failed: {reason}", example, remedy, is_failure=True)
             (dead_links if is_dead else gaps).append(gap)
         return gaps, dead_links
@@ -188,15 +189,14 @@ def describe_skip(reason: str, crawl: CrawlView) -> Gap:
     count, example = crawl.left_out[reason], crawl.examples.get(reason, "")
     description, override = explain(reason, crawl.rules)
     if reason in PAGINATION_ENDS:
+        progress = f" after {crawl.details[reason]}" if reason in crawl.details else ""
         place = f" at {example}" if example else ""
         others = f" and {number_of(count - 1, 'other page')}" if count > 1 else ""
-        cause, example = f"pagination ended{place}{others}: {description}", ""
-    elif reason == Skip.WRONG_INCREMENT:
-        cause = description
-    elif reason == Skip.LOGIN_UNVERIFIED:
-        cause, example = description, ""
+        cause, example = f"pagination ended{place}{progress}{others}: {description}", ""
     elif reason == Skip.INCOMPLETE:
         cause = f"{number_of(count, 'link list')} {description}"
+    elif reason in (*PAGINATION_GAPS, Skip.LOGIN_UNVERIFIED):  # these concern pages, not links
+        cause = description
     else:
         cause = f"{number_of(count, 'link')} not followed: {description}"
     return Gap(reason, cause, example, f"use {override}" if override else "")

@@ -48,9 +48,9 @@ class Quota(Enum):
     #: Onward links of a series of pages that differ but lead to no rows. Weak evidence, so the quota is large.
     CHAIN = Terms("traps", Skip.TRAP, 500, 1, is_prepaid=False)
     #: New combinations of known query values: a list sorted and filtered in one more way.
-    VIEW = Terms("traps", Skip.TRAP, 30, 1)
+    VIEW = Terms("traps", Skip.VIEW, 30, 1)
     #: Feeds, of which blogs have one per post.
-    FEED = Terms("traps", Skip.TRAP, 20, 1)
+    FEED = Terms("traps", Skip.VIEW, 20, 1)
     #: Extensions such as ``.png``, which wikis and repository browsers also use for pages.
     MEDIA = Terms("file-types", Skip.MEDIA, 2, math.inf)
     #: Extensions such as ``.csv``.

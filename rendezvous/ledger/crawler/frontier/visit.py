@@ -23,7 +23,7 @@ from swarm.crawler.links.skips import Skip
 from swarm.model import TERMINAL, TaskId
 
 #: These skips depend on the linking page, so a link from another page may still be followed.
-_RECONSIDERED: Final = frozenset({Skip.NOFOLLOW, Skip.DEPTH, Skip.TRAP})
+_RECONSIDERED: Final = frozenset({Skip.NOFOLLOW, Skip.DEPTH, Skip.TRAP, Skip.VIEW})
 
 
 class Visit:

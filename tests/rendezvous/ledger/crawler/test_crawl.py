@@ -375,7 +375,7 @@ def test_a_new_row_releases_the_links_that_a_quota_held(world):
     crawl = Crawl(world)
     feeds = tuple(f"{SITE}/{number}/feed" for number in range(25))
     crawl.report_links(crawl.fetch()[1], *feeds, feeds=feeds, text="home")
-    assert crawl.left_out() == {"trap": 5}
+    assert crawl.left_out() == {"view": 5}
 
     crawl.report_links(crawl.fetch()[1], "/item")
     url, lease = crawl.fetch()
