@@ -76,7 +76,7 @@ class Caps:
         """Return a ``too_large`` failure that names the setting to change."""
         if self.setting is not None:
             variable = "SWARM_" + self.setting.upper().replace("-", "_")
-            problem += f"; raise the limit with {variable}, or with swarm-worker --{self.setting}"
+            problem += f"; for a crawl, raise the limit with {variable}, or with swarm-worker --{self.setting}"
         return TaskFailed(Reason.TOO_LARGE, problem)
 
 

@@ -244,7 +244,8 @@ async def test_a_declared_length_over_the_cap_is_refused_unread() -> None:
     with open_site({"/": [head(200, {"Content-Length": "5000000000"}), b"x"]}) as site:
         failure = await expect_failure(f"{site.url}/", max_bytes=100_000)
 
-    assert (failure.reason, failure.detail) == ("too_large", "Content-Length is over 100000 bytes")
+    assert failure.reason == "too_large"
+    assert failure.detail.startswith("Content-Length is over 100000 bytes; for a crawl, raise the limit with SWARM_MAX")
 
 
 async def test_an_endless_page_is_stopped_at_the_cap() -> None:
