@@ -67,7 +67,7 @@ def read_lists(benchmark: Benchmark) -> Iterator[Page]:
 
 def score_rows(texts: Sequence[str], records: Sequence[Sequence[str]]) -> Score:
     unmatched = list(records)
-    for text in map(_fold, texts):
+    for text in map(fold, texts):
         if match := next((keys for keys in unmatched if all(key in text for key in keys)), None):
             unmatched.remove(match)
     return Score(len(records) - len(unmatched), len(texts), len(records))
@@ -85,12 +85,12 @@ def _read_keys(record: LexborNode) -> list[str]:
 
 def _list_texts(element: LexborNode) -> list[str]:
     texts = (node for node in element.traverse(include_text=True) if node.is_text_node)
-    return [text for node in texts if (text := _fold(node.text_content or "")) and _is_visible(node.parent)]
+    return [text for node in texts if (text := fold(node.text_content or "")) and _is_visible(node.parent)]
 
 
 def _is_visible(element: LexborNode | None) -> bool:
     while element is not None and element.tag != "body":
-        if element.tag in _NOT_TEXT or (is_hidden(element) and not (element.id or "").startswith("S:")):
+        if element.tag in _NOT_TEXT or (is_hidden(element) and element.css_first("h1, main") is None):
             return False
         element = element.parent
     return True
@@ -110,7 +110,7 @@ def _read_courts(benchmark: Benchmark) -> Iterator[Page]:
         html = source.read_text("utf-8", "replace")
         body = HtmlPage(html).elements("body")[0]
         text = "".join(_list_texts(body))
-        keys = ([_fold(case.get(name) or "") for name in ("docket_numbers", "case_names")] for case in cases)
+        keys = ([fold(case.get(name) or "") for name in ("docket_numbers", "case_names")] for case in cases)
         records = [shown for pair in keys if (shown := [key for key in pair if key and key in text])]
         if len(records) >= MIN_SHARE * len(cases) and len(cases) >= MIN_SHARE * _count_dockets(body, cases):
             sites.add(site)
@@ -123,5 +123,5 @@ def _count_dockets(body: LexborNode, cases: Sequence[dict[str, str]]) -> int:
     return len(set(re.findall(rf"(?<![\w-])(?:{'|'.join(sorted(shapes))})(?![\w-])", body.text(separator=" "))))
 
 
-def _fold(text: str) -> str:
+def fold(text: str) -> str:
     return re.sub(r"[\W_]+", "", text.casefold())

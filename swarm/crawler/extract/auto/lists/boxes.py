@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import re
+from collections import defaultdict
 from collections.abc import Iterator
-from functools import lru_cache
+from functools import cached_property, lru_cache
 from typing import TYPE_CHECKING, Final
 
 import attrs
@@ -15,10 +16,17 @@ if TYPE_CHECKING:
     from selectolax.lexbor import LexborNode
 
 HEADINGS: Final = frozenset({"h1", "h2", "h3", "h4", "h5", "h6"})
+TITLE_NAMES: Final = HEADINGS | {"title", "headline", "heading", "name"}
 #: A ``header`` or ``footer`` with more links belongs to the page, not to a record.
 MAX_RECORD_LINKS: Final = 12
+#: Further kinds share their bits, which bounds the memory for a page whose every element has its own class.
+SHAPE_BITS: Final = 1024
 _NO_CONTENT: Final = frozenset(
     {"-comment", "script", "style", "template", "noscript", "iframe", "svg", "select", "textarea", "source", "input"}
+)
+#: The most frequent attributes that cannot hide an element, apart from its classes.
+_NEUTRAL: Final = frozenset(
+    {"class", "id", "href", "title", "target", "rel", "src", "alt", "aria-label", "data-testid"}
 )
 _MENU_TAGS: Final = frozenset({"nav", "dialog", "header", "footer"})
 _MENU_ROLES: Final = frozenset({"navigation", "banner", "contentinfo", "dialog", "menu", "menubar"})
@@ -42,6 +50,10 @@ class Box:
         index: Its position in ``Layout.boxes``. Its descendants follow it, up to ``stop``.
         text_start: Its first piece of ``Layout.texts``. The last is before ``text_stop``.
         text: The cached result of ``Layout.read_text``.
+        kind: The tag and the first class without digits, which repeated elements share.
+        is_title: It is a heading, or its class names it a title.
+        size: The number of characters in its text.
+        shape: A bit for each kind of descendant that has text. Similar elements share most bits.
     """
 
     element: LexborNode
@@ -55,15 +67,19 @@ class Box:
     stop: int = 0
     text_stop: int = 0
     text: str | None = None
-
-    @property
-    def kind(self) -> str:
-        """The tag and the first class without digits, which repeated elements share."""
-        return _read_kind(self.tag, self.attributes.get("class"))
+    kind: str = ""
+    is_title: bool = False
+    size: int = 0
+    shape: int = 0
 
     def is_named(self, words: frozenset[str]) -> bool:
         """Return whether the tag or a word in a class is one of ``words``."""
         return not words.isdisjoint(_list_names(self.tag, self.attributes.get("class")))
+
+    def is_identified(self, words: frozenset[str]) -> bool:
+        """Return whether the ID has one or two words, of which the last is one of ``words``."""
+        names = _WORD.findall(self.attributes.get("id") or "") if "id" in self.attributes else ()
+        return 0 < len(names) <= 2 and names[-1].lower() in words
 
     def contains(self, other: Box) -> bool:
         return self.index <= other.index < self.stop
@@ -86,6 +102,15 @@ class Layout:
         self.owners: dict[int, Box] = {}
         self._read()
 
+    @cached_property
+    def by_kind(self) -> dict[str, list[Box]]:
+        """The boxes that have text, by their kind."""
+        boxes = defaultdict(list)
+        for box in self.boxes:
+            if box.size:
+                boxes[box.kind].append(box)
+        return boxes
+
     def read_text(self, box: Box) -> str:
         if box.text is None:
             text = "".join(self.texts[box.text_start : box.text_stop])
@@ -100,6 +125,10 @@ class Layout:
         """Return a box and its descendants."""
         return self.boxes[box.index : box.stop]
 
+    def iter_pieces(self, start: int, stop: int) -> Iterator[int]:
+        """Yield the indexes of the pieces of text in a range that are not blank."""
+        return filter(self.owners.__contains__, range(start, stop))
+
     def iter_children(self, box: Box) -> Iterator[Box]:
         index = box.index + 1
         while index < box.stop:
@@ -109,6 +138,7 @@ class Layout:
     def _read(self) -> None:
         boxes, texts, owners = self.boxes, self.texts, self.owners
         paths: dict[tuple[int, str], int] = {}
+        bits: dict[str, int] = {}
         box = boxes[0]
         pending = [(box.element.iter(include_text=True), "")]
         while pending:  # pages nest too deeply for recursion
@@ -120,20 +150,30 @@ class Layout:
                         text = " "  # indentation would be most of the text to collapse
                     else:
                         owners[len(texts)] = box
+                        box.size += len(text.strip())
                     texts.append(text)
-                elif tag not in _NO_CONTENT and not _is_skipped(node, tag, attributes := node.attributes):
-                    gap = _get_gap(tag)
+                elif tag not in _NO_CONTENT:
+                    attributes = node.attributes
+                    kind, is_title, gap, is_shown = _read_markup(tag, attributes.get("class"))
+                    if not (is_shown and _NEUTRAL.issuperset(attributes)) and _is_skipped(node, tag, attributes):
+                        continue
                     texts.append(SUPERSCRIPT if tag == "sup" else gap)
                     path = paths.setdefault((box.path, tag), len(paths) + 1)
                     href = _read_href(attributes) if tag == "a" else box.href
-                    box = Box(node, tag, attributes, box, path, href, len(boxes), len(texts))
+                    box = Box(
+                        node, tag, attributes, box, path, href, len(boxes), len(texts), 0, 0, None, kind, is_title
+                    )
                     boxes.append(box)
                     pending.append((node.iter(include_text=True), gap))
                     break
             else:
                 box.stop, box.text_stop = len(boxes), len(texts)
                 texts.append(pending.pop()[1])
-                box = box.parent or box
+                parent = box.parent or box
+                if box.size and parent is not box:
+                    parent.size += box.size
+                    parent.shape |= box.shape | 1 << bits.setdefault(box.kind, len(bits)) % SHAPE_BITS
+                box = parent
 
 
 def _is_skipped(element: LexborNode, tag: str, attributes: dict[str, str | None]) -> bool:
@@ -150,14 +190,13 @@ def _read_href(attributes: dict[str, str | None]) -> str:
     return "" if href.lower().startswith(("#", "javascript:", "mailto:", "tel:")) else href
 
 
-@lru_cache(maxsize=256)
-def _get_gap(tag: str) -> str:
-    return " " if BLOCK.fullmatch(tag) else _INLINE_EDGE
-
-
 @lru_cache(maxsize=4096)
-def _read_kind(tag: str, classes: str | None) -> str:
-    return ".".join([tag, *_DIGITS.sub("", classes or "").split()[:1]])
+def _read_markup(tag: str, classes: str | None) -> tuple[str, bool, str, bool]:
+    """Return an element's ``kind`` and ``is_title``, the text at its edges, and whether its tag and classes show it."""
+    kind = ".".join([tag, *_DIGITS.sub("", classes or "").split()[:1]])
+    is_shown = tag not in _MENU_TAGS and not is_hidden_markup(tag, {"class": classes})
+    is_title = not TITLE_NAMES.isdisjoint(_list_names(tag, classes))
+    return kind, is_title, " " if BLOCK.fullmatch(tag) else _INLINE_EDGE, is_shown
 
 
 @lru_cache(maxsize=4096)

@@ -5,7 +5,10 @@ from __future__ import annotations
 import itertools
 import re
 from collections.abc import Iterator
+from functools import lru_cache
 from typing import Any, Final
+
+import attrs
 
 from swarm.crawler.extract.auto.dates import find_dates
 from swarm.crawler.extract.auto.lists.boxes import HEADINGS, Box, Layout
@@ -17,18 +20,19 @@ MAX_LABEL_CHARACTERS: Final = 60
 MAX_TITLE_CHARACTERS: Final = 250
 #: An element with more descendants is not one title or price. This also bounds the work in deeply nested pages.
 MAX_VALUE_ELEMENTS: Final = 30
-TITLE_NAMES: Final = HEADINGS | {"title", "headline", "heading", "name"}
 AMOUNT: Final = re.compile(rf"{CURRENCY}\.?\s?\d|\d\s?{CURRENCY}")
 _CURRENCY: Final = re.compile(CURRENCY)
 _NOT_PRICE_NAMES: Final = frozenset(
     {"del", "s", "strike", "strikethrough", "through", "crossed", "old", "was", "rrp", "msrp", "compare", "saving"}
 )
 _NOT_PRICE: Final = re.compile(r"(?i)\b(?:save|off|was|rrp|msrp|shipping|delivery|orders?|over|under|coupon)\b")
+#: In "Antora 4, blue, $139.95", the part before the amount.
+_OTHER_NUMBERS: Final = re.compile(rf"^(?:(?!{CURRENCY}).)*[^\W\d]\W+(?={CURRENCY}\s?\d)")
 _CENTS: Final = re.compile(r" ?[.,]? ?\d\d")
 _ELLIPSIS: Final = re.compile(r" ?(?:…|\.\.\.)$")
 _LABEL_ATTRIBUTES: Final = ("aria-label", "title", "alt")
 _LETTERS: Final = re.compile(r"[^\W\d]{2,}")
-_YEAR: Final = re.compile(r"(?:19|20)\d\d")
+YEAR: Final = re.compile(r"(?:19|20)\d\d")
 #: A width below 40 pixels. Lazy loading uses 0 and 1 for placeholders.
 _ICON_WIDTH: Final = re.compile(r"[2-9]|[123]\d")
 _PLACEHOLDER: Final = re.compile(r"^data:|\{\w+}|\b(?:blank|empty|loading|placeholder|spacer)\.(?:gif|png|svg)")
@@ -36,16 +40,18 @@ _PLACEHOLDER: Final = re.compile(r"^data:|\{\w+}|\b(?:blank|empty|loading|placeh
 _IMAGE_SOURCES: Final = ("data-src", "data-lazy-src", "data-original", "src", "data-srcset", "srcset")
 
 
-def read_columns(layout: Layout, record: Box, anchor: Box, *, base_url: str, language: str) -> dict[str, Any]:
-    """Return a record's values. ``anchor`` is the link or heading that the record was found by."""
-    title_box, title = find_title(layout, record, anchor)
-    # In "owner / project" and "Category: Title", the last link is the record's own.
-    links = (*reversed(layout.list_inside(title_box)), anchor, *layout.list_inside(record))
-    href = next((box.href for box in links if box.href), None)
+def read_columns(
+    layout: Layout, record: Box, anchor: Box, *, base_url: str, language: str, is_button: bool = False
+) -> dict[str, Any]:
+    """Return a record's values.
+
+    ``anchor`` is the record's own link, or else the record. With ``is_button``, the link's text is not a title.
+    """
+    title_box, title = find_title(layout, record, record if is_button else anchor)
     image = find_image(layout, record)
     return {
         "title": _complete_title(layout, record, title) or None,
-        "url": href and absolute(href, base_url),
+        "url": absolute(anchor.href, base_url) if anchor.href else None,
         "image": image and absolute(image, base_url),
         "price": _read_price(layout, record, title_box),
         "date": _read_date(layout, record, title_box, language),
@@ -54,24 +60,30 @@ def read_columns(layout: Layout, record: Box, anchor: Box, *, base_url: str, lan
 
 
 def find_title(layout: Layout, record: Box, anchor: Box) -> tuple[Box, str]:
-    """Return the element that names a record, and its text: a heading or title, else the longest link."""
-    best, best_rank = (anchor, ""), (False, False, False, 0)
+    """Return the element that names a record, and its text: a heading or title, else its link, else its first text."""
+    best, best_rank = None, (False, False, False, 0)
     for box in layout.list_inside(record):
-        if box.text_start == box.text_stop or (box.stop - box.index > MAX_VALUE_ELEMENTS and box is not anchor):
+        is_link = box.tag == "a" and box.href == anchor.href != ""
+        if not box.size or not (is_link or (box.is_title and box.stop - box.index <= MAX_VALUE_ELEMENTS)):
             continue
-        is_heading = box.tag in HEADINGS
-        is_named = is_heading or box.is_named(TITLE_NAMES)
-        if not is_named and (box.tag != "a" or box.href != anchor.href):
+        is_heading, text = box.tag in HEADINGS, layout.read_text(box)
+        hrefs = [inner.href for inner in layout.list_inside(box) if inner.href]
+        is_linked = anchor.href in hrefs
+        # Links before the record's own are part of its title, as in "owner / project". Later ones are labels.
+        if is_linked and hrefs[-1] != anchor.href:
             continue
-        text = layout.read_text(box)
-        if text and len(text) <= MAX_TITLE_CHARACTERS and (box is anchor or _LETTERS.search(text)):
-            is_linked = any(inner.href == anchor.href for inner in layout.list_inside(box))
-            rank = (is_heading or (is_named and is_linked), is_linked, is_heading, len(text))
-            if rank > best_rank:
-                best, best_rank = (box, text), rank
-    if best[1]:
-        return best
-    return anchor, next(_iter_labels(layout, anchor), "")
+        rank = (is_heading or (box.is_title and is_linked), is_linked, is_heading, len(text))
+        if rank > best_rank and len(text) <= MAX_TITLE_CHARACTERS and (is_link or _LETTERS.search(text)):
+            best, best_rank = box, rank
+    if best:
+        return best, layout.read_text(best)
+    if anchor.href and (label := next(_iter_labels(layout, anchor), "")):
+        return anchor, label
+    for index in layout.iter_pieces(record.text_start, record.text_stop):
+        text = " ".join(layout.texts[index].split())
+        if any(map(str.isalpha, text)) and len(text) <= MAX_TITLE_CHARACTERS and not any(find_dates(text)):
+            return attrs.evolve(record, text_start=index, text_stop=index + 1), text
+    return attrs.evolve(record, text_stop=record.text_start), ""
 
 
 def _iter_labels(layout: Layout, outer: Box) -> Iterator[str]:
@@ -101,9 +113,9 @@ def find_image(layout: Layout, record: Box) -> str | None:
 
 def _read_price(layout: Layout, record: Box, title: Box) -> int | float | None:
     """Return the first amount of money that stands on its own and is not a former price or a discount."""
-    for index in filter(layout.owners.__contains__, range(record.text_start, record.text_stop)):
+    for index in layout.iter_pieces(record.text_start, record.text_stop):
         box, text = layout.owners[index], layout.texts[index].strip()
-        if len(text) > MAX_LABEL_CHARACTERS or not _CURRENCY.search(text):
+        if len(text) > MAX_LABEL_CHARACTERS or not _has_currency(text):
             continue
         # The currency, the whole amount and the cents may each have an element.
         is_split = False
@@ -122,8 +134,13 @@ def _read_price(layout: Layout, record: Box, title: Box) -> int | float | None:
             if outer is not record and len(layout.read_text(outer)) <= MAX_LABEL_CHARACTERS
         )
         if not any(label.is_named(_NOT_PRICE_NAMES) for label in labels):
-            return number_in_html(box.element.html or "") if is_split else number_in(text)
+            return number_in_html(box.element.html or "") if is_split else number_in(_OTHER_NUMBERS.sub("", text))
     return None
+
+
+@lru_cache(maxsize=1024)  # records repeat their labels
+def _has_currency(text: str) -> bool:
+    return _CURRENCY.search(text) is not None
 
 
 def _iter_small_ancestors(box: Box, record: Box) -> Iterator[Box]:
@@ -137,7 +154,8 @@ def _iter_small_ancestors(box: Box, record: Box) -> Iterator[Box]:
 
 def _read_date(layout: Layout, record: Box, title: Box, language: str) -> str | None:
     texts = [box.attributes.get("datetime") or "" for box in layout.list_inside(record) if box.tag == "time"]
-    pieces = layout.texts[record.text_start : title.text_start] + layout.texts[title.text_stop : record.text_stop]
-    labels = (" ".join(piece.split()) for piece in filter(_YEAR.search, pieces))
-    texts += (label for label in labels if len(label) <= MAX_LABEL_CHARACTERS)
+    if YEAR.search(layout.read_text(record)):
+        pieces = layout.texts[record.text_start : title.text_start] + layout.texts[title.text_stop : record.text_stop]
+        labels = (" ".join(piece.split()) for piece in filter(YEAR.search, pieces))
+        texts += (label for label in labels if len(label) <= MAX_LABEL_CHARACTERS)
     return next((date for text in texts for date, _ in find_dates(text, language)), None)

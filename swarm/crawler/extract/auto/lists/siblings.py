@@ -1,32 +1,36 @@
-"""The records that differ from the rest of their list, such as a sold-out product without a link."""
+"""The records that are missing from their group, such as a featured post or the products of another section."""
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Collection, Iterator
 from typing import Final
 
 from swarm.crawler.extract.auto.lists.boxes import HEADINGS, Box, Layout
+from swarm.crawler.extract.auto.lists.candidates import compare_shapes, find_model, is_extended
 
-#: The share of tags and classes that an element must have in common with a record. Adverts in a grid have fewer.
-MIN_SIMILARITY: Final = 0.5
-#: A record with fewer kinds of elements, such as ``li > a``, resembles too much else.
-MIN_KINDS: Final = 3
+#: The share of their kinds of elements that such an element and a record have in common.
+MIN_SIMILARITY: Final = 0.6
+#: A record with fewer kinds of descendants, such as ``li > a``, resembles too much else.
+MIN_KINDS: Final = 2
 
 
 def find_siblings(layout: Layout, records: Collection[Box]) -> Iterator[tuple[Box, Box]]:
-    """Yield the other elements that stand beside records and are built like them, each with its link or heading."""
-    models = {(box.parent, box.kind): box for box in records}
-    taken = {outer for box in records for outer in box.iter_lineage()}
-    for parent in dict.fromkeys(parent for parent, _ in models if parent):
-        for box in layout.iter_children(parent):
-            model = None if box in taken else models.get((parent, box.kind))
-            if model and layout.read_text(box) and _is_similar(layout, box, model):
-                inside = layout.list_inside(box)
-                anchors = [one for one in inside if one.href] or [one for one in inside if one.tag in HEADINGS]
-                if anchors:
-                    yield box, anchors[0]
-
-
-def _is_similar(layout: Layout, box: Box, model: Box) -> bool:
-    kinds, usual = ({inner.kind for inner in layout.list_inside(outer)} for outer in (box, model))
-    return len(usual) >= MIN_KINDS and len(kinds & usual) >= MIN_SIMILARITY * len(kinds | usual)
+    """Yield the other elements that are built like the records, each with its link or heading."""
+    model = find_model(list(records))
+    if model.shape.bit_count() < MIN_KINDS or model.tag == "tr" or any(is_extended(layout, box) for box in records):
+        return
+    kinds = {box.kind for box in records if box.kind != box.tag or box.tag == "article"}
+    beside = (box for parent in {box.parent for box in records} if parent for box in layout.iter_children(parent))
+    related = {*records, *beside, *(box for kind in kinds for box in layout.by_kind[kind])}
+    own, stop = set(records), 0
+    starts = sorted(box.index for box in records)
+    for box in sorted(related, key=lambda box: box.index):
+        if box in own:
+            stop = box.stop
+        elif box.index >= stop and box.tag == model.tag and compare_shapes(box, model) >= MIN_SIMILARITY:
+            has_record = bisect_left(starts, box.index) < bisect_left(starts, box.stop)
+            anchor = next((one for one in layout.list_inside(box) if one.href or one.tag in HEADINGS), None)
+            if anchor and not has_record:
+                stop = box.stop
+                yield box, anchor

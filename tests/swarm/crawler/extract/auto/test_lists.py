@@ -100,6 +100,7 @@ def test_page_of_another_type_gives_no_rows(html):
         ('<p class="old-price">$9.00</p><p>Save $2.00</p><p>$7.00</p>', 7),
         ("<p><i>$</i><b>279</b><i>.99</i></p>", 279.99),
         ("<p>$19<sup>99</sup></p>", 19.99),
+        ("<p>Caddy no. 4, blue. $13.95</p>", 13.95),
         ("<p>$7.00<small>Was $9.00</small></p>", 7),
         ("<p>The growers earn $3 more for each kilogram than they would at the auction.</p>", None),
     ],
@@ -141,3 +142,154 @@ def test_records_of_a_table_with_a_header_are_its_rows():
 @pytest.mark.parametrize(("alt", "title"), [("Sencha from Uji", "Sencha from Uji"), ("A teapot", "Sencha …")])
 def test_shortened_title_is_completed_from_a_label(alt, title):
     assert titles_of(cards(["Sencha …", *TEAS[1:]], image=f'src="tea.jpg" alt="{alt}"'))[0] == title
+
+
+SUMMARY = "Tea growers in the valley report a good harvest after a mild and wet spring. " * 5
+ISSUE = (
+    "<div class=item><div class=item-title><a href=/issues/{0}>Kettle {0} is broken</a>{1}</div><div>{2}</div></div>"
+)
+MONTHS = "".join(f"<li><a href=/{2000 + number}/05>May {2000 + number}</a>" for number in range(24))
+POST = f"<article><h2><a href=/p/1>Post</a></h2><p>{SUMMARY}</p></article>"
+
+
+def read_values(html, *columns, url="https://shop.example/"):
+    page = HtmlPage(html)
+    rows = find_records(page, PageData(page, html, url))
+    return [tuple(row.values[column] for column in columns) for row in rows]
+
+
+@pytest.mark.parametrize(
+    ("outer", "record", "title", "path", "text"),
+    [
+        pytest.param(
+            "{}",
+            "<div class=permit><b>Permit {0}</b><p>Mill Lane {0}, granted 2024-05-01</p></div>",
+            "Permit {0}",
+            None,
+            "Permit {0} Mill Lane {0}, granted 2024-05-01",
+            id="no link",
+        ),
+        pytest.param(
+            "<table>{}</table>",
+            "<tr><td>P-{0}<td>Mill Lane {0}<td><a href=/{0}.pdf>PDF</a>",
+            "P-{0}",
+            "/{0}.pdf",
+            "P-{0} Mill Lane {0} PDF",
+            id="button",
+        ),
+        pytest.param(
+            "{}<div>Town hall</div>",
+            f"<h3><a href=/n/{{0}}>Notice {{0}}</a></h3><p>{SUMMARY}</p>",
+            "Notice {0}",
+            "/n/{0}",
+            f"Notice {{0}} {SUMMARY.strip()}",
+            id="heading and paragraph",
+        ),
+        pytest.param(
+            "<dl>{}</dl>",
+            "<dt><a href=/n/{0}>Notice {0}</a><dd>The bridge is closed on day {0}",
+            "Notice {0}",
+            "/n/{0}",
+            "Notice {0} The bridge is closed on day {0}",
+            id="description list",
+        ),
+        pytest.param(
+            "{}",
+            "<div class=permit><b>P-{0}</b> <a href=/s/{0}>Summary</a><br>"
+            "<a href=/p/{0}>New roof at Mill Lane {0}</a></div>",
+            "New roof at Mill Lane {0}",
+            "/p/{0}",
+            "P-{0} Summary New roof at Mill Lane {0}",
+            id="two links",
+        ),
+        pytest.param(
+            "{}",
+            ISSUE.format("{0}", " <span><a href=?label=1>bug</a></span>", "opened by Ann"),
+            "Kettle {0} is broken",
+            "/issues/{0}",
+            "Kettle {0} is broken bug opened by Ann",
+            id="label",
+        ),
+        pytest.param(
+            "{}",
+            ISSUE.format("{0}", "", "opened by <a href=/by/{0}>Ann</a>"),
+            "Kettle {0} is broken",
+            "/issues/{0}",
+            "Kettle {0} is broken opened by Ann",
+            id="author",
+        ),
+        pytest.param(
+            "<table>{}</table>",
+            "<tr><td>2024-01-12<td><a class=list href=/by/{0}>Ann Lee</a>"
+            "<td><a class='list subject' href=/c/{0}>Add kettle {0}</a>",
+            "Add kettle {0}",
+            "/c/{0}",
+            "2024-01-12 Ann Lee Add kettle {0}",
+            id="table without header",
+        ),
+        pytest.param(
+            "{}",
+            "<article><h2><a href=/growers-{0}>growers-{0}</a> / <a href=/growers-{0}/t>t</a></h2>A timer</article>",
+            "growers-{0} / t",
+            "/growers-{0}/t",
+            "growers-{0} / t A timer",
+            id="owner and project",
+        ),
+        pytest.param(
+            "{}",
+            "<div class=job><h2>Picker {0}</h2>From 2024-05-01 <a href=/apply>Apply</a></div>",
+            "Picker {0}",
+            None,
+            "Picker {0} From 2024-05-01 Apply",
+            id="shared link",
+        ),
+    ],
+)
+def test_plain_record_is_whole_and_has_its_own_link(outer, record, title, path, text):
+    numbers = range(1, 11)
+    html = "<h1>Notices</h1>" + outer.format("".join(map(record.format, numbers)))
+    assert read_values(html, "title", "url", "text") == [
+        (title.format(number), path and f"https://shop.example{path.format(number)}", text.format(number))
+        for number in numbers
+    ]
+
+
+def test_label_that_few_records_have_is_not_their_link():
+    html = "".join(
+        ISSUE.format(number, f"<a href=?label={number}>needs more information {number}</a>" * (number < 2), "by Ann")
+        for number in range(10)
+    )
+    assert titles_of(html) == [f"Kettle {number} is broken" for number in range(10)]
+
+
+def test_cells_of_a_grid_are_records():
+    cell = "{0}<td><a href=/p/{1}>Tea {1}</a><br>$4.50"
+    html = "".join(cell.format("" if number % 3 else "<tr>", number) for number in range(12))
+    assert titles_of(f"<table>{html}</table>") == [f"Tea {number}" for number in range(12)]
+
+
+def test_records_with_alternating_classes_are_one_list():
+    row = "<div class={0}><a href=/n/{1}>Notice {1}</a> <i>2024-05-01</i></div>"
+    html = "".join(row.format(("even", "odd")[number % 2], number) for number in range(10))
+    assert read_values(html, "text") == [(f"Notice {number} 2024-05-01",) for number in range(10)]
+
+
+@pytest.mark.parametrize(
+    ("content", "path", "titles"),
+    [
+        (POST, "", ["Post"]),
+        (
+            "<p>Page 4 of the posts in our archive</p><div><a class=title href=/p/1>Post</a> by Ann</div>",
+            "?page=4",
+            ["Post"],
+        ),
+        (POST + POST.replace("p/1>Post", "p/2>Other"), "page/4/", ["Post", "Other"]),
+        (POST, "p/1", []),
+        (f"{PROSE * 9}<h2><a href=/p/2>Next post</a></h2>", "p/1", []),
+        ("<p>No more posts.</p>", "page/5/", []),
+    ],
+    ids=["one post", "page number", "two posts", "permalink", "teaser", "empty"],
+)
+def test_last_page_gives_its_records_and_not_the_sidebar(content, path, titles):
+    html = f"<header><h1>Blog</h1></header>{content}<aside><ul>{MONTHS}</ul></aside>"
+    assert read_values(html, "title", url=f"https://shop.example/{path}") == [(title,) for title in titles]

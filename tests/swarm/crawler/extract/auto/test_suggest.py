@@ -18,5 +18,9 @@ def test_article_comes_before_its_table():
     assert suggest(ARTICLE) == [("article", 1), ("table", 3)]
 
 
+def test_table_comes_before_the_list_of_its_rows():
+    assert suggest(TABLE) == [("table", 3), ("list", 3)]
+
+
 def test_page_without_rows_gets_no_suggestion():
     assert suggest("<h1>Contact</h1><p>Write to us.</p>") == []

@@ -1,0 +1,144 @@
+"""The groups of repeated elements that could be the records of a list."""
+
+from __future__ import annotations
+
+import itertools
+from collections import Counter, defaultdict
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+import attrs
+
+from swarm.crawler.extract.auto.lists.boxes import Box, Layout
+
+__all__: list[str] = []
+
+#: The share of its group's usual kinds of elements that a record has. Adverts and pagers in a grid have fewer.
+MIN_SIMILARITY: Final = 0.5
+
+
+def group_boxes(layout: Layout) -> Iterator[list[Box]]:
+    """Yield the siblings with one tag, and the boxes of one kind at one path, such as the cells of a grid."""
+    siblings: dict[tuple[Box | None, str], list[Box]] = defaultdict(list)
+    cousins: dict[tuple[int, str], list[Box]] = defaultdict(list)
+    for box in layout.boxes:
+        if box.size:
+            siblings[box.parent, box.tag].append(box)
+            cousins[box.path, box.kind].append(box)
+    yield from (group for group in siblings.values() if len(group) > 1)
+    for group in (group for group in cousins.values() if len(group) > 1):
+        first = group[0]
+        # Boxes that each have their own parent are fields of the parents.
+        if len(group) > len({box.parent for box in group}) and group != siblings[first.parent, first.tag]:
+            yield group
+
+
+def build_records(layout: Layout, group: Sequence[Box]) -> list[Box]:
+    """Return the boxes of a group that are built like most of it, each with the siblings that belong to it.
+
+    The result is empty if the boxes cannot be records.
+    """
+    model = find_model(group)
+    if any(_is_grid_row(layout, box) for box in (group[0], model) if box.shape == model.shape):
+        return []
+    records = [box for box in group if _is_like(layout, box, model)]
+    if len(records) > 2 and _is_header(layout, records[0], records[1:]):
+        del records[0]
+    return _add_followers(layout, records) if len(records) > 1 else records
+
+
+def find_model(group: Sequence[Box]) -> Box:
+    """Return a typical box of a group: among a few, the one whose shape is closest to the others'."""
+    sample = take_sample(group, 5)[::-1]  # the first is the most likely to be a header
+    return max(sample, key=lambda box: sum(compare_shapes(box, other) for other in sample))
+
+
+def take_sample(boxes: Sequence[Box], size: int) -> Sequence[Box]:
+    """Return up to ``size`` evenly spaced boxes."""
+    return boxes if len(boxes) <= size else [boxes[(2 * step + 1) * len(boxes) // (2 * size)] for step in range(size)]
+
+
+def compare_shapes(one: Box, other: Box) -> float:
+    """Return the share of their kinds of elements that two boxes have in common."""
+    return (1 + (one.shape & other.shape).bit_count()) / (1 + (one.shape | other.shape).bit_count())
+
+
+def _is_like(layout: Layout, box: Box, model: Box) -> bool:
+    if box.tag == "tr":  # headers have other cells, and captions fewer
+        cells, usual = ([cell.tag for cell in layout.iter_children(row)] for row in (box, model))
+        if "td" not in cells or len(cells) <= MIN_SIMILARITY * len(usual):
+            return False
+    shared = (box.kind == model.kind) + (box.shape & model.shape).bit_count()
+    return box.shape == model.shape or shared >= MIN_SIMILARITY * (1 + model.shape.bit_count())
+
+
+def _is_grid_row(layout: Layout, row: Box) -> bool:
+    """Return whether a box consists of records: equally built parts that each have a link and something else."""
+    cells = [box for box in layout.iter_children(row) if box.size]
+    if len(cells) <= 1 or any((box.kind, box.shape) != (cells[0].kind, cells[0].shape) for box in cells):
+        return False
+    if row.tag == "tr" and row.parent and row.parent.parent and row.parent.parent.element.css_first("th"):
+        return False
+    hrefs = set()
+    for cell in cells:
+        inside = layout.list_inside(cell)
+        if len(list(layout.iter_pieces(cell.text_start, cell.text_stop))) == 1 and all(
+            box.tag != "img" for box in inside
+        ):
+            return False
+        hrefs.add(next((box.href for box in inside if box.href), ""))
+    return "" not in hrefs and len(hrefs) == len(cells)
+
+
+def _is_header(layout: Layout, row: Box, others: Sequence[Box]) -> bool:
+    """Return whether a table row names the columns without ``th``: unlike the other rows, it has no digits."""
+    if row.tag != "tr":
+        return False
+    has_digits = [any(map(str.isdigit, layout.read_text(box))) for box in (row, *take_sample(others, 5))]
+    return not has_digits[0] and all(has_digits[1:])
+
+
+def is_extended(layout: Layout, record: Box) -> bool:
+    """Return whether a record covers more than its element."""
+    return record.size > layout.boxes[record.index].size
+
+
+def _add_followers(layout: Layout, records: list[Box]) -> list[Box]:
+    """Extend records that have no element of their own, such as a heading and a paragraph, or ``dt`` and ``dd``."""
+    pairs = [(left, right) for left, right in itertools.pairwise(records) if left.parent is right.parent]
+    apart = [(left, right) for left, right in pairs if any(layout.iter_pieces(left.text_stop, right.text_start))]
+    if 2 * len(apart) <= len(pairs):
+        return records
+    gaps = [list(_iter_followers(layout, left, right.index)) for left, right in apart]
+    first = apart[0][0]
+    if any(box.tag == first.tag and compare_shapes(box, first) > MIN_SIMILARITY for box in gaps[0]):
+        return records  # the records between these have another class, such as "even"
+    counts = Counter(kind for gap in gaps for kind in {box.kind for box in gap if box.size})
+    usual = {kind for kind, count in counts.items() if 2 * count >= len(gaps)}
+    longest = max(map(len, gaps))
+    extended = []
+    for record, stop in zip(records, [*(box.index for box in records[1:]), len(layout.boxes)], strict=True):
+        followers = itertools.islice(_iter_followers(layout, record, stop), longest)
+        own = itertools.takewhile(lambda box: not box.size or box.kind in usual, followers)
+        extended.append(_extend(layout, record, list(own)))
+    # If the followers come before the first box and not after the last, they begin the records.
+    before = [box.kind for box in layout.iter_children(first.parent or first) if box.size and box.index < first.index]
+    return [] if usual.intersection(before[-1:]) and extended[-1].size == records[-1].size else extended
+
+
+def _iter_followers(layout: Layout, box: Box, stop: int) -> Iterator[Box]:
+    """Yield the later siblings of a box that come before the index ``stop``."""
+    while box.stop < stop and layout.boxes[box.stop].parent is box.parent:
+        box = layout.boxes[box.stop]
+        yield box
+
+
+def _extend(layout: Layout, record: Box, followers: Sequence[Box]) -> Box:
+    """Return a box that covers a record, its followers and the bare text after them."""
+    last, shape = (record, *followers)[-1], record.shape
+    for box in followers:
+        shape |= box.shape
+    after = next(_iter_followers(layout, last, len(layout.boxes)), None)
+    text_stop = after.text_start if after else (record.parent or last).text_stop
+    size = sum(len(layout.texts[index].strip()) for index in layout.iter_pieces(record.text_start, text_stop))
+    return attrs.evolve(record, stop=last.stop, text_stop=text_stop, size=size, shape=shape, text=None)
