@@ -43,17 +43,17 @@ class Case(NamedTuple):
 
 
 def run(benchmark: Benchmark) -> None:
-    cases = list(_read_cases(benchmark))
+    cases = list(read_cases(benchmark))
     print(f"  {len(cases) // 2} sites")
     for title, has_jsonld in (("swarm", True), ("swarm, JSON-LD removed", False)):
         text, other, start = Score(), Score(), time.process_time()
         for case in cases:
-            source, target = (_parse(page, has_jsonld=has_jsonld) for page in case[:2])
+            source, target = (parse_page(page, has_jsonld=has_jsonld) for page in case[:2])
             for name in case.fields:
                 best = learn_field(name, [Sample(*source, [case.source.labels[name]])])[:1]
                 value = records_of(*target, {name: best[0].expression})[0][name] if best else None
                 label = case.target.labels[name]
-                is_right = (text if name in TEXT_FIELDS else other).add(_normalize(value), [_normalize(label)])
+                is_right = (text if name in TEXT_FIELDS else other).add(normalize(value), [normalize(label)])
                 if benchmark.shows_errors and not is_right:
                     expression = best[0].expression if best else None
                     print(f"    {case.source.id} {name}={expression}: {value!r:.50} for {label!r:.50}")
@@ -65,11 +65,11 @@ def run(benchmark: Benchmark) -> None:
         text = Score()
         for case, names, found in zip(cases, examples, peer[0], strict=True):
             for name in names:
-                text.add(_normalize((found or {}).get(name)), [_normalize(case.target.labels[name])])
+                text.add(normalize((found or {}).get(name)), [normalize(case.target.labels[name])])
         print(f"  autoscraper: text {text}; {peer[1]:.0f} ms per pair of pages")
 
 
-def _read_cases(benchmark: Benchmark) -> Iterator[Case]:
+def read_cases(benchmark: Benchmark) -> Iterator[Case]:
     for site in sorted(benchmark.require("recipes", "tests/test_data of hhursev/recipe-scrapers").iterdir()):
         paths = [path for path in sorted(site.glob("*.testhtml")) if path.with_suffix(".json").exists()][:2]
         if len(paths) == 2 and benchmark.includes(site.name.removeprefix("www.")):
@@ -99,13 +99,13 @@ def _list_present(page: Page) -> Iterator[str]:
             yield name
 
 
-def _parse(page: Page, *, has_jsonld: bool) -> tuple[HtmlPage, PageData]:
+def parse_page(page: Page, *, has_jsonld: bool = True) -> tuple[HtmlPage, PageData]:
     html = page.html if has_jsonld else _JSONLD.sub("text/plain", page.html)
     tree = HtmlPage(html)
     return tree, PageData(tree, html, page.url)
 
 
-def _normalize(value: Any) -> Any:
+def normalize(value: Any) -> Any:
     if isinstance(value, str):
         return " ".join(value.split()) or None
     return value if value is None or isinstance(value, int | float) else repr(value)

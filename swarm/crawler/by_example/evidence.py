@@ -54,6 +54,7 @@ class Evidence:
         similar: The rows of similar pages, by URL.
         other: The rows of pages of another kind, by URL.
         errors: The pages that were skipped, each with the reason.
+        unmatched: The pages that the user named, and that do not have most of the fields.
     """
 
     url: str
@@ -65,6 +66,7 @@ class Evidence:
     similar: dict[str, Rows] = attrs.field(factory=dict)
     other: dict[str, Rows] = attrs.field(factory=dict)
     errors: list[str] = attrs.field(factory=list)
+    unmatched: list[str] = attrs.field(factory=list)
 
     async def extract(self, page: Capture, parser: Parser) -> Rows:
         """Run all candidates on a page."""
@@ -141,6 +143,7 @@ async def _check(
             evidence.similar[url] = rows
         elif not is_parent:
             evidence.errors.append(f"{url}: it does not have most of the fields")
+            evidence.unmatched += [url] * (url in urls)
         elif evidence.each is None:
             evidence.other[url] = rows
 

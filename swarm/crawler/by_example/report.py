@@ -35,6 +35,11 @@ def describe_learning(evidence: Evidence, fields: Mapping[str, str], *, check: b
 def list_warnings(evidence: Evidence, chosen: Mapping[str, Candidate], job: JobDefinition) -> Iterator[str]:
     """Yield the reasons to doubt the chosen selectors."""
     similar = [row for rows in evidence.similar.values() for row in rows]
+    if evidence.unmatched and not similar:
+        yield (
+            f"the selectors miss most fields on {evidence.unmatched[0]} and hold on no other page; "
+            "take the examples from another page, or edit the selectors"
+        )
     for name, candidate in chosen.items():
         values = list_values(similar, candidate.expression)
         if similar and not values:

@@ -17,6 +17,7 @@ from swarm.crawler.extract.fields import read_field, selector_of
 from swarm.crawler.extract.learning.locate import find_matches, find_queries, fold, is_same, query_json
 from swarm.crawler.extract.learning.paths import iter_ancestors, list_selectors
 from swarm.crawler.extract.parse import is_found, records_of
+from swarm.crawler.extract.values import number_in
 from swarm.errors import MalformedInput
 
 if TYPE_CHECKING:
@@ -49,10 +50,15 @@ MISS_COST: Final = 3.5
 #: The expression gives no other value on any page, so it may match a menu or the site's name.
 CONSTANT_COST: Final = 2.0
 OTHER_PAGE_COST: Final = 3.0
+#: The expression gives the value in another case, although the page also has it as the user wrote it.
+OTHER_CASE_COST: Final = 3.0
+#: In some rows, the expression gives a value that is struck out, such as a former price.
+STRUCK_COST: Final = 7.0
 #: From this cost on, an expression is worth a warning.
 FRAGILE_COST: Final = 7.0
 #: Complete paths, which always find their element.
 _LAST_RESORT: Final = ("body > ", "/html/", ":scope", "./")
+_STRUCK: Final = "del, s, strike, [style*=line-through]"
 _SYNONYMS: Final = dict.fromkeys(("name", "title"), r"name(?!=)|title|headline|\bh1\b")
 _BOILERPLATE: Final = re.compile(r"(?<![a-z])(?:nav|aside|footer|menu|sidebar|related|comments?)(?![a-z])")
 
@@ -103,15 +109,26 @@ def learn_field(
         filter(str.isprintable, proposals),
         key=lambda expression: (proposals[expression][0], len(expression), expression),
     )
+    struck = [_list_struck(sample, each) for sample in samples]
+    other_case: set[str] = set()
     known = sum(is_found(value) for sample in samples for value in sample.values)
     for expression in ranked[:MAX_PROPOSALS] + [one for one in ranked[MAX_PROPOSALS:] if one.startswith(_LAST_RESORT)]:
         cost, place = proposals[expression]
         if sum(one.hits == known and one.cost <= cost for one in candidates) >= MAX_CANDIDATES:
             break
-        if verified.count((place, known)) < MAX_PER_MATCH and (one := _verify(expression, cost, samples, each, exact)):
+        if verified.count((place, known)) < MAX_PER_MATCH and (run := _verify(expression, cost, samples, each, exact)):
+            one, values = run
+            if any(map(_has_struck, values, struck)):
+                one = attrs.evolve(one, cost=one.cost + STRUCK_COST)
+            if any(map(_differs_in_case, values[0], samples[0].values)):
+                other_case.add(expression)
             candidates.append(one)
             if one.cost < cost + AMBIGUITY_COST:
                 verified.append((place, one.hits))
+    if any(one.expression not in other_case and one.cost < FRAGILE_COST for one in candidates):
+        candidates = [
+            attrs.evolve(one, cost=one.cost + OTHER_CASE_COST * (one.expression in other_case)) for one in candidates
+        ]
     return sorted(candidates, key=lambda one: (-one.hits, one.cost, len(one.expression)))[:MAX_CANDIDATES]
 
 
@@ -190,12 +207,35 @@ def _rate_name(name: str, expression: str) -> float:
     return -NAME_BONUS * found / max(len(words), 1)
 
 
-def _verify(expression: str, cost: float, samples: Sequence[Sample], each: str | None, exact: bool) -> Candidate | None:
-    hits, rows, empty, is_ambiguous = 0, 0, 0, False
+def _list_struck(sample: Sample, each: str | None) -> list[list[Any]]:
+    """Return the struck-out values of each row, or nothing if a known value is among them."""
+    if each is None or not sample.page.elements(_STRUCK) or read_field("each", each).gives_json:
+        return []
+    texts = [[" ".join(one.text().split()) for one in row.css(_STRUCK)] for row in list_rows(sample.page, each)]
+    struck = [[*row, *map(number_in, row)] for row in texts]
+    return [] if _has_struck(sample.values, struck) else struck
+
+
+def _has_struck(values: Sequence[Any], struck: Sequence[Sequence[Any]]) -> bool:
+    return any(is_found(value) and value in row for value, row in zip(values, struck, strict=False))
+
+
+def _differs_in_case(found: Any, wanted: Any) -> bool:
+    if not (isinstance(found, str) and isinstance(wanted, str) and fold(found) == fold(wanted)):
+        return False
+    return sum(map(str.isupper, found)) != sum(map(str.isupper, wanted))
+
+
+def _verify(
+    expression: str, cost: float, samples: Sequence[Sample], each: str | None, exact: bool
+) -> tuple[Candidate, list[list[Any]]] | None:
+    """Run an expression, and return it with its values on each page if it gives a known one."""
+    hits, rows, empty, is_ambiguous, values = 0, 0, 0, False, []
     try:
         field = read_field("field", expression, in_row=each is not None)
         for sample in samples:
             found = _extract(sample, expression, each)
+            values.append(found)
             rows, empty = rows + len(found), empty + sum(not is_found(value) for value in found)
             hits += sum(
                 is_found(wanted) and (value == wanted if exact else is_same(value, wanted, sample.data.base_url))
@@ -208,7 +248,7 @@ def _verify(expression: str, cost: float, samples: Sequence[Sample], each: str |
         return None
     if not hits:
         return None
-    return Candidate(expression, cost + AMBIGUITY_COST * is_ambiguous + EMPTY_ROWS_COST * empty / rows, hits)
+    return Candidate(expression, cost + AMBIGUITY_COST * is_ambiguous + EMPTY_ROWS_COST * empty / rows, hits), values
 
 
 def _extract(sample: Sample, expression: str, each: str | None) -> list[Any]:

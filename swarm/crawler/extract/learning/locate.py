@@ -29,6 +29,8 @@ Value = str | int | float
 MAX_CONTEXT_CHARS: Final = 100
 #: An element with more tags, beyond one per character, only wraps a value. This bounds the work in deep pages.
 MAX_VALUE_TAGS: Final = 100
+#: A longer word before a value may be a name. "Posted By" and "Updated On" are labels.
+MAX_PARTICLE_CHARS: Final = 2
 INEXACT_COST: Final = 1.0
 OWN_TEXT_COST: Final = 1.5
 REGEX_COST: Final = 3.0
@@ -248,12 +250,33 @@ def _read_text(text: str, value: Value) -> Iterator[tuple[str, float]]:
     cost = REGEX_COST + CONTEXT_COST * len(f"{before} {after}".split())
     left, right = _escape(re.findall(r"\S*\s*$", before)[0]), _escape(re.findall(r"^\s*(?:\w+|\S?)", after)[0])
     if isinstance(value, str):
+        cost += _rate_difference(found[0], value)
         # A word after the value is more likely to be a part of it on this page only than a separator.
-        cost += REGEX_COST * bool(re.match(r"\s*\w", after)) + _rate_difference(found[0], value)
-        yield f" regex:{left or '^'}" + (f"(.+?){right}" if right else "(.+)"), cost
+        is_left_uncertain, is_right_uncertain = _may_be_value(before), bool(re.match(r"\s*\w", after))
+        left_cost = REGEX_COST * is_left_uncertain
+        pattern = f"(.+?){right}" if right else "(.+)"
+        yield f" regex:{left or '^'}{pattern}", cost + left_cost + REGEX_COST * is_right_uncertain
+        if is_right_uncertain and (shape := _describe_shape(after)):
+            yield f" regex:{left or '^'}(.+?){shape}", cost + left_cost
+        if shape := _describe_shape(found[0]):
+            is_labelled = re.search(r"[^\w\s]\s*$", before) is not None
+            yield f" regex:({shape})", cost + (CONTEXT_COST if is_labelled else -CONTEXT_COST)
     else:
         patterns = [rf"{left}(\d[\d.,]*)"] * bool(left) + [rf"(\d[\d.,]*){right}"] * bool(right)
         yield from ((f" regex:{pattern} number:", cost) for pattern in patterns)
+
+
+def _may_be_value(before: str) -> bool:
+    """Return whether the text before a value ends in a name, like "Leaf Press", and not a label, like "Posted by"."""
+    words = before.split()
+    return len(words) > 1 and words[-1].isalpha() and words[-1].istitle() and len(words[-1]) > MAX_PARTICLE_CHARS
+
+
+def _describe_shape(text: str) -> str | None:
+    """Return a pattern for texts like this one, such as a date, or None unless it has two numbers to go by."""
+    if len(re.findall(r"\d+", text)) < 2:
+        return None
+    return "".join(r"\w+" if part.isalpha() else _escape(part) for part in re.split(r"([^\W\d_]+)", text.rstrip()))
 
 
 def _escape(text: str) -> str:

@@ -6,6 +6,7 @@ import math
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
+from swarm.crawler.extract.auto.lists.find import is_plausible_list
 from swarm.crawler.extract.learning.learn import MAX_MATCHES, is_boilerplate, list_rows
 from swarm.crawler.extract.learning.locate import REGEX_COST, Match, Value, find_matches, query_json, walk_json
 from swarm.crawler.extract.learning.paths import (
@@ -37,8 +38,12 @@ def find_row_selector(page: HtmlPage, data: PageData, values: Mapping[str, Value
     if data.json is not None:
         return _find_json_rows(data.json, values)
     root = page.elements("html")[0]
-    matches = {name: find_matches(root, value, data.base_url) for name, value in values.items()}
+    matches = {
+        name: find_matches(root.css_first("body") or root, value, data.base_url) for name, value in values.items()
+    }
     layout = _Layout(root)
+    if _is_subject(layout, matches):
+        return None
     groups: list[list[LexborNode]] = []
     contents = [_index_by_ancestor(field) for field in matches.values()]
     for seed in min(matches.values(), key=len)[:MAX_MATCHES]:
@@ -49,7 +54,9 @@ def find_row_selector(page: HtmlPage, data: PageData, values: Mapping[str, Value
     if not groups:
         return None
     rows = max(groups, key=lambda rows: (not is_boilerplate(rows[0]), len(rows)))
-    return None if _is_detail_page(page, layout, rows, matches) else _describe_rows(page, rows)
+    if (len(matches) == 1 or is_boilerplate(rows[0])) and _stands_alone(layout, rows, matches):
+        return None
+    return _describe_rows(page, rows) if len(matches) > 1 or _is_main_list(page, data, rows, matches) else None
 
 
 class _Layout:
@@ -125,38 +132,48 @@ def _widen(rows: list[LexborNode]) -> list[LexborNode]:
     return rows
 
 
-def _is_detail_page(
-    page: HtmlPage, layout: _Layout, rows: Sequence[LexborNode], matches: Mapping[str, Sequence[Match]]
-) -> bool:
-    """Return whether the values describe the page itself, although they also occur in repeated elements."""
+def _is_subject(layout: _Layout, matches: Mapping[str, Sequence[Match]]) -> bool:
+    """Return whether a value is the page's headline. Some lists have an ``h1`` in every item."""
+    return any(
+        match.element.tag == "h1" and _is_whole_text(match) and len(layout.list_peers(match.element)) < MIN_ROWS
+        for field in matches.values()
+        for match in field[:MAX_MATCHES]
+    )
+
+
+def _is_whole_text(match: Match) -> bool:
+    return not match.attribute and match.cost < REGEX_COST
+
+
+def _stands_alone(layout: _Layout, rows: Sequence[LexborNode], matches: Mapping[str, Sequence[Match]]) -> bool:
+    """Return whether the page also shows each value on its own, outside the rows and the menus."""
     row_ids = {row.mem_id for row in rows}
-    standalone = [
-        [
-            match.element
-            for match in field[:MAX_MATCHES]
-            if not match.attribute
-            and match.cost < REGEX_COST
-            and match.element.tag != "title"
+    return all(
+        any(
+            _is_whole_text(match)
             and len(layout.list_peers(match.element)) < MIN_ROWS_OF_ONE_FIELD
             and not is_boilerplate(match.element)
             and row_ids.isdisjoint(node.mem_id for node in (match.element, *iter_ancestors(match.element)))
-        ]
+            for match in field[:MAX_MATCHES]
+        )
         for field in matches.values()
-    ]
-    has_heading = any(element.tag == "h1" for field in standalone for element in field)
-    if has_heading or (all(standalone) and (len(matches) == 1 or is_boilerplate(rows[0]))):
-        return True
-    # A single value is a property of the page if it is a breadcrumb, or has a label that no other row has.
-    return len(matches) == 1 and (
-        any("breadcrumb" in str(node.attributes).lower() for node in list(iter_ancestors(rows[0]))[:3])
-        or any(len(page.all(read_selector("label", xpath), "label")) == 1 for xpath in _list_labels(rows[0], matches))
     )
+
+
+def _is_main_list(
+    page: HtmlPage, data: PageData, rows: Sequence[LexborNode], matches: Mapping[str, Sequence[Match]]
+) -> bool:
+    """Return whether the rows of a single value are what the page is about. Any page repeats some of its elements."""
+    # A label that no other row has makes the value a property, as in a table of specifications.
+    if any(len(page.all(read_selector("label", xpath), "label")) == 1 for xpath in _list_labels(rows[0], matches)):
+        return False
+    return is_plausible_list(page, data, rows)
 
 
 def _list_labels(row: LexborNode, matches: Mapping[str, Sequence[Match]]) -> Iterator[str]:
     for name, field in matches.items():
         for match in (match for match in field if _contains(row, match.element)):
-            labels = list_labelled(match.text_node or match.element, name, row)
+            labels = list_labelled(match.text_node or match.element, name, row.parent if row.tag == "dd" else row)
             yield from (xpath for xpath, cost in labels if cost < UNCERTAIN_LABEL_COST)
 
 

@@ -63,6 +63,14 @@ def test_a_field_that_most_similar_pages_lack_gets_a_warning(site, pages):
     assert learn_selectors(job, urls, None).warnings == ["stock was not found in most of the checked pages"]
 
 
+def test_selectors_that_miss_the_users_other_page_get_a_warning(site, pages):
+    pages["/a"], pages["/b"] = (reply(text, headers=HTML) for text in (b"<p class=pub>By Ann", b"<p class=pub>Von Bo"))
+    urls = [f"{site.url}/a", f"{site.url}/b"]
+    job = JobDefinition("crawl", urls, {"example": {"author": "Ann"}, **LOCAL})
+
+    assert f"the selectors miss most fields on {site.url}/b" in learn_selectors(job, urls, None).warnings[0]
+
+
 def test_a_resumed_crawl_keeps_its_selectors(site, pages, tmp_path, monkeypatch):
     for name in ("CONFIG", "DATA", "STATE"):
         monkeypatch.setenv(f"XDG_{name}_HOME", str(tmp_path / name))

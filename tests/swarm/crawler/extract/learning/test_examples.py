@@ -7,6 +7,7 @@ import pytest
 from swarm.crawler.extract.errors import ExtractionError
 from swarm.crawler.extract.html_tree import HtmlPage
 from swarm.crawler.extract.learning.examples import propose_selectors, rank_links
+from swarm.crawler.extract.learning.learn import FRAGILE_COST
 from swarm.crawler.extract.page_data import PageData
 from swarm.crawler.extract.parse import records_of
 
@@ -117,3 +118,72 @@ def test_links_are_ranked_by_their_url_pattern(start, is_list, similar, parent):
     links = rank_links([parse(html, url)], like=url, is_list=is_list)
     assert links["similar"] == [f"https://shop.example{path}" for path in similar]
     assert links["parents"][0] == f"https://shop.example{parent}"
+
+
+@pytest.mark.parametrize(
+    ("template", "first", "second"),
+    [
+        pytest.param(
+            "<h1>Green tea</h1><dl><dt>Form<dd><span class=v>Loose</span><dt>Origin<dd><span class=v>{origin}</span>"
+            "<dt>Weight<dd><span class=v>80 g</span></dl>",
+            {"origin": "Japan"},
+            {"origin": "India"},
+            id="properties",
+        ),
+        pytest.param(
+            "<div class=box>Menu</div><div class=box><h1>{name}</h1></div><div class=box>Footer</div>",
+            {"name": "Green tea"},
+            {"name": "Black tea"},
+            id="headline",
+        ),
+        pytest.param(
+            '<meta charset=utf-8><meta name=description content="{name} for {price}"><meta name=keywords content=tea>'
+            "<h2>{name}</h2><p>{price}</p>",
+            {"name": "Green tea", "price": "$1.50"},
+            {"name": "Black tea", "price": "$2.50"},
+            id="metadata",
+        ),
+        pytest.param(
+            '<p class=by>by <a href="/s?a=1">{author}</a></p><p><a rel=tag href="/t/1">ann lee</a></p>',
+            {"author": "Ann Lee"},
+            {"author": "Bo Chen"},
+            id="other case",
+        ),
+    ],
+)
+def test_selectors_of_a_detail_page_read_another(template, first, second):
+    found = propose_selectors([parse(template.format(**first))], examples=first, each=None)
+    fields = {name: candidates[0].expression for name, candidates in found["candidates"].items()}
+    assert records_of(*parse(template.format(**second)), fields, each=found["each"]) == [second]
+
+
+@pytest.mark.parametrize(
+    ("first", "example", "second", "value"),
+    [
+        ("Leaf Press May 1, 2010", "May 1, 2010", "Pot House June 12, 2011", "June 12, 2011"),
+        ("Leaf Press May 1, 2010", "Leaf Press", "Pot House June 12, 2011", "Pot House"),
+        ("Published: May 1, 2010", "May 1, 2010", "Published: Spring 2011", "Spring 2011"),
+    ],
+)
+def test_a_neighbouring_value_is_not_part_of_a_pattern(first, example, second, value):
+    found = propose_selectors([parse(f"<p class=pub>{first}</p>")], examples={"x": example}, each=None)
+    fields = {"x": found["candidates"]["x"][0].expression}
+    assert records_of(*parse(f"<p class=pub>{second}</p>"), fields) == [{"x": value}]
+
+
+def test_a_pattern_that_relies_on_a_neighbouring_name_is_fragile():
+    found = propose_selectors([parse("<p class=pub>Leaf Press Leeds</p>")], examples={"city": "Leeds"}, each=None)
+    assert found["candidates"]["city"][0].cost >= FRAGILE_COST
+
+
+@pytest.mark.parametrize(
+    ("usual", "reduced", "price"),
+    [
+        ("<span class=cost>{}</span>", "<del class=cost>$9.00</del><ins class=sale>$6.00</ins>", None),
+        ("<p><b class=price>{}</b></p>", "<p><del><b class=price>$9.00</b></del> <b class=price>$6.00</b></p>", 6),
+    ],
+)
+def test_a_former_price_is_not_learned(usual, reduced, price):
+    cells = {"Ash": usual.format("$2.00"), "Elm": reduced, "Oak": usual.format("$3.00")}
+    html = "".join(f"<div class=card><h3>{name}</h3>{cell}</div>" for name, cell in cells.items())
+    assert [row["price"] for row in learn(html, {"name": "Ash", "price": "2.00"})[1]] == [2, price, 3]
