@@ -135,7 +135,7 @@ def test_next_button_gives_the_rows_of_all_pages_and_the_users_limit_is_no_warni
     result = swarm("crawl", site.url, *RENDER, *options)
 
     assert (result.code, [row["n"] for row in result.rows]) == (0, ["1", "2", "3"])
-    assert "1 page had more to load at the limit" in result.err
+    assert "Complete, up to --scroll or --max-clicks." in result.err
 
 
 def test_missing_button_is_a_warning_only_on_a_start_page(swarm, site):

@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from swarm.crawler.extract.load_more import MIN_ROWS, find_button, format_advice
 from swarm.crawler.extract.render_policy import NO_ROWS, generalize_url, list_row_doubts
 from swarm.errors import SwarmError
-from swarm.formatting.counts import number_of
 from swarm.wire import RECHECK_KEY
 
 if TYPE_CHECKING:
@@ -39,7 +38,7 @@ class RenderStats:
 
     def __init__(self) -> None:
         self._task: str | None = None
-        self._pages = self._rendered = self._limited = 0
+        self._pages = self._rendered = 0
         self._has_rows = False
         self._samples: dict[object, _Sample] = {}
         self._lists: dict[str, _Sample] = {}
@@ -58,7 +57,6 @@ class RenderStats:
                 self._lists.setdefault(generalize_url(outcome.url), _Sample(outcome.url, outcome.body.cid, set()))
             if outcome.rendering is not None:
                 self._rendered += 1
-                self._limited += outcome.rendering.is_limited
             elif len(self._samples) < MAX_SAMPLES and is_small:
                 doubts = list_row_doubts(result.records[:1])
                 self._has_rows = self._has_rows or NO_ROWS not in doubts
@@ -83,9 +81,6 @@ class RenderStats:
                 yield logging.WARNING, f"some pages appear to be built by JavaScript, such as {url}\n    {advice}"
             if button_advice := self._suggest_click(client, spec):
                 yield logging.WARNING, button_advice
-        if self._limited:
-            pages = number_of(self._limited, "page")
-            yield logging.INFO, f"{pages} had more to load at the limit of --scroll or --max-clicks"
 
     def _suggest_click(self, client: Client, spec: Mapping[str, Any]) -> str | None:
         if any(spec.get(name) for name in ("click", "next", "next_param")):

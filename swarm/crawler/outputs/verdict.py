@@ -109,7 +109,7 @@ class Evidence:
         self._failures: dict[str, list[_Failure]] = {}  # by task
         #: A count and the first example, by a key of ``_RESULT_GAPS``.
         self._counts: dict[str, tuple[int, str]] = {}
-        self._has_pages = self._has_rows = False
+        self._has_pages = self._has_rows = self._is_limited = False
 
     def record(self, result: Result) -> bool:
         """Take one result into account. Return whether it has no gap."""
@@ -124,6 +124,8 @@ class Evidence:
             self._counts[reason] = count + 1, first
         self._has_pages = self._has_pages or result.manifest is not None
         self._has_rows = self._has_rows or _has_rows(result)
+        outcomes = result.manifest.outcomes if result.manifest else ()
+        self._is_limited |= any(outcome.rendering and outcome.rendering.is_limited for outcome in outcomes)
         return not (failures or gaps)
 
     def judge(self, job: JobView, warnings: Iterable[FieldWarning]) -> Verdict:
@@ -133,9 +135,9 @@ class Evidence:
             noun, problem, remedy = _RESULT_GAPS[reason]
             gaps.append(Gap(reason, f"{number_of(count, noun)} {problem}", example, remedy.format(job=job.id)))
         gaps += [*_list_open_tasks(job), *map(_describe_warning, warnings)]
-        limits = []
+        limits = ["--scroll or --max-clicks"] if self._is_limited else []
         if crawl := job.crawl:
-            limits = _list_limits(crawl)
+            limits += _list_limits(crawl)
             gaps += [describe_skip(reason, crawl) for reason in crawl.left_out if is_gap(reason, crawl.rules)]
         if not gaps and self._has_pages and not self._has_rows:
             gaps.append(Gap(NO_ROWS, "no page yielded a row", remedy="test the fields on one page with swarm try"))
