@@ -7,8 +7,10 @@ logs. A later command can therefore resume a job, and other machines can join.
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import socket
+import textwrap
 import time
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
@@ -103,6 +105,8 @@ class LocalClient(Client):
     def submit(self, tasks: Iterable[NewTask], **options: Any) -> Receipt:
         """Submit tasks. Their credentials stay on this machine unless the swarm is shared."""
         receipt = super().submit(tasks, **options)
+        if self.join_link is not None:
+            receipt = attrs.evolve(receipt, warnings=(*_list_skipped_plugins(), *receipt.warnings))
         if self._is_shared:
             return receipt
         return attrs.evolve(receipt, warnings=tuple(text for text in receipt.warnings if text != EXPOSURE_WARNING))
@@ -227,8 +231,23 @@ def open_local(settings: LocalSettings, environment: Mapping[str, str]) -> Local
 def _check_running(programs: ChildProcesses) -> None:
     if programs.any_exited:
         _check_space(data_directory(os.environ), LOW_DISK_BYTES)
+        if error := re.search(r"(?m)^error: (.+)\n((?: +.+\n)*)\Z", _read_worker_log()):
+            raise SwarmError(f"the local worker stopped: {error[1]}", hint=textwrap.dedent(error[2]).strip() or None)
         hint = f"see the logs in {data_directory(os.environ)}; rerun this command to resume"
         raise SwarmError("the local swarm stopped unexpectedly", hint=hint)
+
+
+def _read_worker_log() -> str:
+    """Return the log of the first worker, which is configured like the others."""
+    try:
+        return (data_directory(os.environ) / "worker-1.log").read_text(errors="replace")
+    except OSError:
+        return ""
+
+
+def _list_skipped_plugins() -> list[str]:
+    events = map(orjson.loads, re.findall(r'(?m)^\{.*"event": ?"executor_left_out".*\}$', _read_worker_log()))
+    return [f"the plugin for {event['kind']} tasks was skipped: {event['why']}" for event in events]
 
 
 def _check_space(directory: Path, needed_bytes: int) -> None:

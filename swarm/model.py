@@ -221,7 +221,8 @@ class Reason(enum.StrEnum):
     BAD_ENCODING = "bad_encoding"
     #: The task's ``spec`` is invalid for its kind.
     BAD_SPEC = "bad_spec"
-    #: The executor crashed because of a bug in the worker or a plugin. See the worker's log.
+    #: The executor raised an exception, usually because of a bug. The detail has the end of the traceback, and the
+    #: worker's log has all of it.
     EXECUTOR_ERROR = "executor_error"
     #: The attempt ran for longer than the task's ``max_run_s``.
     RUN_TOO_LONG = "run_too_long"

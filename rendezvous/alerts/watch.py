@@ -1,4 +1,4 @@
-"""Alerts derived from ledger events: low worker success rates, an old queue, expired leases and blocks.
+"""Alerts derived from ledger events: low worker success rates, executor errors, an old queue, expiries and blocks.
 
 Queue intakes also report their dead letters and errors here.
 
@@ -18,7 +18,15 @@ import structlog
 from rendezvous.alerts import Alerts
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.ops import LedgerEvent
-from rendezvous.policy.alarms import WINDOW_S, AlarmRules, Counts, check_count, check_queue_age, check_success
+from rendezvous.policy.alarms import (
+    MAX_EXECUTOR_ERRORS,
+    WINDOW_S,
+    AlarmRules,
+    Counts,
+    check_count,
+    check_queue_age,
+    check_success,
+)
 from swarm.errors import SwarmError
 from swarm.model import Reason, RefusalCode, Transition
 
@@ -32,6 +40,7 @@ STEP_S: Final = 60.0
 MAX_TRACKED_KEYS: Final = 10_000
 
 SUCCESS_LOW: Final = "worker_success_low"
+EXECUTOR_ERRORS: Final = "executor_errors"
 QUEUE_OLD: Final = "queue_old"
 LEASES_EXPIRED: Final = "leases_expired"
 EXPIRED: Final = "tasks_expired"
@@ -55,13 +64,26 @@ DROPPED: Final = "field_dropped"
 
 #: Alerts that every root in a cluster raises, because they all see the same events. Only one root delivers them.
 CLUSTER_WIDE_ALERTS: Final = frozenset(
-    {SUCCESS_LOW, QUEUE_OLD, LEASES_EXPIRED, EXPIRED, BLOCKED, DROPPED, RefusalCode.WORKER_STALLED.value}
+    {
+        SUCCESS_LOW,
+        EXECUTOR_ERRORS,
+        QUEUE_OLD,
+        LEASES_EXPIRED,
+        EXPIRED,
+        BLOCKED,
+        DROPPED,
+        RefusalCode.WORKER_STALLED.value,
+    }
     | {SCHEDULE_FAILED, DELIVERY_FAILED, DELIVERY_INCOMPLETE, RECOVERY_WAITS, RECOVERY_EXCESS, RECOVERY_UNKNOWN}
 )
 #: The transitions that end an attempt without a result.
 _FAILED: Final = frozenset({Transition.RETRY, Transition.FAIL, Transition.EXPIRE_LEASE})
 #: The description and hint of each alert that is raised when a count reaches its threshold.
 _THRESHOLD_ALERTS: Final = {
+    EXECUTOR_ERRORS: (
+        "executor errors in {subject} tasks",
+        "the code for this kind may have a bug; swarm show TASK prints the traceback of a waiting or failed task",
+    ),
     LEASES_EXPIRED: (
         "leases expired",
         "workers are crashing or cannot reach the root; run swarm workers to see which are offline",
@@ -149,6 +171,7 @@ class AlertMonitor:
         self._rules: Final = rules
         self._outages: Final = outages or {}
         self._thresholds: Final = {
+            EXECUTOR_ERRORS: MAX_EXECUTOR_ERRORS if rules.success else 0,
             LEASES_EXPIRED: rules.expiries,
             EXPIRED: rules.expiries,
             BLOCKED: rules.blocks,
@@ -168,6 +191,8 @@ class AlertMonitor:
             if event.move is Transition.COMPLETE:
                 if event.worker is not None:
                     self._succeeded.add(event.worker.address, at=event.at)
+            elif event.move in _FAILED and event.reason == Reason.EXECUTOR_ERROR:
+                self._tallies[EXECUTOR_ERRORS].add(event.kind, at=event.at)  # every worker would have failed
             elif event.move in _FAILED:
                 if event.worker is not None:
                     self._failed.add(event.worker.address, at=event.at)

@@ -41,7 +41,7 @@ EXPLANATIONS: Final[Mapping[str, str]] = {
     Reason.BAD_REDIRECT: "The site redirected to an invalid or unsupported URL.",
     Reason.BAD_ENCODING: "The responses could not be decoded.",
     Reason.BAD_SPEC: "The task spec is not valid for this kind of task. Fix it and submit the tasks again.",
-    Reason.EXECUTOR_ERROR: "The executor raised an error. See the worker's log.",
+    Reason.EXECUTOR_ERROR: "The executor raised an exception. The worker's log has the full traceback.",
     Reason.RUN_TOO_LONG: "The tasks exceeded their time limit.",
     Reason.EXPIRED: "The tasks expired before a worker was available. Add workers, then retry.",
     Reason.FUNDING_FAILED: "The rewards could not be funded on the chain.",

@@ -14,6 +14,8 @@ import attrs
 WINDOW_S: Final = 600.0
 #: A success rate based on fewer outcomes is not meaningful.
 MIN_OUTCOMES: Final = 20
+#: This many executor errors in one kind raise an alert. It is more than the attempts of one or two odd tasks.
+MAX_EXECUTOR_ERRORS: Final = 10
 #: A success rate alert ends when the rate exceeds the threshold by this margin.
 SUCCESS_MARGIN: Final = 0.1
 #: A count or age alert ends when the value falls below this fraction of the threshold.

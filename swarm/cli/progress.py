@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self
 
 import click
 
+from swarm.cli.first_error import FirstError
 from swarm.cli.output import counts_text, show_live
 from swarm.cli.stalls import open_notices
 from swarm.errors import ApiError, SwarmError
@@ -92,10 +93,11 @@ def _open_display(client: Client, job: str, *, only_problems: bool = False) -> I
         display = None if only_problems else (_LiveDisplay if is_interactive else _LogDisplay)(client, job)
         if display is not None:
             stack.enter_context(display)
-        notices = stack.enter_context(open_notices(job))
+        notices, errors = stack.enter_context(open_notices(job)), FirstError(client)
 
         def update(view: JobView) -> None:
             notices.update(view)
+            errors.update(view)
             if display is not None:
                 display.update(view)
 

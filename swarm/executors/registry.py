@@ -1,7 +1,8 @@
 """The registry of built-in and plugin executors.
 
-A plugin registers a class in the ``swarm.executors`` entry point group, under the name of its kind. Executors are
-imported on first use. A plugin that fails to load or uses a built-in name is logged and skipped.
+A plugin registers a function, an executor or a factory in the ``swarm.executors`` entry point group, under the name of
+its kind. Executors are imported on first use. A plugin that fails to load or uses a built-in name is logged and
+skipped. One with the wrong signature is an error.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from typing import Any, Final
 import structlog
 
 from swarm._compat.importer import MOVED
+from swarm.errors import ConfigurationError
 from swarm.executors.base import Executor
 
 GROUP: Final = "swarm.executors"
@@ -64,7 +66,11 @@ class Executors(Mapping[str, Executor]):
         return kind in self._entry_points or kind in self._instances
 
     def kinds(self) -> dict[str, str]:
-        """Return the version of each kind. Kinds that fail to load are removed."""
+        """Return the version of each kind. Kinds that fail to load are removed.
+
+        Raises:
+            ConfigurationError: A plugin has the wrong signature.
+        """
         return {kind: executor.version for kind in tuple(self) if (executor := self.get(kind)) is not None}
 
 
@@ -114,14 +120,32 @@ def check_spec(kind: str, spec: Mapping[str, Any]) -> None:
         EntryPoint(kind, BUILT_IN[kind], GROUP).load().read(spec)
 
 
+def check_kind(kind: str) -> None:
+    """Raise ``ConfigurationError`` if a root would reject the name of a kind."""
+    if not _KIND.fullmatch(kind):
+        raise ConfigurationError("the name is invalid", hint="use up to 40 lower-case letters, digits and underscores")
+
+
+def check_version(executor: Executor) -> None:
+    """Raise ``ConfigurationError`` if a root would reject an executor's version."""
+    if not isinstance(executor.version, str) or not 0 < len(executor.version) <= _MAX_VERSION_CHARS:
+        raise ConfigurationError(
+            f"the version must be a string of 1 to {_MAX_VERSION_CHARS} characters, not {executor.version!r}"
+        )
+
+
 def _instantiate(plugin: EntryPoint) -> Executor | None:
+    from swarm.executors.function import SignatureError, is_factory, to_executor  # commands do not need trio
+
     try:
-        executor: Executor = plugin.load()()
-        version = executor.version
-    except Exception:  # an error in third-party code must not keep the worker from starting
-        log.warning("executor_left_out", kind=plugin.name, plugin=plugin.value, why="failed to load", exc_info=True)
-        return None
-    if not isinstance(version, str) or not 0 < len(version) <= _MAX_VERSION_CHARS:
-        log.warning("executor_left_out", kind=plugin.name, plugin=plugin.value, why="has no version")
+        target = plugin.load()
+        executor = to_executor(target() if is_factory(target) else target)
+        check_version(executor)
+    except SignatureError as exc:
+        package = f"\nto run without it, uninstall {plugin.dist.name}" if plugin.dist else ""
+        raise ConfigurationError(f"plugin {plugin.value}: {exc}", hint=f"{exc.hint}{package}") from None
+    except Exception as exc:  # a missing dependency, for example, must not keep the worker from running other kinds
+        why = f"failed to load: {type(exc).__name__}: {exc}"
+        log.warning("executor_left_out", kind=plugin.name, plugin=plugin.value, why=why, exc_info=True)
         return None
     return executor

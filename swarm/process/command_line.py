@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
-from swarm.errors import SwarmError
+from swarm.errors import ConfigurationError, SwarmError
 from swarm.formatting.terminal import fit
 
 if TYPE_CHECKING:
@@ -45,6 +45,7 @@ class Command(click.Command):
         examples: Pairs of a description and a command line.
         option_sections: The sections to group options into. Unlisted options follow under "Options".
         tables: Extra sections such as exit codes, as title → term → description.
+        alternatives: What to do instead, for each flag that users expect but the command lacks.
     """
 
     def __init__(
@@ -53,9 +54,11 @@ class Command(click.Command):
         examples: Sequence[tuple[str, str]] = (),
         option_sections: HelpSections | None = None,
         tables: Mapping[str, Mapping[Any, str]] | None = None,
+        alternatives: Mapping[str, str] | None = None,
         **kwargs: Any,
     ) -> None:
         super().__init__(*args, **kwargs)
+        self.alternatives = alternatives or {}
         self.examples = examples
         self.option_sections = option_sections or {}
         self.tables = tables or {}
@@ -74,7 +77,12 @@ class Command(click.Command):
                 args.insert(index + 1, "on")
             index += 2 if args[index] in is_switch else 1
         ctx.meta[ARGUMENTS_KEY] = tuple(args)
-        return super().parse_args(ctx, args)
+        try:
+            return super().parse_args(ctx, args)
+        except click.NoSuchOption as exc:
+            if hint := self.alternatives.get(exc.option_name):
+                raise ConfigurationError(f"{ctx.command_path} has no option {exc.option_name}", hint=hint) from None
+            raise
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         options = [param for param in self.get_params(ctx) if isinstance(param, click.Option)]

@@ -6,6 +6,7 @@ step is independent of polling and uploads.
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import nullcontext
@@ -18,6 +19,7 @@ from swarm.content.manifest import Manifest, UrlOutcome
 from swarm.errors import StoreFull
 from swarm.executors.base import Execution, Executor, TaskDeferred, TaskFailed, Tools
 from swarm.executors.details import clean
+from swarm.executors.tracebacks import describe_exception, find_hint
 from swarm.model import Address, Reason, TaskId
 from swarm.process.logs import working_on
 from swarm.protocol.poll import Grant
@@ -111,13 +113,17 @@ async def run_grant(
     except StoreFull as full:
         return Deferred(grant=grant, detail=clean(str(full)), retry_after_s=DISK_FULL_WAIT_S, disk_full=True)
     except Exception as exc:  # supervision boundary: a bug in a plugin fails only one task
+        if hint := find_hint(exc):
+            exc.add_note(hint)
         log.exception("executor_broke", kind=task.kind)
-        return failure(Reason.EXECUTOR_ERROR, f"{type(exc).__name__}: {exc}")
+        return failure(Reason.EXECUTOR_ERROR, describe_exception(exc, task, os.environ))
     if running.scope.cancelled_caught:
         if running.stopped is None:
             return failure(Reason.RUN_TOO_LONG, f"the task did not finish within {task.max_run_s:g} s")
         log.info("execution_stopped", why=running.stopped, ran_s=round(clock() - started_at, 3))
         return None
+    if not hasattr(execution, "outcomes"):
+        return failure(Reason.EXECUTOR_ERROR, f"run() must return an Execution, not {type(execution).__name__}")
     if not any(outcome.reason is None for outcome in execution.outcomes):
         first = next(iter(execution.outcomes), None)
         return failure(

@@ -47,6 +47,11 @@ if TYPE_CHECKING:
     cls=Command,
     option_sections=OPTION_SECTIONS,
     short_help="Crawl a site and extract data from its pages.",
+    alternatives={
+        "--kind": "a crawl cannot run a custom kind; list the pages, then submit them:\n"
+        "swarm crawl URL -o pages.csv\n"
+        "swarm submit pages.csv --kind KIND -o rows.csv"
+    },
     examples=[
         (
             "export titles and prices to CSV",

@@ -14,6 +14,7 @@ from swarm.cli.output import format_time
 from swarm.cli.references import latest_job
 from swarm.cli.tables import Short, print_pairs, print_table
 from swarm.errors import ApiError, ConfigurationError, SwarmError
+from swarm.executors.details import split_traceback
 from swarm.formatting.ids import shorten_address, shorten_id
 from swarm.model import Status
 
@@ -150,7 +151,10 @@ def _show_task(client: Client, id_: str, as_json: bool) -> None:
         print_json({"task": task, "history": history})
         return
     pairs: list[tuple[str, object]] = [("task", task.id), ("job", task.job), ("status", task.status)]
-    pairs += [("reason", task.reason), ("detail", task.detail), ("kind", task.kind), ("urls", " ".join(task.urls))]
+    detail, frames = split_traceback(task.detail or "")
+    pairs += [("reason", task.reason), ("detail", detail)]
+    pairs += [("" if index else "traceback", frame) for index, frame in enumerate(frames)]
+    pairs += [("kind", task.kind), ("urls", " ".join(task.urls))]
     pairs += [("attempts", f"{task.attempts} of {task.max_attempts}"), ("worker", task.assignee), ("via", task.via)]
     pairs += [("spec", task.spec), ("meta", task.meta), ("result", task.result)]
     if task.result is not None and "render" in task.spec:

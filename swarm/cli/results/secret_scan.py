@@ -11,7 +11,7 @@ from urllib.parse import unquote
 import msgspec
 
 from swarm.content.manifest import PROXY_FAILURE
-from swarm.crawler.jobs.secrets import find_secret, is_sensitive_name
+from swarm.formatting.secrets import ACCESS_TOKEN, find_secret, is_sensitive_name
 
 if TYPE_CHECKING:
     from swarm.content.manifest import Manifest, UrlOutcome
@@ -22,11 +22,6 @@ __all__: list[str] = []
 
 #: Findings of further kinds are only counted.
 MAX_FINDINGS: Final = 10
-#: JSON web tokens, HTTP credentials, private keys, and the keys of AWS, GitHub, Google, Slack and Stripe.
-_TOKEN: Final = re.compile(
-    r"\b(?:eyJ[\w-]{8,}\.eyJ|Bearer [\w.~+/-]{8}|BEGIN [A-Z ]*PRIVATE KEY|A[KS]IA[0-9A-Z]{16}|gh[oprsu]_\w{30}"
-    r"|github_pat_\w{20}|AIza[\w-]{35}|xox[abprs]-\d|[rs]k_live_\w{16}|(?i:authorization: ?basic) \S{8})"
-)
 #: Fragments, path parameters and nested names such as ``user[password]`` are searched like a plain query.
 _AS_QUERY: Final = str.maketrans("#;[", "&&&", "]")
 #: Content delivery networks use these headers to name cache entries.
@@ -92,7 +87,7 @@ def _search(value: object) -> Iterator[str]:
     if isinstance(value, str):
         if name := find_secret(value) or find_secret(unquote(value).translate(_AS_QUERY)):
             yield f"'{name}'"
-        elif _TOKEN.search(value):
+        elif ACCESS_TOKEN.search(value):
             yield "an access token"
     elif isinstance(value, dict):
         for key, item in value.items():

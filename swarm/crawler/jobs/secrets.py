@@ -8,23 +8,13 @@ from typing import Final
 
 from swarm.crawler.jobs.options import Option
 from swarm.errors import ConfigurationError
+from swarm.formatting.secrets import EMBEDDED_SECRETS
 
 _REFERENCE: Final = re.compile(r"\$(\$?)\{([A-Za-z_]\w*)\}", re.ASCII)
 #: The only entries of secret options that are saved. Any other header may carry a credential.
 _PUBLIC_HEADER: Final = re.compile(
     r"\s*(?:accept[\w-]*|content-type|cache-control|origin|referer|x-requested-with)\s*:", re.IGNORECASE
 )
-_SENSITIVE_NAME: Final = (
-    r"(?P<name>(?<![\w.-])[\w.-]{0,40}?(?:key|token|secrets?|password\d?|passwd|passphrase|pwd|signature"
-    r"|credentials?|session|sess(?:ion)?_?id|authorization|cookies?|(?<![a-z])(?:pass|auth|sig|sid)))"
-)
-#: Secrets within other text: a URL's credentials, a query or form parameter, and a JSON string.
-_EMBEDDED: Final = (
-    re.compile(r"(?:postgres(?:ql)?://[^/:@\s]*:|(?<!postgres)(?<!postgresql)://)(?P<value>[^/\s]+)@"),
-    re.compile(rf"(?:^|[?&\s]){_SENSITIVE_NAME}=(?P<value>[^&#]+)", re.IGNORECASE),
-    re.compile(rf'"{_SENSITIVE_NAME}"\s*:\s*"(?P<value>(?:[^"\\]|\\.)+)"', re.IGNORECASE),
-)
-
 #: A proxy's password may contain a slash, and its URL may lack a scheme.
 _PROXY_CREDENTIALS: Final = re.compile(r"^(?:\w+://)?(?P<value>.+)@")
 
@@ -55,7 +45,7 @@ class Redactor:
 
     def redact(self, text: str, key: str) -> str:
         """Return a text without the passwords, tokens and keys that can be recognised in it."""
-        patterns = (_PROXY_CREDENTIALS,) if key == "proxy" else _EMBEDDED
+        patterns = (_PROXY_CREDENTIALS,) if key == "proxy" else EMBEDDED_SECRETS
         matches = (match for pattern in patterns for match in pattern.finditer(text))
         result, end = "", 0
         for match in sorted(matches, key=lambda match: match.start("value")):
@@ -75,17 +65,6 @@ class Redactor:
             variable = f"{base}_{number}"
         self.variables[variable] = description
         return f"${{{variable}}}"
-
-
-def is_sensitive_name(name: str) -> bool:
-    """Return whether a parameter, header or key with this name is likely to hold a secret."""
-    return re.fullmatch(_SENSITIVE_NAME, name, re.IGNORECASE) is not None
-
-
-def find_secret(text: str) -> str | None:
-    """Return the name of a password, token or key that can be recognised in a text, if there is one."""
-    match = next(filter(None, (pattern.search(text) for pattern in _EMBEDDED)), None)
-    return match and (match.groupdict().get("name") or "credentials")
 
 
 def escape(text: str) -> str:

@@ -23,6 +23,7 @@ from rendezvous.alerts import Alert, Alerts
 from rendezvous.alerts import watch as watch_module
 from rendezvous.alerts.watch import (
     BLOCKED,
+    EXECUTOR_ERRORS,
     LEASES_EXPIRED,
     LEDGER_UNAVAILABLE,
     QUEUE_OLD,
@@ -137,6 +138,23 @@ async def test_low_success_alert_names_only_the_failing_worker(tmp_path: Path) -
         (shown,) = (await harness.operator.get("/v1/status")).data["alerts"]
         assert shown["code"] == SUCCESS_LOW
         assert 'swarm_alerts{code="worker_success_low"} 1' in (await harness.operator.get("/metrics")).body.decode()
+
+
+async def test_executor_errors_raise_an_alert_for_the_kind_instead_of_the_worker(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as harness:
+        alice, carol = await harness.worker("alice"), await harness.requester("carol")
+        await harness.submit(carol, 24)
+        await _fail(alice, 24, "executor_error")
+
+        async def has_counted_all() -> bool:
+            alert = await _find_alert(harness, EXECUTOR_ERRORS)
+            return alert is not None and alert["message"] == f"24 executor errors in {alert['subject']} tasks in 10 min"
+
+        await _until(has_counted_all)
+        alerts = await _active_alerts(harness)
+        assert list(alerts) == [EXECUTOR_ERRORS]
+        assert alerts[EXECUTOR_ERRORS]["subject"] != alice.address
+        assert "revoke" not in alerts[EXECUTOR_ERRORS]["hint"]
 
 
 async def _find_alert(harness: ApiHarness, code: str) -> dict[str, Any] | None:
