@@ -86,6 +86,23 @@ def test_a_missing_start_page_or_a_crawl_without_rows_is_incomplete(client, site
     assert [[gap.reason for gap in rows.verdict.gaps] for rows in crawls] == [["http_4xx"], ["no_rows"]]
 
 
+@pytest.mark.parametrize(
+    ("control", "gaps"),
+    [
+        ("<button>Load more</button>", ["unpressed_button"]),
+        ("<button>Show more</button>", []),
+        ("<button>Load more</button><a rel=next href=/a>2</a>", []),
+    ],
+)
+def test_a_list_with_an_unpressed_button_is_incomplete(client, site, control, gaps):
+    fill(site, "Oak", "Elm", "Fir")
+    site.pages["/"] += control
+    rows = crawl(site.url, client=client, **PYTHON)
+
+    assert len(list(rows)) == 5
+    assert [gap.reason for gap in rows.verdict.gaps] == gaps
+
+
 def read_output(name):
     if name.endswith(".sqlite"):
         with closing(sqlite3.connect(name)) as database:

@@ -233,6 +233,9 @@ async def _parse_page(capture: Capture, spec: CrawlSpec, tools: Tools, parser: P
 async def _collect_links(page: Capture, parsed: Parsed, spec: CrawlSpec, tools: Tools, parser: Parser) -> Outlinks:
     """Return the links in a page and its headers. A start page also reports the site's sitemaps."""
     outlinks = _add_next_page(msgspec.json.decode(parsed.links, type=Outlinks), page)
+    if spec.click:  # the browser reports how the clicks ended
+        problems = {url: skip for url, skip in outlinks.problems.items() if skip != Skip.UNPRESSED_BUTTON}
+        outlinks = msgspec.structs.replace(outlinks, problems=problems)
     if spec.is_sitemap and outlinks.names:
         raise TaskFailed(_BAD_SITEMAP, "the response is neither XML nor a list of URLs", retryable=False)
     return await add_sitemaps(outlinks, page.final_url, tools, parser) if spec.sitemaps else outlinks

@@ -18,6 +18,7 @@ from swarm.content.outlinks import MAX_LINKS, MAX_PROBLEMS, Outlinks
 from swarm.crawler.extract.actions import is_action_label
 from swarm.crawler.extract.fingerprint import fingerprint
 from swarm.crawler.extract.html_tree import HtmlPage
+from swarm.crawler.extract.load_more import MIN_ROWS, find_button
 from swarm.crawler.extract.xml_tree import XmlPage
 from swarm.crawler.links.scope import strip_visitor_parameters
 from swarm.crawler.links.skips import Skip
@@ -94,6 +95,8 @@ def extract_links(
     outlinks = fingerprint(page, text, records, url=name, canonical=next(canonicals, None), noindex=noindex)
     if is_sitemap:
         return outlinks
+    if records.count(b"\n") >= MIN_ROWS and not page.elements("[rel~=next i]") and find_button(page, must_be_sure=True):
+        outlinks = replace(outlinks, problems={url: Skip.UNPRESSED_BUTTON})
     references: Iterable[_Reference]
     references = _html_references(page, functools.cache(encoding), nofollow=bool(directives & {"nofollow", "none"}))
     if keep_routes:

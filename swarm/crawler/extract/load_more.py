@@ -28,6 +28,8 @@ _INACTIVE: Final = "[disabled], [aria-disabled=true], [aria-expanded], .disabled
 #: Elsewhere, a Next button belongs to a carousel or a form.
 _PAGER: Final = ":is([class*=pagin i], [class*=pager i], [aria-label*=pagin i])"
 _MORE: Final = re.compile(r"(?:load|show|view|see)(?: \d+)? more\b.{0,30}|more (?:results|items)\W*", re.IGNORECASE)
+#: "Show more" also expands descriptions and filters.
+_SURELY_MORE: Final = re.compile(r"load(?: \d+)? more\b.{0,30}|(?:\w+ ){0,2}more (?:results|items)\W*", re.IGNORECASE)
 _NEXT: Final = re.compile(r"(?:go to )?next(?: page)?\W*", re.IGNORECASE)
 _NAME: Final = re.compile(r"[a-zA-Z_][\w-]*")
 
@@ -39,10 +41,10 @@ def find_buttons(pages: Sequence[tuple[HtmlPage | XmlPage, PageData]]) -> list[s
     return [find_button(page) if isinstance(page, HtmlPage) else None for page, _ in pages]
 
 
-def find_button(page: HtmlPage) -> str | None:
+def find_button(page: HtmlPage, *, must_be_sure: bool = False) -> str | None:
     """Return a CSS selector for a "Load more" or Next button, if the page has one."""
     active = f"{_BUTTON}:not({_INACTIVE})"
-    for css, label in ((active, _MORE), (f"{_PAGER} {active}", _NEXT)):
+    for css, label in ((active, _SURELY_MORE if must_be_sure else _MORE), (f"{_PAGER} {active}", _NEXT)):
         buttons = [node for node in page.elements(css) if label.fullmatch(_read_label(node))]
         if 0 < len(buttons) <= _MAX_BUTTONS:
             ids = {node.mem_id for node in buttons}

@@ -22,7 +22,8 @@ _ESCAPE: Final = "\ufdd0"
 _MAX_DEPTH: Final = 200
 #: Highlighters make line numbers unselectable, by class or inline style.
 _LINE_NUMBERS: Final = 'pre span:is(.ln, .lnt, .line-number, [style*="user-select"])'
-_LANGUAGE: Final = re.compile(r"(?<!\S)language-[\w+#-]+")
+_CODE_WRAPPERS: Final = 'div:is([class*="language-"], [class*="highlight-source-"], [class*="highlight-"].notranslate)'
+_LANGUAGE: Final = re.compile(r"(?<!\S)(?:language|highlight(?:-source)?)-(?!(?:default|none|text)\b)([\w+#-]+)")
 _OPTIONS: Final = ConversionOptions(
     bullets="-",
     compact_tables=True,
@@ -67,9 +68,9 @@ def _flatten_code(content: LexborNode) -> None:
     """Reduce code to its text, without line numbers. Markdown has no links or emphasis inside code."""
     for button in reversed(content.css("pre button")):
         button.decompose()
-    for wrapper in content.css('div[class*="language-"]'):  # the converter looks only at the block itself
+    for wrapper in content.css(_CODE_WRAPPERS):  # the converter looks only at the block itself
         if (match := _LANGUAGE.search(wrapper.attributes["class"] or "")) and len(blocks := wrapper.css("pre")) == 1:
-            blocks[0].attrs["class"] = match[0]
+            blocks[0].attrs["class"] = f"language-{match[1]}"
     for number in reversed(content.css(_LINE_NUMBERS)):
         if number.text().strip().isdigit():
             number.decompose()

@@ -41,6 +41,7 @@ class Skip(StrEnum):
     SHARED_PAGE = "shared_page"
     PARTIAL_PAGE = "partial_page"
     RETRIED_PAGE = "retried_page"
+    UNPRESSED_BUTTON = "unpressed_button"
     LOGIN_UNVERIFIED = "login_unverified"
 
 
@@ -55,6 +56,7 @@ PAGINATION_ENDS: Final[dict[str, str]] = {
     Skip.REPEATED_PAGE: "the page repeats the rows of an earlier page",
     Skip.STUCK_PAGE: "the site returned an earlier page in place of the next one",
     Skip.PAGE_LOOP: "the link or cursor for the next page leads back to an earlier one",
+    Skip.UNPRESSED_BUTTON: "the list has a button that loads more rows",
     Skip.SHARED_PAGE: "the lists of two start URLs have the same next page, so the session probably holds the query",
     Skip.MISSING_ROWS: "the pages ended before the total that the site declares",
 }
@@ -120,6 +122,7 @@ _OVERRIDES: Final[dict[str, str]] = {
     Skip.EMPTY_PAGE: "a lower --rate, or selectors that also match on that page",
     Skip.STUCK_PAGE: "the parameter or link that the site's own Next button uses",
     Skip.PAGE_LOOP: "a selector that matches only the Next link or cursor",
+    Skip.UNPRESSED_BUTTON: "--render auto and --click with the selector that swarm try suggests",
     Skip.SHARED_PAGE: "a separate crawl for each start URL",
     Skip.MISSING_ROWS: "narrower queries or the API's cursor, because the site may limit how far a list goes",
     Skip.WRONG_INCREMENT: "the number of rows on a page as the increment",

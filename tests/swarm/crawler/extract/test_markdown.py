@@ -50,6 +50,11 @@ def convert(page: str, content_type: str = "text/html") -> str:
             "<div class=line-numbers-wrapper aria-hidden=true><span>1</span><br><span>2</span></div></div>",
             "```js\na()\nb()\n```",
         ),
+        (
+            '<div class="highlight-python notranslate"><div class=highlight><pre>a()</pre></div></div>',
+            "```python\na()\n```",
+        ),
+        ("<div class=highlight-default><div class=highlight><pre>a()</pre></div></div>", "```\na()\n```"),
         ("<figure><img src=a><figcaption>A pot</figcaption></figure>", "*A pot*"),
         ("<table><tr><td>a<td>b<tr><td>c<td>d</table>", "| a | b |\n| --- | --- |\n| c | d |"),
         ("<ul><li><p>Pour\n     slowly</ul>", "- Pour slowly"),
