@@ -34,7 +34,7 @@ def print_verdict(verdict: Verdict, *, has_doubts: bool = False) -> None:
     if verdict.is_complete:
         click.echo(f"{verdict}{', unless a warning above applies' * has_doubts}.", err=True)
         return
-    lines = []
+    lines: list[str] = []
     for gap in verdict.gaps:  # a warning has the examples and the remedy, so its first clause is enough
         lines += [re.split(r"[;(]|: \d", gap.cause)[0].strip()] if gap.reason in _WARNED else format_gap(gap)
     click.echo(fit("\n  ".join(["Incomplete:", *lines]), sys.stderr), err=True)
