@@ -29,6 +29,7 @@ from rendezvous.api.http.rate_limit import Network, RateLimiter, client_address
 from rendezvous.api.http.uploads import PendingUploads
 from rendezvous.api.key_directory import KeyDirectory
 from rendezvous.api.metrics import Metrics, Values
+from rendezvous.api.money import MoneyReports
 from rendezvous.api.readiness import Readiness
 from rendezvous.crawler.logins import Logins
 from rendezvous.crawler.preview import Previews
@@ -108,6 +109,7 @@ class ApiServer:
         descriptors: tells whether the root is short of file descriptors.
         evidence: caches what the results of finished jobs say about their completeness.
         baselines: extracts the rows of an older release again for ``--since``.
+        money: reports costs and earnings.
     """
 
     ledger: Ledger
@@ -151,6 +153,7 @@ class ApiServer:
     descriptors: DescriptorReserve = attrs.field(factory=DescriptorReserve)
     evidence: AsyncCache[Evidence] = attrs.field(factory=lambda: AsyncCache(ttl_s=EVIDENCE_TTL_S, clock=time.monotonic))
     baselines: Baselines = attrs.Factory(lambda self: Baselines(self.ledger, self.store), takes_self=True)
+    money: MoneyReports = attrs.Factory(lambda self: MoneyReports(self.ledger, self.publisher), takes_self=True)
 
     def step_down(self, successor: str, *, term: int) -> None:
         """Shut down because a root with a higher term has taken over at the URL ``successor``."""

@@ -55,13 +55,11 @@ async def money(server: ApiServer, request: PageRequest) -> Page | Refusal:
 
     def load(reader: LedgerReader) -> dict[str, Any]:
         from rendezvous.money.reader import MoneyReader
-        from rendezvous.money.totals import read_totals
 
         money_reader = MoneyReader(reader)
         return {
             "sender": money_reader.sender(payer),
             "transactions": money_reader.sent(payer, before=MAX_INT if before is None else before, limit=PAGE_SIZE + 1),
-            "totals": read_totals(reader, payer),
             "waiting": uncovered_tasks(reader, payer),
         }
 
@@ -71,6 +69,7 @@ async def money(server: ApiServer, request: PageRequest) -> Page | Refusal:
         "money.html",
         {
             **context,
+            "totals": await server.money.read_totals(),
             "ethereum": ethereum,
             "chain": server.chain_seen(),
             "rounded": _round_wei,

@@ -17,7 +17,7 @@ import attrs
 import orjson
 
 from rendezvous.ledger.readers.hosts import MAX_COUNT
-from swarm.eth.amounts import show_wei
+from swarm.eth.amounts import format_eth, show_wei
 from swarm.formatting.durations import age
 
 if TYPE_CHECKING:
@@ -43,7 +43,7 @@ def _environment() -> Environment:
         auto_reload=False,
     )
     filters = {"number": number, "counted": counted, "duration": age, "iso": iso, "clock": clock, "wei": show_wei}
-    environment.filters |= {**filters, "json": json_text, "sentence": sentence}
+    environment.filters |= {**filters, "eth": format_eth, "json": json_text, "sentence": sentence}
     return environment
 
 

@@ -1,22 +1,21 @@
-"""A payer's totals, for the dashboard. They are summed in Python, because wei overflow SQL integers."""
+"""A payer's totals, a job's cost and a payee's earnings."""
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 import attrs
 
 from rendezvous.ledger.reader import LedgerReader
-from rendezvous.money.ops import IntentKind, IntentState
-from rendezvous.money.reader import MoneyReader
-from swarm.model import Address, Wei
+from rendezvous.money.tally import Sums, Tally
+from swarm.model import Address, JobId, Wei
+from swarm.wire.payments import EarningsView, JobCost
 
-_TASK_INTENTS: Final = """
-    SELECT kind, state, amount_wei, count(*) AS intents FROM intents
-    WHERE sender = :payer AND slot IN ('create', 'settle') AND state <> 'void'
-    GROUP BY kind, state, amount_wei
+_BUDGETS: Final = """
+    SELECT n, id, budget_wei, extra_wei, spent_wei FROM jobs LEFT JOIN budgets ON job = n
+    WHERE id IN (SELECT value FROM json_each(:jobs))
 """
-_FEES: Final = "SELECT fee_wei FROM transactions WHERE sender = :payer AND mined_number IS NOT NULL"
 
 
 @attrs.frozen(kw_only=True)
@@ -40,27 +39,39 @@ class Totals:
     unknown_fees: int
 
 
-def read_totals(reader: LedgerReader, payer: Address) -> Totals:
-    """Add up a payer's tasks, channels and transactions. This reads all of its intents."""
-    channels = MoneyReader(reader).all_channels(payer)
-    spent_wei = sum(channel.settled_wei for channel in channels)
-    owed_wei = sum(max(0, channel.owed_wei - channel.settled_wei) for channel in channels)
-    reserved_wei = sum(channel.locked_wei for channel in channels)
-    for row in reader._database.rows(_TASK_INTENTS, payer=payer):
-        amount_wei, is_done = int(row.amount_wei) * row.intents, row.state == IntentState.DONE
-        if is_done:
-            reserved_wei += amount_wei if row.kind == IntentKind.CREATE else -amount_wei
-        if row.kind == IntentKind.COMPLETE and is_done:
-            spent_wei += amount_wei
-        elif row.kind == IntentKind.COMPLETE:
-            owed_wei += amount_wei
-    mined = reader._database.rows(_FEES, payer=payer)
-    fees = [int(row.fee_wei) for row in mined if row.fee_wei is not None]
-    return Totals(
-        spent_wei=spent_wei,
-        owed_wei=owed_wei,
-        reserved_wei=reserved_wei,
-        gas_wei=sum(fees),
-        transactions=len(fees),
-        unknown_fees=len(mined) - len(fees),
-    )
+def read_totals(reader: LedgerReader, payer: Address, *, sums: Sums | None = None) -> Totals:
+    """Add up a payer's tasks, channels and transactions. Without ``sums``, this reads all of its intents."""
+    sums = sums or Tally().update(reader)
+    return Totals(**{name: sums.get(name, payer) for name in attrs.fields_dict(Totals)})
+
+
+def read_costs(reader: LedgerReader, jobs: Sequence[JobId], *, sums: Sums) -> dict[JobId, JobCost]:
+    """Return the costs of those jobs that have a spending limit or have paid a reward."""
+    costs = {}
+    for row in reader._database.rows(_BUDGETS, jobs=list(jobs)):
+        rewards = sums.get("job_rewards", row.n)
+        if not rewards and row.spent_wei is None:
+            continue
+        left_wei = None
+        if row.budget_wei is not None:
+            left_wei = str(max(0, int(row.budget_wei) + int(row.extra_wei or 0) - int(row.spent_wei)))
+        cost_wei = sums.get("cost_wei", row.n)
+        costs[row.id] = JobCost(
+            cost_wei=str(cost_wei),
+            rewards=rewards,
+            budget_wei=row.budget_wei,
+            reserved_wei=None if row.spent_wei is None else str(max(0, int(row.spent_wei) - cost_wei)),
+            left_wei=left_wei,
+        )
+    return costs
+
+
+def list_earnings(payees: Iterable[Address], *, sums: Sums) -> dict[Address, EarningsView]:
+    return {
+        payee: EarningsView(
+            paid_wei=str(sums.get("paid_wei", payee)),
+            pending_wei=str(sums.get("pending_wei", payee)),
+            rewards=sums.get("payee_rewards", payee),
+        )
+        for payee in payees
+    }

@@ -48,6 +48,29 @@ class AccountView(Response, frozen=True):
     base_fee_wei: WeiText | None = None
 
 
+class JobCost(Response, frozen=True, kw_only=True):
+    """The rewards that a job's accepted results have earned, whether or not they are paid yet. Gas is not included."""
+
+    cost_wei: WeiText
+    #: The number of rewards. With spot checks, a task can have several.
+    rewards: int
+    budget_wei: WeiText | None = None
+    #: The amount set aside for unfinished tasks and pending refunds. Known if a budget or an allowance applies.
+    reserved_wei: WeiText | None = None
+    #: The part of the budget that is neither spent nor reserved.
+    left_wei: WeiText | None = None
+
+
+class EarningsView(Response, frozen=True, kw_only=True):
+    """The rewards of a payout address, in both settlement modes. Workers that share an address share these totals."""
+
+    #: The amount received in final blocks.
+    paid_wei: WeiText
+    #: Payments that are not final, and vouchers that are not redeemed.
+    pending_wei: WeiText
+    rewards: int
+
+
 class Completion(Response, frozen=True, kw_only=True):
     """A worker's statement, signed with its Ethereum key, that it produced a result for a task under a lease."""
 

@@ -29,7 +29,7 @@ from rendezvous.ledger.recovery import AdvanceRecovery, SubmitStatement
 from rendezvous.ledger.tasks.spot_checks import FUNDS_SPENT
 from rendezvous.money.ops import RESTORED, AdoptVoucher, IntentKind, IntentState, ResumeSender, RetryParked
 from rendezvous.money.recovery.report import ReleaseUnknown, Report, ResumePaidWork
-from rendezvous.money.totals import read_totals
+from rendezvous.money.totals import read_costs, read_totals
 from swarm.content.cid import raw_cid
 from swarm.errors import RpcError, RpcUnreachable
 from swarm.model import TERMINAL, Cid, Refusal, Settle, Status
@@ -378,7 +378,9 @@ class RestoreSimulation(Simulation):
             recorded[payee] += int(reward_wei)
         received = {w.payee: self.chain.ether(w.payee) + self.chain.balance(w.payee) for w in self.team}
         assert received == {payee: recorded[payee] for payee in received}
-        totals = read_totals(self.world.reader, ROOT)
+        sums = self.tally.update(self.world.reader)
+        assert {payee: sums.get("paid_wei", payee) for payee in received} == received
+        totals = read_totals(self.world.reader, ROOT, sums=sums)
         assert (totals.spent_wei, totals.owed_wei) == (sum(received.values()), 0)
         return [self.fetches[result] for result in results]
 
@@ -394,6 +396,8 @@ class RestoreSimulation(Simulation):
             return
         for job, spent_wei in self.world.rows("SELECT id, spent_wei FROM budgets JOIN jobs ON jobs.n = job"):
             assert int(spent_wei) == paid_wei[job], job
+        costs = read_costs(self.world.reader, list(self.jobs), sums=self.tally.update(self.world.reader))
+        assert {job: int(cost.cost_wei) for job, cost in costs.items()} == {job: paid_wei[job] for job in costs}
         charged_wei = sum(wei for job, wei in paid_wei.items() if self.jobs[job].charged)
         assert self.world.reader.allowance("owner").spent_wei == charged_wei
 

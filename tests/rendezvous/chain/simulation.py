@@ -41,6 +41,8 @@ from rendezvous.money.ops import (
     Sender,
     Signed,
 )
+from rendezvous.money.tally import Tally
+from rendezvous.money.totals import read_totals
 from swarm.content.cid import raw_cid
 from swarm.errors import RpcError, RpcUnreachable
 from swarm.eth.vouchers import chain_task_id
@@ -144,6 +146,7 @@ class Simulation:
             PayerOnChain(self.chain, CONTRACT, ROOT, Finality(self.rules), max_blocks=window),
         )
         self.deposits = 0
+        self.tally = Tally()
 
     def run(self) -> None:
         """Inject failures, recover, and check the invariants."""
@@ -182,12 +185,14 @@ class Simulation:
         for _ in range(3):
             self.chain.mine()
         weights, names = zip(*self.list_actions(), strict=True)
-        for _ in range(self.rng.randint(100, 350)):
+        for step in range(self.rng.randint(100, 350)):
             name = self.rng.choices(names, weights)[0]
             self.counts[name] += 1
             self.trace(f"{self.world.now:.0f} block {self.chain.head.number}: {name}")
             await getattr(self, f"do_{name}")()
             self.check_flags_now()
+            if step % 8 == 0:
+                self.tally.update(self.world.reader)
         await self.heal()
         await self.check()
 
@@ -509,7 +514,12 @@ class Simulation:
         assert sorted(withdrawn) == sorted(
             each.amount_wei for each in intents if each.kind is IntentKind.WITHDRAW and each.state is IntentState.DONE
         )
+        sums = self.tally.update(self.world.reader)
+        assert read_totals(self.world.reader, ROOT, sums=sums) == read_totals(self.world.reader, ROOT)
         for worker in self.workers:
+            in_vouchers = self.world.reader.channel(ROOT, worker.address)
+            earned_wei = sums.get("paid_wei", worker.address) + sums.get("pending_wei", worker.address)
+            assert earned_wei == owed[worker.address] + (in_vouchers.owed_wei if in_vouchers else 0)
             received_wei = chain.ether(worker.address) + chain.balance(worker.address)
             assert received_wei == owed[worker.address] + chain.channel(ROOT, worker.address).settled_wei
         fundings = [intent for intent in intents if intent.kind is IntentKind.CREATE]

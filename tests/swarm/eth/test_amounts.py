@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from swarm.errors import ConfigurationError
-from swarm.eth.amounts import parse_wei, show_wei
+from swarm.eth.amounts import format_eth, parse_wei, show_wei
 
 
 @pytest.mark.parametrize(
@@ -50,3 +50,27 @@ def test_fractional_wei_is_rejected(text: str) -> None:
 @given(st.integers(0, 2**100))
 def test_formatted_amount_round_trips(wei: int) -> None:
     assert parse_wei(show_wei(wei)) == wei
+
+
+@pytest.mark.parametrize(("text", "example"), [("0.001", "0.001eth"), ("20", "20gwei")])
+def test_amount_without_a_unit_is_suggested_with_one(text: str, example: str) -> None:
+    with pytest.raises(ConfigurationError) as exc_info:
+        parse_wei(text)
+    assert (exc_info.value.hint or "").endswith(f"for example {example}")
+
+
+@pytest.mark.parametrize(
+    ("wei", "text"),
+    [
+        (0, "0 eth"),
+        (1, "0.000000000000000001 eth"),
+        (20 * 10**9, "0.00000002 eth"),
+        (123_456 * 10**9, "0.000123 eth"),
+        (23_160 * 10**12, "0.0232 eth"),
+        (99_874_283_565_028_670_446, "99.8743 eth"),
+        (10**18 - 1, "1 eth"),
+        (10_000 * 10**18, "10,000 eth"),
+    ],
+)
+def test_displayed_amount_is_rounded_ether(wei: int, text: str) -> None:
+    assert format_eth(wei) == format_eth(str(wei)) == text
