@@ -286,8 +286,9 @@ def invite(settings: RootSettings, uses: int, expires_in: str, url: str | None, 
 
     This works whether or not the root is running.
     """
+    from rendezvous.api.http.auth import new_invite
     from rendezvous.ledger.trust import format_invite_id
-    from rendezvous.wiring import new_invite, new_trusted_invite
+    from rendezvous.wiring import new_trusted_invite
     from swarm.protocol.signing import JoinLink, format_join_link, peer_id_from_seed
 
     if trusted and uses != 1:

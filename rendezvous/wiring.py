@@ -26,7 +26,7 @@ from rendezvous.api.dispatch.poll import PollHandler
 from rendezvous.api.dispatch.sessions import Sessions
 from rendezvous.api.dispatch.spot_checks import SpotChecks
 from rendezvous.api.dispatch.waker import Assigner, Waker
-from rendezvous.api.http.auth import Keys, bearer, digest_of, new_key
+from rendezvous.api.http.auth import Keys, bearer, digest_of, new_invite, new_key
 from rendezvous.api.http.rate_limit import Limits, RateLimiter
 from rendezvous.api.http.request import Caller
 from rendezvous.api.key_directory import KeyDirectory
@@ -45,7 +45,7 @@ from rendezvous.ledger.cluster.election import LeaderRole, SingleRoot
 from rendezvous.ledger.cluster.registry import HEARTBEAT_INTERVAL_S, RootInfo
 from rendezvous.ledger.crawler.operations import KIND as CRAWL_KIND
 from rendezvous.ledger.ledger import Ledger
-from rendezvous.ledger.models.admin_ops import PutInvite, PutKey
+from rendezvous.ledger.models.admin_ops import PutKey
 from rendezvous.ledger.models.base import WorkerFacts, WorkerRef
 from rendezvous.ledger.models.ops import LedgerEvent, SaveWorkerStatus, SeenWorker
 from rendezvous.ledger.trust import PutTrustedInvite, ReleaseUntrusted
@@ -370,12 +370,6 @@ async def ensure_operator_key(directory: RootDirectory, ledger: Ledger, charter:
     if await ledger.read(lambda reader: reader.key(digest)) is None:
         owner = OPERATOR if charter.peer_seed is None else f"{OPERATOR}-{charter.peer_id[-8:]}"
         await ledger.call(PutKey(digest=digest, role=Role.OPERATOR, owner=owner))
-
-
-def new_invite(*, uses: int, expires_in_s: float) -> tuple[str, PutInvite]:
-    """Return a new invite's secret and the operation that stores its hash."""
-    secret = secrets.token_urlsafe(16)
-    return secret, PutInvite(digest=digest_of(secret), uses=uses, expires_in_s=expires_in_s)
 
 
 def new_trusted_invite(*, expires_in_s: float) -> tuple[str, PutTrustedInvite]:

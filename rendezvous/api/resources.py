@@ -31,6 +31,7 @@ from rendezvous.api.key_directory import KeyDirectory
 from rendezvous.api.metrics import Metrics, Values
 from rendezvous.api.money import MoneyReports
 from rendezvous.api.readiness import Readiness
+from rendezvous.api.throughput import ThroughputMeter
 from rendezvous.crawler.logins import Logins
 from rendezvous.crawler.preview import Previews
 from rendezvous.crawler.quality.baselines import Baselines
@@ -154,6 +155,7 @@ class ApiServer:
     evidence: AsyncCache[Evidence] = attrs.field(factory=lambda: AsyncCache(ttl_s=EVIDENCE_TTL_S, clock=time.monotonic))
     baselines: Baselines = attrs.Factory(lambda self: Baselines(self.ledger, self.store), takes_self=True)
     money: MoneyReports = attrs.Factory(lambda self: MoneyReports(self.ledger, self.publisher), takes_self=True)
+    throughput: ThroughputMeter = attrs.Factory(lambda self: ThroughputMeter(self.wall()), takes_self=True)
 
     def step_down(self, successor: str, *, term: int) -> None:
         """Shut down because a root with a higher term has taken over at the URL ``successor``."""

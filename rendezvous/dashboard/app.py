@@ -27,6 +27,7 @@ from rendezvous.api.http.rate_limit import client_address
 from rendezvous.api.http.request import Caller
 from rendezvous.api.resources import ApiServer
 from rendezvous.dashboard.login import LINK_TTL_S, LOGIN_TTL_S, Logins, is_https, is_same_origin
+from rendezvous.dashboard.names import WorkerNames
 from rendezvous.dashboard.page import Page, PageRequest, PageRoute, Redirect, Reply, page_url
 from rendezvous.dashboard.rendering import render, static_digest, static_file
 from rendezvous.dashboard.routes import PAGES
@@ -67,6 +68,7 @@ class LoginLink(Response, frozen=True):
 def add_dashboard(app: web.Application, server: ApiServer) -> None:
     """Add the dashboard's routes to the API application."""
     dashboard = Dashboard(server)
+    server.ledger.subscribe(server.throughput.handle_events)
     for route in PAGES:
         app.router.add_route(route.method, route.path, partial(dashboard.handle, route))
     app.router.add_get("/static/{digest}/{name}", dashboard.static)
@@ -157,6 +159,7 @@ class Dashboard:
             "caller": caller,
             "csrf": None if caller is None else self._logins.token(caller.digest),
             "notice": notice,
+            "names": WorkerNames(() if caller is None else self._server.fleet.all()),
             "tabs": [
                 (route.tab, route.path)
                 for route in PAGES

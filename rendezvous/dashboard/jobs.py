@@ -12,9 +12,10 @@ import msgspec
 from rendezvous.api.requester.tasks import WhyView, explain_task
 from rendezvous.api.resources import ApiServer
 from rendezvous.api.stalls import find_job_stalls
+from rendezvous.dashboard.charts import build_job_chart
 from rendezvous.dashboard.failures import EXPLANATIONS
 from rendezvous.dashboard.page import Page, PageRequest
-from rendezvous.dashboard.progress import chart_of, forecasts
+from rendezvous.dashboard.progress import forecasts
 from rendezvous.dashboard.submissions import read_submission
 from rendezvous.dashboard.verdicts import MAX_JUDGED_TASKS, find_verdict
 from rendezvous.ledger.reader import LedgerReader
@@ -76,7 +77,7 @@ async def job(server: ApiServer, request: PageRequest) -> Page | Refusal:
             "command": submission and format_command(submission),
             "job": view,
             "forecast": Forecast(samples, slowest_s=slowest_s(sites)),
-            "chart": chart_of(samples),
+            "chart": build_job_chart(reader, view, samples),
             "sites": sites[:MAX_SITES],
             "failures": reader.failures(job_id) if view.counts.get("failed") else [],
             "pause": next((rule for rule in reader.pauses() if rule.scope is Scope.JOB and rule.name == job_id), None),

@@ -1,23 +1,34 @@
-"""The overview page: running jobs, problems, sites and workers."""
+"""The overview page: key figures, throughput, problems, recent jobs, workers and spending."""
 
 from __future__ import annotations
 
+import heapq
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
+from rendezvous.api.operator import workers as workers_api
 from rendezvous.api.resources import ApiServer
+from rendezvous.api.throughput import STEPS_S
 from rendezvous.dashboard import problems
+from rendezvous.dashboard.charts import build_swarm_chart, measure_rates
 from rendezvous.dashboard.page import Page, PageRequest
 from rendezvous.dashboard.progress import forecasts
 from rendezvous.dashboard.sites import list_active_sites
+from rendezvous.policy.pauses import Scope
 from swarm.model import TERMINAL, Status
 
 if TYPE_CHECKING:
     from rendezvous.ledger.reader import LedgerReader
+    from swarm.wire import JobView
 
-MAX_JOBS: Final = 10
+MAX_JOBS: Final = 8
 MAX_SITES: Final = 8
-MAX_PROBLEMS: Final = 12
+MAX_WORKERS: Final = 8
+#: Urgent problems lead the page, so only a few are expanded.
+MAX_PROBLEMS: Final = 3
+MAX_LISTED_PROBLEMS: Final = 12
+#: The duration of the chart's bars → the period that it then covers.
+PERIODS: Final = dict(zip(STEPS_S, ("5 min", "1 hour", "24 hours"), strict=True))
 
 
 def _is_running(reader: LedgerReader, job: str) -> bool:
@@ -25,41 +36,64 @@ def _is_running(reader: LedgerReader, job: str) -> bool:
     return view is not None and not view.done
 
 
+def _list_recent_jobs(reader: LedgerReader) -> list[JobView]:
+    """Return the running jobs, followed by the latest others."""
+    jobs = {job.id: job for job in (*reader.running_jobs(MAX_JOBS), *reader.jobs(limit=MAX_JOBS).items)}
+    return list(jobs.values())[:MAX_JOBS]
+
+
+def _describe_workers(server: ApiServer) -> dict[str, Any]:
+    """Count the workers and their slots, and list the online ones that have done the most, then offline ones."""
+    fleet = server.fleet
+    live = list(fleet.live())
+    listed = heapq.nlargest(MAX_WORKERS, fleet.all(), key=lambda entry: (fleet.is_live(entry), entry.stats.tasks_done))
+    listed.sort(key=lambda entry: (not fleet.is_live(entry), entry.name))  # rows must not swap at every update
+    return {
+        "workers": [workers_api.view(server, entry, active=0) for entry in listed],
+        "online": len(live),
+        "offline": fleet.count() - len(live),
+        "slots": sum(worker.slots for worker in live),
+        "free": sum(worker.free_slots for worker in live),
+    }
+
+
 async def overview(server: ApiServer, request: PageRequest) -> Page:
-    del request
     now, alerts = server.wall(), server.alerts.active
+    step_s = next((step_s for step_s in PERIODS if str(step_s) == request.query("step")), STEPS_S[0])
+    workers = _describe_workers(server)
 
     def load(reader: LedgerReader) -> dict[str, Any]:
-        jobs = reader.running_jobs(MAX_JOBS)
+        jobs, counts, pauses = _list_recent_jobs(reader), reader.counts(), reader.pauses()
+        unfinished = sum(tasks for status, tasks in counts.items() if status not in TERMINAL)
+        found = [
+            *problems.without_workers(unfinished, workers["online"]),
+            *problems.from_alerts(alerts, is_running=partial(_is_running, reader)),
+            *problems.from_dead_letters(reader.dead_letters(), counts[Status.FAILED]),
+            *problems.from_pauses(pauses),
+        ]
         return {
             "jobs": jobs,
             "forecasts": forecasts(reader, jobs, now=now),
-            "counts": reader.counts(),
+            "paused": {pause.name for pause in pauses if pause.scope is Scope.JOB},
+            "counts": counts,
             "sites": list_active_sites(reader, MAX_SITES, now=now),
-            "pauses": reader.pauses(),
-            "failed": reader.dead_letters(),
-            "alerts": list(problems.from_alerts(alerts, is_running=partial(_is_running, reader))),
+            "urgent": [problem for problem in found if problem.is_urgent],
+            "minor": [problem for problem in found if not problem.is_urgent],
         }
 
     context = await server.ledger.read(load)
-    live = list(server.fleet.live())
-    unfinished = sum(tasks for status, tasks in context["counts"].items() if status not in TERMINAL)
-    all_problems = [
-        *problems.without_workers(unfinished, len(live)),
-        *context.pop("alerts"),
-        *problems.from_pauses(context.pop("pauses")),
-        *problems.from_dead_letters(context.pop("failed"), context["counts"][Status.FAILED]),
-    ]
     return Page(
         "overview.html",
         {
             **context,
-            "urgent": [problem for problem in all_problems if problem.is_urgent],
-            "problems": sorted(all_problems, key=lambda problem: not problem.is_urgent)[:MAX_PROBLEMS],
-            "omitted": max(0, len(all_problems) - MAX_PROBLEMS),
-            "workers": len(live),
-            "offline": server.fleet.count() - len(live),
-            "slots": sum(worker.slots for worker in live),
-            "free": sum(worker.free_slots for worker in live),
+            **workers,
+            "totals": await server.money.read_totals(),
+            "costs": await server.money.read_costs([job.id for job in context["jobs"]]),
+            "chart": build_swarm_chart(server.throughput, step_s, now=now),
+            "rates": measure_rates(server.throughput, now=now),
+            "started_at": server.throughput.started_at,
+            "periods": PERIODS,
+            "max_problems": MAX_PROBLEMS,
+            "max_listed": MAX_LISTED_PROBLEMS,
         },
     )

@@ -54,7 +54,7 @@ def without_workers(unfinished: int, live: int) -> Iterator[Problem]:
     if unfinished and not live:
         yield Problem(
             message=f"{number(unfinished)} tasks are waiting, but no workers are online",
-            hint="Create a join link with this command, then use it to start a worker.",
+            buttons=(Button("Add a worker", page_url("workers", "add")),),
             command="swarm-root invite",
         )
 

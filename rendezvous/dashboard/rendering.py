@@ -19,6 +19,7 @@ import orjson
 from rendezvous.ledger.readers.hosts import MAX_COUNT
 from swarm.eth.amounts import format_eth, show_wei
 from swarm.formatting.durations import age
+from swarm.formatting.ids import shorten_address, shorten_id
 
 if TYPE_CHECKING:
     from jinja2 import Environment
@@ -44,6 +45,8 @@ def _environment() -> Environment:
     )
     filters = {"number": number, "counted": counted, "duration": age, "iso": iso, "clock": clock, "wei": show_wei}
     environment.filters |= {**filters, "eth": format_eth, "json": json_text, "sentence": sentence}
+    environment.filters |= {"rate": format_rate, "without_url": remove_url}
+    environment.filters |= {"short_id": shorten_id, "short_address": shorten_address}
     return environment
 
 
@@ -55,6 +58,19 @@ def number(value: float) -> str:
 def counted(value: int) -> str:
     """Format a count that the ledger caps, adding ``+`` if it reached the cap."""
     return number(value) + ("+" if value >= MAX_COUNT else "")
+
+
+def format_rate(per_s: float) -> str:
+    """Format a rate with three significant digits, or two if it is below one."""
+    if per_s >= 100:
+        return number(round(per_s))
+    return f"{float(f'{per_s:.{3 if per_s >= 1 else 2}g}'):f}".rstrip("0").rstrip(".")
+
+
+def remove_url(detail: str, url: str) -> str:
+    """Remove the URL that a failure's detail starts with, to show the detail beside that URL."""
+    first, _, rest = detail.partition(" ")
+    return rest if first in (url, f"{url}:") else detail
 
 
 def sentence(clause: str) -> str:

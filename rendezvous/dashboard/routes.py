@@ -7,6 +7,7 @@ from typing import Final
 from rendezvous.dashboard import overview
 from rendezvous.dashboard.failures import FAILURES
 from rendezvous.dashboard.history import HISTORY
+from rendezvous.dashboard.invites import INVITES
 from rendezvous.dashboard.job_routes import JOBS
 from rendezvous.dashboard.money import MONEY
 from rendezvous.dashboard.operator_actions import OPERATOR_ACTIONS
@@ -22,6 +23,7 @@ PAGES: Final[tuple[PageRoute, ...]] = (
     *SCHEDULES,
     *FAILURES,
     *SITES,
+    *INVITES,
     *WORKERS,
     *MONEY,
     *HISTORY,

@@ -7,12 +7,15 @@ from typing import TYPE_CHECKING, Any, Final
 from rendezvous.api.operator import workers as workers_api
 from rendezvous.api.resources import ApiServer
 from rendezvous.dashboard.page import Page, PageRequest, PageRoute
-from swarm.model import Refusal
+from swarm.model import Refusal, Transition
 
 if TYPE_CHECKING:
     from rendezvous.ledger.reader import LedgerReader
 
 PAGE_SIZE: Final = 100
+MAX_RECENT_TASKS: Final = 15
+#: The success rate covers this many of a worker's latest attempts.
+RATED_ATTEMPTS: Final = 100
 STATES: Final = {"": "Online", "busy": "Busy", "offline": "Offline", "all": "All"}
 
 
@@ -42,7 +45,7 @@ async def workers(server: ApiServer, request: PageRequest) -> Page:
 
 
 async def worker(server: ApiServer, request: PageRequest) -> Page | Refusal:
-    """Show a worker's details, active tasks and quarantines."""
+    """Show a worker's key figures, active and recent tasks, quarantines and details."""
     entry = workers_api.find_worker(server, request.path("id"))
     if entry is None:
         return workers_api.unknown_worker(request.path("id"))
@@ -53,7 +56,16 @@ async def worker(server: ApiServer, request: PageRequest) -> Page | Refusal:
         quarantines = [rule for rule in reader.quarantines(now=now, of=(ref.address, None)) if rule.worker == ref]
         spot_checks = reader.spot_checks(now=now).get(ref)
         view = workers_api.view(server, entry, len(tasks), spot_checks)
-        return {"tasks": [task for task in tasks if task is not None], "quarantines": quarantines, "worker": view}
+        attempts = reader.recent_attempts(ref, RATED_ATTEMPTS)
+        recent = [(attempt, reader.task(attempt.task)) for attempt in attempts[:MAX_RECENT_TASKS]]
+        return {
+            "tasks": [task for task in tasks if task is not None],
+            "recent": [(attempt, task) for attempt, task in recent if task is not None],
+            "attempts": len(attempts),
+            "succeeded": sum(attempt.move == Transition.COMPLETE for attempt in attempts),
+            "quarantines": quarantines,
+            "worker": view,
+        }
 
     return Page("worker.html", await server.ledger.read(load))
 

@@ -105,6 +105,9 @@ def _replace_key(
 def put_invite(tx: Transaction, op: PutInvite) -> None:
     """Store an invite, replacing any invite with the same hash."""
     tx.db.run(PUT_INVITE, digest=op.digest, uses=op.uses, expires_at=tx.now + op.expires_in_s)
+    if op.who is not None:
+        workers = "1 worker" if op.uses == 1 else f"{op.uses} workers"
+        log_action(tx, who=op.who, action="invited", subject=workers, why="")
 
 
 def enrol(tx: Transaction, op: Enrol) -> Refusal | None:

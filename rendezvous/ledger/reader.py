@@ -13,6 +13,7 @@ from sqlalchemy.engine import Engine
 
 from rendezvous.ledger.db.tables import TERM
 from rendezvous.ledger.models.base import WorkerFacts, WorkerRef
+from rendezvous.ledger.readers.activity import ActivityReader
 from rendezvous.ledger.readers.completions import CompletionReader
 from rendezvous.ledger.readers.deletion import DeletionReader
 from rendezvous.ledger.readers.hosts import SiteReader
@@ -32,7 +33,15 @@ __all__ = ["KeyRow", "LedgerReader"]
 
 
 class LedgerReader(
-    TaskReader, CompletionReader, DeletionReader, WorkerReader, RuleReader, ResultReader, RobotsReader, SiteReader
+    TaskReader,
+    ActivityReader,
+    CompletionReader,
+    DeletionReader,
+    WorkerReader,
+    RuleReader,
+    ResultReader,
+    RobotsReader,
+    SiteReader,
 ):
     """All queries on a ledger.
 

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 import attrs
 
 from rendezvous.api.http.request import Caller
+from rendezvous.ledger.models.admin_ops import PutInvite
 from rendezvous.ledger.models.base import WorkerRef
 from swarm.model import Refusal, RefusalCode, Role
 
@@ -31,6 +32,12 @@ _PREFIX: Final = {Role.WORKER: "swk_", Role.REQUESTER: "srq_", Role.OPERATOR: "s
 def new_key(role: Role) -> str:
     """Generate a 256-bit API key. Its prefix identifies the role to people and secret scanners."""
     return _PREFIX[role] + secrets.token_urlsafe(32)
+
+
+def new_invite(*, uses: int, expires_in_s: float, who: str | None = None) -> tuple[str, PutInvite]:
+    """Return a new invite's secret and the operation that stores its hash."""
+    secret = secrets.token_urlsafe(16)
+    return secret, PutInvite(digest=digest_of(secret), uses=uses, expires_in_s=expires_in_s, who=who)
 
 
 def digest_of(secret: str) -> bytes:

@@ -7,6 +7,11 @@ const TIMEOUT_MS = 10000;
 const TIME_UPDATE_MS = 10000;
 
 const dateFormat = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "short" });
+const axisFormats = {
+  second: new Intl.DateTimeFormat(undefined, { timeStyle: "medium", hourCycle: "h23" }),
+  minute: new Intl.DateTimeFormat(undefined, { timeStyle: "short", hourCycle: "h23" }),
+  day: new Intl.DateTimeFormat(undefined, { month: "short", day: "numeric", hour: "numeric" }),
+};
 const relativeFormat = new Intl.RelativeTimeFormat(undefined, { style: "short" });
 
 function formatRelative(at) {
@@ -21,7 +26,8 @@ function showTimes(root) {
   for (const time of root.querySelectorAll("time")) {
     const at = new Date(time.dateTime);
     time.title = dateFormat.format(at);
-    time.textContent = "ago" in time.dataset ? formatRelative(at) : dateFormat.format(at);
+    const format = axisFormats[time.dataset.format] ?? dateFormat;
+    time.textContent = "ago" in time.dataset ? formatRelative(at) : format.format(at);
   }
 }
 

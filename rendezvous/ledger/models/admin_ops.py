@@ -261,6 +261,8 @@ class PutInvite(Operation[None], frozen=True, kw_only=True):
     digest: bytes
     uses: int
     expires_in_s: float
+    #: The operator to name in the audit log, if the invite is to be logged.
+    who: str | None = None
 
 
 class Enrol(Operation[Refusal | None], frozen=True, kw_only=True):

@@ -44,13 +44,13 @@ async def test_anonymous_visitor_sees_only_login_page(tmp_path: Path) -> None:
     assert response.status == 200
     assert "Task swarm pages" in page
     assert "Operator key" in page
-    assert "Running jobs" not in page
+    assert "Recent jobs" not in page
 
 
 async def test_operator_key_works_until_revoked(tmp_path: Path) -> None:
     async with running_api(tmp_path) as stage, await log_in(stage, stage.operator.key) as browser:
         async with browser.get("/") as response:
-            assert "Running jobs" in await response.text()
+            assert "Recent jobs" in await response.text()
         await stage.server.ledger.call(Revoke(owner="operator", who="bob", why="left"))
         stage.server.keys.clear_cache()
         async with browser.get("/") as response:

@@ -50,7 +50,7 @@ def test_logout_hides_dashboard(dashboard: Page) -> None:
     dashboard.get_by_role("button", name="Log out").click()
     expect(dashboard.get_by_label("Operator key")).to_be_visible()
     dashboard.goto("/")
-    expect(dashboard.get_by_text("Running jobs")).not_to_be_visible()
+    expect(dashboard.get_by_text("Recent jobs")).not_to_be_visible()
 
 
 def test_open_page_reports_logout(dashboard: Page) -> None:
@@ -116,7 +116,7 @@ def test_invalid_form_shows_error_and_keeps_input(dashboard: Page, root: Root) -
     worker = root.call(root.stage.worker, "w1")
     root.call(worker.poll)
     dashboard.goto("/workers")
-    dashboard.get_by_role("link", name=worker.address[:10]).click()
+    dashboard.get_by_role("link", name=worker.address[:6]).click()
     dashboard.get_by_role("link", name="Quarantine").click()
     dashboard.get_by_label("Site").fill("no host at all")
     dashboard.get_by_label("Reason").fill("it is being blocked")

@@ -8,9 +8,8 @@ from pathlib import Path
 import pytest
 from eth_account import Account
 
-from rendezvous.api.http.auth import digest_of
+from rendezvous.api.http.auth import digest_of, new_invite
 from rendezvous.ledger.models.admin_ops import Revoke
-from rendezvous.wiring import new_invite
 from tests.rendezvous.api_harness import HELLO, ApiHarness, Caller, Reply, running_api
 
 
