@@ -9,10 +9,12 @@ from swarm.content.login import LOGIN_FAILED, suggest_authorization
 from swarm.crawler.access.login_client import LoginClient, LoginServices, Visit
 from swarm.crawler.access.login_evidence import (
     CHECK_PASSWORD,
+    Objection,
     differs,
     find_objection,
     grants_access,
     is_shown,
+    may_be_notice,
 )
 from swarm.crawler.access.login_form import Submission, build_submission, find_name_form, find_password_form
 from swarm.crawler.extract.actions import is_logout_url
@@ -104,23 +106,36 @@ class _Attempt:
                 return True
             problem = f"--login-check matches nothing on {_shorten(self._page_url)}; {CHECK_PASSWORD}, and the selector"
             raise MalformedInput(objection.problem if objection else problem)
-        if guests and members and grants_access(guests[-1], members[0]):
+        if guests and members and await self._has_gained_access(guests[-1], members[0], objection):
             return True
         has_changed = not (objection and objection.is_certain) and await self._has_changed(guests, members)
         if objection and not has_changed:
             raise MalformedInput(objection.problem)
         return has_changed and not objection
 
+    async def _has_gained_access(self, guest: Visit, member: Visit, objection: Objection | None) -> bool:
+        """Test whether the login opened the page. A site may also open it for any visitor who has its cookies."""
+        if not grants_access(guest, member):
+            return False
+        if objection and objection.is_certain and may_be_notice(member, self._page_url):
+            return False
+        if objection or guest.hop.status >= 400:
+            return any(grants_access(other, member) for other in await self._sample_new_guest())
+        return True
+
     async def _has_changed(self, guests: Sequence[Visit], members: Sequence[Visit]) -> bool:
         """Test whether a difference lasts, and whether a new guest who has seen the login page lacks it too."""
         if not (guests and members and differs(guests, members)):
             return False
         members = [*members, *await self._sample(self.client)]
-        guest = LoginClient(self.client.options, self.client.services)
-        await self._sample(guest, self._url)
-        guests = [*guests, *await self._sample(guest)]
+        guests = [*guests, *await self._sample_new_guest()]
         members += await self._sample(self.client)
         return len(guests) == len(members) == 3 and differs(guests, members)
+
+    async def _sample_new_guest(self) -> list[Visit]:
+        guest = LoginClient(self.client.options, self.client.services)
+        await self._sample(guest, self._url)
+        return await self._sample(guest)
 
     async def _sample(self, client: LoginClient, url: str | None = None) -> list[Visit]:
         """Return the response for the job's page, if there is one. Its task reports any error."""

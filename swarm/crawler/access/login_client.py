@@ -72,7 +72,9 @@ class LoginClient:
 
     async def open(self, url: str) -> Visit:
         """Request a URL, and follow its redirects within the site."""
-        return await self._visit(url, replace(self.options, method="GET", body=b"", sites=(url,)))
+        sites, login = self.options.sites, self.options.login
+        sites = (*sites, login.url) if sites and login else (url,)  # the job's page may be on a site that is not listed
+        return await self._visit(url, replace(self.options, method="GET", body=b"", sites=sites))
 
     async def submit(self, form: Submission, *, page_url: str) -> Visit:
         """Submit a form, and follow the redirects within the site."""

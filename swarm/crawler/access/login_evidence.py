@@ -122,6 +122,11 @@ def grants_access(guest: Visit, member: Visit) -> bool:
     return is_shown(guest) and member.hop.url == guest.hop.url and _has_logout_link(member) > _has_logout_link(guest)
 
 
+def may_be_notice(member: Visit, page_url: str) -> bool:
+    """Return whether a session was sent to another page without a link to log out, as a locked account may be."""
+    return member.hop.url.rstrip("/") != page_url.rstrip("/") and not _has_logout_link(member)
+
+
 def _has_logout_link(visit: Visit) -> bool:
     return any(link.count("/") > 2 and is_logout_url(link) for link in visit.page.links)
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
 import re
 import secrets
 from collections.abc import Mapping, Sequence
@@ -14,10 +13,13 @@ import attrs
 from swarm.crawler.extract.forms import BUTTONS, Control, Form
 from swarm.errors import MalformedInput
 from swarm.urls.canonical import canonical, join_url
+from swarm.web.encodings import python_name
 
 __all__: list[str] = []
 
 _MULTIPART: Final = "multipart/form-data"
+#: Each unknown label costs an attempt to import its codec.
+_MAX_CHARSETS: Final = 8
 _NEWLINE: Final = re.compile(r"\r\n?|\n")
 _ESCAPES_IN_NAME: Final = str.maketrans({'"': "%22", "\r": "%0D", "\n": "%0A"})
 #: Other forms that ask for a name or an email address. Submitting one could send mail.
@@ -134,14 +136,9 @@ def _choose_button(form: Form, fields: Mapping[str, str]) -> Control | None:
 
 
 def _choose_encoding(accepted: str, default: str) -> str:
-    for label in (*accepted.replace(",", " ").split(), default):
-        try:
-            "".encode(label)
-        except (LookupError, ValueError):
-            continue
-        name = codecs.lookup(label).name
-        return "utf-8" if name.startswith("utf") else name
-    return "utf-8"
+    labels = accepted.replace(",", " ").split()[:_MAX_CHARSETS]
+    name = next(filter(None, map(python_name, labels)), default)
+    return "utf-8" if name.startswith("utf") else name
 
 
 def _list_entries(
@@ -165,10 +162,10 @@ def _list_entries(
 
 
 def _encode_parts(entries: Sequence[tuple[str, str]], form: Form, boundary: str) -> str:
-    parts = []
+    parts, kinds = [], form.kinds
     for name, value in entries:
         head = f'Content-Disposition: form-data; name="{name.translate(_ESCAPES_IN_NAME)}"'
-        if form.kinds.get(name) == "file":
+        if kinds.get(name) == "file":
             head += '; filename=""\r\nContent-Type: application/octet-stream'
         parts.append(f"--{boundary}\r\n{head}\r\n\r\n{value}\r\n")
     return "".join(parts) + f"--{boundary}--\r\n"

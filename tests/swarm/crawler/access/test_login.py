@@ -129,3 +129,52 @@ async def test_password_is_not_sent_from_https_to_http(tmp_path):
     outcome, sent = await log_in({"/login": show_form}, tls=tls, ca_file=tmp_path / "certificate.pem")
     assert "would send the password to http://127.0.0.1" in outcome
     assert sent == []
+
+
+def set_cookie(response):
+    return response.replace(b"\r\n", b"\r\nSet-Cookie: sid=1; Path=/\r\n", 1)
+
+
+@pytest.mark.parametrize(
+    ("refusal", "expected"), [(form(), "showed the form again"), (FAILURES["page"], "reported an error")]
+)
+async def test_page_that_opens_with_any_cookie_does_not_outweigh_a_refusal(refusal, expected):
+    pages = {
+        "/login": lambda request: refusal if request.body else set_cookie(form()),
+        "/prices": lambda request: html("10.00") if "cookie" in request.headers else html("Enable cookies", 403),
+    }
+    outcome, _ = await log_in(pages, "guess")
+    assert expected in outcome
+
+
+async def test_redirect_to_a_notice_does_not_outweigh_a_refusal():
+    pages = {
+        "/login": lambda request: set_cookie(form()) if request.body else form(),
+        "/prices": lambda request: redirect("/locked" if "cookie" in request.headers else "/login"),
+        "/locked": html("Too many attempts"),
+    }
+    outcome, _ = await log_in(pages, "guess")
+    assert "showed the form again" in outcome
+
+
+async def test_first_page_gets_no_credentials_unless_its_site_is_listed():
+    with open_site(Shop()) as shop, open_site({"/": html("Tea")}) as other:
+        login = Login(f"{shop.url}/login", {"user": "ada", "pw": PASSWORD})
+        options = RequestOptions(login=login, headers={"X-Token": "secret"}, sites=(shop.url,))
+        settings = FetchSettings(allow_private=True)
+        await log_in_directly(settings, options, role="test", page_url=other.url, analyze=analyze, gate=CountingGate())
+
+    assert {one.headers.get("x-token") for one in other.requests if one.target == "/"} == {None}
+    assert {one.headers.get("x-token") for one in shop.requests if one.target == "/login"} == {"secret"}
+
+
+@pytest.mark.parametrize("label", ["idna", "punycode"])
+async def test_form_cannot_choose_a_codec_that_is_not_a_charset(label):
+    page = html(f"<form method=post accept-charset={label}>{NAME}{SECRET}</form>")
+    settings, gate = FetchSettings(allow_private=True), CountingGate()
+    with open_site({"/login": page}) as site:
+        options = RequestOptions(login=Login(f"{site.url}/login", {"user": "é", "pw": PASSWORD}))
+        with pytest.raises(TaskFailed, match="showed the form again"):
+            await log_in_directly(settings, options, role="test", page_url=site.url, analyze=analyze, gate=gate)
+
+    assert [one.body for one in site.requests if one.body] == [b"user=%C3%A9&pw=hunter2"]
