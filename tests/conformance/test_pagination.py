@@ -44,6 +44,8 @@ async def test_error_with_status_200_is_retried_and_then_fails(crawl):
         (API, lambda n: items(page_of(n)), {"success": False, "code": 429, "message": "Slow down"}),
         (API, lambda n: items(page_of(n)), {"items": [], "status": "error"}),
         (API, lambda n: items(page_of(n)), {"code": 10001, "msg": "busy", "items": None}),
+        (API, lambda n: items(page_of(n)), {"error": 7, "message": "Rate limit exceeded: no more requests today"}),
+        (API, lambda n: items(page_of(n)), {"code": 500, "message": "Server error, no data"}),
         (API, lambda n: items(page_of(n)), "Busy"),
         (LIST, lambda n: listing(page_of(n)), "<h1>Please try again later</h1>"),
         (LIST, linked, "<h1>Bitte warten</h1>"),
@@ -71,6 +73,22 @@ async def test_well_formed_empty_page_is_the_end(crawl):
             "?page=1",
         )
         assert (result.numbers, result.causes) == (ALL, set()), end
+
+
+async def test_rate_limit_with_status_400_is_not_the_end(crawl):
+    site = numbered(lambda n: items(page_of(n)) if n < 3 else Reply({"error": "Rate limit exceeded"}, 400))
+    result = await crawl(site, API | PAGE, "?page=1")
+    assert (result.numbers, result.causes) == (ALL[:6], {"bad_run"})
+
+
+async def test_page_numbers_may_start_at_zero(crawl):
+    for first, last, causes in ((0, 5, set()), (0, 4, {"paginated"}), (1, 5, set()), (1, 4, {"paginated"})):
+
+        def build(n, first=first, last=last):
+            return items(page_of(n), page=n - 1 + first, totalPages=5, next=f"?page={n + 1}" if n < last else None)
+
+        result = await crawl(numbered(build), API | {"next": "json:next"})
+        assert (result.numbers, result.causes) == (ALL[: 3 * last], causes), (first, last)
 
 
 async def test_json_of_another_shape_is_not_an_empty_page(crawl):

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from swarm.content.outlinks import Outlinks
 from swarm.content.steps import MAX_KEYS, MAX_SAMPLE_ROWS, Progress, Sample, Step, read_increment, resolve_link
-from swarm.crawler.extract.claims import Claims, read_json_claims, read_link_header
+from swarm.crawler.extract.claims import Claims, read_json_claims, read_link_header, reports_outage
 from swarm.crawler.extract.fields import JSON, source_of
 from swarm.crawler.extract.pagination import read_json_path, translate_header
 from swarm.crawler.links.endings import describe_progress, judge_end
@@ -37,7 +37,7 @@ ERROR_PAGE: Final = "error_page"
 #: Failure reason: the request for the next page cannot be built.
 BAD_NEXT: Final = "bad_next_page"
 #: The statuses with which sites reject a page number that is too high.
-OUT_OF_RANGE: Final = frozenset({400, 404, 416, 422})
+_OUT_OF_RANGE: Final = frozenset({400, 404, 416, 422})
 _NEXT: Final = "next"
 #: The limit on the parameters that a task sets in its body. An ASP.NET view state can be hundreds of kilobytes long.
 _MAX_BODY_PARAMS_BYTES: Final = 512 * 1024
@@ -84,6 +84,11 @@ class Pagination:
         is_guess = not self.page.is_expected and (is_counted or bool(self.link and self.page.is_probe))
         return not self.is_first and (is_guess or self.before.is_complete)
 
+    def is_past_end(self, capture: Capture) -> bool:
+        """Return whether a response rejects the page because the list has ended."""
+        is_outage = reports_outage(capture.body) and not self.before.is_complete
+        return self.may_be_past_end and capture.status in _OUT_OF_RANGE and not is_outage
+
     def report_rejection(self, capture: Capture) -> Outlinks:
         """Report that the site rejected a page that may be past the end."""
         problem = judge_end(self.before, Skip.PAST_LAST_PAGE)
@@ -96,7 +101,12 @@ class Pagination:
             TaskFailed: The response is an error message, or the next request cannot be built.
         """
         headers = read_headers(capture)
-        arguments = {"headers": headers, "path": read_json_path(self._row_selector), "is_first": self.is_first}
+        arguments = {
+            "headers": headers,
+            "path": read_json_path(self._row_selector),
+            "is_first": self.is_first,
+            "earlier_pages": 0 if self.page.is_probe else self.before.pages,
+        }
         claims = msgspec.convert(await parser.analyze("claims.read_claims", [capture], **arguments), Claims)
         rows = parsed.records.splitlines() if parsed.found else []
         if not (rows or self.before.is_complete):

@@ -19,7 +19,7 @@ from swarm.content.outlinks import Outlinks
 from swarm.content.steps import DETAIL_URL, Step
 from swarm.crawler.executors.each_url import check_status, outcome_of, store_page
 from swarm.crawler.executors.login import check_login
-from swarm.crawler.executors.pagination import OUT_OF_RANGE, Pagination, list_cursors
+from swarm.crawler.executors.pagination import Pagination, list_cursors
 from swarm.crawler.executors.render import get_request_failure, read_page
 from swarm.crawler.executors.row_links import check_detail_page, list_row_steps, read_base_url, store_file
 from swarm.crawler.executors.scrape import FieldName, ScrapeSpec, Selector
@@ -113,7 +113,7 @@ async def process_step(capture: Capture, task: TaskBody, spec: StepSpec, tools: 
     page = spec.step or Step(role="next", url=capture.url, origin=capture.url)
     pagination = _open_pagination(page, task, spec)
     may_be_past_end = pagination is not None and pagination.may_be_past_end
-    if pagination and may_be_past_end and capture.status in OUT_OF_RANGE:  # the body is not a page, so it is not stored
+    if pagination and pagination.is_past_end(capture):  # the body is not a page, so it is not stored
         links = await tools.store(msgspec.json.encode(pagination.report_rejection(capture)))
         return outcome_of(capture, links=links, record_count=0)
     check_status(capture, spec.ok_status)

@@ -40,11 +40,13 @@ _METADATA: Final = re.compile(r"(response)?meta(data)?|pagination|paging|pager?|
 _MESSAGE: Final = re.compile(r"message|msg|detail")
 _MAX_DEPTH: Final = 4
 
-_ERROR_TEXT: Final = re.compile(
-    r"try again|too many requests|rate.?limit|(service|temporarily) unavailable|(under|for) maintenance|went wrong"
-    r"|server error|timed out|access denied|session (has )?expired",
+_OUTAGE_TEXT: Final = re.compile(
+    r"too many requests|rate.?limit|(service|temporarily) unavailable|(under|for) maintenance|server error|timed out"
+    r"|access denied|session (has )?expired",
     re.IGNORECASE,
 )
+#: Unlike those of an outage, the additional phrases also occur on pages without results.
+_ERROR_TEXT: Final = re.compile(rf"{_OUTAGE_TEXT.pattern}|try again|went wrong", re.IGNORECASE)
 _EMPTY_TEXT: Final = re.compile(r"\bno (more|results|items|data|records|posts|products)\b", re.IGNORECASE)
 _SUCCESS_TEXT: Final = re.compile(r"\b(ok|success(ful(ly)?)?)\b", re.IGNORECASE)
 #: On a longer page, only the headings can tell an error from a word in the navigation or in a hidden dialog.
@@ -97,13 +99,19 @@ class Claims(msgspec.Struct, kw_only=True):
 
 
 def read_claims(
-    pages: Sequence[tuple[HtmlPage | XmlPage, PageData]], *, headers: Mapping[str, str], path: list[str], is_first: bool
+    pages: Sequence[tuple[HtmlPage | XmlPage, PageData]],
+    *,
+    headers: Mapping[str, str],
+    path: list[str],
+    is_first: bool,
+    earlier_pages: int,
 ) -> Claims:
     """Read the claims of a response, in the parser process. See ``read_json_claims`` for the arguments."""
     from swarm.crawler.extract.html_tree import HtmlPage
 
     ((page, data),) = pages
-    claims = read_json_claims(data.json if data.is_json else None, headers, path, url=data.url, is_first=is_first)
+    document = data.json if data.is_json else None
+    claims = read_json_claims(document, headers, path, url=data.url, is_first=is_first, earlier_pages=earlier_pages)
     if not claims.is_json and isinstance(page, HtmlPage):
         _add_pager(claims, page, data)
         _add_notice(claims, page)
@@ -111,7 +119,7 @@ def read_claims(
 
 
 def read_json_claims(
-    data: Any, headers: Mapping[str, str], path: Sequence[str] = (), *, url: str, is_first: bool
+    data: Any, headers: Mapping[str, str], path: Sequence[str] = (), *, url: str, is_first: bool, earlier_pages: int = 0
 ) -> Claims:
     """Read the claims of a response's headers and JSON.
 
@@ -121,6 +129,7 @@ def read_json_claims(
         path: The keys that lead to the rows.
         url: The response's URL.
         is_first: Assume that it is the first page if it has no page number.
+        earlier_pages: The number of pages that are known to precede it.
     """
     parents: list[dict[str, Any]] = []
     rows = data
@@ -146,7 +155,7 @@ def read_json_claims(
     if data is None or isinstance(rows, list | str):
         claims.total = next((total for name in _TOTALS if (total := _find_number(near, name)) is not None), None)
         claims.count = _find_number(near, re.compile("count"))
-    claims.has_more = _read_has_more(fields, page if page is not None or not is_first else 1)
+    claims.has_more = _read_has_more(fields, page if page is not None or not is_first else 1, earlier_pages)
     if claims.has_more is None and targets and not any(targets):
         claims.has_more = False
     if isinstance(data, dict):
@@ -160,11 +169,23 @@ def read_link_header(value: str) -> dict[str, str]:
     return {relation: url for url, quoted, bare in links for relation in (quoted or bare).lower().split()}
 
 
-def _read_has_more(fields: _Fields, page: int | None) -> bool | None:
+def reports_outage(body: bytes) -> bool:
+    """Return whether a response is a short notice of a rate limit or another problem that any page could have."""
+    return len(body) <= _MAX_NOTICE_CHARS and bool(_OUTAGE_TEXT.search(body.decode(errors="replace")))
+
+
+def _says_empty(text: str) -> bool:
+    return bool(_EMPTY_TEXT.search(text)) and not _OUTAGE_TEXT.search(text)
+
+
+def _read_has_more(fields: _Fields, page: int | None, earlier_pages: int) -> bool | None:
     if flags := [value for name, value in fields if value is not None and _FLAG.fullmatch(name)]:
         return any(flag and flag not in ("false", "0") for flag in flags)
     page_count = _find_number(fields, _PAGE_COUNT)
-    return None if page is None or page_count is None else page_count > max(page, 1)
+    if page is None or page_count is None:
+        return None
+    starts_at_zero = page in (0, earlier_pages)
+    return page_count > page + starts_at_zero
 
 
 def _add_json_error(claims: Claims, data: Mapping[str, Any]) -> None:
@@ -179,7 +200,7 @@ def _add_json_error(claims: Claims, data: Mapping[str, Any]) -> None:
     )
     claims.is_partial = bool(fields.get("data") and fields.get("errors"))
     claims.keys = [name for name, value in fields.items() if value]
-    claims.says_empty = bool(_EMPTY_TEXT.search(message))
+    claims.says_empty = _says_empty(message)
     has_list = any(isinstance(value, list) for _, value in _iter_fields(data, _MAX_DEPTH))
     is_notice = message and not (has_list or _SUCCESS_TEXT.search(message))
     if (has_failed or is_notice or _ERROR_TEXT.search(message)) and not claims.says_empty:
@@ -241,7 +262,7 @@ def _add_notice(claims: Claims, page: HtmlPage) -> None:
     text = " ".join(" ".join(node.text(separator=" ") for node in parts or page.elements("body")).split())
     if len(text) > _MAX_NOTICE_CHARS:
         text = " ".join(" ".join(node.text() for node in page.elements("title, h1")).split())
-    claims.says_empty = bool(_EMPTY_TEXT.search(text))
+    claims.says_empty = _says_empty(text)
     if _ERROR_TEXT.search(text) and not claims.says_empty:
         claims.error = text[:200]
 
