@@ -81,6 +81,14 @@ def test_list_and_home_page_are_not_detail_pages(read_rows):
     }
 
 
+def test_detail_page_may_have_the_path_of_its_list(read_rows):
+    link = "/shop/list?item=green+tea"
+    pages = {link: redirect(f"{link}&lang=en"), f"{link}&lang=en": html("<i>item</i>")}
+    rows = read_rows([link], pages, detail="a::attr(data-link)", detail_extract={"kind": "i::text"})
+
+    assert (rows[link]["kind"], rows[link]["_error"]) == ("item", None)
+
+
 def test_files_are_requested_as_a_browser_requests_them(read_rows):
     def show_referer(request):
         return reply(request.headers.get("referer", "none").encode())

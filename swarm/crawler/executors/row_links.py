@@ -140,6 +140,7 @@ def _shows_page(target: str, page: str, *, link: str, path: str | None = None) -
         return False
     # A parameter such as ``error=gone`` or ``page=1`` leaves it the same page, unlike ``id=17``.
     words = set(re.findall(r"[\w-]+", unquote(link.split("/", 3)[3])))
+    words |= {value for _, value in parse_qsl(urlsplit(link).query)}
     added = (value for _, value in set(parse_qsl(actual.query)) - set(parse_qsl(known.query)))
     return not any(value in words or (value != "1" and re.search(r"\d", value)) for value in added)
 
