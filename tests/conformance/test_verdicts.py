@@ -127,7 +127,7 @@ def test_an_incomplete_run_does_not_shrink_a_complete_output(swarm, client, site
         result = swarm("results", incomplete, "-o", name)
         assert (result.code, read_output(name)) == (6, before), name
         assert f"{name} was not changed because this run is incomplete" in result.err
-        if name in ("a.jsonl", "a.json", "a.csv", "a.tsv"):
+        if name in ("a.jsonl", "a.json", "a.csv", "a.tsv", "a.parquet"):
             assert "it would replace 24 rows with 2" in result.err
         assert swarm("results", incomplete, "-o", name, "--accept").code == 0
         assert read_output(name) != before
@@ -147,3 +147,41 @@ def test_other_runs_replace_an_output(swarm, site):
     assert run("Oak") == (6, {"Oak", "Elm"})
     assert run("Oak", "Fir") == (0, {"Oak", "Fir"}), "an incomplete run has as many rows"
     assert run("Oak") == (0, {"Oak"}), "the output is incomplete too"
+
+
+def test_a_page_that_needs_authentication_is_not_a_dead_link(client, site):
+    fill(site, "Oak")
+    site.pages |= {"/a": 404, "/b": 401}
+    rows = crawl(site.url, client=client, **PYTHON)
+
+    assert [row["name"] for row in rows] == ["Oak"]
+    assert [gap.example for gap in rows.verdict.gaps] == [f"{site.url}/b: returned HTTP 401"]
+    assert [gap.example for gap in rows.verdict.dead_links] == [f"{site.url}/a: returned HTTP 404"]
+
+
+def test_a_kept_output_is_not_blamed_on_the_selectors(swarm, site):
+    fill(site, "Oak")
+    swarm("crawl", site.url, *FIELDS, "-o", "a.csv")
+    site.pages["/b"] = 403
+    result = swarm("crawl", site.url, *FIELDS, "-o", "a.csv")
+
+    assert result.code == 6
+    assert "no selector matched" not in result.err
+
+
+def test_a_repeated_export_to_a_table_keeps_its_verdict(swarm, site):
+    fill(site, "Oak", "elm")
+    Path("schema.json").write_text(json.dumps({"properties": {"name": {"pattern": "^[A-Z]"}}}))
+    swarm("crawl", site.url, *FIELDS, "--schema", "schema.json", "-o", "a.sqlite")
+
+    assert "Incomplete:\n  1 row failed schema validation" in swarm("results", "last", "-o", "a.sqlite").err
+    assert len(read_output("a.sqlite")) == 3
+
+
+def test_a_new_table_needs_no_state_directory(swarm, site, monkeypatch):
+    fill(site, "Oak")
+    swarm("crawl", site.url, *FIELDS)
+    monkeypatch.setenv("XDG_STATE_HOME", __file__)
+
+    assert swarm("results", "last", "-o", "a.sqlite").code == 0
+    assert len(read_output("a.sqlite")) == 3

@@ -27,4 +27,11 @@ def find_advice(reason: str, detail: str | None) -> str | None:
     """Return the hint for a failure, if there is one."""
     if reason == Reason.ADDRESS_REFUSED and "--allow-unresolved" in (detail or ""):
         return "if the name is right and the proxy is safe, use --allow-unresolved on"
+    if reason == Reason.HTTP_4XX and is_unauthorized(detail or ""):
+        return ADVICE["forbidden"]
     return ADVICE.get(reason)
+
+
+def is_unauthorized(detail: str) -> bool:
+    """Return whether a failure is an HTTP 401, which has the same reason as a page that does not exist."""
+    return " returned HTTP 401" in detail

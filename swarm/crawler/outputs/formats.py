@@ -81,6 +81,12 @@ def _write_parquet(rows: Iterable[Row], file: IO[bytes]) -> int:
     return write_parquet(rows, file)
 
 
+def _count_parquet(path: str) -> int:
+    from swarm.crawler.outputs.parquet import count_parquet
+
+    return count_parquet(path)
+
+
 def _count_json(path: str) -> int:
     """Count the lines that start an object. Both JSON formats have one row per line."""
     with open(path, "rb") as file:
@@ -94,5 +100,5 @@ FORMATS: Final[Mapping[str, Format]] = {
     "json": Format(_write_json, count=_count_json),
     # Excel recognises UTF-16 in every locale, but UTF-8 only with a byte order mark.
     "excel": Format(write_excel, "utf-16-le", partial(count_csv, encoding="utf-16-le")),
-    "parquet": Format(_write_parquet, None),
+    "parquet": Format(_write_parquet, None, _count_parquet),
 }

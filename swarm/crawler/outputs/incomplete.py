@@ -6,6 +6,7 @@ other output is assumed to be complete.
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import os
 from pathlib import Path
@@ -28,8 +29,15 @@ def may_shrink(target: Target, verdict: Verdict) -> bool:
     # A table keeps the rows of pages that failed.
     if all(gap.is_failure and target.format in DATABASES for gap in verdict.gaps):
         return True
-    marker = _locate_marker(target)
-    return marker.exists() and marker.read_text() == _identify_content(target)
+    return is_marked_incomplete(target)
+
+
+def is_marked_incomplete(target: Target) -> bool:
+    """Return whether an incomplete run wrote an output's current content."""
+    try:
+        return _locate_marker(target).read_text() == _identify_content(target)
+    except OSError:
+        return False
 
 
 def check_size(target: Target, before: int, after: int, noun: str) -> None:
@@ -41,10 +49,11 @@ def check_size(target: Target, before: int, after: int, noun: str) -> None:
 
 def record_verdict(target: Target, verdict: Verdict) -> None:
     """Remember whether an output that has just been written is complete."""
-    if verdict.is_complete:
-        _locate_marker(target).unlink(missing_ok=True)
-    else:
-        _locate_marker(target).write_text(_identify_content(target))
+    with contextlib.suppress(OSError):  # the state directory may be read-only, and an unmarked output is protected
+        if verdict.is_complete:
+            _locate_marker(target).unlink()
+        else:
+            _locate_marker(target).write_text(_identify_content(target))
 
 
 def _locate_marker(target: Target) -> Path:

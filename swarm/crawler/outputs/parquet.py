@@ -6,6 +6,7 @@ the file with explicit types, because its own inference would turn some strings 
 
 from __future__ import annotations
 
+import glob
 import os
 import re
 import shutil
@@ -78,6 +79,18 @@ def write_parquet(rows: Iterable[Mapping[str, Any]], file: IO[bytes]) -> int:
         with open(parquet_path, "rb") as parquet:
             shutil.copyfileobj(parquet, file)
     return written
+
+
+def count_parquet(path: str) -> int:
+    """Return the number of rows in a file, or 0 if it is not valid Parquet."""
+    import duckdb
+
+    try:
+        with duckdb.connect() as connection:
+            # DuckDB reads a path as a glob pattern.
+            return len(connection.read_parquet(glob.escape(os.path.abspath(path)), hive_partitioning=False))
+    except duckdb.Error:
+        return 0
 
 
 class _Columns:

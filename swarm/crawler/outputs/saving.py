@@ -12,7 +12,7 @@ from attrs import evolve
 from swarm.crawler.outputs.downloads import save_files
 from swarm.crawler.outputs.formats import write_rows
 from swarm.crawler.outputs.guard import check_empty_run, check_verdict, has_values
-from swarm.crawler.outputs.incomplete import may_shrink, record_verdict
+from swarm.crawler.outputs.incomplete import is_marked_incomplete, may_shrink, record_verdict
 from swarm.crawler.outputs.output import open_output
 from swarm.crawler.outputs.rows import rows_of
 from swarm.crawler.outputs.target import ARCHIVE_FORMATS, DATABASES, TABLE, Target, read_target
@@ -105,7 +105,9 @@ def save(
     load = partial(_with_pages, client) if target.format in ARCHIVE_FORMATS else partial(_with_rows, rows)
     with open_output(target, f"{job}+{chosen}" if chosen else job) as writer:
         has_data, pages, evidence = bool(writer.known), 0, Evidence()
-        for batch in client.results_together(job, known=writer.known):
+        # A finished table also has the rows of results with gaps, which the verdict needs to see again.
+        has_gaps = target.format in DATABASES and is_marked_incomplete(target)
+        for batch in client.results_together(job, known=() if has_gaps else writer.known):
             for result, items in load(batch):
                 on_result(result)
                 is_whole = evidence.record(result)

@@ -14,7 +14,7 @@ import attrs
 from swarm.api.joins import ERROR
 from swarm.api.results import WARNING, describe_rendering
 from swarm.crawler.links.skips import HEURISTIC_SKIPS, PAGINATION_ENDS, PAGINATION_GAPS, Skip, explain
-from swarm.crawler.outputs.advice import find_advice
+from swarm.crawler.outputs.advice import find_advice, is_unauthorized
 from swarm.formatting.counts import number_of
 from swarm.model import TERMINAL, Reason, Status
 from swarm.wire import RECHECK_KEY, CrawlRules
@@ -101,6 +101,10 @@ class _Failure(NamedTuple):
     reason: str
     detail: str
 
+    @property
+    def may_be_dead_link(self) -> bool:
+        return self.reason in _DEAD_LINKS and not is_unauthorized(self.detail)
+
 
 class Evidence:
     """A collector of what a job's results say about its completeness."""
@@ -148,7 +152,7 @@ class Evidence:
         start = frozenset(job.crawl.rules.start if job.crawl else ())
         groups: dict[tuple[str, bool], list[_Failure]] = {}
         for failure in (failure for failures in self._failures.values() for failure in failures):
-            is_dead = job.crawl is not None and failure.reason in _DEAD_LINKS and failure.url not in start
+            is_dead = job.crawl is not None and failure.may_be_dead_link and failure.url not in start
             groups.setdefault((failure.reason, is_dead), []).append(failure)
         gaps: list[Gap] = []
         dead_links: list[Gap] = []
