@@ -231,6 +231,7 @@ def _build_item(
         signed=signed,
         links=next((outcome.links for outcome in manifest.outcomes if outcome.links is not None), None),
         has_news=manifest.is_payable,
+        executor_version=manifest.versions.get(manifest.kind),
         is_gone=any(outcome.change == "gone" and outcome.body is None for outcome in manifest.outcomes),
     )
 

@@ -4,8 +4,9 @@ Only a sample of results is checked, and only in jobs with ``acceptance: spot-ch
 result that cannot be checked, for example because its task kind extracts no rows, is accepted. Some results are also
 held back until a second worker has fetched the same page.
 
-Another version of an executor may read a page differently. Its rows are accepted if their values occur in the page, and
-are otherwise rejected without counting towards a ban. A version that the operator has not approved gets no allowance.
+Another version of an executor may read a page differently, and any worker can claim to run one. Every such result is
+therefore checked, and the requester gets the root's rows instead of any that differ. Values that are not on the page
+are rejected and not paid, but do not count towards a ban. An unapproved version gets no allowance.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ import random
 import time
 from collections.abc import Callable, Mapping, Sequence, Set
 from itertools import islice
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import attrs
 import msgspec
@@ -25,6 +26,8 @@ import structlog
 from rendezvous.api.metrics import Metrics
 from rendezvous.crawler.page_parser import MAX_QUEUE_WAIT_S, PageParser, ParserBusy
 from rendezvous.fleet.registry import Fleet
+from rendezvous.ledger.crawler.operations import SINCE
+from rendezvous.ledger.crawler.repairs import SaveRepairedResults
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import DoneItem
@@ -34,14 +37,15 @@ from rendezvous.policy.spot_checks import check_rate, compare, refetch_rate
 from rendezvous.store import RootStore
 from rendezvous.store.manifests import load_manifest
 from swarm.api.results import MAX_CONTENT_BYTES
-from swarm.content.manifest import Manifest, UrlOutcome, decode_manifest
+from swarm.content import cid
+from swarm.content.manifest import ContentRef, UrlOutcome, decode_manifest, encode_manifest
 from swarm.content.steps import is_paginated, selectors_of
 from swarm.crawler.extract.fields import AUTO, source_of
 from swarm.crawler.extract.mentions import leaves
-from swarm.crawler.extract.versions import find_other_version
+from swarm.crawler.extract.versions import VERSIONS
 from swarm.crawler.links.scope import matches
 from swarm.errors import ContentMismatch, MalformedInput
-from swarm.model import Address, Refusal, RefusalCode
+from swarm.model import Address, Cid, Refusal, RefusalCode
 from swarm.urls.canonical import host_of
 from swarm.web.encodings import charset_of
 
@@ -62,6 +66,13 @@ RETRY_LATER: Final = Refusal(
 log = structlog.get_logger()
 
 
+class PageRows(NamedTuple):
+    """The rows that the root extracts from a page, as an outcome stores them."""
+
+    lines: bytes | None
+    valid: int
+
+
 @attrs.frozen
 class Difference:
     """A difference between a result and its pages.
@@ -69,12 +80,14 @@ class Difference:
     Args:
         description: a description of the difference, or an empty string if they match.
         may_be_misread: whether every reported value appears somewhere on the page, which suggests a parsing difference.
-        is_in_rows: whether the result is well-formed, and only its rows differ.
+        expected: the page's rows, if the result is well-formed and only its rows differ.
+        is_excused: whether values that are not on the page may come from another version of the executor.
     """
 
     description: str = ""
     may_be_misread: bool = False
-    is_in_rows: bool = False
+    expected: PageRows | None = None
+    is_excused: bool = False
 
 
 class SpotChecks:
@@ -130,13 +143,17 @@ class SpotChecks:
             task, chance = None if isinstance(item, Refusal) else candidates.get(item.task), self._chance()
             if task is not None and suspects and suspects & await self._find_other_workers(task):
                 chance = 0.0  # a trusted worker's pages are the known answers that a suspect is tested against
-            if isinstance(item, Refusal) or task is None or not (task.previous or chance < rate):
+            is_sampled = task is not None and (bool(task.previous) or chance < rate)
+            if isinstance(item, Refusal) or task is None or not (is_sampled or _names_other_version(item, task)):
                 results.append(item)
             elif self._clock() - started_at > MAX_QUEUE_WAIT_S:  # the worker's other leases are waiting for this poll
                 results.append(RETRY_LATER)
             else:
                 is_first = not task.previous and chance < refetch_rate(passed)
-                results.append(await self._check_result(item, task, worker.address, suspects, is_first=is_first))
+                checked = await self._check_result(item, task, worker.address, suspects, is_first=is_first)
+                if isinstance(checked, DoneItem) and not is_sampled:  # a longer streak would mean fewer second fetches
+                    checked = msgspec.structs.replace(checked, is_right=False)
+                results.append(checked)
         return results
 
     async def _check_result(
@@ -155,9 +172,8 @@ class SpotChecks:
             details = {"why": difference.description, "may_be_misread": difference.may_be_misread}
             log.warning("result_refuted", task_id=item.task, worker=worker, result=item.cid, **details)
             # Drop the links, which may be fabricated too.
-            item = msgspec.structs.replace(
-                item, refuted=difference.description, may_be_misread=difference.may_be_misread, links=None
-            )
+            is_lenient = difference.may_be_misread or difference.is_excused
+            item = msgspec.structs.replace(item, refuted=difference.description, may_be_misread=is_lenient, links=None)
             if not difference.may_be_misread:
                 return item
             return _hold_misread(item, task, rows, worker=worker, others=await self._find_other_workers(task))
@@ -189,7 +205,7 @@ class SpotChecks:
     ) -> Difference | None:
         """Compare a result with its pages, or return None if the check is inconclusive.
 
-        The extracted rows are appended to ``rows``.
+        The extracted rows are appended to ``rows``. They replace those that another version has read differently.
 
         Raises:
             ParserBusy: the check should be retried later.
@@ -197,36 +213,45 @@ class SpotChecks:
         if task.kind not in (SCRAPE, CRAWL) or not task.spec.get("extract"):
             return None
         is_conclusive = False
+        outcomes: list[UrlOutcome] = []
+        blocks: dict[Cid, bytes] = {}
         try:
             manifest = decode_manifest(item.manifest) if item.manifest else await load_manifest(self._store, item.cid)
-            is_other_version = await self._is_other_version(manifest, task.kind)
+            is_other_version = _names_other_version(item, task) and await self._is_approved(item, task)
             for outcome in manifest.outcomes:
                 if outcome.url not in task.urls:
                     return Difference(f"the result includes {outcome.url}, which is not a URL of the task")
                 difference = None if outcome.reason is not None else await self._compare_page(outcome, task, rows)
-                if difference is not None and difference.description and is_other_version:
-                    difference = _allow_other_reading(difference, task)
-                if difference is not None and difference.description:
-                    return difference
                 is_conclusive = is_conclusive or difference is not None
+                if difference is None or not difference.description:
+                    outcomes.append(outcome)
+                elif not is_other_version or difference.expected is None:
+                    return difference
+                # Automatic rows have values that no page needs to contain, such as a currency code.
+                elif difference.may_be_misread or source_of(task.spec.get("each") or "") == AUTO:
+                    outcomes.append(_amend(outcome, difference.expected, blocks))
+                else:
+                    return attrs.evolve(difference, is_excused=True)
         except (ContentMismatch, MalformedInput):  # the stored data was corrupted after verification
             return None
+        if tuple(outcomes) != manifest.outcomes:
+            amended = _add_file(encode_manifest(msgspec.structs.replace(manifest, outcomes=tuple(outcomes))), blocks)
+            await self._store.put_many(list(blocks.items()))
+            await self._ledger.call(SaveRepairedResults(job=task.job, results={item.cid: amended.cid}))
         return Difference() if is_conclusive else None
 
-    async def _is_other_version(self, manifest: Manifest, kind: str) -> bool:
-        """Return whether a result names a version of its executor that differs from the root's, and is approved."""
-        if (version := find_other_version(manifest, kind)) is None:
-            return False
+    async def _is_approved(self, item: DoneItem, task: CheckedTask) -> bool:
         approvals = await self._ledger.read(lambda reader: reader.approvals(), brief=True)
-        pinned = {approval.version for approval in approvals if approval.name == kind}
-        return not pinned or version in pinned
+        pinned = {approval.version for approval in approvals if approval.name == task.kind}
+        return not pinned or item.executor_version in pinned
 
     async def _compare_page(
         self, outcome: UrlOutcome, task: CheckedTask, extracted: list[Mapping[str, Any]]
     ) -> Difference | None:
         """Compare one page with its reported rows, or return None if the check is inconclusive."""
         records, content_type = outcome.records, outcome.headers.get("content-type", "")
-        if {ref.cid for ref in (records, outcome.body) if ref is not None} & set(outcome.taken_over):
+        is_reused = any(ref is not None and ref.cid in outcome.taken_over for ref in (records, outcome.body))
+        if is_reused and SINCE in task.spec:
             return None  # reused from a previous crawl, which had its own checks
         if records is None and (task.kind == SCRAPE or "html" not in content_type):
             return None if task.kind == CRAWL else Difference("the result has no rows")
@@ -253,16 +278,15 @@ class SpotChecks:
         if response is None or "error" in response[0]:
             return None
         header, lines = response
-        rows = rows_of(lines[: len(lines) - header["links_bytes"]])
+        row_lines = lines[: len(lines) - header["links_bytes"]]
+        rows, expected = rows_of(row_lines), PageRows(row_lines, header["count"])
         if task.kind == CRAWL and (not header["found"] or not set(spec.get("require", ())) <= set(header["found"])):
-            rows = []
+            rows, expected = [], PageRows(None, 0)
         if records is None:
-            is_link_list = spec.get("is_sitemap") or not orjson.loads(lines[len(lines) - header["links_bytes"] :]).get(
-                "names"
-            )
+            is_link_list = spec.get("is_sitemap") or not orjson.loads(lines[len(row_lines) :]).get("names")
             rows = [] if is_link_list else rows
             extracted += rows
-            return Difference(describe_difference([], rows), may_be_misread=True, is_in_rows=True)
+            return Difference(describe_difference([], rows), may_be_misread=True, expected=expected)
         extracted += rows
         stored = await self._store.read(records.cid, MAX_CONTENT_BYTES)
         if stored is None:
@@ -274,7 +298,7 @@ class SpotChecks:
         message = describe_difference(reported, rows)
         return Difference(
             message,
-            is_in_rows=True,
+            expected=expected,
             may_be_misread=bool(message)
             and await self._page_contains(page, decoding, find_unexpected_values(reported, rows)),
         )
@@ -285,14 +309,20 @@ class SpotChecks:
         return response is None or response[0].get("mentions", True)
 
 
-def _allow_other_reading(difference: Difference, task: CheckedTask) -> Difference:
-    """Return what remains of a difference if the worker's executor is not the root's version."""
-    if not difference.is_in_rows:
-        return difference
-    # Automatic rows have values that no page needs to contain, such as a currency code or the number of a table.
-    if difference.may_be_misread or source_of(task.spec.get("each") or "") == AUTO:
-        return Difference()
-    return attrs.evolve(difference, may_be_misread=True)
+def _names_other_version(item: DoneItem, task: CheckedTask) -> bool:
+    return task.kind in VERSIONS and item.executor_version not in (None, VERSIONS[task.kind])
+
+
+def _amend(outcome: UrlOutcome, rows: PageRows, blocks: dict[Cid, bytes]) -> UrlOutcome:
+    """Return an outcome with other rows, and add their content to ``blocks``."""
+    records = None if rows.lines is None else _add_file(rows.lines, blocks)
+    return msgspec.structs.replace(outcome, records=records, record_count=rows.valid)
+
+
+def _add_file(content: bytes, blocks: dict[Cid, bytes]) -> ContentRef:
+    dag = cid.build(content)
+    blocks |= dag.blocks
+    return ContentRef(dag.root, len(content))
 
 
 def rows_of(lines: bytes) -> list[dict[str, Any]]:

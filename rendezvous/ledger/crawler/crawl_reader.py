@@ -140,7 +140,7 @@ class CrawlReader(RepairReader):
         others = [digest for digest in digests if digest not in by_digest]
         by_digest |= {row.digest: unpack(row.record)[0] for row in self._database.rows(sql, digests=others)}
         repairs = [repair for repair in self.list_repairs(job) if repair.job == job]
-        repaired = self.find_repaired_results(row.result for row in by_digest.values()) if repairs else {}
+        repaired = self.find_repaired_results(row.result for row in by_digest.values())
         return {
             digests[digest]: PreviousPageRow(
                 result=repaired.get(row.result, row.result),

@@ -187,6 +187,8 @@ class DoneItem(Value, frozen=True, kw_only=True):
     follow: Follow | None = None
     #: Another worker should have fetched the page, but the job's budget or allowance does not cover that.
     is_unconfirmed: bool = False
+    #: The version of the executor, according to the manifest.
+    executor_version: str | None = None
 
 
 class FailedItem(Value, frozen=True, kw_only=True):

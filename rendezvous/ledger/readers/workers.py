@@ -16,7 +16,7 @@ from rendezvous.ledger.models.views import seen_worker
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.ledger.trust import TrustedInvite
 from rendezvous.policy.spot_checks import WINDOW_S
-from swarm.model import Address, Role, Settle, TaskId
+from swarm.model import Address, JobId, Role, Settle, TaskId
 from swarm.wire import Requires, SigningKey, decode
 
 __all__ = ["CheckedTask", "KeyRow", "SpotChecked", "WorkerReader"]
@@ -53,6 +53,7 @@ class CheckedTask:
     can_refetch: bool = True
     #: The workers that settle disputes, if necessary by fetching a page twice.
     trusted: frozenset[Address] = frozenset()
+    job: JobId = ""
 
 
 @attrs.frozen
@@ -147,7 +148,8 @@ class WorkerReader(Reader):
         """
         sql = """
             SELECT tasks.id, tasks.seq, demands.key, task_bodies.body, jobs.settle, tasks.reward_wei,
-                budgets.budget_wei, budgets.spent_wei, allowances.granted_wei, allowances.spent_wei AS owner_spent_wei
+                budgets.budget_wei, budgets.spent_wei, allowances.granted_wei, allowances.spent_wei AS owner_spent_wei,
+                jobs.id AS job
             FROM tasks
             JOIN jobs ON jobs.n = tasks.job
             JOIN lanes ON lanes.n = tasks.lane
@@ -175,6 +177,7 @@ class WorkerReader(Reader):
                 reward_wei=int(row.reward_wei),
                 can_refetch=_can_pay_again(row) and not decode_requirements(row.key).prepaid,
                 trusted=trusted,
+                job=row.job,
             )
             for row in rows
             if (body := orjson.loads(row.body))

@@ -11,11 +11,12 @@ import msgspec
 import orjson
 import pytest
 
-from rendezvous.api.dispatch.spot_checks import cross_check, digest_fields
+from rendezvous.api.dispatch.spot_checks import cross_check, digest_fields, rows_of
 from rendezvous.crawler.page_parser import MAX_QUEUE_WAIT_S
 from rendezvous.ledger.models.ops import DoneItem
 from rendezvous.ledger.readers.workers import CheckedTask
 from rendezvous.policy.spot_checks import MAX_FAILED_CHECKS, REFETCH_UNTIL
+from rendezvous.store.manifests import load_manifest
 from rendezvous.wiring import new_trusted_invite
 from swarm.content.cid import raw_cid
 from swarm.content.manifest import ContentRef, UrlOutcome
@@ -64,6 +65,8 @@ async def result(
     grant: dict[str, Any],
     rows: Sequence[dict[str, Any]] | bytes | None,
     page: bytes = TEA,
+    *,
+    taken_over: tuple[str, ...] = (),
     **manifest: Any,
 ) -> dict[str, Any]:
     """Store a page and its rows, and build the completion."""
@@ -75,7 +78,9 @@ async def result(
             refs[name] = ContentRef(cid=raw_cid(data), size_bytes=len(data))
     url = grant["task"]["urls"][0]
     count = len(lines.splitlines()) if lines else 0
-    outcome = UrlOutcome(url=url, final_url=url, status=200, headers=HTML, record_count=count, **refs)
+    outcome = UrlOutcome(
+        url=url, final_url=url, status=200, headers=HTML, record_count=count, taken_over=taken_over, **refs
+    )
     return worker.done(grant, outcomes=(outcome,), kind="scrape", **manifest)
 
 
@@ -215,6 +220,64 @@ async def test_an_older_executor_is_not_penalised_for_its_reading(tmp_path: Path
         for _ in range(MAX_FAILED_CHECKS):
             assert (await report_as(api, alice, "1", {"price": "USD 77"}))["error"]["code"] == "result_refuted"
         assert (await api.operator.get("/v1/rules")).data["items"] == []
+
+
+async def read_rows(api: ApiHarness, task: str) -> list[dict[str, Any]]:
+    """Return the rows that the requester gets for a task."""
+    job = (await api.operator.get(f"/v1/tasks/{task}")).data["job"]
+    views = (await api.operator.get(f"/v1/jobs/{job}/results")).data["items"]
+    (cid,) = (view["result"] for view in views if view["task"] == task)
+    (outcome,) = (await load_manifest(api.server.store, cid)).outcomes
+    rows = rows_of(await api.server.store.read(outcome.records.cid, 10_000)) if outcome.records else []
+    assert outcome.record_count == len(rows)
+    return rows
+
+
+@pytest.mark.parametrize(
+    ("spec", "reported", "expected"),
+    [
+        (SPEC, [{"title": "3.50", "price": "Tea"}], [RIGHT]),
+        (SPEC, [], [RIGHT]),
+        ({"each": "auto:table", "extract": {"cost": "auto:Price"}}, [{"cost": "invented"}], []),
+    ],
+)
+async def test_a_claim_of_another_version_does_not_deliver_wrong_rows(
+    tmp_path: Path, spec: Any, reported: list[Any], expected: list[Any]
+) -> None:
+    async with running_api(tmp_path) as api:
+        (task,) = await submit(api, spec=spec)
+        for worker in [await scraper(api, "alice"), await scraper(api, "mallory")]:  # the last fetch is delivered
+            (grant,) = await take(api, worker)
+            done = await result(api, worker, grant, reported, versions={"scrape": "1"})
+            if (await worker.poll(done=[done]))["outcomes"][0]["status"] == "completed":
+                break
+        assert await read_rows(api, task) == expected
+
+
+async def test_another_version_is_checked_outside_the_sample(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api:
+        (task,) = await submit(api, spec={"extract": {"price": ".price::text"}})
+        api.server.checks._chance = lambda: 1.0
+        assert (await report_as(api, await scraper(api, "alice"), "1", {"price": "EUR"}))["status"] == "completed"
+        assert await read_rows(api, task) == [{"price": "EUR 3.50"}]
+        assert not any((await passed_checks(api)).values())
+
+
+async def test_invented_values_of_another_version_are_not_held_for_payment(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api:
+        await submit(api, spec={"extract": {"price": ".price::text"}})
+        mallory, alice = await scraper(api, "mallory"), await scraper(api, "alice")
+        assert (await report_as(api, mallory, "1", {"price": "USD 77"}))["error"]["code"] == "result_refuted"
+        assert (await report_as(api, alice, "1", {"price": "EUR"}))["status"] == "pending"  # it is the first fetch
+
+
+async def test_a_claim_of_reuse_does_not_avoid_the_check(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api:
+        await submit(api)
+        mallory = await scraper(api, "mallory")
+        (grant,) = await take(api, mallory)
+        done = await result(api, mallory, grant, [WRONG], taken_over=(raw_cid(TEA),))
+        assert (await mallory.poll(done=[done]))["outcomes"][0]["error"]["code"] == "result_refuted"
 
 
 @pytest.mark.parametrize(("version", "pinned"), [(VERSIONS["scrape"], False), ("1", True)])
