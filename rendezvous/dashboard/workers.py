@@ -10,6 +10,7 @@ from rendezvous.dashboard.page import Page, PageRequest, PageRoute
 from swarm.model import Refusal, Transition
 
 if TYPE_CHECKING:
+    from rendezvous.fleet.worker import Worker
     from rendezvous.ledger.reader import LedgerReader
 
 PAGE_SIZE: Final = 100
@@ -19,16 +20,19 @@ RATED_ATTEMPTS: Final = 100
 STATES: Final = {"": "Online", "busy": "Busy", "offline": "Offline", "all": "All"}
 
 
+def _sort_key(entry: Worker) -> str:
+    return f"{entry.name.casefold()} {workers_api.id_of(entry.ref)}"
+
+
 async def workers(server: ApiServer, request: PageRequest) -> Page:
-    """List workers. By default, only those that are online are shown."""
+    """List workers by name. By default, only those that are online are shown."""
     state, after = request.query("state"), request.query("after")
     active, spot_checks = await workers_api.read_worker_stats(server)
     states = {"": {"ready", "busy"}, "all": {"ready", "busy", "offline"}}.get(state, {state})
     matches = [
-        entry
-        for entry in server.fleet.all()
-        if workers_api.id_of(entry.ref) > after and server.fleet.state(entry) in states
+        entry for entry in server.fleet.all() if _sort_key(entry) > after and server.fleet.state(entry) in states
     ]
+    matches.sort(key=_sort_key)
     views = [
         workers_api.view(server, entry, active.get(entry.ref, 0), spot_checks.get(entry.ref))
         for entry in matches[:PAGE_SIZE]
@@ -39,7 +43,7 @@ async def workers(server: ApiServer, request: PageRequest) -> Page:
             "workers": views,
             "state": state,
             "states": STATES,
-            "next": views[-1].id if len(matches) > PAGE_SIZE else None,
+            "next": _sort_key(matches[PAGE_SIZE - 1]) if len(matches) > PAGE_SIZE else None,
         },
     )
 

@@ -36,25 +36,32 @@ FLAGS = (
 )
 
 
-#: A phone in the light theme and a desktop in the dark theme.
+#: A phone in the light theme and a desktop in the dark theme. Themes change only colours, and widths only the layout.
 SIZES = (("light", 390, 844), ("dark", 1280, 800))
 AXE = Path(__file__).parents[3] / "node_modules" / "axe-core" / "axe.min.js"
+#: Describing the rules that passed would take most of the time.
+FIND_VIOLATIONS = "axe.run({resultTypes: ['violations'], preload: false}).then(results => results.violations)"
 
 
 def accessibility_problems(page: Page, *paths: str) -> list[str]:
-    """Return the pages' serious axe-core violations and any horizontal overflow."""
+    """Return the pages' console errors, serious axe-core violations and any horizontal overflow.
+
+    Without paths, check the current page.
+    """
     assert AXE.exists(), f"{AXE} is missing: run scripts/contract/setup"
     problems = []
-    for theme, width, height in SIZES:
-        page.emulate_media(color_scheme="dark" if theme == "dark" else "light")
-        page.set_viewport_size({"width": width, "height": height})
-        for path in paths:
+    page.on("console", lambda entry: problems.append(f"{page.url}: {entry.text}") if entry.type == "error" else None)
+    for path in paths or (None,):
+        if path is not None:
             page.goto(path)
-            label = f"{path} ({theme}, {width} px)"
+        page.evaluate(AXE.read_text())
+        for theme, width, height in SIZES:
+            page.emulate_media(color_scheme="dark" if theme == "dark" else "light")
+            page.set_viewport_size({"width": width, "height": height})
+            label = f"{page.url} ({theme}, {width} px)"
             if page.evaluate("document.documentElement.scrollWidth") > width:
                 problems.append(f"{label}: the page is wider than the screen")
-            page.evaluate(AXE.read_text())
-            for violation in page.evaluate("axe.run()")["violations"]:
+            for violation in page.evaluate(FIND_VIOLATIONS):
                 if violation["impact"] in {"serious", "critical"}:
                     problems.append(f"{label}: {violation['help']}: {violation['nodes'][0]['html']}")
     return problems

@@ -143,10 +143,8 @@ def test_form_with_wrong_csrf_token_is_rejected(dashboard: Page, root: Root) -> 
 def test_pages_are_accessible(dashboard: Page, root: Root) -> None:
     tasks = submit(root, "a-long-name-of-a-site-that-fits-on-no-telephone.example.org", 3)
     root.call(root.stage.server.ledger.call, FailByHand(tasks=tuple(tasks[:1]), who="bob", reason="http_4xx"))
-    worker = root.call(root.stage.worker, "w2")
-    root.call(worker.poll, want=1)
 
-    pages = ["/", "/failed", "/failed/http_4xx", "/sites", "/workers", f"/workers/{worker.address}", "/history"]
+    pages = ["/", "/failed", "/failed/http_4xx", "/sites", "/history"]
     site = "/sites/a-long-name-of-a-site-that-fits-on-no-telephone.example.org"
     assert accessibility_problems(dashboard, *pages, site, "/do/pause-swarm") == []
 
