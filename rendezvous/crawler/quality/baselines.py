@@ -48,7 +48,7 @@ class Baselines:
         outcome = manifest.outcomes[0]
         if outcome.change == "gone":  # its records are those of an even earlier run
             outcome = replace(outcome, change=None, records=None, record_count=0)
-        if not (find_other_version(manifest, manifest.kind) and _was_extracted(outcome, spec)):
+        if not (find_other_version(manifest) and _was_extracted(outcome, spec)):
             return outcome
         try:
             extracted = await self._pages.extract(outcome, spec, self._parser)
@@ -71,7 +71,7 @@ class Baselines:
         rows: dict[int, Rows] = {}
         for page in pages:
             manifest = manifests.get(page.result or "")
-            if manifest and manifest.outcomes and find_other_version(manifest, manifest.kind):
+            if manifest and manifest.outcomes and find_other_version(manifest):
                 with contextlib.suppress(UnreadablePage):
                     rows[page.task] = await self._pages.read_rows(await self.read_outcome(manifest, page.spec))
         for pattern, by_field in counts.had.items():

@@ -17,7 +17,7 @@ __all__: list[str] = []
 VERSIONS: Final[Mapping[str, str]] = {"scrape": "2", "crawl-page": "3"}
 
 
-def find_other_version(manifest: Manifest, kind: str) -> str | None:
+def find_other_version(manifest: Manifest) -> str | None:
     """Return the version of the executor that produced a result, if it is not this release's."""
-    version = manifest.versions.get(kind)
-    return version if kind in VERSIONS and version != VERSIONS[kind] else None
+    version = manifest.versions.get(manifest.kind)
+    return None if version == VERSIONS.get(manifest.kind, version) else version
