@@ -61,6 +61,8 @@ def _contains(outer: LexborNode, inner: LexborNode | None) -> bool:
 
 def _list_fallback(target: LexborNode) -> list[LexborNode]:
     """Return the nodes that are shown while a boundary is pending. They are unknown if its comments were stripped."""
+    if target.prev is None or not target.prev.is_comment_node:
+        return []
     nodes: list[LexborNode] = []
     depth, node = 0, target.next
     while node is not None:

@@ -21,6 +21,8 @@ _POINT: Final = "\N{ARABIC DECIMAL SEPARATOR}"
 _BOUNDARY: Final = "\0"
 _ASCII_FORMS: Final = str.maketrans("，．－＄￥％’\N{ARABIC THOUSANDS SEPARATOR}", ",.-$¥%''")
 
+#: A rating is drawn as stars, so only screen readers get its number. The printed one counts the reviews.
+_RATING: Final = re.compile(r"\d\s(?:out of|stars?)\b", re.IGNORECASE)
 _HAS_CURRENCY: Final = re.compile(CURRENCY)
 #: Cents that are set apart from the whole amount. Without this much evidence, ``12, 14`` is a list.
 _DETACHED_CENTS: Final = re.compile(
@@ -98,9 +100,13 @@ def number_in(text: str, decimal_mark: str = "") -> int | float | None:
 def number_in_html(fragment: str, decimal_mark: str = "") -> int | float | None:
     """Return the number in a string that may be HTML. Form values and text for screen readers are a last resort."""
     runs = [run for run in read_runs(fragment) if not run.is_footnote]
-    printed = [run for run in runs if not (run.is_control or run.is_for_screen_readers)]
+    printed = [run for run in runs if not (run.is_control or _is_spoken_label(run))]
     number = _number_in_runs(printed, decimal_mark)
     return _number_in_runs(runs, decimal_mark) if number is None and len(printed) < len(runs) else number
+
+
+def _is_spoken_label(run: Run) -> bool:
+    return run.is_for_screen_readers and _RATING.search(run.text) is None
 
 
 def _number_in_runs(runs: Sequence[Run], decimal_mark: str) -> int | float | None:

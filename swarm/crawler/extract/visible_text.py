@@ -39,7 +39,7 @@ _HIDING_CLASS: Final = re.compile(
 #: A class that shows the element again at some width or in some state, as in ``hidden md:block``.
 _SHOWING_CLASS: Final = re.compile(
     r"(?:(?<!print):!?(?:tw-)?|(?<!\S)d-(?:sm|md|lg|xx?l)-)"
-    r"(?:(?:inline-)?(?:block|flex|grid|table)|inline|table-[a-z-]+|contents|list-item|flow-root)!?(?!\S)"
+    r"(?:(?:inline-)?(?:block|flex|grid|table)|inline|table-[a-z-]+|contents|list-item|flow-root|line-clamp-\d+)!?(?!\S)"
     r"|(?<!\S)(?:visible|show)"
 )
 _MAY_BE_HIDDEN: Final = (
@@ -56,10 +56,14 @@ CURRENCY: Final = (
     r"(?:[A-Z]{0,2}\$|[£¥฿円元원\u20a0-\u20c0]|(?<![^\W\d])(?:USD|EUR|GBP|CHF|JPY|CNY|INR|CAD|AUD|NZD|HKD|SGD|SEK|NOK|DKK"
     r"|PLN|CZK|HUF|RON|RUB|UAH|TRY|BRL|MXN|ZAR|KRW|AED|TL|Rs|Rp|RM|Ft|Kč|zł|kr|lei|руб|грн)(?![^\W\d]))"
 )
+_WHOLE: Final = r"\d{1,3}(?:[.,]\d{3}){1,4}|\d{1,15}"
 _RAISED_CENTS: Final = re.compile(
-    rf"(?P<before>{CURRENCY}\s?)?(?<![\d.,])(?P<whole>\d{{1,3}}(?:[.,]\d{{3}}){{1,4}}|\d{{1,15}})"
+    rf"(?P<before>{CURRENCY}\s?)?(?<![\d.,])(?P<whole>{_WHOLE})"
     rf"{SUPERSCRIPT}(?=\d\d(?!\d))(?(before)|(?=\d\d\s?{SUPERSCRIPT}?{CURRENCY}))"
 )
+#: ``join_text`` inserts this noncharacter before two digits whose class names them cents.
+_CENTS: Final = "\ufdd2"
+_NAMED_CENTS: Final = re.compile(rf"(?<![\d.,])(?P<whole>{_WHOLE}){_CENTS}(?=\d\d(?!\d))")
 _RAISED_DIGITS: Final = re.compile(rf"(?<=\d){SUPERSCRIPT}(?=[-−+]?\d)")
 _HIDING_STYLE: Final = re.compile(r"(?<![\w-])(?:display\s*:\s*none|visibility\s*:\s*hidden)", re.IGNORECASE)
 _CENTS_CLASS: Final = re.compile(r"(?:(?<![a-zA-Z])c|C)ents?(?![a-z])|(?i:decimal|fraction)")
@@ -171,8 +175,11 @@ def separate_superscripts(text: str) -> str:
     """Replace each ``SUPERSCRIPT``, giving ``$19.99`` for raised cents and ``10^3`` for other raised digits."""
     if SUPERSCRIPT not in text:
         return text
-    text = _RAISED_CENTS.sub(lambda match: match[0][:-1] + ("," if "." in match["whole"] else "."), text)
-    return _RAISED_DIGITS.sub("^", text).replace(SUPERSCRIPT, "")
+    return _RAISED_DIGITS.sub("^", _RAISED_CENTS.sub(_add_decimal_mark, text)).replace(SUPERSCRIPT, "")
+
+
+def _add_decimal_mark(match: re.Match[str]) -> str:
+    return match[0][:-1] + ("," if "." in match["whole"] else ".")
 
 
 def join_text(runs: Iterable[Run]) -> str:
@@ -181,11 +188,16 @@ def join_text(runs: Iterable[Run]) -> str:
     was_raised = False
     for run in runs:
         # A class such as "fraction" may also hold the whole amount, so it counts only for two digits.
-        if (run.is_superscript and not was_raised) or (run.is_cents and len(run.text) == len("99")):
+        if run.is_cents and len(run.text) == len("99"):
+            pieces.append(_CENTS)
+        elif run.is_superscript and not was_raised:
             pieces.append(SUPERSCRIPT)
         pieces.append(run.text)
         was_raised = run.is_superscript
-    return " ".join(separate_superscripts("".join(pieces)).split())
+    text = "".join(pieces)
+    if _CENTS in text:
+        text = _NAMED_CENTS.sub(_add_decimal_mark, text).replace(_CENTS, "")
+    return " ".join(separate_superscripts(text).split())
 
 
 def read_runs(fragment: str) -> Iterator[Run]:

@@ -58,9 +58,8 @@ _PAGER: Final = re.compile(
     r"|newer)\b|[\W\d])++",
     re.IGNORECASE,
 )
-_PAGER_SIGN: Final = re.compile(
-    r"\d (?:out )?of \d|\b(?:prev(?:ious)?|next)\b|[«»‹›]|\b\d{1,3}\W+\d{1,3}\b", re.IGNORECASE
-)
+_PAGER_SIGN: Final = re.compile(r"\d (?:out )?of \d|\b(?:prev(?:ious)?|next)\b|[«»‹›]", re.IGNORECASE)
+_PAGE_NUMBERS: Final = re.compile(r"\b\d{1,3}\W+\d{1,3}\b")
 
 
 class _Cell(NamedTuple):
@@ -105,7 +104,9 @@ def find_table_rows(page: HtmlPage, data: PageData, *, within: Sequence[LexborNo
     else:
         tables = list({table.mem_id: table for element in within for table in element.css("table")}.values())
         selected, skipped = {element.mem_id for element in within}, set()
-    previous_tables = {table.mem_id: previous for previous, table in pairwise(page.elements("table"))}
+    # A heading between two tables shows that the first is not the header of the second.
+    neighbours = pairwise(page.elements(":is(table, :is(h1, h2, h3, h4, h5, h6):not(th *))"))
+    previous_tables = {table.mem_id: previous for previous, table in neighbours if previous.tag == "table"}
     found: list[AutoRow] = []
     number = 0
     for table in tables:
@@ -180,8 +181,11 @@ def _is_pager(row: _Row) -> bool:
     cell = row.cells[0]
     if len(row.cells) > 1 or cell.start + 1 == cell.end or not _PAGER.fullmatch(cell.text):
         return False
-    has_links = cell.element.css_first("a[href], button") is not None
-    return _PAGER_SIGN.search(cell.text) is not None and (has_links or " of " in cell.text)
+    link = cell.element.css_first("a[href], button")
+    if _PAGER_SIGN.search(cell.text):
+        return link is not None or " of " in cell.text
+    # Numbers in a single link, such as "10-12", name a section.
+    return link is not None and read_text(link) != cell.text and _PAGE_NUMBERS.search(cell.text) is not None
 
 
 def _find_detached_header(above: LexborNode | None, body: list[_Row]) -> list[_Row]:

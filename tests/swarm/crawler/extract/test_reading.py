@@ -141,6 +141,9 @@ def test_extractors_agree_on_what_a_class_hides(classes: str, is_visible: bool) 
         ("$19<sup>99</sup>", "$19.99", 19.99),
         ("1.299<sup>95</sup> €", "1.299,95 €", 1299.95),
         ("$19<span class=cents>99</span>", "$19.99", 19.99),
+        ("19<span class=cents>99</span>", "19.99", 19.99),
+        ("19<sup class=cents>99</sup> per kg", "19.99 per kg", 19.99),
+        ("<p class='hidden sm:line-clamp-2'>7 cups</p>", "7 cups", 7),
         ("10<sup>3</sup>", "10^3", None),
         ("250<sup>9</sup>", "250^9", 250),
         ("25 m<sup>2</sup>", "25 m2", 25),
@@ -163,6 +166,7 @@ def test_a_cell_agrees_with_the_filters(cell: str, text: str | None, number: flo
     [
         ("<input value=1> $5", 5),
         ("<span class=sr-only>Row 3</span> 45", 45),
+        ("<span class=sr-only>4.5 out of 5</span> (120 reviews)", 4.5),
         ("<i aria-hidden=true>★★★★</i><span class=sr-only>4.5 out of 5</span>", 4.5),
     ],
 )

@@ -139,7 +139,7 @@ class Layout:
         boxes, texts, owners = self.boxes, self.texts, self.owners
         paths: dict[tuple[int, str], int] = {}
         bits: dict[str, int] = {}
-        box = boxes[0]
+        box = previous = boxes[0]
         pending = [(box.element.iter(include_text=True), "")]
         while pending:  # pages nest too deeply for recursion
             for node in pending[-1][0]:
@@ -155,7 +155,8 @@ class Layout:
                 elif tag not in _NO_CONTENT:
                     attributes = node.attributes
                     kind, is_title, gap, is_shown = _read_markup(tag, attributes.get("class"))
-                    if not (is_shown and _NEUTRAL.issuperset(attributes)) and _is_skipped(node, tag, attributes):
+                    is_plain = is_shown and _NEUTRAL.issuperset(attributes)
+                    if not is_plain and _is_skipped(node, tag, attributes) and not _continues_list(node, box, previous):
                         continue
                     texts.append(SUPERSCRIPT if tag == "sup" else gap)
                     path = paths.setdefault((box.path, tag), len(paths) + 1)
@@ -173,7 +174,7 @@ class Layout:
                 if box.size and parent is not box:
                     parent.size += box.size
                     parent.shape |= box.shape | 1 << bits.setdefault(box.kind, len(bits)) % SHAPE_BITS
-                box = parent
+                box, previous = parent, box
 
 
 def _is_skipped(element: LexborNode, tag: str, attributes: dict[str, str | None]) -> bool:
@@ -183,6 +184,18 @@ def _is_skipped(element: LexborNode, tag: str, attributes: dict[str, str | None]
         is_skipped = is_hidden_markup(tag, attributes)
     # Scripts reveal a hidden page, and an unclosed nav swallows the rest of one.
     return is_skipped and element.css_first("h1:not(header *), main") is None
+
+
+def _continues_list(element: LexborNode, parent: Box, previous: Box) -> bool:
+    """Return whether a hidden element is a record like the one before it, which "Show more" would reveal."""
+    if previous.parent is not parent or previous.tag != element.tag or not previous.shape:
+        return False
+    classes, own = (set((one.get("class") or "").split()) for one in (previous.attributes, element.attributes))
+    if not (classes <= own and (classes or previous.tag in ("li", "tr", "article"))):
+        return False
+    links = (one.css_first("a[href]") for one in (previous.element, element))
+    first, second = (_read_href(link.attributes) if link else "" for link in links)
+    return bool(first and second) and first != second
 
 
 def _read_href(attributes: dict[str, str | None]) -> str:

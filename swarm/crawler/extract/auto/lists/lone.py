@@ -43,9 +43,9 @@ def find_lone_record(context: Context, data: PageData) -> Box | None:
 
 def _grow(context: Context, title: Box) -> Box:
     """Return the ancestor of a title that has the most text, and no section heading, menu or pager."""
-    layout, record = context.layout, title
+    layout, record, inner = context.layout, title, title
     for outer in title.iter_lineage():
-        before, after = layout.boxes[outer.index + 1 : record.index], layout.boxes[record.stop : outer.stop]
+        before, after = layout.boxes[outer.index + 1 : inner.index], layout.boxes[inner.stop : outer.stop]
         has_heading = any(box.tag in HEADINGS and box.size and not box.contains(title) for box in before)
         has_menu = any(box.size and context.find_place(box) != Place.MAIN for box in (*before, *after))
         if outer.tag in ("body", "main") or has_heading or has_menu:
@@ -54,4 +54,5 @@ def _grow(context: Context, title: Box) -> Box:
             record = outer
         if outer.tag in ("article", "li"):
             break
+        inner = outer
     return record

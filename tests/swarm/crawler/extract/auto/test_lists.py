@@ -293,3 +293,13 @@ def test_records_with_alternating_classes_are_one_list():
 def test_last_page_gives_its_records_and_not_the_sidebar(content, path, titles):
     html = f"<header><h1>Blog</h1></header>{content}<aside><ul>{MONTHS}</ul></aside>"
     assert read_values(html, "title", url=f"https://shop.example/{path}") == [(title,) for title in titles]
+
+
+@pytest.mark.parametrize("hidden", ["class='tea hidden'", "class='d-none tea'", "class=tea hidden"])
+def test_records_behind_a_show_more_button_are_kept_but_hidden_copies_are_not(hidden):
+    def item(number, attributes):
+        return f"<li {attributes}><h3><a href=/teas/{number}>Green tea {number}</a></h3><span>$4.50</span>"
+
+    items = [item(number, "class=tea" if number < 4 else hidden) for number in (0, 1, 2, 3, 4, 5, 5)]
+    rows = read_values(f"<h1>Teas</h1><ul>{''.join(items)}</ul>", "title")
+    assert rows == [(f"Green tea {number}",) for number in range(6)]

@@ -200,7 +200,7 @@ def test_a_pager_is_not_a_row(pager):
     assert values_of(f"<table>{HEADER}<tr><td>Sencha<td>007{pager}</table>") == [SENCHA]
 
 
-@pytest.mark.parametrize("heading", ["<a href=/2024>2024</a>", "Next week", "10-12"])
+@pytest.mark.parametrize("heading", ["<a href=/2024>2024</a>", "<a href=/ages>10-12</a>", "Next week", "10-12"])
 def test_a_section_is_not_a_pager(heading):
     (row,) = values_of(f"<table>{HEADER}<tr><th colspan=2>{heading}<tr><td>Sencha<td>007</table>")
     assert row["_section"] in heading
@@ -210,6 +210,11 @@ def test_a_section_is_not_a_pager(heading):
 def test_a_form_is_not_data_but_a_table_in_a_form_is(control):
     fields = f"<tr><th>Sort on:<td>{control}<th>Descending:<td><input type=checkbox>" * 2
     assert values_of(f"<form>{TEAS}<table>{fields}</table></form>") == [SENCHA]
+
+
+def test_an_empty_table_is_not_the_header_of_another_section():
+    rows = values_of(f"<table>{HEADER}</table><h2>Hours</h2><table><tr><td>Mon<td>9-5<tr><td>Tue<td>9-6</table>")
+    assert rows[0] == {"column_1": "Mon", "column_2": "9-5", "_table": 1}
 
 
 def test_editable_rows_are_data():
