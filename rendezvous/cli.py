@@ -16,7 +16,7 @@ import sys
 import time
 from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import urlsplit
 
 import click
@@ -36,6 +36,10 @@ from swarm.process.command_line import EXIT_USAGE
 from swarm.process.command_line import run as run_program
 from swarm.process.fast_import import configure_process, import_lean
 from swarm.urls.canonical import is_this_machine
+
+if TYPE_CHECKING:
+    from rendezvous.commands.display import RootDisplay
+    from rendezvous.root import Ready
 
 EXIT_UNREACHABLE: Final = 3
 EXIT_LOCKED: Final = 6
@@ -153,12 +157,19 @@ def run_root(settings: RootSettings, share: bool = False) -> None:
 
     import_aiohttp()
     import_lean("structlog", "rendezvous.root")
-    from swarm.process.logs import configure
+    from rendezvous.commands.display import RootDisplay
+    from swarm.process.logs import configure, configure_screen
+    from swarm.process.screen import open_screen
 
-    configure(level=settings.log_level)
+    display = None
+    if screen := click.get_current_context().with_resource(open_screen(sys.stdout)):
+        display = RootDisplay(screen)
+        configure_screen(screen, display.describe, level=settings.log_level)
+    else:
+        configure(level=settings.log_level)
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     with asyncio.Runner(loop_factory=_uvloop_factory()) as runner:
-        runner.run(_run(settings.with_sharing() if share else settings))
+        runner.run(_run(settings.with_sharing() if share else settings, display))
 
 
 def _uvloop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
@@ -170,11 +181,11 @@ def _uvloop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
     return uvloop.new_event_loop
 
 
-async def _run(settings: RootSettings) -> None:
+async def _run(settings: RootSettings, display: RootDisplay | None) -> None:
     import msgspec
 
     from rendezvous.commands.last_start import save_options
-    from rendezvous.root import Ready, serve
+    from rendezvous.root import serve
     from swarm.process.sd_notify import notify_ready
     from swarm.protocol.identity import write_private
 
@@ -186,7 +197,10 @@ async def _run(settings: RootSettings) -> None:
         for number in (signal.SIGINT, signal.SIGTERM):
             loop.remove_signal_handler(number)
             signal.signal(number, _force_exit_handler(time.monotonic() + SIGNAL_DEBOUNCE_S))
-        click.echo("stopping; press Ctrl-C again to exit immediately", err=True)
+        if display is None:
+            click.echo("stopping; press Ctrl-C again to exit immediately", err=True)
+        else:
+            display.show_stopping()
 
     for number in (signal.SIGINT, signal.SIGTERM):
         loop.add_signal_handler(number, request_stop)
@@ -194,16 +208,11 @@ async def _run(settings: RootSettings) -> None:
     def ready(info: Ready) -> None:
         save_options(settings.data, click.get_current_context().params, os.environ)
         login = _create_profile(info, os.environ)
-        click.echo(f"the root is running at {info.door}; the operator key is in {info.operator_key_file}")
-        click.echo("open that URL in a browser for the dashboard; swarm-root dashboard prints a login link")
-        click.echo(f"workers join with: swarm-worker '{info.join_link}'")
-        if settings.lacks_public_url:
-            _warn_local_link("add --share, or set --public-url to the URL at which workers can reach the root")
-        elif is_this_machine(urlsplit(info.door).hostname or ""):
-            click.echo("this link works only on this machine; add --share to let other machines join")
-        if login is not None:
-            click.echo(login)
-        sys.stdout.flush()
+        link_hint = _suggest_sharing(settings, info)
+        if display is None:
+            _print_ready(settings, info, link_hint=link_hint, login_note=login)
+        else:
+            display.show_ready(info, link_hint=link_hint, login_note=login)
         if settings.ready_file is not None:
             write_private(settings.ready_file, msgspec.json.encode(info) + b"\n")  # the join link is a secret
         notify_ready()
@@ -211,10 +220,31 @@ async def _run(settings: RootSettings) -> None:
         gc.freeze()
 
     try:
-        await serve(settings, ready=ready, stop=stop)
+        await serve(settings, ready=ready, stop=stop, watch=display.watch if display else None)
     finally:  # uvloop leaves the handlers installed, which would swallow Ctrl-C in the calling program
         for number in (signal.SIGINT, signal.SIGTERM):
             loop.remove_signal_handler(number)
+
+
+def _suggest_sharing(settings: RootSettings, info: Ready) -> str | None:
+    """Return the remedy for a join link that works only on this machine, or None if it works elsewhere."""
+    if settings.lacks_public_url:
+        return "add --share, or set --public-url to the URL at which workers can reach the root"
+    return "add --share to let other machines join" if is_this_machine(urlsplit(info.door).hostname or "") else None
+
+
+def _print_ready(settings: RootSettings, info: Ready, *, link_hint: str | None, login_note: str | None) -> None:
+    """Print the start-up summary to a pipe or a file."""
+    click.echo(f"the root is running at {info.door}; the operator key is in {info.operator_key_file}")
+    click.echo("open that URL in a browser for the dashboard; swarm-root dashboard prints a login link")
+    click.echo(f"workers join with: swarm-worker '{info.join_link}'")
+    if link_hint is not None and settings.lacks_public_url:
+        _warn_local_link(link_hint)
+    elif link_hint is not None:
+        click.echo(f"this link works only on this machine; {link_hint}")
+    if login_note is not None:
+        click.echo(login_note)
+    sys.stdout.flush()
 
 
 def _warn_local_link(hint: str) -> None:

@@ -35,7 +35,7 @@ from rendezvous.api.sockets import claim_bind, listen, peer_address, peer_port, 
 from rendezvous.api.worker.ipfs_rpc import add_ipfs_routes
 from rendezvous.dashboard.app import add_dashboard
 from rendezvous.directory import RootDirectory, open_directory
-from rendezvous.fleet.registry import RESERVED_S
+from rendezvous.fleet.registry import RESERVED_S, Fleet
 from rendezvous.intake import open_intakes
 from rendezvous.ledger.db.engine import is_shared
 from rendezvous.ledger.ledger import open_ledger
@@ -114,13 +114,20 @@ class RootResources:
     reconciler: Reconciler | None = None
 
 
-async def serve(settings: RootSettings, *, ready: Callable[[Ready], None], stop: asyncio.Event) -> None:
+async def serve(
+    settings: RootSettings,
+    *,
+    ready: Callable[[Ready], None],
+    stop: asyncio.Event,
+    watch: Callable[[Fleet], Coroutine[Any, Any, None]] | None = None,
+) -> None:
     """Run a root until ``stop`` is set.
 
     Args:
         settings: The root's settings.
         ready: Called once the API is accepting requests.
         stop: Set to request a shutdown.
+        watch: Runs after ``ready`` until the shutdown begins, to observe the workers.
 
     Raises:
         ConfigurationError: The settings are invalid, or a root restored from a backup has replaced this one.
@@ -156,7 +163,8 @@ async def serve(settings: RootSettings, *, ready: Callable[[Ready], None], stop:
             site = await listen(settings, runner, reserved_socket)
             ready(await _ready_info(root))
             log.info("root_started", door=settings.url, admission=root.charter.admission, p2p=settings.p2p)
-            await stop.wait()
+            async with _run_in_background(*([watch(root.server.fleet)] if watch else [])):
+                await stop.wait()
             log.info("root_stopping")
             await site.stop()
             root.server.stream.wake()

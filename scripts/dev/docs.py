@@ -31,6 +31,7 @@ from rendezvous.settings import RootSettings
 from swarm.cli.swarm import cli as swarm_cli
 from swarm.cli.worker.money import redeem, release, wallet
 from swarm.cli.worker.program import worker as worker_cli
+from swarm.cli.worker.status import status as worker_status
 from swarm.model import RETRYABLE_REASONS, TRANSITIONS, Reason, RefusalCode
 from swarm.process.settings import ENVIRONMENT_PREFIX, Declared, declared
 from swarm.worker import metrics as worker_metrics
@@ -71,6 +72,7 @@ PYTHON_API = {
 PROGRAMS: tuple[tuple[str, click.Command], ...] = (
     ("swarm", swarm_cli),
     ("swarm-worker", worker_cli),
+    ("swarm-worker status", worker_status),
     ("swarm-worker wallet", wallet),
     ("swarm-worker redeem", redeem),
     ("swarm-worker release", release),

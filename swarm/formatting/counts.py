@@ -1,8 +1,19 @@
 """Counts with their nouns."""
 
+from collections.abc import Sequence
+from typing import Final
+
 __all__: list[str] = []
+
+MAX_NAMES: Final = 3
 
 
 def number_of(count: int, noun: str) -> str:
     """Format a count with its noun, as in ``1 task`` or ``2 tasks``."""
     return f"{count} {noun}{'' if count == 1 else 's'}"
+
+
+def list_names(names: Sequence[str]) -> str:
+    """Join a few names, as in ``a and b`` or ``a, b, c and 5 more``."""
+    *first, last = names if len(names) <= MAX_NAMES else [*names[:MAX_NAMES], f"{len(names) - MAX_NAMES:,} more"]
+    return f"{', '.join(first)} and {last}" if first else last

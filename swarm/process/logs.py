@@ -5,12 +5,14 @@ written to the same stream, subject to ``LIBRARY_LEVELS``.
 
 Nothing is configured at import time. Entry points call ``configure``, or ``configure_unless_done`` when embedded in
 another application. Library functions call ``configure_fallback``, which does not touch ``logging``.
+The root and the worker call ``configure_screen`` on a terminal, to show sentences instead of events.
 """
 
 from __future__ import annotations
 
 import contextlib
 import functools
+import io
 import json as json_module
 import logging
 import sys
@@ -24,6 +26,7 @@ import orjson
 import structlog
 
 from swarm.formatting.terminal import escape_line, escape_text, unwrap
+from swarm.process.screen import Screen
 
 __all__ = [
     "configure",
@@ -156,7 +159,17 @@ def configure(
         libraries: Whether to include records from the ``logging`` module.
     """
     stream = unwrap(sys.stderr if stream is None else stream)
-    shared, renderer = _processors(stream, json=json)
+    _install(stream, level, *_processors(stream, json=json), libraries=libraries)
+
+
+def _install(
+    stream: TextIO,
+    level: str,
+    shared: list[structlog.typing.Processor],
+    renderer: list[structlog.typing.Processor],
+    *,
+    libraries: bool,
+) -> None:
     # Bypass ``logging`` for our own lines. There is one per task, and ``logging`` would cost a fifth of a small task.
     structlog.configure(
         processors=[*shared, *renderer],
@@ -167,6 +180,31 @@ def configure(
     if libraries:
         _capture_stdlib_logging(stream, level, shared, renderer)
     quieten_libraries()
+
+
+def configure_screen(screen: Screen, describe: Callable[[Mapping[str, Any]], str | None], *, level: str) -> None:
+    """Configure logging for a program that shows a screen.
+
+    If standard error is a terminal, events are printed on the screen: in full at the debug level, and otherwise as the
+    sentences that ``describe`` returns.
+    """
+    if sys.stderr is None or not sys.stderr.isatty():
+        configure(level=level)
+        return
+    shared, _ = _processors(sys.stderr, json=False)
+    render_in_full = structlog.dev.ConsoleRenderer(colors=False, exception_formatter=structlog.dev.plain_traceback)
+
+    def show(logger: Any, method: str, event: MutableMapping[str, Any]) -> str:
+        if level == "debug":
+            screen.say(render_in_full(logger, method, _escape_values(logger, method, event)), wrap=False)
+        elif (sentence := describe(event)) is not None:
+            screen.say(sentence)
+            if traceback := event.get("exception"):
+                screen.say(traceback, wrap=False)
+        return ""
+
+    # ``show`` has printed the event, so the lines that the loggers would write are discarded.
+    _install(_Discard(), level, shared, [structlog.processors.format_exc_info, show], libraries=True)
 
 
 def configure_unless_done(level: str) -> None:
@@ -257,6 +295,11 @@ class _LineWriter:
             self._stream.flush()
 
     debug = info = warning = error = critical = msg
+
+
+class _Discard(io.StringIO):
+    def write(self, text: str) -> int:
+        return len(text)
 
 
 class _LevelFilter:

@@ -6,7 +6,7 @@ Nothing here blocks. Work that needs the disk is started in a nursery.
 from __future__ import annotations
 
 import math
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Any, Final
 from urllib.parse import urlsplit
@@ -45,6 +45,9 @@ MAX_LINGER_S: Final = 0.1
 #: A batch is uploaded this long before a delayed poll is due, so that the poll can report it.
 UPLOAD_LEAD_S: Final = 0.02
 
+#: The sites that a worker is said to be working on are those of this many pages.
+MAX_RECENT_URLS: Final = 32
+
 HOLD_NO_SPACE: Final = "there is no disk space for more results"
 HOLD_DEFERRED: Final = "a task was deferred"
 HOLD_SELF_CHECK: Final = "hosts known to work are unreachable, so this machine's own network is suspected"
@@ -73,6 +76,9 @@ class Counters:
         self.tasks_done = 0
         self.tasks_failed = 0
         self.announcements = 0
+        self.pages = 0
+        #: The URLs of the latest pages, oldest first.
+        self.recent_urls: deque[str] = deque(maxlen=MAX_RECENT_URLS)
         #: Keyed by ``Grant.via``.
         self.grants = Counter[str]()
 
@@ -327,6 +333,9 @@ class Dispatch:
 
     def _succeeded(self, executed: Executed) -> None:
         self._counters.items += sum(outcome.record_count or 0 for outcome in executed.manifest.outcomes)
+        urls = [outcome.url for outcome in executed.manifest.outcomes if outcome.reason is None]
+        self._counters.pages += len(urls)
+        self._counters.recent_urls.extend(urls)
         if any(outcome.status is not None for outcome in executed.manifest.outcomes):
             self._mark_network_up()
 

@@ -60,6 +60,8 @@ from swarm.worker.settings import WorkerSettings
 from swarm.worker.signing_key import keep_published
 from swarm.worker.site_check import SiteCheck
 from swarm.worker.statement import Statements
+from swarm.worker.status import StatusReporter
+from swarm.worker.status_source import StatusSource
 from swarm.worker.tools import cache_robots_rules, fetcher_for, tools_for
 from swarm.worker.triage import Triage
 from swarm.worker.wake import Wake
@@ -89,6 +91,7 @@ async def run(
     say: Callable[[str], None] = lambda _: None,
     started: Callable[[], None] = lambda: None,
     parser_process: ParserProcess | None = None,
+    reporter: StatusReporter | None = None,
 ) -> None:
     """Join a swarm and process tasks until stopped.
 
@@ -101,6 +104,7 @@ async def run(
         say: prints a status line.
         started: called once the worker is running and handles stop requests.
         parser_process: a parser that the caller has already started.
+        reporter: publishes the worker's status.
 
     Raises:
         ApiUnreachable: no root responded on the first start.
@@ -131,7 +135,8 @@ async def run(
         open_shared_browser(settings, fetcher) as browser,
         trio.open_nursery() as notices,
     ):
-        notices.start_soon(partial(print_joined, api, settings, identity, link_url=link.url, say=say))
+        if reporter is None or not reporter.is_shown:
+            notices.start_soon(partial(print_joined, api, settings, identity, link_url=link.url, say=say))
         notices.start_soon(keep_published, identity, api)
         means = Resources(
             identity=identity,
@@ -160,7 +165,7 @@ async def run(
                 api.robots,
             ),
         )
-        await work(settings, means, stops=stops, say=say, started=started)
+        await work(settings, means, stops=stops, say=say, started=started, reporter=reporter)
         notices.cancel_scope.cancel()  # these may still be waiting for a root
     blocks.close()
 
@@ -174,6 +179,7 @@ async def work(
     started: Callable[[], None] = lambda: None,
     clock: Callable[[], float] = boottime,
     wall: Callable[[], float] = time.time,
+    reporter: StatusReporter | None = None,
 ) -> None:
     """Process tasks until stopped. ``clock`` times leases and ``wall`` the owner's limits; see also ``run``."""
     identity, api, journal = means.identity, means.api, means.journal
@@ -297,6 +303,8 @@ async def work(
                 partial(run_peer, p2p, settings, means, machine, storage, counters=counters, wake=wake, clock=clock)
             )
         nursery.start_soon(payee.watch_collateral)
+        if reporter is not None:
+            reporter.read = StatusSource(settings, means, machine, counters, p2p, payee, clock=clock).read
 
         started()
         await drain_on_stop(stops, machine, apply, wake=wake, clock=clock, grace_s=settings.grace_s, say=say)

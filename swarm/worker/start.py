@@ -27,6 +27,7 @@ from swarm.web.agent import trusted_cas, user_agent
 from swarm.worker.p2p import check_peer_options
 from swarm.worker.run import run
 from swarm.worker.settings import WorkerSettings
+from swarm.worker.status import StatusReporter, WorkerStatus
 
 log = structlog.get_logger()
 
@@ -42,8 +43,11 @@ def start(
     say: Callable[[str], None],
     executors: Mapping[str, Executor] | None = None,
     parser_process: ParserProcess | None = None,
+    show_status: Callable[[WorkerStatus], None] | None = None,
 ) -> None:
     """Run a worker in this process until it has drained after SIGINT or SIGTERM.
+
+    ``show_status`` is called once per second. If it is given, the startup summary is not passed to ``say``.
 
     Raises:
         SwarmError: the worker failed.
@@ -59,9 +63,15 @@ def start(
     with open_identity(settings.data.expanduser()) as identity:
         if settings.ca_file is not None:
             _trust_in_uploads(settings.ca_file, identity.directory / CA_BUNDLE_FILE)
-        trio.run(
-            lambda: _run(settings, join_link, identity, say=say, executors=executors, parser_process=parser_process)
-        )
+        reporter = StatusReporter(identity.directory, show_status)
+        try:
+            trio.run(
+                lambda: _run(
+                    settings, join_link, identity, reporter, say=say, executors=executors, parser_process=parser_process
+                )
+            )
+        finally:
+            reporter.close()
 
 
 def _validate_settings(settings: WorkerSettings) -> None:
@@ -97,6 +107,7 @@ async def _run(
     settings: WorkerSettings,
     link: JoinLink,
     identity: Identity,
+    reporter: StatusReporter,
     *,
     say: Callable[[str], None],
     executors: Mapping[str, Executor] | None,
@@ -113,6 +124,7 @@ async def _run(
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(_forward_signals, signals, stop, working, nursery.cancel_scope)
+                nursery.start_soon(reporter.run)
                 await run(
                     settings,
                     link,
@@ -122,6 +134,7 @@ async def _run(
                     say=say,
                     started=started,
                     parser_process=parser_process,
+                    reporter=reporter,
                 )
                 nursery.cancel_scope.cancel()
         except BaseExceptionGroup as group:

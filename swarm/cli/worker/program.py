@@ -45,6 +45,8 @@ MONEY_COMMANDS: Final = {
     "release": "Release the funds locked for this worker before it retires.",
 }
 
+COMMANDS: Final = {"status": "Show what this machine's worker is doing.", **MONEY_COMMANDS}
+
 #: Options are identified by their ``WorkerSettings`` field names.
 OPTION_SECTIONS: Final[HelpSections] = {
     "Worker": (
@@ -94,7 +96,7 @@ def _with_settings(command: Callable[..., None]) -> Callable[..., None]:
 @click.command(
     cls=Command,
     option_sections=OPTION_SECTIONS,
-    tables={"Commands": MONEY_COMMANDS, "Exit codes": EXIT_CODES},
+    tables={"Commands": COMMANDS, "Exit codes": EXIT_CODES},
     examples=[
         ("join a swarm", "swarm-worker 'https://root.example/join#INVITE.KEYID'"),
         ("rejoin the last swarm", "swarm-worker"),
@@ -111,6 +113,7 @@ def _with_settings(command: Callable[..., None]) -> Callable[..., None]:
         ("send rewards to your own wallet", "swarm-worker LINK --payout 0x71C7656EC7ab88b098defB751B7401B5f6d8976F"),
         ("run a second worker on this machine", "swarm-worker LINK --data ~/second-worker"),
         ("connect only to the root, not to peers", "swarm-worker LINK --p2p off"),
+        ("check on a running worker", "swarm-worker status"),
         ("show earnings", "swarm-worker wallet"),
     ],
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 110},
@@ -133,10 +136,18 @@ def worker(link: str | None, discover: bool, **options: Any) -> None:
         raise click.UsageError("--discover and LINK cannot be used together")
     settings = load(WorkerSettings, options, os.environ, other_prefixes=(ROOT_PREFIX,))
     import_lean("httpx", "structlog", "swarm.worker.start")
-    from swarm.process.logs import configure
+    from swarm.cli.worker.display import WorkerDisplay, describe_worker_event
+    from swarm.process.logs import configure, configure_screen
+    from swarm.process.screen import open_screen
     from swarm.worker.start import start
 
-    configure(level=settings.log_level)
+    say: Callable[[str], None] = click.echo
+    show_status = None
+    if screen := click.get_current_context().with_resource(open_screen(sys.stdout)):
+        say, show_status = screen.say, WorkerDisplay(screen).show
+        configure_screen(screen, describe_worker_event, level=settings.log_level)
+    else:
+        configure(level=settings.log_level)
     parser = None
     if link == "-":
         from swarm.crawler.parsing.parser_client import ParserProcess
@@ -156,8 +167,8 @@ def worker(link: str | None, discover: bool, **options: Any) -> None:
     elif link is None:
         from swarm.cli.worker.link import last_swarm
 
-        settings, link = last_swarm(settings, echo=click.echo)
-    start(settings, link, say=click.echo, parser_process=parser)
+        settings, link = last_swarm(settings, echo=say)
+    start(settings, link, say=say, parser_process=parser, show_status=show_status)
 
 
 def exit_code(error: SwarmError) -> int:
@@ -177,9 +188,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
         configure_process()
     args = list(sys.argv[1:] if arguments is None else arguments)
     command, name = worker, "swarm-worker"
-    if args and args[0] in MONEY_COMMANDS:  # a link is a URL, so it cannot be mistaken for a command
-        from swarm.cli.worker import money
+    if args and args[0] in COMMANDS:  # a link is a URL, so it cannot be mistaken for a command
+        from swarm.cli.worker import money, status
 
-        command, name = getattr(money, args[0]), f"swarm-worker {args[0]}"
+        command, name = getattr(money if args[0] in MONEY_COMMANDS else status, args[0]), f"swarm-worker {args[0]}"
         args = args[1:]
     return run(command, args, program=name, explain=lambda error: (error.hint, exit_code(error)))

@@ -1,0 +1,140 @@
+"""What a worker shows on a terminal: a few sentences and one status line."""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Callable, Mapping
+from typing import Any, Final
+
+from swarm.eth.amounts import format_eth
+from swarm.formatting.counts import list_names, number_of
+from swarm.formatting.sizes import format_bytes
+from swarm.formatting.terminal import escape_line
+from swarm.process.log_sentences import Sentences, add_remedy, describe_event
+from swarm.process.screen import Screen
+from swarm.worker.status import WorkerStatus
+
+__all__: list[str] = []
+
+#: The minimum time between two sentences about the sites.
+NEWS_INTERVAL_S: Final = 30.0
+
+CONNECTING: Final = "Connecting to the root…"
+
+SENTENCES: Final[Sentences] = {
+    "channel_exit": "The payer is withdrawing its deposit. To keep your earnings, run: swarm-worker redeem",
+    "channel_unwatched": "The payer's deposit cannot be checked at {node}: {reason}",
+    "closed_network": "The swarm's peer-to-peer network is private, so only HTTPS is used.",
+    "door_not_named": "The saved key is not valid for {url}, so the worker is enrolling there.",
+    "door_unreachable": "The root at {url} is unreachable: {reason}",
+    "door_untrusted": "The root at {url} is not trusted: {reason}",
+    "executor_broke": "A task of the kind {kind} raised an exception.",
+    "executor_left_out": "The plugin for {kind} tasks is not used: {why}",
+    "joining_postponed": "Waiting {wait_s} s to join: {reason}",
+    "key_not_taken": "The root rejected the saved key, so the worker is enrolling again: {reason}",
+    "outcome_refused": "The root rejected a result: {reason}",
+    "own_network_suspected": "This machine's network seems to be down. Retrying in {wait_s} s.",
+    "parser_died": "The parser exited while it read a page of {page_bytes} bytes.",
+    "root_found_elsewhere": "The root has moved to {url}",
+    "root_restored_elsewhere": "The root was restored from a backup at {url}",
+    "root_trusted_on_first_use": "The link has no key ID, so the root at {url} is trusted without verification.",
+    "upload_waits": "Results cannot be uploaded yet: {reason}",
+    "voucher_redeemed": "Redeemed a voucher in the transaction {transaction}",
+    "websocket_does_not_pass": "WebSocket connections to {url} fail, so the worker polls over HTTP: {reason}",
+    # The status reports these.
+    "session_lost": "",
+    "worker_stalled": "",
+}
+
+
+def describe_worker_event(event: Mapping[str, Any]) -> str | None:
+    is_withdrawal_over = event["event"] == "channel_exit" and not event.get("exit_at")
+    return None if is_withdrawal_over else describe_event(event, SENTENCES)
+
+
+def _format_figures(status: WorkerStatus) -> list[str]:
+    """Return the parts of the status line."""
+    parts = [f"{status.pages:,} page{'' if status.pages == 1 else 's'}"]
+    if status.tasks_failed:
+        parts.append(f"{status.tasks_failed:,} failed")
+    if status.state != "stopped":
+        parts.append(f"{status.pages_per_s:.1f}/s" if status.state == "working" else status.state)
+    if status.peers is not None:
+        parts.append(number_of(status.peers, "peer"))
+    parts.append(format_bytes(status.bytes_downloaded))
+    if status.paid_wei is not None:
+        pending = format_eth(status.pending_wei or 0).removesuffix(" eth")
+        parts.append(f"{format_eth(status.paid_wei)} paid, {pending} pending")
+    return parts
+
+
+def format_status_line(status: WorkerStatus, *, width: float = math.inf) -> str:
+    """Join the figures. If they are too wide, those before the last are dropped, from the right."""
+    parts = _format_figures(status)
+    while len(" · ".join(parts)) > width and len(parts) > 2:
+        del parts[-2]
+    return " · ".join(parts)
+
+
+def describe_summary(status: WorkerStatus) -> list[str]:
+    return [escape_line(sentence) for sentence in status.summary]
+
+
+def describe_network(status: WorkerStatus) -> str | None:
+    if not status.peers:
+        return None
+    gossip = " Tasks arrive by gossip." if status.receives_gossip else ""
+    return f"Connected to {number_of(status.peers, 'peer')}.{gossip}"
+
+
+def describe_sites(status: WorkerStatus) -> str | None:
+    is_current = status.state == "working" and status.sites
+    return f"Working on {escape_line(list_names(status.sites))}." if is_current else None
+
+
+def describe_reason(status: WorkerStatus) -> str | None:
+    if status.reason is None:
+        return None
+    return add_remedy(f"Not taking tasks: {escape_line(status.reason)}", escape_line(status.remedy or ""))
+
+
+class WorkerDisplay:
+    """The live view of a worker. It prints a sentence when something changes, and keeps the status line current."""
+
+    def __init__(self, screen: Screen, *, clock: Callable[[], float] = time.monotonic) -> None:
+        self._screen = screen
+        self._clock = clock
+        self._previous = WorkerStatus()
+        self._has_told_gossip = False
+        self._told_sites: set[str] = set()
+        self._told_sites_at = -math.inf
+
+    def show(self, status: WorkerStatus) -> None:
+        previous, self._previous = self._previous, status
+        if status.state == "stopped":
+            self._screen.show_status("")
+            if status.summary:
+                self._screen.say(f"Stopped. {format_status_line(status)}")
+            return
+        if not previous.summary:
+            for sentence in describe_summary(status):
+                self._screen.say(sentence)
+        elif previous.state == "offline" and status.state != "offline":
+            self._screen.say("Reconnected to the root.")
+        if status.reason != previous.reason and (reason := describe_reason(status)):
+            self._screen.say(reason)
+        elif previous.state == "paused" and status.state in ("idle", "working"):
+            self._screen.say("Taking tasks again.")
+        if status.receives_gossip and not self._has_told_gossip and (network := describe_network(status)):
+            self._has_told_gossip = True
+            self._screen.say(network)
+        self._tell_sites(status)
+        line = format_status_line(status, width=self._screen.status_width)
+        self._screen.show_status(line if status.summary else CONNECTING)
+
+    def _tell_sites(self, status: WorkerStatus) -> None:
+        is_due = self._clock() - self._told_sites_at >= NEWS_INTERVAL_S
+        if is_due and not self._told_sites.issuperset(status.sites) and (sentence := describe_sites(status)):
+            self._told_sites, self._told_sites_at = set(status.sites), self._clock()
+            self._screen.say(sentence)

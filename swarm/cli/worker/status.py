@@ -1,0 +1,84 @@
+"""The ``swarm-worker status`` command."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+
+from swarm.formatting.durations import age
+from swarm.formatting.terminal import fit
+from swarm.process.command_line import Command, setting_option
+from swarm.process.settings import declared, load
+from swarm.worker.settings import ROOT_PREFIX, WorkerSettings
+
+if TYPE_CHECKING:
+    from swarm.worker.status import WorkerStatus
+
+__all__: list[str] = []
+
+EXIT_NOT_RUNNING: Final = 1
+
+
+@click.command(
+    cls=Command,
+    examples=[
+        ("show what the worker is doing", "swarm-worker status"),
+        ("show another worker on this machine", "swarm-worker status --data ~/second-worker"),
+    ],
+    context_settings={"help_option_names": ["-h", "--help"]},
+)
+@setting_option(next(setting for setting in declared(WorkerSettings) if setting.field == "data"))
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+def status(as_json: bool, **options: Any) -> int:
+    """Show this machine's worker: its pages, peers, traffic and earnings.
+
+    If the worker is not running, show the figures of its last run and exit with code 1.
+    """
+    import msgspec
+
+    from swarm.protocol.identity import is_locked, read_address
+    from swarm.worker.status import WorkerStatus, read_status
+
+    directory = load(WorkerSettings, options, os.environ, other_prefixes=(ROOT_PREFIX,)).data.expanduser()
+    read_address(directory)  # fails if this is not a worker's directory
+    is_running = is_locked(directory)
+    saved, age_s = read_status(directory) or (WorkerStatus(), None)
+    if not is_running:  # a worker that was killed could not record this
+        saved = saved.as_stopped()
+    if as_json:
+        click.echo(msgspec.json.encode(msgspec.structs.asdict(saved) | {"age_s": age_s and round(age_s, 1)}).decode())
+    else:
+        for line in filter(None, _describe(saved, age_s)):
+            click.echo(fit(line, sys.stdout))
+    return 0 if is_running else EXIT_NOT_RUNNING
+
+
+def _describe(saved: WorkerStatus, age_s: float | None) -> Iterator[str | None]:
+    from swarm.cli.worker.display import (
+        CONNECTING,
+        describe_network,
+        describe_reason,
+        describe_sites,
+        describe_summary,
+        format_status_line,
+    )
+    from swarm.worker.status import SAVE_INTERVAL_S
+
+    if saved.state == "stopped":
+        yield "The worker is not running."
+        if saved.summary and age_s is not None:
+            yield f"Its last run ended {age(age_s)} ago."
+            yield format_status_line(saved)
+    elif age_s is None:
+        yield "The worker is running, but has saved no status. Its disk may be full, or it may be an older version."
+    else:
+        if age_s > 2 * SAVE_INTERVAL_S:
+            yield f"This status is {age(age_s)} old. The worker may be suspended, or its disk may be full."
+        yield from describe_summary(saved) or [CONNECTING]
+        yield from (describe_network(saved), describe_sites(saved), describe_reason(saved))
+        if saved.summary:
+            yield format_status_line(saved)

@@ -1,0 +1,112 @@
+"""A worker's status for its owner, and the file through which other processes read it."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections import deque
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final, Literal
+
+import msgspec
+import trio
+
+__all__: list[str] = []
+
+STATUS_FILE: Final = "status.json"
+REFRESH_INTERVAL_S: Final = 1.0
+#: An unchanged status is saved this often, to show that the worker is responsive.
+SAVE_INTERVAL_S: Final = 15.0
+#: The rate is an average over this many refreshes.
+RATE_SAMPLES: Final = 10
+
+State = Literal["connecting", "working", "idle", "paused", "offline", "stopped"]
+
+
+class WorkerStatus(msgspec.Struct, frozen=True, kw_only=True):
+    """What a worker is doing. The counters begin at its start, and the earnings cover all of its runs.
+
+    Attributes:
+        summary: sentences about its swarm and its limits. Empty until it has joined.
+        reason: why it takes no tasks, if it is paused or offline.
+        sites: the hosts of its latest pages, newest first.
+        peers: the number of connected peers, or None if it does not use the peer-to-peer network.
+        paid_wei: a decimal string, or None if it is unknown or the swarm does not pay.
+    """
+
+    state: State = "connecting"
+    summary: tuple[str, ...] = ()
+    reason: str | None = None
+    remedy: str | None = None
+    sites: tuple[str, ...] = ()
+    pages: int = 0
+    pages_per_s: float = 0.0
+    tasks_failed: int = 0
+    bytes_downloaded: int = 0
+    peers: int | None = None
+    receives_gossip: bool = False
+    paid_wei: str | None = None
+    pending_wei: str | None = None
+
+    def as_stopped(self) -> WorkerStatus:
+        """Return the part of the status that remains true after the worker has exited."""
+        return msgspec.structs.replace(
+            self, state="stopped", reason=None, remedy=None, pages_per_s=0.0, peers=None, receives_gossip=False
+        )
+
+
+class StatusReporter:
+    """The task that saves a worker's status and passes it to ``show``. Create it once the directory is locked.
+
+    Attributes:
+        read: returns the current status. The worker sets it once it is running.
+    """
+
+    def __init__(self, directory: Path, show: Callable[[WorkerStatus], None] | None = None) -> None:
+        self.read: Callable[[], WorkerStatus] = WorkerStatus
+        self.is_shown: Final = show is not None
+        self._show = show or (lambda _: None)
+        self._path = directory / STATUS_FILE
+        self._save(self.read())
+
+    async def run(self) -> None:
+        """Refresh the status until cancelled."""
+        samples: deque[tuple[float, int]] = deque(maxlen=RATE_SAMPLES + 1)
+        saved, saved_at = None, 0.0
+        while True:
+            now, status = trio.current_time(), self.read()
+            samples.append((now, status.pages))
+            since, earlier_pages = samples[0]
+            if status.pages > earlier_pages:
+                state = "working" if status.state == "idle" else status.state
+                rate = (status.pages - earlier_pages) / (now - since)
+                status = msgspec.structs.replace(status, state=state, pages_per_s=round(rate, 1))
+            self._show(status)
+            if status != saved or now - saved_at >= SAVE_INTERVAL_S:
+                await trio.to_thread.run_sync(self._save, status)
+                saved, saved_at = status, now
+            await trio.sleep(REFRESH_INTERVAL_S)
+
+    def close(self) -> None:
+        """Report the final figures."""
+        status = self.read().as_stopped()
+        self._save(status)
+        self._show(status)
+
+    def _save(self, status: WorkerStatus) -> None:
+        """Replace the file atomically. It is not worth an fsync, and a full disk is reported elsewhere."""
+        temporary = self._path.with_suffix(".tmp")
+        with contextlib.suppress(OSError):
+            temporary.touch(mode=0o600)
+            temporary.write_bytes(msgspec.json.encode(status))
+            temporary.replace(self._path)
+
+
+def read_status(directory: Path) -> tuple[WorkerStatus, float] | None:
+    """Return the saved status and its age in seconds, or None if it is missing or damaged."""
+    path = directory / STATUS_FILE
+    try:
+        return msgspec.json.decode(path.read_bytes(), type=WorkerStatus), time.time() - path.stat().st_mtime
+    except (FileNotFoundError, msgspec.MsgspecError):
+        return None

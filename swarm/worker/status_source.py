@@ -1,0 +1,108 @@
+"""The collection of a running worker's status from its parts."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterator
+from urllib.parse import urlsplit
+
+import attrs
+
+from swarm.eth.amounts import show_wei
+from swarm.formatting.ids import shorten_address
+from swarm.formatting.sizes import format_bytes
+from swarm.net.proxy import list_proxy_variables
+from swarm.worker.dispatch import Counters
+from swarm.worker.leasing.concurrency import resolve_concurrency
+from swarm.worker.leasing.state_machine import StateMachine
+from swarm.worker.p2p import PeerHandle
+from swarm.worker.payee import Payee
+from swarm.worker.resources import Resources
+from swarm.worker.settings import WorkerSettings
+from swarm.worker.status import State, WorkerStatus
+
+__all__: list[str] = []
+
+
+@attrs.define
+class StatusSource:
+    """The parts of a worker that its status describes."""
+
+    _settings: WorkerSettings
+    _resources: Resources
+    _machine: StateMachine
+    _counters: Counters
+    _p2p: PeerHandle
+    _payee: Payee
+    _clock: Callable[[], float]
+    _summary: tuple[str, ...] = attrs.field(default=(), init=False)
+
+    def read(self) -> WorkerStatus:
+        counters = self._counters
+        if not self._summary and self._resources.api.connected:
+            self._summary = tuple(self._summarize())
+        state, reason, remedy = self._find_state()
+        return WorkerStatus(
+            state=state,
+            reason=reason,
+            remedy=remedy,
+            summary=self._summary,
+            sites=tuple(dict.fromkeys(urlsplit(url).hostname or url for url in reversed(counters.recent_urls))),
+            pages=counters.pages,
+            tasks_failed=counters.tasks_failed,
+            bytes_downloaded=counters.bytes_downloaded,
+            peers=None if self._p2p.peer is None else self._p2p.peers,
+            receives_gossip=self._machine.receives_gossip(self._clock()),
+        )
+
+    def _find_state(self) -> tuple[State, str | None, str | None]:
+        """Return the state, and any reason for taking no tasks with its remedy."""
+        if not self._resources.api.connected:
+            if url := self._resources.foreign_url():
+                return "offline", f"another swarm now runs at {url}", "ask its operator for a new join link"
+            if not self._summary:
+                return "connecting", None, None
+            return "offline", "the root is not responding", "the worker keeps trying; to diagnose, run: swarm doctor"
+        if (stall := self._machine.find_stall(self._clock())) is not None:
+            return "paused", stall.message, stall.hint
+        if self._machine.paused is not None:
+            return "paused", f"the swarm is paused: {self._machine.paused}", None
+        return "working" if self._machine.working else "idle", None, None
+
+    def _summarize(self) -> Iterator[str]:
+        settings, api, address = self._settings, self._resources.api, self._resources.identity.address
+        name = self._machine.hello.name or "a worker"
+        yield f'Joined "{api.settings.swarm.name}" at {api.url} as {name} ({shorten_address(address)}).'
+        yield f"Limits: {', '.join(_list_limits(settings))}."
+        for rule, hosts in (("only contacts", settings.allow_hosts), ("never contacts", settings.deny_hosts)):
+            if hosts:
+                yield f"It {rule} {', '.join(hosts)}."
+        if settings.allow_private:
+            yield "Tasks may reach this machine and private networks."
+        elif settings.allow_unresolved and list_proxy_variables(os.environ):
+            yield "Host names that only the proxy can resolve are sent to it unchecked."
+        if settings.render:
+            yield f"It runs the JavaScript of up to {settings.render_tabs} pages at once in a browser."
+        if api.settings.ethereum is not None:
+            yield f"Rewards go to {settings.payout or address}."
+        if not settings.p2p or api.settings.peer is None:
+            yield "It connects only to the root, not to peers."
+        else:
+            yield f"Peers may connect to it on {', '.join(settings.listen) or 'a free port'}."
+
+
+def _list_limits(settings: WorkerSettings) -> Iterator[str]:
+    if settings.fixed_slots:
+        yield f"{settings.fixed_slots} tasks at once"
+    else:
+        requests = resolve_concurrency(settings, {}).requests
+        yield f"{requests} requests at once{' (raise ulimit -n for more)' if requests < settings.concurrency else ''}"
+    yield f"{format_bytes(settings.max_disk_bytes)} of disk"
+    rate = settings.bandwidth_bytes_per_s
+    yield "any bandwidth" if rate is None else f"{format_bytes(rate)}/s"
+    if settings.monthly_traffic_bytes is not None:
+        yield f"{format_bytes(settings.monthly_traffic_bytes)} per month"
+    if settings.hours is not None:
+        yield f"{settings.hours} ({settings.hours.zone or 'local time'})"
+    if settings.min_reward_wei:
+        yield f"at least {show_wei(settings.min_reward_wei)} per task"
