@@ -115,7 +115,9 @@ def test_following_nofollow_links_still_obeys_robots_txt(site, crawl):
     site.page("/", *site.items("/p/{}", 3), "/secret", head='<meta name="robots" content="NONE">')
     site.pages["/robots.txt"] = Response(b"User-agent: *\nDisallow: /secret", content_type="text/plain")
 
-    assert "Suggested options: --follow-nofollow" in crawl().summary
+    summary = crawl().summary
+    assert "Suggested options: --follow-nofollow" in summary
+    assert "warning: the crawl may have ended early" in summary
     run = crawl(follow_nofollow=True)
 
     assert run.is_complete

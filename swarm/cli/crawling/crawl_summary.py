@@ -153,7 +153,14 @@ def print_summary(client: Client, job: JobView, stats: CrawlStats, *, has_fields
     doubts = [message for level, message in advice if level >= logging.WARNING]
     lines += [*(message for _, message in advice if message not in doubts), *stats.notes.describe()]
     if job.crawl is not None:
-        lines += [*_describe_skips(job.crawl), *_suggest(job.crawl, pages, stats)]
+        lines += _describe_skips(job.crawl)
+        # Sites mostly use nofollow for edit forms and sort orders. It is worth overriding if it ended the crawl early.
+        results = sum(bool(page.rows) for page in pages.values()) if pages else stats.pages
+        if Skip.NOFOLLOW in job.crawl.left_out and results < _FEW_PAGES:
+            lines.append("Suggested options: --follow-nofollow")
+            doubts.append("the crawl may have ended early, because links are marked nofollow")
+        else:
+            lines += _suggest(job.crawl, pages)
         if Skip.LOGIN_UNVERIFIED in job.crawl.left_out:
             doubts.append("\n".join(format_gap(describe_skip(Skip.LOGIN_UNVERIFIED, job.crawl))))
     lines += ["To see what happened to a URL: swarm why URL", f"To print the rows: swarm results {job.id}"]
@@ -231,12 +238,7 @@ def _describe_skips(crawl: CrawlView) -> Iterator[str]:
             yield from [f"    such as {skip.example}"] if skip.example else []
 
 
-def _suggest(crawl: CrawlView, pages: Mapping[str, CrawledPage], stats: CrawlStats) -> Iterator[str]:
-    # Sites mostly use nofollow for edit forms and sort orders. It is worth overriding if it ended the crawl early.
-    results = sum(bool(page.rows) for page in pages.values()) if pages else stats.pages
-    if Skip.NOFOLLOW in crawl.left_out and results < _FEW_PAGES:
-        yield "Suggested options: --follow-nofollow"
-        return
+def _suggest(crawl: CrawlView, pages: Mapping[str, CrawledPage]) -> Iterator[str]:
     options, removed, requests = [], [], 0
     if required := suggest_required_field(pages):
         field, lists = required
