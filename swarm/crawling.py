@@ -168,9 +168,8 @@ def crawl(
     )
     resume_file = ResumeFile.of(key, os.environ) if resumable else None
     verdicts: list[Verdict] = []  # a reference to the iterator would keep a discarded crawl running
-    has_fields, is_strict = "extract" in draft.spec, job["strict"]
     steps = _run_crawl(
-        open_swarm, prepare, resume_file, has_fields=has_fields, is_strict=is_strict, on_verdict=verdicts.append
+        open_swarm, prepare, resume_file, spec=draft.spec, is_strict=job["strict"], on_verdict=verdicts.append
     )
     return Rows(steps, verdicts)
 
@@ -235,7 +234,7 @@ def _run_crawl(
     prepare: Callable[[], Submission],
     resume_file: ResumeFile | None,
     *,
-    has_fields: bool,
+    spec: Mapping[str, Any],
     is_strict: bool,
     on_verdict: Callable[[Verdict], object],
 ) -> Generator[dict[str, Any] | None]:
@@ -249,7 +248,7 @@ def _run_crawl(
         if resume_file is not None:
             resume_file.save(job)
         try:
-            yield from _iter_rows(client, job, evidence, has_fields=has_fields)
+            yield from _iter_rows(client, job, evidence, spec)
             is_complete = True
             found, view = client.warnings(job), client.job(job)
             verdict = evidence.judge(view, found)
@@ -290,7 +289,9 @@ def _report_warnings(found: Iterable[FieldWarning]) -> None:
         warnings.warn(message, stacklevel=1)
 
 
-def _iter_rows(client: Client, job: str, evidence: Evidence, *, has_fields: bool) -> Iterator[dict[str, Any] | None]:
+def _iter_rows(
+    client: Client, job: str, evidence: Evidence, spec: Mapping[str, Any]
+) -> Iterator[dict[str, Any] | None]:
     """Yield a job's rows as its pages finish, and None after each poll."""
     from swarm.api.results import describe_rendering
     from swarm.crawler.outputs.downloads import save_files
@@ -318,7 +319,7 @@ def _iter_rows(client: Client, job: str, evidence: Evidence, *, has_fields: bool
             repeated_rows += save_files(client, result).repeated_rows
             change = result.manifest.change
             base = {"_url": result.urls[0]} | ({"_change": change} if change else {})
-            if has_fields:
+            if "extract" in spec:
                 yield from (base | record for record in result.records)
                 continue
             for outcome in result.manifest.outcomes:
@@ -327,7 +328,7 @@ def _iter_rows(client: Client, job: str, evidence: Evidence, *, has_fields: bool
                     yield base | {"_body": body} | describe_rendering(outcome)
     for level, message in rendering.describe(client, option='options={"render": "auto"}'):
         _log.log(level, "%s", message)
-    for message in notes.describe():
+    for message in (*notes.describe(), *notes.describe_empty_fields(spec)):
         _log.warning("%s", message)
     if repeated_rows:
         _log.info("Repeated rows removed: %d", repeated_rows)

@@ -103,6 +103,25 @@ def test_a_list_with_an_unpressed_button_is_incomplete(client, site, control, ga
     assert [gap.reason for gap in rows.verdict.gaps] == gaps
 
 
+def test_a_field_without_any_value_is_a_warning(swarm, site):
+    fill(site, "Oak")
+    lines = swarm("crawl", site.url, *FIELDS, "-e", "price=.prize::text").err.splitlines()
+
+    assert lines[-2].startswith("warning: no row has a value for price;")
+    assert lines[-1] == "Complete, unless a warning above applies."
+
+
+def test_detail_pages_can_be_limited_or_dropped(swarm, site):
+    site.pages = {f"/{n}": f"<i>{n}</i>" for n in range(12)}
+    site.pages["/"] = "".join(f"<li><b>Tree {n}</b><a href=/{n}>x</a>" for n in range(12))
+    options = ("crawl", site.url, *FIELDS, "--next", ".next", "--strict")
+    detail = ("--detail", "a", "--detail-extract", "n=i::text")
+
+    assert swarm(*options, *detail, "--max-pages", "3").err.endswith("Complete, up to --max-pages 3.\n")
+    assert swarm(*options, *detail).code == 0
+    assert swarm(*options).code == 0
+
+
 def read_output(name):
     if name.endswith(".sqlite"):
         with closing(sqlite3.connect(name)) as database:

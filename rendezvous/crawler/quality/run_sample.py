@@ -41,6 +41,7 @@ __all__: list[str] = []
 
 #: The ``spec`` keys that decide which rows a page yields.
 _EXTRACTION_KEYS: Final = list_spec_keys(Affects.ROWS, Affects.PAGES, Affects.RENDERING)
+_STEP_KEYS: Final = list_spec_keys(Affects.STEPS)
 #: A failed task has no manifest, so its HTTP status is only in its error message.
 _STATUS: Final = re.compile(r"\b(?:answered|returned|HTTP) (\d{3})\b")
 
@@ -86,7 +87,7 @@ async def load_run(
         ],
         scale=max(1.0, (job.completed + job.failed) / SAMPLE_PAGES),
         extraction=[spec.get(name) for name in _EXTRACTION_KEYS],
-        rules=job.rules and msgspec.structs.replace(job.rules, since=None),
+        rules=job.rules and (msgspec.structs.replace(job.rules, since=None), [spec.get(name) for name in _STEP_KEYS]),
         has_credentials=_sent_credentials(spec),
     )
 

@@ -198,7 +198,7 @@ def crawl(definition: JobDefinition) -> int:
         has_nofollow = view.crawl is not None and "nofollow" in view.crawl.left_out  # the likelier cause
         if extract and not written and stats.pages and not (stats.broken or is_bad or rejection or has_nofollow):
             _suggest_try(definition, crawl_rules.start[0])
-        print_summary(client, view, stats, has_fields=bool(draft["extract"]))
+        print_summary(client, view, stats, has_fields=bool(draft["extract"]), spec=definition.spec)
         if rejection and target:
             report_kept_output(rejection, job, target, output_format=output_format, chosen=chosen)
     if stats.problems or (stats.failed and not stats.pages):

@@ -139,7 +139,9 @@ class CrawlStats:
         self.examples.setdefault(reason, url)
 
 
-def print_summary(client: Client, job: JobView, stats: CrawlStats, *, has_fields: bool) -> Verdict:
+def print_summary(
+    client: Client, job: JobView, stats: CrawlStats, *, has_fields: bool, spec: Mapping[str, Any] | None = None
+) -> Verdict:
     """Print where the rows came from, what was skipped and why, options for a better crawl, and the verdict."""
     warnings = client.warnings(job.id)
     verdict = stats.evidence.judge(job, warnings)
@@ -151,6 +153,7 @@ def print_summary(client: Client, job: JobView, stats: CrawlStats, *, has_fields
     lines += [*_describe_discarded(stats), *stats.joins.describe()]
     advice = [*stats.rendering.describe(client)]
     doubts = [message for level, message in advice if level >= logging.WARNING]
+    doubts += stats.notes.describe_empty_fields(spec or {})
     lines += [*(message for _, message in advice if message not in doubts), *stats.notes.describe()]
     if job.crawl is not None:
         lines += _describe_skips(job.crawl)

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
-from typing import TYPE_CHECKING
+from collections.abc import Iterator, Mapping
+from typing import TYPE_CHECKING, Any
 
 from swarm.crawler.extract.auto.page_types import GUESSED
 from swarm.formatting.counts import number_of
@@ -22,6 +22,8 @@ class RowNotes:
     def __init__(self) -> None:
         self._without_key = 0
         self._guessed: Counter[str] = Counter()
+        #: The fields that have had a value.
+        self._found: set[str] = set()
 
     def record(self, result: Result) -> None:
         """Count the rows of one result."""
@@ -29,8 +31,16 @@ class RowNotes:
             return
         self._without_key += result.rows_without_key
         for row in result.records:
+            self._found.update(name for name in row.keys() - self._found if row[name] not in (None, "", []))
             if isinstance(guessed := row.get(GUESSED), list):
                 self._guessed.update(map(str, guessed))
+
+    def describe_empty_fields(self, spec: Mapping[str, Any]) -> Iterator[str]:
+        """Yield a warning if some of the user's own fields have no value in any row."""
+        fields = {**spec.get("extract", {}), **spec.get("detail_extract", {})}
+        empty = [name for name, text in fields.items() if name not in self._found and not text.startswith("auto:")]
+        if empty and self._found:
+            yield f"no row has a value for {', '.join(empty)}; check the selector with swarm try"
 
     def describe(self) -> Iterator[str]:
         """Yield the messages of the summary."""

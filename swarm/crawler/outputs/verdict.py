@@ -34,6 +34,7 @@ BAD_RUN: Final = "bad_run"
 BROKEN_FIELD: Final = "broken_field"
 INVALID_ROWS: Final = "schema"
 PARTIAL_ROWS: Final = "partial_rows"
+UNFETCHED_PARTS: Final = "not_fetched"
 PARTIAL_PAGES: Final = "partial_pages"
 
 #: Most sites link to pages that do not exist or are closed to crawlers.
@@ -43,6 +44,7 @@ _RESULT_GAPS: Final = {
     UNREADABLE: ("result", "could not be read", "try again with: swarm results {job}"),
     INVALID_ROWS: ("row", "failed schema validation", "list them with: swarm results {job} --failed"),
     PARTIAL_ROWS: ("row", "without a detail page or file", f"the {ERROR} column has each reason"),
+    UNFETCHED_PARTS: ("row", "with a detail page or file that was skipped", "swarm why URL has each reason"),
     PARTIAL_PAGES: ("page", "may lack content", f"the {WARNING} column has each reason"),
 }
 _DEFAULT_MAX_PAGES: Final = CrawlRules(start=()).max_pages
@@ -54,7 +56,8 @@ class Gap:
 
     Attributes:
         reason: A code: a failure reason, a reason for skipping links, or one of ``unreadable``, ``unfinished``,
-            ``no_rows``, ``bad_run``, ``broken_field``, ``schema``, ``partial_rows`` and ``partial_pages``.
+            ``no_rows``, ``bad_run``, ``broken_field``, ``schema``,
+            ``partial_rows``, ``not_fetched`` and ``partial_pages``.
         cause: What happened, such as ``2 pages failed: http_5xx``.
         example: One affected URL, with any details. May be empty.
         remedy: What to do about it. May be empty.
@@ -135,13 +138,15 @@ class Evidence:
     def judge(self, job: JobView, warnings: Iterable[FieldWarning]) -> Verdict:
         """Return the verdict on a job whose results have been recorded. ``warnings`` are the root's latest."""
         gaps, dead_links = self._group_failures(job)
+        page_limits = _list_limits(job.crawl) if job.crawl else []
         for reason, (count, example) in self._counts.items():
+            if reason == UNFETCHED_PARTS and page_limits:
+                continue
             noun, problem, remedy = _RESULT_GAPS[reason]
             gaps.append(Gap(reason, f"{number_of(count, noun)} {problem}", example, remedy.format(job=job.id)))
         gaps += [*_list_open_tasks(job), *map(_describe_warning, warnings)]
-        limits = ["--scroll or --max-clicks"] if self._is_limited else []
+        limits = page_limits + ["--scroll or --max-clicks"] * self._is_limited
         if crawl := job.crawl:
-            limits += _list_limits(crawl)
             gaps += [describe_skip(reason, crawl) for reason in crawl.left_out if is_gap(reason, crawl.rules)]
         if not gaps and self._has_pages and not self._has_rows:
             gaps.append(Gap(NO_ROWS, "no page yielded a row", remedy="test the fields on one page with swarm try"))
@@ -162,7 +167,9 @@ class Evidence:
                 gap = Gap(reason, f"{pages} disallowed by robots.txt", url, is_failure=True)
             else:
                 example = f"{url}: {detail.removeprefix(f'{url} ')}" if detail else url
-                remedy = "" if is_dead else find_advice(reason, detail) or f"try again with: swarm retry {job.id}"
+                remedy = (
+                    "" if is_dead else find_advice(reason, detail) or f"run the command again, or: swarm retry {job.id}"
+                )
                 gap = Gap(reason, f"{pages} failed: {reason}", example, remedy, is_failure=True)
             (dead_links if is_dead else gaps).append(gap)
         return gaps, dead_links
@@ -227,7 +234,8 @@ def _list_result_gaps(result: Result) -> Iterator[tuple[str, str]]:
     if result.problem is not None:
         yield UNREADABLE, f"{url}: {result.problem}"
     yield from ((INVALID_ROWS, f"{url}: {row.get('_detail')}") for row in result.broken)
-    yield from ((PARTIAL_ROWS, str(row[ERROR])) for row in result.records if result.role and row.get(ERROR))
+    for error in (str(row[ERROR]) for row in result.records if result.role and row.get(ERROR)):
+        yield UNFETCHED_PARTS if error.startswith(UNFETCHED_PARTS) else PARTIAL_ROWS, error
     pages = [*map(describe_rendering, result.manifest.outcomes if result.manifest else ())]
     if warning := next((row[WARNING] for row in (*pages, *result.records) if row.get(WARNING)), None):
         yield PARTIAL_PAGES, f"{url}: {warning}"
