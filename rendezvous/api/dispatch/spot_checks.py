@@ -251,8 +251,8 @@ class SpotChecks:
         """Compare one page with its reported rows, or return None if the check is inconclusive."""
         records, content_type = outcome.records, outcome.headers.get("content-type", "")
         is_reused = any(ref is not None and ref.cid in outcome.taken_over for ref in (records, outcome.body))
-        if is_reused and SINCE in task.spec:
-            return None  # reused from a previous crawl, which had its own checks
+        if is_reused and SINCE in task.spec and await self._is_from_baseline(outcome, str(task.spec[SINCE])):
+            return None  # that crawl had its own checks
         if records is None and (task.kind == SCRAPE or "html" not in content_type):
             return None if task.kind == CRAWL else Difference("the result has no rows")
         if records is None and is_paginated(task.spec) and (outcome.status or 0) >= 400:
@@ -302,6 +302,14 @@ class SpotChecks:
             may_be_misread=bool(message)
             and await self._page_contains(page, decoding, find_unexpected_values(reported, rows)),
         )
+
+    async def _is_from_baseline(self, outcome: UrlOutcome, baseline: str) -> bool:
+        """Return whether a crawl had a page with the same rows. A page that is gone needs only to have been there."""
+        pages = await self._ledger.read(lambda reader: reader.pages_before(baseline, [outcome.url]), brief=True)
+        if outcome.url not in pages:
+            return False
+        earlier = (await load_manifest(self._store, pages[outcome.url].result)).outcomes
+        return outcome.change == "gone" or any(one.records == outcome.records for one in earlier)
 
     async def _page_contains(self, page: bytes, decoding: Mapping[str, str | None], values: Sequence[str]) -> bool:
         """Return whether the values appear anywhere in the page."""

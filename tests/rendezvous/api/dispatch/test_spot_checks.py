@@ -271,6 +271,17 @@ async def test_invented_values_of_another_version_are_not_held_for_payment(tmp_p
         assert (await report_as(api, alice, "1", {"price": "EUR"}))["status"] == "pending"  # it is the first fetch
 
 
+async def test_a_claim_of_reuse_needs_the_baselines_rows(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api:
+        mallory, outcomes = await scraper(api, "mallory"), []
+        for rows in (RIGHT, RIGHT, WRONG):
+            await submit(api, kind="crawl-page", crawl={"start": ["http://h0.example/"], "since": "last"})
+            (grant,) = await take(api, mallory)
+            done = await result(api, mallory, grant, [rows], taken_over=(raw_cid(TEA),) if outcomes else ())
+            outcomes += (await mallory.poll(done=[done]))["outcomes"]
+        assert [outcome.get("error", {}).get("code") for outcome in outcomes] == [None, None, "result_refuted"]
+
+
 async def test_a_claim_of_reuse_does_not_avoid_the_check(tmp_path: Path) -> None:
     async with running_api(tmp_path) as api:
         await submit(api)
