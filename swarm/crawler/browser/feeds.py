@@ -11,9 +11,13 @@ from typing import Final
 
 import orjson
 
+from swarm.crawler.extract.claims import read_json_claims
+
 __all__: list[str] = []
 
 _DIGITS: Final = re.compile(r"\d+")
+#: A parameter that selects one of a script's functions.
+_ACTION: Final = re.compile(r"\b(?:action|method|op|do)=[^&]*")
 #: The key of a response that is itself a list.
 _WHOLE: Final = ""
 
@@ -31,7 +35,7 @@ class Feeds:
 
     def record(self, url: str, body: bytes) -> None:
         """Record a successful response with a body."""
-        endpoint, fields = _get_endpoint(url), _read_fields(body)
+        endpoint, fields = _get_endpoint(url), _read_fields(url, body)
         if endpoint not in self._keys:
             if keys := {key for key, value in fields.items() if _has_items(value)}:
                 self._keys[endpoint] = keys
@@ -46,22 +50,20 @@ class Feeds:
 
 
 def _get_endpoint(url: str) -> str:
-    return _DIGITS.sub("", url.partition("?")[0])
+    path, _, query = url.partition("?")
+    return "&".join([_DIGITS.sub("", path), *_ACTION.findall(query)])
 
 
-def _read_fields(body: bytes) -> dict[str, object]:
+def _read_fields(url: str, body: bytes) -> dict[str, object]:
+    """Return the fields of a JSON response, or none if it is only an error."""
     try:
         value = orjson.loads(body)
     except orjson.JSONDecodeError:
         return {}
     if not isinstance(value, dict):
         return {_WHOLE: value}
-    # Errors often come with "data": null.
-    return {key: field for key, field in value.items() if field is not None or not _reports_error(value)}
-
-
-def _reports_error(response: dict[str, object]) -> bool:
-    return bool(response.get("error") or response.get("errors")) or response.get("success") is False
+    data = {key: field for key, field in value.items() if key != "errors"}
+    return value if _has_items(data) or not read_json_claims(value, {}, url=url, is_first=False).error else {}
 
 
 def _has_items(value: object, depth: int = 4) -> bool:
