@@ -22,7 +22,7 @@ __all__: list[str] = []
 #: The number of intervals between the labels of each axis.
 DIVISIONS: Final = 4
 #: A larger job is drawn from its progress samples, which are coarser but take no scan of its tasks.
-MAX_SCANNED_TASKS: Final = 20_000
+MAX_SCANNED_TASKS: Final = 5_000
 
 
 class Rates(NamedTuple):

@@ -10,7 +10,7 @@ const dateFormat = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", tim
 const axisFormats = {
   second: new Intl.DateTimeFormat(undefined, { timeStyle: "medium", hourCycle: "h23" }),
   minute: new Intl.DateTimeFormat(undefined, { timeStyle: "short", hourCycle: "h23" }),
-  day: new Intl.DateTimeFormat(undefined, { month: "short", day: "numeric", hour: "numeric" }),
+  day: new Intl.DateTimeFormat(undefined, { month: "short", day: "numeric", hour: "2-digit", minute: "2-digit", hourCycle: "h23" }),
 };
 const relativeFormat = new Intl.RelativeTimeFormat(undefined, { style: "short" });
 

@@ -82,7 +82,7 @@ def test_failing_worker_is_shown_by_name_with_its_attempts(dashboard: Page, root
         root.stage.server.watch.check_counts()
 
     root.call(check_alerts)
-    dashboard.goto("/?step=60")
+    dashboard.goto("/?step=1440")
     expect(dashboard.get_by_text(f"3 of the last 24 attempts by {name} succeeded")).to_be_visible()
     expect(dashboard.locator("#figures")).to_contain_text("Done 3 21 failed")
     expect(dashboard.locator(".chart rect.errors").first).to_be_attached()
