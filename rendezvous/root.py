@@ -301,6 +301,7 @@ async def open_root(settings: RootSettings, *, stop: asyncio.Event) -> AsyncIter
             stack.enter_context(wake_on_completion(ledger, completed))
             kubo = (*charter.stores, settings.ipfs)[0]
             services.append(copy_manifests(ledger, store, completed, file=directory.copies, kubo=kubo))
+        services.append(server.money.prepare())
         announcer, woken = None, asyncio.Event()
         if peer is not None:
             former = directory.swarm.former

@@ -51,6 +51,7 @@ from swarm.wire import (
     encode,
 )
 from swarm.wire import Receipt as SignedReceipt
+from swarm.wire.payments import JobCost
 
 if TYPE_CHECKING:
     import httpx
@@ -242,6 +243,10 @@ class Client(ScheduleCalls, OpenJobCalls):
     def progress(self, job: JobId) -> JobProgress:
         """Return a job's speed, its estimated remaining time, and the hosts that it is waiting for."""
         return self._connection.call("GET", f"/v1/jobs/{job}/progress", JobProgress)
+
+    def cost(self, job: JobId) -> JobCost:
+        """Return the rewards that a job has paid or owes, and the rest of its budget."""
+        return self._connection.call("GET", f"/v1/jobs/{job}/cost", JobCost)
 
     def jobs(self) -> Iterator[JobView]:
         """Iterate over your jobs, newest first. Operators see all jobs."""

@@ -3,9 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import threading
 from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Final, TypeVar
+
+import msgspec
+
+from swarm.errors import LedgerUnavailable
 
 if TYPE_CHECKING:
     from rendezvous.api.bootstrap import SettingsPublisher
@@ -14,6 +19,7 @@ if TYPE_CHECKING:
     from rendezvous.money.tally import Sums, Tally
     from rendezvous.money.totals import Totals
     from swarm.model import Address, JobId
+    from swarm.wire import TaskView
     from swarm.wire.payments import EarningsView, JobCost
 
 __all__: list[str] = []
@@ -32,6 +38,11 @@ class MoneyReports:
         self._turn: Final = asyncio.Lock()
         #: The thread of a cancelled request keeps running after its turn.
         self._updating: Final = threading.Lock()
+
+    async def prepare(self) -> None:
+        """Read the existing payments, so that the first request after a start need not wait for that."""
+        with contextlib.suppress(LedgerUnavailable):  # that request tries again
+            await self.read_totals()
 
     async def read_costs(self, jobs: Sequence[JobId]) -> dict[JobId, JobCost]:
         """Return the costs of those jobs that have a spending limit or have paid a reward."""
@@ -57,6 +68,14 @@ class MoneyReports:
         from rendezvous.money.totals import read_totals
 
         return await self._read(lambda reader, sums: read_totals(reader, payer, sums=sums))
+
+    async def add_steps(self, task: TaskView) -> TaskView:
+        """Return a task with the steps of its payment."""
+        if task.reward_wei == "0":
+            return task
+        from rendezvous.money.steps import read_steps
+
+        return msgspec.structs.replace(task, payments=await self._ledger.read(lambda reader: read_steps(reader, task)))
 
     async def _read(self, query: Callable[[LedgerReader, Sums], T]) -> T:
         from rendezvous.money.tally import Tally

@@ -33,7 +33,7 @@ from rendezvous.api.requester import (
 from rendezvous.api.resources import ApiServer
 from rendezvous.api.spec.docs_page import docs_page
 from rendezvous.api.spec.openapi import openapi
-from rendezvous.api.worker import cookies, diagnostics, enrol, leases, poll, robots, signing_keys, statements
+from rendezvous.api.worker import cookies, diagnostics, earnings, enrol, leases, poll, robots, signing_keys, statements
 from swarm.content.bundle import MAX_BUNDLE_BYTES
 from swarm.content.car import CAR_TYPE
 from swarm.model import Role, Status
@@ -124,6 +124,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     Route("DELETE", "/v1/jobs/{id}", deletion.delete_job, roles=_OWNER),
     Route("GET", "/v1/deletions/{id}", deletion.deletion, roles=_OWNER),
     Route("GET", "/v1/jobs/{id}/progress", tasks.progress, roles=_OWNER),
+    Route("GET", "/v1/jobs/{id}/cost", tasks.cost, roles=_OWNER),
     Route("GET", "/v1/jobs/{id}/results", tasks.results, roles=_OWNER, item=ResultView, queries=_PAGED),
     Route("GET", "/v1/jobs/{id}/archive", archive.archive, roles=_OWNER, queries=(archive.CURSOR,)),
     Route("GET", "/v1/jobs/{id}/fields", fields.fields, roles=_OWNER),
@@ -219,6 +220,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     Route("POST", "/v1/robots", robots.proxied_robots, roles=_WORKER),
     Route("POST", "/v1/robots/batch", robots.robots_batch, roles=_WORKER, max_body_bytes=MAX_POLL_BYTES),
     Route("GET", "/v1/standing", diagnostics.standing, roles=_WORKER),
+    Route("GET", "/v1/earnings", earnings.earnings, roles=_WORKER),
     Route("PUT", "/v1/signing-key", signing_keys.keep, roles=_WORKER),
     # Operators
     Route("GET", "/v1/workers", workers.workers, roles=_OPERATOR, item=workers.WorkerView, queries=_PAGED),

@@ -10,7 +10,7 @@ from rendezvous.alerts.funding import uncovered_tasks
 from rendezvous.api.http.integers import whole_number
 from rendezvous.api.resources import ApiServer
 from rendezvous.dashboard.page import Page, PageRequest, PageRoute
-from swarm.eth.amounts import show_wei
+from swarm.eth.amounts import format_eth
 from swarm.model import Refusal, RefusalCode, Wei
 from swarm.wire import MAX_INT
 
@@ -18,8 +18,8 @@ if TYPE_CHECKING:
     from rendezvous.ledger.reader import LedgerReader
 
 PAGE_SIZE: Final = 50
-#: The precision of the headline amounts. Their tooltips are exact.
-SIGNIFICANT_DIGITS: Final = 6
+#: Per transaction.
+MAX_LISTED_PAYEES: Final = 3
 #: Transaction state → label and badge style.
 STATES: Final[Mapping[str, tuple[str, str]]] = {
     "signed": ("signed", "busy"),
@@ -43,6 +43,8 @@ KINDS: Final[Mapping[str, str]] = {
     "close": "channels closed",
     "payout": "channel payouts",
 }
+#: These intents name the total that a balance should reach, so their transaction may move less.
+_CUMULATIVE_KINDS: Final = frozenset({"deposit", "fund", "payout"})
 _PLURAL: Final = re.compile(r"s\b")
 
 
@@ -72,7 +74,8 @@ async def money(server: ApiServer, request: PageRequest) -> Page | Refusal:
             "totals": await server.money.read_totals(),
             "ethereum": ethereum,
             "chain": server.chain_seen(),
-            "rounded": _round_wei,
+            "amounts": _describe_amounts,
+            "max_payees": MAX_LISTED_PAYEES,
             "transactions": transactions[:PAGE_SIZE],
             "next": transactions[PAGE_SIZE - 1].nonce if len(transactions) > PAGE_SIZE else None,
             "states": STATES,
@@ -81,16 +84,17 @@ async def money(server: ApiServer, request: PageRequest) -> Page | Refusal:
     )
 
 
-def _round_wei(wei: Wei) -> str:
-    """Format an amount, truncated to a few significant digits."""
-    step = 10 ** max(0, len(str(wei)) - SIGNIFICANT_DIGITS)
-    return show_wei(wei // step * step)
-
-
 def _describe_contents(counts: Mapping[str, int]) -> str:
     """Describe a transaction's intents, as in "1 task paid, 2 tasks refunded"."""
     return ", ".join(
         f"{count} {_PLURAL.sub('', KINDS[kind]) if count == 1 else KINDS[kind]}" for kind, count in counts.items()
+    )
+
+
+def _describe_amounts(amounts_wei: Mapping[str, Wei]) -> str:
+    """Describe a transaction's amounts, in the order of its contents."""
+    return ", ".join(
+        f"{'up to ' * (kind in _CUMULATIVE_KINDS)}{format_eth(wei)}" for kind, wei in amounts_wei.items() if wei
     )
 
 

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Mapping
+from typing import Any, Final
 
 from rendezvous.api.requester.tasks import WhyView, explain_task
 from rendezvous.api.resources import ApiServer
@@ -14,11 +15,18 @@ from rendezvous.store.manifests import load_manifest
 from swarm import wire
 from swarm.content.manifest import Rendering
 from swarm.errors import ContentMismatch, MalformedInput
-from swarm.model import TERMINAL, Cid, Refusal, RefusalCode, Status
+from swarm.eth.descriptions import describe_step, merge_steps
+from swarm.model import TERMINAL, Cid, Refusal, RefusalCode, Status, Transition, Via
 from swarm.wire import TaskView
 
 PAGE_SIZE = 50
 MAX_ROWS = 20
+#: How a task reached its worker.
+ROUTES: Final[Mapping[str, str]] = {
+    Via.OFFER: "which claimed it after it was announced",
+    Via.WANT: "which asked the root for work",
+    Via.ASSIGN: "which the root chose",
+}
 
 
 async def task(server: ApiServer, request: PageRequest) -> Page | Refusal:
@@ -32,7 +40,7 @@ async def task(server: ApiServer, request: PageRequest) -> Page | Refusal:
     loaded = await server.ledger.read(load)
     if loaded is None:
         return Refusal(RefusalCode.NOT_FOUND, f"task {task_id[:40]} not found")
-    view, history = loaded
+    view, history = await server.money.add_steps(loaded[0]), loaded[1]
     diagnosis = None if Status(view.status) in TERMINAL else await explain_task(server, task_id, None)
     rows, renderings = [], []
     if view.status == Status.COMPLETED and view.result is not None:
@@ -44,7 +52,10 @@ async def task(server: ApiServer, request: PageRequest) -> Page | Refusal:
         "task.html",
         {
             "task": view,
-            "history": history,
+            "timeline": merge_steps(history, view.payments),
+            "describe_step": describe_step,
+            "last_grant": next((event for event in reversed(history) if event.move == Transition.GRANT), None),
+            "routes": ROUTES,
             "diagnosis": diagnosis if isinstance(diagnosis, WhyView) else None,
             "rows": rows,
             "renderings": renderings,

@@ -40,7 +40,7 @@ async def workers(server: ApiServer, request: PageRequest) -> Page:
     return Page(
         "workers.html",
         {
-            "workers": views,
+            "workers": await workers_api.add_earnings(server, views),
             "state": state,
             "states": STATES,
             "next": _sort_key(matches[PAGE_SIZE - 1]) if len(matches) > PAGE_SIZE else None,
@@ -71,7 +71,10 @@ async def worker(server: ApiServer, request: PageRequest) -> Page | Refusal:
             "worker": view,
         }
 
-    return Page("worker.html", await server.ledger.read(load))
+    context = await server.ledger.read(load)
+    (context["worker"],) = await workers_api.add_earnings(server, [context["worker"]])
+    context["is_shared"] = sum(other.payout == entry.payout for other in server.fleet.all()) > 1
+    return Page("worker.html", context)
 
 
 WORKERS: Final[tuple[PageRoute, ...]] = (

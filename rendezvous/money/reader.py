@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Sequence
 from itertools import takewhile
 from typing import Any, Concatenate, Final, ParamSpec, Protocol, TypeVar
@@ -69,6 +69,8 @@ class Sent:
     Args:
         hash: The hash of the mined attempt, or else of the latest one.
         carries: The number of intents of each kind.
+        amounts_wei: Their total amount. For a channel, that is the cumulative amount that it is brought to.
+        payees: The accounts that are paid, or whose channels change.
     """
 
     nonce: int
@@ -78,6 +80,8 @@ class Sent:
     mined_number: int | None
     hash: str | None
     carries: dict[IntentKind, int]
+    amounts_wei: dict[IntentKind, Wei] = attrs.Factory(dict)
+    payees: tuple[Address, ...] = ()
 
 
 @attrs.frozen(kw_only=True)
@@ -215,15 +219,29 @@ class MoneyReader:
             FROM transactions WHERE sender = :sender AND nonce < :before ORDER BY nonce DESC LIMIT :limit
         """
         rows = self._database.rows(sql, sender=sender, before=before, limit=limit)
-        counts: defaultdict[int, dict[IntentKind, int]] = defaultdict(dict)
+        counts: defaultdict[int, Counter[IntentKind]] = defaultdict(Counter)
+        amounts: defaultdict[int, Counter[IntentKind]] = defaultdict(Counter)
+        payees: defaultdict[int, set[Address]] = defaultdict(set)
         sql = """
-            SELECT nonce, kind, count(*) AS intents FROM intents
+            SELECT nonce, kind, payee, amount_wei, count(*) AS intents FROM intents
             WHERE sender = :sender AND nonce IN (SELECT value FROM json_each(:nonces))
-            GROUP BY nonce, kind
+            GROUP BY nonce, kind, payee, amount_wei
         """
         for row in self._database.rows(sql, sender=sender, nonces=[row.nonce for row in rows]):
-            counts[row.nonce][IntentKind(row.kind)] = row.intents
-        return [Sent(**{**row._asdict(), "state": TxState(row.state)}, carries=counts[row.nonce]) for row in rows]
+            kind = IntentKind(row.kind)
+            counts[row.nonce][kind] += row.intents
+            amounts[row.nonce][kind] += int(row.amount_wei) * row.intents
+            if row.payee is not None and kind is not IntentKind.FAIL:  # a refund names the worker, but pays the payer
+                payees[row.nonce].add(row.payee)
+        return [
+            Sent(
+                **{**row._asdict(), "state": TxState(row.state)},
+                carries=dict(counts[row.nonce]),
+                amounts_wei=dict(amounts[row.nonce]),
+                payees=tuple(sorted(payees[row.nonce])),
+            )
+            for row in rows
+        ]
 
     # ── audit ─────────────────────────────────────────────────────────────────────────────────────────────────────
 

@@ -6,6 +6,7 @@ from typing import Final
 
 from swarm.model import Settle
 from swarm.wire.base import Response
+from swarm.wire.payments import JobCost
 from swarm.wire.tasks import AcceptedBy, CrawlRules
 from swarm.wire.workers import Stall
 
@@ -134,6 +135,8 @@ class JobView(Response, frozen=True):
     trusted_only: bool = False
     #: True if the job is unfinished and paused. Only lists of jobs report it.
     is_paused: bool = False
+    #: Present if the job has a spending limit or has paid a reward. Only lists of jobs report it.
+    cost: JobCost | None = None
 
 
 class DeletionView(Response, frozen=True):

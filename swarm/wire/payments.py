@@ -71,6 +71,22 @@ class EarningsView(Response, frozen=True, kw_only=True):
     rewards: int
 
 
+class PaymentStep(Response, frozen=True, kw_only=True):
+    """A step in the payment of a reward: `on_chain`, followed by `paid` or `refunded`."""
+
+    step: str
+    amount_wei: WeiText
+    #: False while the step is pending.
+    is_final: bool
+    #: The Unix time at which it became final, if that is known.
+    at: float | None = None
+    payee: str | None = None
+    #: The voucher's number in the payee's channel, if the job is settled that way.
+    voucher: int | None = None
+    #: The hash of the mined transaction. The root does not know those in which payees redeem vouchers themselves.
+    transaction: str | None = None
+
+
 class Completion(Response, frozen=True, kw_only=True):
     """A worker's statement, signed with its Ethereum key, that it produced a result for a task under a lease."""
 

@@ -26,6 +26,7 @@ from swarm.wire.base import (
     WeiText,
 )
 from swarm.wire.fetching import Cookie, RequestOptions
+from swarm.wire.payments import PaymentStep
 
 
 class Requires(Request, frozen=True):
@@ -216,6 +217,8 @@ class TaskView(Response, frozen=True):
     refunded: float | None = None
     #: Increases in the order in which tasks were queued, unlike the IDs of a crawl's tasks.
     position: int = 0
+    #: The steps of each reward's payment. Omitted from lists.
+    payments: tuple[PaymentStep, ...] = ()
 
 
 class ResultView(Response, frozen=True):

@@ -16,6 +16,7 @@ import pytest
 
 from rendezvous.chain.rpc import open_rpc
 from tests.acceptance.harness import Root, Scene, until
+from tests.acceptance.test_paid import read_page
 from tests.preloaded import run
 from tests.rendezvous.chain.hardhat import Chain, Hardhat, fresh_chain
 
@@ -105,7 +106,7 @@ def test_requester_pays_within_allowance_and_payer_key_never_leaks(
     root = scene.root(*chain, "--passphrase-file", str(wallet.passphrase_file), "--finality", "2", "--host-rate", "0",
                       "--p2p", "off", "--allow-private", "on")  # fmt: skip
     site = scene.site("--pages", str(PAGES))
-    alice = scene.worker(root, "--p2p", "off", "--allow-private", "on", name="alice")
+    alice = scene.worker(root, "--p2p", "off", "--allow-private", "on", "--name", "alice", name="alice")
 
     # Deposit and withdraw.
     programs.run("swarm-root", "deposit", "1eth", "--data", data, *chain)
@@ -138,13 +139,22 @@ def test_requester_pays_within_allowance_and_payer_key_never_leaks(
     output = programs.run(*keys, "allowance", "carol", "--data", data)
     assert "spent or reserved 0.004eth" in output  # the failed task was refunded
 
+    # Only the job's owner sees its cost.
+    cost = json.loads(programs.run("swarm", "show", job, "--json", **carol))["cost"]
+    assert (cost["cost_wei"], cost["reserved_wei"], cost["left_wei"]) == (str(4 * 10**15), "0", str(10**15))
+    dave = {"Authorization": f"Bearer {programs.run(*keys, 'add', 'requester', 'dave', '--data', data)}"}
+    paths = (f"/v1/jobs/{job}/cost", f"/v1/tasks/{tasks[0]}", "/v1/workers", "/v1/earnings")
+    statuses = [httpx.get(root.url + path, headers=dave, trust_env=False).status_code for path in paths]
+    assert statuses == [404, 404, 403, 403]
+
     # The dashboard lists the transactions.
-    with httpx.Client(base_url=root.url, follow_redirects=True, trust_env=False) as browser:
-        browser.post("/login", data={"key": root.operator_key, "to": "/money"})
-        page = browser.get("/money").text
-    assert all(text in page for text in ("1 deposit<", "1 withdrawal<", " paid", "1 task refunded"))
-    assert all(text in page for text in (">0.004eth</b> spent", ">0</b> owed", "0.746eth free in the contract"))
-    assert "0wei held in the contract" in page
+    page = read_page(root, "/money")
+    assert all(
+        text in page for text in ("1 deposit up to 1 eth", "1 withdrawal 0.25 eth 0x0000…dEaD", "1 task refunded")
+    )
+    assert "Paid to workers 0.004 eth in final blocks Pending 0 eth" in page
+    assert all(text in page for text in ("Reserved 0 eth", "0.746 eth free in the contract", " eth alice"))
+    assert "0.004 eth cost 0.001 eth left of a 0.005 eth budget" in read_page(root, f"/jobs/{job}")
     assert "not recorded" not in page
 
     # Receipts can be verified offline.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
@@ -19,11 +20,13 @@ from rendezvous.chain.escrow import TaskState, decode_task
 from rendezvous.chain.rpc import open_rpc
 from swarm.eth.calldata import task_call
 from swarm.eth.vouchers import chain_task_id
-from tests.acceptance.harness import Root, Scene, noop, until
+from tests.acceptance.harness import Root, Scene, Worker, command, noop, until
 from tests.free_port import free_port
 from tests.patience import TEST_TIMEOUT_S
+from tests.preloaded import run
 from tests.rendezvous.chain.hardhat import Chain, Hardhat, fresh_chain, running_hardhat
 from tests.sites import ReceivedRequest, open_site, reply
+from tests.terminal import read_screen
 
 REWARD = 10**15
 BLOCK_MS = 200
@@ -50,6 +53,11 @@ class Paid:
         """Return a task's state in the contract."""
         data = task_call(self.chain.signer.address, chain_task_id(task, generation))
         return decode_task(self.ask("eth_call", {"to": self.chain.contract, "data": "0x" + data.hex()}, "latest")).state
+
+    def mentions(self, transaction: str, value: bytes) -> bool:
+        """Return True if a transaction emitted an event with this indexed value."""
+        logs = self.ask("eth_getTransactionReceipt", transaction)["logs"]
+        return any("0x" + value.rjust(32, b"\0").hex() in log["topics"] for log in logs)
 
     def ether(self, address: str) -> int:
         """Return an account's balance in wei."""
@@ -111,12 +119,33 @@ def settled(root: Root, tasks: list[str]) -> list[dict[str, Any]] | None:
     return views if all(view.get("paid") or view.get("refunded") for view in views) else None
 
 
+def show_screen(root: Root, *arguments: str) -> str:
+    """Run a ``swarm`` command on a terminal, and return its output with single spaces."""
+    lines = read_screen([*command("swarm"), *arguments], {"SWARM_URL": root.url, "SWARM_KEY": root.operator_key})
+    return "\n".join(" ".join(line.split()) for line in lines)
+
+
+def read_page(root: Root, path: str) -> str:
+    """Return the text of a dashboard page."""
+    with httpx.Client(base_url=root.url, follow_redirects=True, trust_env=False) as browser:
+        page = browser.post("/login", data={"key": root.operator_key, "to": path}).raise_for_status().text
+    return " ".join(re.sub(r"<[^>]*>", " ", page).split())
+
+
+def read_earnings(root: Root, worker: Worker) -> tuple[int, int]:
+    """Return a worker's paid and pending wei, and check that its wallet and the list of workers agree."""
+    (listed,) = (item for item in root.api.call("GET", "/v1/workers").ok()["items"] if item["payout"] == worker.address)
+    earnings = json.loads(run("swarm-worker", "wallet", "--data", str(worker.data), "--json").stdout)["earnings"]
+    assert earnings == listed["earnings"]
+    return int(earnings["paid_wei"]), int(earnings["pending_wei"])
+
+
 def test_completed_tasks_are_paid_and_failed_ones_refunded(scene: Scene, paid: Paid) -> None:
     root = scene.root(*paid.options)
     settings = root.api.call("GET", "/settings").ok()
     chain_info = {"network": "hardhat", "chain_id": 31337, "contract": paid.chain.contract}
     assert settings["ethereum"] == {**chain_info, "payer": paid.chain.signer.address, "rpc": paid.url}
-    alice = scene.worker(root, "--p2p", "off", name="alice")
+    alice = scene.worker(root, "--p2p", "off", "--name", "alice", name="alice")
     before = paid.ether(alice.address)
     reward = {"reward_wei": str(REWARD)}
     submitted = root.api.submit([*(noop(more=reward) for _ in range(5)), noop(more=reward | LATER, fail="http_4xx")])
@@ -128,6 +157,27 @@ def test_completed_tasks_are_paid_and_failed_ones_refunded(scene: Scene, paid: P
     assert all(view.get("on_chain") for view in views)
     assert paid.ether(alice.address) - before == 5 * REWARD
     assert paid.ether(paid.chain.contract) == REWARD  # the refund, in the requester's balance
+
+    job, earned_wei = submitted["job"], paid.ether(alice.address) - before
+    assert read_earnings(root, alice) == (earned_wei, 0)
+    assert root.api.call("GET", f"/v1/jobs/{job}/cost").ok() == {"cost_wei": str(earned_wei), "rewards": 5}
+    payment, refund = views[0]["payments"][1], views[5]["payments"][1]
+    assert (payment["step"], payment["payee"], refund["step"]) == ("paid", alice.address, "refunded")
+    for view in (views[0], views[5]):
+        assert all(paid.mentions(step["transaction"], chain_task_id(view["id"], 1)) for step in view["payments"])
+    assert "cost 0.005 eth for 5 rewards" in show_screen(root, "show", job)
+    assert f"paid 0.001 eth sent\nto {alice.address}\ntx {payment['transaction']}" in show_screen(
+        root, "show", tasks[0]
+    )
+    _, row = show_screen(root, "workers").splitlines()
+    assert row.endswith("0.005 eth 0 eth")
+    wallet = run("swarm-worker", "wallet", "--data", str(alice.data)).stdout
+    assert wallet.split()[:6] == ["earned", "0.005", "eth", "in", "5", "rewards,"]
+    page = read_page(root, f"/tasks/{tasks[0]}")
+    assert all(text in page for text in ("granted to alice", "0.001 eth sent to alice", payment["transaction"]))
+    assert "Paid 0.005 eth 0 eth pending" in read_page(root, f"/workers/{alice.address}")
+    assert "0.005 eth 0 eth" in read_page(root, "/workers")
+
     assert "correct horse" not in scene.tails()
     assert paid.chain.key.hex() not in scene.tails()
 

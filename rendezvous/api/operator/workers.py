@@ -5,6 +5,7 @@ Workers connected to other roots appear with a delay, when ``sync_remote_workers
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 import msgspec
@@ -22,6 +23,7 @@ from swarm.errors import SwarmError
 from swarm.model import Refusal, RefusalCode
 from swarm.protocol.poll import Stats
 from swarm.wire import Page, Response
+from swarm.wire.payments import EarningsView
 from swarm.wire.workers import Stall, TaskFilter
 
 log = structlog.get_logger()
@@ -39,6 +41,8 @@ class _OwnerFields(Response, frozen=True, kw_only=True):
     stall: Stall | None = None
     #: True if the operator trusts it.
     is_trusted: bool = False
+    #: The rewards of its payout address, in a paid swarm.
+    earnings: EarningsView | None = None
 
 
 class WorkerView(_OwnerFields, frozen=True):
@@ -111,6 +115,12 @@ def view(server: ApiServer, worker: Worker, active: int, checked: SpotChecked | 
     )
 
 
+async def add_earnings(server: ApiServer, views: Sequence[WorkerView]) -> list[WorkerView]:
+    """Return worker views with the earnings of their payout addresses."""
+    earnings = await server.money.read_earnings(item.payout for item in views)
+    return [msgspec.structs.replace(item, earnings=earnings.get(item.payout)) for item in views]
+
+
 async def read_worker_stats(server: ApiServer) -> tuple[dict[WorkerRef, int], dict[WorkerRef, SpotChecked]]:
     """Return each worker's number of active tasks and its spot check record."""
     now = server.ledger.now()
@@ -125,7 +135,8 @@ async def workers(server: ApiServer, call: Call) -> Page | Refusal:
     views = (view(server, worker, active.get(worker.ref, 0), checked.get(worker.ref)) for worker in server.fleet.all())
     remaining = [item for item in views if item.id > after]
     limit = call.queries["limit"]
-    return Page(items=tuple(remaining[:limit]), next=remaining[limit - 1].id if len(remaining) > limit else None)
+    items = await add_earnings(server, remaining[:limit])
+    return Page(items=tuple(items), next=remaining[limit - 1].id if len(remaining) > limit else None)
 
 
 async def get_calling_worker(server: ApiServer, call: Call) -> Worker | Refusal:
@@ -200,7 +211,8 @@ async def worker(server: ApiServer, call: Call) -> WorkerDetail | Refusal:
     leases, checked = await server.ledger.read(
         lambda reader: (reader.leases_of(ref), reader.spot_checks(now=now).get(ref))
     )
-    fields = msgspec.structs.asdict(view(server, worker, len(leases), checked))
+    (item,) = await add_earnings(server, [view(server, worker, len(leases), checked)])
+    fields = msgspec.structs.asdict(item)
     return WorkerDetail(**fields, tasks=tuple(lease.task for lease in leases))
 
 

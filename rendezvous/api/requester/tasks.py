@@ -37,6 +37,7 @@ from swarm.wire import (
     SiteWait,
     TaskView,
 )
+from swarm.wire.payments import JobCost
 
 if TYPE_CHECKING:
     from rendezvous.ledger.reader import LedgerReader
@@ -89,7 +90,7 @@ async def task(server: ApiServer, call: Call) -> TaskView | Refusal:
     """Get a task."""
     task_id, owner, now = call.path("id"), call.identity.owner_filter, server.wall()
     view = await server.ledger.read(lambda reader: reader.task(task_id, owner, now=now), brief=True)
-    return view or _task_not_found(task_id)
+    return _task_not_found(task_id) if view is None else await server.money.add_steps(view)
 
 
 async def tasks(server: ApiServer, call: Call) -> Page | Refusal:
@@ -261,6 +262,14 @@ async def job(server: ApiServer, call: Call) -> JobView | Refusal:
     return view if view.done else msgspec.structs.replace(view, stalls=await find_job_stalls(server, view))
 
 
+async def cost(server: ApiServer, call: Call) -> JobCost | Refusal:
+    """Get a job's cost and the rest of its budget."""
+    job_id, owner = call.path("id"), call.identity.owner_filter
+    if not await server.ledger.read(lambda reader: reader.has_job(job_id, owner), brief=True):
+        return _job_not_found(job_id)
+    return (await server.money.read_costs([job_id])).get(job_id, JobCost(cost_wei="0", rewards=0))
+
+
 async def progress(server: ApiServer, call: Call) -> JobProgress | Refusal:
     """Get a job's rate, its estimated time remaining and the sites that it is waiting for."""
     job_id, owner, now = call.path("id"), call.identity.owner_filter, server.wall()
@@ -294,7 +303,9 @@ async def jobs(server: ApiServer, call: Call) -> Page | Refusal:
         items = (msgspec.structs.replace(job, is_paused=job.id in paused and not job.done) for job in page.items)
         return Page(items=tuple(items), next=page.next)
 
-    return await server.ledger.read(read)
+    page = await server.ledger.read(read)
+    costs = await server.money.read_costs([job.id for job in page.items])
+    return Page(items=tuple(msgspec.structs.replace(job, cost=costs.get(job.id)) for job in page.items), next=page.next)
 
 
 async def results(server: ApiServer, call: Call) -> Page | Refusal:

@@ -28,6 +28,7 @@ from swarm.cli.options.output import target_of
 from swarm.cli.options.payment import check_account, check_budget
 from swarm.cli.options.requests import RequestArguments
 from swarm.cli.options.sources import is_file
+from swarm.cli.payments.costs import print_cost
 from swarm.cli.results.archives import report_archive
 from swarm.cli.results.bad_runs import report_kept_output
 from swarm.cli.results.fields import announce_held_rows
@@ -201,6 +202,8 @@ def crawl(definition: JobDefinition) -> int:
         print_summary(client, view, stats, has_fields=bool(draft["extract"]), spec=definition.spec)
         if rejection and target:
             report_kept_output(rejection, job, target, output_format=output_format, chosen=chosen)
+        if definition["reward"]:
+            print_cost(client, job)
     if stats.problems or (stats.failed and not stats.pages):
         return EXIT_REFUSED
     if warnings or rejection:

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import itertools
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 import click
 
 from swarm.cli.base import Command, as_json, connect, expect_job, expect_task
 from swarm.cli.output import format_time
+from swarm.cli.payments.costs import find_cost
 from swarm.cli.references import latest_job
 from swarm.cli.tables import Short, print_pairs, print_table
 from swarm.errors import ApiError, ConfigurationError, SwarmError
@@ -20,7 +21,8 @@ from swarm.model import Status
 
 if TYPE_CHECKING:
     from swarm.client import Client
-    from swarm.wire import JobView, TaskView
+    from swarm.wire import EventView, JobView, TaskView
+    from swarm.wire.payments import PaymentStep
 
 DEFAULT_LIMIT: Final = 20
 #: A root that does not respond is itself the answer, so ``why`` does not wait long.
@@ -56,15 +58,17 @@ def ls(job: str | None, status: str | None, limit: int, everything: bool, as_jso
     count = None if everything else limit
     with connect() as client:
         if job is None and status is None:
-            jobs = itertools.islice(client.jobs(), count)
+            jobs = list(itertools.islice(client.jobs(), count))
             if as_json:
                 print_json_lines(jobs)
                 return
-            rows = (_job_row(view, now) for view in jobs)
+            has_costs = any(view.cost for view in jobs)
+            rows = (_job_row(view, now, has_costs=has_costs) for view in jobs)
             print_table(
-                ("job", "name", "age", "tasks", "size", "status"),
+                ("job", "name", "age", "tasks", "size", *["cost"] * has_costs, "status"),
                 rows,
                 empty="no jobs yet; create one with: swarm submit URL",
+                optional=("size",) if has_costs else (),
                 cut=("name", "status"),
             )
             return
@@ -79,8 +83,9 @@ def ls(job: str | None, status: str | None, limit: int, everything: bool, as_jso
         _print_tasks([*tasks])
 
 
-def _job_row(job: JobView, now: float) -> tuple[object, ...]:
+def _job_row(job: JobView, now: float, *, has_costs: bool) -> tuple[object, ...]:
     from swarm.cli.output import age, broken_text, counts_text, format_size
+    from swarm.eth.amounts import format_eth
 
     status = counts_text(job) + broken_text(job)
     return (
@@ -89,6 +94,7 @@ def _job_row(job: JobView, now: float) -> tuple[object, ...]:
         age(now - job.created_at),
         job.total,
         format_size(job.size_bytes),
+        *[job.cost and format_eth(job.cost.cost_wei)] * has_costs,
         status,
     )
 
@@ -117,8 +123,11 @@ def show(id_: str | None, as_json: bool) -> None:
 
     Defaults to the latest job.
     """
+    import msgspec
+
     from swarm.cli.output import counts_text, format_size, print_json
     from swarm.cli.results.fields import print_repairs, warning_lines
+    from swarm.eth.descriptions import describe_budget, describe_cost
 
     with connect() as client:
         id_ = latest_job(client, id_)
@@ -129,6 +138,7 @@ def show(id_: str | None, as_json: bool) -> None:
                 raise
             _show_task(client, id_, as_json)
             return
+        job = msgspec.structs.replace(job, cost=find_cost(client, job.id))
         if as_json:
             print_json(job)
             return
@@ -136,6 +146,8 @@ def show(id_: str | None, as_json: bool) -> None:
         pairs += [("created", format_time(job.created_at)), ("tasks", job.total), ("status", counts_text(job))]
         pairs += [("done", "yes" if job.done else "no"), ("not followed", job.crawl.left_out if job.crawl else None)]
         pairs += [("workers", "trusted only" if job.trusted_only else None)]
+        if job.cost is not None:
+            pairs += [("cost", describe_cost(job.cost)), ("budget", describe_budget(job.cost))]
         print_pairs([*pairs, ("size", format_size(job.size_bytes))])
         print_repairs(job)
         for line in warning_lines(job.warnings):
@@ -144,7 +156,7 @@ def show(id_: str | None, as_json: bool) -> None:
 
 def _show_task(client: Client, id_: str, as_json: bool) -> None:
     from swarm.cli.output import print_json
-    from swarm.eth.amounts import show_wei
+    from swarm.eth.descriptions import merge_steps
 
     task, history = client.task(id_), list(client.history(id_))
     if as_json:
@@ -159,16 +171,35 @@ def _show_task(client: Client, id_: str, as_json: bool) -> None:
     pairs += [("spec", task.spec), ("meta", task.meta), ("result", task.result)]
     if task.result is not None and "render" in task.spec:
         pairs += [("warning", warning) for warning in _load_render_warnings(client, task.result)]
-    if task.reward_wei != "0":
-        pairs.append(("reward", show_wei(int(task.reward_wei))))
-    flags = {"on chain": task.on_chain, "accepted": task.accepted, "paid": task.paid, "refunded": task.refunded}
-    print_pairs([*pairs, *((flag, at and format_time(at)) for flag, at in flags.items())])
+    print_pairs([*pairs, *_list_payments(task)])
     click.echo()
-    rows = (
-        (format_time(event.at), event.move, event.to, _format_actor(event.who or event.by), event.fence, event.reason)
-        for event in history
-    )
+    rows = (_timeline_row(entry) for entry in merge_steps(history, task.payments))
     print_table(("time", "event", "status", "by", "fence", "reason"), rows, empty="no history", optional=("fence",))
+
+
+def _list_payments(task: TaskView) -> Iterator[tuple[str, object]]:
+    from swarm.eth.amounts import format_eth
+    from swarm.eth.descriptions import describe_step
+
+    if task.reward_wei != "0":
+        yield "reward", format_eth(task.reward_wei)
+    yield "accepted", task.accepted and format_time(task.accepted)
+    for step in task.payments:
+        yield step.step.replace("_", " ") if step.is_final else "pending", describe_step(step)
+        yield "  to", step.payee
+        yield "  tx", step.transaction
+    if not task.payments:  # older roots report only the times
+        for name, at in (("on chain", task.on_chain), ("paid", task.paid), ("refunded", task.refunded)):
+            yield name, at and format_time(at)
+
+
+def _timeline_row(entry: EventView | PaymentStep) -> tuple[object, ...]:
+    from swarm.wire import EventView
+
+    at = format_time(entry.at) if entry.at else ""
+    if isinstance(entry, EventView):
+        return at, entry.move, entry.to, _format_actor(entry.who or entry.by), entry.fence, entry.reason
+    return at, entry.step, None if entry.is_final else "not yet", "chain", None, None
 
 
 def _format_actor(name: str) -> object:

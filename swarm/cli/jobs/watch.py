@@ -24,6 +24,7 @@ from swarm.cli.base import (
 from swarm.cli.help import OPTION_SECTIONS
 from swarm.cli.local import format_options, local_options, open_swarm
 from swarm.cli.output import counts_text, failure_text, number_of
+from swarm.cli.payments.costs import print_cost
 from swarm.cli.progress import MAX_INSPECTED_TASKS, show_progress
 from swarm.cli.references import latest_job
 from swarm.cli.results.bad_runs import report_budget_stop
@@ -104,6 +105,7 @@ def watch_job(
         raise
     click.echo(f"done in {time.monotonic() - started:.1f} s: {counts_text(view)}", err=True)
     _report_failures(client, view)
+    print_cost(client, job)
     if export_code:
         return export_code
     if view.counts.get(Status.COMPLETED, 0) and not export:

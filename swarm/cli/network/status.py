@@ -101,18 +101,25 @@ def workers(as_json: bool) -> None:
     if as_json:
         print_json_lines(views)
         return
-    rows = (_worker_row(worker) for worker in views)
-    print_table(
-        ("name", "worker", "status", "active", "slots", "done", "failed", "failed checks", "last seen", "version"),
-        rows,
-        empty="no workers yet",
-        optional=("version", "failed checks", "slots", "last seen"),
-        cut=("name",),
-    )
+    columns = ["name", "worker", "status", "active", "slots", "done", "failed", "failed checks", "last seen", "version"]
+    optional = ["version", "failed checks", "slots", "last seen"]
+    if is_paid := any("earnings" in worker for worker in views):
+        columns += ["paid", "pending"]
+        optional += ["active", "worker", "failed"]
+    rows = ((*_worker_row(worker), *(_list_earnings(worker) if is_paid else ())) for worker in views)
+    print_table(columns, rows, empty="no workers yet", optional=optional, cut=("name",))
+    if is_paid and len({worker["payout"] for worker in views}) < len(views):
+        click.echo("workers that share a payout address show its total earnings", err=True)
     for worker in views:
         if stall := worker.get("stall"):
             message = f"{worker.get('name') or worker['address']}: {stall['message']}; {stall['hint']}"
             click.echo(fit(message, sys.stderr), err=True)
+
+
+def _list_earnings(worker: Mapping[str, Any]) -> tuple[str, str]:
+    from swarm.eth.amounts import format_eth
+
+    return format_eth(worker["earnings"]["paid_wei"]), format_eth(worker["earnings"]["pending_wei"])
 
 
 def _worker_row(worker: Mapping[str, Any]) -> tuple[object, ...]:

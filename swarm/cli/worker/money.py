@@ -1,7 +1,8 @@
 """The ``swarm-worker wallet``, ``redeem`` and ``release`` commands.
 
 They work without the root, and while the worker is running. They read the data directory and query one Ethereum node,
-given by ``--rpc`` or by the swarm's settings. The output always says which node was used.
+given by ``--rpc`` or by the swarm's settings. The output always says which node was used. Only the root knows
+the total of per-task rewards, so ``wallet`` also asks it.
 """
 
 from __future__ import annotations
@@ -14,6 +15,8 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import click
 
+from swarm.cli.tables import print_pairs
+from swarm.cli.worker.wallet import fetch_earnings, list_lines
 from swarm.errors import ConfigurationError
 from swarm.eth.amounts import parse_wei, show_wei
 from swarm.process.command_line import Command, setting_option
@@ -90,9 +93,10 @@ def _confirmation_options(command: Callable[..., Any]) -> Callable[..., Any]:
 @_setting_options("data", "rpc")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def wallet(as_json: bool, **options: Any) -> None:
-    """Show this worker's balance, payment channels, earnings and unpaid fetches.
+    """Show this worker's earnings, balance and payment channels.
 
-    The worker can keep running. On-chain amounts are from the latest block.
+    The worker can keep running. The root reports the earnings. All other amounts are available without it, and those
+    on chain are from the latest block.
     """
     from swarm.eth.chain_reader import open_chain_reader
     from swarm.protocol.identity import read_address
@@ -105,6 +109,8 @@ def wallet(as_json: bool, **options: Any) -> None:
     unpaid = read_unpaid(directory / VOUCHERS_FILE)
     report: dict[str, Any] = {"address": address, "channels": []}
     report |= {"unpaid_fetches": len(unpaid), "unpaid_wei": sum(unpaid)}
+    if accounts and (earnings := fetch_earnings(directory)) is not None:
+        report["earnings"] = earnings
     for payee in dict.fromkeys(account.payee for account, _ in accounts if account.payee != address):
         report["payout"] = payee
     url, node_source = _choose_node(settings, accounts)
@@ -155,29 +161,7 @@ def _print_wallet(report: Mapping[str, Any], *, as_json: bool) -> None:
 
         click.echo(orjson.dumps(_stringify_wei(report), option=orjson.OPT_INDENT_2).decode())
         return
-    lines = [("address", report["address"])]
-    if "payout" in report:
-        lines.append(("payout", report["payout"]))
-    if "node" in report:
-        lines += [("node", f"{report['node']} ({report['node_is']})"), ("ether", show_wei(report["ether_wei"]))]
-    for channel in report["channels"]:
-        lines += [("channel", f"{channel['contract']} on chain {channel['chain_id']}, paid by {channel['payer']}")]
-        lines += [("  earned", f"{show_wei(channel['earned_wei'])} in vouchers, for {channel['tasks']} tasks")]
-        if "locked_wei" in channel:
-            lines += [("  redeemed", show_wei(channel["redeemed_wei"])), ("  due now", show_wei(channel["due_wei"]))]
-            lines += [("  locked", show_wei(channel["locked_wei"]))]
-        if channel.get("credit_wei"):
-            lines.append(("  credited", f"{show_wei(channel['credit_wei'])}, held by the contract for you"))
-        if channel.get("exit_at"):
-            lines.append(("  exit", f"the payer can withdraw the locked funds at {channel['exit_at']}; redeem now"))
-    if count := report["unpaid_fetches"]:
-        fetches = f"{count} {'fetch' if count == 1 else 'fetches'} worth {show_wei(report['unpaid_wei'])}"
-        lines.append(("unpaid", f"{fetches}: awaiting confirmation or collateral, or not accepted"))
-    elif report["channels"]:
-        lines.append(("unpaid", "no fetches are waiting for a voucher"))
-    width = max(len(name) for name, _ in lines)
-    for name, value in lines:
-        click.echo(f"{name:<{width}}  {value}")
+    print_pairs(list_lines(report))
 
 
 def _stringify_wei(value: Any) -> Any:

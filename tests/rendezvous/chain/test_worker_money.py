@@ -295,7 +295,7 @@ def test_wallet_shows_channel_locked_earned_and_redeemed(alice: PaidWorker, caps
     assert channel["locked_wei"] == str(LOCKED - 6 * 10**15)
     assert alice.run("wallet", "--rpc", alice.url) == 0
     output = capsys.readouterr().out
-    assert "0.008eth in vouchers, for 3 tasks" in output
+    assert "vouchers  0.008 eth for 3 tasks" in output
     assert "due now" in output
 
 
@@ -303,7 +303,8 @@ def test_wallet_without_node_shows_stored_vouchers(alice: PaidWorker, capsys: py
     alice.store_voucher(6 * 10**15)
     assert alice.run("wallet") == 0
     output = capsys.readouterr()
-    assert "0.006eth in vouchers" in output.out
+    assert "vouchers  0.006 eth" in output.out
+    assert output.out.split()[:2] == ["earned", "unknown:"]  # there is no root to report per-task rewards
     assert "pass an Ethereum node with --rpc" in output.err
 
 

@@ -20,4 +20,4 @@ async def test_wallet_counts_each_result_without_a_voucher(tmp_path: Path, capsy
         for task, generation in (("tea", 1), ("tea", 2), ("coffee", 1)):  # the first result was reported twice
             await store.expect(task, generation, Expected(result=raw_cid(task.encode()), reward_wei=10**9))
         wallet.main(["--data", str(tmp_path)], standalone_mode=False)
-    assert "2 fetches worth 2gwei" in capsys.readouterr().out
+    assert "awaiting  vouchers for 2 results worth 0.000000002 eth" in capsys.readouterr().out

@@ -1,0 +1,40 @@
+"""A job's cost, for ``swarm show`` and the end of a job."""
+
+from __future__ import annotations
+
+import sys
+from typing import TYPE_CHECKING
+
+import click
+
+from swarm.errors import ApiError
+from swarm.formatting.terminal import fit
+
+if TYPE_CHECKING:
+    from swarm.client import Client
+    from swarm.wire.payments import JobCost
+
+__all__: list[str] = []
+
+
+def find_cost(client: Client, job: str) -> JobCost | None:
+    """Return a job's cost, or None if it involves no money or the root is too old to report it."""
+    from swarm.api.connection import UNSUPPORTED_STATUSES
+
+    try:
+        cost = client.cost(job)
+    except ApiError as exc:
+        if exc.status not in UNSUPPORTED_STATUSES:
+            raise
+        return None
+    return cost if cost.rewards or cost.reserved_wei is not None else None
+
+
+def print_cost(client: Client, job: str) -> None:
+    """Print a paid job's cost and remaining budget to stderr."""
+    if (cost := find_cost(client, job)) is None:
+        return
+    from swarm.eth.descriptions import describe_budget, describe_cost
+
+    budget = f" Budget: {text}." if (text := describe_budget(cost)) else ""
+    click.echo(fit(f"Cost: {describe_cost(cost)}.{budget}", sys.stderr), err=True)
