@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import threading
+import time
 from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Final, TypeVar
 
@@ -26,6 +27,10 @@ __all__: list[str] = []
 
 T = TypeVar("T")
 
+#: Totals are reused for long enough that updating them takes at most this share of a core, or for ``MAX_AGE_S``.
+CPU_SHARE: Final = 0.05
+MAX_AGE_S: Final = 5.0
+
 
 class MoneyReports:
     """The current totals of a swarm's payments. Callers check who may see them."""
@@ -34,6 +39,8 @@ class MoneyReports:
         self._ledger: Final = ledger
         self._publisher: Final = publisher
         self._tally: Tally | None = None
+        self._sums: Sums | None = None
+        self._expires_at = 0.0
         #: Waiting requests must not occupy the ledger's reader threads.
         self._turn: Final = asyncio.Lock()
         #: The thread of a cancelled request keeps running after its turn.
@@ -41,16 +48,23 @@ class MoneyReports:
 
     async def prepare(self) -> None:
         """Read the existing payments, so that the first request after a start need not wait for that."""
+        if self._publisher.payer is None:
+            return
         with contextlib.suppress(LedgerUnavailable):  # that request tries again
+            while self._sums is None and await self._use_tally(lambda reader, tally: tally.catch_up(reader)):
+                pass
             await self.read_totals()
 
-    async def read_costs(self, jobs: Sequence[JobId]) -> dict[JobId, JobCost]:
-        """Return the costs of those jobs that have a spending limit or have paid a reward."""
+    async def read_costs(self, jobs: Sequence[JobId], *, is_fresh: bool = False) -> dict[JobId, JobCost]:
+        """Return the costs of those jobs that have a spending limit or have paid a reward.
+
+        With ``is_fresh``, they include every result that has been accepted so far.
+        """
         if self._publisher.payer is None:
             return {}
         from rendezvous.money.totals import read_costs
 
-        return await self._read(lambda reader, sums: read_costs(reader, jobs, sums=sums))
+        return await self._read(lambda reader, sums: read_costs(reader, jobs, sums=sums), is_fresh=is_fresh)
 
     async def read_earnings(self, payees: Iterable[Address]) -> dict[Address, EarningsView]:
         """Return the earnings of these payout addresses."""
@@ -77,13 +91,23 @@ class MoneyReports:
 
         return msgspec.structs.replace(task, payments=await self._ledger.read(lambda reader: read_steps(reader, task)))
 
-    async def _read(self, query: Callable[[LedgerReader, Sums], T]) -> T:
+    async def _read(self, query: Callable[[LedgerReader, Sums], T], *, is_fresh: bool = False) -> T:
+        def read(reader: LedgerReader, tally: Tally) -> T:
+            if is_fresh or self._sums is None or time.monotonic() >= self._expires_at:
+                self._sums, started_at = None, time.thread_time()
+                self._sums = tally.update(reader)
+                self._expires_at = time.monotonic() + min(MAX_AGE_S, (time.thread_time() - started_at) / CPU_SHARE)
+            return query(reader, self._sums)
+
+        return await self._use_tally(read)
+
+    async def _use_tally(self, use: Callable[[LedgerReader, Tally], T]) -> T:
         from rendezvous.money.tally import Tally
 
         def read(reader: LedgerReader) -> T:
             with self._updating:
                 self._tally = self._tally or Tally()
-                return query(reader, self._tally.update(reader))
+                return use(reader, self._tally)
 
         async with self._turn:
             return await self._ledger.read(read)

@@ -267,7 +267,7 @@ async def cost(server: ApiServer, call: Call) -> JobCost | Refusal:
     job_id, owner = call.path("id"), call.identity.owner_filter
     if not await server.ledger.read(lambda reader: reader.has_job(job_id, owner), brief=True):
         return _job_not_found(job_id)
-    return (await server.money.read_costs([job_id])).get(job_id, JobCost(cost_wei="0", rewards=0))
+    return (await server.money.read_costs([job_id], is_fresh=True)).get(job_id, JobCost(cost_wei="0", rewards=0))
 
 
 async def progress(server: ApiServer, call: Call) -> JobProgress | Refusal:

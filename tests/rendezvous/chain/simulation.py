@@ -146,7 +146,7 @@ class Simulation:
             PayerOnChain(self.chain, CONTRACT, ROOT, Finality(self.rules), max_blocks=window),
         )
         self.deposits = 0
-        self.tally = Tally()
+        self.tally = Tally(max_unsettled=7, batch_size=10)
 
     def run(self) -> None:
         """Inject failures, recover, and check the invariants."""
