@@ -1,4 +1,4 @@
-"""Tests for job costs and earnings. The chain simulations also compare them with the contract."""
+"""Tests for job costs, earnings and payment steps. The chain simulations also compare them with the contract."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from rendezvous.ledger.settings import LedgerSettings
+from rendezvous.money.steps import read_steps
 from rendezvous.money.tally import Tally
 from rendezvous.money.totals import list_earnings, read_costs
 from swarm.model import Settle
@@ -60,3 +61,15 @@ def test_earnings_add_up_both_modes_and_only_paid_jobs_have_a_cost(world: World)
         jobs[0]: JobCost(cost_wei="7", rewards=1),
         jobs[1]: JobCost(cost_wei=str(REWARD), rewards=1),
     }
+
+
+@pytest.mark.parametrize(("settle", "is_final"), [(Settle.TASK, False), (Settle.CHANNEL, True)])
+def test_payment_steps_are_pending_until_the_chain_has_them(world: World, settle: Settle, is_final: bool) -> None:
+    world.submit(new_task(reward_wei=REWARD), settle=settle)
+    task = do_task(world)
+    observe(world, locked=0, settled=REWARD)
+    steps = read_steps(world.reader, world.task(task))
+    assert [(step.step, step.amount_wei, step.payee, step.is_final) for step in steps] == [
+        ("on_chain", str(REWARD), None, is_final),
+        ("paid", str(REWARD), ALICE.address, is_final),
+    ]
