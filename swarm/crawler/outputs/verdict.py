@@ -167,9 +167,8 @@ class Evidence:
                 gap = Gap(reason, f"{pages} disallowed by robots.txt", url, is_failure=True)
             else:
                 example = f"{url}: {detail.removeprefix(f'{url} ')}" if detail else url
-                remedy = (
-                    "" if is_dead else find_advice(reason, detail) or f"run the command again, or: swarm retry {job.id}"
-                )
+                usual = "check the URL" if reason in _DEAD_LINKS else f"run the command again, or: swarm retry {job.id}"
+                remedy = "" if is_dead else find_advice(reason, detail) or usual
                 gap = Gap(reason, f"{pages} failed: {reason}", example, remedy, is_failure=True)
             (dead_links if is_dead else gaps).append(gap)
         return gaps, dead_links
