@@ -10,6 +10,7 @@ from rendezvous.dashboard.history import HISTORY
 from rendezvous.dashboard.invites import INVITES
 from rendezvous.dashboard.job_routes import JOBS
 from rendezvous.dashboard.money import MONEY
+from rendezvous.dashboard.network import NETWORK
 from rendezvous.dashboard.operator_actions import OPERATOR_ACTIONS
 from rendezvous.dashboard.page import PageRoute
 from rendezvous.dashboard.schedules import SCHEDULES
@@ -25,6 +26,7 @@ PAGES: Final[tuple[PageRoute, ...]] = (
     *SITES,
     *INVITES,
     *WORKERS,
+    *NETWORK,
     *MONEY,
     *HISTORY,
     *OPERATOR_ACTIONS,

@@ -10,8 +10,9 @@ import msgspec
 from rendezvous.ledger.models.base import WorkerFacts, WorkerRef
 from rendezvous.ledger.models.ops import SeenWorker
 from swarm.model import Address, TaskId
-from swarm.protocol.poll import GrantPush, Stats
-from swarm.wire import Hello, encode
+from swarm.protocol.poll import GrantPush, PollRequest, Stats
+from swarm.wire import Hello, Response, encode
+from swarm.wire.network import Arrivals, Peers
 from swarm.wire.workers import Stall
 
 __all__: list[str] = []
@@ -44,6 +45,20 @@ class WorkerState:
     READY: Final = "ready"
     BUSY: Final = "busy"
     OFFLINE: Final = "offline"
+
+
+class NetworkStatus(Response, frozen=True):
+    """A worker's own account of its place in the peer-to-peer network."""
+
+    #: None if it has not reported them.
+    peers: Peers | None = None
+    arrivals: Arrivals = Arrivals()
+    #: Unlike ``Worker.gossip``, this is also set for the workers of other roots.
+    gossip: bool = False
+
+
+class _SavedStats(Stats, frozen=True):
+    network: NetworkStatus = NetworkStatus()
 
 
 def facts_of(hello: Hello | None) -> WorkerFacts:
@@ -80,6 +95,7 @@ class Worker:
     free: int = 0
     gossip: bool = False
     stats: Stats = attrs.field(factory=Stats)
+    network: NetworkStatus = attrs.field(factory=NetworkStatus)
     last_poll: float | None = None
     #: The time of its last hello.
     introduced: float = float("-inf")
@@ -121,6 +137,15 @@ class Worker:
         """The reason why it took no tasks when it last polled."""
         return None if self.hello is None else self.hello.stall
 
+    def record_network(self, poll: PollRequest) -> None:
+        """Apply the changes that a poll reports. Call this before updating ``boot``."""
+        previous = self.network if poll.boot == self.boot else NetworkStatus()
+        self.network = NetworkStatus(
+            peers=previous.peers if poll.peers is None else poll.peers,
+            arrivals=poll.arrivals or previous.arrivals,
+            gossip=poll.gossip,
+        )
+
     def build_status(self) -> SeenWorker:
         """Build the status to save in the ledger."""
         return SeenWorker(
@@ -129,7 +154,7 @@ class Worker:
             peer_id=self.peer_id,
             boot=self.boot,
             hello=encode(self.hello).decode() if self.hello else "",
-            stats=encode(self.stats).decode(),
+            stats=encode(_SavedStats(**msgspec.structs.asdict(self.stats), network=self.network)).decode(),
             at=self.seen_at,
         )
 
@@ -141,7 +166,9 @@ class Worker:
         self.hello = _decode_or_none(status.hello, Hello)
         self.facts = msgspec.structs.replace(facts_of(self.hello), is_trusted=is_trusted)
         self.slots = self.hello.slots if self.hello else 0
-        self.stats = _decode_or_none(status.stats, Stats) or Stats()
+        saved = _decode_or_none(status.stats, _SavedStats) or _SavedStats()
+        *counters, self.network = msgspec.structs.astuple(saved)
+        self.stats = Stats(*counters)
 
 
 def _decode_or_none(text: str, struct_type: type[T]) -> T | None:

@@ -23,6 +23,7 @@ from swarm.model import TERMINAL
 from swarm.process.extras import explain_missing_libp2p
 from swarm.protocol.identity import is_locked, read_address, read_private
 from swarm.wire import Response, decode
+from swarm.wire.network import BOOTSTRAP, DHT, INBOUND, KNOWN, MDNS
 
 __all__ = ["Home", "check_root", "check_worker", "find_home"]
 
@@ -32,7 +33,13 @@ LAST_START_FILE: Final = "last-start.txt"
 #: Files that only their owner may read, if they exist.
 ROOT_KEYS: Final = ("swarm.key", "operator.key", "peer.key", "wallet.json")
 WORKER_KEYS: Final = ("eth.key", "peer.key", "instance", "membership.json")
-_DISCOVERY_METHODS: Final = {"dht": "by the DHT", "mdns": "by mDNS"}
+_DISCOVERY_METHODS: Final = {
+    DHT: "by the DHT",
+    MDNS: "by mDNS",
+    KNOWN: "from an earlier run",
+    INBOUND: "by an incoming connection",
+    BOOTSTRAP: "from the swarm's settings",
+}
 _OTHER_METHOD: Final = "in other ways"
 
 
@@ -167,7 +174,7 @@ def _check_ledger(file: Path) -> Iterator[Finding]:
 
 
 def _check_peers(path: Path) -> Iterator[Finding]:
-    """Report how the known peers were discovered. The list is saved every 30 seconds."""
+    """Report how the known peers were last discovered. The list is saved at least every 30 seconds."""
     if todo := explain_missing_libp2p():
         yield warning("libp2p", "not installed; tasks come only from the API", todo)
         return

@@ -24,8 +24,10 @@ from swarm.errors import MalformedInput
 from swarm.net.backoff import backoff, backoff_delay
 from swarm.peer.addresses import AddressRule, Multiaddr, parse_address, parse_peer_id
 from swarm.peer.known import KnownPeers
+from swarm.peer.origins import Origins
 from swarm.peer.reputation import MALFORMED, Reputation
 from swarm.process.logs import LineBudget
+from swarm.wire.network import BOOTSTRAP, DHT, INBOUND, KNOWN, MDNS
 
 __all__ = ["Dialer"]
 
@@ -43,6 +45,8 @@ MAX_TRACKED_PEERS: Final = 4096
 MAX_ADDRESSES: Final = 8
 #: The lifetime of an address in libp2p's peer store.
 ADDRESS_TTL_S: Final = 600
+#: The first saves come sooner, so that ``swarm doctor`` does not describe the previous run.
+FIRST_SAVE_S: Final = 2.0
 SAVE_INTERVAL_S: Final = 30.0
 MAX_CONCURRENT_DIALS: Final = 8
 #: The log rate limit per event. Peer IDs cost nothing to create, so an attacker could flood the log.
@@ -91,9 +95,9 @@ class Dialer(INotifee):
         self._redial_requested = trio.Event()
         self._connected = trio.Event()
         self._to_drop: list[str] = []
-        self._dialling: set[str] = set()
-        #: The discovery method of each peer connected since the known peers were last updated.
-        self._found_by: dict[str, str] = {}
+        #: The discovery method of each peer that is being dialled.
+        self._dialling: dict[str, str] = {}
+        self.origins: Final = Origins(self.is_root)
         self._blocked_log_budget = LineBudget(MAX_LOG_LINES, per_s=LOG_WINDOW_S, clock=trio.current_time)
         self._connected_log_budget = LineBudget(MAX_LOG_LINES, per_s=LOG_WINDOW_S, clock=trio.current_time)
 
@@ -131,11 +135,15 @@ class Dialer(INotifee):
         return [Multiaddr(address) for address in list(candidates)[:MAX_ADDRESSES]]
 
     def dialled(self, peer_id: str, *, answered: bool) -> None:
-        """Update a peer's backoff after a dial. Roots have a shorter backoff, in ``_stay_connected``."""
+        """Record a dial, and update the peer's backoff. Roots have a shorter backoff, in ``_stay_connected``."""
+        if peer_id in self._roots:
+            return
         if answered:
             self._failures.pop(peer_id, None)
-            return
-        if peer_id in self._roots:
+            found_by = self._dialling.get(peer_id, DHT)  # libp2p itself dials only the peers that a lookup returns
+            self.origins.record_dial(peer_id, found_by)
+            if self._connected_log_budget.take() is not None:
+                log.info("peer_met", peer=peer_id, found_by=found_by)
             return
         failures = self._failures[peer_id] = self._failures.get(peer_id, _Failures())
         wait_s = backoff_delay(PEER_BACKOFF_S, PEER_BACKOFF_MAX_S, retries=failures.count)
@@ -160,6 +168,8 @@ class Dialer(INotifee):
 
     async def disconnected(self, network: INetwork, conn: INetConn) -> None:
         """Wake the tasks that redial roots."""
+        if not network.get_connections(peer := conn.muxed_conn.peer_id):
+            self.origins.forget(str(peer))
         self._wake()
 
     async def opened_stream(self, network: INetwork, stream: INetStream) -> None:
@@ -212,7 +222,16 @@ class Dialer(INotifee):
             raise MalformedInput(f"cannot dial an address without a peer ID: {address}")
         if vouched:
             self._rule.vouch(address)
-        return await self.dial_peer(host, parsed.peer_id, [Multiaddr(parsed.transport)])
+        return await self._dial_found(host, parsed.peer_id, [Multiaddr(parsed.transport)], found_by=BOOTSTRAP)
+
+    async def _dial_found(
+        self, host: BasicHost, peer_id: str, addresses: Sequence[Multiaddr], *, found_by: str
+    ) -> bool:
+        self._dialling[peer_id] = found_by
+        try:
+            return await self.dial_peer(host, peer_id, addresses)
+        finally:
+            self._dialling.pop(peer_id, None)
 
     async def dial_peer(self, host: BasicHost, peer_id: str, addresses: Sequence[Multiaddr]) -> bool:
         """Dial a peer at these addresses and any already known. Return True if it is now connected."""
@@ -257,21 +276,14 @@ class Dialer(INotifee):
         async def connect(peer_id: str, addresses: Sequence[Multiaddr]) -> None:
             nonlocal new_peers
             async with limit:
-                if not self._should_dial(host, peer_id):
-                    return
-                self._dialling.add(peer_id)
-                try:
-                    if await self.dial_peer(host, peer_id, addresses):
-                        new_peers += 1
-                        if found_by != "known":
-                            self._found_by[peer_id] = found_by
-                        if self._connected_log_budget.take() is not None:
-                            log.info("peer_met", peer=peer_id, found_by=found_by)
-                finally:
-                    self._dialling.discard(peer_id)
+                if self._should_dial(host, peer_id) and await self._dial_found(
+                    host, peer_id, addresses, found_by=found_by
+                ):
+                    new_peers += 1
 
         async with trio.open_nursery() as nursery:
             for peer_id, addresses in found:
+                self.origins.record_discovery(peer_id, found_by)
                 nursery.start_soon(connect, peer_id, addresses)
         return new_peers
 
@@ -283,7 +295,7 @@ class Dialer(INotifee):
             self._rule.vouch(address.transport)
         if peer_id is not None:
             await self.dial_discovered(
-                host, [(peer_id, [Multiaddr(address.transport) for address in parsed])], found_by="mdns"
+                host, [(peer_id, [Multiaddr(address.transport) for address in parsed])], found_by=MDNS
             )
 
     async def run(self, host: BasicHost) -> None:
@@ -321,7 +333,7 @@ class Dialer(INotifee):
                 for transport in transports:
                     self._rule.vouch(transport)
             peers.append((peer.id, [Multiaddr(transport) for transport in transports]))
-        await self.dial_discovered(host, peers, found_by="known")
+        await self.dial_discovered(host, peers, found_by=KNOWN)
 
     async def _drop_blocked(self, host: BasicHost) -> None:
         while True:
@@ -331,8 +343,8 @@ class Dialer(INotifee):
             await changed.wait()
 
     async def _save_known(self, host: BasicHost) -> None:
-        while True:
-            await trio.sleep(SAVE_INTERVAL_S)
+        for delay_s in backoff(FIRST_SAVE_S, SAVE_INTERVAL_S):
+            await trio.sleep(delay_s)
             self.note_connected(host)
             await trio.to_thread.run_sync(self._known.save)
 
@@ -348,8 +360,8 @@ class Dialer(INotifee):
                 continue
             allowed = tuple(parse_address(address).transport for address in addresses if self._rule.may_dial(address))
             vouched = any(map(self._rule.is_vouched, allowed))
-            self._known.note(peer_id, allowed, vouched=vouched, found_by=self._found_by.get(peer_id))
-        self._found_by.clear()
+            found_by = next((method for method in self.origins.get(peer_id) if method != INBOUND), INBOUND)
+            self._known.note(peer_id, allowed, vouched=vouched, found_by=found_by)
 
     def save(self, host: BasicHost) -> None:
         """Update the known peers file. This blocks briefly."""

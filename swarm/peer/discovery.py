@@ -31,6 +31,7 @@ from swarm.peer.dialer import Dialer
 from swarm.peer.patches.dht import MAX_CLOSER, HardenedDht, speaks_dht
 from swarm.peer.provided import Provided
 from swarm.peer.root_record import RootLocation, RootRecord, key_of_root, latest_of
+from swarm.wire.network import DHT
 
 __all__ = ["Interval", "Rendezvous", "key_of_digest", "key_of_tag"]
 
@@ -157,7 +158,7 @@ class Rendezvous:
     async def _round(self) -> None:
         await self._advertise_tag()
         peers = await self._find(self._key, is_thorough=self._interval.is_thorough)
-        new_peers = await self._dialer.dial_discovered(self._host, peers, found_by="dht")
+        new_peers = await self._dialer.dial_discovered(self._host, peers, found_by=DHT)
         self._interval.round_done(met=new_peers)
         if new_peers:
             await self._advertise_tag()

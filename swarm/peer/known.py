@@ -37,7 +37,7 @@ class KnownPeer(msgspec.Struct, frozen=True):
 
     Attributes:
         vouched: the addresses came from mDNS or a root.
-        found_by: the method that first discovered the peer: ``dht``, ``mdns`` or None.
+        found_by: how the peer was found when it was last connected. See ``swarm.wire.network``.
         met_on: the day when it was last seen, counted from 1970. None in files from older releases.
     """
 
@@ -96,11 +96,11 @@ class KnownPeers:
         vouched: bool,
         found_by: str | None = None,
     ) -> None:
-        """Add or refresh a connected peer, keeping its original discovery method."""
+        """Add or refresh a connected peer. Without ``found_by``, its discovery method is kept."""
         if not addresses:
             return
         previous = self._peers.get(peer_id)
-        if previous is not None and previous.found_by is not None:
+        if previous is not None and found_by is None:
             found_by = previous.found_by
         self._peers[peer_id] = KnownPeer(
             id=peer_id,

@@ -136,6 +136,11 @@ class Peer:
         """Return the IDs of the connected peers."""
         return tuple(map(str, self._node.host.get_network().connections)) if self._node else ()
 
+    def describe_peers(self) -> dict[str, tuple[str, ...]]:
+        """Return the ways in which each connected peer was found, starting with the one that led to the connection."""
+        node = self._node
+        return {peer: node.dialer.origins.get(peer) for peer in self.peers()} if node else {}
+
     # Operations
 
     def set_roots(self, roots: frozenset[str]) -> None:

@@ -31,6 +31,7 @@ from swarm.wire import (
     TaskIdText,
     WeiText,
 )
+from swarm.wire.network import Arrivals, Peers
 
 #: The WebSocket close code for a revoked API key. The worker must not reconnect.
 CLOSE_REVOKED: Final = 4001
@@ -187,6 +188,9 @@ class PollRequest(Request, frozen=True):
     limits: ClaimLimits | None = None
     #: Sent only after a response with ``accepts_rendering``.
     charges: Annotated[tuple[Charge, ...], Meta(max_length=2 * MAX_SLOTS)] = ()
+    #: This and ``arrivals`` are sent when they have changed, and only after a response with ``accepts_network``.
+    peers: Peers | None = None
+    arrivals: Arrivals | None = None
 
 
 class Outcome(Response, frozen=True):
@@ -262,6 +266,8 @@ class PollResponse(Response, frozen=True, tag="turn", tag_field="frame"):
     report_after_s: Seconds = 0.0
     #: Sent with ``report_after_s``. True if the worker's ``limits`` kept it from getting more tasks.
     at_limit: bool = False
+    #: True if polls may include ``peers`` and ``arrivals``.
+    accepts_network: bool = False
 
 
 class PollRejected(Response, frozen=True, tag="refused", tag_field="frame"):

@@ -12,7 +12,7 @@ import importlib
 import ipaddress
 import re
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import urlsplit
@@ -27,6 +27,7 @@ from swarm.net.bind import is_loopback_only
 from swarm.process.logs import quieten_libraries
 from swarm.protocol.identity import Identity
 from swarm.wire import Announcement, PeerSettings, Settings
+from swarm.wire.network import INBOUND, MAX_REPORTED_PEERS, Peers
 from swarm.worker.listen import listen
 from swarm.worker.metrics import GossipStats
 from swarm.worker.outbox.storage import Storage
@@ -46,6 +47,8 @@ KNOWN_PEERS_FILE: Final = "peers.json"
 PEER_ID: Final = re.compile(r"[1-9A-HJ-NP-Za-km-z]{40,64}")
 #: The interval for redialling a disconnected root at a new address.
 REDIAL_INTERVAL_S: Final = 2.0
+#: The interval for checking whether the connections have changed.
+WATCH_INTERVAL_S: Final = 1.0
 #: The most CIDs to buffer during the second or so that the peer takes to start.
 MAX_PENDING_CIDS: Final = 256
 MAX_ADDRS: Final = 16
@@ -99,6 +102,7 @@ class PeerHandle:
         root: Callable[[], PeerSettings | None],
         on_announcement: Callable[[Announcement], None],
         opened: Callable[[Peer], None],
+        on_peers: Callable[[Peers], None] = lambda _: None,
     ) -> None:
         """Run the peer until it is asked to stop, and close its connections.
 
@@ -108,6 +112,7 @@ class PeerHandle:
             root: returns the root's current addresses, which may differ from those in ``config``.
             on_announcement: called with each announcement.
             opened: called with the peer once it is listening.
+            on_peers: called periodically with the connected peers.
 
         Raises:
             ConfigurationError: a listen address is unusable.
@@ -127,6 +132,7 @@ class PeerHandle:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(listen, peer.announcements, on_announcement)
                 nursery.start_soon(_redial_moved_root, peer, root, frozenset(config.bootstrap))
+                nursery.start_soon(_watch_peers, peer, on_peers)
                 await self._leaving.wait()
                 nursery.cancel_scope.cancel()
             self.peer = None
@@ -156,12 +162,32 @@ async def run_peer(
         machine.reconnected()
         wake.notify()
 
+    def on_peers(peers: Peers) -> None:
+        machine.network.peers = peers
+
     api = resources.api
     config = await peer_config(settings, resources.identity, api.settings, root_url=api.url)
     if config is not None:
         await handle.run(
-            config, storage, root=lambda: api.settings.peer, on_announcement=on_announcement, opened=opened
+            config,
+            storage,
+            root=lambda: api.settings.peer,
+            on_announcement=on_announcement,
+            opened=opened,
+            on_peers=on_peers,
         )
+
+
+async def _watch_peers(peer: Peer, on_peers: Callable[[Peers], None]) -> None:
+    while True:
+        await trio.sleep(WATCH_INTERVAL_S)
+        on_peers(select_peers(peer.describe_peers()))
+
+
+def select_peers(peers: Mapping[str, tuple[str, ...]]) -> Peers:
+    """Select the peers that fit in a poll. Inbound ones come last, because they report the connection themselves."""
+    valid = [(peer, found_by) for peer, found_by in peers.items() if PEER_ID.fullmatch(peer)]
+    return dict(sorted(valid, key=lambda entry: entry[1][0] == INBOUND)[:MAX_REPORTED_PEERS])
 
 
 async def _redial_moved_root(peer: Peer, root: Callable[[], PeerSettings | None], bootstrap: frozenset[str]) -> None:

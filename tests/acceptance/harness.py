@@ -229,6 +229,13 @@ class RootApi:
         with self.netns.entered() if self.netns else contextlib.nullcontext():
             return Reply(self._http.request(method, path, json=body, params=params or None, headers=headers))
 
+    def read_page(self, path: str) -> str:
+        """Log in to the dashboard and return a page's HTML."""
+        with self.netns.entered() if self.netns else contextlib.nullcontext():
+            if not self._http.cookies:
+                self._http.post("/login", data={"key": self._http.headers["Authorization"].removeprefix("Bearer ")})
+            return self._http.get(path).raise_for_status().text
+
     def up(self) -> bool:
         """Return whether the API is responding."""
         try:

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import datetime
+import re
 import secrets
 from pathlib import Path
 from typing import Any
 
-from tests.acceptance.harness import Scene, Worker, noop, until
+from tests.acceptance.harness import Root, Scene, Worker, noop, until
 from tests.acceptance.netns import two_machines
 
 #: The target is two seconds on an idle machine. Allow for load from other tests.
@@ -25,11 +26,27 @@ def test_workers_connect_through_dht_and_stay_connected_without_root_peer(scene:
     until(lambda: _peer_count(alice) == 1 and _peer_count(bob) == 1, "the workers to be connected only to each other")
 
 
-def test_workers_connect_through_mdns_within_seconds(scene: Scene) -> None:
+def test_workers_connect_through_mdns_within_seconds_and_appear_on_the_map(scene: Scene) -> None:
     with two_machines() as (here, address, there, other_address):
-        root = scene.root("--host-rate", "0", "--dht", "off", "--mdns", "on", netns=here, host=address)
+        root = scene.root("--host-rate", "0", "--mdns", "on", netns=here, host=address)
+        scene.worker(
+            root, "--listen", f"/ip4/{other_address}/tcp/0", "--name", "carol", name="carol", netns=there, wait=False
+        )
+        scene.worker(root, "--p2p", "off", "--name", "dave", name="dave", netns=there, wait=False)
         alice, bob = (
-            scene.worker(root, "--dht", "off", "--mdns", "on", "--listen", f"/ip4/{ip}/tcp/0", name=name, netns=machine)
+            scene.worker(
+                root,
+                "--dht",
+                "off",
+                "--mdns",
+                "on",
+                "--listen",
+                f"/ip4/{ip}/tcp/0",
+                "--name",
+                name,
+                name=name,
+                netns=machine,
+            )
             for name, machine, ip in (("alice", here, address), ("bob", there, other_address))
         )
         discovery = until(lambda: _mdns_discovery_event(alice, bob), "alice and bob to meet by mDNS")
@@ -39,6 +56,14 @@ def test_workers_connect_through_mdns_within_seconds(scene: Scene) -> None:
         ]
         registered = max(_timestamp(events[0]) for events in announced)
         assert _timestamp(discovery) - registered <= MDNS_S
+
+        expected = {
+            *("alice: mDNS", "bob: mDNS", "carol: DHT", "dave: HTTPS only", "alice to bob: mDNS"),
+            *(f"root to {name}: Bootstrap" for name in ("alice", "bob", "carol")),
+        }
+        # The root's DHT may also lead Carol to the others.
+        optional = {"alice to carol: DHT", "bob to carol: DHT"}
+        until(lambda: _read_map(root) - optional == expected, "the map to show how each worker was found")
 
 
 def test_offer_is_relayed_by_an_ineligible_worker(scene: Scene) -> None:
@@ -87,6 +112,11 @@ def _mdns_discovery_event(first: Worker, second: Worker) -> dict[str, Any] | Non
             if listing and event["peer"] == listing["peer_id"] and event["found_by"] == "mdns":
                 return event
     return None
+
+
+def _read_map(root: Root) -> set[str]:
+    """Return the descriptions of the workers and connections on the dashboard's map."""
+    return set(re.findall(r"<title>([\w ]+: [\w +]+)</title>", root.api.read_page("/network")))
 
 
 def _peer_count(worker: Worker) -> int | None:

@@ -155,6 +155,7 @@ class PollHandler:
             worker.facts = msgspec.structs.replace(worker.facts, limits=poll.limits)
             if poll.stats is not None:
                 worker.stats = poll.stats
+            worker.record_network(poll)
             worker.boot, worker.poll_n = poll.boot, poll.n
             # A worker whose claim was postponed asks for nothing until the delay has passed.
             worker.takes_unoffered = poll.want > 0 or (worker.takes_unoffered and worker.postponed_at is not None)
@@ -336,6 +337,7 @@ class PollHandler:
             accepts_limits=True,
             accepts_status=True,
             accepts_rendering=True,
+            accepts_network=True,
         )
 
 

@@ -105,7 +105,7 @@ def view(server: ApiServer, worker: Worker, active: int, checked: SpotChecked | 
         region=hello.region if hello else None,
         found_right=checked.right,
         refuted=checked.refuted,
-        gossip=worker.gossip and live,
+        gossip=(worker.gossip or worker.network.gossip) and live,
         session=worker.session is not None,
         stats=worker.stats,
         name=worker.facts.name,

@@ -47,6 +47,7 @@ class _PendingOffer:
     at: float
     due_at: float
     priority: int
+    is_gossip: bool = True
 
 
 @attrs.frozen(kw_only=True)
@@ -68,6 +69,8 @@ class OfferQueue:
         self._instance = instance
         self._offers: dict[TaskId, _PendingOffer] = {}
         self._positions: dict[str, _Position] = {}
+        #: The tasks from the last ``take`` that came by gossip instead of a wake-up.
+        self.taken_from_gossip: frozenset[TaskId] = frozenset()
         #: None if it must be recomputed.
         self._first_due_at: float | None = None
 
@@ -102,7 +105,7 @@ class OfferQueue:
         """Add tasks that the root has picked for this worker. They are due immediately, with top priority."""
         self._first_due_at = None
         for task in tasks:
-            self._offers[task] = _PendingOffer(at=now, due_at=now, priority=MAX_PRIORITY)
+            self._offers[task] = _PendingOffer(at=now, due_at=now, priority=MAX_PRIORITY, is_gossip=False)
         self._evict()
 
     def _evict(self) -> None:
@@ -121,6 +124,7 @@ class OfferQueue:
             return ()
         due = [(-offer.priority, offer.due_at, task) for task, offer in self._offers.items() if offer.due_at <= now]
         taken = tuple(task for _, _, task in sorted(due, key=lambda entry: entry[:2])[:limit])
+        self.taken_from_gossip = frozenset(task for task in taken if self._offers[task].is_gossip)
         self.close(taken)
         return taken
 

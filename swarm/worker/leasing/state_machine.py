@@ -19,7 +19,7 @@ from collections import Counter
 from collections.abc import Callable, Container, Iterable, Sequence
 from typing import Final
 
-from swarm.model import RefusalCode, TaskId
+from swarm.model import RefusalCode, TaskId, Via
 from swarm.protocol.poll import (
     Charge,
     ClaimLimits,
@@ -41,6 +41,7 @@ from swarm.worker.leasing.demand import Demand
 from swarm.worker.leasing.effects import Effect, Entry, Start, Stop, StopReason, VouchersReceived
 from swarm.worker.leasing.handshake import Handshake
 from swarm.worker.leasing.lease_table import MAX_HELD, Lease, LeaseTable, Stage
+from swarm.worker.leasing.network import NetworkReport
 from swarm.worker.leasing.offers import OfferQueue, spread_share
 from swarm.worker.leasing.reports import MALFORMED, MAX_RETRY_DELAY_S, RETRY_DELAY_S, Report, is_push_back
 from swarm.worker.leasing.sequence import InFlightPoll, PollSequence
@@ -89,6 +90,7 @@ class StateMachine(LeaseTable):
         self.max_running: Final = self.concurrency.slots or MAX_SLOTS
         self.demand: Final = Demand(self.concurrency)
         self.offers = OfferQueue(hello, instance=instance)
+        self.network: Final = NetworkReport()
         self.want_limit = want_limit
         #: An additional limit on concurrent tasks, set while the worker suspects its own network.
         self.task_limit: int | None = None
@@ -178,6 +180,7 @@ class StateMachine(LeaseTable):
     def reconnected(self) -> None:
         """Resend ``hello`` in the next poll, because the root may have lost it."""
         self._handshake.must_resend = True
+        self.network.forget_root()
 
     def cancel(self, tasks: Iterable[TaskId]) -> list[Effect]:
         """Stop cancelled tasks. Reports that are already queued are still sent."""
@@ -326,6 +329,7 @@ class StateMachine(LeaseTable):
         wanted, free = self._tasks_to_request(now), self._advertised_capacity(now)
         offers, want = self._claims.split_claim(self.offers, now, wanted=wanted, free=free, want_limit=self.want_limit)
         reported = {report.entry.fence for report in reports}
+        are_stats_due = self.draining or now - self._stats_at >= HEARTBEAT_S
         return PollRequest(
             boot=self.boot,
             n=self._polls.number + 1,
@@ -340,13 +344,15 @@ class StateMachine(LeaseTable):
             hello=hello,
             vouchers_seen=self.vouchers_seen,
             voucher=None if hello is None else self._voucher,
-            stats=stats() if stats is not None and (self.draining or now - self._stats_at >= HEARTBEAT_S) else None,
+            stats=stats() if stats is not None and are_stats_due else None,
             limits=self._build_limits(reported, now) if self._handshake.root_accepts_limits else None,
             charges=tuple(
                 Charge(self._leases[fence].task, fence, requests)
                 for fence, requests in self._charges.items()
                 if fence in self._leases and self._handshake.root_accepts_rendering
             ),
+            peers=self.network.get_new_peers(),
+            arrivals=self.network.get_new_arrivals() if are_stats_due else None,
         )
 
     def _build_limits(self, reported: Container[int], now: float) -> ClaimLimits:
@@ -402,6 +408,7 @@ class StateMachine(LeaseTable):
             self.schedule_resend(now, wait_s=min(wait_s, MAX_RETRY_AFTER_S))
             return []
         self._abandon(poll)
+        self.network.forget_root()
         if poll.request.limits is not None:  # the root may have been replaced by an older release
             self._handshake.root_accepts_limits, self._polls.sent_at = False, -math.inf
             if poll.request.hello is not None:
@@ -427,6 +434,7 @@ class StateMachine(LeaseTable):
         self.answered_at = now
         self.live_workers, self.spread_s, self.roots = response.live_workers, response.spread_s, response.roots
         self._record_root_features(response)
+        self.network.record_delivery(poll.request)
         self.pause(response.paused)
         if self._polls.resend_at < poll.sent_at:  # a resent poll does not measure the round-trip time
             self._claims.update_prefetch(self.slots, poll, now)
@@ -451,12 +459,14 @@ class StateMachine(LeaseTable):
             self._throttle.retry_at = now + min(response.retry_after_s, MAX_RETRY_AFTER_S)
         if response.outdated and (boot := self._handshake.change_boot_id(now)):
             self.boot, self._poll_soon = boot, True
+            self.network.forget_root()
         return effects
 
     def _record_root_features(self, response: PollResponse) -> None:
         if response.accepts_limits and self._polls.number == 1 and not self.concurrency.slots:
             self._poll_soon = True  # a root that pushes tasks needs to know the full capacity
         self._handshake.root_accepts_limits = response.accepts_limits
+        self.network.root_accepts = response.accepts_network
         if response.accepts_status != self._handshake.root_accepts_status:
             self._set_accepts_status(response.accepts_status)
         if response.accepts_rendering != self._handshake.root_accepts_rendering:
@@ -501,6 +511,7 @@ class StateMachine(LeaseTable):
                 self._add(lease)
                 held.add(task)
                 capacity -= 1
+                self.network.count_task(by_gossip=grant.via == Via.OFFER and task in self.offers.taken_from_gossip)
                 effects.append(Start(grant=grant))
             elif len(self._reports) < MAX_QUEUED_REPORTS:
                 self._reports.add(Released(task=task, fence=grant.fence), now)

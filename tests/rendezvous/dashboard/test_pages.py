@@ -146,7 +146,7 @@ def test_pages_are_accessible(dashboard: Page, root: Root) -> None:
 
     pages = ["/", "/failed", "/failed/http_4xx", "/sites", "/history"]
     site = "/sites/a-long-name-of-a-site-that-fits-on-no-telephone.example.org"
-    assert accessibility_problems(dashboard, *pages, site, "/do/pause-swarm") == []
+    assert accessibility_problems(dashboard, *pages, site, "/network", "/do/pause-swarm") == []
 
 
 def test_login_page_is_accessible(visitor: Page) -> None:

@@ -201,6 +201,19 @@ def test_stopped_root_reports_task_counts(tmp_path: Path, capsys: pytest.Capture
     assert _line(capsys.readouterr().out.splitlines(), "ledger").startswith("✗ wrong")
 
 
+def test_each_peer_has_a_discovery_method(tmp_path: Path, capsys: pytest.CaptureFixture[str], doctor: Doctor) -> None:
+    del doctor  # needed only for its isolated directories
+    (tmp_path / "swarm.json").write_text(json.dumps({"network_id": "one", "name": "one"}))
+    methods = ("dht", "dht", "inbound", "known")
+    peers = [{"id": str(n) * 52, "addrs": [], "found_by": method} for n, method in enumerate(methods)]
+    (tmp_path / "peers.json").write_text(json.dumps(peers))
+
+    run(cli, ["doctor", "--data", str(tmp_path)], program="swarm")
+
+    output = " ".join(capsys.readouterr().out.split())
+    assert "4 discovered: 2 by the DHT, 1 from an earlier run, 1 by an incoming connection" in output
+
+
 def test_peer_port_is_checked(doctor: Doctor) -> None:
     with _serve(_settings()) as other:
         for port, expected in ((other.rpartition(":")[2], "✓ ok"), (free_port(), "! warning")):

@@ -148,6 +148,24 @@ async def test_discovery_method_is_saved(tmp_path: Path) -> None:
         assert [(peer.id, peer.found_by) for peer in KnownPeers(path)] == [(bob.id, "dht")]
 
 
+async def test_each_connection_has_an_origin() -> None:
+    async with open_peer(config("bob", dht=False)) as bob, open_peer(config("alice", dht=False)) as alice:
+        node = alice._alive()
+        addresses = [Multiaddr(parse_address(bob.addrs[0]).transport)]
+        with capture_logs() as logs:
+            await node.dialer.dial_peer(node.host, bob.id, addresses)  # as in a DHT lookup
+        await node.dialer.dial_mdns_peer(node.host, bob.addrs)
+
+        assert [entry["found_by"] for entry in logs if entry["event"] == "peer_met"] == ["dht"]
+        assert alice.describe_peers() == {bob.id: ("dht", "mdns")}
+        await eventually(lambda: bob.describe_peers() == {alice.id: ("inbound",)})
+
+        await alice.disconnect(bob.id)
+        await eventually(lambda: not alice.peers() and not bob.peers())
+        await bob.dial(alice.addrs[0])
+        await eventually(lambda: alice.describe_peers() == {bob.id: ("inbound",)})
+
+
 async def test_invalid_known_peers_do_not_crash_node(tmp_path: Path) -> None:
     path = tmp_path / "peers.json"
     peers = [{"id": "x" * 45, "addrs": ["/ip4/127.0.0.1/tcp/1"]}, {"id": BOB, "addrs": ["nonsense"], "vouched": True}]

@@ -27,11 +27,11 @@ def test_peers_persist_across_restart(tmp_path: Path) -> None:
     assert (peer.id, peer.addrs, peer.vouched) == (BOB, (ADDRESS,), True)
 
 
-def test_first_discovery_method_is_retained(tmp_path: Path) -> None:
+def test_latest_discovery_method_is_retained(tmp_path: Path) -> None:
     path = tmp_path / "peers.json"
     path.write_text(json.dumps([{"id": BOB, "addrs": [ADDRESS]}]))  # the format of older releases
     known = KnownPeers(path)
-    for found_by in (None, "dht", None, "mdns"):
+    for found_by in (None, "mdns", "dht", None):
         known.note(BOB, (ADDRESS,), vouched=False, found_by=found_by)
     known.save()
 

@@ -1,0 +1,125 @@
+"""The swarm's graph of roots and workers, built from the workers' reports.
+
+Reports are untrusted. A worker determines only its own status, and a connection to another worker is dropped if that
+worker's report contradicts it.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Final
+
+import attrs
+
+from rendezvous.fleet.worker import Worker
+from rendezvous.ledger.cluster.registry import RootInfo
+from rendezvous.ledger.state.live_workers import LIVE_S
+from swarm.formatting.ids import shorten_address
+from swarm.wire.network import BOOTSTRAP, DHT, KNOWN, MAX_REPORTED_PEERS, MDNS, Peers
+
+__all__: list[str] = []
+
+#: The page is cached and refreshed periodically, so it needs this head start to show a failure within ``LIVE_S``.
+OFFLINE_AFTER_S: Final = LIVE_S - 5.0
+
+UNKNOWN: Final = "unknown"
+#: The labels of the ways in which a connection was found. If its two ends disagree, the earlier one is shown.
+METHODS: Final = {BOOTSTRAP: "Bootstrap", MDNS: "mDNS", DHT: "DHT", KNOWN: "Saved address", UNKNOWN: "Not reported"}
+#: The labels of the workers' statuses, in display order.
+STATUSES: Final = {
+    "mdns": "mDNS",
+    "both": "mDNS + DHT",
+    "dht": "DHT",
+    "direct": "No discovery",
+    "isolated": "No peers",
+    "unreported": "Not reported",
+    "https": "HTTPS only",
+    "offline": "Offline",
+}
+_RANKS: Final = {method: rank for rank, method in enumerate(METHODS)}
+
+
+@attrs.frozen(kw_only=True)
+class Node:
+    """A root or a worker. ``status`` is ``root``, or a key of ``STATUSES``."""
+
+    name: str
+    status: str
+    peer_id: str | None
+    worker: Worker | None = None
+    peers: Peers | None = None
+
+    @property
+    def is_online(self) -> bool:
+        return self.status != "offline"
+
+    @property
+    def peer_count(self) -> int:
+        """The number of its connections, which its report may be too short to list."""
+        counted = self.worker.stats.peers if self.worker else 0
+        if self.peers is None:
+            return counted
+        return len(self.peers) if len(self.peers) < MAX_REPORTED_PEERS else max(counted, MAX_REPORTED_PEERS)
+
+    def denies(self, other: Node) -> bool:
+        """Return True if this node cannot be connected to the other."""
+        if self.status in {"offline", "https"}:
+            return True
+        return self.peers is not None and len(self.peers) < MAX_REPORTED_PEERS and other.peer_id not in self.peers
+
+
+#: The method of each connection, keyed by the indexes of its two nodes in ascending order.
+Connections = dict[tuple[int, int], str]
+
+
+def describe_root(root: RootInfo) -> Node:
+    return Node(name=root.url, status="root", peer_id=root.peer_id)
+
+
+def describe_worker(worker: Worker, *, now: float) -> Node:
+    """Describe a worker at the monotonic time ``now``."""
+    is_online = worker.last_poll is not None and now - worker.last_poll <= OFFLINE_AFTER_S
+    return Node(
+        name=worker.facts.name or shorten_address(worker.ref.address),
+        status=_classify(worker) if is_online else "offline",
+        peer_id=worker.peer_id,
+        worker=worker,
+        peers=worker.network.peers if is_online else None,
+    )
+
+
+def _classify(worker: Worker) -> str:
+    peers = worker.network.peers
+    if peers is None:
+        return "unreported" if worker.hello is None or worker.hello.addrs else "https"
+    methods = {method for found_by in peers.values() for method in found_by}
+    if MDNS in methods:
+        return "both" if DHT in methods else "mdns"
+    if DHT in methods:
+        return "dht"
+    return "direct" if peers else "isolated"
+
+
+def find_connections(nodes: Sequence[Node]) -> Connections:
+    """Return the connections between nodes. If several claim one peer ID, the first that is online has it."""
+    indexes: dict[str | None, int] = {}
+    for index, node in enumerate(nodes):
+        if node.is_online:
+            indexes.setdefault(node.peer_id, index)
+    connections: Connections = {}
+    for index, node in enumerate(nodes):
+        for peer_id, (method, *_) in (node.peers or {}).items():
+            other = indexes.get(peer_id, index)
+            if other == index or nodes[other].denies(node):
+                continue
+            ends = (index, other) if index < other else (other, index)
+            if _RANKS.get(method, _RANKS[UNKNOWN]) < _RANKS[connections.setdefault(ends, UNKNOWN)]:
+                connections[ends] = method
+    return connections
+
+
+def count_between(connections: Connections, groups: Sequence[int]) -> Mapping[tuple[int, int, str], int]:
+    """Count the connections of each method between different groups, given the group of each node."""
+    ends: Iterable[tuple[int, int, str]] = ((groups[a], groups[b], method) for (a, b), method in connections.items())
+    return Counter((min(a, b), max(a, b), method) for a, b, method in ends if a != b)

@@ -1,0 +1,37 @@
+"""A worker's view of the peer-to-peer network, as reported to the root. It is only displayed, and never trusted."""
+
+from __future__ import annotations
+
+from typing import Annotated, Final
+
+from msgspec import Meta
+
+from swarm.wire.base import Count, PeerIdText, ReasonText, Request
+
+__all__: list[str] = []
+
+#: Twice the number of peers that a worker dials.
+MAX_REPORTED_PEERS: Final = 32
+
+#: The peer's address is in the swarm's settings.
+BOOTSTRAP: Final = "bootstrap"
+MDNS: Final = "mdns"
+DHT: Final = "dht"
+#: The peer's address was saved earlier.
+KNOWN: Final = "known"
+#: The peer opened the connection.
+INBOUND: Final = "inbound"
+
+#: The ways in which each connected peer was found, starting with the one that led to the connection. They are not an
+#: enum, so that a later release can add one.
+Peers = Annotated[
+    dict[PeerIdText, Annotated[tuple[ReasonText, ...], Meta(min_length=1, max_length=4)]],
+    Meta(max_length=MAX_REPORTED_PEERS),
+]
+
+
+class Arrivals(Request, frozen=True):
+    """The number of tasks granted to a worker since it started, and how many of them it learned of by gossip."""
+
+    total: Count = 0
+    by_gossip: Count = 0

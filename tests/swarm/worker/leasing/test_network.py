@@ -1,0 +1,69 @@
+"""A worker's reports about the peer-to-peer network."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+
+from swarm.protocol.poll import PollRequest
+from swarm.wire import ErrorBody, encode
+from swarm.wire.network import MAX_REPORTED_PEERS, Arrivals
+from swarm.worker.leasing.state_machine import HEARTBEAT_S
+from swarm.worker.p2p import select_peers
+from tests.swarm.worker.leasing.test_leasing import Harness, announcement, grant, task_id
+
+BOB = "12D3KooWQYhTNQdmr3ArTeUHRYzFg94BKyTkoWBDWez9kSCVe2Xo"
+PEERS: dict[str, tuple[str, ...]] = {BOB: ("dht",)}
+NEW_ROOT = {"accepts_limits": True, "accepts_network": True}
+
+
+def heartbeat(worker: Harness, **response: Any) -> PollRequest:
+    worker.advance(HEARTBEAT_S)
+    return worker.exchange(**response)[0]
+
+
+def test_peers_are_sent_when_they_change_and_after_reconnecting() -> None:
+    alice = Harness()
+    alice.machine.network.peers = PEERS
+    assert [heartbeat(alice, **NEW_ROOT).peers for _ in range(3)] == [None, PEERS, None]
+
+    alice.machine.network.peers = {}
+    assert alice.is_idle()
+    assert [heartbeat(alice, **NEW_ROOT).peers for _ in range(2)] == [{}, None]
+
+    alice.machine.reconnected()
+    assert [heartbeat(alice, **NEW_ROOT).peers for _ in range(3)] == [None, {}, None]
+
+
+def test_older_root_gets_no_report() -> None:
+    alice = Harness()
+    alice.start_tasks(1)
+    alice.machine.network.peers = PEERS
+    heartbeat(alice, **NEW_ROOT)
+    alice.advance(HEARTBEAT_S)
+    assert alice.next_poll().peers == PEERS  # meanwhile, the root was rolled back
+    alice.machine.handle_rejection(ErrorBody("bad_request", "unknown field"), alice.now)
+
+    for _ in range(2):
+        assert not {"peers", "arrivals"} & set(msgspec.json.decode(encode(heartbeat(alice, accepts_limits=True))))
+
+
+def test_task_from_a_wake_up_does_not_count_as_gossip() -> None:
+    alice = Harness()
+    alice.exchange(**NEW_ROOT)
+    alice.machine.announced(announcement(1), alice.now)
+    alice.machine.wake_up([task_id(2)], alice.now)
+    vias = {1: "offer", 2: "offer", 3: "want"}
+
+    heartbeat(alice, grants=tuple(msgspec.structs.replace(grant(n), via=via) for n, via in vias.items()), **NEW_ROOT)
+
+    assert [heartbeat(alice, **NEW_ROOT).arrivals for _ in range(2)] == [Arrivals(total=3, by_gossip=1), None]
+
+
+def test_report_is_bounded_and_prefers_dialled_peers() -> None:
+    inbound = {"1" * (40 + number % 20) + "abc"[number % 3]: ("inbound",) for number in range(60)}
+
+    selected = select_peers({"short": ("dht",), **inbound, **PEERS})
+
+    assert (len(selected), next(iter(selected))) == (MAX_REPORTED_PEERS, BOB)
