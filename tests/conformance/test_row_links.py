@@ -57,11 +57,15 @@ def test_only_the_linked_file_is_saved(read_rows):
         "/get?id=2": redirect("/minutes.docx"),
     }
     bad = {"/b.pdf": html("Limit reached"), "/c": redirect("/"), "/d": redirect("/shop/list"), "/e.pdf": reply()}
+    named_pdf = {"Content-Type": "application/pdf", "Content-Disposition": "attachment; filename=sheet.pdf"}
+    error = reply(b'{"error": "try later"}', headers={"Content-Type": "application/json"})
+    bad |= {"/get?id=3": reply(b"<html>Error</html>", headers=named_pdf), "/f.pdf": error}
+    good["/errors.json"] = error
     pages = good | bad | {"/minutes.docx": reply(b"words", headers=BINARY)}
     rows = read_rows([*good, *bad], pages, download=["link"])
 
     files = [(".pdf", b"%PDF-"), (".html", b"<!doctype html>Terms"), (".xlsx", b"sheet"), (".docx", b"words")]
-    assert [read_file(rows[link]) for link in good] == files
+    assert [read_file(rows[link]) for link in good] == [*files, (".json", b'{"error": "try later"}')]
     assert rows["/get?id=1"]["link_path"].startswith("files/budget-")
     assert {(rows[link]["link_path"], rows[link]["_error"].partition(":")[0]) for link in bad} == {
         (None, "wrong_content")

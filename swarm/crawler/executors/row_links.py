@@ -9,7 +9,7 @@ import re
 from collections.abc import Iterable
 from email.message import Message
 from typing import Any, Final
-from urllib.parse import parse_qsl, unquote, urlsplit
+from urllib.parse import parse_qsl, quote, unquote, urlsplit
 
 import attrs
 import orjson
@@ -33,6 +33,11 @@ WRONG_CONTENT: Final = "wrong_content"
 _HTML_START: Final = re.compile(
     rb"(?:\xef\xbb\xbf)?(?:\s|<!--.*?-->|<\?xml[^>]*>)*+<(?:!doctype html|html|head|body|title|meta|script|div|h1|p)\b",
     re.IGNORECASE | re.DOTALL,
+)
+_JSON_START: Final = re.compile(rb'(?:\xef\xbb\xbf)?\s*+(?:\[\s*+)?\{\s*+["}]')
+#: Formats that never start like HTML or JSON.
+_BINARY_TYPE: Final = re.compile(
+    r"application/(?:pdf|g?zip|epub\+zip|x-tar|vnd\.(?:openxmlformats|oasis)\S+)|(?:image|audio|video)/[^+]+"
 )
 _MAX_SNIFFED_BYTES: Final = 4096
 #: Word and Excel open HTML, so many sites export it under these types.
@@ -95,7 +100,7 @@ async def store_file(capture: Capture, step: Step, tools: Tools) -> UrlOutcome:
     """Store a downloaded file, and choose its name.
 
     Raises:
-        TaskFailed: ``wrong_content``, if the response is empty or is a page instead of the file.
+        TaskFailed: ``wrong_content``, if the response is empty, or is a page or a message instead of the file.
     """
     media_type = capture.headers.get("content-type", "").partition(";")[0].strip().lower()
     disposition = Message()
@@ -104,12 +109,17 @@ async def store_file(capture: Capture, step: Step, tools: Tools) -> UrlOutcome:
     given_name = disposition.get_filename()
     if not capture.body:
         raise _reject(capture, "is empty")
-    if _HTML_START.match(capture.body[:_MAX_SNIFFED_BYTES]) and not given_name and media_type not in _OFFICE_TYPES:
+    start = capture.body[:_MAX_SNIFFED_BYTES]
+    is_html = _HTML_START.match(start) is not None
+    if is_html and not given_name and media_type not in _OFFICE_TYPES:
         if problem := _describe_detour(capture, step):
             raise _reject(capture, problem)
-        expected = guess_media_type(capture.url) or (media_type if media_type == "application/pdf" else None)
+        expected = guess_media_type(capture.url)
         if expected and "html" not in expected and ("html" in media_type or not expected.startswith("text/")):
             raise _reject(capture, "returns an HTML page instead of the file")
+    promised = guess_media_type(f"/{quote(given_name)}" if given_name else capture.url) or media_type
+    if _BINARY_TYPE.fullmatch(promised) and (is_html or _JSON_START.match(start)):
+        raise _reject(capture, f"returns {'an HTML page' if is_html else 'JSON'} instead of the file")
     name = choose_file_name(capture.url, capture.final_url, given_name, media_type)
     return outcome_of(capture, body=capture.stored_body or await tools.store(capture.body), file_name=name)
 
