@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 import attrs
 
 from swarm.crawler.extract.fields import read_field, selector_of
-from swarm.crawler.extract.learning.locate import find_matches, find_queries, fold, is_same, query_json
+from swarm.crawler.extract.learning.locate import Match, find_matches, find_queries, fold, is_same, query_json
 from swarm.crawler.extract.learning.paths import iter_ancestors, list_selectors
 from swarm.crawler.extract.parse import is_found, records_of
 from swarm.crawler.extract.values import number_in
@@ -40,6 +40,8 @@ AMBIGUITY_COST: Final = 2.5
 BOILERPLATE_COST: Final = 3.0
 #: The selector contains the value, as ``.brand-acme`` does.
 VALUE_COST: Final = 6.0
+#: A number is read from among words, although the row also has it on its own.
+EMBEDDED_COST: Final = 6.0
 #: The expression contains a word of the field's name.
 NAME_BONUS: Final = 2.0
 #: For the share of rows in which a field is empty.
@@ -193,12 +195,22 @@ def propose_expressions(name: str, sample: Sample, index: int, each: str | None)
         for query, cost in find_queries(sample.page, sample.data, value):
             expression = re.sub(r"\[0\](?!.*\[)", "[]", query) if suffix else query
             yield expression + suffix, cost + _rate_name(name, query), expression
-    for match in find_matches(row or sample.page.elements("html")[0], value, sample.data.base_url)[:MAX_MATCHES]:
+    matches = find_matches(row or sample.page.elements("html")[0], value, sample.data.base_url)[:MAX_MATCHES]
+    # Outside a row, a bare number is often unrelated, like that of a step or a page.
+    has_exact = row is not None and not isinstance(value, str) and any(map(_is_bare_number, matches))
+    for match in matches:
+        is_embedded = has_exact and not match.attribute and not _is_bare_number(match)
         cost = match.cost + BOILERPLATE_COST * (row is None and is_boilerplate(match.element))
         for selector, selector_cost in list_selectors(match, name, row):
             has_value = isinstance(value, str) and len(value) > 3 and fold(value) in fold(selector)
-            total = cost + selector_cost + _rate_name(name, selector) + VALUE_COST * has_value
+            name_cost = _rate_name(name, selector) or EMBEDDED_COST * is_embedded
+            total = cost + selector_cost + name_cost + VALUE_COST * has_value
             yield selector + match.filters + suffix, total, str(match.element.mem_id)
+
+
+def _is_bare_number(match: Match) -> bool:
+    text = (match.text_node or match.element).text()
+    return not match.attribute and match.filters == " number:" and not any(map(str.isalpha, text))
 
 
 def _rate_name(name: str, expression: str) -> float:

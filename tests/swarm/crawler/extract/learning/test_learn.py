@@ -87,3 +87,10 @@ def test_distant_wrappers_of_a_value_are_not_matches():
 
     assert "b" in tags
     assert len(tags) < 100
+
+
+@pytest.mark.parametrize(("name", "expression"), [("id", "td:nth-of-type(1) number:"), ("size", ".size number:")])
+def test_number_on_its_own_is_preferred_unless_the_field_names_another(name, expression):
+    rows = "".join(f"<tr><td>{number}<td><a class=size>Tin {size}</a>" for number, size in [(1, 1), (2, 50), (3, 9)])
+    best, *_ = learn_field(name, [Sample(*parse(f"<table>{rows}</table>"), [1])], each="tr")
+    assert best.expression == expression
