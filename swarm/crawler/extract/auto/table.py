@@ -45,7 +45,7 @@ _FILE_NAME: Final = re.compile(r"\.(?:gif|jpe?g|png|svg|tiff?|webp)$", re.IGNORE
 #: Elements whose tables are not the page's data, unless they wrap the whole page.
 _SURROUNDINGS: Final = (
     "nav, aside, footer, [role=navigation], [role=banner], [role=contentinfo], #header, #footer,"
-    " [class*=navbox], .navheader, .navfooter"
+    " [class*=navbox], .navheader, .navfooter, dialog:not([open]), .modal:not(.show, .in, .active, .is-active)"
 )
 _NOT_DATA: Final = "table[role=presentation], table[role=none], table.toc, table.highlighttable"
 _PAGE_STRUCTURE: Final = "table, h1, main, nav, article, textarea, input[type=password]"
@@ -117,7 +117,9 @@ def find_table_rows(page: HtmlPage, data: PageData, *, within: Sequence[LexborNo
         header, body = _split_header([row for row in rows if not _is_pager(row)])
         if not header and body:
             header = _find_detached_header(previous_tables.get(table.mem_id), body)
-        is_form = table.css_first(_CONTROLS) is not None and _is_form(header or body)
+        is_form = table.css_first(_CONTROLS) is not None and (
+            _is_form(header or body) or (not header and _is_in_hidden_element(table))
+        )
         if not is_selected and (is_form or not (header or _is_grid(body))):
             continue
         if table_rows := _build_rows(header, body, number + 1, _read_first_section(table)):
@@ -174,6 +176,13 @@ def _is_form(rows: list[_Row]) -> bool:
         return 0 < len(others) <= labelled and all(map(is_label, others))
 
     return bool(rows) and 2 * sum(map(has_fields, rows)) >= len(rows)
+
+
+def _is_in_hidden_element(element: LexborNode | None) -> bool:
+    """Return whether an element is hidden with its part of the page. That may be a tab, so it can still be data."""
+    while element is not None and element.is_element_node and not is_hidden(element):
+        element = element.parent
+    return element is not None and element.is_element_node and element.css_first("main, h1") is None
 
 
 def _is_pager(row: _Row) -> bool:

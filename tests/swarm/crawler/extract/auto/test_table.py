@@ -232,3 +232,19 @@ def test_a_header_in_its_own_table_names_the_columns_below(within):
 def test_the_header_of_an_empty_table_with_other_columns_is_not_used():
     rows = values_of(f"<table>{HEADER}</table><table><tr><td>a<td>b<td>c<tr><td>d<td>e<td>f</table>")
     assert list(rows[0]) == ["_table", "column_1", "column_2", "column_3"]
+
+
+OPTIONS = (
+    "<table><tr><td>Show<td><label><input type=checkbox>Notes</label><tr><td>Sum<td><input type=radio>Price</table>"
+)
+
+
+@pytest.mark.parametrize(
+    "other", [f"<div class=hidden>{OPTIONS}</div>", f"<dialog>{TEAS}</dialog>", f'<div class="modal fade">{TEAS}</div>']
+)
+def test_hidden_forms_and_closed_dialogs_are_not_data(other):
+    assert values_of(other + TEAS) == [SENCHA]
+
+
+def test_table_in_an_inactive_tab_is_data():
+    assert values_of(f"<div hidden>{TEAS.replace('007', '007<input type=checkbox>')}</div>") == [SENCHA]
