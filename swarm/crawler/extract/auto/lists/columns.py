@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import itertools
 import re
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator, Sequence
 from functools import lru_cache
 from typing import Any, Final
 
@@ -41,13 +41,21 @@ _IMAGE_SOURCES: Final = ("data-src", "data-lazy-src", "data-original", "src", "d
 
 
 def read_columns(
-    layout: Layout, record: Box, anchor: Box, *, base_url: str, language: str, is_button: bool = False
+    layout: Layout,
+    record: Box,
+    anchor: Box,
+    *,
+    base_url: str,
+    language: str,
+    is_button: bool = False,
+    shared: Collection[str] = (),
 ) -> dict[str, Any]:
     """Return a record's values.
 
     ``anchor`` is the record's own link, or else the record. With ``is_button``, the link's text is not a title.
+    Nor are the ``shared`` texts, which all records have.
     """
-    title_box, title = find_title(layout, record, record if is_button else anchor)
+    title_box, title = find_title(layout, record, record if is_button else anchor, shared)
     image = find_image(layout, record)
     return {
         "title": _complete_title(layout, record, title) or None,
@@ -59,7 +67,16 @@ def read_columns(
     }
 
 
-def find_title(layout: Layout, record: Box, anchor: Box) -> tuple[Box, str]:
+def find_shared_texts(layout: Layout, records: Sequence[Box]) -> set[str]:
+    """Return the pieces of text that every record has, such as labels and the names of buttons."""
+    texts = [
+        {" ".join(layout.texts[index].split()) for index in layout.iter_pieces(record.text_start, record.text_stop)}
+        for record in records
+    ]
+    return set.intersection(*texts) if len(texts) > 1 else set()
+
+
+def find_title(layout: Layout, record: Box, anchor: Box, shared: Collection[str] = ()) -> tuple[Box, str]:
     """Return the element that names a record, and its text: a heading or title, else its link, else its first text."""
     best, best_rank = None, (False, False, False, 0)
     for box in layout.list_inside(record):
@@ -81,7 +98,8 @@ def find_title(layout: Layout, record: Box, anchor: Box) -> tuple[Box, str]:
         return anchor, label
     for index in layout.iter_pieces(record.text_start, record.text_stop):
         text = " ".join(layout.texts[index].split())
-        if any(map(str.isalpha, text)) and len(text) <= MAX_TITLE_CHARACTERS and not any(find_dates(text)):
+        is_name = text not in shared and any(map(str.isalpha, text)) and len(text) <= MAX_TITLE_CHARACTERS
+        if is_name and not any(find_dates(text)):
             return attrs.evolve(record, text_start=index, text_stop=index + 1), text
     return attrs.evolve(record, text_stop=record.text_start), ""
 

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from swarm.crawler.extract.auto.lists.boxes import Box
 from swarm.crawler.extract.auto.lists.candidates import build_records, group_boxes
-from swarm.crawler.extract.auto.lists.columns import read_columns
+from swarm.crawler.extract.auto.lists.columns import find_shared_texts, read_columns
 from swarm.crawler.extract.auto.lists.context import Context, Place
 from swarm.crawler.extract.auto.lists.features import describe_list
 from swarm.crawler.extract.auto.lists.links import find_own_links
@@ -54,9 +54,18 @@ def find_records(page: HtmlPage, data: PageData) -> list[AutoRow]:
     """Return the records of a page's main list, or none if the page is not a list."""
     context = Context(page, data)
     layout, records = context.layout, _choose_records(context, data)
+    shared = find_shared_texts(layout, records)
     return [
         AutoRow(
-            read_columns(layout, record, link, base_url=data.base_url, language=context.language, is_button=is_button),
+            read_columns(
+                layout,
+                record,
+                link,
+                base_url=data.base_url,
+                language=context.language,
+                is_button=is_button,
+                shared=shared,
+            ),
             record.element,
         )
         for record, (link, is_button) in zip(records, find_own_links(layout, records), strict=True)

@@ -303,3 +303,8 @@ def test_records_behind_a_show_more_button_are_kept_but_hidden_copies_are_not(hi
     items = [item(number, "class=tea" if number < 4 else hidden) for number in (0, 1, 2, 3, 4, 5, 5)]
     rows = read_values(f"<h1>Teas</h1><ul>{''.join(items)}</ul>", "title")
     assert rows == [(f"Green tea {number}",) for number in range(6)]
+
+
+def test_text_that_all_records_share_is_not_a_title():
+    row = '<tr><td><a href="/show/{0}">Show</a> <a href="/edit/{0}">Edit</a><td>{0}<td>$4.50<td>2024-03-01'
+    assert titles_of(f"<h1>Teas</h1><table>{''.join(map(row.format, TEAS))}</table>") == TEAS
