@@ -53,6 +53,10 @@ _LIST_TYPES: Final = ("CollectionPage", "SearchResultsPage")
 _ARTICLE_TYPES: Final = ("Article", "NewsArticle", "BlogPosting")
 _PRODUCT_URL: Final = re.compile(r"/(?:prod\w*|item|itm|[di]?p|pdp?|deal)[/-].|[?&](?:products?_?id|pid|sku)=", re.I)
 _OTHER_URL: Final = re.compile(r"/(?:collections?|[\w-]*categor\w+|search|tags?|blogs?|news)(?:/|$)(?!.*\bproducts?/)")
+#: The form for a review repeats its product, which has a page of its own.
+_REVIEW_FORM_PATH: Final = re.compile(
+    r"/(?:reviews?/(?:add|new|create|write)|(?:add|create|write)[_-]?(?:a-)?review)/?$"
+)
 #: The root of a site, or of one of its languages.
 _HOME_PATH: Final = re.compile(r"(?:/[a-z]{2}(?:[-_][a-zA-Z]{2})?){0,2}/?(?:index\.\w+)?")
 #: A long number, or a code in capitals and digits.
@@ -63,6 +67,8 @@ _SCRIPT_SKU: Final = re.compile(r'"sku": ?"([\w./-]+)"')
 
 def find_products(page: HtmlPage, data: PageData) -> list[AutoRow]:
     """Return the page's product as one row, or no row if it does not offer exactly one."""
+    if _REVIEW_FORM_PATH.search(urlsplit(data.url).path):
+        return []
     meta = read_meta(page)
     titles = [meta.get("og:title", ""), *(" ".join(title.text().split()) for title in page.elements("title")[:1])]
     heading = layout.find_heading(page, titles)
@@ -100,7 +106,7 @@ def find_products(page: HtmlPage, data: PageData) -> list[AutoRow]:
     values = {
         "name": name or None,
         **_select_price(prices, stated, page, url.hostname or ""),
-        "sku": _select_sku(skus, stated, page, data.url),
+        "sku": _select_sku(skus, stated, page, data.url) or layout.find_barcode(texts),
         "brand": stated.get("brand") or layout.find_brand(texts),
         "availability": availability,
         "image": image,

@@ -58,6 +58,7 @@ _SKU_LABEL: Final = re.compile(
     r"|код(?: товара)?|商品番号|商品編號|상품번호))(?!\w)",
     re.IGNORECASE,
 )
+_BARCODE_LABEL: Final = re.compile(r"^(?:upc|ean|gtin|isbn)(?:-?1[0234])?(?![\w-])", re.IGNORECASE)
 _SKU_NAME: Final = re.compile(r"(?<![a-z])sku(?![a-z])|(?:product|item|article)[_-]*(?:code|ref|number)")
 _BRAND_LABEL: Final = re.compile(
     r"^(?:brand|manufacturer|marke|hersteller|marque|marca|merk|marka|бренд|производитель)(?= ?:|$)", re.IGNORECASE
@@ -148,6 +149,11 @@ def find_skus(texts: Sequence[Text]) -> list[str]:
     labelled = [match[0] for value in _find_labelled(texts, _SKU_LABEL) if (match := IDENTIFIER.match(value))]
     nearby = (text for text in texts if text.position < NEARBY_TEXTS and IDENTIFIER.fullmatch(text.value))
     return labelled + [text.value for text in nearby if _SKU_NAME.search(describe(text.element))]
+
+
+def find_barcode(texts: Sequence[Text]) -> str | None:
+    """Return the identifier after a label such as "UPC"."""
+    return next(filter(IDENTIFIER.fullmatch, _find_labelled(texts, _BARCODE_LABEL)), None)
 
 
 def find_brand(texts: Sequence[Text]) -> str | None:

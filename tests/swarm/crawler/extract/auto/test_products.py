@@ -234,3 +234,16 @@ def test_a_bare_word_is_the_availability_only_in_a_stock_element(label, availabi
     [row] = find(f'<h1>Green tea</h1><p class="price">£12.50</p>{label}{BUY}')
 
     assert row["availability"] == availability
+
+
+OFFER = f'<h1>Green tea</h1><p class="price">€12.50</p>{BUY}'
+
+
+@pytest.mark.parametrize(("rows", "sku"), [("", "400123"), ("<tr><th>SKU<td>T-1", "T-1")])
+def test_barcode_stands_in_for_a_missing_sku(rows, sku):
+    assert find(f"{OFFER}<table><tr><th>UPC<td>400123{rows}</table>")[0]["sku"] == sku
+
+
+@pytest.mark.parametrize(("path", "count"), [("/reviews/add/", 0), ("/write-a-review", 0), ("-review", 1)])
+def test_review_form_does_not_repeat_its_product(path, count):
+    assert len(find(OFFER, url=URL + path)) == count
