@@ -143,7 +143,9 @@ def _find_container(body: LexborNode, counts: dict[int, _Letters], *, is_article
     # Of nested candidates, the innermost that is not implausibly small.
     for main in reversed(body.css(MAIN)):
         letters = counts[main.mem_id]
-        if 2 * letters.total > page_kept and (letters.code or not is_article):
+        # On a very short page trafilatura keeps the menus too, so a heading shows that the content is here.
+        is_plausible = 2 * letters.total > page_kept or (page_kept < _MIN_ARTICLE_LETTERS and main.css_first("h1"))
+        if is_plausible and (letters.code or not is_article):
             return main
     if page_kept < _MIN_ARTICLE_LETTERS:
         return body

@@ -114,3 +114,8 @@ def test_deeply_nested_content_is_not_lost() -> None:
 )
 def test_responses_without_html_content(body: str, content_type: str, markdown: str | None) -> None:
     assert convert(body, content_type) == markdown
+
+
+def test_page_with_one_sentence_has_no_site_header():
+    header = "<div><h1>Tea wiki</h1><p>Skip to content, create an account or see the recent changes</p></div>"
+    assert convert(f"{header}<main><h1>Pots</h1><p>Use clay.</p></main>") == "# Pots\n\nUse clay."
