@@ -48,6 +48,7 @@ from swarm.wire import (
     encode,
 )
 from swarm.wire.fetching import RobotsBatchRequest, RobotsBatchResponse
+from swarm.wire.payments import EarningsView
 
 __all__ = ["ApiClient", "open_api_client"]
 
@@ -289,6 +290,17 @@ class ApiClient(ApiMember):
             ApiUnreachable: the root does not respond.
         """
         return self._decode(await self._post("/v1/statements", encode(page)), StatementRequest)
+
+    async def fetch_earnings(self) -> EarningsView:
+        """Get the rewards of this worker's payout address.
+
+        Raises:
+            ApiError: The root is too old to report them, or cannot read them now.
+            ApiUnreachable: The root did not respond.
+        """
+        return self._decode(
+            await call(self._http, "GET", f"{self.url}/v1/earnings", api_key=self.api_key), EarningsView
+        )
 
     async def publish_signing_key(self, key: SigningKey) -> None:
         """Ask the root to publish the public key that verifies this worker's requests to sites.

@@ -18,6 +18,7 @@ from swarm.protocol.poll import CancelPush, Grant, GrantPush, PausePush, WakeUpP
 from swarm.storage.blocks import BlockStore
 from swarm.web.guard import Guard
 from swarm.wire import Announcement, Settings
+from swarm.wire.payments import EarningsView
 from swarm.worker.cookies import GetSession, SaveCookies
 from swarm.worker.leasing.poll import PollClient
 from swarm.worker.network_check import NetworkCheck, probe_host
@@ -63,6 +64,7 @@ class Resources:
         browser: renders pages, if the owner has turned that on.
         send_statement: reports earlier work to a restored root.
         foreign_url: returns a root URL at which another swarm now responds.
+        fetch_earnings: asks the root for the worker's rewards.
     """
 
     identity: Identity
@@ -85,3 +87,4 @@ class Resources:
     browser: SharedBrowser | None = None
     send_statement: SendStatement | None = None
     foreign_url: Callable[[], str | None] = lambda: None
+    fetch_earnings: Callable[[], Awaitable[EarningsView]] | None = None

@@ -156,6 +156,7 @@ async def run(
             save_cookies=api.save_cookies,
             send_statement=api.send_statement,
             foreign_url=lambda: api.foreign_url,
+            fetch_earnings=api.fetch_earnings,
             get_session=api.get_login_session,
             browser=browser,
             network=NetworkCheck(
@@ -304,7 +305,9 @@ async def work(
             )
         nursery.start_soon(payee.watch_collateral)
         if reporter is not None:
-            reporter.read = StatusSource(settings, means, machine, counters, p2p, payee, clock=clock).read
+            source = StatusSource(settings, means, machine, counters, p2p, clock=clock)
+            reporter.read = source.read
+            nursery.start_soon(partial(source.follow_earnings, is_shown=reporter.is_shown))
 
         started()
         await drain_on_stop(stops, machine, apply, wake=wake, clock=clock, grace_s=settings.grace_s, say=say)

@@ -2,26 +2,38 @@
 
 from __future__ import annotations
 
+import contextlib
+import math
 import os
 from collections.abc import Callable, Iterator
+from typing import Final
 from urllib.parse import urlsplit
 
 import attrs
+import trio
 
+from swarm.errors import SwarmError
 from swarm.eth.amounts import show_wei
 from swarm.formatting.ids import shorten_address
 from swarm.formatting.sizes import format_bytes
 from swarm.net.proxy import list_proxy_variables
+from swarm.wire.payments import EarningsView
 from swarm.worker.dispatch import Counters
 from swarm.worker.leasing.concurrency import resolve_concurrency
 from swarm.worker.leasing.state_machine import StateMachine
 from swarm.worker.p2p import PeerHandle
-from swarm.worker.payee import Payee
 from swarm.worker.resources import Resources
 from swarm.worker.settings import WorkerSettings
-from swarm.worker.status import State, WorkerStatus
+from swarm.worker.status import REFRESH_INTERVAL_S, State, WorkerStatus
 
 __all__: list[str] = []
+
+#: The shortest interval between requests for the earnings, with and without a terminal. A root may have thousands of
+#: workers that nobody watches.
+SHOWN_EARNINGS_INTERVAL_S: Final = 3.0
+EARNINGS_INTERVAL_S: Final = 30.0
+#: The interval grows to this while no task is completed and the earnings stay the same.
+MAX_EARNINGS_INTERVAL_S: Final = 60.0
 
 
 @attrs.define
@@ -33,9 +45,25 @@ class StatusSource:
     _machine: StateMachine
     _counters: Counters
     _p2p: PeerHandle
-    _payee: Payee
     _clock: Callable[[], float]
     _summary: tuple[str, ...] = attrs.field(default=(), init=False)
+    _earnings: EarningsView | None = attrs.field(default=None, init=False)
+
+    async def follow_earnings(self, *, is_shown: bool) -> None:
+        """Keep the earnings current until cancelled. After an error, the last known amounts remain."""
+        api, fetch = self._resources.api, self._resources.fetch_earnings
+        min_interval_s = SHOWN_EARNINGS_INTERVAL_S if is_shown else EARNINGS_INTERVAL_S
+        interval_s, asked_at, tasks_done = min_interval_s, -math.inf, 0
+        while fetch is not None:
+            if self._counters.tasks_done != tasks_done:
+                interval_s, tasks_done = min_interval_s, self._counters.tasks_done
+            if api.connected and api.settings.ethereum is not None and self._clock() - asked_at >= interval_s:
+                previous, asked_at = self._earnings, self._clock()
+                with contextlib.suppress(SwarmError):
+                    self._earnings = await fetch()
+                is_same = self._earnings == previous
+                interval_s = min(2 * interval_s, MAX_EARNINGS_INTERVAL_S) if is_same else min_interval_s
+            await trio.sleep(REFRESH_INTERVAL_S)
 
     def read(self) -> WorkerStatus:
         counters = self._counters
@@ -53,6 +81,8 @@ class StatusSource:
             bytes_downloaded=counters.bytes_downloaded,
             peers=None if self._p2p.peer is None else self._p2p.peers,
             receives_gossip=self._machine.receives_gossip(self._clock()),
+            paid_wei=None if self._earnings is None else self._earnings.paid_wei,
+            pending_wei=None if self._earnings is None else self._earnings.pending_wei,
         )
 
     def _find_state(self) -> tuple[State, str | None, str | None]:

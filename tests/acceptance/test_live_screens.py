@@ -7,6 +7,7 @@ import signal
 import pytest
 
 from tests.acceptance.harness import Scene, command, noop, until
+from tests.acceptance.test_paid import REWARD, paying_on
 from tests.free_port import free_port
 from tests.preloaded import run
 from tests.terminal import COLUMNS, Terminal, read_screen
@@ -95,3 +96,17 @@ def test_the_worker_and_its_status_command_show_the_same(tmp_path):
         "The worker is not running.",
         worker.lines[-1].removeprefix("Stopped. "),
     ]
+
+
+def test_the_worker_shows_its_earnings_in_both_settlement_modes(scene, hardhat, tmp_path):
+    data = ("--data", str(tmp_path / "worker"))
+    with paying_on(hardhat, tmp_path) as paid:
+        root = scene.root(*paid.options)
+        with Terminal([*command("swarm-worker"), root.join_link, *data, "--p2p", "off"]) as worker:
+            wait_for(worker, "0 pages · idle · 0 bytes · 0 eth paid, 0 pending")
+            root.api.submit([noop(more={"reward_wei": str(REWARD)}) for _ in range(2)])
+            root.api.submit([noop(more={"reward_wei": str(REWARD)}) for _ in range(3)], settle="channel")
+            earnings = "0.002 eth paid, 0.003 pending"
+            wait_for(worker, f"5 pages · .* · {earnings}")
+            until(lambda: earnings in run("swarm-worker", "status", *data).stdout, "the same earnings in the status")
+            assert paid.ether(re.search(r"Rewards go to (\w+)", worker.output)[1]) == 2 * REWARD
