@@ -42,6 +42,8 @@ class Sample(Response, frozen=True, kw_only=True):
     #: The number of all its rows.
     size: Count = 0
     rows: Annotated[tuple[_Digest, ...], Meta(max_length=MAX_SAMPLE_ROWS)] = ()
+    #: The digest of its last row.
+    last_row: _Digest = ""
 
 
 class Progress(Response, frozen=True, kw_only=True):
@@ -61,6 +63,13 @@ class Progress(Response, frozen=True, kw_only=True):
     keys: Annotated[tuple[_Digest, ...], Meta(max_length=MAX_KEYS)] = ()
     first: Sample = Sample()
     latest: Sample = Sample()
+    #: The latest page has a closing ``</html>`` tag. None if it was rendered or is not an HTML document.
+    is_closed: bool | None = None
+
+    @property
+    def has_short_page(self) -> bool:
+        """True if the latest page has fewer rows than the first, as a last page usually does."""
+        return self.latest.size < self.first.size
 
     @property
     def is_short(self) -> bool:

@@ -6,7 +6,7 @@ from contextlib import closing
 import pytest
 
 from swarm.crawler.parsing.parser import open_parser
-from tests.conformance.paginated import API, LIST, Crawler, Reply, items, listing
+from tests.conformance.paginated import API, LIST, ORIGIN, Crawler, Reply, items, listing
 from tests.rendezvous.ledger_harness import World
 
 ALL = [*range(15)]
@@ -64,6 +64,8 @@ async def test_well_formed_empty_page_is_the_end(crawl):
         {"items": None, "message": "OK"},
         {"kind": "books"},
         {"success": False, "message": "No more results"},
+        {"items": None, "message": "Nothing found"},
+        items([], errors={"count": 0}),
         Reply("", 200),
         Reply({"error": "invalid page"}, 400),
     ):
@@ -307,3 +309,125 @@ async def test_workers_that_report_no_progress_cause_no_false_alarm(crawl):
         site = numbered(lambda n, end=past_end: items(page_of(n if n <= 5 else end), total=15))
         result = await crawl(site, API | PAGE, "?page=1", old_pages=old_pages)
         assert (result.numbers, result.causes) == (ALL, set()), (old_pages, past_end)
+
+
+def pager(number, last=5, end="#"):
+    """Return a pager whose URLs count from 0, and whose final item is the link ``end``."""
+    numbers = "".join(
+        f"<li class=active><a href=#>{n}</a></li>\n" if n == number else f"<li><a href=?page={n - 1}>{n}</a></li>\n"
+        for n in range(1, last + 1)
+    )
+    return f"<ul class=pagination>{numbers}<li class={'disabled' if end == '#' else 'end'}><a href={end}>»</a></ul>"
+
+
+def with_pager(end="#"):
+    def site(query):
+        number = int(query.get("page", 0)) + 1
+        return listing(page_of(number), pager(number, end=end))
+
+    return site
+
+
+async def test_link_to_a_later_page_overrules_an_apparent_end(crawl):
+    moved = numbered(lambda n: linked(n).replace("class=next", "") if n > 1 else linked(n))
+    for options, site, numbers, causes in (
+        ({"next": ".pagination li:last-child a"}, with_pager(), ALL[:3], {"paginated"}),
+        ({"next": ".pagination li:nth-child(2) a"}, with_pager(), ALL[:6], {"paginated"}),
+        ({"next": ".end a"}, with_pager("?page=4"), ALL[:3] + ALL[12:], {"skipped_page"}),
+        ({"next_param": {"page": "+3"}}, with_pager(), ALL[:3] + ALL[9:12], {"skipped_page", "empty_page"}),
+        (NEXT, moved, ALL[:6], {"paginated"}),
+        ({"next": ".active + li a"}, with_pager(), ALL, set()),
+        (PAGE, with_pager(), ALL, set()),
+    ):
+        result = await crawl(site, LIST | options)
+        assert (result.numbers, result.causes) == (numbers, causes), options
+
+
+async def test_other_links_on_the_last_page_are_not_a_later_page(crawl):
+    for extra in (
+        "<a href=?page=1>Next</a>",
+        "<a href=?page=6 hidden>Next</a>",
+        "<a href=/news?page=6>Next</a>",
+        "<a href=?page=5&amp;comments_page=2>Next</a>",
+        "<b class=active>8</b><a href=?page=5&amp;size=9>9</a>",
+    ):
+        result = await crawl(numbered(lambda n, extra=extra: linked(n) + extra * (n == 5)), LIST | NEXT)
+        assert (result.numbers, result.causes) == (ALL, set()), extra
+
+
+async def test_page_without_the_closing_tag_of_the_others_is_cut_off(crawl):
+    for cut, times, numbers, causes in (
+        (3, 1, ALL, set()),
+        (3, 9, ALL[:6], {"truncated_html", "bad_run"}),
+        (1, 1, [0, *ALL[3:]], {"cut_page"}),
+    ):
+        failures = [True] * times
+
+        def build(n, cut=cut, failures=failures):
+            page = f"<html>{listing(page_of(n))}</html>"
+            return page[: page.index("</b>")] if n == cut and failures and failures.pop() else page
+
+        result = await crawl(numbered(build), LIST | PAGE, "?page=1")
+        assert (result.numbers, result.causes) == (numbers, causes)
+
+
+async def test_closing_tag_is_optional(crawl):
+    for build in (lambda n: f"<html>{linked(n)}", lambda n: f"<html>{linked(n)}</html>" if n == 1 else linked(n)):
+        result = await crawl(numbered(build), LIST | NEXT)
+        assert (result.numbers, result.causes) == (ALL, set())
+
+
+async def test_empty_page_in_the_middle_is_reported(crawl):
+    def api(n):
+        return items(page_of(n), next=f"?page={n + 1}" if n < 5 else None)
+
+    for spec, build, third, numbers, cause in (
+        (API | {"next": "json:next"}, api, {}, ALL[:6], "empty_page"),
+        (API | PAGE, api, items([], next="?page=4"), ALL[:6], "empty_page"),
+        (LIST | NEXT, linked, listing([], link("?page=4")), ALL[:6] + ALL[9:], "blank_page"),
+        (LIST | PAGE, linked, listing([], "No results" + link("?page=4")), ALL[:6], "empty_page"),
+    ):
+        result = await crawl(numbered(lambda n, b=build, third=third: third if n == 3 else b(n)), spec, "?page=1")
+        assert (result.numbers, result.causes) == (numbers, {cause}), third
+
+
+async def test_page_past_the_end_may_name_a_next_page(crawl):
+    site = numbered(lambda n: listing(page_of(n), link(f"?page={n + 1}", n != 5)))
+    result = await crawl(site, LIST | PAGE, "?page=1")
+    assert (result.numbers, result.causes) == (ALL, set())
+    site = numbered(lambda n: items(ALL[:14][3 * n - 3 : 3 * n], next=f"?page={n + 1}"))
+    result = await crawl(site, API | PAGE, "?page=1")
+    assert (result.numbers, result.causes) == (ALL[:14], set())
+
+
+async def test_page_number_suggests_that_a_missing_cursor_is_mistyped(crawl):
+    for fields, causes in (({}, {"no_next_page"}), ({"per_page": 20}, set()), ({"total": 3}, set())):
+        page = items(page_of(1), page=1, **fields)
+        result = await crawl(lambda _, page=page: page, API | {"next_param": {"cursor": "json:typo"}})
+        assert (result.numbers, result.causes) == (ALL[:3], causes), fields
+
+
+async def test_site_may_repeat_its_last_row_past_the_end(crawl):
+    for rows in (ALL, ALL[:14], ALL[:13], ALL[:2]):
+        result = await crawl(
+            lambda q, rows=rows: listing(rows[int(q.get("offset", 0)) :][:3] or rows[-1:]), LIST | OFFSET
+        )
+        assert (result.numbers, result.causes) == (rows, set())
+
+
+async def test_bare_total_may_count_something_else(crawl):
+    for build in (
+        lambda n: items(ALL[:14][3 * n - 3 : 3 * n], total=4599, has_more=n < 5),
+        lambda n: items(ALL[:14][3 * n - 3 : 3 * n], total=4599, currency="EUR"),
+    ):
+        result = await crawl(numbered(build), API | PAGE, "?page=1")
+        assert (result.numbers, result.causes) == (ALL[:14], set())
+
+
+async def test_misused_option_is_answered_with_the_right_one(crawl):
+    site = numbered(lambda n: items(page_of(n), next=f"{ORIGIN}/list?page={n + 1}"))
+    for options, advice in (
+        ({"next_param": {"cursor": "json:next"}}, "the value for cursor is a URL; use --next json:next"),
+        (PAGE | {"each": "items"}, "returned JSON; use --each json:items"),
+    ):
+        assert advice in str((await crawl(site, API | options)).verdict)

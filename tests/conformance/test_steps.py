@@ -238,6 +238,9 @@ def test_css_selectors_on_a_json_response_give_no_rows_and_name_the_alternative(
     result = swarm("try", site.url, "--each", "h2", "-e", "name=::text", "--allow-private", "on")
     assert result.rows == []
     assert "the response is JSON; to search the HTML in one of its keys: --each 'json:KEY css:h2'" in result.err
+    site.pages["/"] = {"results": [{"name": "Café"}]}
+    result = swarm("try", site.url, "--each", "results", "-e", "name=json:name", "--allow-private", "on")
+    assert "the response is JSON; to select that key: --each json:results" in result.err
 
 
 def test_unique_key_that_lacks_its_detail_field_removes_no_row(client, site):

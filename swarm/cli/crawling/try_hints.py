@@ -213,10 +213,15 @@ async def _suggest(
 ) -> None:
     """Suggest a similar selector that does match, followed by the field's filters."""
     from swarm.crawler.extract.hints import near_selectors
+    from swarm.crawler.extract.pagination import read_bare_path
     from swarm.crawler.extract.parse import check_selectors, is_found
     from swarm.errors import MalformedInput
 
     if "json" in capture.headers.get("content-type", "") and not selector.lstrip().startswith("json:"):
+        if (keys := read_bare_path(selector)) and f'"{keys[-1]}"' in page:
+            example = shell.quote(f"json:{selector}{filters}")
+            click.echo(f"  the response is JSON; to select that key: {option}{example}", err=True)
+            return
         example = shell.quote(f"json:KEY css:{selector}{filters}")
         click.echo(f"  the response is JSON; to search the HTML in one of its keys: {option}{example}", err=True)
         return

@@ -7,7 +7,7 @@ import hashlib
 import re
 from collections.abc import Mapping
 from typing import Any, Final
-from urllib.parse import parse_qsl
+from urllib.parse import parse_qsl, urlsplit
 
 import attrs
 import msgspec
@@ -16,14 +16,17 @@ from msgspec.structs import replace
 
 from swarm.content.outlinks import Outlinks
 from swarm.content.steps import MAX_KEYS, MAX_SAMPLE_ROWS, Progress, Sample, Step, read_increment, resolve_link
+from swarm.crawler.executors.render import RenderedCapture
 from swarm.crawler.extract.claims import Claims, read_json_claims, read_link_header, reports_outage
 from swarm.crawler.extract.fields import JSON, source_of
-from swarm.crawler.extract.pagination import read_json_path, translate_header
+from swarm.crawler.extract.pagers import leads_forward, lies_between
+from swarm.crawler.extract.pagination import read_bare_path, read_json_path, translate_header
 from swarm.crawler.links.endings import describe_progress, judge_end
 from swarm.crawler.links.skips import Skip
 from swarm.crawler.parsing.parser import Parsed, Parser
 from swarm.errors import MalformedInput
 from swarm.executors.base import Capture, TaskFailed
+from swarm.formatting import shell
 from swarm.model import Reason
 from swarm.urls.canonical import MAX_URL_CHARACTERS
 from swarm.web.parameters import read_body, read_query, update_body, update_query
@@ -36,6 +39,8 @@ ALL_PARAMS: Final = "*"
 ERROR_PAGE: Final = "error_page"
 #: Failure reason: the request for the next page cannot be built.
 BAD_NEXT: Final = "bad_next_page"
+#: Failure reason: a page lacks the closing tag that the previous page has.
+TRUNCATED_HTML: Final = "truncated_html"
 #: The statuses with which sites reject a page number that is too high.
 _OUT_OF_RANGE: Final = frozenset({400, 404, 416, 422})
 _NEXT: Final = "next"
@@ -98,12 +103,12 @@ class Pagination:
         """Report the next page, or else any doubt that this is the last one.
 
         Raises:
-            TaskFailed: The response is an error message, or the next request cannot be built.
+            TaskFailed: The response is an error message or is cut off, or the next request cannot be built.
         """
         headers = read_headers(capture)
         arguments = {
             "headers": headers,
-            "path": read_json_path(self._row_selector),
+            "path": read_json_path(self._row_selector) or read_bare_path(self.each or ""),
             "is_first": self.is_first,
             "earlier_pages": 0 if self.page.is_probe else self.before.pages,
         }
@@ -111,16 +116,25 @@ class Pagination:
         rows = parsed.records.splitlines() if parsed.found else []
         if not (rows or self.before.is_complete):
             self._check_empty_page(capture, claims)
-        progress = self._advance(claims, rows)
+        is_closed = None if claims.is_json else _has_closing_tag(capture)
+        if self.before.is_closed and is_closed is False and (rows or not (self.may_be_past_end or claims.says_empty)):
+            detail = f"{capture.final_url[:200]} is cut off: it lacks the </html> that the previous page has"
+            raise TaskFailed(TRUNCATED_HTML, detail, retryable=True)
+        progress = replace(self._advance(claims, rows), is_closed=is_closed)
         cursors = await self._read_cursors(capture, headers, parser)
         following = self._find_next(capture, claims, cursors, len(rows)) if rows or not progress.is_complete else None
         problem = Skip.PARTIAL_PAGE if rows and claims.is_partial else None
-        if not isinstance(following, Step):
+        if isinstance(following, Step):
+            problem = problem or self._find_gap(capture, claims, following, has_rows=bool(rows))
+        else:
             problem = problem or judge_end(progress, following)
+        problems: dict[str, str] = {capture.url: problem} if problem else {}
+        if rows and is_closed and self.before.is_closed is False and self.before.pages == 1:
+            problems[self.page.origin] = Skip.CUT_PAGE
         return Outlinks(
             rows=self._identify(progress.latest, claims) if rows else "",
             steps=(following,) if isinstance(following, Step) else (),
-            problems={capture.url: problem} if problem else {},
+            problems=problems,
             progress=progress,
         )
 
@@ -135,7 +149,10 @@ class Pagination:
         if claims.error:
             problem = f"an error: {claims.error}"
         elif claims.is_json and not needs_json and self.is_first:
-            problem, is_retryable = "JSON; select HTML in it with --each 'json:KEY css:SELECTOR'", False
+            advice = "select HTML in it with --each 'json:KEY css:SELECTOR'"
+            if claims.items is not None:
+                advice = f"use --each json:{self.each}"
+            problem, is_retryable = f"JSON; {advice}", False
         elif claims.is_json or claims.says_empty or is_blank:
             return
         elif needs_json:
@@ -154,13 +171,17 @@ class Pagination:
             before = Progress(rows=0)
         if not rows:  # an empty page often has a total of 0
             has_more = True if claims.items else claims.has_more
-            total = claims.total if before.total is None else before.total
+            total = claims.total if before.total is None and not before.is_complete else before.total
             return replace(before, total=total, has_more=before.has_more if has_more is None else has_more)
         size = claims.items if claims.items is not None else len(rows) if self.each else None
         # If a ``count`` is the page size, it exceeds the rows only of a list that has one page.
-        totals = (claims.total, before.total, claims.count if before.pages and not self.page.is_probe else None)
+        totals = [claims.total, before.total, claims.count if before.pages and not self.page.is_probe else None]
         digests = tuple(_hash(row, 4) for row in rows[:MAX_SAMPLE_ROWS])
-        sample = Sample(digest=_hash(b"\n".join(rows) + b"\n", 16), size=len(rows), rows=digests)
+        digest = _hash(b"\n".join(rows) + b"\n", 16)
+        sample = Sample(digest=digest, size=len(rows), rows=digests, last_row=_hash(rows[-1], 4))
+        # A limit on paging ends at a full page. After a short last page, a bare ``total`` counts something else.
+        if claims.is_total_vague and claims.has_more is False and (size or 0) < before.first.size:
+            totals = []
         # An API is more likely to ignore an unknown parameter than to repeat its only page.
         is_whole = size is not None and claims.total == size and not claims.announces_more
         is_plain = not (claims.announces_more or (not self.link if claims.is_json else claims.has_pager))
@@ -188,6 +209,8 @@ class Pagination:
         first, latest = self.before.first, self.before.latest
         is_guess = self.page.is_repeat or not (self.page.is_expected or list_cursors(self.link, self.params))
         if is_guess and first.size and not (claims.has_more or self.before.is_short):
+            if _repeats_last_row(sample, latest):
+                return latest.digest
             for earlier, other in ((latest, first), (first, latest)):
                 if _is_near_copy(sample, earlier, other):
                     return earlier.digest
@@ -211,6 +234,7 @@ class Pagination:
             return self._explain_last_page(claims, has_cursors=bool(cursors), has_rows=bool(rows))
         if self.link:
             return self._follow_link(cursors[_NEXT], capture, claims)
+        self._check_cursors(cursors, capture.final_url)
         step = build_next_step(self.page, self.body, self.params, cursors)
         page_sizes = set(map(read_increment, self.params.values())) - {None, 1}  # +1 counts pages, not rows
         counters = {pair for pair in parse_qsl(step.url.partition("?")[2]) if pair[0] in self.params}
@@ -225,10 +249,29 @@ class Pagination:
             is_misaligned=bool(self.each and page_sizes) and (claims.items or rows) not in page_sizes,
         )
 
+    def _check_cursors(self, cursors: Mapping[str, Any], url: str) -> None:
+        """Raise ``TaskFailed`` if the value for a parameter is the whole URL of the next page."""
+        for name, value in cursors.items():
+            target = resolve_link(value, url) if "?" in str(value) else None
+            if target and urlsplit(target).path == urlsplit(url).path:
+                detail = f"the value for {name} is a URL; use --next {shell.quote(self.params[name])}, not --next-param"
+                raise TaskFailed(BAD_NEXT, detail, retryable=False)
+
+    def _find_gap(self, capture: Capture, claims: Claims, following: Step, *, has_rows: bool) -> Skip | None:
+        """Return why rows may be missing although the pagination continues."""
+        if any(lies_between(capture.final_url, url, following.url) for url in claims.later_urls):
+            return Skip.SKIPPED_PAGE
+        # An API with a cursor may filter out all rows of a page, and a calendar has empty days.
+        if has_rows or claims.is_json or not self.page.is_expected or self.before.has_short_page:
+            return None
+        return Skip.BLANK_PAGE if leads_forward(capture.final_url, following.url, is_first=False) else None
+
     def _follow_link(self, link: Any, capture: Capture, claims: Claims) -> Step | Skip | None:
         url = resolve_link(link, capture.final_url, keep_route=self.keeps_routes)
         is_disabled = link in claims.disabled_links
         is_script = str(link).lower().startswith("javascript:") or (url == capture.final_url and claims.has_script_link)
+        if claims.later_urls and (url == capture.final_url or (url is None and (is_disabled or is_script))):
+            return Skip.PAGINATED
         if url is None and (is_disabled or (is_script and not self.is_first)):  # the placeholder on a last page
             return Skip.PAGINATED if claims.announces_more else None
         if url is None or (is_script and self.is_first):
@@ -243,13 +286,18 @@ class Pagination:
         if self.is_first:
             return None if not has_cursors else Skip.NO_NEXT_PAGE if claims.has_pager else Skip.ONLY_PAGE
         if has_rows:
-            return None
+            return Skip.PAGINATED if claims.later_urls else None
+        # Some sites name a next page on every page, so that proves nothing after a short one.
+        names_next = (claims.links_next or claims.later_urls) and claims.has_more is None
+        if names_next and self.page.is_expected and not self.before.has_short_page:
+            return Skip.EMPTY_PAGE
         if not (claims.is_json or claims.says_empty):
             return None if self.may_be_past_end else Skip.EMPTY_PAGE
         has_more = self.before.has_more if claims.has_more is None else claims.has_more
         # Some APIs omit an empty list, but the rest of the response is then as on the previous page.
         has_new_keys = bool(self.before.keys) and not set(_hash_keys(claims)) <= set(self.before.keys)
-        is_malformed = claims.items is None and has_new_keys and not claims.says_empty
+        lacks_linked_list = claims.omits_list and bool(self.link) and self.page.is_expected
+        is_malformed = claims.items is None and (has_new_keys or lacks_linked_list) and not claims.says_empty
         return Skip.EMPTY_PAGE if has_more or claims.items or is_malformed else None
 
 
@@ -274,6 +322,18 @@ def announces_more(capture: Capture, *, is_first: bool) -> bool:
         with contextlib.suppress(orjson.JSONDecodeError):
             data = orjson.loads(capture.body)
     return read_json_claims(data, read_headers(capture), url=capture.final_url, is_first=is_first).announces_more
+
+
+def _has_closing_tag(capture: Capture) -> bool | None:
+    """Return whether an HTML document has its closing tag, or None for a fragment or a rendered page."""
+    if isinstance(capture, RenderedCapture) or not re.search(rb"(?i)<html[\s>]", capture.body[:4096]):
+        return None
+    return bool(re.search(rb"(?i)</html\s*>", capture.body))
+
+
+def _repeats_last_row(page: Sample, previous: Sample) -> bool:
+    """Return whether a page has only the last row of the previous one, in a list whose rows otherwise differ."""
+    return page.rows == (previous.last_row,) and len(set(previous.rows)) == len(previous.rows)
 
 
 def _is_near_copy(page: Sample, earlier: Sample, other: Sample) -> bool:

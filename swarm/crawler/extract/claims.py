@@ -11,6 +11,7 @@ import msgspec
 import orjson
 
 from swarm.crawler.extract.page_data import PageData, absolute
+from swarm.crawler.extract.pagers import find_next_numbers, is_hidden, leads_forward
 
 if TYPE_CHECKING:
     from selectolax.lexbor import LexborNode
@@ -30,10 +31,11 @@ _CURSOR: Final = re.compile(r"next(?!js)|cursor|scroll|marker|continu|pagetoken|
 _PREVIOUS: Final = re.compile(r"(has)?prev(ious)?(page)?(url|link)?|offset|start|skip|startat")
 _PAGE_COUNT: Final = re.compile(r"totalpages|pagecount|numpages|nbpages|lastpage|pages")
 _PAGE_NUMBER: Final = re.compile(r"page|currentpage|pagenumber")
-#: In order of preference.
-_TOTALS: Final = (
-    re.compile(r"recordsfiltered|total(count|items|results|records|elements|entries|hits|rows)|numfound|nbhits"),
-    re.compile(r"total|odatacount"),
+_PAGE_SIZE: Final = re.compile(r"perpage|pagesize|limit")
+#: Beside these keys, a ``total`` is an amount of money.
+_MONEY: Final = re.compile(r"currency(code)?|subtotal|tax")
+_TOTAL: Final = re.compile(
+    r"recordsfiltered|total(count|items|results|records|elements|entries|hits|rows)|numfound|nbhits|odatacount"
 )
 #: Objects that describe the list beside them. The totals of other objects count something else.
 _METADATA: Final = re.compile(r"(response)?meta(data)?|pagination|paging|pager?|(page|search|result)?info|cursor|links")
@@ -47,7 +49,9 @@ _OUTAGE_TEXT: Final = re.compile(
 )
 #: Unlike those of an outage, the additional phrases also occur on pages without results.
 _ERROR_TEXT: Final = re.compile(rf"{_OUTAGE_TEXT.pattern}|try again|went wrong", re.IGNORECASE)
-_EMPTY_TEXT: Final = re.compile(r"\bno (more|results|items|data|records|posts|products)\b", re.IGNORECASE)
+_EMPTY_TEXT: Final = re.compile(
+    r"\bno (more|results|items|data|records|posts|products|entries|matches)\b|\bnothing (found|to show)", re.IGNORECASE
+)
 _SUCCESS_TEXT: Final = re.compile(r"\b(ok|success(ful(ly)?)?)\b", re.IGNORECASE)
 #: On a longer page, only the headings can tell an error from a word in the navigation or in a hidden dialog.
 _MAX_NOTICE_CHARS: Final = 300
@@ -72,8 +76,12 @@ class Claims(msgspec.Struct, kw_only=True):
     keys: list[str] = []
     #: The length of the JSON list that the rows come from.
     items: int | None = None
+    #: Its JSON lacks the key of that list.
+    omits_list: bool = False
     #: The number of items on all pages.
     total: int | None = None
+    #: The name of the total does not say what it counts.
+    is_total_vague: bool = False
     #: A ``count``, which is either the total or the requested page size.
     count: int | None = None
     #: An explicit statement of whether this is the last page.
@@ -88,6 +96,8 @@ class Claims(msgspec.Struct, kw_only=True):
     #: The targets of its disabled Next buttons.
     disabled_links: list[str] = []
     has_links: bool = False
+    #: The targets of its visible links to the next page of the same list.
+    later_urls: list[str] = []
     #: The query strings of its links to its own path, and of those among them that are labelled as the next page.
     queries: list[str] = []
     next_queries: list[str] = []
@@ -113,7 +123,7 @@ def read_claims(
     document = data.json if data.is_json else None
     claims = read_json_claims(document, headers, path, url=data.url, is_first=is_first, earlier_pages=earlier_pages)
     if not claims.is_json and isinstance(page, HtmlPage):
-        _add_pager(claims, page, data)
+        _add_pager(claims, page, data, is_first=is_first)
         _add_notice(claims, page)
     return claims
 
@@ -145,6 +155,7 @@ def read_json_claims(
     fields = near if isinstance(rows, list) else [*_iter_fields(data, _MAX_DEPTH), *header_fields]
 
     claims = Claims(is_json=data is not None, items=len(rows) if isinstance(rows, list) else None)
+    claims.omits_list = bool(parents) and path[len(parents) - 1] not in parents[0]
     targets = [value for name, value in (*fields, *links.items()) if _NEXT.fullmatch(name)]
     claims.links_next = any(target and absolute(str(target), url) != url for target in targets)
     claims.next_queries = [target.partition("?")[2] for target in targets if isinstance(target, str)]
@@ -153,8 +164,8 @@ def read_json_claims(
     claims.has_previous = (page or 0) > 1 or not links.keys().isdisjoint(("prev", "previous"))
     claims.has_previous |= any(value not in (None, 0, "", "0") and _PREVIOUS.fullmatch(name) for name, value in near)
     if data is None or isinstance(rows, list | str):
-        claims.total = next((total for name in _TOTALS if (total := _find_number(near, name)) is not None), None)
-        claims.count = _find_number(near, re.compile("count"))
+        _add_total(claims, near)
+    claims.has_pager |= page is not None and _may_be_full(claims, fields)
     claims.has_more = _read_has_more(fields, page if page is not None or not is_first else 1, earlier_pages)
     if claims.has_more is None and targets and not any(targets):
         claims.has_more = False
@@ -178,6 +189,26 @@ def _says_empty(text: str) -> bool:
     return bool(_EMPTY_TEXT.search(text)) and not _OUTAGE_TEXT.search(text)
 
 
+def _add_total(claims: Claims, fields: _Fields) -> None:
+    claims.total = _find_number(fields, _TOTAL)
+    if claims.total is None and not any(_MONEY.fullmatch(name) for name, _ in fields):
+        claims.total = _find_number(fields, re.compile("total"))
+        claims.is_total_vague = claims.total is not None
+    claims.count = _find_number(fields, re.compile("count"))
+
+
+def _may_be_full(claims: Claims, fields: _Fields) -> bool:
+    """Return whether nothing shows that a numbered page is the only one, such as spare room or an empty cursor."""
+    has_room = (claims.items or 0) < (_find_number(fields, _PAGE_SIZE) or 0)
+    is_whole = claims.items is not None and claims.items == claims.total
+    return not (has_room or is_whole or any(_CURSOR.search(name) for name, _ in fields))
+
+
+def _has_value(value: Any) -> bool:
+    """Return whether a JSON value is not empty. An object such as ``{"count": 0}`` is empty."""
+    return any(value.values()) if isinstance(value, dict) else bool(value)
+
+
 def _read_has_more(fields: _Fields, page: int | None, earlier_pages: int) -> bool | None:
     if flags := [value for name, value in fields if value is not None and _FLAG.fullmatch(name)]:
         return any(flag and flag not in ("false", "0") for flag in flags)
@@ -192,14 +223,14 @@ def _add_json_error(claims: Claims, data: Mapping[str, Any]) -> None:
     fields = {_normalize(name): value for name, value in data.items()}
     message = " ".join(value for name, value in fields.items() if _MESSAGE.fullmatch(name) and isinstance(value, str))
     codes = [fields.get(name) for name in ("code", "status", "statuscode")]
-    error = fields.get("error") or fields.get("errors")
+    error = next(filter(_has_value, map(fields.get, ("error", "errors"))), None)
     has_failed = (
         error
         or False in (fields.get("success"), fields.get("ok"))
         or any(code in ("error", "fail", "failed") or (type(code) is int and 400 <= code < 600) for code in codes)
     )
-    claims.is_partial = bool(fields.get("data") and fields.get("errors"))
-    claims.keys = [name for name, value in fields.items() if value]
+    claims.is_partial = bool(fields.get("data") and _has_value(fields.get("errors")))
+    claims.keys = [name for name, value in fields.items() if _has_value(value)]
     claims.says_empty = _says_empty(message)
     has_list = any(isinstance(value, list) for _, value in _iter_fields(data, _MAX_DEPTH))
     is_notice = message and not (has_list or _SUCCESS_TEXT.search(message))
@@ -207,9 +238,10 @@ def _add_json_error(claims: Claims, data: Mapping[str, Any]) -> None:
         claims.error = orjson.dumps(error or data).decode()[:200]
 
 
-def _add_pager(claims: Claims, page: HtmlPage, data: PageData) -> None:
+def _add_pager(claims: Claims, page: HtmlPage, data: PageData, *, is_first: bool) -> None:
     """Add what the links and buttons of an HTML page say."""
     url = urlsplit(data.url)
+    next_numbers = {link.mem_id for link in find_next_numbers(page)}
     for control in page.elements("a, button, input[type=submit], link[rel~=next i]"):
         attributes = control.attributes
         href = (attributes.get("href") or "").strip()
@@ -224,7 +256,14 @@ def _add_pager(claims: Claims, page: HtmlPage, data: PageData) -> None:
         if is_link and is_same_path and not _is_disabled(control):
             claims.queries.append(target.query)
         is_next = "next" in (attributes.get("rel") or "").lower().split()
-        if not (is_next or _NEXT_LABEL.fullmatch(label) or _is_named_next(control)):
+        is_labelled = is_next or _NEXT_LABEL.fullmatch(label) or _is_named_next(control)
+        is_numbered = control.mem_id in next_numbers
+        is_usable = (is_labelled or is_numbered) and is_link and not (_is_disabled(control) or is_hidden(control))
+        if is_usable and leads_forward(data.url, target.geturl(), is_first=is_first, is_numbered=is_numbered):
+            claims.later_urls.append(target.geturl())
+            # Some sites show Next on their last page too, but they do not number a page that they lack.
+            claims.has_more = True if is_numbered else claims.has_more
+        if not is_labelled:
             claims.has_pager |= label == "2" or bool(_SECOND_PAGE.search(href))
         elif _is_disabled(control):
             claims.disabled_links.append(absolute(href, data.base_url))

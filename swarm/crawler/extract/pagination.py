@@ -25,6 +25,11 @@ def read_json_path(text: str) -> list[str]:
     return [key.strip('"') for key in re.findall(r'\w+|"[^"]*"', match[1])] if match else []
 
 
+def read_bare_path(text: str) -> list[str]:
+    """Return the keys of a selector that may be a JSON path without its ``json:`` prefix."""
+    return text.split(".") if re.fullmatch(r"\w+(\.\w+)*", text) else []
+
+
 def parse_link_selector(text: str) -> str:
     """Return a selector that gives a URL. One that matches an element gets its ``href``."""
     from swarm.crawler.extract.fields import read_field, split_embedded

@@ -41,6 +41,9 @@ class Skip(StrEnum):
     SHARED_PAGE = "shared_page"
     PARTIAL_PAGE = "partial_page"
     RETRIED_PAGE = "retried_page"
+    SKIPPED_PAGE = "skipped_page"
+    BLANK_PAGE = "blank_page"
+    CUT_PAGE = "cut_page"
     UNPRESSED_BUTTON = "unpressed_button"
     LOGIN_UNVERIFIED = "login_unverified"
 
@@ -67,6 +70,9 @@ PAGINATION_GAPS: Final[dict[str, str]] = {
     Skip.WRONG_INCREMENT: "the --next-param increment is not the page size, so rows may be missing or repeated",
     Skip.PARTIAL_PAGE: "the response reports errors beside its data, so rows or values may be missing",
     Skip.RETRIED_PAGE: "a request was retried although the site keeps the position, so a page may have been skipped",
+    Skip.SKIPPED_PAGE: "the next request passed over a page that the site links to",
+    Skip.BLANK_PAGE: "a page in the middle of the list has no rows",
+    Skip.CUT_PAGE: "the first page is probably cut off, because it lacks the </html> that the second page has",
 }
 #: Skips that may have lost rows although neither the user nor the site asked for them. These make a crawl incomplete.
 HEURISTIC_SKIPS: Final = frozenset(
@@ -116,7 +122,7 @@ _OVERRIDES: Final[dict[str, str]] = {
     Skip.LOGIN_UNVERIFIED: "--login-check SELECTOR, with an element that only members see",
     Skip.REWRITTEN: "--disable-guard parameters",
     Skip.ROUTE: "--render auto",
-    Skip.PAGINATED: "--next with the path of the next URL, or --next-param with a parameter that the API supports",
+    Skip.PAGINATED: "--next with a selector that finds the next URL on every page, or --next-param",
     Skip.NO_NEXT_PAGE: "a selector that matches in swarm try",
     Skip.BAD_NEXT_LINK: "--next-param for a cursor or a form (see docs/recipes.md), or --click for a button",
     Skip.EMPTY_PAGE: "a lower --rate, or selectors that also match on that page",
@@ -128,6 +134,9 @@ _OVERRIDES: Final[dict[str, str]] = {
     Skip.WRONG_INCREMENT: "the number of rows on a page as the increment",
     Skip.PARTIAL_PAGE: "a query without the fields that fail, or a lower --rate",
     Skip.RETRIED_PAGE: "a new crawl",
+    Skip.SKIPPED_PAGE: "--next with a selector that matches only the Next link, or +1 as a page number's increment",
+    Skip.BLANK_PAGE: "a lower --rate, or selectors that also match on that page",
+    Skip.CUT_PAGE: "a new crawl",
 }
 
 

@@ -1,0 +1,88 @@
+"""Evidence in an HTML page that its list continues: a Next link, or a pager with a higher number."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Final
+from urllib.parse import parse_qsl, urlsplit
+
+if TYPE_CHECKING:
+    from selectolax.lexbor import LexborNode
+
+    from swarm.crawler.extract.html_tree import HtmlPage
+
+__all__: list[str] = []
+
+_NUMBER: Final = re.compile(r"[0-9]{1,12}")
+_PAGE_IN_PATH: Final = re.compile(r"/(?:page|p)[/-]?([0-9]{1,12})(?:\.\w+)?/?$")
+_POSITION_NAME: Final = re.compile(
+    r"(?<!per)(?<!per.)page(?!.?size)|offset|start(?!.?date)|skip|cursor|after|^pg?$", re.IGNORECASE
+)
+#: The name under which a page number in the path is compared with query parameters.
+_PATH_PAGE: Final = "/page"
+_CURRENT: Final = "[aria-current]:not([aria-current=false]), [class*=active i], [class*=current i], [class*=selected i]"
+_HIDDEN_STYLE: Final = re.compile(r"display:\s*none|visibility:\s*hidden")
+_HIDDEN_CLASSES: Final = frozenset({"hidden", "invisible", "d-none"})
+
+
+def leads_forward(url: str, target: str, *, is_first: bool, is_numbered: bool = False) -> bool:
+    """Return whether a link leads further into the same list, and not to its start, to itself or to another list.
+
+    Args:
+        url: The URL of the page.
+        target: The URL of the link.
+        is_first: The page is the first one, whose URL may lack the position.
+        is_numbered: The link's label is the next page number, so a position of 1 is not the start.
+    """
+    (path, old), (target_path, new) = _split_position(url), _split_position(target)
+    if path != target_path:
+        return False
+
+    def advances(name: str, value: str) -> bool:
+        if name not in old:
+            return is_first and (is_numbered or value not in ("0", "1"))
+        if _NUMBER.fullmatch(value) and _NUMBER.fullmatch(old[name]):
+            return int(value) > int(old[name])
+        return value != old[name]
+
+    return any(advances(name, value) for name, value in new.items() if _POSITION_NAME.search(name))
+
+
+def lies_between(url: str, target: str, following: str) -> bool:
+    """Return whether a request for ``following`` after ``url`` passes over the page at ``target``."""
+    old, linked, new = (
+        {name: int(value) for name, value in _split_position(one)[1].items() if _NUMBER.fullmatch(value)}
+        for one in (url, target, following)
+    )
+    return any(old.get(name, 0) < number < new.get(name, 0) for name, number in linked.items())
+
+
+def find_next_numbers(page: HtmlPage) -> Iterator[LexborNode]:
+    """Yield the links that directly follow the current page number in a pager."""
+    for current in page.elements(_CURRENT):
+        sibling = current.next
+        while sibling is not None and not sibling.is_element_node:
+            sibling = sibling.next
+        link = sibling and sibling.css_first("a[href]")
+        label = link.text().strip() if link else ""
+        if link and _NUMBER.fullmatch(label) and _NUMBER.findall(current.text()) == [str(int(label) - 1)]:
+            yield link
+
+
+def is_hidden(control: LexborNode) -> bool:
+    """Return whether the markup of a link or of its parent hides it."""
+    return any(
+        "hidden" in attributes
+        or _HIDDEN_STYLE.search(attributes.get("style") or "")
+        or not _HIDDEN_CLASSES.isdisjoint((attributes.get("class") or "").split())
+        for attributes in (node.attributes for node in (control, control.parent) if node is not None)
+    )
+
+
+def _split_position(url: str) -> tuple[str, dict[str, str]]:
+    """Return a URL's host and path without a page number, and its parameters including that number."""
+    parts = urlsplit(url)
+    match = _PAGE_IN_PATH.search(parts.path)
+    path = parts.path[: match.start()] if match else parts.path
+    return parts.netloc + path.rstrip("/"), dict(parse_qsl(parts.query)) | ({_PATH_PAGE: match[1]} if match else {})
