@@ -32,6 +32,7 @@ class WorkerStatus(msgspec.Struct, frozen=True, kw_only=True):
         reason: why it takes no tasks, if it is paused or offline.
         sites: the hosts of its latest pages, newest first.
         peers: the number of connected peers, or None if it does not use the peer-to-peer network.
+        peers_found_by: the number of peers for each way in which a connection came about.
         paid_wei: a decimal string, or None if it is unknown or the swarm does not pay.
     """
 
@@ -45,6 +46,7 @@ class WorkerStatus(msgspec.Struct, frozen=True, kw_only=True):
     tasks_failed: int = 0
     bytes_downloaded: int = 0
     peers: int | None = None
+    peers_found_by: dict[str, int] = msgspec.field(default_factory=dict)
     receives_gossip: bool = False
     paid_wei: str | None = None
     pending_wei: str | None = None
@@ -52,7 +54,14 @@ class WorkerStatus(msgspec.Struct, frozen=True, kw_only=True):
     def as_stopped(self) -> WorkerStatus:
         """Return the part of the status that remains true after the worker has exited."""
         return msgspec.structs.replace(
-            self, state="stopped", reason=None, remedy=None, pages_per_s=0.0, peers=None, receives_gossip=False
+            self,
+            state="stopped",
+            reason=None,
+            remedy=None,
+            pages_per_s=0.0,
+            peers=None,
+            peers_found_by={},
+            receives_gossip=False,
         )
 
 

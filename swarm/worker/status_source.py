@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import math
 import os
+from collections import Counter
 from collections.abc import Callable, Iterator
 from typing import Final
 from urllib.parse import urlsplit
@@ -69,6 +70,7 @@ class StatusSource:
         counters = self._counters
         if not self._summary and self._resources.api.connected:
             self._summary = tuple(self._summarize())
+        peers = None if self._p2p.peer is None else self._p2p.peer.describe_peers()
         state, reason, remedy = self._find_state()
         return WorkerStatus(
             state=state,
@@ -79,7 +81,8 @@ class StatusSource:
             pages=counters.pages,
             tasks_failed=counters.tasks_failed,
             bytes_downloaded=counters.bytes_downloaded,
-            peers=None if self._p2p.peer is None else self._p2p.peers,
+            peers=None if peers is None else len(peers),
+            peers_found_by=Counter(methods[0] for methods in (peers or {}).values()),
             receives_gossip=self._machine.receives_gossip(self._clock()),
             paid_wei=None if self._earnings is None else self._earnings.paid_wei,
             pending_wei=None if self._earnings is None else self._earnings.pending_wei,

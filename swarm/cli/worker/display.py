@@ -13,6 +13,7 @@ from swarm.formatting.sizes import format_bytes
 from swarm.formatting.terminal import escape_line
 from swarm.process.log_sentences import Sentences, add_remedy, describe_event
 from swarm.process.screen import Screen
+from swarm.wire.network import BOOTSTRAP, DHT, INBOUND, KNOWN, MDNS
 from swarm.worker.status import WorkerStatus
 
 __all__: list[str] = []
@@ -21,6 +22,14 @@ __all__: list[str] = []
 NEWS_INTERVAL_S: Final = 30.0
 
 CONNECTING: Final = "Connecting to the root…"
+
+_FOUND_BY: Final = {
+    BOOTSTRAP: "from the join link",
+    MDNS: "by mDNS",
+    DHT: "through the DHT",
+    KNOWN: "known from earlier",
+    INBOUND: "inbound",
+}
 
 SENTENCES: Final[Sentences] = {
     "channel_exit": "The payer is withdrawing its deposit. To keep your earnings, run: swarm-worker redeem",
@@ -86,7 +95,9 @@ def describe_network(status: WorkerStatus) -> str | None:
     if not status.peers:
         return None
     gossip = " Tasks arrive by gossip." if status.receives_gossip else ""
-    return f"Connected to {number_of(status.peers, 'peer')}.{gossip}"
+    counts = status.peers_found_by
+    methods = ", ".join(f"{counts[method]} {phrase}" for method, phrase in _FOUND_BY.items() if method in counts)
+    return f"Found {number_of(status.peers, 'peer')}: {methods}.{gossip}"
 
 
 def describe_sites(status: WorkerStatus) -> str | None:
@@ -107,7 +118,7 @@ class WorkerDisplay:
         self._screen = screen
         self._clock = clock
         self._previous = WorkerStatus()
-        self._has_told_gossip = False
+        self._told_methods: set[str] = set()
         self._told_sites: set[str] = set()
         self._told_sites_at = -math.inf
 
@@ -127,12 +138,17 @@ class WorkerDisplay:
             self._screen.say(reason)
         elif previous.state == "paused" and status.state in ("idle", "working"):
             self._screen.say("Taking tasks again.")
-        if status.receives_gossip and not self._has_told_gossip and (network := describe_network(status)):
-            self._has_told_gossip = True
-            self._screen.say(network)
+        self._tell_network(status)
         self._tell_sites(status)
         line = format_status_line(status, width=self._screen.status_width)
         self._screen.show_status(line if status.summary else CONNECTING)
+
+    def _tell_network(self, status: WorkerStatus) -> None:
+        """Describe the network when gossip starts to arrive, and when a discovery method first finds a peer."""
+        is_news = status.receives_gossip and not self._told_methods.issuperset(status.peers_found_by)
+        if is_news and (sentence := describe_network(status)):
+            self._told_methods.update(status.peers_found_by)
+            self._screen.say(sentence)
 
     def _tell_sites(self, status: WorkerStatus) -> None:
         is_due = self._clock() - self._told_sites_at >= NEWS_INTERVAL_S

@@ -55,6 +55,16 @@ def test_each_change_is_told_once(monkeypatch):
     ]
 
 
+def test_the_network_is_described_when_a_method_first_finds_a_peer(monkeypatch):
+    monkeypatch.setenv("TERM", "dumb")
+    counts = [{"bootstrap": 1}, {"dht": 1, "bootstrap": 1}, {"dht": 2, "bootstrap": 1}, {"bootstrap": 1}]
+    statuses = [replace(IDLE, receives_gossip=True, peers=sum(by.values()), peers_found_by=by) for by in counts]
+    assert narrate(*statuses)[1:] == [
+        "Found 1 peer: 1 from the join link. Tasks arrive by gossip.",
+        "Found 2 peers: 1 from the join link, 1 through the DHT. Tasks arrive by gossip.",
+    ]
+
+
 def test_new_sites_are_named_at_intervals(monkeypatch):
     monkeypatch.setenv("TERM", "dumb")
     statuses = [replace(PAID, sites=tuple(sites)) for sites in ("a", "ba", "edcba", "ed", "ed", "ed")]
