@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 import re
 from typing import TYPE_CHECKING, Final
+from urllib.parse import quote
 
 import click
 
@@ -48,7 +49,7 @@ def find_job(client: Client, reference: str, *, is_change: bool = False) -> str:
         return _find_latest(client)
     matches = (job for job in client.jobs() if job.name == reference or _is_part_of(reference, job.id))
     if (newest := next(matches, None)) is None:
-        return reference
+        return quote(reference, safe="")  # it becomes part of a URL
     # Jobs that began in the same minute share the start of their IDs.
     must_be_unique = is_change or (newest.name != reference and not newest.id.endswith(reference))
     if must_be_unique and (others := [*itertools.islice(matches, _SHOWN_MATCHES - 1)]):

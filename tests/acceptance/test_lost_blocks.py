@@ -42,7 +42,8 @@ def test_unrecoverable_results_are_reported(scene: Scene) -> None:
     result = read(scene, job)
 
     assert result.returncode
-    assert result.stderr.count("was not found on the root or on any connected worker") == PAGES
+    assert result.stderr.count("was not found on the root or on any connected worker; omitted") == PAGES
+    assert f"Incomplete:\n  {PAGES} results could not be read" in result.stderr
     assert "/item/7)" in result.stderr
 
 

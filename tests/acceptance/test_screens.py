@@ -102,7 +102,7 @@ def test_a_job_is_found_by_its_name_or_part_of_its_id(world, swarm):
         assert json.loads(swarm("show", reference, "--json").out)["id"] == job
     assert len(swarm("results", "shop").rows) == 1
     assert swarm("pause", LONG).code == 0
-    assert swarm("show", "nothing").code == 1
+    assert [swarm("show", name).code for name in ("nothing", "a/b?c", "two\nlines")] == [1, 1, 1]
 
 
 @pytest.mark.parametrize("arguments", [("rm", "--yes"), ("cancel",), ("retry",), ("pause",), ("resume",)])

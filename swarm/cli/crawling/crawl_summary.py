@@ -166,7 +166,7 @@ def print_summary(
             lines += _suggest(job.crawl, pages)
         if Skip.LOGIN_UNVERIFIED in job.crawl.left_out:
             doubts.append("\n".join(format_gap(describe_skip(Skip.LOGIN_UNVERIFIED, job.crawl))))
-    lines += ["To see what happened to a URL: swarm why URL", f"To print the rows: swarm results {job.id}"]
+    lines += ["Run 'swarm why URL' to see what happened to a URL,", f"or 'swarm results {job.id}' to print the rows."]
     lines += [f"warning: {doubt}" for doubt in doubts]
     click.echo(fit("\n".join(lines), sys.stderr), err=True)
     print_repairs(job)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from collections import Counter
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
@@ -46,9 +47,9 @@ def _summarize(status: Mapping[str, Any]) -> Iterator[tuple[str, object]]:
     slots = f"; {status['free_slots']:,} of {status['slots']:,} slots free" if status["slots"] else ""
     yield "workers", join(status["workers"]) + slots
     yield "tasks", join(status["tasks"])
-    if requests := (counted := status.get("counted", {})).get("requests_sent"):
-        size = format_bytes(counted.get("bytes_downloaded", 0))
-        yield "traffic", f"{number_of(requests, 'request')} and {size} since the workers started"
+    if (counted := Counter(status.get("counted", {})))["tasks_done"] or counted["requests_sent"]:
+        amounts = f"{number_of(counted['tasks_done'], 'task')}, {number_of(counted['requests_sent'], 'request')}"
+        yield "work", f"{amounts} and {format_bytes(counted['bytes_downloaded'])} since the workers started"
     if (free_bytes := status.get("store_free_bytes")) is not None:
         yield "store", f"{format_bytes(free_bytes)} free"
     yield "peer", status.get("peer") or "peer-to-peer networking is off"
