@@ -22,6 +22,7 @@ if TYPE_CHECKING:
 
 __all__: list[str] = []
 
+NAME_WAIT_S: Final = 5.0
 REFRESH_INTERVAL_S: Final = 0.5
 #: A running worker replaces a broken connection within this time.
 RECONNECT_S: Final = 5.0
@@ -96,7 +97,7 @@ class RootDisplay:
 
     def show_workers(self, fleet: Fleet) -> None:
         """Print the workers that have joined or left since the last call, and update the status line."""
-        online = {worker.ref: worker for worker in fleet.live() if worker.hello and not self._is_lost(worker)}
+        online = {worker.ref: worker for worker in fleet.live() if self._is_known(worker) and not self._is_lost(worker)}
         gone = [worker for ref, worker in self._online.items() if ref not in online]
         for workers, change in (
             ([worker for ref, worker in online.items() if ref not in self._online], "joined"),
@@ -107,6 +108,11 @@ class RootDisplay:
                 self._screen.say(escape_line(f"{time.strftime('%H:%M')} {list_names(list(_name(workers)))} {change}."))
         self._online = online
         self._screen.show_status(f"{number_of(len(online), 'worker')} online" if online else "Waiting for workers…")
+
+    def _is_known(self, worker: Worker) -> bool:
+        """Wait briefly for a new worker's name, which it sends once it knows that the root accepts one."""
+        has_waited = worker.ref in self._online or self._clock() - (worker.introduced or 0.0) > NAME_WAIT_S
+        return worker.hello is not None and (bool(worker.facts.name) or has_waited)
 
     def _is_lost(self, worker: Worker) -> bool:
         last_poll, now = worker.last_poll or 0.0, self._clock()

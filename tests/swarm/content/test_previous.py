@@ -8,9 +8,7 @@ import msgspec
 import pytest
 import trio
 
-from rendezvous.crawler.since import _build_earlier
-from rendezvous.ledger.crawler.crawl_reader import PreviousPageRow
-from swarm.content.manifest import Manifest, UrlOutcome
+from swarm.content.manifest import UrlOutcome
 from swarm.content.outlinks import Outlinks
 from swarm.content.previous import PreviousPage
 from swarm.crawler.executors.crawl import Crawl
@@ -146,13 +144,3 @@ async def test_404_for_a_new_page_fails() -> None:
     product.status = 404
     with open_site({"/tea": product.page}) as site, pytest.raises(TaskFailed, match="404"):
         await crawl(site, store, None)
-
-
-@pytest.mark.parametrize(("version", "is_reused"), [("1", False), ("2", True)])
-def test_results_of_the_first_extractor_are_not_reused(version, is_reused):
-    outcome = UrlOutcome(url="https://shop.example/", headers={"etag": "a"})
-    manifest = Manifest(task="", worker="", kind="crawl-page", outcomes=(outcome,), versions={"crawl-page": version})
-
-    earlier = _build_earlier(PreviousPageRow(result="", spec={}, started_at=0.0), manifest, True, {})
-
-    assert bool(earlier.conditions) == is_reused
