@@ -12,7 +12,8 @@ from pathlib import Path
 
 from scripts.bench.crawling.workloads import Site
 
-CRAWLERS = ("scrapy", "swarm", "crawlee", "colly", "floor")
+SPIDERS = ("scrapy", "scrapy-css")
+CRAWLERS = (*SPIDERS, "swarm", "crawlee", "colly", "floor")
 REQUIREMENTS = {
     "scrapy": "scrapy==2.19.0",
     "crawlee": "crawlee[parsel]==1.11.0",
@@ -26,6 +27,8 @@ def build_command(crawler: str, site: Site) -> list[str | Path]:
     if crawler == "swarm":
         return swarm_command(site)
     arguments = ["list" if site.workload.listed else "follow", str(site.workload.peer_concurrency)]
+    if crawler == "scrapy-css":
+        crawler, arguments = "scrapy", [*arguments, "css"]
     if crawler == "colly":
         subprocess.run(["go", "build", "-buildvcs=false", "-o", CACHE / "colly"], cwd=PEERS / "colly", check=True)
         return [CACHE / "colly", *arguments]

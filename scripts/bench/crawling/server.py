@@ -1,8 +1,9 @@
 """The benchmark's web server: the PostgreSQL manual on every loopback address, with a fixed response delay.
 
-Usage: python -m scripts.bench.crawling.server DELAY_S DIRECTORY
+Usage: python -m scripts.bench.crawling.server DELAY_S DIRECTORY [PAGES LINKS PAGE_KB]
 
-If DIRECTORY has ``HOST.pem`` files, it serves HTTPS on those hosts instead.
+With the last three arguments, it serves a generated site instead of the manual.
+If DIRECTORY has ``HOST.pem`` files, it serves HTTPS on those hosts instead of HTTP.
 It prints its port. For each line on stdin, it prints its counters as JSON and resets them.
 """
 
@@ -14,10 +15,13 @@ import socket
 import ssl
 import sys
 from collections import Counter
+from collections.abc import Callable
 from functools import cache
 from pathlib import Path
 
 import uvloop
+
+from scripts.bench.crawling.generated import GeneratedSite
 
 MANUAL = Path("/usr/share/doc/postgresql-doc-15/html")
 
@@ -25,13 +29,18 @@ counters: Counter[str] = Counter()
 
 
 @cache
-def read_page(name: str) -> bytes | None:
+def read_file(name: str) -> bytes | None:
     path = MANUAL / name
     return path.read_bytes() if path.suffix == ".html" and path.is_file() else None
 
 
+def read_manual_page(path: str) -> bytes | None:
+    return read_file(path.rpartition("/")[2])
+
+
 class Connection(asyncio.Protocol):
-    def __init__(self, delay_s: float) -> None:
+    def __init__(self, delay_s: float, read_page: Callable[[str], bytes | None]) -> None:
+        self._read_page = read_page
         self._delay_s = delay_s
         self._buffer = b""
 
@@ -51,7 +60,7 @@ class Connection(asyncio.Protocol):
         if self._transport.is_closing():
             return
         status, body = b"404 Not Found", b""
-        if page := read_page(path.rpartition("/")[2]):
+        if page := self._read_page(path):
             counters["pages"] += 1
             # The comment keeps content-addressed stores from sharing a page between hosts.
             host = self._transport.get_extra_info("sockname")[0]
@@ -60,7 +69,8 @@ class Connection(asyncio.Protocol):
         self._transport.write(head + body)
 
 
-async def serve(delay_s: float, pem_files: list[Path]) -> None:
+async def serve(delay_s: float, pem_files: list[Path], shape: list[int]) -> None:
+    read_page = GeneratedSite(*shape).read_page if shape else read_manual_page
     port = 0
     for pem_file in pem_files or [None]:
         tls = None
@@ -72,7 +82,7 @@ async def serve(delay_s: float, pem_files: list[Path]) -> None:
         listener.bind((pem_file.stem if pem_file else "", port))
         port = listener.getsockname()[1]
         await asyncio.get_running_loop().create_server(
-            lambda: Connection(delay_s), sock=listener, ssl=tls, backlog=4096
+            lambda: Connection(delay_s, read_page), sock=listener, ssl=tls, backlog=4096
         )
     print(port, flush=True)
     while await asyncio.to_thread(sys.stdin.readline):
@@ -81,4 +91,4 @@ async def serve(delay_s: float, pem_files: list[Path]) -> None:
 
 
 if __name__ == "__main__":
-    uvloop.run(serve(float(sys.argv[1]), list(Path(sys.argv[2]).glob("*.pem"))))
+    uvloop.run(serve(float(sys.argv[1]), list(Path(sys.argv[2]).glob("*.pem")), list(map(int, sys.argv[3:]))))

@@ -11,6 +11,7 @@ from datetime import UTC, datetime, timedelta
 from ipaddress import ip_address
 from itertools import cycle, islice
 from pathlib import Path
+from typing import NamedTuple
 
 import attrs
 from cryptography import x509
@@ -22,11 +23,20 @@ from scripts.bench.crawling.server import MANUAL
 from scripts.dev.in_venv import ROOT
 
 
+class Shape(NamedTuple):
+    """The size of a generated site, and of each of its pages."""
+
+    pages: int
+    links: int = 40
+    page_kb: int = 13
+
+
 @attrs.frozen(kw_only=True)
 class Workload:
     """A job that every crawler runs.
 
     Attributes:
+        generated: The site to generate instead of serving the manual.
         listed: The length of the URL list, or 0 to follow links from the start page.
         files: A glob for the manual's pages to list.
         peer_concurrency: The other crawlers' concurrency. The swarm always uses its default.
@@ -34,16 +44,20 @@ class Workload:
     """
 
     title: str
+    generated: Shape | None = None
     hosts: int = 1
     listed: int = 0
     files: str = "*.html"
     delay_s: float = 0.0
     peer_concurrency: int = 16
     is_rate_limited: bool = False
+    schemes: tuple[str, ...] = ("http",)
 
 
 WORKLOADS = {
     "manual": Workload(title="a crawl of the PostgreSQL 15 manual"),
+    "linked": Workload(title="12,000 linked pages of 13 kB", generated=Shape(12_000)),
+    "heavy": Workload(title="600 pages of 180 kB with 300 links each", generated=Shape(600, links=300, page_kb=180)),
     "slow": Workload(title="600 URLs of one site, 200 ms per response", listed=600, delay_s=0.2),
     "broad": Workload(
         title="500 hosts with 4 URLs each, 200 ms per response",
@@ -52,7 +66,9 @@ WORKLOADS = {
         delay_s=0.2,
         peer_concurrency=100,
         is_rate_limited=True,
+        schemes=("http", "https"),
     ),
+    "one": Workload(title="a crawl of a site with one page", generated=Shape(1)),
 }
 
 
@@ -80,11 +96,13 @@ def serve(workload: Workload, scheme: str, directory: Path) -> Iterator[Site]:
     hosts = [str(ip_address("127.1.0.1") + number) for number in range(workload.hosts)]
     ca_file = create_certificates(hosts, directory) if scheme == "https" else None
     command = [sys.executable, "-m", "scripts.bench.crawling.server", str(workload.delay_s), directory]
+    command += map(str, workload.generated or ())
+    pages = workload.generated.pages if workload.generated else workload.listed or len(names)
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, cwd=ROOT) as process:
         port = int(process.stdout.readline())
         paths = [f"{number}/{name}" for number, name in enumerate(islice(cycle(names), workload.listed))]
         urls = [f"{scheme}://{host}:{port}/{path}" for host, path in zip(cycle(hosts), paths or ["index.html"])]
-        yield Site(workload=workload, urls=urls, pages=workload.listed or len(names), ca_file=ca_file, process=process)
+        yield Site(workload=workload, urls=urls, pages=pages, ca_file=ca_file, process=process)
 
 
 def create_certificates(hosts: list[str], directory: Path) -> Path:
