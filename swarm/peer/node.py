@@ -245,12 +245,16 @@ class Peer:
         """The location of a more recently restored root, if one was found in the DHT."""
         return self._node.rendezvous.successor if self._node is not None and self._node.rendezvous is not None else None
 
-    async def find_root(self, key_id: str, *, timeout_s: float) -> RootLocation | None:
-        """Look up the location of the root with this key, retrying until the timeout."""
+    async def find_root(self, key_id: str, *, timeout_s: float, dead_url: str = "") -> RootLocation | None:
+        """Look up the location of the root with this key, retrying until the timeout.
+
+        A record that lists only ``dead_url`` is ignored, because a restored root may be about to replace it.
+        """
         with trio.move_on_after(timeout_s):
             while True:
                 rendezvous = self._node.rendezvous if self._node is not None else None
-                if rendezvous is not None and (location := await rendezvous.find_root(key_id)) is not None:
+                location = await rendezvous.find_root(key_id) if rendezvous is not None else None
+                if location is not None and location.urls != (dead_url,):
                     return location
                 await trio.sleep(LOOKUP_RETRY_S)
         return None

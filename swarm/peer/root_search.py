@@ -23,6 +23,7 @@ async def search_root(
     known_peers: Path,
     psk: bytes | None = None,
     timeout_s: float = SEARCH_TIMEOUT_S,
+    dead_url: str = "",
 ) -> RootLocation | None:
     """Start a temporary peer and look up a root in the DHT. Return None if it is not found.
 
@@ -33,6 +34,7 @@ async def search_root(
         known_peers: the file that stores recently seen peers.
         psk: the 32-byte pre-shared key of a private network.
         timeout_s: the total timeout.
+        dead_url: a URL that does not respond. The search continues while it is the only one on record.
 
     Raises:
         ConfigurationError: an address cannot be bound.
@@ -40,4 +42,4 @@ async def search_root(
     name = f"/swarm/{key_id}/search"  # an unused topic and tag, so that the peer joins no swarm
     config = PeerConfig(seed=seed, topic=name, rendezvous_tag=name, listen=listen, known_peers=known_peers, psk=psk)
     async with open_peer(config) as peer:
-        return await peer.find_root(key_id, timeout_s=timeout_s)
+        return await peer.find_root(key_id, timeout_s=timeout_s, dead_url=dead_url)

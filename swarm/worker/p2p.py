@@ -47,6 +47,8 @@ KNOWN_PEERS_FILE: Final = "peers.json"
 PEER_ID: Final = re.compile(r"[1-9A-HJ-NP-Za-km-z]{40,64}")
 #: The interval for redialling a disconnected root at a new address.
 REDIAL_INTERVAL_S: Final = 2.0
+#: A restored root publishes its URL in a discovery round, and this allows for three of them.
+ROOT_SEARCH_TIMEOUT_S: Final = 30.0
 #: The interval for checking whether the connections have changed.
 WATCH_INTERVAL_S: Final = 1.0
 #: The most CIDs to buffer during the second or so that the peer takes to start.
@@ -267,6 +269,8 @@ async def find_root_urls(
         listen=settings.listen or listen_by_default(root_url),
         known_peers=known,
         psk=_read_psk(settings.psk),
+        timeout_s=ROOT_SEARCH_TIMEOUT_S,
+        dead_url=root_url,
     )
     return record.urls if record is not None else ()
 

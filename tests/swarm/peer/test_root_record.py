@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+import trio
 from libp2p.peer.id import ID
 
 from swarm.peer.node import Peer, open_peer
@@ -49,7 +50,10 @@ async def test_restored_root_overrides_old_instance() -> None:
         await copy.dial(alice.addrs[0])
         await eventually(lambda: stored_location(alice) == RootLocation(OLD.urls, OLD.term))
         root.publish_root_record(NEW)
-        await root.dial(alice.addrs[0])
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(root.dial, alice.addrs[0])
+            found = await alice.find_root(KEY_ID, timeout_s=TEST_TIMEOUT_S, dead_url=OLD.urls[0])
+        assert found == RootLocation(NEW.urls, NEW.term), "a search outlasts the old record"
         await eventually(lambda: stored_location(alice) == RootLocation(NEW.urls, NEW.term))
 
         copy.publish_root_record(RootRecord(("https://again.example",), ROOT, 0))
