@@ -95,6 +95,10 @@ class Table:
         """Return the number of rows that these URLs have."""
         return sum(map(self._database.count_at, urls))
 
+    def identify(self) -> str:
+        """Return a value that changes when any run writes to the table."""
+        return repr(self._database.count_runs())
+
     def finish(self, *, may_shrink: bool = True) -> int:
         """Write the remaining rows, and return this run's row count. No other run has rows to protect."""
         self._pending |= self._held

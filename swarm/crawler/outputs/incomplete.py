@@ -1,4 +1,4 @@
-"""The rule that an incomplete run must not replace a complete output with fewer rows.
+"""The rule that an incomplete run must not replace a complete output with fewer whole rows.
 
 Outputs have no place for a verdict, so this machine keeps a marker for each output that an incomplete run wrote. Any
 other output is assumed to be complete.
@@ -9,9 +9,12 @@ from __future__ import annotations
 import contextlib
 import hashlib
 import os
+from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
+from swarm.api.joins import ERROR
+from swarm.api.results import WARNING
 from swarm.crawler.outputs.spool import spool_directory
 from swarm.crawler.outputs.target import DATABASES
 from swarm.errors import BadRun
@@ -24,44 +27,58 @@ if TYPE_CHECKING:
 __all__: list[str] = []
 
 
-def may_shrink(target: Target, verdict: Verdict) -> bool:
+#: Returns a value that changes when anything replaces an output's content, or None if the content cannot be read.
+Identify = Callable[[], str | None]
+
+
+def may_shrink(target: Target, verdict: Verdict, identify: Identify) -> bool:
     """Return whether a run may replace an output with fewer rows."""
     # A table keeps the rows of pages that failed.
     if all(gap.is_failure and target.format in DATABASES for gap in verdict.gaps):
         return True
-    return is_marked_incomplete(target)
+    return is_marked_incomplete(target, identify)
 
 
-def is_marked_incomplete(target: Target) -> bool:
+def is_marked_incomplete(target: Target, identify: Identify) -> bool:
     """Return whether an incomplete run wrote an output's current content."""
     try:
-        return _locate_marker(target).read_text() == _identify_content(target)
+        return _locate_marker(target).read_text() == identify()
     except OSError:
         return False
 
 
-def check_size(target: Target, before: int, after: int, noun: str) -> None:
-    """Raise ``BadRun`` if an output that must not shrink would do so."""
+def check_rows(target: Target, before: int, rows: Iterable[Mapping[str, Any]]) -> None:
+    """Raise ``BadRun`` if fewer than ``before`` of the new rows are whole."""
+    total = partial = 0
+    for row in rows:
+        total += 1
+        partial += bool(row.get(ERROR) or row.get(WARNING))
+    if total - partial < before:
+        after = f"{total}, of which {partial} may lack values" if partial else total
+        raise describe_kept_output(target.name, f"it would replace {number_of(before, 'row')} with {after}")
+
+
+def check_bytes(target: Target, before: int, after: int) -> None:
+    """Raise ``BadRun`` if an archive would shrink."""
     if after < before:
-        change = f"it would replace {number_of(before, noun)} with {after}"
-        raise BadRun(f"{target.name} was not changed because this run is incomplete, and {change}")
+        raise describe_kept_output(target.name, f"it would replace {number_of(before, 'byte')} with {after}")
 
 
-def record_verdict(target: Target, verdict: Verdict) -> None:
+def describe_kept_output(name: str, reason: str) -> BadRun:
+    """Return the error for an output that an incomplete run may not replace."""
+    return BadRun(f"{name} was not changed because this run is incomplete, and {reason}")
+
+
+def record_verdict(target: Target, verdict: Verdict, identify: Identify) -> None:
     """Remember whether an output that has just been written is complete."""
     with contextlib.suppress(OSError):  # the state directory may be read-only, and an unmarked output is protected
-        if verdict.is_complete:
+        if verdict.is_complete or (identity := identify()) is None:
             _locate_marker(target).unlink()
         else:
-            _locate_marker(target).write_text(_identify_content(target))
+            _locate_marker(target).write_text(identity)
 
 
 def _locate_marker(target: Target) -> Path:
     location = target.location if "://" in target.location else os.path.realpath(target.location)
     digest = hashlib.sha256(repr([location, target.table]).encode()).hexdigest()
     return spool_directory(os.environ) / f"{digest[:32]}.incomplete"
-
-
-def _identify_content(target: Target) -> str:
-    """Return a value that changes if a local file is replaced, for example from a backup."""
-    return str(os.path.getsize(target.location)) if target.has_content else ""

@@ -15,17 +15,17 @@ from typing import IO, TYPE_CHECKING, Any, Protocol
 
 import orjson
 
+from swarm.crawler.outputs.destination import Destination
 from swarm.crawler.outputs.formats import FORMATS
-from swarm.crawler.outputs.incomplete import check_size
+from swarm.crawler.outputs.incomplete import check_rows
 from swarm.crawler.outputs.spool import Spool, spool_directory
 from swarm.crawler.outputs.target import ARCHIVE_FORMATS, DATABASES, Target
 from swarm.errors import SwarmError
 from swarm.model import TaskId
-from swarm.storage.outfile import open_outfile, translate_write_errors
+from swarm.storage.outfile import translate_write_errors
 
 if TYPE_CHECKING:
     from swarm.crawler.outputs.database import Table
-    from swarm.crawler.outputs.s3 import Bucket
 
 __all__ = ["Output", "open_output"]
 
@@ -62,6 +62,9 @@ class Output(Protocol):
     def flush(self) -> None:
         """Persist the added rows so that they survive a crash."""
 
+    def identify(self) -> str | None:
+        """Return a value that changes when the stored data is replaced, or None if that data cannot be read."""
+
     def finish(self, *, may_shrink: bool = True) -> int:
         """Complete the output and return the number of rows or pages.
 
@@ -96,6 +99,7 @@ class _StagedTable:
         self._target, self._name, self._table = target, target.name, table
         self._spool = Spool(spool_directory(os.environ), (run, target.name, target.table))
         self.known = table.known | self._spool.known
+        self.identify = table.identify
 
     def add(
         self,
@@ -116,11 +120,10 @@ class _StagedTable:
     def finish(self, *, may_shrink: bool = True) -> int:
         self.flush()
         if not may_shrink:
-            before = after = 0
+            before = 0
             for _, rows, emptied in map(orjson.loads, self._spool):
                 before += self._table.count_at({*emptied, *filter(None, (row.get("_url") for row in rows))})
-                after += len(rows)
-            check_size(self._target, before, after, "row")
+            check_rows(self._target, before, (row for _, rows, _ in map(orjson.loads, self._spool) for row in rows))
         for task, rows, emptied in map(orjson.loads, self._spool):
             self._table.add(task, rows, emptied=emptied)
         written = self._table.finish()
@@ -139,11 +142,8 @@ class _File:
         self._encode, self._write = (
             _archive_codec(target) if target.format in ARCHIVE_FORMATS else _row_codec(target.format)
         )
-        self._bucket: Bucket | None = None
-        if target.is_object:
-            from swarm.crawler.outputs.s3 import Bucket
-
-            self._bucket = Bucket(target)
+        self._destination = Destination(target)
+        self.identify = self._destination.identify
         location = target.location if target.is_object else os.path.realpath(target.location)
         self._directory = spool_directory(os.environ)
         self._spool = Spool(self._directory, (run, location, target.format))
@@ -152,13 +152,8 @@ class _File:
 
     @property
     def has_previous(self) -> bool:
-        size_bytes = self._read_size()
+        size_bytes = self._destination.read_size()
         return size_bytes is None or size_bytes > self._measure_empty()
-
-    def _read_size(self) -> int | None:
-        if self._bucket is not None:
-            return self._bucket.read_size()
-        return os.path.getsize(self._target.location) if self._target.has_content else 0
 
     def _measure_empty(self) -> int:
         """Return the size of a file without rows, which may still have a header."""
@@ -188,29 +183,15 @@ class _File:
     def finish(self, *, may_shrink: bool = True) -> int:
         with self._discard_on_error():
             self._spool.flush()
-        mode, encoding = ("wb", "") if self._encoding is None else ("w", self._encoding)
-        with self._open(mode, encoding) as file:
+        with self._destination.open(self._encoding) as file:
             written = self._write(self._spool, file)
             if not may_shrink:
-                self._check_size(written, file)
+                self._destination.check_size(file, _Rows(self._spool))
         self._spool.delete()
         return written
 
-    def _check_size(self, written: int, file: IO[Any]) -> None:
-        """Compare the new file with the existing one: by rows if they can be counted, and otherwise by bytes."""
-        row_format = FORMATS.get(self._target.format)
-        if row_format and row_format.count and self._target.has_content:
-            check_size(self._target, row_format.count(self._target.location), written, "row")
-        else:
-            check_size(self._target, self._read_size() or 0, file.seek(0, os.SEEK_END), "byte")
-
     def close(self) -> None:
         self._spool.close()
-
-    def _open(self, mode: str, encoding: str) -> contextlib.AbstractContextManager[IO[Any]]:
-        if self._bucket is not None:
-            return self._bucket.open(mode, encoding, self._directory)
-        return open_outfile(self._target.location, mode, encoding=encoding)
 
     @contextlib.contextmanager
     def _discard_on_error(self) -> Iterator[None]:

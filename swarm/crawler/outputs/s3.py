@@ -10,6 +10,7 @@ from functools import partial
 from pathlib import Path
 from typing import IO, Any
 
+from swarm.crawler.outputs.incomplete import describe_kept_output
 from swarm.crawler.outputs.target import Target
 from swarm.errors import ConfigurationError, SwarmError
 
@@ -18,6 +19,9 @@ __all__ = ["Bucket"]
 
 class Bucket:
     """The destination of an S3 upload. Write access is checked on construction.
+
+    Attributes:
+        may_replace: Whether an upload may replace an existing object.
 
     Raises:
         ConfigurationError: There are no credentials, or the bucket does not exist.
@@ -29,6 +33,7 @@ class Bucket:
         from botocore.config import Config
         from botocore.exceptions import BotoCoreError, ClientError
 
+        self.may_replace = True
         self._name = target.name
         self._bucket, _, self._key = target.location.removeprefix("s3://").partition("/")
         self._error_types = (BotoCoreError, ClientError, boto3.exceptions.Boto3Error)
@@ -72,8 +77,21 @@ class Bucket:
                 return 0 if exc.response["Error"]["Code"] == "404" else None
 
     @contextlib.contextmanager
+    def download(self, directory: Path) -> Iterator[str]:
+        """Yield the path of a temporary copy of the object in ``directory``."""
+        with tempfile.NamedTemporaryFile(dir=directory) as copy:
+            with self._translate_errors():
+                self._client.download_fileobj(self._bucket, self._key, copy)
+            copy.flush()
+            yield copy.name
+
+    @contextlib.contextmanager
     def open(self, mode: str, encoding: str, directory: Path) -> Iterator[IO[Any]]:
-        """Open a temporary file in ``directory``, and upload it if the block succeeds."""
+        """Open a temporary file in ``directory``, and upload it if the block succeeds.
+
+        Raises:
+            BadRun: ``may_replace`` is false, and the object exists.
+        """
         with tempfile.TemporaryFile(dir=directory) as buffer:
             if "b" in mode:
                 yield buffer
@@ -83,7 +101,20 @@ class Bucket:
                 text.detach()
             buffer.seek(0)
             with self._translate_errors():
-                self._client.upload_fileobj(buffer, self._bucket, self._key)
+                if self.may_replace:
+                    self._client.upload_fileobj(buffer, self._bucket, self._key)
+                else:
+                    self._create(buffer)
+
+    def _create(self, file: IO[bytes]) -> None:
+        from botocore.exceptions import ClientError
+
+        try:
+            self._client.put_object(Bucket=self._bucket, Key=self._key, Body=file, IfNoneMatch="*")
+        except ClientError as exc:
+            if exc.response["Error"]["Code"] != "PreconditionFailed":
+                raise
+            raise describe_kept_output(self._name, "the credentials do not allow comparing it with the object") from exc
 
     @contextlib.contextmanager
     def _translate_errors(self) -> Iterator[None]:

@@ -106,7 +106,7 @@ def save(
     with open_output(target, f"{job}+{chosen}" if chosen else job) as writer:
         has_data, pages, evidence = bool(writer.known), 0, Evidence()
         # A finished table also has the rows of results with gaps, which the verdict needs to see again.
-        has_gaps = target.format in DATABASES and is_marked_incomplete(target)
+        has_gaps = target.format in DATABASES and is_marked_incomplete(target, writer.identify)
         for batch in client.results_together(job, known=() if has_gaps else writer.known):
             for result, items in load(batch):
                 on_result(result)
@@ -132,8 +132,8 @@ def save(
                 check_empty_run(target, pages=pages)
         # This raises an error if the job was deleted meanwhile, in which case rows may be missing.
         verdict = evidence.judge(client.job(job), warnings)
-        written = writer.finish(may_shrink=not is_guarded or may_shrink(target, verdict))
-    record_verdict(target, verdict)
+        written = writer.finish(may_shrink=not is_guarded or may_shrink(target, verdict, writer.identify))
+        record_verdict(target, verdict, writer.identify)
     return written
 
 

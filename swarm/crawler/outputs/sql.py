@@ -49,6 +49,11 @@ class Database(ABC):
         """Return the number of rows of a URL."""
         return int(self._select(f"SELECT count(*) FROM {self._table} WHERE _url = {self._placeholder}", url)[0])
 
+    def count_runs(self) -> list[str]:
+        """Return each run's name and number of rows."""
+        query = f"SELECT _run || ' ' || count(*) FROM {self._table} WHERE _run <> {self._placeholder} GROUP BY _run"
+        return sorted(self._select(query, ""))
+
     def has_other_runs(self, run: str) -> bool:
         """Return whether the table has rows that this run did not write."""
         query = f"SELECT 1 FROM {self._table} WHERE _run IS NULL OR _run <> {self._placeholder} LIMIT 1"

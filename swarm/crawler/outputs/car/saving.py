@@ -2,22 +2,18 @@
 
 from __future__ import annotations
 
-import contextlib
-import os
 from collections.abc import Callable
-from typing import IO, TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from swarm.api.job_polling import check_paused
 from swarm.crawler.outputs.car.writer import WrittenArchive, write_archive
+from swarm.crawler.outputs.destination import Destination
 from swarm.crawler.outputs.guard import check_empty_run, check_verdict
-from swarm.crawler.outputs.incomplete import check_size, may_shrink, record_verdict
-from swarm.crawler.outputs.s3 import Bucket
-from swarm.crawler.outputs.spool import spool_directory
+from swarm.crawler.outputs.incomplete import may_shrink, record_verdict
 from swarm.crawler.outputs.verdict import Evidence
 from swarm.errors import ConfigurationError
 from swarm.model import Status
 from swarm.storage.car_file import CarWriter
-from swarm.storage.outfile import open_outfile
 
 if TYPE_CHECKING:
     from swarm.client import Client, Result
@@ -35,10 +31,9 @@ def save_archive(
     Raises:
         BadRun: An earlier file was kept because the run is bad, has no pages, or is incomplete and smaller.
     """
-    bucket = Bucket(target) if target.is_object else None
+    destination = Destination(target)
     view = wait_until_final(client, job)
-    size_bytes = bucket.read_size() if bucket else os.path.getsize(target.location) if target.has_content else 0
-    is_guarded, evidence = not force and size_bytes != 0, Evidence()
+    is_guarded, evidence = not force and destination.read_size() != 0, Evidence()
 
     def record(result: Result) -> None:
         evidence.record(result)
@@ -50,7 +45,7 @@ def save_archive(
                 each(result)
             return None
         check_verdict(target, client.warnings(job))
-    with _open(target, bucket) as file:
+    with destination.open(None) as file:
         if not file.seekable():
             raise ConfigurationError(f"{target.name}: an archive cannot be written to a pipe", hint="use a file")
         car = CarWriter(file)
@@ -58,10 +53,10 @@ def save_archive(
         if is_guarded and not (archive.pages or archive.rows):
             check_empty_run(target, pages=view.total)
         verdict = evidence.judge(view, view.warnings)
-        if is_guarded and not may_shrink(target, verdict):
-            check_size(target, size_bytes or 0, file.tell(), "byte")
+        if is_guarded and not may_shrink(target, verdict, destination.identify):
+            destination.check_size(file)
         car.finish(archive.cid)
-    record_verdict(target, verdict)
+    record_verdict(target, verdict, destination.identify)
     return archive
 
 
@@ -74,9 +69,3 @@ def wait_until_final(client: Client, job: str) -> JobView:
         client.warnings(job)
         if (view := client.job(job)).done:
             return view
-
-
-def _open(target: Target, bucket: Bucket | None) -> contextlib.AbstractContextManager[IO[Any]]:
-    if bucket is None:
-        return open_outfile(target.location, "wb")
-    return bucket.open("wb", "", spool_directory(os.environ))

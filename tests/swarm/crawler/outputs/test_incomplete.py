@@ -1,0 +1,62 @@
+"""The protection of complete outputs from incomplete runs."""
+
+import pytest
+
+from swarm.crawler.outputs.incomplete import may_shrink, record_verdict
+from swarm.crawler.outputs.output import open_output
+from swarm.crawler.outputs.s3 import Bucket
+from swarm.crawler.outputs.target import read_target
+from swarm.crawler.outputs.verdict import Gap, Verdict
+from swarm.errors import BadRun
+from tests.swarm.crawler.outputs.test_outputs import bucket  # noqa: F401 -- a fixture
+
+# ruff: noqa: F811 -- the fixture is imported
+
+COMPLETE, INCOMPLETE = Verdict(), Verdict((Gap("partial_rows", "1 row without a detail page"),))
+OAK, ELM, FIR = ({"_url": "https://trees.example/", "name": name} for name in ("Oak", "Elm", "Fir"))
+
+
+@pytest.fixture(autouse=True)
+def state(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "here"))
+
+
+@pytest.fixture(params=["trees.csv", "trees.sqlite", "s3://tea/trees.jsonl", "postgresql"])
+def output(request):
+    if request.param.startswith("s3:"):
+        request.getfixturevalue("bucket")
+    return request.getfixturevalue("postgres_database") if request.param == "postgresql" else request.param
+
+
+def write(output, run, rows, verdict):
+    target = read_target(output)
+    with open_output(target, run) as writer:
+        writer.add(run, [row | {"_task": run} for row in rows])
+        written = writer.finish(may_shrink=verdict.is_complete or may_shrink(target, verdict, writer.identify))
+        record_verdict(target, verdict, writer.identify)
+    return written
+
+
+def test_only_whole_rows_count_and_only_incomplete_content_is_unprotected(output, tmp_path, monkeypatch):
+    write(output, "1", [OAK, ELM], COMPLETE)
+    for column in ("_error", "_warning"):
+        with pytest.raises(BadRun, match="replace 2 rows with 2, of which 1 may lack values"):
+            write(output, column, [OAK, ELM | {"name": None, column: "the detail page is gone"}], INCOMPLETE)
+    assert write(output, "2", [OAK, FIR], INCOMPLETE) == 2
+    assert write(output, "3", [OAK], INCOMPLETE) == 1
+
+    with monkeypatch.context() as other_machine:
+        other_machine.setenv("XDG_STATE_HOME", str(tmp_path / "there"))
+        write(output, "4", [OAK, ELM, FIR], COMPLETE)
+    with pytest.raises(BadRun, match="replace 3 rows with 1"):
+        write(output, "5", [OAK], INCOMPLETE)
+
+
+def test_an_incomplete_run_may_create_but_not_replace_an_unreadable_object(bucket, monkeypatch):
+    monkeypatch.setattr(Bucket, "read_size", lambda _: None)
+
+    assert write("s3://tea/trees.csv", "1", [OAK, ELM], INCOMPLETE) == 2
+    with pytest.raises(BadRun, match="the credentials do not allow comparing"):
+        write("s3://tea/trees.csv", "2", [OAK], INCOMPLETE)
+    assert b"Elm" in bucket.get_object(Bucket="tea", Key="trees.csv")["Body"].read()
