@@ -239,7 +239,14 @@ class Reason(enum.StrEnum):
     #: The task's proxy or a redirect leads to a host that the worker's owner has excluded. The task normally waits for
     #: another worker, and fails only if its session is bound to this one or if many workers have declined it.
     WORKER_DECLINED = "worker_declined"
+    #: The site opts this page out of the job's ``--purpose``, so it was not stored.
+    OPTED_OUT = "opted_out"
 
+
+#: The uses of content that a site can opt out of, as Content Signals names them.
+PURPOSES: Final = ("search", "ai-input", "ai-train")
+#: The built-in task kinds whose spec may have a ``purpose``. For other kinds, that key is the plugin's own.
+PURPOSE_KINDS: Final = ("fetch", "scrape", "crawl-page")
 
 #: The task completed, but another task in the crawl fetched the same page. Its rows are omitted.
 DUPLICATE: Final = "duplicate"

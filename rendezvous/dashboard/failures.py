@@ -32,6 +32,7 @@ EXPLANATIONS: Final[Mapping[str, str]] = {
     Reason.FORBIDDEN: "The site denied access to these pages. They may require a login.",
     Reason.BLOCKED: "The site blocked the requests. Lower the rate limit or contact its owner before retrying.",
     Reason.TLS: "The site's TLS certificate is not valid.",
+    Reason.OPTED_OUT: "The site opts these pages out of the job's purpose, so they were skipped.",
     Reason.ROBOTS: "The site's robots.txt disallows these pages.",
     Reason.TOO_LARGE: "The responses exceed the workers' size limit.",
     Reason.SELECTOR_MISSING: "A required field was not found. The site's layout may have changed.",

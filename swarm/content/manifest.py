@@ -113,6 +113,8 @@ class UrlOutcome(Response, frozen=True):
     base_url: Url | None = None
     #: The name that the site gave to a downloaded file, if the URL does not have it.
     file_name: Annotated[str, Meta(max_length=MAX_FILE_NAME_CHARS)] | None = None
+    #: The purposes for which the site does not want this page to be used, such as ``ai-train``.
+    opt_outs: Annotated[tuple[Label, ...], Meta(max_length=16)] = ()
 
     def __post_init__(self) -> None:
         """Accept the first release's positional order, too: ``..., record_count, reason, detail, took_s``.

@@ -82,6 +82,7 @@ class Capture:
         answers: The response heads of the whole redirect chain, in order.
         full_head: For an exchange, the complete response head, including secret headers.
         stored_body: The body, if it was streamed into storage. ``body`` is then only its start.
+        opt_outs: The purposes for which the site does not want this page to be used.
     """
 
     url: str
@@ -94,3 +95,4 @@ class Capture:
     answers: tuple[ResponseHead, ...] = ()
     full_head: str = attrs.field(default="", repr=False)
     stored_body: ContentRef | None = None
+    opt_outs: tuple[str, ...] = ()

@@ -19,7 +19,7 @@ import attrs
 import trio
 
 from swarm.content.manifest import MAX_HEADS_CHARS, STORED_HEADERS, ContentRef, ResponseHead
-from swarm.model import AGENT, Address, Reason
+from swarm.model import AGENT, Address, Reason, is_retryable
 from swarm.urls.canonical import host_of
 from swarm.web.agent import trusted_cas, user_agent
 from swarm.web.blocked import raise_if_blocked
@@ -32,6 +32,7 @@ from swarm.web.guard import Guard
 from swarm.web.origins import OriginCache, OriginState
 from swarm.web.own_request import PLAIN, RequestBuilder, proxy_of
 from swarm.web.pool import ConnectionPool, open_pool
+from swarm.web.preferences import TDM_FILE_PATH, TDM_PURPOSES, parse_tdm_file, read_reservation
 from swarm.web.refresh import refresh_of
 from swarm.web.response import BodyWriter, Caps
 from swarm.web.robots import LONG_RULES_CHARS, RobotsRules
@@ -47,6 +48,10 @@ MAX_STORED_HEADER_CHARS: Final = 1_024
 _DEFAULT_MAX_BYTES: Final = 16 * 1024 * 1024
 #: The 50 MiB that the sitemap protocol allows, plus room for headers and chunk framing.
 _MAX_SITEMAP_BYTES: Final = 52 * 1024 * 1024
+
+#: Without a purpose, preferences are only reported, so the start of a page is enough.
+_REPORT_SCAN_BYTES: Final = 16 * 1024
+_TDM_FILE_FRESH_S: Final = 3_600.0
 
 _NO_CONDITIONS: Final[Mapping[str, Mapping[str, str]]] = {}
 
@@ -184,6 +189,7 @@ class Fetcher:
         spelling: str | None = None,
         open_writer: Callable[[], BodyWriter] | None = None,
         keep_body: Callable[[bytes], bool] | None = None,
+        purpose: str | None = None,
     ) -> Capture:
         """Fetch a URL and follow its redirects.
 
@@ -199,6 +205,7 @@ class Fetcher:
             spelling: The URL as it was written. Its escapes are sent unchanged.
             open_writer: Returns the destination of a large body, which may then have the size of a file.
             keep_body: Given the start of a body that would be skipped, returns whether to read it after all.
+            purpose: The intended use of the page. It does not apply to sitemaps.
 
         Returns:
             The final response, whatever its status, unless it is a block.
@@ -207,14 +214,14 @@ class Fetcher:
             TaskFailed: With reason ``dns``, ``connect``, ``timeout``, ``tls``, ``robots``, ``address_refused``,
                 ``too_large``, ``too_many_redirects``, ``bad_redirect`` or ``bad_encoding``. With ``blocked`` for a 429
                 or a challenge page, and ``robots_unavailable`` for a redirect to a site whose robots.txt cannot be
-                fetched.
+                fetched. With ``opted_out`` if the site refuses the purpose.
             TaskDeferred: The robots.txt of the URL's own site is not available yet, or the worker declines a host.
         """
         settings = self._settings
         if open_writer is not None:
             settings = _extend_for_file(settings)
         elif is_sitemap:
-            settings = _extend_for_sitemap(settings)
+            settings, purpose = _extend_for_sitemap(settings), None
         cookies = cookies or Cookies()
         responses: list[ResponseHead] = []
         started_at = trio.current_time()
@@ -227,7 +234,12 @@ class Fetcher:
                 caps.setting = "max-file" if settings is not self._settings else caps.setting
             for _ in range(settings.max_redirects + 1):
                 try:
-                    request = builder.build(next_url, conditions.get(next_url, {}))
+                    is_reserved = False
+                    if purpose:
+                        with _pause_deadline(timeout):
+                            is_reserved = await self._check_site_preferences(next_url, purpose, options.proxy, gate)
+                    # Only the page can lift the site's reservation, and a 304 would not include it.
+                    request = builder.build(next_url, {} if is_reserved else conditions.get(next_url, {}))
                     send_request = partial(
                         get_once, caps=caps, cookies=cookies, sent=request, skip_body=skip_body, keep_body=keep_body
                     )
@@ -240,7 +252,8 @@ class Fetcher:
                 responses.append(ResponseHead(url=hop.url, head=hop.head, method=request.method))
                 target = hop.location or self._refresh_target(hop)
                 if target is None or options.is_exchange:
-                    return self._build_capture(url, hop, responses, took_s=trio.current_time() - started_at)
+                    opt_outs = self._check_page_preferences(hop, purpose, options.proxy, is_reserved=is_reserved)
+                    return self._build_capture(url, hop, responses, opt_outs, took_s=trio.current_time() - started_at)
                 builder.follow(hop, target)
                 next_url = target
             raise TaskFailed(
@@ -305,6 +318,52 @@ class Fetcher:
                 origin.next_request_at = trio.current_time() + origin.crawl_delay_s
                 origin.lock.release()
 
+    async def _check_site_preferences(self, url: str, purpose: str, proxy: str | None, gate: Gate) -> bool:
+        """Reject a URL whose ``Content-Signal`` refuses a purpose. Return whether ``tdmrep.json`` reserves it."""
+        self._check_hosts(url, proxy)
+        await resolve_route(self._guard, url, proxy_of(proxy) if proxy else None)
+        name = origin_of(url)
+        with self._origins.pin(name, proxy) as origin:
+            rules = await self._get_rules(name, origin, proxy)
+            if purpose in rules.list_opt_outs(url):
+                raise TaskFailed(Reason.OPTED_OUT, f"robots.txt of {name} has Content-Signal: {purpose}=no")
+            if purpose not in TDM_PURPOSES:
+                return False
+            async with origin.tdm_lock:
+                if trio.current_time() >= origin.tdm_fresh_until:
+                    body = await self._fetch_tdm_file(name + TDM_FILE_PATH, proxy, gate)
+                    origin.tdm_rules = await anyio.to_thread.run_sync(parse_tdm_file, body)
+                    origin.tdm_fresh_until = trio.current_time() + _TDM_FILE_FRESH_S
+            return origin.tdm_rules.opts_out(url)
+
+    async def _fetch_tdm_file(self, url: str, proxy: str | None, gate: Gate) -> bytes:
+        """Return a site's ``tdmrep.json``, or nothing if it has none. A temporary failure fails the page too."""
+        try:
+            capture = await self.get(url, options=RequestOptions(proxy=proxy), gate=gate)
+        except TaskFailed as exc:
+            if is_retryable(exc.reason, exc.retryable):
+                raise
+            return b""
+        if capture.status >= 500:
+            raise TaskFailed(Reason.HTTP_5XX, f"{url} returned HTTP {capture.status}")
+        return capture.body if capture.status < 300 else b""
+
+    def _check_page_preferences(
+        self, hop: Hop, purpose: str | None, proxy: str | None, *, is_reserved: bool
+    ) -> tuple[str, ...]:
+        """Reject a response that reserves TDM rights against a purpose. Return the purposes that it opts out of."""
+        if hop.status >= 400:
+            return ()
+        rules = self._origins.get(origin_of(hop.url), proxy).rules
+        opt_outs = rules.list_opt_outs(hop.url) if rules else []
+        stated = read_reservation(hop.headers, hop.body if purpose else hop.body[:_REPORT_SCAN_BYTES])
+        if is_reserved if stated is None else stated:
+            if purpose in TDM_PURPOSES:
+                source = "the response" if stated else origin_of(hop.url) + TDM_FILE_PATH
+                raise TaskFailed(Reason.OPTED_OUT, f"{source} has tdm-reservation: 1")
+            opt_outs += TDM_PURPOSES
+        return tuple(dict.fromkeys(opt_outs))
+
     def _check_hosts(self, url: str, proxy: str | None) -> None:
         """Decline a request that needs a host which the owner excludes, before even its name is resolved."""
         if (rules := self._settings.task_filter) is None:
@@ -346,7 +405,9 @@ class Fetcher:
         raise_if_blocked(hop.url, hop.status, hop.headers, hop.body, now=self._clock())
         return refresh_of(hop)
 
-    def _build_capture(self, url: str, hop: Hop, responses: Sequence[ResponseHead], *, took_s: float) -> Capture:
+    def _build_capture(
+        self, url: str, hop: Hop, responses: Sequence[ResponseHead], opt_outs: tuple[str, ...], *, took_s: float
+    ) -> Capture:
         return Capture(
             url=url,
             final_url=hop.url,
@@ -360,6 +421,7 @@ class Fetcher:
             answers=_trim_heads(responses),
             full_head=hop.full_head,
             stored_body=hop.stored_body,
+            opt_outs=opt_outs,
         )
 
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import itertools
+import math
 from collections import OrderedDict
 from collections.abc import Iterator
 from typing import Final
@@ -14,6 +15,7 @@ from typing import Final
 import attrs
 import trio
 
+from swarm.web.preferences import PathRules
 from swarm.web.robots import RobotsRules
 
 __all__: list[str] = []
@@ -32,6 +34,10 @@ class OriginState:
     crawl_delay_s: float = 0.0
     fresh_until: float = 0.0
     next_request_at: float = 0.0
+    #: The rules in ``tdmrep.json``, which is read only for jobs with a purpose.
+    tdm_rules: PathRules = attrs.field(factory=PathRules)
+    tdm_fresh_until: float = -math.inf
+    tdm_lock: trio.Lock = attrs.field(factory=trio.Lock)
 
     def get_fresh_rules(self) -> RobotsRules | None:
         return self.rules if trio.current_time() < self.fresh_until else None

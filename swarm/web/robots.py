@@ -15,6 +15,7 @@ from urllib.parse import quote
 from protego import Protego
 
 from swarm.model import AGENT
+from swarm.web.preferences import parse_signals
 
 #: RFC 9309 requires at least 500 KiB.
 MAX_ROBOTS_BYTES: Final = 512 * 1024
@@ -29,12 +30,12 @@ MAX_CRAWL_DELAY_S: Final = 86_400.0
 #: All spellings that Protego accepts, so that reducing a file loses no rule.
 _DIRECTIVE: Final = re.compile(
     r"(?P<agent>user[- ]?agent)|(?P<allow>allow)|(?P<delay>crawl[- ]delay)|(?P<sitemap>site-?maps?)"
-    r"|(?P<disallow>disallow|dissallow|dissalow|disalow|diasllow|disallaw)",
+    r"|(?P<disallow>disallow|dissallow|dissalow|disalow|diasllow|disallaw)|(?P<signal>content-signals?)",
     re.IGNORECASE,
 )
 #: The product token of RFC 9309: "task-swarm/1.0" matches "task-swarm".
 _PRODUCT_TOKEN: Final = re.compile(r"[A-Za-z_-]+")
-_NAMES: Final = {"allow": "Allow", "disallow": "Disallow", "delay": "Crawl-delay"}
+_NAMES: Final = {"allow": "Allow", "disallow": "Disallow", "delay": "Crawl-delay", "signal": "Content-Signal"}
 #: The line endings of RFC 9309. ``str.splitlines`` splits on eight more characters, which may occur in a path.
 _END_OF_LINE: Final = re.compile(r"\r\n?|\n")
 #: Characters to escape before paths are compared (RFC 9309 §2.2.2). Protego normalizes existing escapes.
@@ -55,6 +56,12 @@ class RobotsRules:
     def __init__(self, text: str) -> None:
         self.text = text
         self._parsed = Protego.parse(_ESCAPED_QUESTION_MARK.sub("%253F", text))
+        lines = _directives(text) if "content-signal" in text.lower() else ()
+        self._signals = parse_signals(value for kind, value in lines if kind == "signal")
+
+    def list_opt_outs(self, url: str) -> list[str]:
+        """Return the purposes that the ``Content-Signal`` lines of a reduced file refuse for a canonical URL."""
+        return [purpose for purpose, rules in self._signals.items() if rules.opts_out(url)]
 
     def allowed(self, url: str) -> bool:
         """Return whether a URL of this origin may be fetched."""
@@ -120,8 +127,8 @@ def decode_robots(body: bytes) -> str:
 def _lines(text: str) -> Iterator[tuple[set[str], str]]:
     """Yield the lowercase agents and the normalized text of each line. The text of a User-agent line is empty.
 
-    Only Allow and Disallow end a group's list of agents (RFC 9309 §2.2.1). Crawl-delay leaves the list open, and
-    applies only to the agents named directly before it.
+    Only Allow and Disallow end a group's list of agents (RFC 9309 §2.2.1). Crawl-delay and Content-Signal leave the
+    list open, and apply only to the agents named directly before them. A signal before any group is for all agents.
     """
     agents: set[str] = set()
     delay_agents: set[str] = set()
@@ -136,6 +143,8 @@ def _lines(text: str) -> Iterator[tuple[set[str], str]]:
             for group in (agents, delay_agents):
                 group.add(_agent_token(value))
             yield agents, ""
+        elif kind == "signal":
+            yield delay_agents or {"*"}, f"{_NAMES[kind]}: {' '.join(map(_escape, value.split()))}"
         else:
             has_rules = has_rules or kind != "delay"
             yield delay_agents if kind == "delay" else agents, f"{_NAMES[kind]}: {_escape(value)}"

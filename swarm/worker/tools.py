@@ -16,7 +16,7 @@ from swarm.content.manifest import ContentRef
 from swarm.crawler.browser.model import RenderedPage, RenderOptions
 from swarm.crawler.parsing.parser import Parser
 from swarm.executors.base import Capture, Conditions, Renderer, TaskFailed, Tools
-from swarm.model import Address, Reason
+from swarm.model import PURPOSE_KINDS, Address, Reason
 from swarm.protocol.identity import Identity
 from swarm.protocol.poll import Grant
 from swarm.web.cookies import Cookies
@@ -147,6 +147,8 @@ def tools_for(
         if browser is not None and "render" in grant.task.spec:
             shared["cookies"] = Cookies()  # even without a jar, scripts need the cookies that their page has set
         grant_fetch: Callable[..., Awaitable[Capture]] = partial(fetch, grant.fence, **options, **shared)
+        if "purpose" in grant.task.spec and grant.task.kind in PURPOSE_KINDS:
+            grant_fetch = partial(grant_fetch, purpose=grant.task.spec["purpose"])
         cookies = renderer = None
         if save_cookies is not None and grant.task.cookies is not None:
             cookies = SharedCookies(grant, save_cookies, get_session)

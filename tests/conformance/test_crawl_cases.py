@@ -125,6 +125,32 @@ def test_following_nofollow_links_still_obeys_robots_txt(site, crawl):
     assert "/secret" not in run.served.requests
 
 
+def test_a_purpose_skips_pages_that_opt_out_and_the_crawl_is_complete(site, crawl):
+    reserved = site.item("/reserved", head='<meta name="tdm-reservation" content="1">')
+    site.page("/", site.item("/open"), site.item("/news/1"), reserved)
+    site.pages["/robots.txt"] = Response(
+        b"User-agent: *\nContent-Signal: /news/ ai-train=no", content_type="text/plain"
+    )
+
+    run = crawl()
+    assert run.is_complete
+    assert "2 pages opted out of ai-train (to skip them: --purpose ai-train)" in run.summary
+    run = crawl(spec={"purpose": "ai-train"})
+
+    assert run.rows == [site.titles[1]]
+    assert run.passes_strict
+    assert "2 pages skipped, with any links: opted out of --purpose" in run.summary
+    assert "Content-Signal: ai-train=no" in run.why("/news/1")
+    assert "tdm-reservation: 1" in run.why("/reserved")
+    assert all("purpose" in task.requires.labels for task in run.client.tasks(job=run.job))
+
+    details = {"each": "a", "detail": "::attr(href)", "detail_extract": {"d": "h1::text"}, "purpose": "ai-train"}
+    run = crawl(selector="::attr(href)", spec=details, has_steps=True)
+    rows = [row for result in run.client.results(run.job) for row in result.records]
+    assert [row["d"] for row in rows] == [site.titles[1], None, None]
+    assert run.passes_strict
+
+
 def test_a_nofollow_link_is_fetched_once_another_page_links_to_it(site, crawl):
     site.pages["/"] = html(f'<a rel=nofollow href="{site.item("/p")}">x</a>', site.page("/list", "/p"), "http://[x/")
 

@@ -178,7 +178,7 @@ def print_summary(
 def check_strict(job: JobView, stats: CrawlStats) -> bool:
     """Return whether a crawl passes ``--strict``. If a complete crawl does not, print why."""
     verdict = stats.evidence.judge(job, job.warnings)
-    has_broken_links = any(gap.reason != Reason.ROBOTS for gap in verdict.dead_links)
+    has_broken_links = any(gap.reason not in (Reason.ROBOTS, Reason.OPTED_OUT) for gap in verdict.dead_links)
     if verdict.is_complete and has_broken_links:
         click.echo("error: --strict does not accept broken links; --exclude skips them", err=True)
     return verdict.is_complete and not has_broken_links

@@ -169,9 +169,12 @@ def submit(definition: JobDefinition, *, as_json: bool) -> int:
 def _build_template(job: JobDefinition) -> dict[str, Any]:
     """Return the fields that all tasks share. Their order is part of the resume token."""
     from swarm.crawler.jobs.crawls import RENDER_MAX_RUN_S, list_worker_labels
+    from swarm.model import PURPOSE_KINDS
     from swarm.wire import MAX_META_BYTES, Requires, encode
 
     kind = job["kind"] or ("scrape" if job["extract"] else "fetch")
+    if job["purpose"] and kind not in PURPOSE_KINDS:
+        raise ConfigurationError(f"--purpose cannot be used with --kind {kind}", hint="use --kind fetch or scrape")
     if job["kind"] is not None or job["spec"] is not None:
         _check_spec(kind, job.spec)
     if len(encode(job["meta"])) > MAX_META_BYTES:

@@ -143,6 +143,7 @@ async def _try_all(
             first_url=urls[0][0] if urls else "",
             warn=print_warning,
             gate=gate,
+            purpose=spec.get("purpose"),
         )
         try:
             fetch, renderer = await stack.enter_async_context(site)
@@ -177,6 +178,8 @@ async def _try_one(
     from swarm.crawler.executors.render import RenderedCapture, RenderSpec, read_page
     from swarm.crawler.extract.fields import JSON
 
+    if response.opt_outs:
+        click.echo(f"note: {response.url} opts out of {', '.join(response.opt_outs)}", err=True)
     fields = spec.get("extract", {})
     content_type = response.headers.get("content-type")
     overview = {"status": response.status, "final_url": response.final_url, "content_type": content_type}

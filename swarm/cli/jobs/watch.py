@@ -30,7 +30,7 @@ from swarm.cli.references import latest_job
 from swarm.cli.results.bad_runs import report_budget_stop
 from swarm.cli.results.fields import print_repairs, report_warnings
 from swarm.errors import JobPaused, UnreachableError
-from swarm.model import Status
+from swarm.model import Reason, Status
 
 if TYPE_CHECKING:
     from swarm.client import Client
@@ -116,9 +116,16 @@ def watch_job(
     if not export and (view.repairs or view.awaits_repair):
         print_repairs(client.job(job))
     report_budget_stop(view)
-    if strict and view.counts.get(Status.COMPLETED, 0) < view.total:
+    if strict and not _has_succeeded(client, view):
         return EXIT_TASKS_FAILED
     return EXIT_FIELD_DROPPED if strict and has_dropped else 0
+
+
+def _has_succeeded(client: Client, view: JobView) -> bool:
+    """Return whether every task completed, or was skipped because of the job's purpose."""
+    completed, failed = (view.counts.get(status, 0) for status in (Status.COMPLETED, Status.FAILED))
+    failures = client.tasks(job=view.id, status=Status.FAILED) if failed else ()
+    return completed + failed >= view.total and all(task.reason == Reason.OPTED_OUT for task in failures)
 
 
 def _report_failures(client: Client, view: JobView) -> None:

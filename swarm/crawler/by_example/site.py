@@ -33,7 +33,9 @@ async def open_site(
     gate = RateGate(job["rate_per_s"])
     # Without selectors, there is no way to tell whether a page needs its scripts.
     spec = RenderSpec.of(job.spec | {"render": job.spec.get("render") and "always", "screenshot": False})
-    site = open_direct_site(settings, request, parser, renders=bool(spec.render), first_url=first_url, gate=gate)
+    site = open_direct_site(
+        settings, request, parser, renders=bool(spec.render), first_url=first_url, gate=gate, purpose=job["purpose"]
+    )
     async with site as (get, renderer):
 
         async def fetch(url: str) -> Capture:

@@ -12,10 +12,10 @@ from typing import Final
 
 from swarm.content.login import suggest_authorization
 from swarm.content.manifest import MAX_RENDER_WARNINGS, Rendering, UrlOutcome
-from swarm.crawler.executors.render import RenderedCapture
+from swarm.crawler.executors.render import RenderedCapture, RenderSpec
 from swarm.executors.base import Capture, Execution, TaskDeferred, TaskFailed, Tools
 from swarm.executors.details import MAX_DETAIL_CHARS, clean
-from swarm.model import Reason
+from swarm.model import PURPOSES, Reason
 from swarm.web.blocked import retry_after
 from swarm.web.capture import TaskDeclined
 from swarm.wire import TaskBody
@@ -25,6 +25,17 @@ UNEXPECTED_STATUS: Final = "unexpected_status"
 
 
 ResponseHandler = Callable[[Capture], Awaitable[UrlOutcome]]
+
+
+class PageSpec(RenderSpec, frozen=True, kw_only=True):
+    """The part of a spec that concerns getting a page. The worker's ``fetch`` enforces the ``purpose``."""
+
+    purpose: str | None = None
+
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        if self.purpose not in (None, *PURPOSES):
+            raise ValueError(f"purpose must be one of {', '.join(PURPOSES)}")
 
 
 async def each_url(task: TaskBody, tools: Tools, process: ResponseHandler) -> Execution:
@@ -98,6 +109,7 @@ def outcome_of(capture: Capture, **fields: object) -> UrlOutcome:
         "headers": capture.headers,
         "answers": capture.answers,
         "took_s": round(capture.took_s, 3),
+        "opt_outs": capture.opt_outs,
     }
     return UrlOutcome(**(metadata | fields))  # type: ignore[arg-type]
 

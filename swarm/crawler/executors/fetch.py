@@ -13,9 +13,9 @@ from typing import Annotated, Any
 from msgspec import Meta
 
 from swarm.content.manifest import UrlOutcome
-from swarm.crawler.executors.each_url import check_status, each_url, outcome_of, store_page
+from swarm.crawler.executors.each_url import PageSpec, check_status, each_url, outcome_of, store_page
 from swarm.crawler.executors.login import check_login
-from swarm.crawler.executors.render import RenderSpec, read_page
+from swarm.crawler.executors.render import read_page
 from swarm.crawler.parsing.parser import Parsed
 from swarm.executors.base import Capture, Execution, Tools
 from swarm.executors.spec import HttpStatus, read_spec
@@ -24,7 +24,7 @@ from swarm.wire import TaskBody
 _ANY_BUT_BLOCKED = frozenset(range(100, 600)) - {403}
 
 
-class FetchSpec(RenderSpec, frozen=True):
+class FetchSpec(PageSpec, frozen=True):
     """The spec of a ``fetch`` task. ``ok_status`` defaults to all statuses that do not indicate a block."""
 
     ok_status: Annotated[frozenset[HttpStatus], Meta(min_length=1)] | None = None

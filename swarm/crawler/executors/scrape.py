@@ -13,9 +13,9 @@ from typing import Annotated, Any
 from msgspec import Meta
 
 from swarm.content.manifest import UrlOutcome
-from swarm.crawler.executors.each_url import check_status, each_url, store_page
+from swarm.crawler.executors.each_url import PageSpec, check_status, each_url, store_page
 from swarm.crawler.executors.login import check_login
-from swarm.crawler.executors.render import RenderSpec, read_page
+from swarm.crawler.executors.render import read_page
 from swarm.crawler.extract.parse import check_selectors
 from swarm.crawler.extract.required import describe_missing
 from swarm.crawler.extract.row_schema import read_schema
@@ -33,7 +33,7 @@ FieldName = Annotated[str, Meta(min_length=1, max_length=64)]
 DEFAULT_OK_STATUS = frozenset(range(200, 300))
 
 
-class ScrapeSpec(RenderSpec, frozen=True):
+class ScrapeSpec(PageSpec, frozen=True):
     """The spec of a ``scrape`` task.
 
     Args:

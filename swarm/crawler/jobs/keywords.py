@@ -18,6 +18,8 @@ _RESERVED: Final = ("scope", "include", "exclude", "depth", "max_pages", "since"
 _FIELD_NAMES: Final = ("name", "label", "body", "header", "table")
 #: A pseudo-element, an XPath step or a filter that selects a value. Options select elements.
 _VALUE_SELECTOR: Final = re.compile(r"::|/@|text\(\)|(?:^|\s)[a-z]+:")
+#: A value that may be a misspelled choice.
+_WORD: Final = re.compile(r"[\w-]+")
 
 
 def split_keywords(keywords: Mapping[str, Any], parameters: Collection[str]) -> tuple[dict[str, str], dict[str, str]]:
@@ -49,6 +51,7 @@ def split_keywords(keywords: Mapping[str, Any], parameters: Collection[str]) -> 
                 and option.kind is not Kind.FLAG
                 and name not in _FIELD_NAMES
                 and not _VALUE_SELECTOR.search(value)
+                and (not option.choices or _WORD.fullmatch(value))
             ):
                 warnings.warn(
                     f"{name}={value!r} is read as a field; for the option, use {_spell(option, value, parameters)}, "

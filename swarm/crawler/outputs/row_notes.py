@@ -1,4 +1,4 @@
-"""The part of a job's summary that concerns uncertain rows: guesses and missing unique keys."""
+"""The part of a job's summary that concerns uncertain rows: guesses, missing unique keys and sites' opt-outs."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from swarm.crawler.extract.auto.page_types import GUESSED
 from swarm.formatting.counts import number_of
+from swarm.model import PURPOSES
 from swarm.wire import RECHECK_KEY
 
 if TYPE_CHECKING:
@@ -17,11 +18,12 @@ __all__: list[str] = []
 
 
 class RowNotes:
-    """Counts of rows without a unique key, and of guessed values per column."""
+    """Counts of rows without a unique key, of guessed values per column, and of opt-outs per purpose."""
 
     def __init__(self) -> None:
         self._without_key = 0
         self._guessed: Counter[str] = Counter()
+        self._opt_outs: Counter[str] = Counter()
         #: The fields that have had a value.
         self._found: set[str] = set()
 
@@ -30,6 +32,7 @@ class RowNotes:
         if result.manifest is None or RECHECK_KEY in result.meta:
             return
         self._without_key += result.rows_without_key
+        self._opt_outs.update(purpose for page in result.manifest.outcomes for purpose in page.opt_outs)
         for row in result.records:
             self._found.update(name for name in row.keys() - self._found if row[name] not in (None, "", []))
             if isinstance(guessed := row.get(GUESSED), list):
@@ -44,6 +47,9 @@ class RowNotes:
 
     def describe(self) -> Iterator[str]:
         """Yield the messages of the summary."""
+        for purpose in filter(self._opt_outs.get, PURPOSES):
+            pages = number_of(self._opt_outs[purpose], "page")
+            yield f"{pages} opted out of {purpose} (to skip them: --purpose {purpose})"
         if self._without_key:
             rows = number_of(self._without_key, "row")
             yield f"{rows} not checked for duplicates: the unique field is empty or missing"

@@ -1,7 +1,7 @@
 """The verdict on a job: complete, or incomplete with the causes and their remedies.
 
 The crawl summary, ``--strict``, ``swarm.crawl``, outputs, schedules and the dashboard all use it. A job is incomplete
-if it may lack data that its options asked for. The user's own limits, robots.txt and broken links do not count.
+if it may lack data that its options asked for. The user's own choices, robots.txt and broken links do not count.
 """
 
 from __future__ import annotations
@@ -80,7 +80,8 @@ class Verdict:
 
     Attributes:
         gaps: The ways in which it may lack data.
-        dead_links: The pages that a crawl found but that do not exist, or that robots.txt disallows.
+        dead_links: The pages that a crawl found but that do not exist or that robots.txt disallows, and the pages that
+            opt out of the job's purpose.
         limits: The user's own limits that the crawl reached, such as ``--max-pages 50``.
     """
 
@@ -158,6 +159,7 @@ class Evidence:
         groups: dict[tuple[str, bool], list[_Failure]] = {}
         for failure in (failure for failures in self._failures.values() for failure in failures):
             is_dead = job.crawl is not None and failure.may_be_dead_link and failure.url not in start
+            is_dead = is_dead or failure.reason == Reason.OPTED_OUT
             groups.setdefault((failure.reason, is_dead), []).append(failure)
         gaps: list[Gap] = []
         dead_links: list[Gap] = []
@@ -165,6 +167,9 @@ class Evidence:
             pages, (url, _, detail) = number_of(len(failures), "page"), failures[0]
             if reason == Reason.ROBOTS:
                 gap = Gap(reason, f"{pages} disallowed by robots.txt", url, is_failure=True)
+            elif reason == Reason.OPTED_OUT:
+                cause = f"{pages} skipped{', with any links' * bool(job.crawl)}: opted out of --purpose"
+                gap = Gap(reason, cause, f"{url}: {detail}", is_failure=True)
             else:
                 example = f"{url}: {detail.removeprefix(f'{url} ')}" if detail else url
                 usual = "check the URL" if reason in _DEAD_LINKS else f"run the command again, or: swarm retry {job.id}"
@@ -234,7 +239,8 @@ def _list_result_gaps(result: Result) -> Iterator[tuple[str, str]]:
         yield UNREADABLE, f"{url}: {result.problem}"
     yield from ((INVALID_ROWS, f"{url}: {row.get('_detail')}") for row in result.broken)
     for error in (str(row[ERROR]) for row in result.records if result.role and row.get(ERROR)):
-        yield UNFETCHED_PARTS if error.startswith(UNFETCHED_PARTS) else PARTIAL_ROWS, error
+        if not all(part.startswith(Reason.OPTED_OUT) for part in error.split("; ")):
+            yield UNFETCHED_PARTS if error.startswith(UNFETCHED_PARTS) else PARTIAL_ROWS, error
     pages = [*map(describe_rendering, result.manifest.outcomes if result.manifest else ())]
     if warning := next((row[WARNING] for row in (*pages, *result.records) if row.get(WARNING)), None):
         yield PARTIAL_PAGES, f"{url}: {warning}"

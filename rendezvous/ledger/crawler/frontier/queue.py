@@ -274,7 +274,9 @@ class Frontier:
 
 def _build_step_spec(parent: Mapping[str, Any], step: Step) -> dict[str, Any]:
     """Return the spec of a step's task. Only a next page is read like its parent."""
-    spec = {key: value for key, value in parent.items() if step.role == "next" or key == REQUEST_DIGEST_KEY}
+    spec = {
+        key: value for key, value in parent.items() if step.role == "next" or key in (REQUEST_DIGEST_KEY, "purpose")
+    }
     if step.role == "detail":
         spec |= {"extract": parent.get("detail_extract", {}), "download": parent.get("download", ())}
         # The other rendering options describe the list page.

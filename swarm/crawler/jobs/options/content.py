@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from swarm.crawler.jobs.options.types import ALL, CRAWL, Affects, Kind, Option, Part
+from swarm.model import PURPOSES
 
 
 def _parse_schema(schema: Mapping[str, Any]) -> Mapping[str, Any]:
@@ -106,6 +107,16 @@ EXTRACTION: Final = (
         commands=CRAWL,
         worker_label="crawl-options",
         affects=Affects.PAGES,
+    ),
+    Option(
+        "purpose",
+        Kind.TEXT,
+        Part.SPEC,
+        "Skip pages whose site opts out of this use, with Content Signals or a TDM reservation.",
+        commands=ALL,
+        choices=PURPOSES,
+        example="ai-input",
+        worker_label="purpose",
     ),
 )
 STEPS: Final = (
