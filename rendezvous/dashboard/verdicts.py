@@ -8,7 +8,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from rendezvous.dashboard.stored_rows import read_results
-from swarm.crawler.outputs.verdict import Evidence, Verdict
+from swarm.crawler.outputs.verdict import MAX_JUDGED_TASKS, Evidence, Verdict
 from swarm.errors import SwarmError
 
 if TYPE_CHECKING:
@@ -17,8 +17,6 @@ if TYPE_CHECKING:
 
 __all__: list[str] = []
 
-#: Opening a page must not keep the root busy for minutes. ``swarm results`` judges larger jobs.
-MAX_JUDGED_TASKS: Final = 20_000
 #: The page waits this long. If that is not enough, one of its next updates has the verdict.
 WAIT_S: Final = 0.2
 

@@ -108,14 +108,12 @@ def watch_job(
     print_cost(client, job)
     if export_code:
         return export_code
-    if view.counts.get(Status.COMPLETED, 0) and not export:
-        click.echo(f"to print the results: swarm results {job}", err=True)
-    if not export:  # an export has reported this already
-        _report_rendering(client, job)
     has_dropped = report_warnings(client, job)
-    if not export and (view.repairs or view.awaits_repair):
-        print_repairs(client.job(job))
-    report_budget_stop(view)
+    if not export and view.counts.get(Status.COMPLETED, 0):  # an export has reported this already
+        if view.repairs or view.awaits_repair:
+            print_repairs(client.job(job))
+        _report_verdict(client, job)
+        click.echo(f"to print the results: swarm results {job}", err=True)
     if strict and not _has_succeeded(client, view):
         return EXIT_TASKS_FAILED
     return EXIT_FIELD_DROPPED if strict and has_dropped else 0
@@ -142,20 +140,21 @@ def _report_failures(client: Client, view: JobView) -> None:
         click.echo(f"to list all {number_of(failed, 'failure')}: swarm ls {view.id} --status failed", err=True)
 
 
-def _report_rendering(client: Client, job: str) -> None:
-    """Print the number of rendered pages and any gaps. Only the results have them, so other jobs are skipped."""
-    if not any("render" in task.spec for task in islice(client.tasks(job=job), 1)):
-        return
-    from swarm.cli.results.verdicts import format_gap
+def _report_verdict(client: Client, job: str) -> None:
+    """Read a finished job's results, and print the number of rendered pages and the verdict."""
+    from swarm.cli.results.verdicts import print_verdict
     from swarm.crawler.outputs.render_stats import RenderStats
-    from swarm.crawler.outputs.verdict import PARTIAL_PAGES, Evidence
+    from swarm.crawler.outputs.verdict import MAX_JUDGED_TASKS, Evidence
 
+    view = client.job(job)
+    if view.total > MAX_JUDGED_TASKS:
+        report_budget_stop(view)
+        click.echo("swarm results reports whether the results are complete", err=True)
+        return
     stats, evidence = RenderStats(), Evidence()
     for result in client.results(job):
         stats.record(result)
         evidence.record(result)
     for _, message in stats.describe(client):
         click.echo(message, err=True)
-    for gap in evidence.judge(client.job(job), ()).gaps:
-        if gap.reason == PARTIAL_PAGES:
-            click.echo("\n".join(format_gap(gap)), err=True)
+    print_verdict(evidence.judge(view, view.warnings))

@@ -17,18 +17,15 @@ __all__: list[str] = []
 
 
 def report_budget_stop(job: JobView) -> bool:
-    """Print an error and return True if a crawl skipped links because it could not pay for them."""
-    from swarm.cli.output import number_of
+    """Print the one part of a verdict that needs no results, and return whether a crawl ran out of budget."""
+    from swarm.cli.results.verdicts import print_verdict
     from swarm.crawler.links.skips import Skip
+    from swarm.crawler.outputs.verdict import Verdict, describe_skip
 
-    skipped = job.crawl.left_out.get(Skip.BUDGET, 0) if job.crawl else 0
-    if skipped:
-        print_error(
-            f"the crawl is incomplete: its budget or your allowance ran out with {number_of(skipped, 'link')} "
-            "still to follow",
-            "to get every page, crawl again with a higher --budget or a lower --reward",
-        )
-    return bool(skipped)
+    if not job.crawl or Skip.BUDGET not in job.crawl.left_out:
+        return False
+    print_verdict(Verdict((describe_skip(Skip.BUDGET, job.crawl),)))
+    return True
 
 
 def accept_run(client: Client, job: str) -> None:

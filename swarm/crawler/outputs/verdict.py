@@ -37,6 +37,9 @@ PARTIAL_ROWS: Final = "partial_rows"
 UNFETCHED_PARTS: Final = "not_fetched"
 PARTIAL_PAGES: Final = "partial_pages"
 
+#: The largest job whose results are read only for a verdict. ``swarm results`` judges larger jobs.
+MAX_JUDGED_TASKS: Final = 20_000
+
 #: Most sites link to pages that do not exist or are closed to crawlers.
 _DEAD_LINKS: Final = (Reason.HTTP_4XX, Reason.ROBOTS)
 #: By reason: what is counted, what happened to it, and the remedy.
