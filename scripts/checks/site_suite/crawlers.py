@@ -107,6 +107,7 @@ def _run_crawler(command: Command, env: dict[str, str], running: RunningSite, ou
             wait_until(lambda: process.poll() is not None, SHUTDOWN_TIMEOUT_S)
     return Crawl(
         requests=running.count_requests() - earlier_requests,
+        failed_urls=running.count_failed_urls(),
         duration_s=duration_s,
         exit_code=exit_code,
         logged_out=running.is_logged_out(),

@@ -22,6 +22,8 @@ class Crawl:
     #: The selector's value in each row.
     values: list[str] = attrs.Factory(list)
     requests: int
+    #: The URLs that the site refused or failed to serve, according to its own log. They may have had items.
+    failed_urls: int = 0
     duration_s: float
     #: None if the crawler had to be interrupted.
     exit_code: int | None

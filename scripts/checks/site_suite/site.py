@@ -115,6 +115,12 @@ class RunningSite:
     def count_requests(self) -> int:
         return self.log.read_bytes().count(b"\n")
 
+    def count_failed_urls(self) -> int:
+        """Count the URLs whose last response was a refusal or a server error."""
+        requests = (line.split() for line in self.log.read_text(errors="replace").splitlines())
+        statuses = {fields[2]: int(fields[0]) for fields in requests if len(fields) > 2}
+        return sum(status in (401, 403) or status >= 500 for status in statuses.values())
+
     def fetch_start_page(self) -> str:
         opener = urllib.request.build_opener()
         opener.addheaders = [("User-Agent", "health-check"), ("Cookie", self.cookie)]
