@@ -21,6 +21,8 @@ else:
     from backports import zstd
 
 _MAGIC: Final = b"\x28\xb5\x2f\xfd"
+#: On web pages, the default level takes a third longer and saves at most 3%.
+_LEVEL: Final = 1
 #: Incompressible data grows by a frame header, and by 3 bytes per 128 KiB. A frame that grows by more is padded.
 MAX_OVERHEAD_BYTES: Final = 128
 
@@ -48,7 +50,7 @@ class CompressedBlock:
 
 class _ThreadState(threading.local):
     def __init__(self) -> None:
-        self.compressor = zstd.ZstdCompressor()
+        self.compressor = zstd.ZstdCompressor(_LEVEL)
 
 
 _thread: Final = _ThreadState()

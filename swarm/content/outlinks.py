@@ -24,7 +24,7 @@ _Digest = Annotated[str, Meta(max_length=64)]
 class Fingerprint(Response, frozen=True, kw_only=True):
     """The evidence from which the root decides whether a page is new."""
 
-    #: Digest of the words and images, without numbers. All empty pages of a calendar share it.
+    #: Digest of the words and images, without numbers. All empty pages of a calendar share it. See ``text``.
     template: _Digest = ""
     #: Digest of the headings and rows. A page is merged with its canonical page only if they share it.
     outline: _Digest = ""
@@ -50,7 +50,8 @@ class Outlinks(Response, frozen=True, kw_only=True):
     sitemaps: _Urls = ()
     #: The final URL, then content digests. Pages that share a name are duplicates. Sitemaps and feeds have none.
     names: Annotated[tuple[str, ...], Meta(max_length=MAX_NAMES)] = ()
-    #: Digest of the words, images and rows, ignoring dates and echoes of the URL.
+    #: Digest of the words, images and rows, ignoring dates and echoes of the URL. If the root trusts the page's rows,
+    #: it ignores nothing, and there is no ``template``.
     text: _Digest = ""
     #: Digest of all rows; empty if there are none.
     rows: _Digest = ""

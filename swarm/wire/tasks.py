@@ -178,6 +178,8 @@ class TaskBody(Response, frozen=True):
     request: RequestOptions | None = None
     #: The job's cookies for this host; None if the job has no cookie jar.
     cookies: tuple[Cookie, ...] | None = None
+    #: The page is not suspected of being in a crawler trap, so the root needs no other evidence if it has rows.
+    trusts_rows: bool = False
 
 
 class TaskView(Response, frozen=True):

@@ -48,6 +48,8 @@ class PreparedTask(Value, frozen=True, kw_only=True):
     kept_digest: str | None = None
     #: The task's own request options, in the same form as ``Submit.request``.
     request: tuple[str, str] | None = None
+    #: See ``TaskBody.trusts_rows``. It is not part of ``spec``, where older workers would reject it.
+    trusts_rows: bool = False
 
 
 class Submit(Operation["SubmitResult | Refusal"], frozen=True, kw_only=True):

@@ -193,6 +193,7 @@ class _Body(msgspec.Struct, frozen=True, omit_defaults=True):
     urls: tuple[str, ...]
     spec: dict[str, Any] = {}
     meta: dict[str, Any] = {}
+    trusts_rows: bool = False
 
 
 _encoder: Final = msgspec.json.Encoder()
@@ -201,7 +202,7 @@ _decoder: Final = msgspec.json.Decoder(_Body)
 
 def encode_body(task: PreparedTask) -> str:
     """Encode a task for the ``task_bodies`` table."""
-    return _encoder.encode(_Body(urls=task.urls, spec=task.spec, meta=task.meta)).decode()
+    return _encoder.encode(_Body(task.urls, task.spec, task.meta, task.trusts_rows)).decode()
 
 
 def task_body(row: TaskRow, body: str, *, signed: bool) -> TaskBody:
@@ -218,4 +219,5 @@ def task_body(row: TaskRow, body: str, *, signed: bool) -> TaskBody:
         attempt=row.attempts + 1,
         generation=row.funding_generation if signed else None,
         voucher_wei=row.reward_wei if row.offers_reward and row.on_channels else None,
+        trusts_rows=decoded.trusts_rows,
     )

@@ -159,7 +159,7 @@ async def _process_page(
         return outcome
     check_status(capture, spec.ok_status)
     check_login(capture, task.request)
-    outcome = await _parse_and_store(capture, spec, tools, parser)
+    outcome = await _parse_and_store(capture, task, spec, tools, parser)
     outcome = flag_login_form(outcome, capture, task.request)
     return outcome if previous is None else await _compare(outcome, previous, capture, spec, tools)
 
@@ -186,11 +186,13 @@ async def _compare(
     return msgspec.structs.replace(gone, final_url=outcome.final_url, links=links)
 
 
-async def _parse_and_store(capture: Capture, spec: CrawlSpec, tools: Tools, parser: Parser) -> UrlOutcome:
+async def _parse_and_store(
+    capture: Capture, task: TaskBody, spec: CrawlSpec, tools: Tools, parser: Parser
+) -> UrlOutcome:
     """Parse a response, and store its body, rows and links."""
     if (outcome := await _store_if_unparsable(capture, spec, tools)) is not None:
         return outcome
-    page, parsed = await _parse_page(capture, spec, tools, parser)
+    page, parsed = await _parse_page(capture, task, spec, tools, parser)
     outlinks = await _collect_links(page, parsed, spec, tools, parser)
     return await _store_parsed(page, parsed, outlinks, spec, tools)
 
@@ -212,14 +214,20 @@ async def _store_if_unparsable(capture: Capture, spec: CrawlSpec, tools: Tools) 
     return outcome_of(capture, body=await tools.store(capture.body), record_count=None if is_wanted else 0)
 
 
-async def _parse_page(capture: Capture, spec: CrawlSpec, tools: Tools, parser: Parser) -> tuple[Capture, Parsed]:
+async def _parse_page(
+    capture: Capture, task: TaskBody, spec: CrawlSpec, tools: Tools, parser: Parser
+) -> tuple[Capture, Parsed]:
     """Return the page, rendered if the spec calls for it, and its rows and links."""
 
     def parse(page: Capture) -> Awaitable[Parsed]:
         selectors = spec.selectors if spec.extracts_from(page.final_url) and not spec.is_sitemap else {}
-        link_options = {"url": page.final_url, "is_sitemap": spec.is_sitemap}
-        if spec.render:
-            link_options["keep_routes"] = True
+        link_options = {
+            "url": page.final_url,
+            "is_sitemap": spec.is_sitemap,
+            "keep_routes": bool(spec.render),
+            "finds_actions": task.request is not None,
+            "trusts_rows": task.trusts_rows and not spec.require,  # the parser cannot tell which rows are rejected
+        }
         return parser.extract(page, selectors, each=spec.each, links=link_options, schema=spec.schema)
 
     if spec.is_sitemap or not spec.render:

@@ -1,7 +1,8 @@
 """Page digests for duplicate and trap detection.
 
 Duplicates are merged, so their digests ignore only the rendering time. Traps are recognised by looser ones that ignore
-whatever a site can generate from the URL alone: dates, page numbers, and the order or repetition of words.
+whatever a site can generate from the URL alone: dates, page numbers, and the order or repetition of words. This
+*trap evidence* costs more than parsing the page, so it is left out where the root does not need it.
 """
 
 from __future__ import annotations
@@ -15,12 +16,6 @@ from urllib.parse import unquote
 from swarm.content.outlinks import MAX_ROW_DIGESTS, Fingerprint, Outlinks
 from swarm.crawler.extract.html_tree import HtmlPage
 
-#: A run of tags, comments and invisible elements. The first alternative is a shortcut for most tags.
-_MARKUP: Final = re.compile(
-    r"<(?:[^!nNsStT>][^>]*+>|(?i:(script|style|template|noscript)\b.*?</\1\s*>)|!--.*?-->|[^>]*+>)"
-    r"(?:<[^!nNsStT>][^>]*+>)*+",
-    re.DOTALL,
-)
 _WORD: Final = re.compile(r"[^\W\d_]+")
 #: Turns every ASCII character except letters into a space.
 _ASCII_SEPARATORS: Final = bytes(byte if byte > 127 or chr(byte).isalpha() else ord(" ") for byte in range(256))
@@ -37,14 +32,21 @@ _TIME: Final = re.compile(
     rf"\d\d{{0,3}}(?:[-/.:]\d\d?[-/.:]\d+|:\d\d|, \d{{4}}|[a-z.]{{0,2}} {_MONTH}\b(?: \d{{4}})?"
     r"|(?:\.\d+)? ?(?:ms|s|seconds)\b)"
 )
-_RENDER_TIME: Final = re.compile(r"[GgRr]en(?:erat|der)ed in (?:about )?[\d.]+ ?(?:ms|s|sec|seconds)\b")
+_RENDER_TIME: Final = re.compile(r"[GgRr]en(?:erat|der)ed in\s+(?:about\s+)?[\d.]+\s*(?:ms|s|sec|seconds)\b")
 _POSITION: Final = re.compile(r"\bpage \d|\b(?:1[5-9]|2\d)\d\d\b")
 
 
 def fingerprint(
-    page: HtmlPage, source: str, records: bytes, *, url: str, canonical: str | None, noindex: bool
+    page: HtmlPage,
+    source: str,
+    records: bytes,
+    *,
+    url: str,
+    canonical: str | None,
+    noindex: bool,
+    trusts_rows: bool = False,
 ) -> Outlinks:
-    """Compute all digests of a page; the result has no links.
+    """Compute the digests of a page; the result has no links. Call this last, because it uses up the page's tree.
 
     Args:
         page: The parsed page.
@@ -53,33 +55,41 @@ def fingerprint(
         url: Its final URL, in canonical form.
         canonical: The target of its ``rel=canonical``.
         noindex: Whether it is marked ``noindex``.
+        trusts_rows: Leave out the trap evidence if the page has rows that do not echo its URL.
     """
-    visible = " ".join(_MARKUP.sub(" ", source).split())
     # Queries are dropped because tracking pixels get a new one on every request.
     images = " ".join((image.attributes.get("src") or "").partition("?")[0] for image in page.elements("img[src]"))
     rows = records.decode()
     lines = rows.split("\n")[:-1]
-    target, text = unquote(url.split("/", 3)[3]).lower(), visible.lower()
-    template = _digest(" ".join(sorted(_distinct_words(text) - _DATE_WORDS)), images)
     headings = page.elements("title, h1, h2, h3") if rows else []
-    has_outline = any(node.tag != "title" for node in headings)
-    outline = [node.text() for node in headings] if has_outline else [visible, images]
+    outline = [node.text() for node in headings] if any(node.tag != "title" for node in headings) else None
+    visible = page.take_text()
+    target = unquote(url.split("/", 3)[3]).lower()
     echoes_url = len(lines) == 1 and (f"/{target}" in rows.lower() or bool(_POSITION.search(rows.lower())))
-    stable = _RENDER_TIME.sub("", visible) if "ated in " in visible or "ered in " in visible else visible
+    # Without rows the stored page is the result, so only identical sources are merged.
+    exact = _digest(_remove_render_time(visible), images, rows) if rows else _digest(source)
+    template, loose = "", exact
+    if not (trusts_rows and rows) or echoes_url:
+        text = " ".join(visible.lower().split())
+        template = _digest(" ".join(sorted(_distinct_words(text) - _DATE_WORDS)), images)
+        loose = _digest(template, str(sorted(_own_numbers(text, target))), "" if echoes_url else rows)
     return Outlinks(
-        # Without rows the stored page is the result, so only identical sources are merged.
-        names=(url, f"text {_digest(stable, images, rows) if rows else _digest(source)}"),
-        text=_digest(template, str(sorted(_own_numbers(text, target))), "" if echoes_url else rows),
+        names=(url, f"text {exact}"),
+        text=loose,
         rows=_digest(rows) if rows else "",
         fingerprint=Fingerprint(
             template=template,
-            outline=_digest(rows, *outline),
+            outline=_digest(rows, *outline) if outline else _digest(rows, visible, images),
             canonical=canonical,
             rows=tuple(map(_digest, lines)) if len(lines) <= MAX_ROW_DIGESTS else (),
             echoes_url=echoes_url,
             noindex=noindex,
         ),
     )
+
+
+def _remove_render_time(text: str) -> str:
+    return _RENDER_TIME.sub("", text) if "ated in" in text or "ered in" in text else text
 
 
 def _distinct_words(text: str) -> set[str]:

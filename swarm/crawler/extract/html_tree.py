@@ -82,6 +82,14 @@ class HtmlPage:
         """Return a row for one of the results of ``elements``."""
         return _Context(self._tree(_BASE), element, None)
 
+    def take_text(self) -> str:
+        """Return the text outside scripts and styles. This alters the tree, so a later query parses the page again."""
+        document = self._document
+        del self._document
+        self._trees.clear()
+        document.strip_tags(["script", "style"])
+        return document.root.text(separator=" ", strip=True, skip_empty=True) if document.root else ""
+
     @cached_property
     def _document(self) -> LexborHTMLParser:
         return self._tree(_BASE).lexbor

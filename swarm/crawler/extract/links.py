@@ -9,9 +9,10 @@ import functools
 import re
 from collections.abc import Callable, Iterable, Iterator
 from datetime import UTC, datetime, timedelta
-from typing import Final, NamedTuple
+from typing import Final
 from urllib.parse import quote
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from swarm.content.outlinks import MAX_LINKS, MAX_PROBLEMS, Outlinks
@@ -34,6 +35,8 @@ _LINKS: Final = (
 )
 _FEED_TYPE: Final = re.compile(r"(?:application|text)/(?:(?:rss|atom|rdf)\+)?xml\s*(?:;|$)", re.IGNORECASE)
 _NOT_HTTP: Final = re.compile(r"#(?![/!])|(?!https?:)[a-z][a-z0-9+.-]*:", re.IGNORECASE)
+#: A path that URL parsing and canonicalization leave as it is: no scheme, host, query, escape or dot segment.
+_PLAIN_PATH: Final = re.compile(r"/?+(?:[\w~+,=-][\w.~+,=-]*+/?+)++", re.ASCII)
 _NON_ASCII: Final = re.compile(r"[^\x00-\x7f]+")
 _URL_LINE: Final = re.compile(r"^[ \t\ufeff]*(https?://[^\s<>\"]+)[ \t]*\r?$", re.MULTILINE)
 #: Rails, Turbo and Yii send such links as POST or DELETE requests.
@@ -44,7 +47,7 @@ _HEADINGS: Final = "h1[id], h2[id], h3[id], h4[id], h5[id], h6[id]"
 _ROUTE_ID: Final = re.compile(r"(#[^?#]*)\?id=[^&]*$")
 
 
-class _Reference(NamedTuple):
+class _Reference(Struct, frozen=True, gc=False):
     href: str
     modified: int = 0
     is_nofollow: bool = False
@@ -62,6 +65,8 @@ def extract_links(
     is_sitemap: bool = False,
     encoding: Callable[[], str] = lambda: "utf-8",
     keep_routes: bool = False,
+    finds_actions: bool = True,
+    trusts_rows: bool = False,
 ) -> Outlinks:
     """Extract the links and the fingerprint of a response.
 
@@ -73,6 +78,8 @@ def extract_links(
         is_sitemap: Accept a plain list of URLs as a sitemap.
         encoding: Returns the Python name of the page's encoding.
         keep_routes: Treat hash routes as separate pages. Otherwise they are reported as problems.
+        finds_actions: Report the links that look like actions, which matter only in a crawl with credentials.
+        trusts_rows: See ``fingerprint``.
     """
     add_links = functools.partial(_add_links, url=url, keep_routes=keep_routes)
     if isinstance(page, XmlPage):
@@ -92,15 +99,17 @@ def extract_links(
     )
     noindex = bool(directives & {"noindex", "none"})
     name = canonical(url, keep_route=keep_routes)
-    outlinks = fingerprint(page, text, records, url=name, canonical=next(canonicals, None), noindex=noindex)
-    if is_sitemap:
-        return outlinks
-    if records.count(b"\n") >= MIN_ROWS and not page.elements("[rel~=next i]") and find_button(page, must_be_sure=True):
-        outlinks = replace(outlinks, problems={url: Skip.UNPRESSED_BUTTON})
-    references: Iterable[_Reference]
-    references = _html_references(page, functools.cache(encoding), nofollow=bool(directives & {"nofollow", "none"}))
+    nofollow = bool(directives & {"nofollow", "none"})
+    references = [] if is_sitemap else [*_html_references(page, functools.cache(encoding), nofollow, finds_actions)]
     if keep_routes:
-        references = _drop_heading_ids(list(references), page, url=name)
+        references = _drop_heading_ids(references, page, url=name)
+    is_list = records.count(b"\n") >= MIN_ROWS and not is_sitemap
+    has_button = is_list and not page.elements("[rel~=next i]") and find_button(page, must_be_sure=True)
+    outlinks = fingerprint(
+        page, text, records, url=name, canonical=next(canonicals, None), noindex=noindex, trusts_rows=trusts_rows
+    )
+    if has_button:
+        outlinks = replace(outlinks, problems={url: Skip.UNPRESSED_BUTTON})
     return add_links(outlinks, references, base=base)
 
 
@@ -115,7 +124,7 @@ def _drop_heading_ids(references: list[_Reference], page: HtmlPage, *, url: str)
     anchors = {route_of(f"{own_path}?id={name}") for name in ids if not name.isdigit()} - {route, ""}
     if anchors.isdisjoint(route_of(reference.href) for reference in references):
         return references
-    return [reference._replace(href=_ROUTE_ID.sub(r"\1", reference.href)) for reference in references]
+    return [replace(reference, href=_ROUTE_ID.sub(r"\1", reference.href)) for reference in references]
 
 
 def _add_links(
@@ -126,11 +135,15 @@ def _add_links(
     lists: dict[str, dict[str, None]] = {name: {} for name in ("sitemaps", "nofollow", "originals", "feeds", "actions")}
     problems = dict(outlinks.problems)
     seen: set[str] = set()
+    origin, directory = _split_base(base)
     for reference in dict.fromkeys(references):
         href = reference.href.strip()
-        if not href or _NOT_HTTP.match(href):
+        if origin and len(directory) + len(href) <= MAX_URL_CHARACTERS and _PLAIN_PATH.fullmatch(href):
+            original: str | None = (origin if href[0] == "/" else directory) + href
+        elif not href or _NOT_HTTP.match(href):
             continue
-        original = _resolve(base, href, keep_route=keep_routes)
+        else:
+            original = _resolve(base, href, keep_route=keep_routes)
         if original is None:
             if len(problems) < MAX_PROBLEMS:
                 problems[quote(href, safe="%/:?#[]@&=", errors="replace")[:_MAX_INVALID_URL_CHARS]] = Skip.INVALID
@@ -164,6 +177,12 @@ def _add_links(
     return replace(outlinks, links=tuple(links), modified=modified, problems=problems, **fields)
 
 
+def _split_base(base: str) -> tuple[str, str]:
+    """Return the prefixes of absolute and of relative paths, or empty strings if the base is invalid."""
+    directory = _resolve(base, "./") or ""
+    return "/".join(directory.split("/", 3)[:3]), directory
+
+
 def _resolve(base: str, href: str | None, *, keep_route: bool = False) -> str | None:
     try:
         return canonical(join_url(base, href or ""), keep_route=keep_route)
@@ -171,25 +190,24 @@ def _resolve(base: str, href: str | None, *, keep_route: bool = False) -> str | 
         return None
 
 
-def _html_references(page: HtmlPage, encoding: Callable[[], str], *, nofollow: bool) -> Iterator[_Reference]:
+def _html_references(
+    page: HtmlPage, encoding: Callable[[], str], nofollow: bool, finds_actions: bool
+) -> Iterator[_Reference]:
     for node in page.elements(_LINKS):
         attributes = node.attributes
-        rel = (attributes.get("rel") or "").lower().split()
+        rel = (attributes["rel"] or "").lower().split() if "rel" in attributes else ()
         is_feed = "alternate" in rel and _FEED_TYPE.match(attributes.get("type") or "") is not None
         is_translation = "alternate" in rel and "hreflang" in attributes
-        if node.tag != "link" or is_feed or is_translation or "next" in rel or "prev" in rel:
+        if node.tag == "link" and not (is_feed or is_translation or "next" in rel or "prev" in rel):
+            continue
+        href = attributes.get("href") or attributes.get("src") or attributes.get("data") or ""
+        if "#" in href or "?" in href:
             # Links to the sections of one page are then equal, and are resolved only once.
-            href = attributes.get("href") or attributes.get("src") or attributes.get("data") or ""
             target, mark, fragment = href.partition("#")
             route = fragment if fragment.startswith(("/", "!")) else ""
-            if not (target or route):
-                continue
-            yield _Reference(
-                (_encode_query(target, encoding) if "?" in target else target) + mark + route,
-                is_nofollow=nofollow or "nofollow" in rel,
-                is_feed=is_feed,
-                is_action=is_action_label(node.text()) or not _ACTION_ATTRIBUTES.isdisjoint(attributes),
-            )
+            href = _encode_query(target, encoding) + mark + route if target or route else ""
+        is_action = finds_actions and (is_action_label(node.text()) or not _ACTION_ATTRIBUTES.isdisjoint(attributes))
+        yield _Reference(href, is_nofollow=nofollow or "nofollow" in rel, is_feed=is_feed, is_action=is_action)
 
 
 def _encode_query(href: str, encoding: Callable[[], str]) -> str:
@@ -209,7 +227,7 @@ def _xml_references(page: XmlPage) -> list[_Reference]:
         elif (parent, name) == ("url", "loc"):
             references.append(_Reference(text))
         elif (parent, name) == ("url", "lastmod") and references:
-            references[-1] = references[-1]._replace(modified=_parse_lastmod(text))
+            references[-1] = replace(references[-1], modified=_parse_lastmod(text))
         elif name == "guid" and text.startswith("http") and attributes.get("isPermaLink") != "false":
             references.append(_Reference(text))
         elif name == "link":

@@ -21,7 +21,7 @@ import io
 import resource
 import signal
 import sys
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from functools import partial
 from html import escape
 from typing import TYPE_CHECKING, Any, Final
@@ -81,8 +81,7 @@ def _parse(head: bytes, page: bytes) -> tuple[bytes, bytes]:
         links = b""
         if link_options is not None:
             if "json" in content_type.lower():  # follow pagination only, not links inside string values
-                link_tags = (f'<link rel=next href="{escape(url)}">' for url in next_pages(data.json))
-                tree, _ = open_page("".join(link_tags).encode(), "utf-8")
+                tree = _build_json_page(text, next_pages(data.json))
             link_options["encoding"] = partial(encoding_of, page, charset)
             links = _extract_links(tree, text, lines if found_fields else b"", link_options)
     except ExtractionError as exc:
@@ -120,6 +119,13 @@ def _validate_records(records: list[dict[str, Any]], schema: Mapping[str, Any]) 
     validate = read_schema(schema).validate
     validated = [validate(record) for record in records]
     return validated, sum("_reason" not in record for record in validated)
+
+
+def _build_json_page(text: str, next_urls: Iterable[str]) -> HtmlPage:
+    """Return a page that shows a JSON response as text, and links to its next pages."""
+    from swarm.crawler.extract.html_tree import HtmlPage
+
+    return HtmlPage("".join(f'<link rel=next href="{escape(url)}">' for url in next_urls) + escape(text, quote=False))
 
 
 def _extract_links(page: HtmlPage | XmlPage, text: str, records: bytes, link_options: Mapping[str, Any]) -> bytes:

@@ -39,6 +39,8 @@ class Trail(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     is_action: bool = False
     #: The URL is the linking page's URL with additional query parameters.
     is_view: bool = False
+    #: The last page with rows on the way here had no new one.
+    repeats_rows: bool = False
     #: Hashes of the URL patterns and templates of the pages since the last productive one.
     patterns: tuple[str, ...] = ()
     templates: tuple[str, ...] = ()
@@ -58,6 +60,11 @@ class Trail(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         """The quotas that are renewed if this page, or a page that it leads to, has a new row."""
         keys = (*self.sponsors, *(key for key in self.quotas if terms_of(key).guard == "traps"))
         return tuple(dict.fromkeys(keys))
+
+    @property
+    def is_suspicious(self) -> bool:
+        """True if the page may be in a trap, so that rows alone do not show that it is productive."""
+        return self.repeats_rows or self.is_view or bool(self.trap_quotas)
 
     def keys(self, *kinds: Quota) -> list[str]:
         """Select the link's own quotas by kind."""

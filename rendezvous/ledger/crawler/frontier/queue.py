@@ -269,6 +269,7 @@ class Frontier:
             dedupe_key="",
             dedupe_ttl_s=parent.expires_at - parent.created_at,
             kept_digest=link.digest,
+            trusts_rows=not link.trail.is_suspicious,
         )
 
 

@@ -38,6 +38,7 @@ class Visit:
         self._depth: int = frontier.spec.get("depth", 0)
         self._has_fields = bool(frontier.spec.get("extract"))
         self._nofollow, self._actions = set(report.nofollow), set(report.actions)
+        self._repeats_rows = frontier.trail.repeats_rows
         self._modified = dict(zip(report.links, report.modified, strict=False))
 
     def process(self) -> TaskId | None:
@@ -90,6 +91,8 @@ class Visit:
         trail = frontier.trail
         text, outline, *rows = self._page.content_names
         known = self._duplicates.register({text, outline, *rows} if rows else {text})
+        if rows:
+            self._repeats_rows = known.issuperset(rows)
         if not known.issuperset(rows):
             is_new, is_productive = True, text not in known or not report.fingerprint.echoes_url
         else:  # different items may have equal rows, but on another view of a list they are the same items
@@ -203,7 +206,10 @@ class Visit:
             url=url,
             digest=digest,
             trail=Trail(
-                depth=self._depth + 1, is_nofollow=stripped in self._nofollow, is_action=stripped in self._actions
+                depth=self._depth + 1,
+                is_nofollow=stripped in self._nofollow,
+                is_action=stripped in self._actions,
+                repeats_rows=self._repeats_rows,
             ),
             is_sitemap=url in self._report.sitemaps,
             modified=self._modified.get(stripped, 0),

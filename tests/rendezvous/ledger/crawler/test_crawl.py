@@ -15,6 +15,8 @@ from rendezvous.ledger.crawler.operations import KIND, key_of
 from rendezvous.ledger.models.ops import ArchiveTasks, Cancel, ChangeRules, Follow, LeaseRef, Submit, Sweep
 from rendezvous.ledger.tasks.request_options import SECRET_RETENTION_S
 from swarm.content.outlinks import Fingerprint
+from swarm.crawler.extract.html_tree import HtmlPage
+from swarm.crawler.extract.links import extract_links
 from swarm.model import DUPLICATE, Refusal, RefusalCode, TaskId
 from swarm.wire import REQUEST_DIGEST_KEY, CrawlRules, RequestOptions
 from tests.rendezvous.ledger_harness import ALICE, NOOP, World, check_consistency, new_task
@@ -400,6 +402,27 @@ def test_a_calendar_ends_although_every_page_differs(world, changing):
 
     assert Quota.CHAIN.value.requests < pages < 600
     assert crawl.left_out() == {"trap": 1}
+
+
+@pytest.mark.parametrize("month_rows", [b'{"title":"Events"}\n', b""], ids=["all pages", "days only"])
+def test_a_calendar_with_a_constant_row_ends_although_rows_are_trusted(world: World, month_rows: bytes) -> None:
+    crawl = Crawl(world)
+    trusted = []
+    while (granted := world.poll(ALICE, want=1, facts=CRAWLER, partial=True).granted) and len(trusted) < 100:
+        task = granted[0].task
+        trusted.append(task.trusts_rows)
+        url, is_day = task.urls[0], "/day/" in task.urls[0]
+        month = int(url.rpartition("/")[2] or 0)
+        html = f'<h1>{month}</h1><a href="/day/{month}">Today</a><a href="/month/{month + 1}">Next</a>'
+        rows = b'{"title":"Events"}\n' if is_day else month_rows
+        page = extract_links(HtmlPage(html), html, rows, url=url, trusts_rows=task.trusts_rows)
+        digests = {name: getattr(page, name) for name in ("names", "text", "rows", "fingerprint")}
+        crawl.report_links(LeaseRef(task.id, granted[0].fence), *page.links[: 1 if is_day else 2], **digests)
+
+    assert len(trusted) < 100
+    assert set(crawl.left_out()) == {"trap"}
+    assert trusted[1]
+    assert not any(trusted[8:])
 
 
 @pytest.mark.parametrize("fails", [False, True])

@@ -7,6 +7,7 @@ import pytest
 from swarm.content.outlinks import Outlinks
 from swarm.crawler.extract.links import extract_links
 from swarm.crawler.extract.parse import open_page
+from swarm.urls.canonical import canonical, join_url
 
 URL = "https://shop.example/books/"
 
@@ -165,3 +166,30 @@ def test_the_rendering_time_does_not_make_pages_differ():
     first, other = (links_of(f"Tea. Generated in about 0.00{n}s", records=b'{"t":"Tea"}\n') for n in (5, 6))
 
     assert first.names == other.names
+
+
+@pytest.mark.parametrize("base", ["https://a.example", "https://A.example:443/x/y.html?to=/z/", "http://a.example/é/"])
+def test_plain_paths_are_resolved_like_any_other(base: str) -> None:
+    hrefs = ["a", "a/", "/a/b.html", "a//b", "//b.example/a", "a/./b", "a/../b", ".a", "a.", "/", "a:b/c", "é", "a%7e"]
+    links = links_of("".join(f'<a href="{href}">x</a>' for href in (*hrefs, "a" * 4_096)), url=base).links
+
+    assert links == tuple(dict.fromkeys(canonical(join_url(base, href)) for href in hrefs if ":" not in href))
+
+
+def test_a_page_can_be_queried_after_its_links_were_extracted() -> None:
+    tree, text = open_page(b"<script>x=1</script><p>A</p>", None)
+    extract_links(tree, text, b"", url=URL)
+
+    assert [node.text() for node in tree.elements("script")] == ["x=1"]
+
+
+@pytest.mark.parametrize(
+    ("records", "has_evidence"), [(b"", True), (b'{"t":"Page 2"}\n', True), (b'{"t":"A"}\n', False)]
+)
+def test_trusted_rows_replace_the_trap_evidence(records: bytes, *, has_evidence: bool) -> None:
+    full, trusting = (
+        extract_links(*open_page(b"<h1>A</h1>", None), records, url=URL, trusts_rows=trusts) for trusts in (False, True)
+    )
+
+    assert (trusting == full, bool(trusting.fingerprint.template)) == (has_evidence, has_evidence)
+    assert (trusting.names, trusting.fingerprint.outline) == (full.names, full.fingerprint.outline)
