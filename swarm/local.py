@@ -286,7 +286,7 @@ def _root_command(settings: LocalSettings, directory: Path, ready: Path) -> list
 
 def _worker_command(settings: LocalSettings, directory: Path) -> list[str]:
     command = ["swarm-worker", "-", "--data", str(directory), "--allow-private", _on(settings.allow_private)]
-    command += ["--p2p", "off", "--keep-results", "off"]  # the root is on this machine
+    command += ["--p2p", "off", "--keep-results", "off", "--journal", "off"]  # the root is on this machine
     command += ["--log-level", "warning"]  # the ledger already has the history of each task
     command += ["--check-browser", "off"]  # a crawl may never need it, and reports its errors
     limits = {"--concurrency": settings.concurrency, "--host-concurrency": settings.host_concurrency}

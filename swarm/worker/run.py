@@ -119,7 +119,7 @@ async def run(
     # No fsync, as in the journal: tasks lost in a power failure are executed again.
     blocks = BlockStore(identity.directory / BLOCKS_DIRECTORY, max_bytes=settings.max_disk_bytes, sync=False)
     async with (
-        open_journal(identity.directory / JOURNAL_FILE, clock=time.time) as journal,
+        open_journal(identity.directory / JOURNAL_FILE if settings.journal else None, clock=time.time) as journal,
         open_api_client(
             link,
             identity,

@@ -230,6 +230,11 @@ class WorkerSettings:
     check_browser: bool = setting(
         "with --render, exit at once if the browser does not start", default=True, parse=switch
     )
+    journal: bool = setting(
+        "save unreported results on disk, so that their tasks need not run again after a crash",
+        default=True,
+        parse=switch,
+    )
 
     def build_filter(self) -> TaskFilter | None:
         """Return the restrictions on tasks, or None if there are none.

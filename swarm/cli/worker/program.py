@@ -58,6 +58,7 @@ OPTION_SECTIONS: Final[HelpSections] = {
         "slots",
         "max_disk_bytes",
         "keep_results",
+        "journal",
         "labels",
         "region",
         "ca_file",

@@ -1,8 +1,8 @@
 """A SQLite journal of outcomes that the root has not acknowledged yet.
 
-An outcome and its compressed content take one commit to the write-ahead log, without fsync. That costs less than a
-thread round trip, so commits run on the event loop. Checkpoints, which do sync, run in a thread. The journal therefore
-survives a killed process. Outcomes lost in a power failure are simply executed again.
+Outcomes that arrive together, and their compressed content, share one commit to the write-ahead log, without fsync.
+That costs less than a thread round trip, so commits run on the event loop. Checkpoints, which do sync, run in a thread.
+The journal therefore survives a killed process. Outcomes lost in a power failure are simply executed again.
 
 Results whose lease has ended are retained within the limits ``RETENTION_S`` and ``MAX_RETAINED``. Recently accepted
 results are retained too, in case the root is restored from an older backup. Joining another swarm deletes everything.
@@ -13,7 +13,7 @@ from __future__ import annotations
 import contextlib
 import sqlite3
 from collections import OrderedDict
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterable
 from pathlib import Path
 from typing import Final
 
@@ -95,14 +95,15 @@ _CORRUPT_HINT: Final = "deleting it loses any unreported results, and the root w
 
 
 class Journal:
-    """The outcomes on disk, mirrored in memory. Create one with ``open_journal``."""
+    """The outcomes on disk, mirrored in memory. Create one with ``open_journal``. Without a path, none is written."""
 
-    def __init__(self, connection: sqlite3.Connection, *, path: Path, clock: Callable[[], float]) -> None:
+    def __init__(self, connection: sqlite3.Connection, *, path: Path | None, clock: Callable[[], float]) -> None:
         self._connection = connection
         self._path = path
         self._clock = clock
         self._records: dict[tuple[TaskId, int], JournalRecord] = {}
         self._fences: dict[TaskId, set[int]] = {}
+        self._pending_puts: dict[tuple[TaskId, int], JournalRecord] = {}
         self._pending_deletes: list[tuple[TaskId, int]] = []
         #: The ledger term in which each result was accepted, oldest first.
         self._accepted: OrderedDict[tuple[TaskId, int], int] = OrderedDict()
@@ -148,23 +149,33 @@ class Journal:
         Raises:
             StoreFull: the disk is full, and nothing was written.
         """
-        while self._checkpoint_done is not None:
-            await self._checkpoint_done.wait()
         record = attrs.evolve(record, written_at=self._clock())
         self._index(record)
-        frames = msgspec.msgpack.encode({block.cid: block.frame for block in record.blocks})
-        self._commit((_PUT, [_row(record)]), (_PUT_CONTENT, [(*record.key, frames)] if record.blocks else []))
-        self._writes_since_checkpoint += 1
-        self._bytes_since_checkpoint += len(frames)
+        if self._path is None:
+            return
+        self._pending_puts[record.key] = record
+        await trio.lowlevel.cancel_shielded_checkpoint()  # let the other tasks that are ready add their records
+        while self._checkpoint_done is not None:
+            await self._checkpoint_done.wait()
+        if record.key in self._pending_puts:
+            self._commit_puts()
         if self._writes_since_checkpoint >= CHECKPOINT_AFTER or self._bytes_since_checkpoint >= CHECKPOINT_AFTER_BYTES:
-            await self._run_checkpoint()
+            await self._run_checkpoint(self._path)
 
-    async def _run_checkpoint(self) -> None:
+    def _commit_puts(self) -> None:
+        records = self._pending_puts.values()
+        contents = [(*record.key, _encode_blocks(record.blocks)) for record in records if record.blocks]
+        self._commit((_PUT, [*map(_row, records)]), (_PUT_CONTENT, contents))
+        self._writes_since_checkpoint += len(records)
+        self._bytes_since_checkpoint += sum(record.frame_bytes for record in records)
+        self._pending_puts.clear()
+
+    async def _run_checkpoint(self, path: Path) -> None:
         """Checkpoint the log while other writers wait. If they continued, SQLite could never reuse the log."""
         self._writes_since_checkpoint = self._bytes_since_checkpoint = 0
         done = self._checkpoint_done = trio.Event()
         try:
-            await trio.to_thread.run_sync(_checkpoint, self._path)
+            await trio.to_thread.run_sync(_checkpoint, path)
         finally:
             self._checkpoint_done = None
             done.set()
@@ -173,7 +184,7 @@ class Journal:
         """Remove an accepted result. If its manifest is inline, it stays available to ``accepted_before``."""
         record = self.get(task, fence)
         self.delete(task, fence)
-        if record is None or not isinstance(record.report, Done) or record.report.manifest is None:
+        if self._path is None or record is None or not isinstance(record.report, Done) or not record.report.manifest:
             return
         self._accepted[task, fence] = term
         self._pending_accepts.append((term, task, fence))
@@ -229,7 +240,9 @@ class Journal:
         self._fences[task].discard(fence)
         if not self._fences[task]:
             del self._fences[task]
-        self._pending_deletes.append((task, fence))
+        self._pending_puts.pop((task, fence), None)
+        if self._path is not None:
+            self._pending_deletes.append((task, fence))
 
     def _index(self, record: JournalRecord) -> None:
         key = (record.task, record.fence)
@@ -267,6 +280,8 @@ class Journal:
 
     def _commit(self, *statements: sqlite_file.Statement) -> None:
         """Commit statements and pending deletions. This blocks the event loop; see the module docstring."""
+        if self._path is None:
+            return
         # Deletions go first, so that a record that was deleted and then written again survives.
         batch: list[sqlite_file.Statement] = [
             (_DELETE_ACCEPTED, self._pending_evictions),
@@ -326,6 +341,10 @@ def _read_report(body: bytes, *, failed: bool) -> Done | Failed:
     return decode(body, Failed) if failed else decode(body, Done)
 
 
+def _encode_blocks(blocks: Iterable[CompressedBlock]) -> bytes:
+    return msgspec.msgpack.encode({block.cid: block.frame for block in blocks})
+
+
 def _read_blocks(body: bytes) -> tuple[CompressedBlock, ...]:
     frames = msgspec.msgpack.decode(body, type=dict[Cid, bytes])
     return tuple(CompressedBlock.from_frame(cid, frame) for cid, frame in frames.items())
@@ -346,11 +365,11 @@ def _row(record: JournalRecord) -> tuple[object, ...]:
 
 
 @contextlib.asynccontextmanager
-async def open_journal(path: Path, *, clock: Callable[[], float]) -> AsyncIterator[Journal]:
+async def open_journal(path: Path | None, *, clock: Callable[[], float]) -> AsyncIterator[Journal]:
     """Open the journal of a data directory that the caller has locked. It is flushed and closed on exit.
 
     Args:
-        path: the SQLite file, which is created if necessary.
+        path: the SQLite file, which is created if necessary, or None to keep the outcomes in memory only.
         clock: returns the Unix time.
 
     Raises:
@@ -379,11 +398,13 @@ async def open_journal(path: Path, *, clock: Callable[[], float]) -> AsyncIterat
         connection.close()
 
 
-def _connect(path: Path) -> sqlite3.Connection:
-    # Automatic checkpoints would block the event loop, so ``_checkpoint`` runs them in a thread.
-    connection = sqlite_file.open_file(
-        path, schema=_SCHEMA, version=SCHEMA_VERSION, synchronous="NORMAL", autocheckpoint=False
-    )
+def _connect(path: Path | None) -> sqlite3.Connection:
+    if path is None:
+        connection = sqlite_file.connect(Path(":memory:"), schema=_SCHEMA, version=SCHEMA_VERSION)
+    else:  # automatic checkpoints would block the event loop, so ``_checkpoint`` runs them in a thread
+        connection = sqlite_file.open_file(
+            path, schema=_SCHEMA, version=SCHEMA_VERSION, synchronous="NORMAL", autocheckpoint=False
+        )
     connection.execute(_ACCEPTED_SCHEMA)
     connection.execute(_CONTENT_SCHEMA)
     connection.execute(_SWARM_SCHEMA)

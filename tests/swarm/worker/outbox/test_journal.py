@@ -42,6 +42,27 @@ def ready(number: int = 1, *, state: State = State.READY) -> JournalRecord:
     return JournalRecord(task=task, fence=number, state=state, manifest=b"{}", report=report, ran_s=1.5, size_bytes=100)
 
 
+async def test_each_concurrent_write_is_committed_when_it_returns(tmp_path: Path, clock: Clock) -> None:
+    async def put(number: int) -> None:
+        await journal.put(ready(number))
+        with closing(sqlite3.connect(tmp_path / "journal.db")) as other:
+            assert (number,) in other.execute("SELECT fence FROM outcomes").fetchall()
+
+    async with open_journal(tmp_path / "journal.db", clock=clock) as journal, trio.open_nursery() as nursery:
+        for number in range(1, 6):
+            nursery.start_soon(put, number)
+
+
+async def test_a_journal_without_a_file_holds_outcomes_until_they_are_accepted(clock: Clock) -> None:
+    async with open_journal(None, clock=clock) as journal:
+        journal.bind_to_swarm("key")
+        await journal.put(ready())
+        assert (journal.list_results(), journal.owed_bytes) == ([ready().key], 100)
+
+        journal.mark_accepted(*ready().key, term=0)
+        assert (journal.list_results(), journal.owed_bytes, journal.accepted_before(1)) == ([], 0, [])
+
+
 async def test_outcomes_persist_across_restart(tmp_path: Path, clock: Clock) -> None:
     failed = Failed(task=TASK, fence=2, reason="dns", detail="no such host")
     async with open_journal(tmp_path / "journal.db", clock=clock) as journal:
