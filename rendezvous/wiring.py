@@ -41,8 +41,7 @@ from rendezvous.crawler.quality.field_guard import FieldGuard
 from rendezvous.crawler.quality.recheck import Rechecks
 from rendezvous.directory import RootDirectory
 from rendezvous.fleet.registry import EVICT_AFTER_S, Fleet
-from rendezvous.ledger.cluster.election import LeaderRole, SingleRoot
-from rendezvous.ledger.cluster.registry import HEARTBEAT_INTERVAL_S, RootInfo
+from rendezvous.ledger.cluster.roles import HEARTBEAT_INTERVAL_S, LeaderRole, RootInfo, SingleRoot
 from rendezvous.ledger.crawler.operations import KIND as CRAWL_KIND
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.admin_ops import PutKey

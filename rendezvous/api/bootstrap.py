@@ -16,7 +16,7 @@ from typing import Final, Literal
 
 import attrs
 
-from rendezvous.ledger.cluster.registry import RootInfo
+from rendezvous.ledger.cluster.roles import RootInfo
 from swarm import __version__
 from swarm.model import Address, Refusal, RefusalCode
 from swarm.protocol.signing import peer_id_from_seed, sign_settings

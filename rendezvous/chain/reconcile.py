@@ -29,7 +29,7 @@ from rendezvous.chain.polling import Intervals, Poller
 from rendezvous.chain.recovery import EventImporter
 from rendezvous.chain.rpc import Rpc, check_results, open_rpc
 from rendezvous.chain.view import AlertCondition, ChainAlertCode, ChainView, OutboxRules
-from rendezvous.ledger.cluster.election import LeaderRole
+from rendezvous.ledger.cluster.roles import LeaderRole
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.ops import LedgerEvent
 from rendezvous.money.ops import ClaimSender, Sender, SenderHeld

@@ -21,9 +21,8 @@ from swarm.process.command_line import setting_option
 from swarm.process.settings import ENVIRONMENT_PREFIX, declared, duration_s, load
 
 if TYPE_CHECKING:
-    from sqlalchemy.engine import Engine
-
     from rendezvous.directory import RootDirectory
+    from rendezvous.ledger.db.engine import LedgerEngine
     from rendezvous.ledger.models.ops import Op
     from rendezvous.money.reader import MoneyReader
     from swarm.eth.chain_reader import ChainReader
@@ -131,19 +130,22 @@ def print_fields(facts: Mapping[str, str]) -> None:
 
 
 @contextlib.contextmanager
-def open_ledger_engine(settings: RootSettings, *, migrates: bool = True) -> Iterator[Engine]:
+def open_ledger_engine(settings: RootSettings, *, migrates: bool = True) -> Iterator[LedgerEngine]:
     """Open the ledger database and, by default, migrate it. A running root may have it open too.
+
+    Without ``migrates``, the engine is always SQLAlchemy's, which backups need.
 
     Raises:
         ConfigurationError: The root uses an external ledger and ``--ledger`` is missing. Continuing would write to a
             new database that the root never reads.
     """
-    from rendezvous.ledger.db.engine import open_engine
+    from rendezvous.ledger.db.engine import open_engine, open_plain_engine
     from rendezvous.ledger.db.migrate import migrate
     from swarm.process.logs import configure_fallback
 
     configure_fallback("info")
-    engine = open_engine(settings.ledger or find_data_directory(settings).ledger_location(None))
+    location = settings.ledger or find_data_directory(settings).ledger_location(None)
+    engine = open_plain_engine(location) if migrates else open_engine(location)
     has_run = settings.ledger is None and find_data_directory(settings).has_ledger
     if migrates and has_run and not Path(engine.url.database or "").exists():
         raise ConfigurationError(

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
 import click
 
@@ -137,4 +137,4 @@ def existing_ledger(settings: RootSettings, *, existing: bool = True) -> Iterato
             raise ConfigurationError(
                 f"there is no ledger at {ledger_name}", hint="set its location with --ledger or --data"
             )
-        yield engine, ledger_name
+        yield cast("Engine", engine), ledger_name

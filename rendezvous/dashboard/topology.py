@@ -13,7 +13,7 @@ from typing import Final
 import attrs
 
 from rendezvous.fleet.worker import Worker
-from rendezvous.ledger.cluster.registry import RootInfo
+from rendezvous.ledger.cluster.roles import RootInfo
 from rendezvous.ledger.state.live_workers import LIVE_S
 from swarm.formatting.ids import shorten_address
 from swarm.wire.network import BOOTSTRAP, DHT, KNOWN, MAX_REPORTED_PEERS, MDNS, Peers

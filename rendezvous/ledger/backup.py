@@ -22,12 +22,13 @@ from sqlalchemy.engine import Engine
 from sqlalchemy.exc import SQLAlchemyError
 
 from rendezvous.ledger.cluster.registry import live_roots
+from rendezvous.ledger.db.counters import RESTORED_FENCE, TERM
 from rendezvous.ledger.db.engine import open_engine
 from rendezvous.ledger.db.errors import driver_message, name_of, unavailable
 from rendezvous.ledger.db.hosts import build_connect_options
 from rendezvous.ledger.db.migrate import atomic_file, copy_sqlite, migrate, migration_state
 from rendezvous.ledger.db.postgres import WRITE_LOCK, lock_key
-from rendezvous.ledger.db.tables import RESTORED_FENCE, TERM, metadata
+from rendezvous.ledger.db.tables import metadata
 from swarm.errors import ConfigurationError, LedgerUnavailable
 
 __all__ = ["back_up", "check_no_roots_running", "restore"]

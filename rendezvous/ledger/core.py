@@ -12,12 +12,11 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import attrs
 import structlog
 from msgspec.structs import replace
-from sqlalchemy.engine import Engine
 
 from rendezvous.ledger import accounts, admin, progress, recovery, sweep, trust
 from rendezvous.ledger.crawler import field_stats, logins, repairs, reviews
@@ -41,6 +40,9 @@ from rendezvous.ledger.tasks.request_options import HoldsProxy, holds_proxy
 from rendezvous.ledger.tasks.submit import SPOT_CHECKED, submit
 from swarm.errors import LedgerUnavailable
 from swarm.model import TaskId
+
+if TYPE_CHECKING:
+    from rendezvous.ledger.db.engine import LedgerEngine
 
 __all__ = ["Group", "LedgerCore"]
 
@@ -153,7 +155,7 @@ class LedgerCore:
 
     def __init__(
         self,
-        engine: Engine,
+        engine: LedgerEngine,
         *,
         rng: random.Random | None = None,
         settings: LedgerSettings | None = None,

@@ -19,21 +19,20 @@ from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 import msgspec
 import structlog
-from sqlalchemy.engine import Engine
 
 from rendezvous.ledger.admin import BATCH
 from rendezvous.ledger.cluster.clock import LedgerClock
-from rendezvous.ledger.cluster.election import Cluster, LeaderRole, SingleRoot
 from rendezvous.ledger.cluster.event_delivery import EventDelivery
+from rendezvous.ledger.cluster.roles import LeaderRole, SingleRoot
 from rendezvous.ledger.core import Group, LedgerCore, list_follows, weight_of
-from rendezvous.ledger.db.engine import BUSY_TIMEOUT_MS, open_engine, open_reading_engine
+from rendezvous.ledger.db.engine import open_plain_engine
 from rendezvous.ledger.db.errors import name_of
 from rendezvous.ledger.db.migrate import migrate
-from rendezvous.ledger.db.postgres import OpenConnections, database_time
+from rendezvous.ledger.db.sqlite import BUSY_TIMEOUT_MS
 from rendezvous.ledger.histogram import COMMIT_BOUNDS_S, Histogram
 from rendezvous.ledger.models.base import Answer, Operation
 from rendezvous.ledger.models.ops import (
@@ -55,6 +54,12 @@ from rendezvous.ledger.state.hosts import apply_default_rate_limit
 from rendezvous.ledger.state.shared_rate_limit import SharedRateLimiter
 from swarm.errors import ClosedError, LedgerUnavailable
 from swarm.model import Status
+
+if TYPE_CHECKING:
+    from sqlalchemy.engine import Engine
+
+    from rendezvous.ledger.cluster.election import Cluster
+    from rendezvous.ledger.db.postgres import OpenConnections
 
 __all__ = ["Ledger", "LedgerClock", "open_ledger"]
 
@@ -97,9 +102,11 @@ class Ledger:
         connections: Sequence[OpenConnections] = (),  # aborted if shutdown stalls; empty for SQLite
     ) -> None:
         self.reader: Final = reader
-        self.cluster: Final[SingleRoot | Cluster] = (
-            SingleRoot() if shared_engine is None else Cluster(shared_engine, on_commit=self._on_remote_commit)
-        )
+        self.cluster: SingleRoot | Cluster = SingleRoot()
+        if shared_engine is not None:
+            from rendezvous.ledger.cluster import election
+
+            self.cluster = election.Cluster(shared_engine, on_commit=self._on_remote_commit)
         self._is_shared: Final = shared_engine is not None
         self._delivery: Final = EventDelivery(last_event, read=reader.ledger_events, deliver=self._deliver)
         self._core: Final = core
@@ -429,7 +436,7 @@ class Ledger:
     async def _close(self) -> None:
         self._closed = True
         self.begin_shutdown()
-        if isinstance(self.cluster, Cluster) and not await asyncio.to_thread(self.cluster.stop):
+        if not isinstance(self.cluster, SingleRoot) and not await asyncio.to_thread(self.cluster.stop):
             self._abort_connections()
             await asyncio.to_thread(self.cluster.stop)
         self._queue.put(None)
@@ -481,30 +488,31 @@ async def open_ledger(
         ConfigurationError: the location is invalid, or a newer version wrote the ledger.
     """
     settings = settings or LedgerSettings()
-    engine = open_engine(location, busy_timeout_ms=busy_timeout_ms)
-    shared = engine.dialect.name == "postgresql"
-    connections = [OpenConnections(engine)] if shared else []
-    reading: Engine | None = None
+    engine = open_plain_engine(location, busy_timeout_ms=busy_timeout_ms)
+    reading = open_plain_engine(location, reading=True)
+    shared = cast("Engine", engine) if engine.dialect.name == "postgresql" else None
+    connections = []
+    if shared:
+        from rendezvous.ledger.db.postgres import OpenConnections, database_time
+
+        connections = [OpenConnections(shared), OpenConnections(cast("Engine", reading))]
     try:
-        with _warn_if_slow(engine) if shared else contextlib.nullcontext():
+        with _warn_if_slow(shared) if shared else contextlib.nullcontext():
             await asyncio.to_thread(migrate, engine)
             await asyncio.to_thread(apply_default_rate_limit, engine, settings)
-        reading = open_reading_engine(location)
-        if shared:
-            connections.append(OpenConnections(reading))
         reader = LedgerReader(reading, settings=settings)
         if clock is None:
-            wall = await asyncio.to_thread(database_time, engine) if shared else None
+            wall = await asyncio.to_thread(database_time, shared) if shared else None
             clock = LedgerClock(not_before=await asyncio.to_thread(reader.last_timestamp), wall=wall)
         ledger = Ledger(
             LedgerCore(engine, rng=rng, settings=settings, shared_limiter=shared_limiter),
             reader,
             clock=clock,
             last_event=await asyncio.to_thread(reader.last_event_id),
-            shared_engine=engine if shared else None,
+            shared_engine=shared,
             connections=connections,
         )
-        if isinstance(ledger.cluster, Cluster):
+        if not isinstance(ledger.cluster, SingleRoot):
             await asyncio.to_thread(ledger.cluster.start)
         ledger._writer.start()
         background = [
@@ -520,7 +528,6 @@ async def open_ledger(
             await ledger._close()
     finally:
         engine.dispose()
-        if reading is not None:
-            reading.dispose()
+        reading.dispose()
         for registry in connections:
             registry.abort()  # abort reads whose callers were cancelled

@@ -9,9 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
-from sqlalchemy.engine import Engine
-
-from rendezvous.ledger.db.tables import TERM
+from rendezvous.ledger.db.counters import TERM
 from rendezvous.ledger.models.base import WorkerFacts, WorkerRef
 from rendezvous.ledger.readers.activity import ActivityReader
 from rendezvous.ledger.readers.completions import CompletionReader
@@ -28,6 +26,9 @@ from rendezvous.ledger.tasks.explain import explain_refusals, read_only_transact
 from rendezvous.policy.pauses import Pause
 from rendezvous.policy.rate_limit import FOREVER
 from swarm.model import Refusal, TaskId
+
+if TYPE_CHECKING:
+    from rendezvous.ledger.db.engine import LedgerEngine
 
 __all__ = ["KeyRow", "LedgerReader"]
 
@@ -48,7 +49,7 @@ class LedgerReader(
     Each call borrows a pooled connection, and raises ``LedgerUnavailable`` if the database can't be read.
     """
 
-    def __init__(self, engine: Engine, *, settings: LedgerSettings | None = None) -> None:
+    def __init__(self, engine: LedgerEngine, *, settings: LedgerSettings | None = None) -> None:
         super().__init__(engine)
         self._settings = settings or LedgerSettings()
 

@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from rendezvous.ledger.admin import unpark
-from rendezvous.ledger.db.tables import RESTORED_FENCE
+from rendezvous.ledger.db.counters import RESTORED_FENCE
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.base import Operation, WorkerRef
 from rendezvous.ledger.models.ops import LeaseRef

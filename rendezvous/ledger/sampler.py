@@ -6,7 +6,7 @@ import asyncio
 
 import structlog
 
-from rendezvous.ledger.cluster.election import LeaderRole
+from rendezvous.ledger.cluster.roles import LeaderRole
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.progress import SampleJobs
 from rendezvous.ledger.readers.jobs import STEP_S

@@ -10,7 +10,7 @@ from typing import Final
 
 from rendezvous.ledger.admin import unpark
 from rendezvous.ledger.crawler.operations import revisit_previous_pages
-from rendezvous.ledger.db.tables import TERM
+from rendezvous.ledger.db.counters import TERM
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.failures import expire, expire_lease, reconsider_passed_over

@@ -10,8 +10,8 @@ from typing import Any, Concatenate, Final, ParamSpec, Protocol, TypeVar
 import attrs
 import sqlalchemy as sa
 
+from rendezvous.ledger.db.counters import RESTORED_FENCE
 from rendezvous.ledger.db.reading import Reader
-from rendezvous.ledger.db.tables import RESTORED_FENCE
 from rendezvous.ledger.models.admin_ops import AllowanceView
 from rendezvous.ledger.recovery import RecoveryState, load_state
 from rendezvous.ledger.settings import LedgerSettings

@@ -18,7 +18,7 @@ from rendezvous.alerts import Alerts
 from rendezvous.alerts.watch import SCHEDULE_FAILED
 from rendezvous.api.requester.schedules import start_run
 from rendezvous.crawler.since import Review
-from rendezvous.ledger.cluster.election import LeaderRole
+from rendezvous.ledger.cluster.roles import LeaderRole
 from rendezvous.ledger.jobs.schedules import DueRun, NotStarted, StartRun
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.reader import LedgerReader

@@ -15,7 +15,7 @@ from typing import Final
 import msgspec
 import structlog
 
-from rendezvous.ledger.cluster.election import LeaderRole, SingleRoot
+from rendezvous.ledger.cluster.roles import LeaderRole, SingleRoot
 from rendezvous.ledger.db.engine import checkpoint
 from rendezvous.ledger.jobs.deletion import DeletedJob, FinishDeletion, PurgeJob
 from rendezvous.ledger.ledger import Ledger

@@ -19,7 +19,7 @@ from typing import Final
 import structlog
 
 from rendezvous.directory import RootDirectory
-from rendezvous.ledger.db.engine import open_reading_engine
+from rendezvous.ledger.db.engine import open_plain_engine
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.settings import RootSettings
 from rendezvous.store import DirectoryStore, RootStore
@@ -43,7 +43,7 @@ _LOST_BLOCK_HINT: Final = "restore the block from a backup, or delete its job wi
 
 async def collect(settings: RootSettings, directory: RootDirectory, *, min_age_s: float) -> tuple[int, int]:
     """Delete unreferenced blocks, and return their count and total bytes. This is safe while the root runs."""
-    engine = open_reading_engine(directory.ledger_location(settings.ledger))
+    engine = open_plain_engine(directory.ledger_location(settings.ledger), reading=True)
     try:
         reader = LedgerReader(engine)
         async with open_configured_store(settings, directory, reader, is_root=False) as store:

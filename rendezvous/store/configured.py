@@ -10,7 +10,7 @@ from pathlib import Path
 import structlog
 
 from rendezvous.directory import RootDirectory
-from rendezvous.ledger.db.hosts import parse_url
+from rendezvous.ledger.db.engine import find_sqlite_file
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.settings import RootSettings
 from rendezvous.store import Inline, RootStore, open_store
@@ -64,5 +64,5 @@ async def open_configured_store(
 
 def _find_other_ledger(directory: RootDirectory, reader: LedgerReader) -> Path | None:
     """Return the data directory's own ledger if it exists but is not the one in use."""
-    own, in_use = (Path(parse_url(url).database or "") for url in (directory.ledger_url, reader.location))
+    own, in_use = (Path(find_sqlite_file(url) or "") for url in (directory.ledger_url, reader.location))
     return own if own.exists() and not (in_use.exists() and own.samefile(in_use)) else None

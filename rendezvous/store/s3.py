@@ -22,7 +22,6 @@ from rendezvous.directory import RootDirectory
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.store.bucket import Bucket, BucketUnreachable
 from rendezvous.store.directory import PackedStore
-from rendezvous.store.ledger_index import open_index_database
 from rendezvous.store.port import Inline, nothing_inline
 from swarm.errors import ConfigurationError
 from swarm.model import Cid
@@ -47,6 +46,8 @@ async def open_s3_store(url: str, ledger: str, *, inline: Inline = nothing_inlin
         ConfigurationError: boto3 or credentials are missing, or the bucket does not belong to this ledger.
         UnreachableError: The bucket or the database is unavailable.
     """
+    from rendezvous.store.ledger_index import open_index_database
+
     with ExitStack() as stack:
         bucket = stack.enter_context(closing(await asyncio.to_thread(Bucket, url)))
         database, clock = open_index_database(ledger)

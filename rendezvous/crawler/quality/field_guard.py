@@ -27,7 +27,7 @@ from rendezvous.crawler.quality.field_warnings import build_warnings
 from rendezvous.crawler.quality.recheck import Rechecks
 from rendezvous.crawler.quality.repairs import Repairer
 from rendezvous.crawler.quality.reviews import RunReviewer
-from rendezvous.ledger.cluster.election import LeaderRole
+from rendezvous.ledger.cluster.roles import LeaderRole
 from rendezvous.ledger.crawler.field_stats import (
     DonePage,
     FieldRun,

@@ -16,7 +16,6 @@ import socket
 import threading
 import time
 from collections.abc import Callable
-from enum import StrEnum
 from typing import Any, Final
 
 import sqlalchemy as sa
@@ -25,14 +24,13 @@ from sqlalchemy.engine import Engine
 from sqlalchemy.exc import SQLAlchemyError
 
 from rendezvous.ledger.cluster.registry import (
-    HEARTBEAT_INTERVAL_S,
     SILENT_S,
-    RootInfo,
     live_roots,
     register,
     send_heartbeat,
     unregister,
 )
+from rendezvous.ledger.cluster.roles import HEARTBEAT_INTERVAL_S, LeaderRole, RootInfo, SingleRoot
 from rendezvous.ledger.db.errors import driver_message, name_of
 from rendezvous.ledger.db.postgres import CHANNEL, end_silent_sessions, lock_key
 
@@ -46,35 +44,6 @@ RECONNECT_DELAY_S: Final = 0.5
 START_TIMEOUT_S: Final = 5.0
 #: The time allowed for the thread to stop. It may be in the middle of connecting.
 STOP_TIMEOUT_S: Final = 10.0
-
-
-class LeaderRole(StrEnum):
-    """A duty held by one root at a time, elected through an advisory lock."""
-
-    #: Sweeps expired leases and due tasks, and posts the alerts that all roots observe.
-    REAPER = "reaper"
-    #: Signs and sends chain transactions.
-    PAYER = "payer"
-
-
-class SingleRoot:
-    """The single-root cluster of a SQLite ledger. The root holds every leader role."""
-
-    #: True if holding a role guarantees that no other root holds it.
-    exclusive = False
-
-    def __init__(self) -> None:
-        self._card: RootInfo | None = None
-
-    def holds(self, role: LeaderRole) -> bool:
-        del role
-        return True
-
-    def roots(self) -> tuple[RootInfo, ...]:
-        return () if self._card is None else (self._card,)
-
-    def join(self, card: RootInfo) -> None:
-        self._card = card
 
 
 class Cluster:

@@ -8,20 +8,18 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
-import attrs
 import orjson
 import sqlalchemy as sa
 from sqlalchemy.engine import Engine
 from sqlalchemy.exc import SQLAlchemyError
 
+from rendezvous.ledger.cluster.roles import HEARTBEAT_INTERVAL_S, RootInfo
 from rendezvous.ledger.db.errors import name_of, unavailable
 from rendezvous.ledger.db.postgres import acquire_write_lock
 from swarm.errors import ConfigurationError
 
 __all__ = ["HEARTBEAT_INTERVAL_S", "SILENT_S", "RootInfo", "live_roots", "register", "send_heartbeat", "unregister"]
 
-#: The heartbeat interval.
-HEARTBEAT_INTERVAL_S: Final = 2.0
 #: A root is considered dead after this long without a heartbeat.
 SILENT_S: Final = 10.0
 
@@ -38,27 +36,6 @@ LIVE: Final = sa.text(f"""
     SELECT id, door, peer_id, stores FROM roots WHERE seen_at > {_NOW} - :silent_s ORDER BY door, id
 """)  # noqa: S608 -- only constants are interpolated
 UNREGISTER: Final = sa.text("DELETE FROM roots WHERE id = :id")
-
-
-@attrs.frozen(kw_only=True)
-class RootInfo:
-    """A root's entry in the registry.
-
-    Args:
-        id: identifies its data directory, and is stable across restarts.
-        key_id: identifies the swarm key, which all roots share.
-        network_id: the swarm's network ID.
-        url: the root's URL.
-        peer_id: the peer whose gossip workers trust, or None if the root runs without a peer.
-        stores: the URL of its bucket, or the peer IDs of its Kubo nodes. Empty if it uses its data directory.
-    """
-
-    id: str
-    key_id: str
-    network_id: str
-    url: str
-    peer_id: str | None = None
-    stores: tuple[str, ...] = ()
 
 
 def register(engine: Engine, card: RootInfo) -> None:

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+import sqlite3
+from typing import TYPE_CHECKING, Any, Final
 
-import sqlalchemy as sa
-from sqlalchemy.engine import Engine
-from sqlalchemy.exc import SQLAlchemyError
-
-from rendezvous.ledger.db.hosts import format_url
+from rendezvous.ledger.db.sqlite import SqliteEngine, SqliteUrl
 from swarm.errors import LedgerUnavailable, SwarmError
+
+if TYPE_CHECKING:
+    import sqlalchemy as sa
+    from sqlalchemy.engine import Engine
 
 __all__ = ["StatementFailed", "driver_message", "is_database_failure", "is_guard", "name_of", "unavailable"]
 
@@ -24,8 +25,12 @@ class StatementFailed(SwarmError):
     """The database rejected a statement's values. The transaction must be rolled back."""
 
 
-def name_of(url: sa.URL) -> str:
+def name_of(url: sa.URL | SqliteUrl) -> str:
     """Format a database URL for display, without its password or driver name."""
+    if isinstance(url, SqliteUrl):
+        return str(url)
+    from rendezvous.ledger.db.hosts import format_url
+
     url = url.difference_update_query(("password", "sslpassword"))
     return format_url(url.set(drivername=url.get_backend_name()))
 
@@ -34,6 +39,15 @@ def driver_message(exc: Exception) -> str:
     """Return the driver's error message as a single line."""
     message = str(getattr(exc, "orig", None) or exc)
     return "; ".join(line.strip() for line in message.splitlines() if line.strip()) or type(exc).__name__
+
+
+def list_error_types(engine: Engine | SqliteEngine) -> tuple[type[Exception], ...]:
+    """Return the base classes of the errors that an engine and its raw connections raise."""
+    if isinstance(engine, SqliteEngine):
+        return (sqlite3.Error,)
+    from sqlalchemy.exc import SQLAlchemyError
+
+    return SQLAlchemyError, engine.dialect.loaded_dbapi.Error
 
 
 def is_database_failure(exc: Exception, driver: Any) -> bool:
@@ -46,9 +60,12 @@ def is_database_failure(exc: Exception, driver: Any) -> bool:
     state = getattr(exc, "sqlstate", None)
     if state:
         return state[:2] not in _VALUE_ERROR_CLASSES
-    if isinstance(exc, (SQLAlchemyError, driver.OperationalError, driver.InterfaceError)):
-        return True
-    return type(exc) is driver.DatabaseError  # SQLite raises this for a corrupt or non-SQLite file
+    if isinstance(exc, driver.Error):
+        # SQLite raises a plain DatabaseError for a corrupt or non-SQLite file.
+        return isinstance(exc, (driver.OperationalError, driver.InterfaceError)) or type(exc) is driver.DatabaseError
+    from sqlalchemy.exc import SQLAlchemyError
+
+    return isinstance(exc, SQLAlchemyError)
 
 
 def is_guard(exc: Exception) -> bool:
@@ -56,6 +73,6 @@ def is_guard(exc: Exception) -> bool:
     return getattr(exc, "sqlstate", None) == _DIVISION_BY_ZERO
 
 
-def unavailable(engine: Engine, exc: Exception) -> LedgerUnavailable:
+def unavailable(engine: Engine | SqliteEngine, exc: Exception) -> LedgerUnavailable:
     """Wrap a database error for the ledger's callers."""
     return LedgerUnavailable(name_of(engine.url), driver_message(exc))

@@ -11,18 +11,21 @@ import sqlite3
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import attrs
-import sqlalchemy as sa
 import structlog
-from sqlalchemy.engine import Engine
-from sqlalchemy.exc import SQLAlchemyError
 
-from rendezvous.ledger.db.engine import enable_auto_vacuum
-from rendezvous.ledger.db.errors import name_of, unavailable
-from rendezvous.ledger.db.postgres import acquire_write_lock
+from rendezvous.ledger.db.engine import open_engine
+from rendezvous.ledger.db.errors import list_error_types, name_of, unavailable
+from rendezvous.ledger.db.sqlite import SCHEMA_FILE, SqliteEngine, enable_auto_vacuum
 from swarm.errors import ConfigurationError, LedgerUnavailable
+
+if TYPE_CHECKING:
+    import sqlalchemy as sa
+    from sqlalchemy.engine import Engine
+
+    from rendezvous.ledger.db.engine import LedgerEngine
 
 __all__ = ["Versions", "atomic_file", "copy_sqlite", "migrate", "migration_state"]
 
@@ -35,6 +38,7 @@ _PAGES_PER_STEP: Final = 10_000
 
 #: The name of each migration file starts with its revision.
 _MIGRATIONS: Final = Path(__file__).parent / "migrations"
+_REVISION: Final = "SELECT version_num FROM alembic_version"
 
 
 def _check_encoding(connection: sa.Connection, location: str) -> None:
@@ -61,9 +65,13 @@ class Versions:
 
 
 def _versions(connection: sa.Connection, location: str) -> Versions:
-    present: str | None = None
-    if sa.inspect(connection).has_table("alembic_version"):
-        present = connection.exec_driver_sql("SELECT version_num FROM alembic_version").scalar()
+    from sqlalchemy import inspect
+
+    has_tables = inspect(connection).has_table("alembic_version")
+    return _compare_revision(connection.exec_driver_sql(_REVISION).scalar() if has_tables else None, location)
+
+
+def _compare_revision(present: str | None, location: str) -> Versions:
     known = sorted(path.name.partition("_")[0] for path in (_MIGRATIONS / "versions").glob("[0-9]*.py"))
     if present is not None and present < known[0]:
         raise ConfigurationError(
@@ -88,11 +96,11 @@ def migration_state(engine: Engine) -> Versions:
     try:
         with engine.connect() as connection:
             return _versions(connection, name_of(engine.url))
-    except SQLAlchemyError as exc:
+    except list_error_types(engine) as exc:
         raise unavailable(engine, exc) from exc
 
 
-def migrate(engine: Engine, *, keeps_copy: bool = True) -> Versions:
+def migrate(engine: LedgerEngine, *, keeps_copy: bool = True) -> Versions:
     """Create or upgrade the tables, and return the previous migration state.
 
     Args:
@@ -103,20 +111,51 @@ def migrate(engine: Engine, *, keeps_copy: bool = True) -> Versions:
         LedgerUnavailable: the database can't be opened or written.
         ConfigurationError: its schema revision is not supported by this version.
     """
-    location = name_of(engine.url)
+    if not isinstance(engine, SqliteEngine):
+        return _migrate(engine, keeps_copy=keeps_copy)
+    versions = _create_if_empty(engine)
+    if not (versions.present and versions.missing):
+        return versions
+    engine.dispose()
+    upgrading = open_engine(engine.url.database, busy_timeout_ms=engine.busy_timeout_ms)
+    try:
+        return _migrate(upgrading, keeps_copy=keeps_copy)
+    finally:
+        upgrading.dispose()
+
+
+def _create_if_empty(engine: SqliteEngine) -> Versions:
+    try:
+        with contextlib.closing(engine.raw_connection()) as connection:
+            execute = connection.driver_connection.execute
+            execute("BEGIN IMMEDIATE")
+            has_tables = execute("SELECT 1 FROM sqlite_master WHERE name = 'alembic_version'").fetchone()
+            row = execute(_REVISION).fetchone() if has_tables else None
+            versions = _compare_revision(row[0] if row else None, name_of(engine.url))
+            if versions.present is None:
+                _create(execute, versions)
+            execute("COMMIT")
+    except sqlite3.Error as exc:
+        raise unavailable(engine, exc) from exc
+    return versions
+
+
+def _migrate(engine: Engine, *, keeps_copy: bool) -> Versions:
+    from rendezvous.ledger.db.postgres import acquire_write_lock
+
+    location, is_sqlite = name_of(engine.url), engine.dialect.name == "sqlite"
     try:
         with engine.begin() as connection:
             acquire_write_lock(connection)
             _check_encoding(connection, location)
             versions = _versions(connection, location)
-            if versions.missing:
-                if versions.present is None:
-                    _create(connection, version=versions.missing[-1])
-                else:
-                    _upgrade(engine, connection, versions, keeps_copy=keeps_copy)
-    except SQLAlchemyError as exc:
+            if versions.present is None:
+                _create(connection.exec_driver_sql, versions, postgres=None if is_sqlite else connection)
+            elif versions.missing:
+                _upgrade(engine, connection, versions, keeps_copy=keeps_copy)
+    except list_error_types(engine) as exc:
         raise unavailable(engine, exc) from exc
-    if versions.present and versions.missing and engine.dialect.name == "sqlite":
+    if versions.present and versions.missing and is_sqlite:
         try:
             enable_auto_vacuum(engine.url.database or "")
         except sqlite3.Error as exc:  # the ledger still works, and reuses free space instead of returning it
@@ -124,12 +163,16 @@ def migrate(engine: Engine, *, keeps_copy: bool = True) -> Versions:
     return versions
 
 
-def _create(connection: sa.Connection, *, version: str) -> None:
-    from rendezvous.ledger.db import schema, tables
+def _create(execute: Callable[[str], object], versions: Versions, *, postgres: sa.Connection | None = None) -> None:
+    if postgres is None:
+        for statement in SCHEMA_FILE.read_text().split(";\n")[:-1]:  # executescript() would commit first
+            execute(statement)
+    else:
+        from rendezvous.ledger.db.tables import metadata
 
-    schema.metadata.create_all(connection, checkfirst=False)
-    connection.execute(tables.last_writer.insert(), {"n": 1, "holder": 0})
-    connection.execute(schema.version.insert(), {"version_num": version})
+        metadata.create_all(postgres, checkfirst=False)
+    execute("INSERT INTO last_writer (n, holder) VALUES (1, 0)")
+    execute(f"INSERT INTO alembic_version (version_num) VALUES ('{versions.missing[-1]}')")  # noqa: S608 -- a constant
 
 
 def _upgrade(engine: Engine, connection: sa.Connection, versions: Versions, *, keeps_copy: bool) -> None:

@@ -13,14 +13,14 @@ import contextlib
 import functools
 from collections import namedtuple
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
-from sqlalchemy.engine import Engine
-from sqlalchemy.exc import SQLAlchemyError
-
-from rendezvous.ledger.db.errors import name_of, unavailable
+from rendezvous.ledger.db.errors import list_error_types, name_of, unavailable
 from rendezvous.ledger.db.writer import Sql
 from swarm.errors import MalformedInput
+
+if TYPE_CHECKING:
+    from rendezvous.ledger.db.engine import LedgerEngine
 
 __all__ = ["MAX_PAGE_SIZE", "Reader", "ReadingDatabase", "parse_cursor"]
 
@@ -42,9 +42,9 @@ class ReadingDatabase:
     Every query raises ``LedgerUnavailable`` if the database is unreachable or rejects the statement.
     """
 
-    def __init__(self, engine: Engine) -> None:
+    def __init__(self, engine: LedgerEngine) -> None:
         self._engine: Final = engine
-        self._errors: Final = (SQLAlchemyError, engine.dialect.loaded_dbapi.Error)
+        self._errors: Final = list_error_types(engine)
         self._is_postgres: Final = engine.dialect.name == "postgresql"
         #: The row constructor for each query.
         self._row_factory: Final[dict[str, Callable[[Iterable[Any]], Any]]] = {}
@@ -69,7 +69,7 @@ class ReadingDatabase:
     def _run(self, statement: Sql, values: Any, *, typed_strings: bool = False) -> tuple[Any, Sequence[Any]]:
         try:
             with contextlib.closing(self._engine.raw_connection()) as connection:
-                cursor = connection.cursor()
+                cursor: Any = connection.cursor()
                 if typed_strings:
                     from psycopg.types.string import StrDumper  # optional dependency
 
@@ -92,7 +92,7 @@ class ReadingDatabase:
 class Reader:
     """The base class of the ledger's readers."""
 
-    def __init__(self, engine: Engine) -> None:
+    def __init__(self, engine: LedgerEngine) -> None:
         self._database: Final = ReadingDatabase(engine)
 
     @property

@@ -6,11 +6,11 @@ others. Delayed tasks have the status ``waiting``, so a claim need not filter th
 
 History is a linked list and needs no index: a task points to its last event, and each event to the previous one. See
 also ``money_tables`` and ``schedule_tables``.
+
+After a change, run ``scripts/dev/sqlite_schema``.
 """
 
 from __future__ import annotations
-
-from typing import Final
 
 from sqlalchemy import (
     Column,
@@ -33,7 +33,7 @@ from rendezvous.ledger.db import (
 from rendezvous.ledger.db.schema import Number, metadata, partial
 from swarm.model import Status
 
-__all__ = ["TERM", "metadata"]  # and every table
+__all__ = ["metadata"]  # and every table
 
 # ── tasks ─────────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -560,10 +560,6 @@ acts = Table(
 
 # ── counters and statistics ───────────────────────────────────────────────────────────────────────────────────────
 
-#: The counter that holds the time of the last restore (``rendezvous.ledger.backup``). Absent if never restored.
-TERM: Final = "term"
-#: The counter that holds the first fence after the backup, from a restore until its recovery begins. Otherwise 0.
-RESTORED_FENCE: Final = "restored_fence"
 #: Named sequences, such as the last fence, event and task number.
 counters = Table(
     "counters",

@@ -17,16 +17,15 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cached_property
 from itertools import chain
 from operator import itemgetter
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import orjson
-from sqlalchemy.engine import URL, Engine
-from sqlalchemy.exc import SQLAlchemyError
 
-from rendezvous.ledger.db.errors import StatementFailed, is_database_failure, is_guard, unavailable
-from rendezvous.ledger.db.postgres import BEGIN_STATEMENTS, WRITING_SESSION, commit_statements
-from rendezvous.ledger.db.tables import metadata
+from rendezvous.ledger.db.errors import StatementFailed, is_database_failure, is_guard, list_error_types, unavailable
 from swarm.errors import SwarmError
+
+if TYPE_CHECKING:
+    from rendezvous.ledger.db.engine import LedgerEngine
 
 __all__ = ["Sql", "Writer", "open_writer"]
 
@@ -104,10 +103,14 @@ class Sql:
 
     def _recordset(self, table: str) -> str | None:
         """Return a FROM clause that expands a JSON array, or None if a parameter is not a column of the table."""
+        from sqlalchemy import URL
+
+        from rendezvous.ledger.db.tables import metadata
+
         columns = metadata.tables[table].columns
         if not all(name.removeprefix(_GUARD_PREFIX) in columns for name in self.names):
             return None
-        dialect = URL.create("postgresql").get_dialect()()  # loaded on demand, because it takes 70 ms
+        dialect = URL.create("postgresql").get_dialect()()
         types = (columns[name.removeprefix(_GUARD_PREFIX)].type.compile(dialect) for name in self.names)
         definitions = ", ".join(f"{name} {kind}" for name, kind in dict(zip(self.names, types, strict=True)).items())
         return f"FROM json_to_recordset(%(records)s::json) AS r({definitions})"
@@ -136,7 +139,7 @@ def _positional_getter(names: Sequence[str]) -> Callable[[Values], Sequence[Any]
 _COMMIT: Final = Sql("COMMIT")
 
 
-def open_writer(engine: Engine) -> Writer:
+def open_writer(engine: LedgerEngine) -> Writer:
     """Create the writer for an engine. It connects on the first ``begin``."""
     return _SqliteWriter(engine) if engine.dialect.name == "sqlite" else _PostgresWriter(engine)
 
@@ -153,13 +156,17 @@ class Writer(ABC):
 
     has_server = False
 
-    def __init__(self, engine: Engine) -> None:
+    def __init__(self, engine: LedgerEngine) -> None:
         self.session_id: int | None = None
         self._engine: Final = engine
         self._pooled: Any = None
         self._cursor: Any = None
         self._driver: Final[Any] = engine.dialect.loaded_dbapi
-        self._errors: Final = (SQLAlchemyError, self._driver.Error, OverflowError, UnicodeEncodeError)
+        self._errors: Final[tuple[type[Exception], ...]] = (
+            *list_error_types(engine),
+            OverflowError,
+            UnicodeEncodeError,
+        )
 
     def begin(self) -> dict[str, int]:
         """Acquire the write lock, begin a transaction and return the contents of the ``counters`` table.
@@ -227,9 +234,9 @@ class Writer(ABC):
         """Close the connection, rolling back any open transaction. The next ``begin`` reconnects."""
         pooled, self._pooled, self._cursor = self._pooled, None, None
         if pooled is not None:
-            with contextlib.suppress(SQLAlchemyError, self._driver.Error):
+            with contextlib.suppress(*self._errors):
                 pooled.rollback()
-            with contextlib.suppress(SQLAlchemyError, self._driver.Error):
+            with contextlib.suppress(*self._errors):
                 if self._engine.url.database in (None, "", ":memory:"):
                     pooled.close()
                 else:
@@ -321,7 +328,7 @@ class _PostgresWriter(Writer):
 
     has_server = True
 
-    def __init__(self, engine: Engine) -> None:
+    def __init__(self, engine: LedgerEngine) -> None:
         super().__init__(engine)
         self._pipeline: Any = None
         self._wrote = False
@@ -331,6 +338,7 @@ class _PostgresWriter(Writer):
 
     def _configure(self, connection: Any) -> None:
         from rendezvous.ledger.db.pipeline import Pipeline  # needs psycopg, which is optional
+        from rendezvous.ledger.db.postgres import WRITING_SESSION
 
         connection.autocommit = True  # transactions are started explicitly
         for sql in WRITING_SESSION:
@@ -339,6 +347,8 @@ class _PostgresWriter(Writer):
         self.session_id = int(connection.info.backend_pid)
 
     def _begin(self) -> dict[str, int]:
+        from rendezvous.ledger.db.postgres import BEGIN_STATEMENTS
+
         self._wrote = False
         if self._pipeline.is_active:
             self._pipeline.sync()  # end the implicit transaction of earlier queries
@@ -390,6 +400,8 @@ class _PostgresWriter(Writer):
             self._pipeline.send(_combine_batches(tuple(non_empty)), values)
 
     def commit(self, last_event: int | None) -> None:
+        from rendezvous.ledger.db.postgres import commit_statements
+
         # A repeated request writes nothing if it finds its first attempt, which may still be waiting for the standby.
         must_wait = self._wrote or self._counters != self._durable_counters
         with self._translate_errors():
@@ -414,7 +426,7 @@ class _PostgresWriter(Writer):
         """Discard the connection along with any pending statements."""
         pooled, self._pooled, self._cursor, self._pipeline = self._pooled, None, None, None
         if pooled is not None:
-            with contextlib.suppress(SQLAlchemyError, self._driver.Error):
+            with contextlib.suppress(*self._errors):
                 pooled.invalidate()
 
 

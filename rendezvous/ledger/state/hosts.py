@@ -9,10 +9,9 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import attrs
-from sqlalchemy.engine import Engine
 
 from rendezvous.ledger.db.writer import Sql, open_writer
 from rendezvous.ledger.models.rows import TaskRow, encode_requirements
@@ -22,6 +21,9 @@ from rendezvous.ledger.state.shared_rate_limit import EVERYWHERE, RETRY_AFTER_S,
 from rendezvous.policy.eligibility import Requirements
 from rendezvous.policy.rate_limit import Bucket, new_bucket, opens_at, take_tokens, tokens_now, update_in_flight
 from swarm.model import Status
+
+if TYPE_CHECKING:
+    from rendezvous.ledger.db.engine import LedgerEngine
 
 __all__ = ["EVERYWHERE", "HostState", "Hosts", "apply_default_rate_limit", "bucket_of"]
 
@@ -82,7 +84,7 @@ UPDATE_DEFAULT_RATES: Final = Sql("""
 """)
 
 
-def apply_default_rate_limit(engine: Engine, settings: LedgerSettings) -> None:
+def apply_default_rate_limit(engine: LedgerEngine, settings: LedgerSettings) -> None:
     """Apply the default rate limit to all known hosts, except those with a crawl delay.
 
     Raises:

@@ -178,7 +178,7 @@ def test_group_is_not_retried_after_post_commit_error(postgres: Postgres, monkey
     """A full notification queue fails after the commit, with an SQLSTATE that looks like a value error."""
     url = postgres.new_database()
     world = World(url)
-    monkeypatch.setattr("rendezvous.ledger.db.writer.commit_statements", lambda *_, **__: ["COMMIT", "SELECT 1 / 0"])
+    monkeypatch.setattr("rendezvous.ledger.db.postgres.commit_statements", lambda *_, **__: ["COMMIT", "SELECT 1 / 0"])
     results = world.core.apply([submission(new_task()), submission(new_task())], now=world.now).results
     assert [type(result) for result in results] == [LedgerUnavailable, LedgerUnavailable]
     assert world.reader.counts()[Status.PENDING] == 2
