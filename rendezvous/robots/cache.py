@@ -1,7 +1,7 @@
 """The root's robots.txt cache.
 
 The root fetches each origin's file once per day on behalf of all workers, and sends them only the group for our user
-agent. Responses are handled according to RFC 9309 §2.3.1:
+agent. It may delegate the first attempt to a trusted worker. Responses are handled according to RFC 9309 §2.3.1:
 
 - A successful response provides the rules.
 - A 4xx response other than 429, or a redirect loop, means that there are no rules.
@@ -81,6 +81,8 @@ class _CacheEntry:
     crawl_delay_s: float | None = None
     refusal: Refusal | None = None
     expires_at: float = 0.0
+    #: A worker has been asked for the rules. Any further lookup makes the root fetch them.
+    is_delegated: bool = False
 
 
 class RobotsCache:
@@ -181,6 +183,21 @@ class RobotsCache:
         entry = self._origins.get(origin)
         return entry is None or (entry.fetch is None and self._clock() >= entry.expires_at)
 
+    async def delegate(self, origin: str) -> bool:
+        """Return whether a worker should download a canonical origin's file, and pass its rules to ``accept``."""
+        if not (origin.startswith("https:") and self.needs_fetch(origin)):  # only a TLS handshake is worth saving
+            return False
+        entry = self._get_entry(origin, None)
+        if entry.is_delegated or entry.refusal is not None:
+            return False
+        entry.is_delegated = True
+        return not await self._load(origin, entry) and entry.fetch is None
+
+    async def accept(self, origin: str, rules: str) -> None:
+        """Cache the rules that a trusted worker has downloaded, unless the root has fetched the file meanwhile."""
+        if origin in self._origins and self._origins[origin].is_delegated and self.needs_fetch(origin):
+            await self._save(origin, self._get_entry(origin, None), rules.encode())
+
     def _build_response(self, name: str, entry: _CacheEntry) -> RobotsAnswer | Refusal:
         if entry.fetch is not None:
             return Refusal(
@@ -238,19 +255,22 @@ class RobotsCache:
         except TaskFailed as exc:
             await self._record_failure(name, entry, exc, retry_after_s)
             return
-        key, body = _cache_key(name, entry.proxy), b"" if hop is None else hop.body
+        await self._save(name, entry, b"" if hop is None else hop.body, status=hop.status if hop else None)
+
+    async def _save(self, name: str, entry: _CacheEntry, body: bytes, *, status: int | None = None) -> None:
+        key = _cache_key(name, entry.proxy)
         is_long = len(body) > LONG_RULES_CHARS
         rules, crawl_delay_s = await asyncio.to_thread(_parse_rules, body) if is_long else _parse_rules(body)
         entry.rules, entry.crawl_delay_s = rules, crawl_delay_s
         if self._store is not None:
             self._store.save(key, rules, crawl_delay_s)
         await self._record_success(key, entry, fresh_s=CACHE_TTL_S)
-        log.info("robots_read", origin=name, status=hop.status if hop else None, rules_chars=len(rules))
+        log.info("robots_read", origin=name, status=status, rules_chars=len(rules))
 
     async def _record_success(self, key: str, entry: _CacheEntry, *, fresh_s: float) -> None:
         if key in self._outages:
             await asyncio.to_thread(self._outages.clear, key)
-        entry.refusal, entry.expires_at = None, self._clock() + fresh_s
+        entry.refusal, entry.expires_at, entry.is_delegated = None, self._clock() + fresh_s, False
 
     def _record_unreachable(self, name: str, entry: _CacheEntry, failure: HostUnreachable) -> None:
         # After a slow failure the worker has released its task. The result must still be here when the task returns.

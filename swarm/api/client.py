@@ -14,7 +14,7 @@ import ssl
 from collections.abc import AsyncIterator, Callable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import httpx
 import structlog
@@ -250,9 +250,9 @@ class ApiClient(ApiMember):
         )
         return self._decode(body, RobotsAnswer)
 
-    async def robots_batch(self, origins: tuple[str, ...]) -> RobotsBatchResponse:
+    async def robots_batch(self, origins: tuple[str, ...], **downloads: Any) -> RobotsBatchResponse:
         """Get the rules of several origins. ``RobotsClient`` handles missing results and older roots."""
-        request = encode(RobotsBatchRequest(origins=origins))
+        request = encode(RobotsBatchRequest(origins=origins, **downloads))
         body = await self._post("/v1/robots/batch", request, timeout_s=ROBOTS_TIMEOUT_S)
         return self._decode(body, RobotsBatchResponse)
 

@@ -1,11 +1,14 @@
 """Batching of a worker's robots.txt lookups.
 
 A broad crawl needs the rules of hundreds of origins per second, and an API request costs more CPU than a page.
+
+The root may delegate a download to a trusted worker, whose connection then serves the site's pages too.
 """
 
 from __future__ import annotations
 
 import math
+from collections.abc import Awaitable, Callable
 from http import HTTPStatus
 from typing import Final
 
@@ -14,7 +17,7 @@ import trio
 
 from swarm.api.client import ApiClient
 from swarm.errors import ApiError, ApiUnreachable
-from swarm.wire.fetching import MAX_ROBOTS_ORIGINS, RobotsAnswer
+from swarm.wire.fetching import MAX_DOWNLOADED_RULES_CHARS, MAX_ROBOTS_ORIGINS, RobotsAnswer
 
 __all__: list[str] = []
 
@@ -23,13 +26,22 @@ _COLLECT_S: Final = 0.005
 _BATCH_INTERVAL_S: Final = 0.05
 #: Roots without the batch endpoint fetch no more files than this at once.
 _MAX_SINGLE_LOOKUPS: Final = 64
+#: Keeps a request within the size that the root accepts.
+_MAX_BATCH_CHARS: Final = 256 * 1024
 
 
 @attrs.define
 class _Batch:
-    origins: set[str]
+    origins: set[str] = attrs.field(factory=set)
+    can_download: bool = False
+    downloaded: dict[str, str] = attrs.field(factory=dict)
+    delegated: tuple[str, ...] = ()
     results: dict[str, RobotsAnswer | Exception] = attrs.field(factory=dict)
     finished: trio.Event = attrs.field(factory=trio.Event)
+
+    @property
+    def is_full(self) -> bool:
+        return len(self.origins) >= MAX_ROBOTS_ORIGINS or sum(map(len, self.downloaded.values())) >= _MAX_BATCH_CHARS
 
 
 class RobotsClient:
@@ -41,18 +53,27 @@ class RobotsClient:
         self._sent_at = -math.inf
         #: The session whose root has no batch endpoint. The next session may reach an upgraded root.
         self._unsupported_session: int | None = None
+        #: The same for a root that cannot delegate downloads.
+        self._undelegating_session: int | None = None
         self._single_lookups = trio.Semaphore(_MAX_SINGLE_LOOKUPS)
 
-    async def get_rules(self, origin: str) -> RobotsAnswer:
-        """Return an origin's rules, like ``ApiClient.robots``. The caller must set a timeout."""
+    async def get_rules(self, origin: str, download: Callable[[], Awaitable[str | None]] | None = None) -> RobotsAnswer:
+        """Return an origin's rules, like ``ApiClient.robots``. The caller must set a timeout.
+
+        Args:
+            origin: ``scheme://host[:port]``.
+            download: Downloads the rules if the root asks for that. It returns None if it fails.
+        """
+        rules = None
         while self._unsupported_session != self._api.sessions:
-            batch = self._open_batch
-            if batch is None or len(batch.origins) >= MAX_ROBOTS_ORIGINS:
-                batch = _Batch({origin})
-                await self._run(batch)
-            else:
-                batch.origins.add(origin)
-                await batch.finished.wait()
+            batch = self._open_batch if self._open_batch and not self._open_batch.is_full else _Batch()
+            batch.origins.add(origin)
+            batch.can_download |= download is not None
+            if rules is not None and len(rules) <= MAX_DOWNLOADED_RULES_CHARS:
+                batch.downloaded[origin] = rules
+            await (batch.finished.wait() if batch is self._open_batch else self._run(batch))
+            if download is not None and origin in batch.delegated:
+                rules, download = await download(), None
             # There is no result if the root is still fetching the file, or if the sender was cancelled.
             result = batch.results.get(origin)
             if isinstance(result, Exception):
@@ -63,15 +84,21 @@ class RobotsClient:
             return await self._api.robots(origin)
 
     async def _run(self, batch: _Batch) -> None:
+        downloads = {}
         try:
             await self._collect(batch)
-            response = await self._api.robots_batch(tuple(batch.origins))
+            if (batch.can_download or batch.downloaded) and self._undelegating_session != self._api.sessions:
+                downloads = {"can_download": batch.can_download, "downloaded": batch.downloaded}
+            response = await self._api.robots_batch(tuple(batch.origins), **downloads)
         except (ApiError, ApiUnreachable) as exc:
             if isinstance(exc, ApiError) and exc.status == HTTPStatus.NOT_FOUND:
                 self._unsupported_session = self._api.sessions
+            elif isinstance(exc, ApiError) and exc.status == HTTPStatus.BAD_REQUEST and downloads:
+                self._undelegating_session = self._api.sessions
             else:
                 batch.results.update(dict.fromkeys(batch.origins, exc))
         else:
+            batch.delegated = response.delegated
             batch.results.update(response.rules)
             for origin, error in response.errors.items():
                 batch.results[origin] = ApiError(

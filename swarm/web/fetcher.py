@@ -36,7 +36,13 @@ from swarm.web.preferences import TDM_FILE_PATH, TDM_PURPOSES, parse_tdm_file, r
 from swarm.web.refresh import refresh_of
 from swarm.web.response import BodyWriter, Caps
 from swarm.web.robots import LONG_RULES_CHARS, RobotsRules
-from swarm.web.robots_source import ROBOTS_UNAVAILABLE, ProxiedRobotsQuery, RobotsQuery, RobotsSource
+from swarm.web.robots_source import (
+    ROBOTS_UNAVAILABLE,
+    DelegatingRobotsQuery,
+    ProxiedRobotsQuery,
+    RobotsQuery,
+    RobotsSource,
+)
 from swarm.web.signature import RequestSigner
 from swarm.web.transfer import Hop, RequestParts, canonical_or_refused, get_once, origin_of, resolve_route
 from swarm.wire import RequestOptions
@@ -106,6 +112,7 @@ async def open_fetcher(
     clock: Callable[[], float] = time.time,
     signer: Callable[[], RequestSigner | None] = lambda: None,
     proxied_robots: ProxiedRobotsQuery | None = None,
+    delegating_robots: DelegatingRobotsQuery | None = None,
 ) -> AsyncIterator[Fetcher]:
     """Open a worker's fetcher, with its connection pool and DNS cache.
 
@@ -118,6 +125,7 @@ async def open_fetcher(
         clock: Returns the Unix time, for ``Retry-After`` dates.
         signer: Returns the signer for the next request, or None to leave it unsigned.
         proxied_robots: Like ``robots``, given an origin and the URL of the proxy to use.
+        delegating_robots: Replaces ``robots`` for HTTPS origins, where a download by the worker saves a handshake.
     """
     dns = DnsCache(resolve, clock=trio.current_time)
     async with open_pool() as pool:
@@ -131,6 +139,7 @@ async def open_fetcher(
             signer=signer,
             proxied_robots=proxied_robots,
             pool=pool,
+            delegating_robots=delegating_robots,
         )
 
 
@@ -149,6 +158,7 @@ class Fetcher:
         signer: Callable[[], RequestSigner | None] = lambda: None,
         proxied_robots: ProxiedRobotsQuery | None = None,
         pool: ConnectionPool | None = None,
+        delegating_robots: DelegatingRobotsQuery | None = None,
     ) -> None:
         self._settings = settings
         self._pool = pool
@@ -158,7 +168,16 @@ class Fetcher:
         self._clock = clock
         self._signer = signer
         self._origins = OriginCache()
-        self._robots = RobotsSource(robots, proxied_robots, agent=agent, guard=guard, tls=tls, signer=signer)
+        self._robots = RobotsSource(
+            robots,
+            proxied_robots,
+            agent=agent,
+            guard=guard,
+            tls=tls,
+            signer=signer,
+            delegating_query=delegating_robots,
+            pool=pool,
+        )
 
     def cache_robots(self, url: str, rules: str, *, fresh_s: float) -> None:
         """Cache the robots.txt rules from a grant, which saves a request to the root.

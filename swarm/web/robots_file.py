@@ -14,6 +14,7 @@ from swarm.web.blocked import retry_after
 from swarm.web.capture import HostUnreachable, TaskDeferred, TaskFailed
 from swarm.web.guard import Guard
 from swarm.web.own_request import proxy_of
+from swarm.web.pool import ConnectionPool
 from swarm.web.response import Caps
 from swarm.web.robots import MAX_ROBOTS_BYTES, extract_rules
 from swarm.web.signature import RequestSigner
@@ -44,6 +45,7 @@ async def fetch_robots(
     timeout_s: float,
     signer: RequestSigner | None = None,
     proxy: str | None = None,
+    pool: ConnectionPool | None = None,
 ) -> Hop | None:
     """Download an origin's robots.txt.
 
@@ -55,6 +57,7 @@ async def fetch_robots(
         timeout_s: The total time limit, including redirects.
         signer: Signs the requests.
         proxy: The URL of a proxy for the request and its redirects.
+        pool: Keeps the connection open for later requests.
 
     Returns:
         The final response, whatever its status, or None after too many redirects.
@@ -79,6 +82,7 @@ async def fetch_robots(
                         body_of=_HAS_RULES,
                         signer=signer,
                         proxy=via,
+                        pool=pool,
                     )
                 except TaskFailed as exc:
                     # A site that sent a redirect or accepted the connection is itself reachable.

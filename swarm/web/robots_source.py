@@ -1,13 +1,14 @@
 """The source of a worker's robots.txt rules.
 
 The rules come from the root, whose errors are translated here into failed or deferred tasks. A worker downloads
-robots.txt itself only through a job's proxy that the root cannot use.
+robots.txt itself only at the root's request, or through a job's proxy that the root cannot use.
 """
 
 from __future__ import annotations
 
 import ssl
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Final
 
 import trio
@@ -16,6 +17,7 @@ from swarm.errors import ApiError, ApiUnreachable
 from swarm.model import Reason, RefusalCode
 from swarm.web.capture import TaskDeferred, TaskFailed
 from swarm.web.guard import Guard
+from swarm.web.pool import ConnectionPool
 from swarm.web.robots_file import fetch_robots, read_rules
 from swarm.web.signature import RequestSigner
 from swarm.wire import RobotsAnswer
@@ -30,14 +32,18 @@ ROBOTS_RETRY_S: Final = 15.0
 ROBOTS_UNAVAILABLE: Final = RefusalCode.ROBOTS_UNAVAILABLE.value
 #: How long rules that the worker downloaded itself are used before it tries the root again.
 _OWN_RULES_FRESH_S: Final = 600.0
+#: A slower download is left to the root, which frees the worker's slot while it waits.
+_DELEGATED_TIMEOUT_S: Final = 3.0
 _ORIGIN_FAILURES: Final = frozenset({Reason.DNS, Reason.CONNECT, Reason.TLS, Reason.ADDRESS_REFUSED})
 
 RobotsQuery = Callable[[str], Awaitable[RobotsAnswer]]
+#: Like ``RobotsQuery``, given also a function that downloads the rules.
+DelegatingRobotsQuery = Callable[[str, Callable[[], Awaitable[str | None]]], Awaitable[RobotsAnswer]]
 ProxiedRobotsQuery = Callable[[str, str], Awaitable[RobotsAnswer]]
 
 
 class RobotsSource:
-    """A loader of robots.txt rules. The keyword arguments are used only for downloads through a proxy."""
+    """A loader of robots.txt rules. The keyword arguments are used only for its own downloads."""
 
     def __init__(
         self,
@@ -48,19 +54,31 @@ class RobotsSource:
         guard: Guard,
         tls: ssl.SSLContext,
         signer: Callable[[], RequestSigner | None],
+        delegating_query: DelegatingRobotsQuery | None = None,
+        pool: ConnectionPool | None = None,
     ) -> None:
         self._query = query
         self._proxied_query = proxied_query
-        self._agent = agent
-        self._guard = guard
-        self._tls = tls
+        self._delegating_query = delegating_query
+        self._fetch = partial(fetch_robots, agent=agent, guard=guard, tls=tls)
         self._signer = signer
+        self._pool = pool
 
     async def load(self, name: str, proxy: str | None) -> RobotsAnswer:
         """Return an origin's rules, or raise ``TaskFailed`` or ``TaskDeferred``."""
         if proxy:
             return await self._load_through_proxy(name, proxy)
+        if (query := self._delegating_query) is not None and name.startswith("https:"):
+            return await _query_root(name, lambda origin: query(origin, partial(self._download, origin)))
         return await _query_root(name, self._query)
+
+    async def _download(self, name: str) -> str | None:
+        """Download an origin's rules for the root. If that fails, the root tries too, and deals with the failure."""
+        download = self._fetch(name, timeout_s=_DELEGATED_TIMEOUT_S, signer=self._signer(), pool=self._pool)
+        try:
+            return await read_rules(name, download)
+        except (TaskFailed, TaskDeferred):
+            return None
 
     async def _load_through_proxy(self, name: str, proxy: str) -> RobotsAnswer:
         """Get an origin's rules through a proxy: from the root if possible, otherwise by downloading them.
@@ -73,15 +91,7 @@ class RobotsSource:
             except (TaskFailed, TaskDeferred) as exc:
                 if isinstance(exc, TaskDeferred) and exc.site_held:
                     raise
-        download = fetch_robots(
-            name,
-            agent=self._agent,
-            guard=self._guard,
-            tls=self._tls,
-            timeout_s=ROBOTS_TIMEOUT_S,
-            signer=self._signer(),
-            proxy=proxy,
-        )
+        download = self._fetch(name, timeout_s=ROBOTS_TIMEOUT_S, signer=self._signer(), proxy=proxy)
         try:
             return RobotsAnswer(origin=name, rules=await read_rules(name, download), fresh_s=_OWN_RULES_FRESH_S)
         except TaskDeferred as exc:

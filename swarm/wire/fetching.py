@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Annotated, Final, Literal
 
-from msgspec import Meta
+from msgspec import Meta, field
 
 from swarm.wire.base import Count, ErrorBody, Fence, Request, Response, Seconds, Url
 
@@ -136,10 +136,21 @@ class RobotsAnswer(Response, frozen=True):
     crawl_delay_s: Seconds | None = None
 
 
+#: The root downloads longer rules itself.
+MAX_DOWNLOADED_RULES_CHARS: Final = 16 * 1024
+_DownloadedRules = Annotated[str, Meta(max_length=MAX_DOWNLOADED_RULES_CHARS)]
+
+
 class RobotsBatchRequest(Request, frozen=True):
     """A worker's request for the robots.txt rules of several origins."""
 
     origins: Annotated[tuple[_Origin, ...], Meta(min_length=1, max_length=MAX_ROBOTS_ORIGINS)]
+    #: The worker offers to download the files of HTTPS origins. Older roots reject this field and the next.
+    can_download: bool = False
+    #: The rules of delegated origins, which must also be in ``origins``. Ignored unless the worker is trusted.
+    downloaded: Annotated[dict[_Origin, _DownloadedRules], Meta(max_length=MAX_ROBOTS_ORIGINS)] = field(
+        default_factory=dict
+    )
 
 
 class RobotsBatchResponse(Response, frozen=True):
@@ -147,3 +158,5 @@ class RobotsBatchResponse(Response, frozen=True):
 
     rules: dict[str, RobotsAnswer]
     errors: dict[str, ErrorBody]
+    #: The origins whose files the worker should download. If it cannot, the root does so at the next request.
+    delegated: tuple[str, ...] = ()

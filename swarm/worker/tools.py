@@ -52,9 +52,13 @@ def fetcher_for(settings: WorkerSettings, identity: Identity, api: ApiClient) ->
         site_ca_file=settings.site_ca_file,
         task_filter=settings.build_filter(),
     )
+    get_rules = RobotsClient(api).get_rules
+    # Downloads of robots.txt are not metered, and may be redirected to any host.
+    is_restricted = limits.task_filter or settings.bandwidth_bytes_per_s or settings.monthly_traffic_bytes
     return open_fetcher(
         limits,
-        robots=RobotsClient(api).get_rules,
+        robots=get_rules,
+        delegating_robots=None if is_restricted else get_rules,
         proxied_robots=api.proxied_robots,
         worker=identity.address,
         signer=partial(request_signer, identity, api),

@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Collection
+from itertools import compress
 from typing import Final
 
 from rendezvous.api.http.envelope import error_body
@@ -44,19 +45,28 @@ async def robots(server: ApiServer, call: Call) -> RobotsAnswer | Refusal:
 
 async def robots_batch(server: ApiServer, call: Posted[RobotsBatchRequest]) -> RobotsBatchResponse | Refusal:
     """Get the robots.txt rules of several origins. Those that are not ready within half a second are left out."""
-    uncached = set()
+    worker = call.identity.worker
+    is_trusted = worker is not None and worker.address in server.fleet.trusted
+    uncached = {}
     for origin in call.body.origins:
         with contextlib.suppress(MalformedInput):  # reported by the lookup
-            if server.robots.needs_fetch(origin_of(canonical(origin))):
-                uncached.add(origin)
+            name = origin_of(canonical(origin))
+            if is_trusted and origin in call.body.downloaded:
+                await server.robots.accept(name, call.body.downloaded[origin])
+            if server.robots.needs_fetch(name):
+                uncached[origin] = name
     refusals = await _limit_unrelated_lookups(server, call, uncached)
-    results = await _look_up_ready(server, set(call.body.origins) - refusals.keys())
+    offered = [*uncached.keys() - refusals.keys()] if is_trusted and call.body.can_download else []
+    delegated = tuple(
+        compress(offered, await asyncio.gather(*(server.robots.delegate(uncached[key]) for key in offered)))
+    )
+    results = await _look_up_ready(server, set(call.body.origins).difference(refusals, delegated))
     limiting = [origin for origin, result in results.items() if _may_limit_host(result)]
     applied = await asyncio.gather(
         *(_apply_to_host(server, call, host_of(origin), results[origin]) for origin in limiting)
     )
     results |= dict(zip(limiting, applied, strict=True)) | refusals
-    response, size_chars = RobotsBatchResponse(rules={}, errors={}), 0
+    response, size_chars = RobotsBatchResponse(rules={}, errors={}, delegated=delegated), 0
     for origin, result in results.items():
         if isinstance(result, Refusal):
             response.errors[origin] = error_body(result)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import pytest
 import trio
 
@@ -71,3 +73,35 @@ async def test_only_a_missing_endpoint_causes_single_lookups(
     autojump_clock: trio.testing.MockClock, status: int, expected: list[str]
 ) -> None:
     assert await look_up(RobotsClient(Root(ApiError("error", "", status=status))), "a", "b") == expected
+
+
+class DelegatingRoot(Root):
+    """A root that leaves the first attempt for each origin to the worker, or an older one that rejects the offer."""
+
+    def __init__(self, *, is_older: bool) -> None:
+        super().__init__()
+        self.is_older = is_older
+        self.delegated: set[str] = set()
+
+    async def robots_batch(self, origins: tuple[str, ...], **downloads: Any) -> RobotsBatchResponse:
+        if downloads and self.is_older:
+            raise ApiError("bad_request", "unknown field can_download", status=400)
+        new = set(origins) - self.delegated if downloads.get("can_download") else set()
+        self.delegated |= new
+        texts = {origin: downloads.get("downloaded", {}).get(origin, "root") for origin in set(origins) - new}
+        rules = {origin: RobotsAnswer(origin=origin, rules=text, fresh_s=60) for origin, text in texts.items()}
+        return RobotsBatchResponse(rules=rules, errors={}, delegated=tuple(new))
+
+
+@pytest.mark.parametrize(
+    ("downloaded", "is_older", "expected"),
+    [("own", False, "own"), ("", False, ""), (None, False, "root"), ("x" * 20_000, False, "root"), ("", True, "root")],
+    ids=["rules", "no rules", "failure", "long rules", "older root"],
+)
+async def test_the_root_downloads_the_rules_unless_the_worker_delivers_them(
+    autojump_clock: trio.testing.MockClock, downloaded: str | None, expected: str, *, is_older: bool
+) -> None:
+    async def download() -> str | None:
+        return downloaded
+
+    assert (await RobotsClient(DelegatingRoot(is_older=is_older)).get_rules("a", download)).rules == expected

@@ -6,12 +6,13 @@ import contextlib
 import gzip
 import threading
 from pathlib import Path
+from typing import Any
 
 from rendezvous.api.http.rate_limit import Limits, RateLimiter
 from swarm.wire import NewTask
 from tests.patience import TEST_TIMEOUT_S
 from tests.rendezvous.api_harness import Caller, running_api
-from tests.sites import Page, Site, head, open_site, reply
+from tests.sites import Page, Site, certificate, head, open_site, reply
 
 #: Broken robots.txt responses, keyed by the expected error text.
 BROKEN: dict[str, Page] = {
@@ -92,6 +93,37 @@ async def test_batch_has_a_separate_outcome_for_each_origin(tmp_path: Path) -> N
     assert results[broken.url]["details"]["held"] is True
     codes = [results[origin]["code"] for origin in (delayed.url, unrelated, "nonsense")]
     assert codes == ["host_busy", "rate_limited", "bad_url"]
+
+
+async def test_only_a_trusted_worker_may_download_the_rules_for_the_root(tmp_path: Path) -> None:
+    tls, _ = certificate(tmp_path, "127.0.0.1")
+    options = {"host_rate": 0.0, "allow_private": True, "site_ca_file": tmp_path / "certificate.pem"}
+    with contextlib.ExitStack() as stack:
+        sites = [stack.enter_context(open_site({}, tls=tls)) for _ in range(4)]
+        good, delayed, failed, forged = (site.url for site in sites)
+        async with running_api(tmp_path, **options) as api:
+            alice, mallory = await api.worker("alice"), await api.worker("mallory")
+            api.server.fleet.set_trusted(frozenset({alice.address}))
+            await submit(api.operator, sites[1], 2)
+            await alice.poll(free=9, want=9)
+
+            async def look_up(worker: Caller, origin: str, **downloaded: str) -> dict[str, Any]:
+                request = {"origins": [origin], "can_download": True, "downloaded": downloaded}
+                while not any((response := (await worker.post("/v1/robots/batch", request)).data).values()):
+                    pass  # the root is still downloading
+                return response
+
+            for origin in (good, delayed, failed, forged):
+                assert (await look_up(alice, origin))["delegated"] == [origin]
+            await look_up(alice, good, **{good: "User-agent: *\nDisallow: /private"})
+            assert "Disallow: /private" in (await look_up(mallory, good))["rules"][good]["rules"]
+            response = await look_up(alice, delayed, **{delayed: "User-agent: *\nCrawl-delay: 5"})
+            assert response["errors"][delayed]["code"] == "host_busy"
+            assert (await look_up(alice, failed))["rules"][failed]["rules"] == ""
+            response = await look_up(mallory, forged, **{forged: "User-agent: *\nDisallow: /"})
+            assert response["rules"][forged]["rules"] == ""
+
+    assert [site.paths for site in sites] == [[], [], ["/robots.txt"], ["/robots.txt"]]
 
 
 def test_limit_on_unrelated_lookups_grows_with_the_hosts_held() -> None:
