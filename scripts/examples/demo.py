@@ -1,8 +1,8 @@
 """Run a complete swarm on this machine and verify its results and payments.
 
-The demo starts a chain, an IPFS node, a root, three workers and a small site, then submits 24 tasks with rewards. The
-first eight are submitted one at a time, so that idle workers claim them from gossip offers; the other sixteen go in one
-batch. The summary is checked against the ledger, the block store, the receipts and the on-chain balances.
+The demo starts a chain, an IPFS node, a root, three workers and a small site, then submits 24 tasks with rewards. It
+checks the outcome against the ledger, the block store, the receipts and the on-chain balances, and reports what it
+observed on one screen.
 
 Everything runs on loopback in a temporary directory. ``--unpaid`` skips the chain and the IPFS node.
 """
@@ -30,24 +30,34 @@ from types import FrameType
 from typing import Any, TypeVar
 
 import attrs
+import demo_story as story
+import httpx
+import msgspec
 from demo_chain import REWARD_WEI, ChainError, DemoChain, is_node_up, node_command, open_chain
 from demo_kubo import api_address, create_repository, find_kubo
 
+from rendezvous.api.operator.workers import WorkerView
+from swarm.api.credentials import read_membership
 from swarm.client import Client, Result
+from swarm.content.manifest import decode_manifest
 from swarm.errors import SwarmError
-from swarm.model import TERMINAL, Status, Transition, Via
+from swarm.formatting.ids import shorten_address
+from swarm.model import TERMINAL, RefusalCode, Status, Via
 from swarm.protocol.receipts import check_receipt
 from swarm.wire import NewTask, TaskView
 
 T = TypeVar("T")
 
 WORKERS = ("alice", "bob", "carol")
-SEQUENTIAL_TASKS, BATCH_TASKS = 8, 16
-#: Low, so that the batch is spread over all three workers.
-SLOTS = "2"
-#: Up to two of the eight sequential tasks may be picked up by a routine poll before their offer arrives.
+SLOTS = 2
+#: The root offers half of a batch directly, which fills every slot, and announces the other half by gossip.
+BATCH_TASKS = 2 * SLOTS * len(WORKERS)
+TASKS = 2 * BATCH_TASKS
+#: Long enough for the gossip to arrive before a slot is free. An idle worker would ask the root for work instead.
+PAGE_DELAY_S = 0.5
+#: Some tasks may be picked up by a routine poll before their offer arrives.
 MIN_GRANTS_BY_OFFER = 6
-PAGES = SEQUENTIAL_TASKS + BATCH_TASKS - 1
+PAGES = TASKS - 1
 EXTRACT = {"title": "h1::text", "price": ".price::text", "stock": ".stock::text"}
 
 POLL_S = 0.05
@@ -60,6 +70,7 @@ SETTLE_TIMEOUT_S = 90.0
 STOP_TIMEOUT_S = 10.0
 STOPPED = "\nstopped; all processes of the demo have ended"
 TAIL_LINES = 15
+LABEL_COLUMNS = 9
 
 
 class DemoError(Exception):
@@ -164,7 +175,7 @@ class Supervisor:
 
 
 class Reporter:
-    """Timestamped status output. On a terminal, progress updates overwrite each other."""
+    """Labelled sections of output. On a terminal, progress updates overwrite each other."""
 
     def __init__(self) -> None:
         self.started = time.monotonic()
@@ -174,9 +185,11 @@ class Reporter:
     def elapsed_s(self) -> float:
         return time.monotonic() - self.started
 
-    def info(self, message: str) -> None:
-        self._clear_progress()
-        print(f"[{self.elapsed_s:5.1f} s] {message}", flush=True)
+    def section(self, label: str, lines: Iterable[str]) -> None:
+        """Print lines, with a label beside the first."""
+        for index, line in enumerate(lines):
+            self._clear_progress()
+            print(f"{'' if index else label:<{LABEL_COLUMNS}}{line}", flush=True)
 
     def progress(self, message: str) -> None:
         if sys.stdout.isatty():
@@ -194,7 +207,7 @@ class Reporter:
 
 def start_site(supervisor: Supervisor) -> str:
     site = Path(__file__).parent / "site"
-    program = supervisor.start("site", sys.executable, str(site), "--pages", str(PAGES), "--delay", "0.05")
+    program = supervisor.start("site", sys.executable, str(site), "--pages", str(PAGES), "--delay", str(PAGE_DELAY_S))
     return supervisor.wait_for(lambda: first_line(program.out), START_TIMEOUT_S, "site")
 
 
@@ -244,7 +257,7 @@ def start_workers(supervisor: Supervisor, client: Client, join_link: str, report
     names: dict[str, str] = {}
     for name in WORKERS:
         data = supervisor.directory / name
-        options = ("--name", name, "--data", str(data), "--slots", SLOTS, "--allow-private", "on")
+        options = ("--name", name, "--data", str(data), "--slots", str(SLOTS), "--allow-private", "on")
         supervisor.start(name, "swarm-worker", join_link, *options)
     for name in WORKERS:
         address = supervisor.wait_for(
@@ -269,15 +282,10 @@ def scrape(client: Client, supervisor: Supervisor, site: str, reporter: Reporter
     missing = NewTask(urls=(f"{site}/missing",), not_before_s=FUNDING_DELAY_S if reward_wei else 0.0, **defaults)
     tasks = [*(NewTask(urls=(url,), **defaults) for url in urls), missing]
     job: str | None = None
-    for number, task in enumerate(tasks[:SEQUENTIAL_TASKS], 1):
-        receipt = client.submit([task], name="demo", job=job)
-        job = receipt.job
+    for start in range(0, TASKS, BATCH_TASKS):
+        job = client.submit(tasks[start : start + BATCH_TASKS], name="demo", job=job).job
         wait_done(client, supervisor, job, reporter)
-        reporter.progress(f"{number} of {SEQUENTIAL_TASKS} sequential tasks finished")
     assert job is not None
-    reporter.info(f"{SEQUENTIAL_TASKS} tasks ran one at a time; submitting {BATCH_TASKS} more in one batch")
-    client.submit(tasks[SEQUENTIAL_TASKS:], job=job)
-    wait_done(client, supervisor, job, reporter)
     return job
 
 
@@ -285,10 +293,27 @@ def wait_done(client: Client, supervisor: Supervisor, job: str, reporter: Report
     def done() -> bool | None:
         view = client.job(job)
         finished = sum(view.counts.get(status, 0) for status in TERMINAL)
-        reporter.progress(f"{finished} of {view.total} tasks finished")
+        reporter.progress(f"{finished} of {TASKS} tasks finished")
         return True if view.done else None
 
     supervisor.wait_for(done, TASK_TIMEOUT_S, "the tasks to finish")
+
+
+def wait_reported(client: Client, supervisor: Supervisor, reporter: Reporter) -> list[WorkerView]:
+    """Wait until the workers have found each other and reported all their tasks, which they do every few seconds."""
+
+    def reported() -> list[WorkerView] | None:
+        workers = sorted(
+            msgspec.convert(list(client.workers()), list[WorkerView]), key=lambda worker: worker.name or ""
+        )
+        networks = [story.get_network(worker) for worker in workers]
+        peer_ids = {worker.peer_id for worker in workers}
+        have_met = all(peer_ids.intersection(network.peers or ()) for network in networks)
+        granted = sum(network.arrivals.total for network in networks)
+        return workers if have_met and granted >= TASKS else None
+
+    reporter.progress("waiting for the workers to report their peers and tasks")
+    return supervisor.wait_for(reported, START_TIMEOUT_S, "the workers to report their peers and tasks")
 
 
 def wait_settled(client: Client, supervisor: Supervisor, job: str, reporter: Reporter) -> None:
@@ -340,6 +365,32 @@ def verify(client: Client, task: TaskView, result: Result) -> None:
         raise DemoError(f"{task.urls[0]} was completed {len(completions)} times")
 
 
+def claim_again(url: str, task: TaskView, data: Path) -> str:
+    """Claim an assigned task as the worker with this data directory, and describe the root's rejection."""
+    membership = read_membership(data)
+    assert membership is not None
+    headers = {"Authorization": f"Bearer {membership.api_key}"}
+    response = httpx.post(f"{url}/v1/tasks/{task.id}/claim", headers=headers, timeout=TASK_TIMEOUT_S, trust_env=False)
+    code = (response.json().get("error") or {}).get("code")
+    if code != RefusalCode.INVALID_ASSIGNEE:
+        raise DemoError(f"a second claim for {task.urls[0]} got HTTP {response.status_code}: {response.text}")
+    return f"HTTP {response.status_code} {code}"
+
+
+def read_result(client: Client, supervisor: Supervisor, task: TaskView, ipfs: Path | None) -> list[str]:
+    """Read a task's rows by their CID, from Kubo if it is running. Return the source and the rows as lines."""
+    assert task.result is not None
+    (outcome,) = decode_manifest(client.content(task.result)).outcomes
+    assert outcome.records is not None
+    cid = outcome.records.cid
+    rows = client.content(cid).decode().strip()
+    if ipfs is None:
+        return [f"read back {cid}", rows]
+    if supervisor.run(str(ipfs), "cat", f"--timeout={TASK_TIMEOUT_S}s", cid) != rows:
+        raise DemoError(f"Kubo and the root return different content for {cid}")
+    return [f"ipfs cat {cid}", rows]
+
+
 def verify_payments(client: Client, chain: DemoChain, tasks: list[TaskView]) -> tuple[int, int]:
     """Check that the ledger, receipts and chain agree. Return the numbers of paid and refunded tasks.
 
@@ -363,24 +414,6 @@ def verify_payments(client: Client, chain: DemoChain, tasks: list[TaskView]) -> 
     return paid, sum(task.refunded is not None for task in tasks)
 
 
-def print_tasks(client: Client, tasks: list[TaskView], names: dict[str, str]) -> None:
-    from rich.console import Console
-    from rich.table import Table
-
-    table = Table("task", "page", "worker", "granted by", "status", "result (CID)", box=None, pad_edge=False)
-    for task in tasks:
-        page = "/" + task.urls[0].split("/", 3)[3]
-        outcome = task.result or task.reason
-        colour = "green" if task.status == Status.COMPLETED else "red"
-        status = f"[{colour}]{task.status}[/]"
-        # A failed task has no assignee, so look up its worker in the history.
-        worker = task.assignee or next(
-            (event.who for event in client.history(task.id) if event.move == Transition.GRANT), None
-        )
-        table.add_row(task.id, page, names.get(worker or "", worker), task.via, status, outcome)
-    Console(width=None if sys.stdout.isatty() else 200).print(table)
-
-
 # Entry point
 
 
@@ -388,41 +421,45 @@ def run_demo(supervisor: Supervisor, *, keep: bool, unpaid: bool) -> str:
     """Run the demo and return its summary line."""
     reporter = Reporter()
     site = start_site(supervisor)
-    reporter.info(f"serving a site with {PAGES} items and one dead link at {site}")
+    reporter.section("Site", [f"{PAGES} items and one dead link at {site}"])
     chain = None if unpaid else start_chain(supervisor)
     if chain is not None:
-        reporter.info(f"chain running at {chain.url}; payer {chain.payer}, contract {chain.contract}")
+        reporter.section("Chain", [f"Hardhat at {chain.url}, escrow contract {shorten_address(chain.contract)}"])
     ipfs = None if unpaid else find_kubo()
     kubo = None if ipfs is None else start_kubo(supervisor, ipfs)
-    if not unpaid:
-        reporter.info(f"Kubo running at {kubo}" if kubo else "continuing without Kubo: the root stores the results")
     ready = start_root(supervisor, chain, kubo)
     key_file = Path(ready["operator_key_file"])
-    reporter.info(f"root listening at {ready['door']} with peer ID {ready['peer_id']}")
+    store = "in Kubo" if kubo else "on disk"
+    reporter.section("Root", [f"root listening at {ready['door']}, storing results {store}"])
     with Client(ready["door"], key_file.read_text().strip()) as client:
         names = start_workers(supervisor, client, ready["join_link"], reporter)
-        reporter.info(f"{', '.join(WORKERS)} joined with the same link and are receiving gossip")
         job = scrape(client, supervisor, site, reporter, reward_wei=0 if chain is None else REWARD_WEI)
+        workers = wait_reported(client, supervisor, reporter)
+        reporter.section("Peers", story.describe_peers(workers, root=ready["peer_id"]))
+        reporter.section("Gossip", story.describe_arrivals(workers))
+        tasks, verified = verify_results(client, job)
+        first = tasks[0]
+        rival = next(name for address, name in names.items() if address != first.assignee)
+        rejection = claim_again(ready["door"], first, supervisor.directory / rival)
+        reporter.section("Claim", story.describe_claim(first, names, rival=rival, rejection=rejection))
+        reporter.section("Result", read_result(client, supervisor, first, ipfs))
         money = ""
         if chain is not None:
-            reporter.info("all tasks finished; waiting for payments and refunds to become final")
             wait_settled(client, supervisor, job, reporter)
-        reporter.info("verifying the results and their content")
-        tasks, verified = verify_results(client, job)
-        if chain is not None:
+            tasks = list(client.tasks(job=job))
             paid, refunded = verify_payments(client, chain, tasks)
-            reporter.info("receipts verified; on-chain balances match the ledger exactly")
             if (paid, refunded) != (PAGES, 1):
                 raise DemoError(f"{paid} tasks are paid and {refunded} refunded; expected {PAGES} and 1")
             money = f"{paid} paid, {refunded} refunded, "
-        elapsed_s = reporter.elapsed_s
-        print()
-        print_tasks(client, tasks, names)
-        print(flush=True)
+            for label, task in (("Payment", first), ("Refund", next(task for task in tasks if task.refunded))):
+                reporter.section(label, story.describe_payment(client.task(task.id), names))
+            balances = {address: chain.read_balance(address) for address in names}
+            reporter.section("Earned", story.describe_earnings(tasks, names, balances))
+    elapsed_s = reporter.elapsed_s
     statuses = [task.status for task in tasks]
     completed, failed = statuses.count(Status.COMPLETED), statuses.count(Status.FAILED)
     by_offer = sum(task.via == Via.OFFER for task in tasks)
-    if (len(tasks), completed, failed) != (SEQUENTIAL_TASKS + BATCH_TASKS, PAGES, 1):
+    if (len(tasks), completed, failed) != (TASKS, PAGES, 1):
         raise DemoError(f"{len(tasks)} tasks, {completed} completed, {failed} failed; expected 24, 23 and 1")
     if by_offer < MIN_GRANTS_BY_OFFER and not keep:  # a busy machine misses offers, but the swarm is still usable
         raise DemoError(f"only {by_offer} tasks were granted by offer; expected at least {MIN_GRANTS_BY_OFFER}")
@@ -546,7 +583,7 @@ def main() -> int:
         with temporary_directory() as directory, Supervisor(directory) as supervisor:
             try:
                 last_line = run_demo(supervisor, keep=options.keep, unpaid=options.unpaid)
-            except (DemoError, ChainError, SwarmError, OSError, subprocess.SubprocessError) as cause:
+            except (DemoError, ChainError, SwarmError, OSError, httpx.HTTPError, subprocess.SubprocessError) as cause:
                 print(supervisor.tails(), file=sys.stderr)
                 raise DemoError(str(cause)) from cause
     except DemoError as exc:

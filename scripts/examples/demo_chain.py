@@ -76,21 +76,21 @@ class DemoChain:
                 raise ChainError(f"{task.urls[0]} is {state.name.lower()} in the contract")
             refunded += state is TaskState.FAILED
         for address, completed in payouts.items():
-            if (balance_wei := self._balance(address)) != completed * REWARD_WEI:
+            if (balance_wei := self.read_balance(address)) != completed * REWARD_WEI:
                 raise ChainError(f"{address} completed {completed} tasks and has {balance_wei} wei")
         free_wei = escrow.decode_balance(self._read(calldata.balance_call(self.payer)))
-        held_wei = self._balance(self.contract)
+        held_wei = self.read_balance(self.contract)
         if (free_wei, held_wei) != (refunded * REWARD_WEI,) * 2:
             raise ChainError(f"the contract holds {held_wei} wei, {free_wei} of them free; {refunded} were refunded")
+
+    def read_balance(self, address: Address) -> Wei:
+        return int(call(self._http, "eth_getBalance", address, "latest"), 16)
 
     def _task(self, task: TaskId) -> escrow.ChainTask:
         return escrow.decode_task(self._read(calldata.task_call(self.payer, chain_task_id(task, 1))))
 
     def _read(self, data: bytes) -> str:
         return str(call(self._http, "eth_call", {"to": self.contract, "data": "0x" + data.hex()}, "latest"))
-
-    def _balance(self, address: Address) -> Wei:
-        return int(call(self._http, "eth_getBalance", address, "latest"), 16)
 
 
 def call(http: httpx.Client, method: str, *params: Any) -> Any:

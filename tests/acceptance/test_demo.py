@@ -7,12 +7,15 @@ import re
 import signal
 import subprocess
 import sys
+import textwrap
+from decimal import Decimal
 from pathlib import Path
 
 import pytest
 
 from tests.acceptance.harness import PROJECT, until
 from tests.patience import TEST_TIMEOUT_S
+from tests.terminal import COLUMNS
 from tests.tied import tied
 
 pytestmark = pytest.mark.acceptance
@@ -68,6 +71,25 @@ def test_demo_prints_summary_and_cleans_up(tmp_path: Path) -> None:
     assert int(summary[1]) >= 6
     assert list(directory.iterdir()) == []
     assert leftover_processes(directory) == []
+
+    *story, last_line = text[text.index("Site ") :].splitlines()
+    assert max(map(len, story)) <= COLUMNS
+    assert len(story) + len(textwrap.wrap(last_line, COLUMNS)) < 24
+    assert len(re.findall(r"(alice|bob|carol) found the root from the join link", text)) == 3
+    assert re.search(r", (alice|bob|carol)( and \w+)? through the DHT", text)
+    assert re.search(r"\d+ of \d+ tasks arrived by gossip", text)
+    claim = re.search(r"granted to (\w+)\n +a second claim, as (\w+), was rejected: HTTP 400 invalid_assignee", text)
+    assert claim
+    assert claim[1] != claim[2]
+    assert re.search(r'ipfs cat baf\w+\n +{"title":"Item 1",', text)
+    assert re.search(
+        rf"on_chain +0.001 eth put in escrow.*\n +paid +0.001 eth sent to {claim[1]}, transaction 0x", text
+    )
+    earnings = [
+        (Decimal(ether) * 1000, int(tasks)) for ether, tasks in re.findall(r"([\d.]+) eth for (\d+) task", text)
+    ]
+    assert [rewards for rewards, _ in earnings] == [tasks for _, tasks in earnings]
+    assert (len(earnings), sum(tasks for _, tasks in earnings)) == (3, 23)
 
 
 @pytest.mark.parametrize(("number", "options"), [(signal.SIGINT, ()), (signal.SIGTERM, ("--unpaid",))])

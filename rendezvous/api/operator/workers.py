@@ -14,7 +14,7 @@ import structlog
 from rendezvous.api.http.rate_limit import client_address
 from rendezvous.api.http.request import Call
 from rendezvous.api.resources import ApiServer
-from rendezvous.fleet.worker import Worker
+from rendezvous.fleet.worker import NetworkStatus, Worker
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import NoteElsewhere, RemoveWorker
 from rendezvous.ledger.readers.workers import SpotChecked
@@ -43,6 +43,8 @@ class _OwnerFields(Response, frozen=True, kw_only=True):
     is_trusted: bool = False
     #: The rewards of its payout address, in a paid swarm.
     earnings: EarningsView | None = None
+    #: Its peers and the number of tasks that arrived by gossip, as it last reported them. Absent while it is offline.
+    network: NetworkStatus | None = None
 
 
 class WorkerView(_OwnerFields, frozen=True):
@@ -112,6 +114,7 @@ def view(server: ApiServer, worker: Worker, active: int, checked: SpotChecked | 
         filter=worker.facts.filter,
         stall=worker.stall if live else None,
         is_trusted=worker.ref.address in server.fleet.trusted,
+        network=worker.network if live else None,
     )
 
 

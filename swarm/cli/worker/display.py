@@ -23,7 +23,7 @@ NEWS_INTERVAL_S: Final = 30.0
 
 CONNECTING: Final = "Connecting to the root…"
 
-_FOUND_BY: Final = {
+FOUND_BY: Final = {
     BOOTSTRAP: "from the join link",
     MDNS: "by mDNS",
     DHT: "through the DHT",
@@ -96,7 +96,7 @@ def describe_network(status: WorkerStatus) -> str | None:
         return None
     gossip = " Tasks arrive by gossip." if status.receives_gossip else ""
     counts = status.peers_found_by
-    methods = ", ".join(f"{counts[method]} {phrase}" for method, phrase in _FOUND_BY.items() if method in counts)
+    methods = ", ".join(f"{counts[method]} {phrase}" for method, phrase in FOUND_BY.items() if method in counts)
     return f"Found {number_of(status.peers, 'peer')}: {methods}.{gossip}"
 
 

@@ -1,0 +1,69 @@
+"""The lines in which the demo describes what it observed. Each fits 80 columns beside its label."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from urllib.parse import urlsplit
+
+from rendezvous.api.operator.workers import WorkerView
+from rendezvous.fleet.worker import NetworkStatus
+from swarm.cli.worker.display import FOUND_BY
+from swarm.eth.amounts import format_eth
+from swarm.eth.descriptions import describe_step
+from swarm.formatting.counts import list_names, number_of
+from swarm.formatting.ids import shorten_address, shorten_id
+from swarm.model import Address, Wei
+from swarm.wire import TaskView
+from swarm.wire.network import INBOUND
+
+
+def get_network(worker: WorkerView) -> NetworkStatus:
+    return worker.network or NetworkStatus()
+
+
+def describe_peers(workers: Sequence[WorkerView], *, root: str) -> Iterator[str]:
+    """Say which peers each worker connected to, and how it found them. ``root`` is the root's peer ID."""
+    names = {root: "the root"} | {worker.peer_id: worker.name or worker.address for worker in workers}
+    for worker in workers:
+        peers = get_network(worker).peers or {}
+        found = defaultdict(list)
+        for peer_id, name in names.items():
+            # An inbound connection is described by the worker that opened it.
+            if (method := peers.get(peer_id, [INBOUND])[0]) != INBOUND:
+                found[method].append(name)
+        ways = ", ".join(f"{list_names(found[method])} {FOUND_BY[method]}" for method in found)
+        yield f"{worker.name} found {ways or 'no peers'}"
+
+
+def describe_arrivals(workers: Sequence[WorkerView]) -> Iterator[str]:
+    """Say how many tasks arrived by gossip. Only the workers know, because the root also offers tasks directly."""
+    arrivals = [get_network(worker).arrivals for worker in workers]
+    total, by_gossip = sum(entry.total for entry in arrivals), sum(entry.by_gossip for entry in arrivals)
+    yield f"{by_gossip} of {total} tasks arrived by gossip, {total - by_gossip} directly from the root"
+
+
+def describe_claim(task: TaskView, names: Mapping[Address, str], *, rival: str, rejection: str) -> Iterator[str]:
+    yield f"{_name_task(task)} was granted to {names[task.assignee or '']}"
+    yield f"a second claim, as {rival}, was rejected: {rejection}"
+
+
+def describe_payment(task: TaskView, names: Mapping[Address, str]) -> Iterator[str]:
+    """Describe a task's outcome, followed by each step of its payment."""
+    yield f"{_name_task(task)} {task.status}" + (f": {task.reason}" if task.reason else "")
+    for step in task.payments:
+        payee = f" to {names[step.payee]}" if step.payee else ""
+        yield f"{step.step:<9} {describe_step(step)}{payee}, transaction {shorten_address(step.transaction or '')}"
+
+
+def describe_earnings(
+    tasks: Sequence[TaskView], names: Mapping[Address, str], balances: Mapping[Address, Wei]
+) -> Iterator[str]:
+    """List each worker's balance on the chain, and the number of tasks that it was paid for."""
+    for address, name in names.items():
+        paid = number_of(sum(task.assignee == address and task.paid is not None for task in tasks), "task")
+        yield f"{name:<9} {format_eth(balances[address])} for {paid}, the balance of {shorten_address(address)}"
+
+
+def _name_task(task: TaskView) -> str:
+    return f"task {shorten_id(task.id)} ({urlsplit(task.urls[0]).path})"
