@@ -271,10 +271,10 @@ def _log_verdict(job: JobView, verdict: Verdict) -> None:
 
     for reason in job.crawl.left_out if job.crawl else ():
         if job.crawl and not is_gap(reason, job.crawl.rules):
-            level = (
-                logging.WARNING if reason in (Skip.NOFOLLOW, Skip.MAX_PAGES, Skip.LOGIN_UNVERIFIED) else logging.INFO
-            )
+            level = logging.WARNING if reason in (Skip.NOFOLLOW, Skip.MAX_PAGES) else logging.INFO
             _log.log(level, "%s", describe_skip(reason, job.crawl))
+    for doubt in verdict.doubts:
+        _log.warning("%s", doubt)
     for repair in job.repairs:
         _log.warning("%s", repair.describe(job.id))
     _log.log(logging.INFO if verdict.is_complete else logging.WARNING, "%s", verdict)

@@ -60,8 +60,7 @@ class Logins:
             log.exception("login_failed")
             outcome = finish(error=f"cannot log in: unexpected {type(exc).__name__}; see the root's log")
         else:
-            unverified_for = None if session.is_verified else order.task
-            outcome = finish(cookies=session.cookies.list_all(), unverified_for=unverified_for)
+            outcome = finish(cookies=session.cookies.list_all(), is_verified=session.is_verified)
             log.info("logged_in", domain=order.host, is_verified=session.is_verified)
         try:
             await self._ledger.call(outcome)

@@ -20,6 +20,8 @@ __all__: list[str] = []
 
 #: The failure reason of a page that is behind a login.
 LOGIN_REQUIRED: Final = "login_required"
+UNVERIFIED_CAUSE: Final = "the login could not be verified, so the rows may be those that guests see"
+UNVERIFIED_REMEDY: Final = "use --login-check SELECTOR, with an element that only members see"
 #: The failure reason of a task whose job could not log in.
 LOGIN_FAILED: Final = "login_failed"
 #: Only the start of a page is searched.

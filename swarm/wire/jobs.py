@@ -137,6 +137,8 @@ class JobView(Response, frozen=True):
     is_paused: bool = False
     #: Present if the job has a spending limit or has paid a reward. Only lists of jobs report it.
     cost: JobCost | None = None
+    #: True if there is no evidence that the site accepted the job's login.
+    has_unverified_login: bool = False
 
 
 class DeletionView(Response, frozen=True):

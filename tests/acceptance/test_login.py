@@ -102,7 +102,7 @@ def test_unverified_login_is_a_notice_in_every_interface(scene: Scene, capsys, c
     with open_site(login_sites.Shop(failure="silence")) as site, Client(root.url, root.operator_key) as client:
         url, login = f"{site.url}/prices", f"{site.url}/login"
         options = (url, "-e", "price=.price::text", "--login", login, "--login-field", f"@{scene.directory}/login.env")
-        for command in (("crawl", "--strict"), ("try", "--allow-private")):
+        for command in (("crawl", "--strict"), ("submit", "--wait"), ("try", "--allow-private")):
             assert run_command(cli, (command[0], *options, *command[1:]), program="swarm") == 0
             errors = capsys.readouterr().err
             assert "--login-field pw: the value is sent as written, with its quotes" in errors

@@ -12,7 +12,6 @@ import attrs
 from msgspec.structs import replace
 
 from rendezvous.ledger.crawler.frontier.pages import read_origins
-from rendezvous.ledger.crawler.operations import record_problem
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.base import Operation, Value, WorkerRef
 from rendezvous.ledger.state.transaction import Transaction
@@ -20,7 +19,6 @@ from rendezvous.ledger.tasks.cookies import Jar, LoginState, open_jar
 from rendezvous.ledger.tasks.request_options import request_of
 from rendezvous.policy.rate_limit import opens_at
 from swarm.content.login import LOGIN_REQUIRED
-from swarm.crawler.links.skips import Skip
 from swarm.model import Refusal, RefusalCode, TaskId
 from swarm.wire import REQUEST_DIGEST_KEY, Cookie, LoginSession, RequestOptions
 
@@ -36,6 +34,7 @@ COOLDOWN_S: Final = 600.0
 MAX_HIDDEN_PAGES: Final = 3
 IN_PROGRESS: Final = Refusal(RefusalCode.RATE_LIMITED, "the root is logging in", retry_after_s=0.25)
 
+_MARK_UNVERIFIED: Final = Sql("UPDATE jobs SET has_unverified_login = 1 WHERE n = :job")
 _OUTCOMES: Final = Sql("""
     SELECT EXISTS (SELECT 1 FROM job_counts WHERE job = :job AND status = 'completed' AND tasks > 0), (
         SELECT count(*) FROM (
@@ -51,7 +50,6 @@ class LoginOrder(Value, frozen=True, kw_only=True):
     #: The host of the task that needs the session.
     host: str
     options: RequestOptions
-    task: TaskId = ""
     #: The page on which to test the session.
     page_url: str = ""
 
@@ -83,8 +81,8 @@ class FinishLogin(Operation[None], frozen=True, kw_only=True):
     cookies: tuple[Cookie, ...] = ()
     error: str | None = None
     is_retryable: bool = False
-    #: The task that asked for the session, if there is no evidence that the site accepted the login.
-    unverified_for: TaskId | None = None
+    #: False if there is no evidence that the site accepted the login.
+    is_verified: bool = True
 
 
 def request_session(tx: Transaction, op: RequestSession) -> LoginSession | LoginOrder | Refusal:
@@ -104,7 +102,7 @@ def request_session(tx: Transaction, op: RequestSession) -> LoginSession | Login
         return LoginSession(number=state.number, cookies=jar.load())
     page_url = state.page_url or read_origins(tx.db, [op.task])[op.task].body["urls"][0]
     jar.save_login(LoginState(number=state.number, changed_at=tx.now, is_pending=True, page_url=page_url))
-    return LoginOrder(job=jar.job, digest=jar.digest, host=jar.host, options=options, task=op.task, page_url=page_url)
+    return LoginOrder(job=jar.job, digest=jar.digest, host=jar.host, options=options, page_url=page_url)
 
 
 def pace_login(tx: Transaction, op: PaceLogin) -> float:
@@ -136,5 +134,5 @@ def finish_login(tx: Transaction, op: FinishLogin) -> None:
             error = f"the login set no cookie for {op.host}; use a login page on that host, or pass --cookie"
             state = replace(state, error=error)
     jar.save_login(state)
-    if op.unverified_for and state.page_url and state.error is None:
-        record_problem(tx, op.unverified_for, state.page_url, Skip.LOGIN_UNVERIFIED)
+    if not op.is_verified and state.error is None:
+        tx.db.run(_MARK_UNVERIFIED, job=op.job)

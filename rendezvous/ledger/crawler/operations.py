@@ -112,13 +112,6 @@ def _visit(batch: Batch, page: Page, task: TaskRow | None) -> TaskId | None:
     return Visit(Frontier(batch, task, page.origin), page).process()
 
 
-def record_problem(tx: Transaction, task: TaskId, url: str, problem: str) -> None:
-    """Add a problem with a URL to the summary of a task's crawl, if it belongs to one."""
-    with _open_frontiers(tx, list(tx.tasks_by_id([task]).values())) as frontiers:
-        for frontier in frontiers:
-            frontier.add_problems({url: problem})
-
-
 @contextmanager
 def _open_frontiers(tx: Transaction, tasks: Sequence[TaskRow]) -> Iterator[list[Frontier]]:
     """Open a frontier for each task that belongs to a crawl, and save the changes on exit."""

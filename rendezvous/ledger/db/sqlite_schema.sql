@@ -415,6 +415,7 @@ CREATE TABLE jobs (
 	is_scheduled INTEGER,
 	is_open INTEGER,
 	is_trusted_only INTEGER,
+	has_unverified_login INTEGER,
 	PRIMARY KEY (n),
 	UNIQUE (id)
 );

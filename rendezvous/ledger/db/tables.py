@@ -55,6 +55,7 @@ jobs = Table(
     Column("is_open", Integer),
     #: 1 if all of its tasks require a trusted worker.
     Column("is_trusted_only", Integer),
+    Column("has_unverified_login", Integer),
     Index("jobs_of_owner", "owner", "n"),
 )
 

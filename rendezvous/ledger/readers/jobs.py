@@ -148,8 +148,9 @@ class JobReader(RunReader):
         repairs = self._repairs_of(counts)
         # This query runs last, so that a job that was deleted in the meantime does not look empty.
         sql = """
-            SELECT n, id, owner, name, created_at, settle, acceptance, is_scheduled, is_open, is_trusted_only FROM jobs
-            WHERE n IN (SELECT value FROM json_each(:jobs))
+            SELECT n, id, owner, name, created_at, settle, acceptance, is_scheduled, is_open, is_trusted_only,
+                has_unverified_login
+            FROM jobs WHERE n IN (SELECT value FROM json_each(:jobs))
         """
         jobs = {row.n: row for row in self._database.rows(sql, jobs=job_numbers)}
         return {
@@ -170,6 +171,7 @@ class JobReader(RunReader):
                 is_scheduled=bool(jobs[number].is_scheduled),
                 is_open=bool(jobs[number].is_open),
                 trusted_only=bool(jobs[number].is_trusted_only),
+                has_unverified_login=bool(jobs[number].has_unverified_login),
                 repairs=repairs[number][0] if number in repairs else (),
                 awaits_repair=number in repairs
                 and (not tasks.keys() <= TERMINAL or repairs[number][1] != tasks.get(Status.COMPLETED, 0)),

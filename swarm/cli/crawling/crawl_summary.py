@@ -164,8 +164,6 @@ def print_summary(
             doubts.append("the crawl may have ended early, because links are marked nofollow")
         else:
             lines += _suggest(job.crawl, pages)
-        if Skip.LOGIN_UNVERIFIED in job.crawl.left_out:
-            doubts.append("\n".join(format_gap(describe_skip(Skip.LOGIN_UNVERIFIED, job.crawl))))
     lines += ["Run 'swarm why URL' to see what happened to a URL,", f"or 'swarm results {job.id}' to print the rows."]
     lines += [f"warning: {doubt}" for doubt in doubts]
     click.echo(fit("\n".join(lines), sys.stderr), err=True)
@@ -235,7 +233,7 @@ def _describe_discarded(stats: CrawlStats) -> Iterator[str]:
 
 def _describe_skips(crawl: CrawlView) -> Iterator[str]:
     for reason, _ in Counter(crawl.left_out).most_common():
-        if not (is_gap(reason, crawl.rules) or reason == Skip.LOGIN_UNVERIFIED):
+        if not is_gap(reason, crawl.rules):
             skip = describe_skip(reason, crawl)
             yield skip.cause + (skip.remedy and f" (override: {skip.remedy.removeprefix('use ')})")
             yield from [f"    such as {skip.example}"] if skip.example else []

@@ -252,7 +252,7 @@ def write_job(
         click.echo(
             f"{number_of(failed_count, 'task')} failed; to see why, run: swarm results {argument} --failed", err=True
         )
-    if verdict.gaps or verdict.limits:
+    if verdict.gaps or verdict.limits or verdict.doubts:
         print_verdict(verdict)
     is_bad = any(warning.is_bad_run for warning in warnings)
     return collector.report_problems() or (EXIT_FIELD_DROPPED if is_bad and target is not None else 0)

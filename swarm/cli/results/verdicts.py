@@ -31,8 +31,10 @@ def format_gap(gap: Gap) -> Iterator[str]:
 
 def print_verdict(verdict: Verdict, *, has_doubts: bool = False) -> None:
     """Print a verdict to stderr, after the job's warnings. ``has_doubts`` means that a warning has questioned it."""
+    for doubt in verdict.doubts:
+        click.echo(fit("warning: " + "\n".join(format_gap(doubt)), sys.stderr), err=True)
     if verdict.is_complete:
-        click.echo(f"{verdict}{', unless a warning above applies' * has_doubts}.", err=True)
+        click.echo(f"{verdict}{', unless a warning above applies' if has_doubts or verdict.doubts else ''}.", err=True)
         return
     lines: list[str] = []
     for gap in verdict.gaps:  # a warning has the examples and the remedy, so its first clause is enough

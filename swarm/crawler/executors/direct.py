@@ -11,15 +11,15 @@ from typing import Any, Final
 import attrs
 import trio
 
+from swarm.content.login import UNVERIFIED_CAUSE, UNVERIFIED_REMEDY
 from swarm.crawler.access.direct import log_in_directly, open_direct_fetcher
 from swarm.crawler.browser.model import BrowserSettings, RenderedPage, RenderOptions
-from swarm.crawler.links.skips import Skip, explain
 from swarm.crawler.parsing.parser import Parser
 from swarm.executors.base import Capture, Renderer
 from swarm.web.cookies import Cookies
 from swarm.web.fetcher import FetchSettings
 from swarm.web.gate import Gate
-from swarm.wire import CrawlRules, RequestOptions
+from swarm.wire import RequestOptions
 
 __all__: list[str] = []
 
@@ -76,7 +76,7 @@ async def open_direct_site(
     gate = gate or RateGate()
     session = await log_in_directly(settings, request, role="try", page_url=first_url, analyze=analyze, gate=gate)
     if not session.is_verified:
-        warn("{}; use {}".format(*explain(Skip.LOGIN_UNVERIFIED, CrawlRules(start=()))))
+        warn(f"{UNVERIFIED_CAUSE}; {UNVERIFIED_REMEDY}")
     cookies = session.cookies if request.cookie_jar else None
     if renders and cookies is None:
         cookies = Cookies()  # a page's scripts need the cookies that the page sets

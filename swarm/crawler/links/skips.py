@@ -45,7 +45,6 @@ class Skip(StrEnum):
     BLANK_PAGE = "blank_page"
     CUT_PAGE = "cut_page"
     UNPRESSED_BUTTON = "unpressed_button"
-    LOGIN_UNVERIFIED = "login_unverified"
 
 
 #: The ways in which a pagination can end without a clear last page. Each is recorded for the page where it ended.
@@ -83,7 +82,6 @@ DEFAULT_SITEMAP: Final = "default_sitemap"
 #: Reported by workers in ``Found.problems``. No change of rules makes these links followable.
 PROBLEMS: Final = frozenset(
     {Skip.INVALID, Skip.INCOMPLETE, Skip.ROUTE, DEFAULT_SITEMAP, *PAGINATION_ENDS, *PAGINATION_GAPS}
-    | {Skip.LOGIN_UNVERIFIED}
 )
 
 DESCRIPTIONS: Final[dict[str, str]] = {
@@ -99,7 +97,6 @@ DESCRIPTIONS: Final[dict[str, str]] = {
     Skip.VIEW: "similar feeds or sorted and filtered views had no new rows",
     Skip.ACTION: "might change data or end your session",
     Skip.LOGOUT: "would log you out",
-    Skip.LOGIN_UNVERIFIED: "the login could not be verified, so the rows may be those that guests see",
     Skip.REWRITTEN: "replaced by the URL without session and tracking parameters",
     Skip.INVALID: "not a valid URL",
     Skip.INCOMPLETE: "read only in part, because it is truncated or has over 50,000 links",
@@ -119,7 +116,6 @@ _OVERRIDES: Final[dict[str, str]] = {
     Skip.VIEW: "--disable-guard traps",
     Skip.ACTION: "--disable-guard actions",
     Skip.LOGOUT: "--disable-guard logout --disable-guard actions",
-    Skip.LOGIN_UNVERIFIED: "--login-check SELECTOR, with an element that only members see",
     Skip.REWRITTEN: "--disable-guard parameters",
     Skip.ROUTE: "--render auto",
     Skip.PAGINATED: "--next with a selector that finds the next URL on every page, or --next-param",

@@ -13,6 +13,7 @@ import attrs
 
 from swarm.api.joins import ERROR
 from swarm.api.results import WARNING, describe_rendering
+from swarm.content.login import UNVERIFIED_CAUSE, UNVERIFIED_REMEDY
 from swarm.crawler.links.skips import HEURISTIC_SKIPS, PAGINATION_ENDS, PAGINATION_GAPS, Skip, explain
 from swarm.crawler.outputs.advice import find_advice, is_unauthorized
 from swarm.formatting.counts import number_of
@@ -36,6 +37,7 @@ INVALID_ROWS: Final = "schema"
 PARTIAL_ROWS: Final = "partial_rows"
 UNFETCHED_PARTS: Final = "not_fetched"
 PARTIAL_PAGES: Final = "partial_pages"
+LOGIN_UNVERIFIED: Final = "login_unverified"
 
 #: The largest job whose results are read only for a verdict. ``swarm results`` judges larger jobs.
 MAX_JUDGED_TASKS: Final = 20_000
@@ -86,11 +88,13 @@ class Verdict:
         dead_links: The pages that a crawl found but that do not exist or that robots.txt disallows, and the pages that
             opt out of the job's purpose.
         limits: The user's own limits that the crawl reached, such as ``--max-pages 50``.
+        doubts: What could not be checked. This does not make the job incomplete.
     """
 
     gaps: tuple[Gap, ...] = ()
     dead_links: tuple[Gap, ...] = ()
     limits: tuple[str, ...] = ()
+    doubts: tuple[Gap, ...] = ()
 
     @property
     def is_complete(self) -> bool:
@@ -154,7 +158,8 @@ class Evidence:
             gaps += [describe_skip(reason, crawl) for reason in crawl.left_out if is_gap(reason, crawl.rules)]
         if not gaps and self._has_pages and not self._has_rows:
             gaps.append(Gap(NO_ROWS, "no page yielded a row", remedy="test the fields on one page with swarm try"))
-        return Verdict(tuple(gaps), tuple(dead_links), tuple(limits))
+        doubts = (Gap(LOGIN_UNVERIFIED, UNVERIFIED_CAUSE, remedy=UNVERIFIED_REMEDY),) * job.has_unverified_login
+        return Verdict(tuple(gaps), tuple(dead_links), tuple(limits), doubts)
 
     def _group_failures(self, job: JobView) -> tuple[list[Gap], list[Gap]]:
         """Return the failures that make a job incomplete, and its dead links."""
@@ -215,7 +220,7 @@ def describe_skip(reason: str, crawl: CrawlView) -> Gap:
         cause, example = f"pagination ended{place}{progress}{others}: {description}", ""
     elif reason == Skip.INCOMPLETE:
         cause = f"{number_of(count, 'link list')} {description}"
-    elif reason in (*PAGINATION_GAPS, Skip.LOGIN_UNVERIFIED):  # these concern pages, not links
+    elif reason in PAGINATION_GAPS:  # these concern pages, not links
         cause = description
     else:
         cause = f"{number_of(count, 'link')} not followed: {description}"

@@ -91,6 +91,7 @@ def test_migration_keeps_unscoped_session_on_its_worker(tmp_path: Path) -> None:
             "jobs DROP COLUMN is_scheduled",
             "jobs DROP COLUMN is_open",
             "jobs DROP COLUMN is_trusted_only",
+            "jobs DROP COLUMN has_unverified_login",
             "budgets DROP COLUMN extra_wei",
             "transactions DROP COLUMN fee_wei",
             "lanes DROP COLUMN task_count",
