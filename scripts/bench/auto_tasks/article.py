@@ -18,11 +18,14 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from statistics import mean, stdev
 from typing import Any, Final
+from urllib.parse import urljoin, urlsplit
 
 from swarm.crawler.extract.auto.article import find_articles
 from swarm.crawler.extract.auto.rows import AutoRow
 
 from .harness import Benchmark, Page, Score, read_gzip, run_extractor, site_key
+from .product import read_products
+from .records import read_lists
 
 #: No setting of trafilatura is the best on every set.
 _SETTINGS: Final = ("", "fast", "favor_precision", "favor_recall")
@@ -82,6 +85,15 @@ def run(benchmark: Benchmark) -> None:
     print(f"  is an article: {Score(right=accepted, found=accepted + wrong.total(), expected=len(articles))}")
     totals = Counter(page.labels["page_type"] for page in others)
     print("    rows for other types:", ", ".join(f"{name} {wrong[name]}/{totals[name]}" for name in sorted(totals)))
+    homes = [
+        page._replace(url=urljoin(page.url, "/welcome")) for page in others if urlsplit(page.url).path in ("", "/")
+    ]
+    for name, group in (
+        ("home pages moved to another URL", homes),
+        ("Zyte's products", read_products(benchmark)),
+        ("labelled lists", [page for page in read_lists(benchmark) if page.labels["records"]]),
+    ):
+        print(f"    rows for {name}: {sum(map(bool, run_extractor(find_articles, group)[0]))}/{len(group)}")
 
     _compare(benchmark, "AEB", list(read_aeb(benchmark)), run_length=4)
     _compare(benchmark, "Fundus", list(read_fundus(benchmark)), run_length=4)

@@ -22,13 +22,17 @@ COLUMNS: Final = ("price", "sku", "availability", "currency", "brand")
 MARKUP: Final = re.compile(r"""ld\+json|\bitem(?:prop|type|scope)\b|(?<=["'=])(?:og|product):""", re.IGNORECASE)
 
 
-def run(benchmark: Benchmark) -> None:
+def read_products(benchmark: Benchmark) -> list[Page]:
     folder = benchmark.require("products", "a checkout of scrapinghub/product-extraction-benchmark")
-    pages = [
+    return [
         Page(key, labels["url"], read_gzip(folder / f"dataset/html/{key}.html.gz"), labels)
         for key, labels in json.loads((folder / "dataset/ground-truth.json").read_bytes()).items()
         if benchmark.includes(shop_key(labels["url"]))
     ]
+
+
+def run(benchmark: Benchmark) -> None:
+    pages, folder = read_products(benchmark), benchmark.data_dir / "products"
     values, cpu_ms = extract_all(pages)
     print(f"  swarm: {len(pages)} pages, {sum(map(bool, values))} rows, {cpu_ms:.1f} ms per page")
     print_scores(pages, values, COLUMNS, shows_errors=benchmark.shows_errors)

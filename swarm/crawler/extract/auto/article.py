@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from functools import cached_property
-from itertools import dropwhile
+from itertools import dropwhile, pairwise
 from typing import TYPE_CHECKING, Final
 from urllib.parse import SplitResult, unquote, urljoin, urlsplit
 
@@ -49,7 +49,7 @@ _OTHER_URL: Final = re.compile(
     r"|viewtopic|showthread|products?|collections?|services?|solutions?)[/.]"
 )
 
-#: Evidence for and against an article, rounded from a logistic regression on the benchmark's tune split.
+#: Evidence for and against an article, chosen on the benchmark's tune split.
 WEIGHTS: Final = {
     "article_item": 3,
     "open_graph_article": 2,
@@ -63,11 +63,13 @@ WEIGHTS: Final = {
     "long_text": 1,
     "long_paragraphs": 2,
     "text_dominates": 2,
+    "running_text": 4,
     "archive_url": -10,
     "other_url": -5,
     "product": -5,
     "many_dates": -2,
     "shop": -2,
+    "teasers": -2,
     "undated": -1,
     "short_and_undated": -2,
     "no_headline": -2,
@@ -76,6 +78,14 @@ MIN_SCORE: Final = 5
 LONG_TEXT_CHARS: Final = 4000
 SHORT_TEXT_CHARS: Final = 1500
 LONG_PARAGRAPH_CHARS: Final = 200
+SENTENCE_CHARS: Final = 80
+MIN_RUNNING_CHARS: Final = 400
+#: Running text starts within this many paragraphs of the headline, and has this share of the characters up to its end.
+MAX_LEAD_IN: Final = 15
+MIN_RUNNING_SHARE: Final = 0.9
+#: A list has at least this many headings that link to other pages, or this share of its text in links.
+MIN_TEASERS: Final = 3
+MIN_TEASER_LINK_SHARE: Final = 0.35
 #: What a heading's level adds to its similarity with the page's title. An ``h1`` qualifies without any.
 _HEADLINE_BONUS: Final = {"h1": 0.6, "h2": 0.05}
 MIN_HEADLINE_SCORE: Final = 0.5
@@ -101,8 +111,11 @@ def read_layout(page: HtmlPage, data: PageData) -> Layout:
 def _is_other_type(page: HtmlPage, data: PageData) -> bool:
     """Return whether the page is evidently a home page, an archive or a forum thread."""
     types = [name for item in data.jsonld for name in get_values(item, "@type")]
+    url = urlsplit(data.url)
+    language = re.escape((page.elements("html")[0].attributes.get("lang") or "")[:2])
+    path = re.sub(rf"(?i)^/{language}(?:[-_][a-z][a-z])?(?=/|$)", "", url.path)  # a translation's home page is /de/
     return bool(
-        _is_home(urlsplit(data.url))
+        _is_home(url._replace(path=path))
         or page.elements(_ARCHIVE_BODY)
         or any(name in types for name in _ARCHIVE_TYPES + _FORUM_TYPES)
         or read_microdata(page, *_FORUM_TYPES)
@@ -123,6 +136,7 @@ class _Article:
         span = self.outline.locate(self._headline) if self._headline else None
         self.headline_index = span[-1] if span else -1
         indexes, self._is_text_clear = self.outline.select_body(self.headline_index)
+        self._indexes = indexes
         self._start = span[-1] if span else min(indexes, default=0)
         self._end = max(indexes, default=self._start)
         self._byline = Byline(self.outline, root, self._start, self._end)
@@ -143,7 +157,10 @@ class _Article:
 
     def is_teaser(self) -> bool:
         """Return whether the headline links to another page of the site, as in an archive that shows a whole post."""
-        link = self._find_link(self._headline) if self._headline else None
+        return self._headline is not None and self._links_to_other_page(self._headline)
+
+    def _links_to_other_page(self, heading: LexborNode) -> bool:
+        link = self._find_link(heading)
         if link is None or link.hostname != self._url.hostname:
             return False
         paths = {re.sub(r"/(?:index\.\w+)?$|\.html$", "", unquote(url.path)) for url in (link, self._url)}
@@ -160,6 +177,12 @@ class _Article:
         is_entry = any(self._start in span and self._end in span for span in entries) or any(
             self._end in span for span in bodies
         )
+        is_product = "product" in open_graph_type or any(
+            get_text(item, "@type") in ("Product", "ProductGroup") for item in self._data.jsonld
+        )
+        is_shop = bool(self._page.elements(_CART)) or len(self._page.elements("[class*=price i]")) >= 6
+        is_archive = bool(_ARCHIVE_PATH.search(path)) and not _POST_QUERY.search(self._url.query)
+        has_teasers = self._has_teasers()
         return {
             "article_item": bool(self._items),
             "open_graph_article": open_graph_type == "article",
@@ -173,16 +196,41 @@ class _Article:
             "long_text": len(self.text) > LONG_TEXT_CHARS,
             "long_paragraphs": 2 * long_chars > len(self.text),
             "text_dominates": 2 * len(self.text) > sum(map(len, following)),
-            "archive_url": bool(_ARCHIVE_PATH.search(path)) and not _POST_QUERY.search(self._url.query),
+            # Products, categories and archives may be described in running text too.
+            "running_text": not (is_product or is_shop or is_archive or has_teasers) and self._is_running_text(),
+            "archive_url": is_archive,
             "other_url": bool(_OTHER_URL.search(f"/{self._url.hostname}{path}")),
-            "product": "product" in open_graph_type
-            or any(get_text(item, "@type") in ("Product", "ProductGroup") for item in self._data.jsonld),
+            "product": is_product,
             "many_dates": sum(any(find_dates(text)) for text in lines) >= 4,
-            "shop": bool(self._page.elements(_CART)) or len(self._page.elements("[class*=price i]")) >= 6,
+            "shop": is_shop,
+            "teasers": has_teasers and not self._items,
             "undated": not self._date,
             "short_and_undated": not self._date and len(self.text) < SHORT_TEXT_CHARS,
             "no_headline": self._headline is None,
         }
+
+    def _is_running_text(self) -> bool:
+        """Return whether prose follows the headline with few interruptions, unlike the separate boxes of a list."""
+        body = [self.outline.paragraphs[index] for index in self._indexes]
+        passage = self.outline.paragraphs[self._start + 1 : self._end + 1]
+        return (
+            len(self.text) >= MIN_RUNNING_CHARS
+            and self._indexes[0] - self._start < MAX_LEAD_IN
+            and sum(len(line.text) for line in body) > MIN_RUNNING_SHARE * sum(len(line.text) for line in passage)
+            and any(
+                min(len(first.text), len(second.text)) > SENTENCE_CHARS and _are_siblings(first.element, second.element)
+                for first, second in pairwise(body)
+            )
+        )
+
+    def _has_teasers(self) -> bool:
+        """Return whether links to other pages structure the text."""
+        passage = self.outline.paragraphs[self._start + 1 : self._end + 1]
+        headings = {line.element.mem_id: line.element for line in passage if line.is_heading}
+        link_share = sum(line.link_chars for line in passage) / max(sum(len(line.text) for line in passage), 1)
+        return (
+            link_share > MIN_TEASER_LINK_SHARE or sum(map(self._links_to_other_page, headings.values())) >= MIN_TEASERS
+        )
 
     @cached_property
     def _title(self) -> str:
@@ -231,7 +279,8 @@ class _Article:
             if not span or len(span) > 3 or not (words := _words(self.outline.read_text(element))):
                 continue
             score = max((len(words & title) / len(words | title) for title in titles), default=0)
-            score += _HEADLINE_BONUS.get(element.tag or "", 0)
+            if best is None or not self._links_to_other_page(element):  # teasers below the text may be h1 too
+                score += _HEADLINE_BONUS.get(element.tag or "", 0)
             if score > best_score and not ((link := self._find_link(element)) and _is_home(link)):
                 best, best_score = element, score
         return best
@@ -275,6 +324,10 @@ class _Article:
 
 def _is_home(url: SplitResult) -> bool:
     return bool(_HOME_PATH.fullmatch(url.path)) and not _POST_QUERY.search(url.query) and not url.fragment.strip("!/")
+
+
+def _are_siblings(first: LexborNode, second: LexborNode) -> bool:
+    return first.parent is not None and second.parent is not None and first.parent.mem_id == second.parent.mem_id
 
 
 def _strip_site_name(title: str) -> str:

@@ -26,7 +26,8 @@ _AUTHOR_ELEMENTS: Final = (
     ":is([rel~=author], [itemprop~=author], [class*=author i], [class*=byline i], [class*=writer i],"
     ' a[href*="/author"], [data-testid*=author i])'
 )
-_BY: Final = r"(?:(?:written|authored|posted|published|words|text|story|article)\s)?by\b(?!-)|auth?ors?\s?(?::|$)"
+_BEFORE_BY: Final = r"(?:written|authored|posted|published|added|submitted|words|text|story|article)"
+_BY: Final = rf"(?:{_BEFORE_BY}\s)?by\b(?!-)|auth?ors?\s?(?::|$)"
 _FOREIGN_BY: Final = r"(?:von|par|por|door)"
 _CREDIT: Final = re.compile(
     rf"(?:(?:^|(?<=[\d|•·,—–])\s?|(?<=[ap]m|\s-)\s)(?:{_BY}|{_FOREIGN_BY}(?:\s|$))|\bwritten by)[\s:]*", re.IGNORECASE
@@ -34,6 +35,7 @@ _CREDIT: Final = re.compile(
 _NAME_LABEL: Final = re.compile(rf"^\W*(?:(?:about(?:\sthe)?\s)?(?:{_BY})|about\b|.*posts by\b)?\W*", re.IGNORECASE)
 _NAME_END: Final = re.compile(
     r"[|•·/(<*—–]|\s-\s|\s(?:on|in|at|am|is)\s|\b(?i:last|updated|published|posted|reviewed|edited)\b|\s\d[\d\W]"
+    r"|\s(?:(?:about|almost|over|less than)\s)?(?:an?|\d+)\s\w+\sago\b"
 )
 _NAME_SEPARATOR: Final = re.compile(r",|\s(?:and|&|und|et)\s")
 _UNRELATED: Final = re.compile(r"(?<![a-z])(?:comments?|related|recent|latest|card|teaser|next|prev|previous)(?![a-z])")

@@ -352,3 +352,40 @@ def test_single_word_does_not_override_the_declared_author():
 )
 def test_kicker_is_not_part_of_the_title(heading, title):
     assert find_news(THREE, heading=heading).values["title"] == title
+
+
+def find_plain(body, path="/tea", head=""):
+    return find(f"<html lang=de><title>{HEADLINE}</title>{head}<h1>{HEADLINE}</h1>{body}", f"https://tea.example{path}")
+
+
+def test_running_text_needs_no_date_or_metadata():
+    assert [row.values["text"] for row in find_plain(THREE)] == ["\n\n".join([PROSE] * 3)]
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"body": THREE, "path": "/de-at/"},
+        {"body": THREE, "path": "/category/green"},
+        {"body": THREE, "head": jsonld({"@type": "Product"})},
+        {"body": f"{THREE}<form action=/cart><button>Buy</button></form>"},
+        {"body": "".join(f"<h2><a href=/{number}>Harvest {number}</a></h2>{THREE}" for number in range(3))},
+        {"body": f"<div><h2>Green tea</h2><p>{PROSE}</p></div>" * 3},
+    ],
+    ids=["translated home page", "category", "product", "shop", "teasers", "boxes"],
+)
+def test_prose_on_another_type_of_page_gives_no_row(options):
+    assert find_plain(**options) == []
+
+
+@pytest.mark.parametrize("age", ["almost 5 years", "a day", "3 days"])
+def test_post_with_a_relative_date_has_its_author(age):
+    byline = f"<p><span class=author>Added by <a href=/users/7>Ann Lee</a> <a href=/log>{age}</a> ago</span></p>"
+    html = f"<title>{HEADLINE} - Farm - Tracker</title><h1>Farm</h1><h2>{HEADLINE}</h2>{byline}<div>{THREE}</div>"
+    (row,) = find(html, "https://tea.example/news/3")
+    assert row.values == {"title": HEADLINE, "author": "Ann Lee", "date": None, "text": "\n\n".join([PROSE] * 3)}
+
+
+def test_teaser_that_resembles_the_title_is_not_the_headline():
+    after = "<h1><a href=/coffee>A good year for coffee</a></h1>"
+    assert find_news(THREE, heading="A good spring", after=after).values["title"] == "A good spring"
