@@ -24,6 +24,8 @@ _ARTICLE_META: Final = 'meta[property="og:type"][content=article i]'
 _ARTICLE_TYPE: Final = re.compile(r'(?:NewsArticle|BlogPosting)"')
 _FORUM_TYPE: Final = re.compile(r'(?:DiscussionForumPosting|QAPage)"')
 _NOTE: Final = re.compile(r"admonition|callout|caution|danger|important|note|\btip|warning")
+_FRAME: Final = "header, footer, [role=banner], [role=contentinfo]"
+_SITE_FRAME: Final = f":is({_FRAME}):not(:is({_FRAME}, {MAIN}, article) *)"
 _INSET_NAME: Final = re.compile(r"aside|sidebar")
 #: An ``aside`` with more of its text in links lists related pages.
 _MAX_INSET_LINK_SHARE: Final = 0.3
@@ -48,6 +50,8 @@ class _Letters:
     code: int = 0
     #: In tables with a header.
     tabular: int = 0
+    #: Whether a ``p`` is among its children.
+    has_paragraph: bool = False
 
     def add(self, other: _Letters) -> None:
         self.total += other.total
@@ -82,7 +86,7 @@ def select_content(page: str) -> LexborNode | None:
     counts = _count_letters(body, evidence)
     page_kept = counts[body.mem_id].kept
     is_article = is_article and page_kept >= _MIN_ARTICLE_LETTERS
-    _prune(body, lambda element: _is_boilerplate(element, counts[element.mem_id], page_kept, is_article=is_article))
+    _prune(body, lambda element: _is_boilerplate(element, counts, page_kept, is_article=is_article))
     counts = _count_letters(body, evidence)
     content = _find_container(body, counts, is_article=is_article)
     if is_article and not counts[content.mem_id].code:
@@ -131,6 +135,7 @@ def _count_letters(body: LexborNode, evidence: str) -> dict[int, _Letters]:
         elif element.tag == "table" and element.css_first("thead"):
             letters.tabular = letters.total
         counts[parent].add(letters)
+        counts[parent].has_paragraph |= element.tag == "p"
     return counts
 
 
@@ -140,11 +145,14 @@ def _cut(text: str, *, step: int) -> Iterator[str]:
 
 def _find_container(body: LexborNode, counts: dict[int, _Letters], *, is_article: bool) -> LexborNode:
     page_kept = counts[body.mem_id].kept
+    # On a short page trafilatura keeps the site's header and footer too.
+    framed = sum(counts[frame.mem_id].kept for frame in body.css(_SITE_FRAME) if not frame.css_first(MAIN))
+    is_short = page_kept - framed < _MIN_ARTICLE_LETTERS
     # Of nested candidates, the innermost that is not implausibly small.
     for main in reversed(body.css(MAIN)):
         letters = counts[main.mem_id]
-        # On a very short page trafilatura keeps the menus too, so a heading shows that the content is here.
-        is_plausible = 2 * letters.total > page_kept or (page_kept < _MIN_ARTICLE_LETTERS and main.css_first("h1"))
+        # Where little else is known, a heading shows that the content is here.
+        is_plausible = 2 * letters.total > page_kept or (is_short and main.css_first("h1"))
         if is_plausible and (letters.code or not is_article):
             return main
     if page_kept < _MIN_ARTICLE_LETTERS:
@@ -167,8 +175,8 @@ def _prune(root: LexborNode, is_unwanted: Callable[[LexborNode], bool]) -> None:
             pending += element.iter()
 
 
-def _is_boilerplate(element: LexborNode, letters: _Letters, page_kept: int, *, is_article: bool) -> bool:
-    names = describe(element)
+def _is_boilerplate(element: LexborNode, counts: dict[int, _Letters], page_kept: int, *, is_article: bool) -> bool:
+    names, letters = describe(element), counts[element.mem_id]
     is_kept = letters.kept > min(letters.total / 2, page_kept / 5)
     if is_article and not is_kept and COMMENTS.search(names):
         return True
@@ -176,20 +184,20 @@ def _is_boilerplate(element: LexborNode, letters: _Letters, page_kept: int, *, i
         return False
     if is_hidden(element):  # unless it is the whole content, waiting for a script to reveal it
         return letters.kept <= 0.75 * page_kept
-    if _is_inset(element, letters) or (element.tag == "p" and element.parent and element.parent.tag == "aside"):
+    if _is_inset(element, counts) or (element.tag == "p" and element.parent and element.parent.tag == "aside"):
         names = _INSET_NAME.sub("", names)
     if is_kept or _NOTE.search(names) or (not is_article and (letters.tabular or element.tag in ("a", "span"))):
         return False
     return BOILERPLATE.search(names) is not None
 
 
-def _is_inset(element: LexborNode, letters: _Letters) -> bool:
+def _is_inset(element: LexborNode, counts: dict[int, _Letters]) -> bool:
     """Return whether an element is an ``aside`` of prose among the paragraphs of the content."""
+    letters = counts[element.mem_id]
     if element.tag != "aside" or element.parent is None or letters.linked > _MAX_INSET_LINK_SHARE * letters.total:
         return False
-    is_among_paragraphs = any(sibling.tag == "p" for sibling in element.parent.iter())
     return (
-        is_among_paragraphs
+        counts[element.parent.mem_id].has_paragraph
         and element.parent.tag != "body"
         and element.css_first("p") is not None
         and element.css_first("form, blockquote") is None

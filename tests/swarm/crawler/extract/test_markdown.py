@@ -116,6 +116,11 @@ def test_responses_without_html_content(body: str, content_type: str, markdown: 
     assert convert(body, content_type) == markdown
 
 
-def test_page_with_one_sentence_has_no_site_header():
-    header = "<div><h1>Tea wiki</h1><p>Skip to content, create an account or see the recent changes</p></div>"
+@pytest.mark.parametrize(
+    ("tag", "more"), [("div", ""), ("header", f"<p>{BEFORE}</p><p>{AFTER}</p>")], ids=["short", "long"]
+)
+def test_page_with_one_sentence_has_no_site_header(tag: str, more: str) -> None:
+    header = (
+        f"<{tag}><h1>Tea wiki</h1><p>Skip to content, create an account or see the recent changes</p>{more}</{tag}>"
+    )
     assert convert(f"{header}<main><h1>Pots</h1><p>Use clay.</p></main>") == "# Pots\n\nUse clay."
