@@ -52,6 +52,7 @@ _PAGE_STRUCTURE: Final = "table, h1, main, nav, article, textarea, input[type=pa
 _CONTROLS: Final = "select, textarea, input:not([type=hidden i])"
 #: Controls whose text is not data by itself, unlike the text beside a check box.
 _ENTRIES: Final = f":is({_CONTROLS}):not([type=checkbox i], [type=radio i])"
+_CHECKED: Final = "checked"
 #: The whole text of a pager: positions such as "1..50 out of 60", page numbers, and the names or arrows of its links.
 _PAGER: Final = re.compile(
     r"(?:\b(?:showing|pages?|rows|results|entries|records|items|per|to|out|of|go|first|prev(?:ious)?|next|last|older"
@@ -155,14 +156,24 @@ def _is_layout(table: LexborNode) -> bool:
 def _is_grid(rows: list[_Row]) -> bool:
     """Return whether rows without a header are data: at least two, and half of all, have several values.
 
-    An input or a drop-down list does not count as a value.
+    An input or a drop-down list does not count as a value. A check box after a label does, even if it is not ticked.
     """
-    counts = [sum(bool(cell.text) and not cell.element.css_first(_ENTRIES) for cell in row.cells) for row in rows]
+
+    def is_value(cell: _Cell, row: _Row) -> bool:
+        return not cell.element.css_first(_ENTRIES) if cell.text else bool(row.cells[0].text) and _is_check_box(cell)
+
+    counts = [sum(is_value(cell, row) for cell in row.cells) for row in rows]
     return sum(count > 1 for count in counts) >= max(2, sum(map(bool, counts)) / 2)
 
 
+def _is_check_box(cell: _Cell) -> bool:
+    """Return whether a cell holds only a check box, which says yes or no."""
+    controls = cell.element.css(_CONTROLS) if cell.text in ("", _CHECKED) else []
+    return len(controls) == 1 and (controls[0].attributes.get("type") or "").lower() == "checkbox"
+
+
 def _is_form(rows: list[_Row]) -> bool:
-    """Return whether at least half of the rows are only labels and the controls that follow them."""
+    """Return whether at least half of the rows are only labels and controls, which are not all check boxes."""
 
     def is_label(cell: _Cell) -> bool:
         return cell.element.tag == "th" or cell.text.endswith(":") or cell.element.css_first("label") is not None
@@ -175,7 +186,10 @@ def _is_form(rows: list[_Row]) -> bool:
         labelled = sum(is_label(cell) and is_next for cell, is_next in zip(row.cells, controls[1:], strict=False))
         return 0 < len(others) <= labelled and all(map(is_label, others))
 
-    return bool(rows) and 2 * sum(map(has_fields, rows)) >= len(rows)
+    fields = list(filter(has_fields, rows))
+    return 2 * len(fields) >= len(rows) and any(
+        cell.element.css_first(_CONTROLS) and not _is_check_box(cell) for row in fields for cell in row.cells
+    )
 
 
 def _is_in_hidden_element(element: LexborNode | None) -> bool:
@@ -245,7 +259,7 @@ def _read_cell(cell: LexborNode) -> str:
     if not is_heading and (text := read_text(cell, with_labels=True)):
         return text
     if not is_heading and cell.css_first("input[type=checkbox i][checked]"):
-        return "checked"
+        return _CHECKED
     labels = (image.attributes["alt"] or "" for image in cell.css("img[alt]"))
     return " ".join(word for label in labels if not _FILE_NAME.search(label) for word in label.split())
 

@@ -248,3 +248,21 @@ def test_hidden_forms_and_closed_dialogs_are_not_data(other):
 
 def test_table_in_an_inactive_tab_is_data():
     assert values_of(f"<div hidden>{TEAS.replace('007', '007<input type=checkbox>')}</div>") == [SENCHA]
+
+
+@pytest.mark.parametrize("label", ["<th>{}", "<td>{}", "<td><label>{}</label>"])
+@pytest.mark.parametrize(("state", "value"), [("checked disabled", "checked"), ("", None)])
+def test_labels_with_check_boxes_are_data(label, state, value):
+    rows = "".join(f"<tr>{label.format(name)}<td><input type=checkbox {state}>" for name in ("Organic", "Loose"))
+    assert cells_of(f"<tr>{label.format('Tea')}<td>Sencha{rows}") == [
+        ["Tea", "Sencha"],
+        ["Organic", value],
+        ["Loose", value],
+    ]
+
+
+@pytest.mark.parametrize(
+    "row", ["<td><input type=checkbox><td>Green", "<th>Show<td><input type=checkbox>Notes <input type=checkbox>Tags"]
+)
+def test_options_to_choose_from_are_not_data(row):
+    assert values_of(f"<table><tr>{row}<tr>{row}</table>") == []
