@@ -6,6 +6,7 @@ Each change is preceded by a test of the source, so that pages that do not need 
 from __future__ import annotations
 
 import re
+from collections import defaultdict
 from typing import Final
 
 from selectolax.lexbor import LexborHTMLParser, LexborNode
@@ -14,11 +15,11 @@ __all__: list[str] = []
 
 _PLACEHOLDER: Final = '<template id="'
 #: React's comments at the start and the end of a Suspense or Activity boundary.
-_BOUNDARY_DEPTH: Final = {"$": 1, "$?": 1, "$~": 1, "$!": 1, "&": 1, "/$": -1, "/&": -1}
+_BOUNDARY_STARTS: Final = ("$", "$?", "$~", "$!", "&")
+_BOUNDARY_ENDS: Final = ("/$", "/&")
 #: The part ``S:1`` replaces the placeholder ``B:1`` of a boundary, or ``P:1`` of a segment inside another part.
-_PART_ID: Final = re.compile(r"(.*)S:([0-9a-f]+)")
+_PLACEHOLDER_ID: Final = re.compile(r"(.*)[BP]:([0-9a-f]+)")
 _PARTS: Final = ':is([hidden], table[hidden] :is(tbody, tr, colgroup), svg, math)[id*="S:"]'
-_SEGMENTS: Final = 'template[id*="P:"]'
 #: The end of a comment that text follows.
 _TEXT_AFTER_COMMENT: Final = re.compile(r"-->\s*+[^<]")
 
@@ -29,49 +30,82 @@ def is_streamed(source: str) -> bool:
 
 
 def place_streamed_content(tree: LexborHTMLParser) -> None:
-    """Move the hidden parts at the end of a response into place, as React's inline scripts do."""
-    targets = {element.id: element for element in tree.css("template[id]")}
-    parts = [(match, element) for element in tree.css(_PARTS) if (match := _PART_ID.fullmatch(element.id or ""))]
-    for kind in "PB":
-        for match, part in parts:
-            target = targets.pop(f"{match[1]}{kind}:{match[2]}", None)
-            # A boundary that still lacks a segment failed on the server, and keeps its fallback.
-            if target is not None and not _contains(part, target) and (kind == "P" or not part.css_first(_SEGMENTS)):
-                _replace([target, *_list_fallback(target)] if kind == "B" else [target], part, tree)
+    """Move the hidden parts at the end of a response into place, as React's inline scripts do.
+
+    Parts are placed from the document inwards, so each node moves once, and parts that form a cycle are never reached.
+    """
+    elements = [element for element in tree.css(_PARTS) if element.tag != "template"]
+    templates = tree.css("template[id]")
+    parts = {element.id: element for element in elements}
+    placeholders = _group_by_part(templates, elements)
+    ends = _find_boundary_ends(templates)
+    pending = placeholders[None]
+    while pending:
+        moves: list[tuple[LexborNode, LexborNode]] = []
+        boundaries: list[LexborNode] = []
+        targets = [first := pending.pop()]
+        for target in targets:  # the list grows by the segments of each part
+            match = _PLACEHOLDER_ID.fullmatch(target.id or "")
+            if match and (part := parts.pop(f"{match[1]}S:{match[2]}", None)):
+                moves.append((target, part))
+                for inner in placeholders[part.mem_id]:
+                    (targets if _is_segment(inner) else boundaries).append(inner)
+        # A boundary that still lacks a segment failed on the server, and keeps its fallback.
+        if _is_segment(first) or len(moves) == len(targets):
+            for target, part in moves:
+                _replace(target, ends.get(target.mem_id), part, tree)
+            pending += boundaries
 
 
-def _replace(placeholder: list[LexborNode], part: LexborNode, tree: LexborHTMLParser) -> None:
-    if placeholder[0].parent is None:  # it was in a fallback that has been replaced
+def _is_segment(placeholder: LexborNode) -> bool:
+    return "P:" in (placeholder.id or "")
+
+
+def _group_by_part(templates: list[LexborNode], parts: list[LexborNode]) -> dict[int | None, list[LexborNode]]:
+    """Group placeholders by the ``mem_id`` of the innermost part around them, or None for the document."""
+    owners: dict[int, int | None] = {part.mem_id: part.mem_id for part in parts}
+    groups: dict[int | None, list[LexborNode]] = defaultdict(list)
+    for template in templates:
+        path = []
+        node: LexborNode | None = template
+        while node is not None and node.mem_id not in owners:
+            path.append(node.mem_id)
+            node = node.parent
+        owner = None if node is None else owners[node.mem_id]
+        owners.update(dict.fromkeys(path, owner))
+        groups[owner].append(template)
+    return groups
+
+
+def _find_boundary_ends(templates: list[LexborNode]) -> dict[int, int]:
+    """Map each boundary's placeholder to the comment after its fallback, by ``mem_id``. Minifiers strip comments."""
+    ends = {}
+    for parent in {parent.mem_id: parent for template in templates if (parent := template.parent)}.values():
+        opened = []
+        node = parent.first_child
+        while node is not None:
+            comment = node.comment_content if node.is_comment_node else None
+            if comment in _BOUNDARY_STARTS and node.next is not None:
+                opened.append(node.next.mem_id)
+            elif comment in _BOUNDARY_ENDS and opened:
+                ends[opened.pop()] = node.mem_id
+            node = node.next
+    return ends
+
+
+def _replace(target: LexborNode, end: int | None, part: LexborNode, tree: LexborHTMLParser) -> None:
+    """Replace a placeholder, and the fallback that lasts until the node ``end``, with the children of a part."""
+    if target.parent is None:  # it was in a fallback that has been replaced
         return
-    for node in list(part.iter(include_text=True)):
-        placeholder[0].insert_before(node, move=True)
-    for node in placeholder:
+    for child in list(part.iter(include_text=True)):
+        target.insert_before(child, move=True)
+    while end is not None and not _is_segment(target) and (node := target.next) and node.mem_id != end:
         _keep_links(node, tree)
         node.decompose(recursive=False)
+    target.decompose(recursive=False)
     while part.tag in ("tr", "tbody", "colgroup") and part.parent and not (part.prev or part.next):
         part = part.parent  # a hidden table was only there to carry it
     part.decompose(recursive=False)
-
-
-def _contains(outer: LexborNode, inner: LexborNode | None) -> bool:
-    while inner is not None and inner.mem_id != outer.mem_id:
-        inner = inner.parent
-    return inner is not None
-
-
-def _list_fallback(target: LexborNode) -> list[LexborNode]:
-    """Return the nodes that are shown while a boundary is pending. They are unknown if its comments were stripped."""
-    if target.prev is None or not target.prev.is_comment_node:
-        return []
-    nodes: list[LexborNode] = []
-    depth, node = 0, target.next
-    while node is not None:
-        depth += _BOUNDARY_DEPTH.get(node.comment_content or "", 0) if node.is_comment_node else 0
-        if depth < 0:
-            return nodes
-        nodes.append(node)
-        node = node.next
-    return []
 
 
 def _keep_links(fallback: LexborNode, tree: LexborHTMLParser) -> None:

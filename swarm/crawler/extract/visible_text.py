@@ -7,7 +7,7 @@ Style sheets are not loaded, so an element is judged by its own markup, includin
 | hidden | ``is_hidden``: never read | The element that the user selected; a wrapper of the whole page |
 | text for screen readers | ``is_for_screen_readers``: read if nothing else is | ``text:``, lists and prose keep it |
 | footnote mark | ``is_footnote_mark``: not part of a value | ``text:``, lists and prose keep it |
-| form control | ``read_control``: its displayed value | Lists, products and prose skip controls |
+| form control | ``read_control``: its displayed value | A number beside a printed one; lists, products and prose |
 | superscript | ``separate_superscripts``: never extends a number | Markdown keeps the tag |
 """
 
@@ -36,11 +36,20 @@ _METADATA: Final = frozenset({"title", "desc", "metadata", "annotation"})
 _HIDING_CLASS: Final = re.compile(
     r"(?<!\S)(?:(?:(?:sm|md|lg):)?!?(?:tw[-:]|is-|u-)?hidden!?|hide|d-(?:(?:sm|md|lg)-)?none|sort-?key)(?!\S)"
 )
-#: A class that shows the element again at some width or in some state, as in ``hidden md:block``.
+_DISPLAY: Final = (
+    r"(?:(?:inline-)?(?:block|flex|grid|table)|inline|table-(?:row|cell|column|caption|header|footer)(?:-group)?"
+    r"|contents|list-item|flow-root|line-clamp-\d+|show|visible|not-hidden|unset|initial|revert)"
+)
+_WIDTH: Final = r"(?:sm|md|lg|\d?x{1,3}l|medium|large|tablet|laptop|desktop|wide(?:screen)?)(?:-up)?"
+#: A class that shows the element again at some width or in some state. Sites name their own widths and prefixes.
 _SHOWING_CLASS: Final = re.compile(
-    r"(?:(?<!print):!?(?:tw-)?|(?<!\S)d-(?:sm|md|lg|xx?l)-)"
-    r"(?:(?:inline-)?(?:block|flex|grid|table)|inline|table-[a-z-]+|contents|list-item|flow-root|line-clamp-\d+)!?(?!\S)"
-    r"|(?<!\S)(?:visible|show)"
+    rf"""(?:
+        (?<!print):!?(?:[a-z]+-)?{_DISPLAY}\]?                  # md:block, wide:u-flex, md:[display:block]
+      | (?<![a-z])(?:d-(?!print)\w+|{_WIDTH})[-_]+{_DISPLAY}    # d-md-block, lg-flex
+      | (?<![a-z]){_DISPLAY}(?:@(?!print)[\w-]+|[-_]+{_WIDTH})  # u-block@md, is-flex-desktop
+    )!?(?!\S)
+    | (?<!\S)(?:visible|show)""",
+    re.VERBOSE,
 )
 _MAY_BE_HIDDEN: Final = (
     f":is({', '.join(sorted(_NOT_RENDERED))}, dialog, [hidden], [style], [class*=hid], [class*=-none], [class*=sort])"
@@ -64,6 +73,11 @@ _RAISED_CENTS: Final = re.compile(
 #: ``join_text`` inserts this noncharacter before two digits whose class names them cents.
 _CENTS: Final = "\ufdd2"
 _NAMED_CENTS: Final = re.compile(rf"(?<![\d.,])(?P<whole>{_WHOLE}){_CENTS}(?=\d\d(?!\d))")
+#: ``|`` is a line break here. The quantity after a price is often in a form of its own.
+_ENDS_IN_AMOUNT: Final = re.compile(rf"(?:\d|(?:{CURRENCY}\s?\d[\d.,]*+|\d\s?{CURRENCY})[\s|]*+)$")
+_STARTS_WITH_AMOUNT: Final = re.compile(rf"\s*{CURRENCY}?\s?\d")
+#: How many runs beside a control are examined: enough for a currency, an amount, cents and the gaps between tags.
+_AMOUNT_RUNS: Final = 10
 _RAISED_DIGITS: Final = re.compile(rf"(?<=\d){SUPERSCRIPT}(?=[-−+]?\d)")
 _HIDING_STYLE: Final = re.compile(r"(?<![\w-])(?:display\s*:\s*none|visibility\s*:\s*hidden)", re.IGNORECASE)
 _CENTS_CLASS: Final = re.compile(r"(?:(?<![a-zA-Z])c|C)ents?(?![a-z])|(?i:decimal|fraction)")
@@ -97,6 +111,8 @@ class Run(NamedTuple):
 
 #: The edge of a block element. Compare by identity.
 LINE_BREAK: Final = Run("\n")
+#: The start of a table cell, in addition to its ``LINE_BREAK``.
+_NEW_CELL: Final = Run()
 
 
 def decode_entities(text: str) -> str:
@@ -186,7 +202,11 @@ def join_text(runs: Iterable[Run]) -> str:
     """Return the text of runs, with whitespace collapsed."""
     pieces = []
     was_raised = False
-    for run in runs:
+    runs = list(runs)
+    for index, run in enumerate(runs):
+        if run.is_control and _is_beside_amount(runs, index):
+            pieces.append(" ")
+            continue
         # A class such as "fraction" may also hold the whole amount, so it counts only for two digits.
         if run.is_cents and len(run.text) == len("99"):
             pieces.append(_CENTS)
@@ -198,6 +218,17 @@ def join_text(runs: Iterable[Run]) -> str:
     if _CENTS in text:
         text = _NAMED_CENTS.sub(_add_decimal_mark, text).replace(_CENTS, "")
     return " ".join(separate_superscripts(text).split())
+
+
+def _is_beside_amount(runs: list[Run], index: int) -> bool:
+    """Return whether a control's number would seem part of a printed one, as a quantity does in ``$5 1``."""
+    before, after = (
+        "".join("#" if run is _NEW_CELL or run.is_control else "|" if run is LINE_BREAK else run.text for run in side)
+        for side in (runs[max(0, index - _AMOUNT_RUNS) : index], runs[index + 1 : index + 1 + _AMOUNT_RUNS])
+    )
+    return runs[index].text.strip().isdecimal() and bool(
+        _ENDS_IN_AMOUNT.search(before.rstrip()) or _STARTS_WITH_AMOUNT.match(after)
+    )
 
 
 def read_runs(fragment: str) -> Iterator[Run]:
@@ -240,6 +271,8 @@ def iter_runs(root: LexborNode) -> Iterator[Run]:
                 if value := read_control(node):
                     yield Run(f" {value} ", is_control=True)
             elif tag not in _METADATA or not node.css_matches("svg *, math *"):
+                if tag == "td":
+                    yield _NEW_CELL
                 if BLOCK.fullmatch(tag):
                     yield LINE_BREAK
                     pending.append((None, LINE_BREAK))

@@ -12,7 +12,7 @@ from typing import Final
 
 from selectolax.lexbor import LexborNode
 
-from swarm.crawler.extract.auto.body.layout import Layout
+from swarm.crawler.extract.auto.body.layout import Layout, Totals
 from swarm.crawler.extract.auto.body.model import choose_paragraphs
 from swarm.crawler.extract.auto.paragraph import Paragraph
 from swarm.crawler.extract.boilerplate import NEVER_CONTENT
@@ -62,12 +62,17 @@ class Outline:
 
     def _find_notes(self, body: list[int]) -> Iterator[int]:
         """Yield the paragraphs of the boxes of prose within a text. The model's training labels leave most out."""
-        for box in self._root.css("aside, .admonition, [role=note]") if body else ():
+        if not body:
+            return
+        links = Totals(2 * line.link_chars >= len(line.text) for line in self.paragraphs)
+        start = body[0] + 1
+        for box in self._root.css("aside, .admonition, [role=note]"):
             span = self.locate(box)
-            if span and body[0] < span.start and span.stop <= body[-1] and not box.css_first(_NOT_IN_NOTE):
-                note = self.paragraphs[span.start : span.stop]
-                if note[-1].text.endswith(".") and all(2 * line.link_chars < len(line.text) for line in note):
-                    yield from span
+            if not span or span.start < start or span.stop > body[-1] or links[span]:
+                continue
+            if self.paragraphs[span[-1]].text.endswith(".") and not box.css_first(_NOT_IN_NOTE):
+                yield from span
+                start = span.stop
 
     def _read(self) -> None:
         skipped = {element.mem_id for element in self._root.css(f"head, {NEVER_CONTENT}")}

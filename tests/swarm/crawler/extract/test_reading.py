@@ -57,11 +57,21 @@ def test_the_streamed_part_of_an_article_is_read(field: str, each: str | None) -
         (pending(0), '<div hidden id="S:0">a<template id="P:1"></template></div>', "Loading"),
         ('a<template id="B:0"></template>c', late(0, "b"), "abc"),
         ("a", late(0, pending(0)), "a"),
+        ("a", late(0, f"b{pending(1)}{late(1, pending(0))}"), "a"),
+        (pending(0), late(1, "b") + late(0, f"a{pending(1)}"), "ab"),
     ],
-    ids=["nested", "in-fallback", "segment", "failed", "minified", "circular"],
+    ids=["nested", "in-fallback", "segment", "failed", "minified", "circular", "circular-nested", "inner-first"],
 )
 def test_streamed_parts_are_placed_as_react_places_them(main: str, rest: str, text: str) -> None:
     assert read(f"<main>{main}</main>{rest}", "main text:") == text
+
+
+@pytest.mark.parametrize("kind", "PB")
+def test_a_long_chain_of_streamed_parts_is_placed(kind: str) -> None:
+    count = 5000  # moving each part again with its predecessor takes minutes
+    parts = [late(number, f'a<template id="{kind}:{number + 1}"></template>') for number in range(count)]
+    page = f'<main><template id="{kind}:0"></template></main>{"".join(reversed(parts))}'
+    assert read(page, "main text:") == "a" * count
 
 
 def test_streamed_rows_join_their_table() -> None:
@@ -115,7 +125,13 @@ def test_a_divided_sku_is_read_whole(attribute: str) -> None:
         ("d-none", False),
         ("flex md:hidden", False),
         ("hidden md:flex-row", False),
+        ("hidden code-block print:block d-print-block", False),
         ("hidden md:block", True),
+        ("hidden wide:u-flex", True),
+        ("hidden min-[900px]:[display:block]", True),
+        ("hidden lg-flex", True),
+        ("u-hidden u-block@wide", True),
+        ("d-none d-desktop-block", True),
         ("hidden lg:table-row", True),
         ("d-none d-md-inline", True),
         ("overflow-hidden hidden-xs max-md:hidden", True),
@@ -150,6 +166,11 @@ def test_extractors_agree_on_what_a_class_hides(classes: str, is_visible: bool) 
         ("<del>$20</del> $15", "$20 $15", 15),
         ("<span class=sortkey>0007</span>1.5", "1.5", 1.5),
         ("<input value=12> kg", "12 kg", 12),
+        ("$5 <input value=1>", "$5", 5),
+        ("<input value=1> <b>$</b>5", "$5", 5),
+        ("<p>5 €</p> <form> <select><option>1</select></form>", "5 €", 5),
+        ("$5 <select><option>Large</select>", "$5 Large", 5),
+        ("$<input value=5>", "$ 5", 5),
         ("<input type=hidden value=7><input type=submit value=8>", None, None),
         ("<select><option>1<option selected>2<option>3</select>", "2", 2),
         ("<select><option>1<option>2</select>", "1", 1),
@@ -172,6 +193,18 @@ def test_a_cell_agrees_with_the_filters(cell: str, text: str | None, number: flo
 )
 def test_form_values_and_labels_give_way_to_a_printed_number(content: str, number: float) -> None:
     assert read(f"<p>{content}</p>", "p number:") == number
+
+
+@pytest.mark.parametrize(
+    ("content", "text"),
+    [
+        ("<table><tr><td>$5<td><input value=2><td>$10</table>", "$5 2 $10"),
+        ("Page <input value=2> of 10", "Page 2 of 10"),
+        ("<input value=1><input value=5><input value=2024>", "1 5 2024"),
+    ],
+)
+def test_a_form_value_is_kept_where_it_cannot_be_misread(content: str, text: str) -> None:
+    assert read(f"<div>{content}</div>", "div text:") == text
 
 
 def test_an_article_has_no_line_numbers_and_keeps_exponents_apart() -> None:
