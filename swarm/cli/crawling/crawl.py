@@ -75,7 +75,7 @@ if TYPE_CHECKING:
             "page through a JSON API",
             "swarm crawl https://api.example/items --each json:items -e name=json:name --next-param page=+1",
         ),
-        ("save page text as Markdown", "swarm crawl https://docs.example/ --markdown -o docs.jsonl"),
+        ("save each page as a Markdown file", "swarm crawl https://docs.example/ --markdown -o docs/"),
         ("crawl one section", "swarm crawl https://docs.example/guide/ --scope prefix -e title=h1::text"),
         ("skip some pages", "swarm crawl https://shop.example/ --exclude '*/reviews/*' -e title=h1::text"),
         (
@@ -108,6 +108,7 @@ def crawl(definition: JobDefinition) -> int:
     from swarm.crawler.jobs.crawls import build_rules, build_submission
     from swarm.crawler.outputs.downloads import save_files
     from swarm.crawler.outputs.saving import save
+    from swarm.crawler.outputs.target import has_markdown_field
     from swarm.crawling import submit_crawl
     from swarm.storage.outfile import clean_up_on_signals
 
@@ -122,7 +123,8 @@ def crawl(definition: JobDefinition) -> int:
                 "a schedule cannot write the files of --download or --screenshot to its output",
                 hint=f"omit -o, and save each run with: swarm results {recorder.name} --follow -o FILE",
             )
-    target = target_of(definition["output"], output_format, definition["table"], no_ids=no_ids)
+    markdown = has_markdown_field(definition["extract"])
+    target = target_of(definition["output"], output_format, definition["table"], no_ids=no_ids, markdown=markdown)
     request = RequestArguments(**definition.select(Part.REQUEST)).for_urls(lambda: crawl_rules.start)
     local_settings, draft = definition.select(Part.LOCAL), definition
     if definition["example"]:

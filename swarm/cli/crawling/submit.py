@@ -27,7 +27,7 @@ from swarm.cli.options.payment import check_paid as check_paid  # noqa: PLC0414 
 from swarm.cli.options.requests import RequestArguments
 from swarm.cli.options.sources import STDIN, InputOptions, Urls, is_file, open_urls
 from swarm.crawler.jobs.options import Part
-from swarm.crawler.outputs.target import TABLE
+from swarm.crawler.outputs.target import TABLE, has_markdown_field
 from swarm.errors import ConfigurationError, SwarmError
 from swarm.formatting.terminal import unwrap
 
@@ -89,7 +89,7 @@ def submit(definition: JobDefinition, *, as_json: bool) -> int:
         raise ConfigurationError(
             "--output cannot be used with --detach or --json", hint="export later with: swarm results"
         )
-    target = target_of(output, output_format, table, no_ids=no_ids)
+    target = target_of(output, output_format, table, no_ids=no_ids, markdown=has_markdown_field(definition["extract"]))
     if detach and wait:
         raise ConfigurationError("--detach and --wait cannot be used together", hint="choose one")
     if detach and not is_logged_in():

@@ -6,9 +6,10 @@ import sys
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final, TypeVar
 
+from swarm.cli.base import print_warning
 from swarm.cli.flags import add_flags
 from swarm.crawler.outputs.formats import FORMATS
-from swarm.crawler.outputs.target import DATABASES, Target, read_target
+from swarm.crawler.outputs.target import DATABASES, Target, describe_unknown_extension, read_target
 from swarm.errors import ConfigurationError
 
 __all__ = ["output_options", "target_of", "without_ids"]
@@ -24,14 +25,22 @@ def output_options(command: Decorated) -> Decorated:
     return add_flags(("output", "output_format", "table", "no_ids"))(command)
 
 
-def target_of(output: str | None, output_format: str | None, table: str, *, no_ids: bool) -> Target | None:
+def target_of(
+    output: str | None, output_format: str | None, table: str, *, no_ids: bool, markdown: bool = False
+) -> Target | None:
     """Validate the output options before any work starts, and return the target, or None for stdout.
 
     Raises:
         ConfigurationError, OSError: The target is not writable or does not support the format.
     """
     if output is not None:
-        target = read_target(output, output_format, table=table)
+        try:
+            target = read_target(output, output_format, table=table, markdown=markdown)
+        except IsADirectoryError as exc:
+            hint = "name a file; a folder requires a job with --markdown, and no --format"
+            raise ConfigurationError(f"{output}: {exc.strerror}", hint=hint) from exc
+        if output_format is None and (warning := describe_unknown_extension(target)):
+            print_warning(warning)
         if no_ids and target.format in DATABASES:
             raise ConfigurationError(
                 f"--no-ids cannot be used with {target.name}: a database table needs the IDs to avoid duplicate rows",

@@ -126,7 +126,7 @@ def results(
         raise ConfigurationError("--accept applies to one run and cannot be used with --follow")
     flags = {"accept": accept, "failed": failed, "changed": changed, "no_ids": no_ids, "by_url": by_url}
     if not follow:
-        target = target_of(output, output_format, table, no_ids=no_ids)
+        target = target_of(output, output_format, table, no_ids=no_ids, markdown=True)
         with open_job(job, ipfs, ipfs_timeout_s) as source, clean_up_on_signals():
             return write_job(source.client, source.job, target, output_format, bodies, name=source.name, **flags)
     if job is None or output is None or is_archive(job):
@@ -136,7 +136,7 @@ def results(
     with connect() as client, clean_up_on_signals():
 
         def write(run: str, name: str) -> int:
-            run_target = target_of(name, output_format, table, no_ids=no_ids)
+            run_target = target_of(name, output_format, table, no_ids=no_ids, markdown=True)
             return write_job(client, run, run_target, output_format, bodies, name=run, **flags)
 
         return _follow(client, job, output, write)
@@ -203,12 +203,15 @@ def write_job(
     """
     from swarm.cli.output import number_of
     from swarm.cli.results.verdicts import print_verdict
+    from swarm.crawler.outputs.saving import lacks_markdown
     from swarm.model import Status
 
     name = name or job
     argument = shell.join([name])
     with expect_job(client, job):
         view = client.job(job)
+    if target is not None and lacks_markdown(client, job, target):
+        target = target_of(target.location, output_format, target.table, no_ids=no_ids)
     if accept:
         accept_run(client, job)
     save_body = partial(save_bodies, client, directory=Path(bodies), by_url=by_url) if bodies else None

@@ -38,7 +38,7 @@ _TaskRows = tuple["Result", list[dict[str, Any]], list[str]]
     examples=[
         ("extract another field from the latest job", "swarm parse -e price=.price::text -o prices.csv"),
         ("extract products without selectors", "swarm parse --auto product -o products.csv"),
-        ("convert the pages to Markdown", "swarm parse --markdown -o pages.jsonl"),
+        ("convert the pages to Markdown", "swarm parse --markdown -o pages/"),
         ("write to a second database table", "swarm parse -e price=.price::text -o shop.sqlite --table prices"),
         (
             "extract one row per review",
@@ -72,15 +72,16 @@ def parse(
     from swarm.cli.output import number_of
     from swarm.content.steps import JOIN_KEY
     from swarm.crawler.outputs.guard import check_empty_run, check_verdict
+    from swarm.crawler.outputs.markdown.documents import build_entries
     from swarm.crawler.outputs.output import open_output
-    from swarm.crawler.outputs.target import ARCHIVE_FORMATS
+    from swarm.crawler.outputs.target import ARCHIVE_FORMATS, MARKDOWN_FORMATS, has_markdown_field
     from swarm.storage.outfile import clean_up_on_signals
     from swarm.wire import ACCESS_LOST
 
     if not extract:
         raise ConfigurationError("--extract or --auto is required", hint="example: --extract title=h1::text")
     spec = task_spec(extract, each, require, None, schema, here=True)
-    target = target_of(output, output_format, table, no_ids=no_ids)
+    target = target_of(output, output_format, table, no_ids=no_ids, markdown=has_markdown_field(spec["extract"]))
     if target is not None and target.format in ARCHIVE_FORMATS:
         raise ConfigurationError(
             f"{target.name}: this format stores pages, not extracted fields", hint="use swarm results to write it"
@@ -113,12 +114,15 @@ def parse(
             run += "+no-ids" * no_ids
             with open_output(target, run) as writer:
                 has_data, pages = bool(writer.known), 0
-                for result, task_rows, emptied in repairs.watch(
-                    _parse_job(client, job, spec, errors, known=writer.known)
-                ):
+                is_markdown = target.format in MARKDOWN_FORMATS
+                parsed = _parse_job(client, job, spec, errors, known=writer.known, is_markdown=is_markdown)
+                for result, task_rows, emptied in repairs.watch(parsed):
                     valid = [*without_ids(valid_rows(task_rows, broken), no_ids)]
                     writer.add(result.task, valid, is_final=bool(valid), emptied=emptied, position=result.position)
                     has_data, pages = has_data or bool(valid), pages + 1
+                for result in client.results(job) if is_markdown else ():
+                    if entries := build_entries(result, (), ()):  # links may lead to a duplicate
+                        writer.add(result.task, entries, is_final=False, position=result.position)
                 if writer.has_previous:
                     # New selectors can recover lost rows, but not pages that the site never served.
                     check_verdict(target, [warning for warning in warnings if warning.field == ACCESS_LOST])
@@ -127,7 +131,9 @@ def parse(
                 written = writer.finish()
         if repairs.done:
             client.end_warnings(job, repairs.done)
-    click.echo(f"{number_of(written, 'row')}{f' in {target.name}' if target else ''}", err=True)
+    click.echo(
+        f"{number_of(written, target.item_noun if target else 'row')}{f' in {target.name}' if target else ''}", err=True
+    )
     if not (written or broken or errors):
         click.echo(f"no selector matched in job {source.name}; to select another job, run: swarm parse JOB", err=True)
     report_invalid_rows(broken)
@@ -160,7 +166,13 @@ class _RepairTracker:
 
 
 def _parse_job(
-    client: Client, job: str, spec: Mapping[str, Any], errors: list[str], *, known: Container[str] = ()
+    client: Client,
+    job: str,
+    spec: Mapping[str, Any],
+    errors: list[str],
+    *,
+    known: Container[str] = (),
+    is_markdown: bool = False,
 ) -> Iterator[_TaskRows]:
     """Yield the rows of each task that is not in ``known``. The pages of a batch are parsed concurrently."""
     from anyio.from_thread import start_blocking_portal
@@ -182,7 +194,7 @@ def _parse_job(
                 globs = tuple(client.task(selected[0].result.task).spec.get("extract_from", ()))
             if globs:
                 selected = [page for page in selected if matches(page.outcome.final_url or page.outcome.url, globs)]
-            yield from portal.call(_parse_batch, parser, selected, spec, errors)
+            yield from portal.call(_parse_batch, parser, selected, spec, errors, is_markdown)
             done += len(pages)
             if show_progress:
                 click.echo(f"\r{done} pages", nl=False, file=unwrap(sys.stderr))
@@ -200,11 +212,12 @@ def _list_readable(client: Client, job: str, errors: list[str]) -> Iterator[Resu
 
 
 async def _parse_batch(
-    parser: Any, pages: Sequence[Page], spec: Mapping[str, Any], errors: list[str]
+    parser: Any, pages: Sequence[Page], spec: Mapping[str, Any], errors: list[str], is_markdown: bool
 ) -> list[_TaskRows]:
     import trio
 
     from swarm.api.results import WARNING, describe_rendering
+    from swarm.crawler.outputs.markdown.documents import describe_page
     from swarm.web.capture import Capture, TaskFailed
     from swarm.web.encodings import charset_of
 
@@ -232,6 +245,7 @@ async def _parse_batch(
         rows[number] = []
         if parsed.found and parsed.found.issuperset(spec.get("require", ())):
             ids = {"_url": outcome.url, "_task": page.result.task, "_cid": page.result.cid}
+            ids |= describe_page(page) if is_markdown else {}
             warning = {name: text for name, text in describe_rendering(outcome).items() if name == WARNING}
             rows[number] = [ids | orjson.loads(line) | warning for line in parsed.records.splitlines()]
 

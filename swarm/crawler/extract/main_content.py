@@ -158,7 +158,9 @@ def _find_container(body: LexborNode, counts: dict[int, _Letters], *, is_article
     if page_kept < _MIN_ARTICLE_LETTERS:
         return body
     penalty = _ARTICLE_PENALTY if is_article else _OTHER_PENALTY
-    candidates = reversed(body.css("body, main, article, section, div:not(pre *), td:not(pre *)"))
+    elements = reversed(body.css("body, main, article, section, div:not(pre *), td:not(pre *)"))
+    # An empty element would beat content whose score a long list of links makes negative.
+    candidates = (element for element in elements if counts[element.mem_id].score(penalty=0))
     return max(candidates, key=lambda element: counts[element.mem_id].score(penalty))
 
 

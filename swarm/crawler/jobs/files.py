@@ -220,7 +220,9 @@ def _map_path(option: Option, text: str, function: Callable[[str], str], *, comm
         return f"{prefix}@{function(name)}" if at and is_file else None
     is_path = option.is_path or (option is _URLS and command != "crawl")
     is_inline = text == "-" or "://" in text or (option.kind is Kind.OBJECT and text.lstrip().startswith("{"))
-    return function(text) if is_path and not is_inline else None
+    if not is_path or is_inline:
+        return None
+    return os.path.join(function(text), "") if text.endswith("/") else function(text)  # the slash marks a folder
 
 
 def _format(value: Any) -> str:

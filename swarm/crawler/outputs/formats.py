@@ -15,6 +15,7 @@ import attrs
 import orjson
 
 from swarm.crawler.outputs.csv_file import count_csv, write_csv, write_excel, write_tsv
+from swarm.crawler.outputs.markdown.documents import count_documents, write_documents
 from swarm.formatting.terminal import wrap
 from swarm.storage.outfile import open_outfile
 
@@ -101,4 +102,5 @@ FORMATS: Final[Mapping[str, Format]] = {
     # Excel recognises UTF-16 in every locale, but UTF-8 only with a byte order mark.
     "excel": Format(write_excel, "utf-16-le", partial(count_csv, encoding="utf-16-le")),
     "parquet": Format(_write_parquet, None, _count_parquet),
+    "markdown": Format(write_documents, count=count_documents),
 }

@@ -13,13 +13,15 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from typing import IO, TYPE_CHECKING, Any, Protocol
 
+import attrs
 import orjson
 
 from swarm.crawler.outputs.destination import Destination
 from swarm.crawler.outputs.formats import FORMATS
 from swarm.crawler.outputs.incomplete import check_rows
+from swarm.crawler.outputs.markdown.documents import is_document
 from swarm.crawler.outputs.spool import Spool, spool_directory
-from swarm.crawler.outputs.target import ARCHIVE_FORMATS, DATABASES, Target
+from swarm.crawler.outputs.target import ARCHIVE_FORMATS, DATABASES, MARKDOWN_FILE, MARKDOWN_FOLDER, Target
 from swarm.errors import SwarmError
 from swarm.model import TaskId
 from swarm.storage.outfile import translate_write_errors
@@ -86,7 +88,7 @@ def open_output(target: Target, run: str) -> Iterator[Output]:
             else:
                 yield table
         return
-    with contextlib.closing(_File(target, run)) as file:
+    with contextlib.closing((_Folder if target.format == MARKDOWN_FOLDER else _File)(target, run)) as file:
         yield file
 
 
@@ -183,11 +185,16 @@ class _File:
     def finish(self, *, may_shrink: bool = True) -> int:
         with self._discard_on_error():
             self._spool.flush()
+        written = self._replace(_Rows(self._spool), may_shrink=may_shrink)
+        self._spool.delete()
+        return written
+
+    def _replace(self, rows: Iterable[dict[str, Any]], *, may_shrink: bool) -> int:
         with self._destination.open(self._encoding) as file:
             written = self._write(self._spool, file)
             if not may_shrink:
-                self._destination.check_size(file, _Rows(self._spool))
-        self._spool.delete()
+                is_markdown = self._target.format == MARKDOWN_FILE
+                self._destination.check_size(file, filter(is_document, rows) if is_markdown else rows)
         return written
 
     def close(self) -> None:
@@ -203,6 +210,26 @@ class _File:
         except SwarmError:
             self._spool.delete()
             raise
+
+
+class _Folder(_File):
+    """A folder of Markdown files. Its rows are spooled like those of a single file."""
+
+    def __init__(self, target: Target, run: str) -> None:
+        from swarm.crawler.outputs.markdown.folder import Folder
+
+        self._folder = Folder(target.location)
+        super().__init__(attrs.evolve(target, format=MARKDOWN_FILE), run)
+        self.identify = self._folder.identify
+
+    @property
+    def has_previous(self) -> bool:
+        return bool(self._folder.list_pages())
+
+    def _replace(self, rows: Iterable[dict[str, Any]], *, may_shrink: bool) -> int:
+        if not may_shrink:
+            check_rows(self._target, len(self._folder.list_pages()), filter(is_document, rows))
+        return self._folder.write(rows)
 
 
 #: One function that encodes a task's spool entry, and one that writes the final file from all entries.

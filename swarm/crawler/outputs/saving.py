@@ -13,9 +13,18 @@ from swarm.crawler.outputs.downloads import save_files
 from swarm.crawler.outputs.formats import write_rows
 from swarm.crawler.outputs.guard import check_empty_run, check_verdict, has_values
 from swarm.crawler.outputs.incomplete import is_marked_incomplete, may_shrink, record_verdict
+from swarm.crawler.outputs.markdown.documents import TEXT, build_entries
 from swarm.crawler.outputs.output import open_output
 from swarm.crawler.outputs.rows import rows_of
-from swarm.crawler.outputs.target import ARCHIVE_FORMATS, DATABASES, TABLE, Target, read_target
+from swarm.crawler.outputs.target import (
+    ARCHIVE_FORMATS,
+    DATABASES,
+    MARKDOWN_FORMATS,
+    TABLE,
+    Target,
+    has_markdown_field,
+    read_target,
+)
 from swarm.crawler.outputs.verdict import Evidence
 from swarm.model import DISCARDED, Status
 from swarm.wire import RECHECK_KEY
@@ -58,7 +67,7 @@ def save(
         job: The job ID.
         output: A file name, ``postgresql://HOST/DATABASE`` or ``s3://BUCKET/KEY``. The extension selects the format:
             ``.jsonl`` (the default), ``.json``, ``.csv``, ``.tsv``, ``.parquet``, ``.sqlite``, ``.warc``, ``.wacz``
-            or ``.car``.
+            or ``.car``. For a job with ``markdown``, a ``.md`` file or a folder such as ``docs/`` gets Markdown.
         table: The table name, if the output is a database.
         rows: A function that returns the rows to write for a ``Result``. The default omits failures.
         chosen: A label for a custom ``rows`` function. A call resumes only an export with the same label.
@@ -83,7 +92,9 @@ def save(
 
             save(client, job, "pages.parquet")
     """
-    target = output if isinstance(output, Target) else read_target(output, table=table)
+    target = output if isinstance(output, Target) else read_target(output, table=table, markdown=True)
+    if lacks_markdown(client, job, target):
+        target = read_target(target.location, table=table)
     is_file = not (target.is_stream or "://" in target.location)
     directory = Path(target.location).parent if is_file else Path()
 
@@ -103,6 +114,8 @@ def save(
         return write_rows(_stream_rows(client, job, on_result, rows), target.format, target.location)
 
     load = partial(_with_pages, client) if target.format in ARCHIVE_FORMATS else partial(_with_rows, rows)
+    if is_markdown := target.format in MARKDOWN_FORMATS:
+        load = partial(_with_documents, client, rows)
     with open_output(target, f"{job}+{chosen}" if chosen else job) as writer:
         has_data, pages, evidence = bool(writer.known), 0, Evidence()
         # A finished table also has the rows of results with gaps, which the verdict needs to see again.
@@ -114,7 +127,7 @@ def save(
                 pages += result.status != Status.FAILED
                 # Joined rows are written again, because a detail page may have been retried since.
                 if result.problem is None and (result.task not in writer.known or result.role):
-                    is_extracted = result.records and target.format not in ARCHIVE_FORMATS
+                    is_extracted = is_markdown or (result.records and target.format not in ARCHIVE_FORMATS)
                     has_data = has_data or (has_values(result.records) if is_extracted else bool(items))
                     # Nothing is final before there is data, so a known task proves that the run is not empty.
                     # Nor is a result with a gap, which the verdict needs to see.
@@ -137,6 +150,16 @@ def save(
     return written
 
 
+def lacks_markdown(client: Client, job: str, target: Target) -> bool:
+    """Return whether a target was read as a Markdown output, although the job has no such field."""
+    if target.format not in MARKDOWN_FORMATS or (task := next(iter(client.tasks(job=job)), None)) is None:
+        return False
+    if "extract" in task.spec:
+        return not has_markdown_field(task.spec["extract"])
+    rows = (row for result in client.results(job) for row in result.records)  # an archive does not keep selectors
+    return TEXT not in next(rows, {})
+
+
 def _list_emptied_urls(result: Result) -> Sequence[str]:
     """Return the URLs that were read successfully and have no rows of their own."""
     if result.role in ("detail", "file"):
@@ -153,6 +176,13 @@ def _with_rows(
     rows: Callable[[Result], Iterable[Mapping[str, Any]]], results: Sequence[Result]
 ) -> Iterator[tuple[Result, Sequence[Any]]]:
     return ((result, [*rows(result)] if result.problem is None else ()) for result in results)
+
+
+def _with_documents(
+    client: Client, rows: Callable[[Result], Iterable[Mapping[str, Any]]], results: Sequence[Result]
+) -> Iterator[tuple[Result, Sequence[Any]]]:
+    for result, pages in _with_pages(client, results):
+        yield result, build_entries(result, rows(result), pages) if result.problem is None else ()
 
 
 def _with_pages(client: Client, results: Sequence[Result]) -> Iterator[tuple[Result, Sequence[Any]]]:

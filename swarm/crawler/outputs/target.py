@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import stat
+from collections.abc import Mapping
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Final
@@ -23,8 +24,12 @@ __all__ = ["ARCHIVE_FORMATS", "DATABASES", "FORMAT_NAMES", "TABLE", "Target", "r
 ARCHIVE_FORMATS: Final = ("warc", "wacz", "car")
 #: Formats that are updated in place, keeping unrelated rows.
 DATABASES: Final = ("sqlite", "postgresql")
+#: One Markdown file, and a folder of them. They are selected by the output's name, not by ``--format``.
+MARKDOWN_FILE: Final = "markdown"
+MARKDOWN_FOLDER: Final = "markdown folder"
+MARKDOWN_FORMATS: Final = (MARKDOWN_FILE, MARKDOWN_FOLDER)
 #: The choices of ``--format``.
-FORMAT_NAMES: Final = (*FORMATS, "sqlite", *ARCHIVE_FORMATS)
+FORMAT_NAMES: Final = (*(name for name in FORMATS if name != MARKDOWN_FILE), "sqlite", *ARCHIVE_FORMATS)
 #: The default table name.
 TABLE: Final = "pages"
 #: File extensions that differ from their format's name.
@@ -73,7 +78,7 @@ class Target:
     @property
     def item_noun(self) -> str:
         """The noun for the target's items in messages."""
-        return "page" if self.format in ARCHIVE_FORMATS else "row"
+        return "page" if self.format in (*ARCHIVE_FORMATS, *MARKDOWN_FORMATS) else "row"
 
     @property
     def is_object(self) -> bool:
@@ -81,10 +86,10 @@ class Target:
         return self.location.startswith("s3://")
 
 
-def read_target(output: str, output_format: str | None = None, *, table: str = TABLE) -> Target:
+def read_target(output: str, output_format: str | None = None, *, table: str = TABLE, markdown: bool = False) -> Target:
     """Parse and validate a file name, ``postgresql://…`` or ``s3://BUCKET/KEY``.
 
-    Unless a format is given, the extension selects it.
+    Unless a format is given, the extension selects it. With ``markdown``, a ``.md`` file or a folder gets Markdown.
 
     Raises:
         ConfigurationError, OSError: The target is not writable, or its format is not supported.
@@ -95,6 +100,9 @@ def read_target(output: str, output_format: str | None = None, *, table: str = T
             raise ConfigurationError(f"--format {output_format} cannot be used with a database URL")
         _check_library("postgresql")
         return Target(location=output, name=_without_password(output), format="postgresql", table=table)
+    if not scheme and (output.endswith("/") or os.path.isdir(output)) and markdown and output_format is None:
+        _check_folder(output)
+        return Target(location=output, name=output, format=MARKDOWN_FOLDER)
     extension = os.path.splitext(output)[1].lower()
     if extension in UNSUPPORTED_EXTENSIONS:
         name = os.path.splitext(output)[0]
@@ -103,7 +111,7 @@ def read_target(output: str, output_format: str | None = None, *, table: str = T
             hint=f"use -f excel -o {name}.csv for Excel, or -o {name}.csv for other programs",
         )
     if output_format is None:
-        output_format = _detect_format(output)
+        output_format = MARKDOWN_FILE if markdown and extension == ".md" else _detect_format(output)
         if output_format != "sqlite" and _is_sqlite_file(output):
             raise ConfigurationError(
                 f"{output} is a SQLite database, which {output_format} output would replace",
@@ -129,6 +137,33 @@ def read_target(output: str, output_format: str | None = None, *, table: str = T
     return Target(location=output, name=output, format=output_format, table=table)
 
 
+def has_markdown_field(fields: object) -> bool:
+    """Return whether a job's fields include that of ``--markdown``."""
+    return isinstance(fields, Mapping) and fields.get("markdown") == "markdown:"
+
+
+def describe_unknown_extension(target: Target) -> str | None:
+    """Return a warning if a target gets JSON Lines only because its extension selects no format."""
+    from swarm.process.settings import nearest
+
+    extension, known = os.path.splitext(target.location)[1].lower(), _list_extensions()
+    if target.format != "jsonl" or not extension or extension in known:
+        return None
+    similar = nearest(extension, known)
+    remedy = f"did you mean {similar}?" if similar else "choose a format with -f"
+    return f"{target.name} gets JSON Lines; {'Markdown requires --markdown' if extension == '.md' else remedy}"
+
+
+def _check_folder(name: str) -> None:
+    """Check that a folder is writable or can be created, without changing it."""
+    if os.path.isdir(name):
+        check_outfile(os.path.join(name, "page.md.part"))
+    elif os.path.lexists(name.rstrip("/")):
+        raise ConfigurationError(f"{name} exists and is not a folder", hint="choose another name")
+    else:
+        check_outfile(name.rstrip("/"))
+
+
 def _check_library(output_format: str) -> None:
     library, extra = LIBRARIES.get(output_format, ("", ""))
     if library and find_spec(library) is None:
@@ -141,10 +176,11 @@ def _check_library(output_format: str) -> None:
 def _detect_format(output: str) -> str:
     """Return the format for a file name's extension."""
     lowered = output.lower()
-    extensions = EXTENSIONS | {f".{output_format}": output_format for output_format in FORMAT_NAMES}
-    return next(
-        (output_format for extension, output_format in extensions.items() if lowered.endswith(extension)), "jsonl"
-    )
+    return next((name for extension, name in _list_extensions().items() if lowered.endswith(extension)), "jsonl")
+
+
+def _list_extensions() -> dict[str, str]:
+    return EXTENSIONS | {f".{output_format}": output_format for output_format in FORMAT_NAMES}
 
 
 def _is_sqlite_file(name: str) -> bool:

@@ -53,7 +53,8 @@ OUTPUT: Final = (
         "output",
         Kind.TEXT,
         Part.COMMAND,
-        "Write to a file, postgresql://HOST/DATABASE or s3://BUCKET/KEY instead of stdout.",
+        "Write to a file, postgresql://HOST/DATABASE or s3://BUCKET/KEY instead of stdout. With --markdown, FILE.md "
+        "or FOLDER/ gets Markdown.",
         metavar="FILE|URL",
         short="-o",
         is_path=True,

@@ -124,3 +124,11 @@ def test_page_with_one_sentence_has_no_site_header(tag: str, more: str) -> None:
         f"<{tag}><h1>Tea wiki</h1><p>Skip to content, create an account or see the recent changes</p>{more}</{tag}>"
     )
     assert convert(f"{header}<main><h1>Pots</h1><p>Use clay.</p></main>") == "# Pots\n\nUse clay."
+
+
+def test_an_introduction_above_a_long_table_of_contents_is_kept():
+    introduction = "This part describes how tea is grown, picked, dried and brewed in the hills. " * 6
+    contents = "".join(f'<dt><a href="/{number}">Chapter {number} of the handbook</a></dt>' for number in range(150))
+    page = f'<html><body><div><div></div><p>{introduction}</p><div class="toc"><dl>{contents}</dl></div></div></body>'
+
+    assert introduction.strip() in convert(page)

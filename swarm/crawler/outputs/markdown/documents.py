@@ -1,0 +1,108 @@
+"""Conversion of rows to Markdown documents with YAML front matter."""
+
+from __future__ import annotations
+
+import html
+import re
+from collections.abc import Iterable, Mapping
+from itertools import pairwise
+from typing import IO, TYPE_CHECKING, Any, Final
+
+import orjson
+
+from swarm.model import DUPLICATE
+
+if TYPE_CHECKING:
+    from swarm.client import Page, Result
+
+__all__: list[str] = []
+
+Row = Mapping[str, Any]
+
+#: The field that ``--markdown`` extracts.
+TEXT: Final = "markdown"
+#: Added to rows: the URLs that lead to the page, ending with its own.
+URLS: Final = "_urls"
+#: Added to rows: the page's task. For a duplicate, it is the task that has the page.
+PAGE_ID: Final = "_page"
+_TITLE: Final = "_title"
+_OMITTED: Final = frozenset({TEXT, URLS, PAGE_ID, _TITLE, "title", "_url", "_task", "_cid", "_change"})
+
+#: Skips the elements that may contain another title.
+_HTML_TITLE: Final = re.compile(
+    r"<!--.*?(?:-->|\Z)|<(script|svg)\b.*?(?:</\1|\Z)|<title\b[^<>]*>(.*?)(?:</title|\Z)", re.IGNORECASE | re.DOTALL
+)
+_MAX_TITLE_CHARS: Final = 1_000
+_HEADING: Final = re.compile(r"\A#+ (.+)")
+_TASK_ID: Final = re.compile(r"[0-9a-f-]{36}")
+#: Keys that YAML reads as strings without quotes.
+_PLAIN_KEY: Final = re.compile(r"(?!(?:y|n|yes|no|on|off|true|false|null)\Z)[a-z_]\w*", re.IGNORECASE | re.ASCII)
+#: JSON is valid YAML, apart from these characters.
+_NOT_IN_YAML: Final = re.compile("[\x7f-\x9f\u2028\u2029\ufeff\ufffe\uffff]")
+
+
+def build_entries(result: Result, rows: Iterable[Row], pages: Iterable[Page]) -> list[Row]:
+    """Add to a result's rows what a Markdown output needs. A duplicate has one entry, which only serves links."""
+    if result.reason == DUPLICATE and (original := _TASK_ID.search(result.detail or "")):
+        return [{PAGE_ID: original[0], URLS: result.urls}]
+    details = {page.outcome.url: describe_page(page) for page in pages}
+    return [{**row, **details.get(row["_url"], {})} for row in rows]
+
+
+def describe_page(page: Page) -> dict[str, Any]:
+    """Return the fields that a stored page adds to its rows."""
+    from swarm.web.encodings import charset_of, decode
+
+    outcome, title = page.outcome, ""
+    if "html" in (content_type := outcome.headers.get("content-type", "html")).lower():
+        matches = _HTML_TITLE.finditer(decode(page.body, charset_of(content_type)))
+        title = next((match[2][:_MAX_TITLE_CHARS] for match in matches if match[2] is not None), "")
+    urls = [outcome.url, *(answer.url for answer in outcome.answers), outcome.final_url or outcome.url]
+    if "#" in outcome.url:  # responses do not have the hash route
+        urls = [outcome.url]
+    return {PAGE_ID: page.result.task, URLS: urls, _TITLE: " ".join(html.unescape(title).split())}
+
+
+def is_document(row: Row) -> bool:
+    """Return False for duplicates, failures and pages that are gone."""
+    return TEXT in row and "_reason" not in row and row.get("_change") != "gone"
+
+
+def list_urls(row: Row) -> list[str]:
+    """Return the URLs that lead to a row's page. The last is the page's own."""
+    return list(row.get(URLS) or [row["_url"]])
+
+
+def format_front_matter(row: Row) -> str:
+    """Return a row's URL, title and other fields as a YAML block."""
+    heading = _HEADING.search(row[TEXT] or "")
+    fields = {
+        "url": list_urls(row)[-1],
+        "title": row.get("title") or row.get(_TITLE) or (heading[1] if heading else ""),
+    }
+    if "url" in row:  # the job's own field keeps its name
+        fields["_url"] = fields["url"]
+    fields |= {name: value for name, value in row.items() if name not in _OMITTED}
+    lines = (f"{name if _PLAIN_KEY.fullmatch(name) else _to_yaml(name)}: {_to_yaml(fields[name])}" for name in fields)
+    return "\n".join(["---", *lines, "---", "", ""])
+
+
+def _to_yaml(value: object) -> str:
+    return _NOT_IN_YAML.sub(lambda match: f"\\u{ord(match[0]):04x}", orjson.dumps(value).decode())
+
+
+def write_documents(rows: Iterable[Row], file: IO[str]) -> int:
+    """Write all pages to one file, and return their number."""
+    written = 0
+    for row in filter(is_document, rows):
+        file.write("\n" * bool(written) + f"{format_front_matter(row)}{row[TEXT] or ''}\n")
+        written += 1
+    return written
+
+
+def count_documents(path: str) -> int:
+    """Count the pages in a file. Earlier releases wrote JSON Lines to such names."""
+    with open(path, "rb") as file:
+        if file.peek(1).startswith(b"{"):
+            return sum(1 for _ in file)
+        return sum(line == b"---\n" and following.startswith(b"url: ") for line, following in pairwise(file))
