@@ -48,10 +48,11 @@ class Site:
     port: int
     scheme: str = "http"
     requests: list[ReceivedRequest] = attrs.field(factory=list)
+    host: str = "127.0.0.1"
 
     @property
     def url(self) -> str:
-        return f"{self.scheme}://127.0.0.1:{self.port}"
+        return f"{self.scheme}://{self.host}:{self.port}"
 
     @property
     def paths(self) -> list[str]:
@@ -75,7 +76,12 @@ def redirect(location: str, status: int = 302) -> bytes:
 
 @contextlib.contextmanager
 def open_site(
-    pages: Mapping[str, Page], *, tls: ssl.SSLContext | None = None, port: int = 0, keep_alive: bool = False
+    pages: Mapping[str, Page],
+    *,
+    tls: ssl.SSLContext | None = None,
+    port: int = 0,
+    keep_alive: bool = False,
+    host: str = "127.0.0.1",
 ) -> Iterator[Site]:
     """Serve pages by their exact target; anything else is a 404. An empty response closes the connection."""
     connection_numbers = itertools.count()
@@ -104,9 +110,9 @@ def open_site(
             # A plain close could reset the connection while data is still unread.
             connection.shutdown(socket.SHUT_WR)
 
-    server = socketserver.ThreadingTCPServer(("127.0.0.1", port), Handler)
+    server = socketserver.ThreadingTCPServer((host, port), Handler)
     server.daemon_threads = True
-    site = Site(server.server_address[1], "https" if tls else "http")
+    site = Site(server.server_address[1], "https" if tls else "http", host=host)
     thread = threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.01})
     thread.start()
     try:

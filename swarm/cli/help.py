@@ -8,7 +8,7 @@ from swarm.crawler.jobs.options import SECTIONS
 from swarm.process.command_line import HelpSections
 
 COMMAND_SECTIONS: Final[HelpSections] = {
-    "Crawling": ("try", "crawl", "submit", "run", "runspider", "schedule"),
+    "Crawling": ("try", "crawl", "submit", "run", "runspider", "schedule", "mcp"),
     "Results": ("results", "parse", "publish", "fields"),
     "Jobs and tasks": ("ls", "show", "watch", "why", "change", "pause", "resume", "cancel", "retry", "rm"),
     "Swarm": ("login", "logout", "status", "workers", "doctor"),

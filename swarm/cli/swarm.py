@@ -22,6 +22,7 @@ COMMANDS: Final = {
     "run": "swarm.cli.crawling.run:run",
     "runspider": "swarm.cli.crawling.runspider:runspider",
     "schedule": "swarm.cli.crawling.schedule:schedule",
+    "mcp": "swarm.cli.crawling.mcp:mcp",
     "quote": "swarm.cli.payments.quote:quote",
     "watch": "swarm.cli.jobs.watch:watch",
     "results": "swarm.cli.results.export:results",

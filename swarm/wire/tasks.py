@@ -106,6 +106,8 @@ REQUESTS_LABEL: Final = "requests"
 LOGIN_LABEL: Final = "form-login"
 #: The label of workers that support ``extract_from`` and report ``nofollow`` and rewritten links.
 CRAWL_OPTIONS_LABEL: Final = "crawl-options"
+#: The label of workers that refuse private addresses, and names that they cannot resolve.
+PUBLIC_ONLY_LABEL: Final = "public-only"
 
 OnDrop = Literal["warn", "pause", "repair"]
 #: Results are either trusted or spot-checked before acceptance (``rendezvous.policy.spot_checks``).

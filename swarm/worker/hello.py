@@ -14,6 +14,7 @@ from swarm.crawler.jobs.options import OPTIONS
 from swarm.executors.registry import Executors
 from swarm.protocol.identity import Identity
 from swarm.wire import LOGIN_LABEL, MAX_LABELS, REQUESTS_LABEL, Hello
+from swarm.wire.tasks import PUBLIC_ONLY_LABEL
 from swarm.wire.workers import to_line
 from swarm.worker.leasing.concurrency import resolve_concurrency
 from swarm.worker.settings import WorkerSettings
@@ -32,6 +33,7 @@ def hello_of(settings: WorkerSettings, identity: Identity, executors: Executors)
         labels=(
             *settings.labels,
             *((RENDER_LABEL,) if settings.render else ()),
+            *(() if settings.allow_private or settings.allow_unresolved else (PUBLIC_ONLY_LABEL,)),
             FIELDS,
             SELECTORS,
             VALUES,

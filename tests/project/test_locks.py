@@ -29,7 +29,12 @@ REQUIREMENTS = {
 
 def pins(lock: str) -> dict[str, str]:
     text = (ROOT / "locks" / f"{lock}.txt").read_text()
-    return {canonicalize_name(name): pin for name, pin in re.findall(r"^([\w.-]+)==([^\s;]+)", text, re.MULTILINE)}
+    lines = map(Requirement, re.findall(r"^[\w.-]+==[^\\\n]+", text, re.MULTILINE))
+    return {
+        canonicalize_name(line.name): str(line.specifier).removeprefix("==")
+        for line in lines
+        if line.marker is None or line.marker.evaluate()
+    }
 
 
 def walk_requirements(wanted: list[str]) -> Iterator[tuple[str, Requirement]]:

@@ -1,0 +1,6 @@
+"""The Model Context Protocol server of ``swarm mcp``.
+
+It may import any part of ``swarm`` except ``cli``. Only ``server`` imports the optional ``mcp`` package.
+"""
+
+__all__: list[str] = []

@@ -1,0 +1,186 @@
+"""The tools. Each one runs a job, so all share the swarm's rate limits, robots.txt rules and address guard."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any, Final
+
+import anyio
+import attrs
+from anyio.to_thread import run_sync
+from cachetools import LRUCache
+from msgspec.structs import replace
+
+from swarm.client import Client, Result
+from swarm.crawler.outputs.verdict import UNREADABLE
+from swarm.crawling import submit_crawl
+from swarm.errors import ApiError, SwarmError
+from swarm.mcp.connection import Connection
+from swarm.mcp.paging import PagedText
+from swarm.mcp.policy import JOB_PREFIX, Policy
+from swarm.mcp.results import JobResults, count_finished, explain_wait, shorten
+from swarm.wire import JobView
+
+__all__: list[str] = []
+
+#: Clients commonly give up on a call after 60 seconds.
+MAX_WAIT_S: Final = 45
+POLL_INTERVAL_S: Final = 0.2
+#: One above the default, so that a single page does not wait for a crawl of the same site.
+PAGE_PRIORITY: Final = 6
+#: The number of pages, and of jobs, that are kept for paging.
+CACHE_SIZE: Final = 16
+
+Response = dict[str, Any]
+#: Receives the numbers of finished and known tasks.
+ReportProgress = Callable[[int, int], Awaitable[None]]
+
+
+@attrs.define
+class Tools:
+    """The implementation of the tools. Their docstrings are the descriptions that a model reads."""
+
+    _policy: Policy
+    _connection: Connection
+    _pages: LRUCache[str, tuple[PagedText, Response]] = attrs.field(factory=lambda: LRUCache(CACHE_SIZE))
+    _results: LRUCache[str, JobResults] = attrs.field(factory=lambda: LRUCache(CACHE_SIZE))
+
+    async def read_page(self, report: ReportProgress, url: str, cursor: str | None = None, **options: Any) -> Response:
+        """Read the main text of a web page or PDF as Markdown.
+
+        If next_cursor is not null, repeat the call with it as cursor to get the next part.
+        """
+        key = repr((url, sorted(options.items())))
+        if cursor is None or key not in self._pages:
+            results = await self._fetch_page(report, url, options)
+            final_url, markdown = _read_markdown(results.first_result)
+            self._pages[key] = PagedText([markdown.encode(), b"\n"]), {"url": final_url, **results.describe()}
+        text, details = self._pages[key]
+        part = text.read(cursor)
+        return {"markdown": part.text, "next_cursor": part.next_cursor, **details}
+
+    async def try_fields(self, report: ReportProgress, url: str, **options: Any) -> Response:
+        """Extract fields from one page and return its first rows. Use it to test the arguments of start_job.
+
+        Try auto first. To see the HTML and choose selectors, use {"extract": {"html": "body"}}.
+        """
+        results = await self._fetch_page(report, url, options)
+        sample = results.read_rows(None)
+        sample["truncated"] = sample.pop("next_cursor") is not None
+        return sample | results.describe()
+
+    async def start_job(self, report: ReportProgress, urls: list[str], **options: Any) -> Response:
+        """Start crawling from some URLs, and return the job's ID at once. Follow it with get_status.
+
+        Without fields, each page gives a row with its Markdown. To fetch only the given URLs, set scope to page.
+        """
+        submission = await self._policy.build_submission(urls, options)
+        async with self._connection.use() as client:
+            job = await run_sync(submit_crawl, client, submission)
+            self._connection.jobs.add(job)
+            await run_sync(client.job, job)
+        return {"job": job}
+
+    async def get_status(self, report: ReportProgress, job: str, wait: int = 0) -> Response:
+        """Get a job's progress and, once it is done, the verdict on whether its rows are complete.
+
+        This also resumes a local job after a restart of the server.
+        """
+        async with self._connection.use() as client:
+            await self._check_access(client, job)
+            self._connection.jobs.add(job)
+            view = await _wait_for(partial(client.job, job), wait, report)
+            status = {"job": job, "done": view.done, "tasks": view.counts}
+            if not view.done:
+                return status | {"complete": False, "notes": await run_sync(explain_wait, client, view)}
+            results = await self._load_results(client, view)
+        return status | {"total_rows": results.row_count} | results.describe()
+
+    async def get_rows(self, report: ReportProgress, job: str, cursor: str | None = None) -> Response:
+        """Get the rows of a job that is done. Repeat the call with next_cursor as cursor until that is null.
+
+        A row that is too large for one response is returned as consecutive row_fragment strings of its JSON.
+        """
+        async with self._connection.use() as client:
+            view = await self._check_access(client, job)
+            if not view.done:
+                raise SwarmError("the job is not done", hint="wait with get_status, or stop it with cancel_job")
+            results = await self._load_results(client, view)
+        return results.read_rows(cursor) | {"complete": results.verdict.is_complete}
+
+    async def cancel_job(self, report: ReportProgress, job: str) -> Response:
+        """Cancel a job. The rows of its finished pages remain available."""
+        async with self._connection.use() as client:
+            await self._check_access(client, job)
+            await run_sync(client.cancel_job, job)
+        return await self.get_status(report, job, MAX_WAIT_S)
+
+    async def _check_access(self, client: Client, job: str) -> JobView:
+        """Return a job's status if a model started it with this API key. An operator's key can access any job."""
+        view = await run_sync(Client.job, client, job)  # LocalClient.job would resume the job
+        account = await run_sync(client.account)
+        if view.owner != account.owner or not (view.name or "").startswith(JOB_PREFIX):
+            raise SwarmError(f"job {job} was not started with start_job", hint="only the user can access other jobs")
+        return view
+
+    async def _load_results(self, client: Client, job: JobView) -> JobResults:
+        key = repr((job.id, job.counts, job.size_bytes))  # swarm retry can change a finished job
+        results = self._results.get(key)
+        if results is None or any(gap.reason == UNREADABLE for gap in results.verdict.gaps):
+            load = partial(JobResults, client, job, max_pages=self._policy.max_pages)
+            results = self._results[key] = await run_sync(load)
+        return results
+
+    async def _fetch_page(self, report: ReportProgress, url: str, options: dict[str, Any]) -> JobResults:
+        """Run a job of one page. Raise ``SwarmError`` if the page could not be fetched."""
+        submission = await self._policy.build_submission([url], options | {"scope": "page", "max-pages": 1})
+        tasks = tuple(replace(task, priority=PAGE_PRIORITY, max_attempts=1) for task in submission.tasks)
+        async with self._connection.use() as client:
+            job = await run_sync(submit_crawl, client, replace(submission, tasks=tasks))
+            try:
+                view = await _wait_for(partial(Client.job, client, job), MAX_WAIT_S, report)
+                if not view.done:
+                    reasons = await run_sync(explain_wait, client, view)
+                    raise SwarmError(f"the page was not fetched within {MAX_WAIT_S} s", hint="; ".join(reasons))
+                results = await run_sync(JobResults, client, view)
+            finally:
+                with anyio.CancelScope(shield=True):
+                    await run_sync(_discard_job, client, job)
+        if failures := [gap for gap in (*results.verdict.gaps, *results.verdict.dead_links) if gap.is_failure]:
+            raise SwarmError(shorten([attrs.evolve(failures[0], remedy="")])[0])
+        return results
+
+
+async def _wait_for(get_job: Callable[[], JobView], wait_s: float, report: ReportProgress) -> JobView:
+    """Return a job's status once it is done or the time is up."""
+    deadline, reported = anyio.current_time() + wait_s, -1
+    while True:
+        job = await run_sync(get_job)
+        if count_finished(job) > reported:  # the protocol requires progress to increase
+            reported = count_finished(job)
+            await report(reported, job.total)
+        if job.done or anyio.current_time() >= deadline:
+            return job
+        await anyio.sleep(POLL_INTERVAL_S)
+
+
+def _read_markdown(result: Result | None) -> tuple[str, str]:
+    """Return a page's final URL and its text, or raise ``SwarmError`` if it has none."""
+    if result is None or result.manifest is None:
+        raise SwarmError(f"the page could not be read: {result and (result.problem or result.detail)}")
+    outcome = result.manifest.outcomes[0]
+    if not result.records:
+        raise SwarmError(
+            f"no text was found in the response ({outcome.headers.get('content-type', 'no content type')})",
+            hint="if the page needs JavaScript, set render to always; for JSON, use try_fields with json: selectors",
+        )
+    return outcome.final_url or outcome.url, str(result.records[0]["markdown"])
+
+
+def _discard_job(client: Client, job: str) -> None:
+    """Delete a job of one page, which would otherwise become the baseline of the user's ``--since last``."""
+    with contextlib.suppress(ApiError):  # a payment may depend on it
+        client.cancel_job(job)
+        client.delete_job(job)

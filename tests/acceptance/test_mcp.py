@@ -1,0 +1,312 @@
+"""``swarm mcp``, called by the official client.
+
+The shared swarm runs in a network namespace, where a site can have a public address. Its root and one of its two
+workers allow private addresses.
+"""
+
+import contextlib
+import json
+import sys
+from functools import partial
+
+import mcp
+import pytest
+from anyio.from_thread import start_blocking_portal
+
+from swarm.client import Client
+from swarm.crawling import start_crawl
+from swarm.mcp.paging import MAX_PART_BYTES
+from swarm.mcp.policy import Policy
+from swarm.mcp.server import build_server
+from swarm.web.guard import Guard
+from swarm.wire import CrawlRules
+from tests.acceptance.harness import Scene, command, until
+from tests.acceptance.netns import new_namespace
+from tests.patience import TEST_TIMEOUT_S
+from tests.preloaded import run
+from tests.sites import open_site, redirect, reply
+
+pytestmark = pytest.mark.xdist_group("mcp")
+
+PUBLIC = "93.184.216.34"
+TITLE = {"title": "h1::text"}
+
+
+class ToolError(Exception):
+    pass
+
+
+def page(title, body="", *links):
+    anchors = "".join(f'<a href="{link}">link</a>' for link in links)
+    html = f"<html><body><main><h1>{title}</h1>{body}</main>{anchors}</body></html>"
+    return reply(html.encode(), headers={"Content-Type": "text/html; charset=utf-8"})
+
+
+class Session:
+    def __init__(self, portal, client):
+        self._portal, self._client = portal, client
+        self.progress = []
+
+    def list_tools(self):
+        return {tool.name: tool for tool in self._portal.call(self._client.list_tools).tools}
+
+    def call(self, tool, **arguments):
+        async def record(progress, total, message):
+            self.progress.append((progress, total))
+
+        arguments = {name.replace("_", "-"): value for name, value in arguments.items()}
+        result = self._portal.call(partial(self._client.call_tool, tool, arguments, progress_callback=record))
+        text = result.content[0].text
+        assert len(text.encode()) < 2 * MAX_PART_BYTES
+        if result.is_error:
+            raise ToolError(text)
+        assert json.loads(text) == result.structured_content
+        return result.structured_content
+
+    def read_parts(self, tool, **arguments):
+        parts = [self.call(tool, **arguments)]
+        while cursor := parts[-1]["next_cursor"]:
+            parts.append(self.call(tool, **arguments, cursor=cursor))
+        return parts
+
+    def crawl(self, *urls, **arguments):
+        job = self.call("start_job", urls=list(urls), **arguments)["job"]
+        until(lambda: self.call("get_status", job=job, wait=5)["done"], "the job")
+        return self.call("get_status", job=job), self.call("get_rows", job=job)["rows"]
+
+
+@contextlib.contextmanager
+def open_session(server):
+    with start_blocking_portal() as portal, portal.wrap_async_context_manager(mcp.Client(server)) as client:
+        yield Session(portal, client)
+
+
+@pytest.fixture(scope="module")
+def shared_root(tmp_path_factory):
+    with new_namespace("mcp") as namespace, Scene(tmp_path_factory.mktemp("mcp")) as scene:
+        namespace.run("ip", "address", "add", f"{PUBLIC}/32", "dev", "lo")
+        limits = ("--host-rate", "0", "--newcomer-budget", "0", "--first-lease", f"{TEST_TIMEOUT_S:g}")
+        root = scene.root("--p2p", "off", "--allow-private", "on", *limits, netns=namespace)
+        scene.worker(root, "--p2p", "off", "--allow-private", "on", name="lenient", netns=namespace)
+        scene.worker(root, "--p2p", "off", name="strict", netns=namespace)
+        yield root
+
+
+@pytest.fixture
+def root(shared_root):
+    with shared_root.netns.entered():  # new threads inherit it
+        yield shared_root
+
+
+@pytest.fixture
+def operator(root):
+    with Client(root.url, root.operator_key) as client:
+        yield client
+
+
+def start_server(root, key=None, **options):
+    policy = Policy({"purpose": "ai-input", "max_pages": 20, **options}, Guard())
+    return open_session(build_server(policy, partial(Client, root.url, root.operator_key if key is None else key)))
+
+
+@pytest.fixture
+def session(root):
+    with start_server(root) as session:
+        yield session
+
+
+@pytest.fixture
+def pages():
+    return {}
+
+
+@pytest.fixture
+def site(root, pages):
+    with open_site(pages, host=PUBLIC) as site:
+        yield site
+
+
+@pytest.fixture
+def intranet(root):
+    with open_site({"/secret": page("Secret")}) as site:
+        yield site
+
+
+def test_every_tool_works_over_stdio_with_the_local_swarm(tmp_path):
+    pages = {
+        "/robots.txt": reply(b"User-agent: *\nContent-Signal: /closed ai-input=no\nAllow: /\n"),
+        "/": page("Teas", "<p>Our teas are picked by hand.</p>", "/green", "/closed"),
+        "/green": page("Green"),
+        "/closed": page("Closed"),
+    }
+    program, *arguments = [*command("swarm"), "mcp", "--allow-private", "on", "--rate", "0"]
+    env = {name: str(tmp_path) for name in ("HOME", "XDG_DATA_HOME", "XDG_CONFIG_HOME", "XDG_STATE_HOME")}
+    server = mcp.StdioServerParameters(command=program, args=arguments, env=env)
+    with open_site(pages) as site, open_session(mcp.stdio_client(server, sys.__stderr__)) as session:
+        tools = session.list_tools()
+        assert list(tools) == ["read_page", "try_fields", "start_job", "get_status", "get_rows", "cancel_job"]
+        assert tools["start_job"].input_schema["properties"]["max-pages"]["maximum"] == 1_000
+        assert not (tmp_path / "task-swarm").exists(), "other commands can use the local swarm until a tool needs it"
+
+        text = session.call("read_page", url=site.url)
+        assert "Our teas are picked by hand." in text["markdown"]
+        assert (text["verdict"], text["next_cursor"], text["notes"]) == ("Complete", None, [])
+        with pytest.raises(ToolError, match="ai-input=no"):
+            session.call("read_page", url=f"{site.url}/closed")
+        assert session.call("try_fields", url=site.url, extract=TITLE)["rows"] == [
+            {"_url": f"{site.url}/", "title": "Teas"}
+        ]
+
+        status, rows = session.crawl(site.url, extract=TITLE)
+        assert [row["title"] for row in rows] == ["Teas", "Green"]
+        assert (status["complete"], status["total_rows"]) == (True, 2)
+        assert "1 page skipped" in status["notes"][0]
+        assert session.progress[-1] == (3, 3)
+        assert session.call("cancel_job", job=status["job"]) == status
+        assert "/closed" not in site.paths
+
+
+def test_a_long_page_is_fetched_once_and_leaves_no_job(session, site, pages, operator):
+    paragraphs = [f"Paragraph {number} is about the thé that we grow on the hill." for number in range(900)]
+    pages["/"] = redirect("/long")
+    pages["/long"] = page("Long", "".join(f"<p>{text}</p>" for text in paragraphs))
+    jobs = [job.id for job in operator.jobs()]
+
+    parts = session.read_parts("read_page", url=site.url)
+
+    assert [part["url"] for part in parts] == [f"{site.url}/long"] * 3
+    assert "".join(part["markdown"] for part in parts).strip().split("\n\n") == ["# Long", *paragraphs]
+    assert site.paths.count("/long") == 1
+    assert [job.id for job in operator.jobs()] == jobs
+
+
+def test_a_page_without_the_requested_data_is_not_reported_as_complete(session, site, pages):
+    pages["/"] = page("Teas")
+    pages |= {"/broken": reply(status=500), "/data": reply(b"[1]", headers={"Content-Type": "application/json"})}
+    for path, message in {"/missing": "HTTP 404", "/broken": "HTTP 500", "/data": "no text .*application/json"}.items():
+        with pytest.raises(ToolError, match=message):
+            session.call("read_page", url=site.url + path)
+    with pytest.raises(ToolError, match="each requires extract"):
+        session.call("try_fields", url=site.url, each="h1")
+    nothing = session.call("try_fields", url=site.url, extract={"price": ".price::text"})
+    assert (nothing["rows"], nothing["complete"]) == ([], False)
+    some = session.call("try_fields", url=site.url, extract=TITLE | {"price": ".price::text"})
+    assert "no row has a value for price" in some["notes"][0]
+
+
+def test_each_row_is_read_once_across_restarts(root, site, pages):
+    texts = [f"{number} " + "é" * (30_000 if number == 50 else 200) for number in range(100)]
+    pages["/"] = page("List", "".join(f"<p>{text}</p>" for text in texts))
+    with start_server(root) as session:
+        job = session.crawl(site.url, each="p", extract={"text": "::text"})[0]["job"]
+    found, fragments, position = [], "", {}
+    while position is not None:
+        with start_server(root) as session:
+            part = session.call("get_rows", job=job, **position)
+        found += part["rows"]
+        if (fragments := fragments + part.get("row_fragment", "")).endswith("\n"):
+            found, fragments = [*found, json.loads(fragments)], ""
+        position = part["next_cursor"] and {"cursor": part["next_cursor"]}
+    assert [row["text"] for row in found] == texts
+
+
+def test_reaching_the_servers_page_limit_makes_a_job_incomplete(root, site, pages):
+    pages |= {"/": page("Home", "", "/a", "/b", "/c")} | {f"/{name}": page(name) for name in "abc"}
+    with start_server(root, max_pages=3) as session:
+        status, rows = session.crawl(site.url, extract=TITLE)
+        assert (status["complete"], len(rows)) == (False, 3)
+        assert "swarm mcp --max-pages" in status["gaps"][0]
+        status, rows = session.crawl(site.url, extract=TITLE, max_pages=2)
+        assert (status["verdict"], len(rows)) == ("Complete, up to --max-pages 2", 2)
+
+
+def test_a_waiting_job_is_explained_and_can_be_cancelled(root, site):
+    with start_server(root, label=["absent"]) as session:
+        job = session.call("start_job", urls=[site.url])["job"]
+        until(lambda: "absent" in str(session.call("get_status", job=job)["notes"]), "the explanation")
+        with pytest.raises(ToolError, match="not done"):
+            session.call("get_rows", job=job)
+        status = session.call("cancel_job", job=job)
+    assert (status["done"], status["complete"], status["gaps"]) == (True, False, ["1 task cancelled"])
+
+
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        {"reward": "1eth"},
+        {"rate": 100},
+        {"allow_private": True},
+        {"purpose": "search"},
+        {"label": []},
+        {"output": "rows.csv"},
+        {"header": ["@headers.txt"]},
+        {"schema": "schema.json"},
+        {"since": "last"},
+        {"disable_guard": ["actions"]},
+        {"max_pages": 21},
+        {"max_pages": None},
+        {"urls": ["@urls.txt"]},
+        {"urls": ["${HOME}"]},
+        {"urls": ["file:///missing/page.html"]},
+    ],
+    ids=str,
+)
+def test_a_forbidden_argument_is_refused_before_the_swarm_is_used(arguments):
+    server = build_server(Policy({"max_pages": 20}, Guard()), partial(pytest.fail, "a client was opened"))
+    with open_session(server) as session, pytest.raises(ToolError, match=next(iter(arguments)).replace("_", "-")):
+        session.call("start_job", **{"urls": ["http://127.0.0.1/"], **arguments})
+
+
+def test_files_and_variables_stay_literal(session, site, pages, tmp_path, monkeypatch):
+    monkeypatch.setenv("TOKEN", "expanded")
+    (tmp_path / "secret").write_text("read")
+    pages["/?key=$%7BTOKEN%7D"] = page("Teas")
+    fields = {"variable": "concat('${TOKEN}', //h2)", "file": f"concat('@{tmp_path}/secret', //h2)", **TITLE}
+    (row,) = session.call("try_fields", url=site.url + "/?key=${TOKEN}", extract=fields)["rows"]
+    assert (row["variable"], row["file"]) == ("${TOKEN}", f"@{tmp_path}/secret")
+
+
+@pytest.mark.parametrize("host", ["127.0.0.1", "localhost", "[::ffff:127.0.0.1]"])
+def test_a_private_url_is_refused(session, intranet, host):
+    url = f"http://{host}:{intranet.port}/secret"
+    for tool, arguments in {
+        "read_page": {"url": url},
+        "try_fields": {"url": url},
+        "start_job": {"urls": [url]},
+    }.items():
+        with pytest.raises(ToolError, match="loopback"):
+            session.call(tool, **arguments)
+    assert intranet.paths == []
+
+
+def test_a_public_site_cannot_lead_to_a_private_address(session, site, pages, intranet, operator):
+    secret = f"{intranet.url}/secret"
+    pages["/robots.txt"] = reply(f"Sitemap: {secret}\n".encode())
+    pages["/redirect"] = redirect(secret)
+    pages["/name"] = redirect(f"http://localhost:{intranet.port}/secret")
+    pages["/"] = page("Home", "", secret)
+
+    for path in ("/redirect", "/name"):
+        with pytest.raises(ToolError, match="address_refused"):
+            session.call("read_page", url=site.url + path)
+    status, rows = session.crawl(site.url, extract=TITLE, detail="a", detail_extract={"secret": "h1::text"})
+
+    assert [(row["title"], row["secret"]) for row in rows] == [("Home", None)]
+    assert not status["complete"]
+    assert set(intranet.paths) <= {"/robots.txt"}  # from the root
+    assert all("public-only" in task.requires.labels for task in operator.tasks(job=status["job"]))
+    assert sorted("public-only" in worker["labels"] for worker in operator.workers()) == [False, True]
+
+
+def test_only_the_keys_own_mcp_jobs_are_accessible(root, session, site, pages, operator):
+    pages["/"] = page("Teas")
+    users = start_crawl(operator, CrawlRules(start=(f"{site.url}/",)), {})
+    key = run("swarm-root", "keys", "add", "requester", "bob", "--data", str(root.data)).stdout.strip()
+    with start_server(root, key) as bobs_session:
+        bobs = bobs_session.crawl(site.url)[0]["job"]
+    for tool in ("get_status", "get_rows", "cancel_job"):
+        for job in (users, bobs):
+            with pytest.raises(ToolError, match="was not started with start_job"):
+                session.call(tool, job=job)
+        with pytest.raises(ToolError, match="does not match"):
+            session.call(tool, job="../workers")
