@@ -11,7 +11,7 @@ from swarm.formatting import shell
 from swarm.model import TERMINAL, Status, TaskId
 from swarm.wire import JobView, ResultView
 
-MIN_INTERVAL_S: Final = 0.1
+MIN_INTERVAL_S: Final = 0.05
 MAX_INTERVAL_S: Final = 1.0
 INTERVAL_GROWTH: Final = 1.5
 

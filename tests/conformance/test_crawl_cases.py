@@ -84,7 +84,7 @@ def crawl(swarm, site, capsys):
             rules = CrawlRules(start=normalize_start_urls([served.origin + start]), **{"max_pages": 1_000, **rules})
             job = start_crawl(client, rules, {"extract": {"t": selector}, **dict(spec)}, request=request)
             root.api.wait_done(job)
-            tally = CrawlStats(no_ids=True)
+            tally = CrawlStats(no_ids=True, client=client)
             rows = [row["t"] for row in tally.rows(client.results(job))]
             print_summary(client, client.job(job), tally, has_fields=True)
             return Run(client, job, served, tally, rows, capsys.readouterr().err.replace(served.origin, ""))
@@ -109,6 +109,13 @@ def test_a_nofollow_pager_is_reported_and_can_be_followed(site, crawl):
     assert "checked for a sitemap" in run.why("/sitemap.xml")
     assert crawl(follow_nofollow=True).is_complete
     assert crawl().why("/p/4") == "no page that was fetched links to it"  # although an older crawl fetched it
+
+
+def test_row_patterns_include_links_from_every_batch(site, crawl, monkeypatch):
+    monkeypatch.setattr("swarm.cli.crawling.link_graph.PAGE_SIZE", 3)
+    site.page("/", *site.items("/p/{}", 6), *site.items("/news/{}", 4))
+
+    assert re.findall(r"(?m)^ +(\d+)  /(p|news)/", crawl().summary) == [("6", "p"), ("4", "news")]
 
 
 def test_following_nofollow_links_still_obeys_robots_txt(site, crawl):

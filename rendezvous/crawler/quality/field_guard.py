@@ -165,6 +165,7 @@ class FieldGuard:
         """Wait, with a timeout, until some root has checked all the tasks that a job has completed so far."""
         checked_to = max(self._position, await self._ledger.read(LedgerReader.last_checked_event))
         last = await self._ledger.read(partial(LedgerReader.last_done, after=checked_to))
+        delay_s = 0.005  # short at first, because every crawl command waits for this before it exits
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(CATCH_UP_TIMEOUT_S):
                 while (
@@ -172,7 +173,8 @@ class FieldGuard:
                     or job in self._rechecking.values()
                 ):
                     self._wakeup.set()
-                    await asyncio.sleep(0.05)
+                    await asyncio.sleep(delay_s)
+                    delay_s = min(2 * delay_s, 0.05)
 
     async def _check(self) -> bool:
         """Check the tasks completed since the last check. Return True if more may be waiting."""

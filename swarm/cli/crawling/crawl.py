@@ -154,7 +154,8 @@ def crawl(definition: JobDefinition) -> int:
             click.echo("resuming the crawl", err=True)
         if submission.on_drop == "repair":
             announce_held_rows()
-        started, stats = time.monotonic(), CrawlStats(no_ids=no_ids)
+        started = time.monotonic()
+        stats = CrawlStats(no_ids=no_ids, client=client if draft["extract"] else None)
         output_existed = target is not None and target.has_content
         rejection, chosen = None, "no-ids" * no_ids
         try:
@@ -173,8 +174,9 @@ def crawl(definition: JobDefinition) -> int:
                         target,
                         rows=stats.rows_in,
                         chosen=chosen,
-                        each=stats.record,
+                        each=stats.count,
                         on_archive=report_archive,
+                        evidence=stats.evidence,
                     )
         except KeyboardInterrupt:
             done = client.job(job).counts.get("completed", 0)

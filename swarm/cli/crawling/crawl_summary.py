@@ -2,25 +2,22 @@
 
 from __future__ import annotations
 
-import contextlib
 import logging
 import sys
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from collections.abc import Iterable, Iterator, Mapping
+from typing import TYPE_CHECKING, Any, Final
 
 import attrs
 import click
 
-from swarm.api.results import MAX_CONTENT_BYTES
+from swarm.cli.crawling.link_graph import LinkGraph
 from swarm.cli.options.extraction import valid_rows
 from swarm.cli.options.output import without_ids
 from swarm.cli.output import number_of
 from swarm.cli.results.fields import print_repairs, print_warnings
 from swarm.cli.results.joins import JoinStats
 from swarm.cli.results.verdicts import format_gap, print_verdict
-from swarm.content.manifest import Manifest, decode_manifest
-from swarm.content.outlinks import Outlinks
 from swarm.crawler.links.skips import Skip
 from swarm.crawler.links.suggestions import (
     CrawledPage,
@@ -29,23 +26,19 @@ from swarm.crawler.links.suggestions import (
     suggest_options,
     suggest_required_field,
 )
-from swarm.crawler.outputs.guard import has_values
 from swarm.crawler.outputs.render_stats import RenderStats
 from swarm.crawler.outputs.row_notes import RowNotes
 from swarm.crawler.outputs.rows import rows_of
 from swarm.crawler.outputs.verdict import Evidence, Verdict, describe_skip, is_gap
-from swarm.errors import SwarmError
 from swarm.formatting import shell
 from swarm.formatting.terminal import fit
-from swarm.model import DISCARDED, DUPLICATE, OUT_OF_SCOPE, Cid, Reason
-from swarm.wire import RECHECK_KEY, decode
+from swarm.model import DISCARDED, DUPLICATE, OUT_OF_SCOPE, Reason
+from swarm.wire import RECHECK_KEY
 
 if TYPE_CHECKING:
     from swarm.client import Client, Result
     from swarm.wire import CrawlView, JobView
 
-#: Row patterns and suggestions need a crawl's link graph in memory, so larger crawls get neither.
-MAX_ANALYSED_PAGES: Final = 20_000
 _PATTERNS_SHOWN: Final = 8
 _FEW_PAGES: Final = 5
 _NOT_DOWNLOADED: Final = "not_downloaded"
@@ -56,24 +49,14 @@ _DISCARDED: Final = {
 }
 
 
-class _StoredPage(NamedTuple):
-    url: str
-    links: Cid
-    record_count: int
-    fields: frozenset[str]
-
-
-def _list_pages(manifest: Manifest, records: Sequence[Mapping[str, Any]] = ()) -> list[_StoredPage]:
-    row = records[0] if len(records) == 1 else {}
-    fields = frozenset(name for name, value in row.items() if has_values([{name: value}]))
-    pages = manifest.outcomes
-    return [_StoredPage(page.url, page.links.cid, page.record_count or 0, fields) for page in pages if page.links]
-
-
 class CrawlStats:
-    """Counts of a crawl's results, collected while its rows are written."""
+    """Counts of a crawl's results, collected while its rows are written.
 
-    def __init__(self, *, no_ids: bool) -> None:
+    With a ``client``, the links for the summary are downloaded meanwhile too.
+    """
+
+    def __init__(self, *, no_ids: bool, client: Client | None = None) -> None:
+        self.link_graph = LinkGraph(client)
         self._no_ids = no_ids
         self.changes: Counter[str] = Counter()
         self.pages = 0
@@ -88,10 +71,6 @@ class CrawlStats:
         self.failed: dict[str, Result] = {}
         self.problems: list[str] = []
         self.broken: list[str] = []
-        #: The results for the analysis, and whether their rows were kept.
-        self.manifests: dict[Cid, bool] = {}
-        #: The pages of the manifests that have already been downloaded.
-        self.stored_pages: dict[Cid, list[_StoredPage]] = {}
 
     def rows(self, results: Iterable[Result]) -> Iterator[dict[str, Any]]:
         """Count results and yield their rows."""
@@ -108,11 +87,14 @@ class CrawlStats:
             yield row
 
     def record(self, result: Result) -> None:
-        """Count one result."""
+        """Count one result, and record it for the verdict."""
+        self.evidence.record(result)
+        self.count(result)
+
+    def count(self, result: Result) -> None:
         self.joins.record(result)
         self.rendering.record(result)
         self.notes.record(result)
-        self.evidence.record(result)
         self.failed.pop(result.task, None)  # the task was retried manually
         if result.problem is not None:
             self.problems.append(f"{result.urls[0]}: {result.problem}")
@@ -129,10 +111,8 @@ class CrawlStats:
                 self.assumed += outcome.is_assumed
                 if outcome.body is None and outcome.change != "gone" and (outcome.status or 0) < 400:
                     self._discard(_NOT_DOWNLOADED, outcome.url)
-            if len(self.manifests) <= MAX_ANALYSED_PAGES:
-                self.manifests[result.cid] = result.reason not in DISCARDED
-                if result.manifest is not None:
-                    self.stored_pages[result.cid] = _list_pages(result.manifest, result.records)
+            if not self.joins.is_joined:
+                self.link_graph.add(result)
 
     def _discard(self, reason: str, url: str) -> None:
         self.discarded[reason] += 1
@@ -145,10 +125,7 @@ def print_summary(
     """Print where the rows came from, what was skipped and why, options for a better crawl, and the verdict."""
     warnings = client.warnings(job.id)
     verdict = stats.evidence.judge(job, warnings)
-    pages: dict[str, CrawledPage] = {}
-    if has_fields and not stats.joins.is_joined and len(stats.manifests) <= MAX_ANALYSED_PAGES:
-        with contextlib.suppress(SwarmError):  # the rows are written; the analysis is only advice
-            pages = _load_link_graph(client, stats)
+    pages = stats.link_graph.load(client) if has_fields and not stats.joins.is_joined else {}
     lines = [*_describe_rows(pages), *(line for gap in verdict.dead_links for line in format_gap(gap))]
     lines += [*_describe_discarded(stats), *stats.joins.describe()]
     advice = [*stats.rendering.describe(client)]
@@ -180,27 +157,6 @@ def check_strict(job: JobView, stats: CrawlStats) -> bool:
     if verdict.is_complete and has_broken_links:
         click.echo("error: --strict does not accept broken links; --exclude skips them", err=True)
     return verdict.is_complete and not has_broken_links
-
-
-def _load_link_graph(client: Client, stats: CrawlStats) -> dict[str, CrawledPage]:
-    unread = [cid for cid in stats.manifests if cid not in stats.stored_pages]  # exported before a resume
-    for cid, body in zip(unread, client.contents(unread), strict=True):
-        stats.stored_pages[cid] = _list_pages(decode_manifest(body))
-    stored = [(page, is_kept) for cid, is_kept in stats.manifests.items() for page in stats.stored_pages[cid]]
-    pages = {}
-    for (page, is_kept), body in zip(stored, client.contents([page.links for page, _ in stored]), strict=True):
-        outlinks = decode(body, Outlinks, max_bytes=MAX_CONTENT_BYTES)
-        if outlinks.steps:  # the options chose the pages, so there is nothing to suggest
-            return {}
-        count = page.record_count if outlinks.rows and is_kept else 0
-        pages[page.url] = CrawledPage(
-            links=tuple(map(sys.intern, (*outlinks.links, *outlinks.sitemaps, *outlinks.originals))),
-            nofollow=tuple(map(sys.intern, outlinks.nofollow)),
-            rows=outlinks.fingerprint.rows[:count] or [(outlinks.rows, index) for index in range(count)],
-            noindex=outlinks.fingerprint.noindex,
-            fields=page.fields,
-        )
-    return pages
 
 
 def _describe_rows(pages: Mapping[str, CrawledPage]) -> Iterator[str]:

@@ -56,6 +56,7 @@ def save(
     force: bool = False,
     save_downloads: bool = True,
     on_archive: Callable[[WrittenArchive], object] = lambda archive: None,
+    evidence: Evidence | None = None,
 ) -> int:
     """Export a job's rows or pages, waiting for the job to finish.
 
@@ -77,6 +78,7 @@ def save(
             is a file, and otherwise in the current directory.
         on_archive: Called after a ``.car`` output is written, with an object that has its ``cid`` and its ``signer``.
             The signer is None if the root is too old to sign.
+        evidence: Records every result, for a caller that needs the verdict too.
 
     Returns:
         The total number of rows, or of pages for an archive. It is 0 if every task failed.
@@ -97,11 +99,13 @@ def save(
         target = read_target(target.location, table=table)
     is_file = not (target.is_stream or "://" in target.location)
     directory = Path(target.location).parent if is_file else Path()
+    evidence = evidence or Evidence()
 
-    def on_result(result: Result) -> None:
+    def on_result(result: Result) -> bool:
         if save_downloads:
             save_files(client, result, directory)
         each(result)
+        return evidence.record(result)
 
     if target.format == "car":
         from swarm.crawler.outputs.car.saving import save_archive
@@ -117,13 +121,12 @@ def save(
     if is_markdown := target.format in MARKDOWN_FORMATS:
         load = partial(_with_documents, client, rows)
     with open_output(target, f"{job}+{chosen}" if chosen else job) as writer:
-        has_data, pages, evidence = bool(writer.known), 0, Evidence()
+        has_data, pages = bool(writer.known), 0
         # A finished table also has the rows of results with gaps, which the verdict needs to see again.
         has_gaps = target.format in DATABASES and is_marked_incomplete(target, writer.identify)
         for batch in client.results_together(job, known=() if has_gaps else writer.known):
             for result, items in load(batch):
-                on_result(result)
-                is_whole = evidence.record(result)
+                is_whole = on_result(result)
                 pages += result.status != Status.FAILED
                 # Joined rows are written again, because a detail page may have been retried since.
                 if result.problem is None and (result.task not in writer.known or result.role):
