@@ -14,22 +14,15 @@ import shlex
 import signal
 import sys
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import urlsplit
 
 import click
 
-from rendezvous.commands import backup, operate
 from rendezvous.commands.base import apply, duration_of, find_data_directory, open_ledger_engine, options
-from rendezvous.commands.channel import channel
-from rendezvous.commands.contract import contract
 from rendezvous.commands.help import OPTION_SECTIONS, Sections
-from rendezvous.commands.ledger import migrate
-from rendezvous.commands.money import deposit, wallet, withdraw
-from rendezvous.commands.recovery import recovery
-from rendezvous.commands.trust import trust
 from rendezvous.settings import RootSettings
 from swarm.errors import ConfigurationError, DirectoryLocked, SwarmError, UnreachableError
 from swarm.process.command_line import EXIT_USAGE
@@ -473,6 +466,17 @@ def collect_blocks(settings: RootSettings, min_age: str) -> None:
     click.echo(f"deleted {deleted} blocks, {freed_bytes} bytes")
 
 
-_COMMANDS = (trust, wallet, deposit, withdraw, contract, channel, migrate, recovery)
-for command in (*_COMMANDS, *backup.COMMANDS, *operate.COMMANDS):
-    cli.add_command(command)
+def _import_commands() -> Iterable[click.Command]:
+    """Import the commands that are defined in other modules. ``run`` starts faster without them."""
+    from rendezvous.commands import backup, operate
+    from rendezvous.commands.channel import channel
+    from rendezvous.commands.contract import contract
+    from rendezvous.commands.ledger import migrate
+    from rendezvous.commands.money import deposit, wallet, withdraw
+    from rendezvous.commands.recovery import recovery
+    from rendezvous.commands.trust import trust
+
+    return trust, wallet, deposit, withdraw, contract, channel, migrate, recovery, *backup.COMMANDS, *operate.COMMANDS
+
+
+cli.import_commands = _import_commands

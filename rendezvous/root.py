@@ -33,17 +33,13 @@ from rendezvous.api.requester.outputs import check_allowed_outputs
 from rendezvous.api.resources import ApiServer
 from rendezvous.api.sockets import claim_bind, listen, peer_address, peer_port, rpc_multiaddr
 from rendezvous.api.worker.ipfs_rpc import add_ipfs_routes
-from rendezvous.dashboard.app import add_dashboard
 from rendezvous.directory import RootDirectory, open_directory
 from rendezvous.fleet.registry import RESERVED_S, Fleet
-from rendezvous.intake import open_intakes
 from rendezvous.ledger.db.engine import is_shared
 from rendezvous.ledger.ledger import open_ledger
 from rendezvous.ledger.sampler import sample_progress
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.ledger.state.shared_rate_limit import open_shared_rate_limiter
-from rendezvous.peer.announce import Announcer, announce
-from rendezvous.peer.thread import Advertised, PeerConfig, PeerThread
 from rendezvous.policy.rate_limit import HOST_BURST
 from rendezvous.recovery.failover import notify_former_root, publish_root_record
 from rendezvous.schedules.deliveries import Deliverer
@@ -74,10 +70,11 @@ from swarm.net.bind import is_loopback_only
 from swarm.process.descriptors import raise_descriptor_limit
 from swarm.process.extras import explain_missing_libp2p
 
-if TYPE_CHECKING:  # an unpaid root never imports the chain package
+if TYPE_CHECKING:  # a root imports only the features that it uses
     from rendezvous.chain.keys import LocalSigner
     from rendezvous.chain.reconcile import ChainSettings, Reconciler
     from rendezvous.chain.view import OutboxRules
+    from rendezvous.peer.thread import Advertised, PeerThread
 
 log = structlog.get_logger()
 
@@ -252,18 +249,25 @@ async def open_root(settings: RootSettings, *, stop: asyncio.Event) -> AsyncIter
         stack.push_async_callback(server.checks.aclose)
         stack.push_async_callback(server.baselines.aclose)
         stack.push_async_callback(save_workers, server)
-        intakes = await stack.enter_async_context(
-            open_intakes(
-                settings.intake,
-                ledger,
-                server.metrics,
-                network_id=charter.network_id,
-                paid=charter.ethereum is not None,
-                watch=server.watch,
+        intakes = []
+        if settings.intake:
+            from rendezvous.intake import open_intakes
+
+            intakes = await stack.enter_async_context(
+                open_intakes(
+                    settings.intake,
+                    ledger,
+                    server.metrics,
+                    network_id=charter.network_id,
+                    paid=charter.ethereum is not None,
+                    watch=server.watch,
+                )
             )
-        )
         app = build_app(server)
-        add_dashboard(app, server)
+        if settings.dashboard:
+            from rendezvous.dashboard.app import add_dashboard
+
+            add_dashboard(app, server)
         add_ipfs_routes(
             app,
             store,
@@ -304,6 +308,8 @@ async def open_root(settings: RootSettings, *, stop: asyncio.Event) -> AsyncIter
         services.append(server.money.prepare())
         announcer, woken = None, asyncio.Event()
         if peer is not None:
+            from rendezvous.peer.announce import Announcer, announce
+
             former = directory.swarm.former
             services += [notify_former_root(former, server.publisher), publish_root_record(former, peer, server)]
             announcer = Announcer(
@@ -389,6 +395,8 @@ def _peer_port(settings: RootSettings, directory: RootDirectory) -> int | None:
 
 
 def _create_peer(settings: RootSettings, directory: RootDirectory, charter: RootIdentity) -> PeerThread:
+    from rendezvous.peer.thread import PeerConfig, PeerThread
+
     listen = settings.p2p_listen or (peer_address(settings.bind, directory.swarm.p2p_port or 0),)
     config = PeerConfig(
         seed=charter.peer_seed or charter.seed,
@@ -406,6 +414,8 @@ def _create_peer(settings: RootSettings, directory: RootDirectory, charter: Root
 
 def _mdns_advertisement(settings: RootSettings, charter: RootIdentity) -> Advertised | None:
     """Describe the root for mDNS. Return None if it uses TLS but has no public URL to match the certificate."""
+    from rendezvous.peer.thread import Advertised
+
     lacks_public_url = settings.lacks_public_url
     if lacks_public_url and settings.tls_cert is not None:
         return None

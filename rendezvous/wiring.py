@@ -48,8 +48,6 @@ from rendezvous.ledger.models.admin_ops import PutKey
 from rendezvous.ledger.models.base import WorkerFacts, WorkerRef
 from rendezvous.ledger.models.ops import LedgerEvent, SaveWorkerStatus, SeenWorker
 from rendezvous.ledger.trust import PutTrustedInvite, ReleaseUntrusted
-from rendezvous.peer.announce import Announcer
-from rendezvous.peer.thread import PeerThread
 from rendezvous.policy.alarms import AlarmRules
 from rendezvous.policy.eligibility import Requirements, check_requirements
 from rendezvous.robots.cache import MAX_WAIT_S, RobotsCache
@@ -67,6 +65,8 @@ from swarm.wire import EthereumSettings, PeerSettings, Requires
 if TYPE_CHECKING:
     from rendezvous.api.dispatch.vouchers import Vouchers
     from rendezvous.chain.reconcile import Reconciler
+    from rendezvous.peer.announce import Announcer
+    from rendezvous.peer.thread import PeerThread
 
 log = structlog.get_logger()
 

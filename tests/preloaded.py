@@ -40,6 +40,12 @@ PRELOADED_MODULES: Final = (
         "swarm.peer.node",
         "swarm.crawler.executors.scrape",
     ),
+    # The programs import these on demand.
+    *("rendezvous.dashboard.app", "rendezvous.commands.operate", "rendezvous.peer.announce"),
+    *("rendezvous.ledger.cluster.election", "rendezvous.ledger.db.tables"),
+    *("swarm.local", "swarm.crawler.executors.crawl"),
+    *("swarm.crawler.executors.exchange", "swarm.crawler.extract.xpath"),
+    *("anyio._backends._asyncio", "anyio._backends._trio", "eth_hash.backends.pycryptodome"),
     *("eth_account", "httpcore", "psycopg", "redis"),
 )
 MESSAGE_BYTES: Final = 1024**2

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterable
 from typing import Final
 
 import click
@@ -77,15 +78,23 @@ class Group(click.Group):
 
 
 class Sections(SectionedGroup, Group):
-    """The top-level group of ``swarm-root``."""
+    """The top-level group of ``swarm-root``. It calls ``import_commands`` only when it lacks a command."""
 
     group_class = Group
     command_sections = COMMAND_SECTIONS
+    import_commands: Callable[[], Iterable[click.Command]] = tuple
+
+    def _add_missing_commands(self) -> None:
+        for command in self.import_commands():
+            self.add_command(command)
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         """Return the command names in section order."""
+        self._add_missing_commands()
         listed = [name for section in COMMAND_SECTIONS.values() for name in section]
         return [*listed, *(name for name in super().list_commands(ctx) if name not in listed)]
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
+        if cmd_name not in self.commands:
+            self._add_missing_commands()
         return super().get_command(ctx, COMMAND_ALIASES.get(cmd_name, cmd_name))

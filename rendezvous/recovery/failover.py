@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
-from typing import Final
+from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
 import aiohttp
@@ -19,9 +19,11 @@ import structlog
 from rendezvous.api.bootstrap import SettingsPublisher
 from rendezvous.api.resources import ApiServer
 from rendezvous.http_client import open_session
-from rendezvous.peer.thread import PeerThread
 from swarm.urls.canonical import is_this_machine
 from swarm.wire import encode
+
+if TYPE_CHECKING:
+    from rendezvous.peer.thread import PeerThread
 
 __all__ = ["SUCCESSOR_PATH", "notify_former_root", "publish_root_record"]
 

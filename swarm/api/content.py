@@ -7,7 +7,6 @@ import sys
 from collections import deque
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from functools import partial
-from multiprocessing.pool import AsyncResult, ThreadPool
 from typing import Final, TypeVar
 
 import attrs
@@ -174,6 +173,8 @@ def prefetch(
 
     ``measure`` returns the number of bytes that an item takes once it has been read.
     """
+    from multiprocessing.pool import AsyncResult, ThreadPool
+
     # ThreadPoolExecutor joins its threads at exit, which could delay Ctrl-C by 60 s per request.
     with ThreadPool(CONCURRENT_REQUESTS) as pool:
         pending: deque[tuple[AsyncResult[T], int]] = deque()

@@ -27,7 +27,6 @@ from rendezvous.ledger.models.ops import PreparedTask, Submit, SubmitResult
 from rendezvous.ledger.reader import LedgerReader
 from swarm.errors import MalformedInput
 from swarm.model import JobId, Refusal, RefusalCode, Status, TaskId
-from swarm.queue.messages import parse_message
 from swarm.wire import MAX_TASKS_PER_SUBMISSION, Response, Seconds, TaskIdText, check_storable, decode, encode
 
 #: Size of each chunk of an export.
@@ -192,6 +191,8 @@ def _parse_line(
     number: int, raw: bytes, *, owner: str, default_job: JobId, paid: bool
 ) -> tuple[_Line, TaskId | None] | Refusal:
     """Validate an exported line, and return it with the task's original ID."""
+    from swarm.queue.messages import parse_message
+
     try:
         message = parse_message(raw)
         metadata = decode(raw, _ExportMetadata) if raw.lstrip().startswith(b"{") else _ExportMetadata()

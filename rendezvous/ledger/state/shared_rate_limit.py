@@ -15,14 +15,16 @@ import contextlib
 import math
 import time
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
-from typing import Final, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
 import attrs
 import structlog
 
 from rendezvous.policy.rate_limit import Bucket
 from swarm.errors import ConfigurationError, QueueUnreachable
-from swarm.queue.rate_limit import RedisRateLimiter, TokenGrant, TokenRequest, open_rate_limiter
+
+if TYPE_CHECKING:
+    from swarm.queue.rate_limit import TokenGrant, TokenRequest
 
 __all__ = ["EVERYWHERE", "RETRY_AFTER_S", "SharedRateLimiter", "Tokens", "TokensWanted", "open_shared_rate_limiter"]
 
@@ -118,6 +120,8 @@ class Tokens:
 
     def want(self, taken: Iterable[_HostUsage]) -> None:
         """Raise ``TokensWanted`` if the grants for these hosts need any tokens."""
+        from swarm.queue.rate_limit import TokenRequest
+
         requests = [
             TokenRequest(
                 host=usage.host, wanted=usage.taken, rate_per_s=usage.bucket.rate_per_s, burst=usage.bucket.burst
@@ -140,6 +144,8 @@ async def open_shared_rate_limiter(location: str | None) -> AsyncIterator[Shared
     if location is None:
         yield None
         return
-    backend: RedisRateLimiter = await asyncio.to_thread(open_rate_limiter, location, timeout_s=TIMEOUT_S)
+    from swarm.queue.rate_limit import open_rate_limiter
+
+    backend = await asyncio.to_thread(open_rate_limiter, location, timeout_s=TIMEOUT_S)
     with backend:
         yield SharedRateLimiter(backend, where=backend.where.shown)

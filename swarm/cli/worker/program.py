@@ -136,7 +136,14 @@ def worker(link: str | None, discover: bool, **options: Any) -> None:
     if discover and link is not None:
         raise click.UsageError("--discover and LINK cannot be used together")
     settings = load(WorkerSettings, options, os.environ, other_prefixes=(ROOT_PREFIX,))
-    import_lean("httpx", "structlog", "swarm.worker.start")
+    import_lean("httpx", "structlog")
+    parser = None
+    if link == "-":  # the parser loads its modules while this process does
+        from swarm.crawler.parsing.parser_client import ParserProcess
+
+        parser = ParserProcess()
+        click.get_current_context().call_on_close(parser.close)
+    import_lean("swarm.worker.start")
     from swarm.cli.worker.display import WorkerDisplay, describe_worker_event
     from swarm.process.logs import configure, configure_screen
     from swarm.process.screen import open_screen
@@ -149,13 +156,9 @@ def worker(link: str | None, discover: bool, **options: Any) -> None:
         configure_screen(screen, describe_worker_event, level=settings.log_level)
     else:
         configure(level=settings.log_level)
-    parser = None
     if link == "-":
-        from swarm.crawler.parsing.parser_client import ParserProcess
         from swarm.web.agent import trusted_cas
 
-        parser = ParserProcess()
-        click.get_current_context().call_on_close(parser.close)
         import_lean("httpcore", "swarm.crawler.executors.crawl")  # preload while waiting for the link
         trusted_cas(settings.site_ca_file).load_cas()
         link = sys.stdin.readline()

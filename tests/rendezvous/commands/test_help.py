@@ -24,7 +24,9 @@ COLUMNS = 80
 
 def leaves(group: click.Group, *path: str) -> Iterator[tuple[str, ...]]:
     """Yield the path of every leaf command."""
-    for name, command in group.commands.items():
+    context = click.Context(group)
+    for name in group.list_commands(context):
+        command = group.get_command(context, name)
         if isinstance(command, click.Group):
             yield from leaves(command, *path, name)
         else:

@@ -1,0 +1,35 @@
+"""A plain local crawl imports nothing that only other features need."""
+
+from __future__ import annotations
+
+import re
+import sys
+from pathlib import Path
+
+from tests.acceptance.harness import PROJECT, Scene, until
+from tests.patience import TEST_TIMEOUT_S
+
+SLOW_MODULES = {
+    *("alembic", "boto3", "eth_account", "jinja2", "libp2p", "psycopg", "pyarrow", "pydantic", "redis", "rich"),
+    *("playwright", "scrapy", "sqlalchemy", "trafilatura", "web3"),
+    *("rendezvous.commands.operate", "rendezvous.dashboard", "rendezvous.money", "swarm.peer", "swarm.queue"),
+}
+MAIN = "from swarm.cli.swarm import main; main()"
+
+
+def test_plain_crawl_imports_no_slow_module(scene: Scene) -> None:
+    program = str(PROJECT / "scripts/examples/shop_site.py")
+    shop = scene.start("shop", [sys.executable, program, "1", str(scene.directory / "requests.log")])
+    url = until(lambda: shop.out.read_text().partition("\n")[0], "the shop's URL", guard=[shop])
+    homes = {f"XDG_{name}_HOME": str(scene.directory / name.lower()) for name in ("CONFIG", "DATA", "STATE")}
+    arguments = ["crawl", f"{url}/product/1", "--scope", "page", "-e", "title=h1::text", "--allow-private", "on"]
+    arguments += ["--rate", "0", "-o", str(scene.directory / "rows.jsonl")]
+
+    # -v reports imports on stderr, which the forked root and worker redirect to their logs.
+    crawl = scene.start("crawl", [sys.executable, "-v", "-c", MAIN, *arguments], env={**homes, "SWARM_PROFILE": "none"})
+
+    assert crawl.wait(TEST_TIMEOUT_S) == 0, crawl.tail()
+    logs = [crawl.log, *Path(homes["XDG_DATA_HOME"]).rglob("*.log")]
+    imported = {name for log in logs for name in re.findall(r"(?m)^import '(\S+)'", log.read_text())}
+    assert {"swarm.local", "rendezvous.root", "swarm.worker.run"} <= imported
+    assert not imported & SLOW_MODULES
