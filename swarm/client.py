@@ -256,14 +256,17 @@ class Client(ScheduleCalls, OpenJobCalls):
         """Return a task's definition and status."""
         return self._connection.call("GET", f"/v1/tasks/{task}", TaskView)
 
-    def tasks(self, *, job: JobId | None = None, status: Status | None = None) -> Iterator[TaskView]:
+    def tasks(
+        self, *, job: JobId | None = None, status: Status | None = None, id_suffix: str | None = None
+    ) -> Iterator[TaskView]:
         """Iterate over your tasks, fetching them lazily. Operators see all tasks.
 
         Args:
             job: Include only this job's tasks.
             status: Include only tasks with this status.
+            id_suffix: Include only tasks whose ID ends with these characters, of which there must be at least eight.
         """
-        query = {"job": job, "status": status}
+        query = {"job": job, "status": status, "id_suffix": id_suffix}
         return self._connection.paginate("/v1/tasks", TaskView, {name: value for name, value in query.items() if value})
 
     def history(self, task: TaskId) -> Iterator[EventView]:

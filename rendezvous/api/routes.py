@@ -107,6 +107,7 @@ ROUTES: Final[tuple[Route, ...]] = (
         queries=(
             Query(name="job", help="Filter by job ID."),
             Query(name="status", help="Filter by status.", choices=tuple(state.value for state in Status)),
+            Query(name="id_suffix", help="Filter by the last eight or more characters of the ID. Returns one page."),
             *_PAGED,
         ),
     ),

@@ -11,7 +11,7 @@ import sys
 import time
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 import orjson
@@ -20,11 +20,14 @@ from rendezvous.commands.base import duration_of, find_data_directory, options
 from rendezvous.commands.help import Command
 from rendezvous.settings import RootSettings
 from swarm.api.address import normalize_root_url, parse_api_key
+from swarm.api.references import match_job, match_task
 from swarm.errors import ConfigurationError, SwarmError
 from swarm.formatting.durations import age
 
 if TYPE_CHECKING:
     from swarm.api.http import ApiHttp
+
+T = TypeVar("T")
 
 #: Size limits for one import request, set below the API's limits.
 MAX_IMPORT_LINES: Final = 5_000
@@ -81,6 +84,27 @@ def _post_action(api: ApiHttp, action: str, **body: Any) -> dict[str, Any]:
     return _request(api, "POST", f"/v1/admin/{action}", orjson.dumps(body))
 
 
+def _list(api: ApiHttp, path: str, item_type: type[T], **queries: str) -> Iterator[T]:
+    import random
+
+    from swarm.api.connection import Connection
+
+    connection = Connection(api, patience_s=0.0, sleep=time.sleep, clock=time.monotonic, rng=random.Random())
+    return connection.paginate(path, item_type, queries)
+
+
+def _find_job(api: ApiHttp, reference: str | None) -> str | None:
+    from swarm.wire import JobView
+
+    return reference and (match_job(_list(api, "/v1/jobs", JobView), reference, is_change=True) or reference)
+
+
+def _find_task(api: ApiHttp, reference: str) -> str:
+    from swarm.wire import TaskView
+
+    return match_task(functools.partial(_list, api, "/v1/tasks", TaskView), reference) or reference
+
+
 def _resolve_credentials(settings: RootSettings, url: str | None, key_file: Path | None) -> tuple[str, str]:
     """Return the root's URL and an operator key for it.
 
@@ -127,7 +151,7 @@ def pause(api: ApiHttp, host: str | None, job: str | None, why: str) -> None:
 
     No new tasks are granted. Workers can finish the tasks that they already hold.
     """
-    response = _post_action(api, "pause", host=host, job=job, why=why)
+    response = _post_action(api, "pause", host=host, job=_find_job(api, job), why=why)
     flags = f" --{response['scope']} {response['name']}" if response.get("name") else ""
     click.echo(f"paused: {_format_target(response)}; to resume, run: swarm-root resume{flags}")
 
@@ -141,7 +165,7 @@ def pause(api: ApiHttp, host: str | None, job: str | None, why: str) -> None:
 @_optional_reason
 def resume(api: ApiHttp, host: str | None, job: str | None, why: str) -> None:
     """Resume the swarm, a host or a job."""
-    response = _post_action(api, "resume", host=host, job=job, why=why)
+    response = _post_action(api, "resume", host=host, job=_find_job(api, job), why=why)
     click.echo(f"resumed: {_format_target(response)}")
 
 
@@ -279,7 +303,7 @@ def fail(api: ApiHttp, tasks: tuple[str, ...], retry: bool, why: str) -> int:
 
     Workers that are running them are notified immediately.
     """
-    response = _post_action(api, "fail", tasks=tasks, why=why, retry=retry)
+    response = _post_action(api, "fail", tasks=[_find_task(api, task) for task in tasks], why=why, retry=retry)
     errors = 0
     for outcome in response["tasks"]:
         error = outcome.get("error")

@@ -1,10 +1,13 @@
-"""Short forms of job IDs and addresses."""
+"""Short forms of IDs and addresses."""
 
+import re
 from typing import Final
 
 __all__: list[str] = []
 
 SHORT_ID_CHARS: Final = 8
+FULL_ID: Final = re.compile("[0-9a-f-]{36}")
+PART_OF_ID: Final = re.compile(f"[0-9a-f-]{{{SHORT_ID_CHARS},}}")
 
 
 def shorten_id(id_: str) -> str:

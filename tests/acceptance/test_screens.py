@@ -1,10 +1,11 @@
-"""The ``swarm`` commands on a terminal of 80 columns, and the ways to name a job."""
+"""The ``swarm`` commands on a terminal of 80 columns, and the ways to name a job or task."""
 
 import json
 import re
 
 import pytest
 
+from rendezvous.cli import run as run_root
 from swarm.cli.base import run
 from swarm.cli.swarm import cli
 from swarm.client import Client
@@ -68,8 +69,8 @@ def test_each_job_and_task_has_one_line(world, screen):
     assert lines[1].endswith("1 completed, 1 failed")
 
     _, completed, failed = screen("ls", "shop")
-    assert re.fullmatch(r"\S{36}  completed  /\?a-name\S*…", completed)
-    assert re.fullmatch(r"\S{36}  http_4xx   /missing", failed)
+    assert re.fullmatch(r"\w{8}  completed  /\?a-name\S* *(1)?", completed)
+    assert re.fullmatch(r"\w{8}  http_4xx   /missing *(1)?", failed)
 
 
 def test_each_worker_has_one_line(screen):
@@ -103,6 +104,27 @@ def test_a_job_is_found_by_its_name_or_part_of_its_id(world, swarm):
     assert len(swarm("results", "shop").rows) == 1
     assert swarm("pause", LONG).code == 0
     assert [swarm("show", name).code for name in ("nothing", "a/b?c", "two\nlines")] == [1, 1, 1]
+
+
+def test_commands_accept_the_short_id_of_a_task(world, swarm, capsys):
+    _, (job, _, _), root = world
+    task = root.api.tasks_of(job)[0]["id"]
+    short = task[-8:]
+    assert json.loads(swarm("show", short, "--json").out)["task"]["id"] == task
+    assert json.loads(swarm("why", short, "--json").out)["task"] == task
+    assert task in swarm("receipt", short).out
+    assert task in swarm("receipt", "--job", job[-8:]).out
+    for verb in ("cancel", "retry"):
+        assert swarm(verb, short) == swarm(verb, task)
+    assert f"is a task in job {job}" in swarm("ls", short).err
+    assert f"{job} is a job, not a task" in swarm("why", job[-8:]).err
+    assert [swarm("why", name).code for name in ("00000000", "a/b?c", " ")] == [1, 1, 2]
+
+    options = ["--why", "a test", "--data", str(root.data)]
+    run_root(["fail", short, *options])
+    assert capsys.readouterr().out.startswith(f"{task}\twrong_status")
+    assert run_root(["pause", "--job", LONG, *options]) == 0
+    assert world[1][2] in capsys.readouterr().out
 
 
 @pytest.mark.parametrize("arguments", [("rm", "--yes"), ("cancel",), ("retry",), ("pause",), ("resume",)])

@@ -100,6 +100,11 @@ async def tasks(server: ApiServer, call: Call) -> Page | Refusal:
     job_id, owner, cursor = params["job"], call.identity.owner_filter, params["cursor"]
 
     def read(reader: LedgerReader) -> Page | Refusal:
+        if params["id_suffix"]:
+            found = reader.find_tasks(params["id_suffix"], owner, now=now)
+            return Page(
+                items=tuple(view for view in found if job_id in (None, view.job) and status in (None, view.status))
+            )
         page = reader.tasks(owner, job_id, status, cursor, params["limit"], now=now)
         was_deleted = job_id and cursor and not reader.has_job(job_id, owner)
         return _job_not_found(job_id) if was_deleted else page

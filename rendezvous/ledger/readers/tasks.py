@@ -9,6 +9,7 @@ from rendezvous.ledger.crawler.repairs import RepairReader
 from rendezvous.ledger.db.reading import MAX_PAGE_SIZE, parse_cursor
 from rendezvous.ledger.models.ops import LedgerEvent
 from rendezvous.ledger.models.views import export_task, ledger_event, pack, result_view, task_view, unpack
+from swarm.formatting.ids import PART_OF_ID
 from swarm.model import TERMINAL, JobId, Status, TaskId
 from swarm.wire import EventView, Page, TaskView
 
@@ -70,6 +71,14 @@ class TaskReader(RepairReader):
             items=tuple(self._task_views([row.id for row in rows[:limit]], now=now)),
             next=None if last is None else f"{last.job}.{last.seq}",
         )
+
+    def find_tasks(self, id_suffix: str, owner: str | None, *, now: float) -> list[TaskView]:
+        """Return the tasks whose IDs end with a short ID. This scans the indexes of all IDs."""
+        if not PART_OF_ID.fullmatch(id_suffix):
+            return []
+        sql = "SELECT id FROM tasks WHERE id LIKE :pattern UNION ALL SELECT id FROM archive WHERE id LIKE :pattern"
+        ids = sorted({row.id for row in self._database.rows(sql, pattern=f"%{id_suffix}")})
+        return [view for view in self._task_views(ids, now=now) if owner in (None, view.owner)]
 
     def finished_tasks(self, job: JobId, cursor: str | None, limit: int) -> Page:
         """Return the finished tasks among the next ``limit`` tasks of a job, with the same cursor as ``tasks``.

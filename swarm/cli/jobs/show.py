@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import sys
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
@@ -12,11 +13,12 @@ import click
 from swarm.cli.base import Command, as_json, connect, expect_job, expect_task
 from swarm.cli.output import format_time
 from swarm.cli.payments.costs import find_cost
-from swarm.cli.references import latest_job
+from swarm.cli.references import find_task, latest_job
 from swarm.cli.tables import Short, print_pairs, print_table
 from swarm.errors import ApiError, ConfigurationError, SwarmError
 from swarm.executors.details import split_traceback
 from swarm.formatting.ids import shorten_address, shorten_id
+from swarm.formatting.terminal import fit
 from swarm.model import Status
 
 if TYPE_CHECKING:
@@ -108,7 +110,8 @@ def _print_tasks(tasks: Sequence[TaskView]) -> None:
         short_url = url.removeprefix(origin) if origin else url.partition("://")[2]
         # A narrow terminal has no column for the reason.
         status = Short(task.status, task.reason if task.status == Status.FAILED and task.reason else task.status)
-        rows.append((task.id, status, Short(url, short_url), task.attempts, task.result or task.reason))
+        id_ = Short(task.id, shorten_id(task.id))
+        rows.append((id_, status, Short(url, short_url), task.attempts, task.result or task.reason))
     columns = ("task", "status", "url", "attempts", "reason or result")
     print_table(columns, rows, empty="no matching tasks", optional=("reason or result", "attempts"), cut=("url",))
 
@@ -241,19 +244,21 @@ def why(task: str, as_json: bool) -> None:
         if as_json:
             print_json(view)
             return
-        click.echo(view.message)
+        click.echo(fit(view.message, sys.stdout))
         click.echo(f"crawl: {view.job}" + (f"; swarm show {view.task}" if view.task else ""), err=True)
         if latest is not None and latest.id != view.job:
             click.echo(f"that is not your latest job; for its failures: swarm ls {latest.id} --status failed", err=True)
         if view.task is None or view.status not in (Status.PENDING, Status.WAITING):
             return
         task = view.task
-    with connect(timeout_s=WHY_TIMEOUT_S) as client, expect_task(client, task):
-        response = client.why(task)
+    with connect(timeout_s=WHY_TIMEOUT_S) as client:
+        task = find_task(client, task)
+        with expect_task(client, task):
+            response = client.why(task)
     if as_json:
         print_json(response)
         return
-    click.echo(response.get("message"))
+    click.echo(fit(str(response.get("message")), sys.stdout))
     if workers := response.get("workers"):
         print_table(("worker", "eligible", "reason"), (_why_row(worker) for worker in workers), empty="")
 

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 import click
 
 from swarm.cli.base import Command, connect, expect_job, expect_task, explain_not_found, print_error
+from swarm.cli.references import find_task, latest_job
 from swarm.cli.results.archives import DEFAULT_NODE, DEFAULT_TIMEOUT_S, ipfs_options, is_archive
 from swarm.cli.results.verification import verify_archive
 from swarm.errors import ApiError, ConfigurationError, SwarmError
@@ -53,8 +54,9 @@ def receipt(task: str | None, job: str | None, output: Path | None) -> None:
     with connect() as client:
         if task is None:
             assert job is not None  # noqa: S101 -- checked above
-            _write_all(client, job, output)
+            _write_all(client, latest_job(client, job), output)
             return
+        task = find_task(client, task)
 
         def diagnose(error: ApiError) -> SwarmError:
             client.task(task)  # the task exists, so the default hint about listing tasks would not help

@@ -299,3 +299,21 @@ async def test_progress_reports_samples_and_waiting_sites(tmp_path: Path) -> Non
     (site,) = progress["sites"]
     assert (site["host"], site["tasks"], site["lasts_s"]) == ("tea.example", 3, 3.0)
     assert "rate_per_s" not in progress, "too early to say"
+
+
+async def test_tasks_are_found_by_the_end_of_their_id_only_by_their_owner(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api:
+        carol, dave = await api.requester("carol"), await api.requester("dave")
+        response = (await carol.post("/v1/tasks", {"tasks": [task(), task(urls=["http://h.example/2"])]})).data
+        id_ = response["tasks"][1]["id"]
+
+        for caller, query, expected in (
+            (carol, id_[-8:], [id_]),
+            (api.operator, f"{id_[-12:]}&job={response['job']}&status=pending", [id_]),
+            (carol, f"{id_[-8:]}&status=failed", []),
+            (dave, id_[-8:], []),
+            (carol, id_[-7:], []),
+            (carol, "________", []),
+        ):
+            items = (await caller.get(f"/v1/tasks?id_suffix={query}")).data["items"]
+            assert [item["id"] for item in items] == expected
