@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from functools import partial
 from typing import Final
@@ -25,18 +26,28 @@ __all__: list[str] = []
 
 HOLD_UNCOVERED: Final = "the payer's collateral does not cover its vouchers, or is being withdrawn"
 HOLD_UNPAID: Final = "too many completed tasks are waiting for a voucher"
+#: A new worker's first vouchers wait until its collateral is final, which takes up to 19 minutes on Ethereum.
+VOUCHERS_OVERDUE_S: Final = 20 * 60.0
 UNPAID_HINT: Final = "the operator should check the root's payments and deposit; swarm-worker wallet shows what is owed"
 
 
 class Payee:
     """The link between the worker's earnings and its tasks. A root may enable payments while the worker runs."""
 
-    def __init__(self, settings: WorkerSettings, resources: Resources, machine: StateMachine, wake: Wake) -> None:
+    def __init__(
+        self,
+        settings: WorkerSettings,
+        resources: Resources,
+        machine: StateMachine,
+        wake: Wake,
+        clock: Callable[[], float],
+    ) -> None:
         self._settings: Final = settings
         self._identity: Final = resources.identity
         self._api: Final = resources.api
         self._machine: Final = machine
         self._wake: Final = wake
+        self._clock: Final = clock
         self._enabled: Final = trio.Event()
         self._opening: Final = trio.Lock()
         self._dispatch: Dispatch
@@ -77,7 +88,7 @@ class Payee:
         await self._enabled.wait()
         earnings = self._dispatch.earnings
         if earnings is not None and (node := self._settings.rpc or earnings.swarm_rpc) is not None:
-            trust = partial(self._set_paying, why=HOLD_UNCOVERED)
+            trust = partial(self._set_paying, why=HOLD_UNCOVERED, grace_s=0.0)
             await watch_channel(node, earnings.account, lambda: earnings.last, key=self._identity.eth_key, trust=trust)
 
     async def _get_earnings(self, stack: AsyncExitStack) -> Earnings | None:
@@ -88,10 +99,11 @@ class Payee:
                     self._enabled.set()
         return self._dispatch.earnings
 
-    def _set_paying(self, is_paying: bool, *, why: str = HOLD_UNPAID) -> None:
-        """Stop or resume requesting tasks, depending on whether payments are in order."""
+    def _set_paying(self, is_paying: bool, *, why: str = HOLD_UNPAID, grace_s: float = VOUCHERS_OVERDUE_S) -> None:
+        """Stop or resume requesting tasks, depending on the payments. A stop is a problem only after ``grace_s``."""
         if is_paying:
             self._machine.resume(why)
         else:
-            self._machine.stall(why, Stall(code="unpaid", message=why, hint=UNPAID_HINT))
+            stall = Stall(code="unpaid", message=why, hint=UNPAID_HINT)
+            self._machine.stall(why, stall, since=self._clock() + grace_s)
         self._wake.notify()

@@ -203,7 +203,7 @@ async def work(
     )
     log.info("worker_started", worker=identity.address, instance=identity.instance, slots=hello.slots)
 
-    payee = Payee(settings, means, machine, wake)
+    payee = Payee(settings, means, machine, wake, clock)
     send_grant, grants = trio.open_memory_channel[Grant](GRANTS_PER_SLOT * machine.max_running)
 
     async with (

@@ -23,6 +23,7 @@ from swarm.worker.dispatch import Counters
 from swarm.worker.leasing.concurrency import resolve_concurrency
 from swarm.worker.leasing.state_machine import StateMachine
 from swarm.worker.p2p import PeerHandle
+from swarm.worker.payee import HOLD_UNPAID
 from swarm.worker.resources import Resources
 from swarm.worker.settings import WorkerSettings
 from swarm.worker.status import REFRESH_INTERVAL_S, State, WorkerStatus
@@ -100,6 +101,8 @@ class StatusSource:
             return "paused", stall.message, stall.hint
         if self._machine.paused is not None:
             return "paused", f"the swarm is paused: {self._machine.paused}", None
+        if self._machine.throttle_reason(self._clock()) == HOLD_UNPAID:
+            return "paused", "its latest vouchers are pending", "work resumes when the payer's funds are final on chain"
         return "working" if self._machine.working else "idle", None, None
 
     def _summarize(self) -> Iterator[str]:

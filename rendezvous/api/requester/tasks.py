@@ -21,6 +21,7 @@ from rendezvous.ledger.models.ops import Cancel, ChangeRules, Replay, TaskOutcom
 from rendezvous.ledger.readers.jobs import slowest_s
 from rendezvous.policy.eligibility import NOT_TRUSTED
 from rendezvous.policy.pauses import check_paused, pauses_of
+from swarm.formatting.counts import number_of
 from swarm.formatting.forecast import Forecast
 from swarm.model import TERMINAL, Refusal, RefusalCode, Status, TaskId
 from swarm.protocol.poll import Outcome
@@ -147,24 +148,24 @@ async def explain_task(server: ApiServer, task_id: TaskId, owner: str | None) ->
 
     def read(
         reader: LedgerReader,
-    ) -> tuple[TaskView, list[tuple[WorkerRef, Refusal | None]], Refusal | None] | None:
+    ) -> tuple[TaskView, list[tuple[WorkerRef, Refusal | None]], Refusal | None, dict[WorkerRef, int]] | None:
         view = reader.task(task_id, owner)
         if view is None:
             return None
         paused = check_paused(pauses_of(reader.pauses()), host=view.host, job=view.job)
         if view.status != Status.PENDING:
-            return view, [], paused
+            return view, [], paused, {}
         uncovered = uncovered_tasks(reader, payer) if busy else {}
         refusals: list[tuple[WorkerRef, Refusal | None]] = []
         for ref, refusal in reader.refusals(task_id, live, now=now):
             unpaid = uncovered.get(busy.get(ref, ""), 0)
             refusals.append((ref, await_funding(unpaid) if refusal is None and unpaid else refusal))
-        return view, refusals, paused
+        return view, refusals, paused, reader.active_by_worker() if busy else {}
 
     result = await server.ledger.read(read)
     if result is None:
         return _task_not_found(task_id)
-    view, refusals, paused = result
+    view, refusals, paused, active = result
     refusals = [(ref, explain_stall(workers[ref], refusal)) for ref, refusal in refusals]
     holder = workers.get(WorkerRef(view.assignee or "", view.instance or ""))
     if view.status not in TERMINAL and (outages := find_outages(server)):
@@ -174,7 +175,15 @@ async def explain_task(server: ApiServer, task_id: TaskId, owner: str | None) ->
         if holder is not None and (stall := holder.stall) is not None and not stall.is_planned:
             message += f", which is stalled: {stall.message}; {stall.hint}"
     else:
-        message = _explain(view, [refusal for _, refusal in refusals], now, paused, all_busy=len(busy) == len(live))
+        eligible = [ref for ref, refusal in refusals if refusal is None]
+        message = _explain(
+            view,
+            [refusal for _, refusal in refusals],
+            now,
+            paused,
+            all_busy=all(ref in busy for ref in eligible),
+            running=sum(active.get(ref, 0) for ref in eligible),
+        )
     return WhyView(
         task=task_id,
         status=view.status,
@@ -193,8 +202,15 @@ async def explain_task(server: ApiServer, task_id: TaskId, owner: str | None) ->
 
 
 def _explain(
-    view: TaskView, refusals: list[Refusal | None], now: float, paused: Refusal | None, *, all_busy: bool
+    view: TaskView,
+    refusals: list[Refusal | None],
+    now: float,
+    paused: Refusal | None,
+    *,
+    all_busy: bool,
+    running: int = 0,
 ) -> str:
+    """Summarise why a task is not running. ``all_busy`` and ``running`` describe the workers that are eligible."""
     status = Status(view.status)
     if status is Status.WAITING:
         delay_s = max(0.0, (view.not_before or now) - now)
@@ -210,8 +226,10 @@ def _explain(
         return f"the task needs a trusted worker, and none is live; {TRUST_HINT}"
     if not refusals:
         return "there are no live workers; start one with the join link"
+    if all_busy and running:
+        return f"the task is waiting for a free slot: its eligible workers are running {number_of(running, 'task')}"
     if all_busy and None in refusals:
-        return "no worker is accepting tasks: they are busy, or have lost their network or disk (see their logs)"
+        return "the eligible workers are idle, but are not requesting tasks; run swarm doctor on their machines"
     if None in refusals:
         return "an eligible worker is live and will get the task when it next polls with a free slot"
     holds = (RefusalCode.HOST_HELD, RefusalCode.PAUSED)  # paid work is paused while the root recovers from a restore

@@ -54,7 +54,7 @@ SENTENCES: Final[Sentences] = {
     # The status reports these.
     "session_lost": "",
     "worker_stalled": "",
-    "work_unpaid": "Vouchers for {tasks} tasks are pending, as is usual at first. Work resumes when they arrive.",
+    "work_unpaid": "",
 }
 
 

@@ -218,11 +218,11 @@ class StateMachine(LeaseTable):
         """Stop requesting tasks until the given time, or until ``resume`` is called with the same reason."""
         self._throttle.holds[reason] = until
 
-    def stall(self, reason: str, stall: Stall, *, until: float = math.inf) -> bool:
-        """Hold like ``hold``, and tell the root why. Return False if it has been told already."""
+    def stall(self, reason: str, stall: Stall, *, until: float = math.inf, since: float = -math.inf) -> bool:
+        """Hold like ``hold``, and from ``since`` on tell the root why. Return False if it has been told already."""
         self.hold(reason, until=until)
-        previous, _ = self._throttle.stalls.get(reason, (None, None))
-        self._throttle.stalls[reason] = (stall, until)
+        previous, *_ = self._throttle.stalls.get(reason, (None,))
+        self._throttle.stalls[reason] = (stall, since, until)
         is_new = stall != previous or (until < math.inf and stall != (self._handshake.sent_hello or self.hello).stall)
         if is_new:
             self._handshake.record_stall_change()

@@ -23,18 +23,18 @@ class Throttle:
         holds: other local reasons, such as a full disk, with their expiry times.
         paused: the operator's reason for pausing the swarm.
         retry_at: the end of a delay that the root requested.
-        stalls: the explanations of the holds that the root should know about, with their expiry times.
+        stalls: the explanations of the holds that the root should know about, with their start and expiry times.
     """
 
     draining: bool = False
     holds: dict[str, float] = attrs.field(factory=dict)
     paused: str | None = None
     retry_at: float | None = None
-    stalls: dict[str, tuple[Stall, float]] = attrs.field(factory=dict)
+    stalls: dict[str, tuple[Stall, float, float]] = attrs.field(factory=dict)
 
     def find_stall(self, now: float) -> Stall | None:
         """Return the stall to report: the oldest problem, or else a planned one."""
-        current = (stall for stall, until in self.stalls.values() if now < until + STALL_LINGER_S)
+        current = (stall for stall, since, until in self.stalls.values() if since <= now < until + STALL_LINGER_S)
         return min(current, key=lambda stall: stall.is_planned, default=None)
 
     def reason(self, now: float) -> str | None:

@@ -175,6 +175,18 @@ def test_stall_is_reported_when_it_begins_and_ends() -> None:
     assert ended.hello is not None
 
 
+def test_stall_with_a_grace_period_holds_at_once_and_is_reported_later() -> None:
+    alice = with_hello()
+    alice.exchange(accepts_status=True)
+
+    alice.machine.stall("disk", FULL, since=alice.now + 60)
+    held, _ = alice.exchange(accepts_status=True)
+    alice.now += 60
+    overdue, _ = alice.exchange(accepts_status=True)
+
+    assert [(poll.free, poll.hello and poll.hello.stall) for poll in (held, overdue)] == [(0, None), (0, FULL)]
+
+
 def test_older_root_gets_no_new_fields() -> None:
     alice = with_hello(name="attic")
     plain = msgspec.structs.replace(alice.machine.hello, name=None)

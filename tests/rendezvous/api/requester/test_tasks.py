@@ -317,3 +317,17 @@ async def test_tasks_are_found_by_the_end_of_their_id_only_by_their_owner(tmp_pa
         ):
             items = (await caller.get(f"/v1/tasks?id_suffix={query}")).data["items"]
             assert [item["id"] for item in items] == expected
+
+
+async def test_why_distinguishes_busy_workers_from_those_that_request_nothing(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api:
+        carol, alice = await api.requester("carol"), await api.worker("alice")
+        _, second = await api.submit(carol, urls=("http://a.example/", "http://b.example/"))
+
+        async def explain() -> str:
+            return str((await carol.get(f"/v1/tasks/{second}/why")).data["message"])
+
+        await alice.poll(free=0)
+        assert "are idle, but are not requesting tasks" in await explain()
+        await alice.poll(free=1, want=1)
+        assert await explain() == "the task is waiting for a free slot: its eligible workers are running 1 task"
