@@ -16,10 +16,9 @@ from rendezvous.commands.help import Group
 from rendezvous.settings import RootSettings
 from swarm.errors import ConfigurationError
 from swarm.eth.amounts import parse_wei, show_wei
+from swarm.formatting.counts import number_of
 
 if TYPE_CHECKING:
-    from collections.abc import Sized
-
     from rendezvous.money.channels import ChannelRow
     from rendezvous.money.ops import AddIntent
 
@@ -94,7 +93,7 @@ def pay(settings: RootSettings, workers: tuple[str, ...], every: bool, least: st
     due_wei = sum(row.due_wei for row in rows)
     _confirm(settings, rows, yes=yes)
     apply(settings, *map(payout_of, rows))
-    click.echo(f"queued: the root will pay {show_wei(due_wei)} to {_count_workers(rows)}")
+    click.echo(f"queued: the root will pay {show_wei(due_wei)} to {number_of(len(rows), 'worker')}")
 
 
 def payout_of(row: ChannelRow) -> AddIntent:
@@ -131,7 +130,7 @@ def _confirm(settings: RootSettings, rows: list[ChannelRow], *, yes: bool) -> No
         ]
     gas, cost_wei = sum(plan.gas for plan in plans), sum(plan.cost_wei for plan in plans)
     cost = f"{gas:,} gas will cost {payer} at most {show_wei(cost_wei)}"
-    click.echo(f"{show_wei(due_wei)} for {_count_workers(rows)}; {cost}", err=True)
+    click.echo(f"{show_wei(due_wei)} for {number_of(len(rows), 'worker')}; {cost}", err=True)
     if plans[0].balance_wei < cost_wei:
         raise ConfigurationError(f"{payer} has only {show_wei(plans[0].balance_wei)}", hint="send it ether first")
     if yes:
@@ -176,7 +175,7 @@ def close(settings: RootSettings, workers: tuple[str, ...], every: bool) -> None
     if ops:
         apply(settings, *ops)
     total_wei = sum(row.locked_wei for row in selected)
-    click.echo(f"queued: {len(ops)} channels will close after the exit delay; they hold {show_wei(total_wei)}")
+    click.echo(f"queued: {number_of(len(ops), 'channel')} with {show_wei(total_wei)} will close after the exit delay")
 
 
 def _select_channels(settings: RootSettings, workers: tuple[str, ...], every: bool) -> list[ChannelRow]:
@@ -201,7 +200,3 @@ def _read_channels(settings: RootSettings) -> list[ChannelRow]:
 
 def _format_time(timestamp: int) -> str:
     return datetime.datetime.fromtimestamp(timestamp, tz=datetime.UTC).strftime("%Y-%m-%d %H:%M UTC")
-
-
-def _count_workers(rows: Sized) -> str:
-    return f"{len(rows)} worker{'' if len(rows) == 1 else 's'}"

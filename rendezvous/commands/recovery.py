@@ -17,6 +17,7 @@ from rendezvous.commands.help import Group
 from rendezvous.settings import RootSettings
 from swarm.errors import ConfigurationError
 from swarm.eth.amounts import show_wei
+from swarm.formatting.counts import number_of
 from swarm.formatting.durations import age
 
 if TYPE_CHECKING:
@@ -172,9 +173,9 @@ def _describe_cost(report: Report) -> str:
 
 def _describe_recovered(report: Report) -> Iterator[str]:
     if (rewards := report.recovered).count:
-        yield f"{_count(rewards.count, 'reward')} ({show_wei(rewards.wei)}), charged to budgets and allowances."
+        yield f"{number_of(rewards.count, 'reward')} ({show_wei(rewards.wei)}), charged to budgets and allowances."
     if report.undelivered.count:
-        yield f"The workers of {_count(report.undelivered.count, 'paid task')} will deliver the results again for free."
+        yield f"The workers of {number_of(report.undelivered.count, 'paid task')} will deliver the results again for free."
 
 
 def _describe_unknown(report: Report) -> Iterator[str]:
@@ -185,9 +186,9 @@ def _describe_unknown(report: Report) -> Iterator[str]:
             "transactions are final."
         )
     if report.unexamined.count:
-        yield f"{_count(report.unexamined.count, 'reward')} from workers' statements, not yet compared with the chain."
+        yield f"{number_of(report.unexamined.count, 'reward')} from workers' statements, not yet compared with the chain."
     if report.awaited:
-        yield f"{_count(len(report.awaited), 'payee')} with workers that have not reported:"
+        yield f"{number_of(len(report.awaited), 'payee')} with workers that have not reported:"
         yield from _list_payees(report.awaited, "may hold vouchers for")
     if report.unexplained:
         yield "Payments for tasks that no worker has named:"
@@ -197,20 +198,20 @@ def _describe_unknown(report: Report) -> Iterator[str]:
 def _describe_decisions(report: Report) -> Iterator[str]:
     if (stranded := report.stranded).count:
         yield (
-            f"The results of {_count(stranded.count, 'paid task')} are with absent workers. Fetching them again costs "
+            f"The results of {number_of(stranded.count, 'paid task')} are with absent workers. Fetching them again costs "
             f"{show_wei(stranded.wei)}."
         )
     if (owed := report.owed).count:
-        yield f"{_count(owed.count, 'reward')} ({show_wei(owed.wei)}) would exceed a budget or an allowance if paid."
+        yield f"{number_of(owed.count, 'reward')} ({show_wei(owed.wei)}) would exceed a budget or an allowance if paid."
     if report.excess_wei:
         yield f"Recovered rewards have put budgets or allowances {show_wei(report.excess_wei)} over their limits."
 
 
 def _describe_locked(report: Report) -> Iterator[str]:
     if tasks := report.unknown_escrow:
-        yield f"{show_wei(sum(tasks.values()))} in escrow for {_count(len(tasks), 'task')}."
+        yield f"{show_wei(sum(tasks.values()))} in escrow for {number_of(len(tasks), 'task')}."
     if channels := report.unknown_channels:
-        yield f"{show_wei(sum(channels.values()))} of collateral in {_count(len(channels), 'channel')}:"
+        yield f"{show_wei(sum(channels.values()))} of collateral in {number_of(len(channels), 'channel')}:"
         yield from _list_payees(channels, "locked:")
 
 
@@ -236,10 +237,6 @@ def _list_payees(amounts: Mapping[Address, Wei], verb: str) -> Iterator[str]:
         yield f"  {payee} {verb} {show_wei(amount_wei)}" if amount_wei else f"  {payee}"
     if len(largest) > _MAX_LISTED:
         yield f"  and {len(largest) - _MAX_LISTED} more; see --json"
-
-
-def _count(number: int, noun: str) -> str:
-    return f"{number:,} {noun}{'' if number == 1 else 's'}"
 
 
 def _format_command(settings: RootSettings, command: str) -> str:

@@ -15,6 +15,7 @@ from rendezvous.ledger.state.audit_log import log_action
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.failures import release_task
 from rendezvous.ledger.trust import delete_trust, redeem_trusted_invite
+from swarm.formatting.counts import number_of
 from swarm.model import Actor, Address, Refusal, RefusalCode, Role
 from swarm.wire import encode
 
@@ -106,7 +107,7 @@ def put_invite(tx: Transaction, op: PutInvite) -> None:
     """Store an invite, replacing any invite with the same hash."""
     tx.db.run(PUT_INVITE, digest=op.digest, uses=op.uses, expires_at=tx.now + op.expires_in_s)
     if op.who is not None:
-        workers = "1 worker" if op.uses == 1 else f"{op.uses} workers"
+        workers = number_of(op.uses, "worker")
         log_action(tx, who=op.who, action="invited", subject=workers, why="")
 
 

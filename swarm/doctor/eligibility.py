@@ -9,6 +9,7 @@ from msgspec import Meta
 
 from swarm.content.manifest import RENDER_LABEL
 from swarm.doctor.finding import Finding, ok, warning, wrong
+from swarm.formatting.counts import number_of
 from swarm.formatting.durations import age
 from swarm.wire import ErrorBody, Response
 from swarm.wire.workers import Stall
@@ -77,12 +78,12 @@ def check_diagnostics(diagnostics: WorkerDiagnostics) -> Iterator[Finding]:
 def _check_gossip(diagnostics: WorkerDiagnostics) -> Finding:
     worker = diagnostics.worker
     if worker.gossip:
-        return ok("gossip", f"received recently; {worker.stats.peers} peers")
+        return ok("gossip", f"received recently; {number_of(worker.stats.peers, 'peer')}")
     if worker.stats.uptime_s < STARTUP_GRACE_S:
         return ok("gossip", "none yet; the worker has just started")
     if not diagnostics.addrs:
         return ok("gossip", "off; tasks come only from the API")
-    message = f"none received from {worker.stats.peers} peers; tasks come only from the API"
+    message = f"none received from {number_of(worker.stats.peers, 'peer')}; tasks come only from the API"
     return warning("gossip", message, "allow this machine to connect to the root's --p2p-listen port")
 
 
@@ -92,7 +93,7 @@ def _check_work(diagnostics: WorkerDiagnostics) -> Finding:
         report = warning if worker.stall.is_planned else wrong
         return report("work", f"not taking tasks: {worker.stall.message}", worker.stall.hint)
     if worker.active:
-        return ok("work", f"{worker.active} tasks running in {worker.slots} slots")
+        return ok("work", f"{number_of(worker.active, 'task')} running in {number_of(worker.slots, 'slot')}")
     if not worker.free:
         return warning("work", "the worker is not accepting tasks", "see the idle events in its log")
     if not diagnostics.next_tasks:

@@ -8,9 +8,9 @@ __all__: list[str] = []
 MAX_NAMES: Final = 3
 
 
-def number_of(count: int, noun: str) -> str:
-    """Format a count with its noun, as in ``1 task`` or ``2 tasks``."""
-    return f"{count} {noun}{'' if count == 1 else 's'}"
+def number_of(count: int, noun: str, *, grouped: bool = False) -> str:
+    """Format a count with its noun, as in ``1 task`` or ``2 tasks``, or if ``grouped``, ``2,000 tasks``."""
+    return f"{count:{',' if grouped else ''}} {noun}{'' if count == 1 else 's'}"
 
 
 def list_names(names: Sequence[str]) -> str:

@@ -8,6 +8,7 @@ from typing import Annotated, Final
 
 from msgspec import Meta
 
+from swarm.formatting.counts import number_of
 from swarm.model import JobId
 from swarm.wire import Request, Response
 
@@ -65,7 +66,7 @@ class DeliveryView(Response, frozen=True):
     @property
     def summary(self) -> str:
         """A description for people."""
-        rows = f"{self.rows} row{'' if self.rows == 1 else 's'} in {self.location}"
+        rows = f"{number_of(self.rows, 'row')} in {self.location}"
         return {
             DeliveryState.PENDING: f"will be written to {self.location}",
             DeliveryState.FAILED: f"delivery failed, retrying: {self.error or self.detail}",

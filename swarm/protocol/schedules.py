@@ -7,6 +7,7 @@ from typing import Annotated, Final
 
 from msgspec import Meta
 
+from swarm.formatting.counts import number_of
 from swarm.protocol.deliveries import DeliveryState, DeliveryView, ScheduleOutput
 from swarm.wire import JobView, NameText, Request, Response, Submission
 
@@ -135,4 +136,4 @@ class ScheduleView(Response, frozen=True):
         """A description of failing deliveries, other than that of the last run."""
         last = self.last_run.delivery if self.last_run else None
         count = self.failing - (last is not None and last.state is DeliveryState.FAILED)
-        return f"delivery of {count} earlier run{'' if count == 1 else 's'} is failing" if count > 0 else None
+        return f"delivery of {number_of(count, 'earlier run')} is failing" if count > 0 else None

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from swarm.formatting.counts import number_of
 from swarm.model import Settle
 from swarm.wire.base import Response
 from swarm.wire.payments import JobCost
@@ -64,7 +65,7 @@ class SelectorRepair(Response, frozen=True, kw_only=True):
         name = "--each" if self.field == ROW_SELECTOR else self.field
         if job != self.job:
             return f"{name} uses '{self.new}' instead of '{self.old}', as repaired in job {self.job}"
-        rows = f"{self.rows} row{'' if self.rows == 1 else 's'}"
+        rows = number_of(self.rows, "row")
         return f"{name} was repaired in {rows}: '{self.old}' is now '{self.new}', which {self.evidence}"
 
 

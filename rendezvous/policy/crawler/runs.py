@@ -14,6 +14,7 @@ from typing import Final
 import attrs
 
 from rendezvous.policy.crawler.fields import url_pattern
+from swarm.formatting.counts import number_of
 
 __all__: list[str] = []
 
@@ -188,4 +189,4 @@ def _estimate_yield(run: Run) -> int:
 
 
 def _count_pages(count: int, run: Run) -> str:
-    return f"{count} {'sampled ' if run.scale > 1 else ''}page{'' if count == 1 else 's'}"
+    return number_of(count, "sampled page" if run.scale > 1 else "page")

@@ -65,7 +65,7 @@ def describe_worker_event(event: Mapping[str, Any]) -> str | None:
 
 def _format_figures(status: WorkerStatus) -> list[str]:
     """Return the parts of the status line."""
-    parts = [f"{status.pages:,} page{'' if status.pages == 1 else 's'}"]
+    parts = [number_of(status.pages, "page", grouped=True)]
     if status.tasks_failed:
         parts.append(f"{status.tasks_failed:,} failed")
     if status.state != "stopped":

@@ -13,6 +13,7 @@ from typing import Final
 import structlog
 import trio
 
+from swarm.formatting.counts import number_of
 from swarm.worker.leasing.effects import Effect
 from swarm.worker.leasing.state_machine import StateMachine
 from swarm.worker.wake import Wake
@@ -78,6 +79,6 @@ async def _cancel_on_second_stop(
 async def _count_down(machine: StateMachine, grace_s: float, say: Callable[[str], None]) -> None:
     for remaining_s in range(math.ceil(grace_s), 0, -1):
         if machine.working:
-            tasks = "1 task" if machine.working == 1 else f"{machine.working} tasks"
+            tasks = number_of(machine.working, "task")
             say(f"Finishing {tasks}, {remaining_s} s left. Press Ctrl-C again to stop now.")
         await trio.sleep(COUNTDOWN_INTERVAL_S)

@@ -59,7 +59,7 @@ def test_list_shows_channel_balances(world: World, capsys: pytest.CaptureFixture
 
 def test_close_is_idempotent_and_skips_empty_channels(world: World, capsys: pytest.CaptureFixture[str]) -> None:
     assert channel(world, "close", "--all") == 0
-    assert "1 channels will close after the exit delay; they hold 0.005eth" in capsys.readouterr().out
+    assert "1 channel with 0.005eth will close after the exit delay" in capsys.readouterr().out
     assert channel(world, "close", ALICE.address) == 0
     assert closing(world) == [ALICE.address]
 
