@@ -15,10 +15,13 @@ from rendezvous.commands.base import apply, open_payer, options, payer_of, read_
 from rendezvous.commands.help import Group
 from rendezvous.settings import RootSettings
 from swarm.errors import ConfigurationError
-from swarm.eth.amounts import parse_wei, show_wei
+from swarm.eth.amounts import format_eth, parse_wei, show_wei
 from swarm.formatting.counts import number_of
+from swarm.formatting.terminal import fit
 
 if TYPE_CHECKING:
+    from collections.abc import Mapping
+
     from rendezvous.money.channels import ChannelRow
     from rendezvous.money.ops import AddIntent
 
@@ -62,10 +65,23 @@ def list_channels(settings: RootSettings, as_json: bool) -> None:
         return
     if not rows:
         click.echo("no channels: no job has been paid with vouchers yet", err=True)
+    elif sys.stdout.isatty():
+        _print_table(rows, tasks)
+        return
     for row in rows:
         amounts = f"earned {show_wei(row.owed_wei)}\tredeemed {show_wei(row.settled_wei)}"
         exiting = "" if row.exit_at is None else f"\tcloses after {_format_time(row.exit_at)}"
         click.echo(f"{row.payee}\ttasks {tasks[row.payee]}\t{amounts}\tlocked {show_wei(row.locked_wei)}{exiting}")
+
+
+def _print_table(rows: list[ChannelRow], tasks: Mapping[str, int]) -> None:
+    line = "{:<42}  {:>6}  {:>8}  {:>8}  {:>8}"
+    click.echo(line.format("worker (amounts in eth)", "tasks", "earned", "redeemed", "locked"))
+    for row in rows:
+        amounts = (format_eth(wei).removesuffix(" eth") for wei in (row.owed_wei, row.settled_wei, row.locked_wei))
+        click.echo(line.format(row.payee, tasks[row.payee], *amounts))
+        if row.exit_at is not None:
+            click.echo(f"  closes after {_format_time(row.exit_at)}")
 
 
 @channel.command(
@@ -129,8 +145,8 @@ def _confirm(settings: RootSettings, rows: list[ChannelRow], *, yes: bool) -> No
             for n in range(0, len(rows), size)
         ]
     gas, cost_wei = sum(plan.gas for plan in plans), sum(plan.cost_wei for plan in plans)
-    cost = f"{gas:,} gas will cost {payer} at most {show_wei(cost_wei)}"
-    click.echo(f"{show_wei(due_wei)} for {number_of(len(rows), 'worker')}; {cost}", err=True)
+    cost = f"{gas:,} gas will cost {payer} at most {format_eth(cost_wei)}"
+    click.echo(fit(f"{show_wei(due_wei)} for {number_of(len(rows), 'worker')}; {cost}", sys.stderr), err=True)
     if plans[0].balance_wei < cost_wei:
         raise ConfigurationError(f"{payer} has only {show_wei(plans[0].balance_wei)}", hint="send it ether first")
     if yes:

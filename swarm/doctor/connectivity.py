@@ -22,7 +22,7 @@ from swarm import __version__
 from swarm.api.http import ApiHttp
 from swarm.doctor.finding import Finding, from_error, ok, warning, wrong
 from swarm.errors import ApiError, ApiUnreachable, MalformedInput, SwarmError, UntrustedSettings
-from swarm.eth.amounts import show_wei
+from swarm.eth.amounts import format_eth
 from swarm.eth.chain_reader import open_chain_reader
 from swarm.formatting.durations import age
 from swarm.model import RefusalCode
@@ -233,5 +233,5 @@ def _check_chain(ethereum: EthereumSettings, rpc: str) -> Finding:
         return wrong(
             "chain", f"{ethereum.payer} has no ether for gas", "the operator must fund it; see swarm-root wallet"
         )
-    money = f"; {show_wei(left_wei)} for gas" if left_wei is not None else ""
+    money = f"; {format_eth(left_wei)} for gas" if left_wei is not None else ""
     return ok("chain", f"{node.display_url} is on chain {ethereum.chain_id}{money}")

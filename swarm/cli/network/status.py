@@ -13,7 +13,7 @@ from swarm.cli.base import Command, as_json, connect
 from swarm.cli.output import format_time, number_of
 from swarm.cli.tables import Short, print_pairs, print_table
 from swarm.formatting.durations import age
-from swarm.formatting.ids import shorten_address
+from swarm.formatting.ids import shorten_address, shorten_id
 from swarm.formatting.sizes import format_bytes
 from swarm.formatting.terminal import fit
 
@@ -106,8 +106,19 @@ def workers(as_json: bool) -> None:
     optional = ["version", "failed checks", "slots", "last seen"]
     if is_paid := any("earnings" in worker for worker in views):
         columns += ["paid", "pending"]
+    if has_peers := any(worker.get("peer_id") for worker in views):
+        columns += ["peers", "gossip", "peer ID"]
+        optional.insert(0, "peer ID")
+    if is_paid or has_peers:
         optional += ["active", "worker", "failed"]
-    rows = ((*_worker_row(worker), *(_list_earnings(worker) if is_paid else ())) for worker in views)
+    rows = (
+        (
+            *_worker_row(worker),
+            *(_list_earnings(worker) if is_paid else ()),
+            *(_list_peers(worker) if has_peers else ()),
+        )
+        for worker in views
+    )
     print_table(columns, rows, empty="no workers yet", optional=optional, cut=("name",))
     if is_paid and len({worker["payout"] for worker in views}) < len(views):
         click.echo("workers that share a payout address show its total earnings", err=True)
@@ -121,6 +132,12 @@ def _list_earnings(worker: Mapping[str, Any]) -> tuple[str, str]:
     from swarm.eth.amounts import format_eth
 
     return format_eth(worker["earnings"]["paid_wei"]), format_eth(worker["earnings"]["pending_wei"])
+
+
+def _list_peers(worker: Mapping[str, Any]) -> tuple[object, ...]:
+    peer_id, peers = worker.get("peer_id"), (worker.get("stats") or {}).get("peers", 0)
+    state = (None, None) if worker.get("status") == "offline" else (peers, "yes" if worker.get("gossip") else "no")
+    return *state, peer_id and Short(peer_id, f"…{shorten_id(peer_id)}")
 
 
 def _worker_row(worker: Mapping[str, Any]) -> tuple[object, ...]:
