@@ -25,6 +25,7 @@ from rendezvous.commands.base import apply, duration_of, find_data_directory, op
 from rendezvous.commands.help import OPTION_SECTIONS, Sections
 from rendezvous.settings import RootSettings
 from swarm.errors import ConfigurationError, DirectoryLocked, SwarmError, UnreachableError
+from swarm.formatting.terminal import fit
 from swarm.process.command_line import EXIT_USAGE
 from swarm.process.command_line import run as run_program
 from swarm.process.fast_import import configure_process, import_lean
@@ -241,7 +242,7 @@ def _print_ready(settings: RootSettings, info: Ready, *, link_hint: str | None, 
 
 
 def _warn_local_link(hint: str) -> None:
-    click.echo(f"warning: this link works only on this machine: {hint}", err=True)
+    click.echo(fit(f"warning: this link works only on this machine: {hint}", sys.stderr), err=True)
 
 
 def _force_exit_handler(earliest: float) -> Callable[[int, Any], None]:

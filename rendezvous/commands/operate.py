@@ -89,7 +89,7 @@ def _list(api: ApiHttp, path: str, item_type: type[T], **queries: str) -> Iterat
 
     from swarm.api.connection import Connection
 
-    connection = Connection(api, patience_s=0.0, sleep=time.sleep, clock=time.monotonic, rng=random.Random())
+    connection = Connection(api, patience_s=0.0, sleep=time.sleep, clock=time.monotonic, rng=random.SystemRandom())
     return connection.paginate(path, item_type, queries)
 
 

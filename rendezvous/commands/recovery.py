@@ -175,7 +175,8 @@ def _describe_recovered(report: Report) -> Iterator[str]:
     if (rewards := report.recovered).count:
         yield f"{number_of(rewards.count, 'reward')} ({show_wei(rewards.wei)}), charged to budgets and allowances."
     if report.undelivered.count:
-        yield f"The workers of {number_of(report.undelivered.count, 'paid task')} will deliver the results again for free."
+        undelivered = number_of(report.undelivered.count, "paid task")
+        yield f"The workers of {undelivered} will deliver the results again for free."
 
 
 def _describe_unknown(report: Report) -> Iterator[str]:
@@ -186,7 +187,8 @@ def _describe_unknown(report: Report) -> Iterator[str]:
             "transactions are final."
         )
     if report.unexamined.count:
-        yield f"{number_of(report.unexamined.count, 'reward')} from workers' statements, not yet compared with the chain."
+        unexamined = number_of(report.unexamined.count, "reward")
+        yield f"{unexamined} from workers' statements, not yet compared with the chain."
     if report.awaited:
         yield f"{number_of(len(report.awaited), 'payee')} with workers that have not reported:"
         yield from _list_payees(report.awaited, "may hold vouchers for")
@@ -198,8 +200,8 @@ def _describe_unknown(report: Report) -> Iterator[str]:
 def _describe_decisions(report: Report) -> Iterator[str]:
     if (stranded := report.stranded).count:
         yield (
-            f"The results of {number_of(stranded.count, 'paid task')} are with absent workers. Fetching them again costs "
-            f"{show_wei(stranded.wei)}."
+            f"The results of {number_of(stranded.count, 'paid task')} are with absent workers. "
+            f"Fetching them again costs {show_wei(stranded.wei)}."
         )
     if (owed := report.owed).count:
         yield f"{number_of(owed.count, 'reward')} ({show_wei(owed.wei)}) would exceed a budget or an allowance if paid."

@@ -5,12 +5,12 @@ On a terminal, they fit its width. Otherwise they are plain and whole, so that `
 
 from __future__ import annotations
 
+import json
 import sys
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
 import click
-import orjson
 
 from swarm.formatting.terminal import escape_line, fit, measure_width, unwrap
 from swarm.model import Status
@@ -107,4 +107,7 @@ def print_pairs(pairs: Iterable[tuple[str, object]]) -> None:
 
 
 def _format_value(value: object) -> str:
-    return orjson.dumps(value).decode() if isinstance(value, (dict, list)) else str(value)
+    if not isinstance(value, (dict, list)):
+        return str(value)
+    separators = (", ", ": ") if sys.stdout.isatty() else (",", ":")  # a terminal needs spaces to wrap at
+    return json.dumps(value, ensure_ascii=False, separators=separators)

@@ -108,7 +108,7 @@ def test_a_job_is_found_by_its_name_or_part_of_its_id(world, swarm):
 
 def test_commands_accept_the_short_id_of_a_task(world, swarm, capsys):
     _, (job, _, _), root = world
-    task = root.api.tasks_of(job)[0]["id"]
+    task = next(root.api.tasks_of(job))["id"]
     short = task[-8:]
     assert json.loads(swarm("show", short, "--json").out)["task"]["id"] == task
     assert json.loads(swarm("why", short, "--json").out)["task"] == task

@@ -104,20 +104,16 @@ def workers(as_json: bool) -> None:
         return
     columns = ["name", "worker", "status", "active", "slots", "done", "failed", "failed checks", "last seen", "version"]
     optional = ["version", "failed checks", "slots", "last seen"]
-    if is_paid := any("earnings" in worker for worker in views):
-        columns += ["paid", "pending"]
-    if has_peers := any(worker.get("peer_id") for worker in views):
+    if has_peers := any(worker.get("gossip") or _count_peers(worker) for worker in views):
         columns += ["peers", "gossip", "peer ID"]
         optional.insert(0, "peer ID")
+    if is_paid := any("earnings" in worker for worker in views):
+        columns += ["paid", "pending"]
     if is_paid or has_peers:
         optional += ["active", "worker", "failed"]
     rows = (
-        (
-            *_worker_row(worker),
-            *(_list_earnings(worker) if is_paid else ()),
-            *(_list_peers(worker) if has_peers else ()),
-        )
-        for worker in views
+        [*_worker_row(view), *(_list_peers(view) if has_peers else ()), *(_list_earnings(view) if is_paid else ())]
+        for view in views
     )
     print_table(columns, rows, empty="no workers yet", optional=optional, cut=("name",))
     if is_paid and len({worker["payout"] for worker in views}) < len(views):
@@ -134,8 +130,12 @@ def _list_earnings(worker: Mapping[str, Any]) -> tuple[str, str]:
     return format_eth(worker["earnings"]["paid_wei"]), format_eth(worker["earnings"]["pending_wei"])
 
 
+def _count_peers(worker: Mapping[str, Any]) -> int:
+    return int((worker.get("stats") or {}).get("peers", 0))
+
+
 def _list_peers(worker: Mapping[str, Any]) -> tuple[object, ...]:
-    peer_id, peers = worker.get("peer_id"), (worker.get("stats") or {}).get("peers", 0)
+    peer_id, peers = worker.get("peer_id"), _count_peers(worker)
     state = (None, None) if worker.get("status") == "offline" else (peers, "yes" if worker.get("gossip") else "no")
     return *state, peer_id and Short(peer_id, f"…{shorten_id(peer_id)}")
 

@@ -11,12 +11,14 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 from click.core import ParameterSource
 
-from swarm.cli.base import is_logged_in
+from swarm.cli.base import connect, is_logged_in
 from swarm.cli.flags import add_flags
 from swarm.cli.options.quoting import check_quotes
+from swarm.cli.references import find_job
 from swarm.crawler.jobs.options import OPTIONS, options_of
 from swarm.errors import ConfigurationError
 from swarm.formatting import shell
+from swarm.formatting.ids import FULL_ID, PART_OF_ID
 from swarm.process.command_line import ARGUMENTS_KEY
 
 if TYPE_CHECKING:
@@ -87,6 +89,12 @@ def _define_job(command: str, values: dict[str, Any]) -> JobDefinition:
     from swarm.crawler.jobs.definition import JobDefinition
 
     first, *others = urls = values.pop("urls")
+    # A name is not accepted: when the command is rerun to resume the crawl, it could mean that crawl.
+    if PART_OF_ID.fullmatch(since := values.get("since") or "") and not FULL_ID.fullmatch(since):
+        with connect() as client:
+            values["since"] = find_job(client, since)
+        if values["since"] == since:
+            raise ConfigurationError(f"--since: job {since} not found", hint="list your jobs with: swarm ls")
     if not (is_job_file(first) and os.path.isfile(first)):
         job = JobDefinition(command, urls, values)
     elif command == "try":

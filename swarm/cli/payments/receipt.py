@@ -14,7 +14,8 @@ from swarm.cli.references import find_task, latest_job
 from swarm.cli.results.archives import DEFAULT_NODE, DEFAULT_TIMEOUT_S, ipfs_options, is_archive
 from swarm.cli.results.verification import verify_archive
 from swarm.errors import ApiError, ConfigurationError, SwarmError
-from swarm.formatting.terminal import unwrap
+from swarm.formatting.ids import shorten_address
+from swarm.formatting.terminal import fit, unwrap
 from swarm.model import MAX_TIMESTAMP, RefusalCode, Status
 from swarm.storage.outfile import check_outfile, open_outfile
 
@@ -182,7 +183,7 @@ def _verify_all(lines: list[bytes], signer: str | None) -> int:
     """Verify receipts and print the totals per worker."""
     from datetime import UTC, datetime
 
-    from swarm.cli.tables import print_table
+    from swarm.cli.tables import Short, print_table
     from swarm.errors import MalformedInput
     from swarm.eth.amounts import show_wei
     from swarm.protocol.receipts import accepted_work, check_receipt, read_receipt
@@ -204,9 +205,16 @@ def _verify_all(lines: list[bytes], signer: str | None) -> int:
         print_error(f"the receipts have several signers ({', '.join(sorted(signers))}); choose one with --signer")
         return EXIT_INVALID
     rows = [
-        (worker, work.results, show_wei(work.reward_wei), day(work.first_at), day(work.last_at))
+        (
+            Short(worker, shorten_address(worker)),
+            work.results,
+            show_wei(work.reward_wei),
+            day(work.first_at),
+            day(work.last_at),
+        )
         for worker, work in sorted(accepted_work(receipts).items())
     ]
     print_table(("worker", "accepted", "rewards", "first", "last"), rows, empty="")
-    click.echo(f"all {len(receipts)} receipts are valid; accepted by {receipts[0].acceptance.signer}", err=True)
+    verdict = f"all {len(receipts)} receipts are valid; accepted by {receipts[0].acceptance.signer}"
+    click.echo(fit(verdict, sys.stderr), err=True)
     return 0

@@ -19,6 +19,7 @@ from swarm.cli.tables import print_pairs
 from swarm.cli.worker.wallet import fetch_earnings, list_lines
 from swarm.errors import ConfigurationError
 from swarm.eth.amounts import parse_wei, show_wei
+from swarm.formatting.terminal import fit
 from swarm.process.command_line import Command, setting_option
 from swarm.process.settings import declared, load
 from swarm.worker.settings import ROOT_PREFIX, WorkerSettings
@@ -255,7 +256,7 @@ def _redeem(
             continue
         owed_wei = voucher.cumulative_wei - channel.settled_wei
         reason = f"{show_wei(owed_wei)} is owed, but no funds are locked" if owed_wei > 0 else "already paid in full"
-        click.echo(f"nothing to redeem from {voucher.requester} for {voucher.worker}: {reason}")
+        click.echo(fit(f"nothing to redeem from {voucher.requester} for {voucher.worker}: {reason}", sys.stdout))
     if not due:
         return
     total_wei = sum(channel.due_wei(voucher.cumulative_wei) for voucher, _, channel in due)

@@ -322,7 +322,7 @@ async def test_tasks_are_found_by_the_end_of_their_id_only_by_their_owner(tmp_pa
 async def test_why_distinguishes_busy_workers_from_those_that_request_nothing(tmp_path: Path) -> None:
     async with running_api(tmp_path) as api:
         carol, alice = await api.requester("carol"), await api.worker("alice")
-        _, second = await api.submit(carol, urls=("http://a.example/", "http://b.example/"))
+        _, second = await api.submit(carol, 2)
 
         async def explain() -> str:
             return str((await carol.get(f"/v1/tasks/{second}/why")).data["message"])
