@@ -66,7 +66,7 @@ class DeliveryView(Response, frozen=True):
     @property
     def summary(self) -> str:
         """A description for people."""
-        rows = f"{number_of(self.rows, 'row')} in {self.location}"
+        rows = f"{number_of(self.rows or 0, 'row')} in {self.location}"
         return {
             DeliveryState.PENDING: f"will be written to {self.location}",
             DeliveryState.FAILED: f"delivery failed, retrying: {self.error or self.detail}",

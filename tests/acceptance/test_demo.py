@@ -13,9 +13,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.acceptance.harness import PROJECT, until
+from tests.acceptance.harness import PROJECT, command, until
 from tests.patience import TEST_TIMEOUT_S
-from tests.terminal import COLUMNS
+from tests.terminal import COLUMNS, read_screen
 from tests.tied import tied
 
 pytestmark = pytest.mark.acceptance
@@ -116,6 +116,10 @@ def test_demo_with_keep_runs_until_interrupted(tmp_path: Path) -> None:
     (summary,) = filter(None, (re.fullmatch(UNPAID, line) for line in out.read_text().splitlines()))
     assert int(summary[1]) >= 6
     assert leftover_processes(directory)
+    (profile,) = directory.glob("*/profile.json")
+    heading, *workers = read_screen([*command("swarm"), "workers"], {"SWARM_PROFILE": str(profile)})
+    assert heading.split()[-2:] == ["peers", "gossip"]
+    assert sorted(line.split()[0] for line in workers) == ["alice", "bob", "carol"]
 
     demo.send_signal(signal.SIGINT)
     until(lambda: "stopping the demo" in out.read_text(), "the shutdown message")

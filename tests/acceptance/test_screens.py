@@ -112,13 +112,15 @@ def test_commands_accept_the_short_id_of_a_task(world, swarm, capsys):
     short = task[-8:]
     assert json.loads(swarm("show", short, "--json").out)["task"]["id"] == task
     assert json.loads(swarm("why", short, "--json").out)["task"] == task
-    assert task in swarm("receipt", short).out
-    assert task in swarm("receipt", "--job", job[-8:]).out
+    assert f"task {task} has no receipt" in swarm("receipt", short).err
+    assert "1 of 1 tasks have no receipt" in swarm("receipt", "--job", job[-8:]).err
     for verb in ("cancel", "retry"):
         assert swarm(verb, short) == swarm(verb, task)
     assert f"is a task in job {job}" in swarm("ls", short).err
     assert f"{job} is a job, not a task" in swarm("why", job[-8:]).err
     assert [swarm("why", name).code for name in ("00000000", "a/b?c", " ")] == [1, 1, 2]
+
+    assert "--since: job 00000000 not found" in swarm("crawl", root.url, "--since", "00000000").err
 
     options = ["--why", "a test", "--data", str(root.data)]
     run_root(["fail", short, *options])
