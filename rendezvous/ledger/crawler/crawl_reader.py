@@ -133,9 +133,11 @@ class CrawlReader(RepairReader):
             WHERE digest IN (SELECT value FROM json_each(:digests)) AND status = 'completed'
         """
         by_digest = {row.digest: row for row in self._database.rows(sql, digests=list(digests))}
+        # "reason IS NULL" would let PostgreSQL scan the partial index of all names.
         sql = """
             SELECT digest, record FROM crawl_names JOIN archive ON archive.seq = crawl_names.seq
-            WHERE digest IN (SELECT value FROM json_each(:digests)) AND reason IS NULL AND status = 'completed'
+            WHERE digest IN (SELECT value FROM json_each(:digests)) AND coalesce(reason, '') = ''
+                AND status = 'completed'
         """
         others = [digest for digest in digests if digest not in by_digest]
         by_digest |= {row.digest: unpack(row.record)[0] for row in self._database.rows(sql, digests=others)}

@@ -31,6 +31,8 @@ __all__ = ["Sql", "Writer", "open_writer"]
 
 _PARAMETER: Final = re.compile(r"(?<![:\w]):([a-z_]+)\b")
 _LIST: Final = re.compile(r"json_each\(:([a-z_]+)\) AS ([a-z]+)")
+#: A query that looks up each value of a list in one table.
+_LOOKUP: Final = re.compile(r"(AS j\s+CROSS JOIN) (\w+)\s+(WHERE [^()]* = j\.value)\s*$")
 _IN_LIST: Final = re.compile(r"(?<!NOT )IN \(SELECT value FROM json_each\((:[a-z_]+)\)\)")
 #: Single-row statements that can be rewritten to take a whole batch as a JSON array on PostgreSQL.
 _INSERT: Final = re.compile(r"(INSERT INTO (\w+) \([^)]*\))\s+VALUES \((.*?)\)(\s+ON CONFLICT .*)?\s*", re.DOTALL)
@@ -49,7 +51,7 @@ class Sql:
 
     Parameters are written ``:name``. A list parameter is read with ``json_each``: use ``json_each(:names) AS j`` to
     join on ``j.value``, or ``IN (SELECT value FROM json_each(:names))`` to test membership. If the joined table has
-    another indexed condition, use ``CROSS JOIN``, or SQLite scans the list once for each row that meets it.
+    another indexed condition, use ``CROSS JOIN``, or the database reads every row that meets it.
 
     On PostgreSQL, ``INSERT … VALUES`` and ``UPDATE table SET … WHERE table.…`` write a whole batch at once if their
     parameters are named after the table's columns. A parameter such as ``:was_name`` is a guard that holds the column's
@@ -126,6 +128,8 @@ class Sql:
 def _to_postgres(text: str) -> str:
     # With ANY, the server infers the array's type from the column, even for an empty list.
     text = _IN_LIST.sub(r"= ANY(\1)", text)
+    # OFFSET fixes the order of the join, as CROSS JOIN does on SQLite.
+    text = _LOOKUP.sub(r"\1 LATERAL (SELECT * FROM \2 \3 OFFSET 0) AS \2", text)
     text = _LIST.sub(r"unnest(:\1) AS \2(value)", text)
     return _PARAMETER.sub(r"%(\1)s", text.replace("%", "%%"))
 
