@@ -15,7 +15,6 @@ import re
 import ssl
 from collections.abc import Callable, Container, Hashable, Iterator, Mapping, Sequence
 from typing import Final
-from urllib.parse import urlsplit
 
 import anyio.lowlevel
 import attrs
@@ -112,8 +111,13 @@ def canonical_or_refused(url: str) -> str:
 
 def host_and_port(url: str) -> tuple[str, int]:
     """Return the host and port of a canonical URL."""
-    parts = urlsplit("/".join(url.split("/", 3)[:3]))  # urlsplit caches its results, and origins repeat
-    return parts.hostname or "", parts.port or _DEFAULT_PORTS[parts.scheme]
+    scheme, _, authority = url.split("/", 3)[:3]
+    host, _, port = authority.rpartition(":")
+    return (
+        (host.strip("[]"), int(port))
+        if host and port.isdigit()
+        else (authority.strip("[]"), _DEFAULT_PORTS[scheme[:-1]])
+    )
 
 
 def origin_of(url: str) -> str:

@@ -29,8 +29,8 @@ _DATE_WORDS: Final = frozenset(
 _MONTH: Final = f"(?:{'|'.join(f'{name[:3]}(?:{name[3:]})?' for name in _MONTHS.split())})"
 #: Dates, clock times and rendering times.
 _TIME: Final = re.compile(
-    rf"\d\d{{0,3}}(?:[-/.:]\d\d?[-/.:]\d+|:\d\d|, \d{{4}}|[a-z.]{{0,2}} {_MONTH}\b(?: \d{{4}})?"
-    r"|(?:\.\d+)? ?(?:ms|s|seconds)\b)"
+    rf"\d\d{{0,3}}(?:[-/.:]\d\d?[-/.:]\d+|:\d\d|,\s++\d{{4}}|[a-z.]{{0,2}}\s++{_MONTH}\b(?:\s++\d{{4}})?"
+    r"|(?:\.\d+)?\s*+(?:ms|s|seconds)\b)"
 )
 _RENDER_TIME: Final = re.compile(r"[GgRr]en(?:erat|der)ed in\s+(?:about\s+)?[\d.]+\s*(?:ms|s|sec|seconds)\b")
 _POSITION: Final = re.compile(r"\bpage \d|\b(?:1[5-9]|2\d)\d\d\b")
@@ -70,7 +70,7 @@ def fingerprint(
     exact = _digest(_remove_render_time(visible), images, rows) if rows else _digest(source)
     template, loose = "", exact
     if not (trusts_rows and rows) or echoes_url:
-        text = " ".join(visible.lower().split())
+        text = visible.lower()
         template = _digest(" ".join(sorted(_distinct_words(text) - _DATE_WORDS)), images)
         loose = _digest(template, str(sorted(_own_numbers(text, target))), "" if echoes_url else rows)
     return Outlinks(
