@@ -226,7 +226,8 @@ async def _parse_page(
             "is_sitemap": spec.is_sitemap,
             "keep_routes": bool(spec.render),
             "finds_actions": task.request is not None,
-            "trusts_rows": task.trusts_rows and not spec.require,  # the parser cannot tell which rows are rejected
+            "trusts_rows": task.trusts_rows,
+            "require": spec.require,
         }
         return parser.extract(page, selectors, each=spec.each, links=link_options, schema=spec.schema)
 

@@ -82,6 +82,8 @@ def _parse(head: bytes, page: bytes) -> tuple[bytes, bytes]:
         if link_options is not None:
             if "json" in content_type.lower():  # follow pagination only, not links inside string values
                 tree = _build_json_page(text, next_pages(data.json))
+            if not set(link_options.pop("require", ())).issubset(found_fields):  # the rows will be rejected
+                link_options["trusts_rows"] = False
             link_options["encoding"] = partial(encoding_of, page, charset)
             links = _extract_links(tree, text, lines if found_fields else b"", link_options)
     except ExtractionError as exc:
