@@ -182,7 +182,10 @@ class _Article:
         )
         is_shop = bool(self._page.elements(_CART)) or len(self._page.elements("[class*=price i]")) >= 6
         is_archive = bool(_ARCHIVE_PATH.search(path)) and not _POST_QUERY.search(self._url.query)
+        is_other_url = bool(_OTHER_URL.search(f"/{self._url.hostname}{path}"))
         has_teasers = self._has_teasers()
+        # Products, categories and manuals have running text too.
+        may_be_other = is_product or is_shop or is_archive or is_other_url or has_teasers
         return {
             "article_item": bool(self._items),
             "open_graph_article": open_graph_type == "article",
@@ -196,10 +199,9 @@ class _Article:
             "long_text": len(self.text) > LONG_TEXT_CHARS,
             "long_paragraphs": 2 * long_chars > len(self.text),
             "text_dominates": 2 * len(self.text) > sum(map(len, following)),
-            # Products, categories and archives may be described in running text too.
-            "running_text": not (is_product or is_shop or is_archive or has_teasers) and self._is_running_text(),
+            "running_text": not may_be_other and self._is_running_text(),
             "archive_url": is_archive,
-            "other_url": bool(_OTHER_URL.search(f"/{self._url.hostname}{path}")),
+            "other_url": is_other_url,
             "product": is_product,
             "many_dates": sum(any(find_dates(text)) for text in lines) >= 4,
             "shop": is_shop,

@@ -367,12 +367,13 @@ def test_running_text_needs_no_date_or_metadata():
     [
         {"body": THREE, "path": "/de-at/"},
         {"body": THREE, "path": "/category/green"},
+        {"body": THREE, "path": "/products/how-to-brew-it"},
         {"body": THREE, "head": jsonld({"@type": "Product"})},
         {"body": f"{THREE}<form action=/cart><button>Buy</button></form>"},
         {"body": "".join(f"<h2><a href=/{number}>Harvest {number}</a></h2>{THREE}" for number in range(3))},
         {"body": f"<div><h2>Green tea</h2><p>{PROSE}</p></div>" * 3},
     ],
-    ids=["translated home page", "category", "product", "shop", "teasers", "boxes"],
+    ids=["translated home page", "category", "product URL", "product", "shop", "teasers", "boxes"],
 )
 def test_prose_on_another_type_of_page_gives_no_row(options):
     assert find_plain(**options) == []
