@@ -277,6 +277,7 @@ def _save(
         chosen=collector.chosen,
         force=force,
         on_archive=report_archive,
+        evidence=collector.evidence,
     )
     if view.done:
         with _progress(view.total) as step:
@@ -348,6 +349,7 @@ class _ResultCollector:
     def collect_rows(self, results: Iterable[Result]) -> Iterator[dict[str, Any]]:
         """Record each result and yield its rows."""
         for result in results:
+            self.evidence.record(result)
             self.record(result)
             if result.problem is None:
                 yield from self.rows_in(result)
@@ -367,7 +369,6 @@ class _ResultCollector:
 
     def record(self, result: Result) -> None:
         """Record a result's problems and save its bodies."""
-        self.evidence.record(result)
         if result.problem is not None:
             self.problems.append(f"task {result.task} ({result.urls[0]}): {result.problem}; omitted from the output")
             return
