@@ -50,11 +50,16 @@ class TaskReader(RepairReader):
         status_value = None if status is None else status.value
         rows: list[Any] = []
         for number in self._jobs_with(owner, job, status_value, from_job=from_job, limit=limit + 2):
+            # Without a limit in each branch, PostgreSQL sorts the whole job.
             sql = """
-                SELECT id, job, seq FROM tasks
-                WHERE job = :job AND seq > :after AND (status = :status OR :status IS NULL)
-                UNION ALL SELECT id, job, seq FROM archive
-                WHERE job = :job AND seq > :after AND (status = :status OR :status IS NULL)
+                SELECT * FROM (
+                    SELECT id, job, seq FROM tasks
+                    WHERE job = :job AND seq > :after AND (status = :status OR :status IS NULL)
+                    ORDER BY seq LIMIT :limit) live
+                UNION ALL SELECT * FROM (
+                    SELECT id, job, seq FROM archive
+                    WHERE job = :job AND seq > :after AND (status = :status OR :status IS NULL)
+                    ORDER BY seq LIMIT :limit) archived
                 ORDER BY seq LIMIT :limit
             """
             rows += self._database.rows(
