@@ -6,10 +6,11 @@ distinct names.
 
 from __future__ import annotations
 
+import itertools
 import shutil
 from collections.abc import Callable, Coroutine, Iterator
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, Literal, TypeVar
 
 import attrs
 import pytest
@@ -36,17 +37,18 @@ FLAGS = (
 )
 
 
-#: A phone in the light theme and a desktop in the dark theme. Themes change only colours, and widths only the layout.
-SIZES = (("light", 390, 844), ("dark", 1280, 800))
+SIZES = ((390, 844), (1280, 800))
+#: Each colour scheme's axe-core options. A scheme changes only colours, so the other rules are not run twice.
+SCHEMES: dict[Literal["light", "dark"], dict[str, Any]] = {"light": {}, "dark": {"runOnly": ["cat.color"]}}
 AXE = Path(__file__).parents[3] / "node_modules" / "axe-core" / "axe.min.js"
 #: Describing the rules that passed would take most of the time.
-FIND_VIOLATIONS = "axe.run({resultTypes: ['violations'], preload: false}).then(results => results.violations)"
+FIND_VIOLATIONS = "async more => (await axe.run({resultTypes: ['violations'], preload: false, ...more})).violations"
 
 
 def accessibility_problems(page: Page, *paths: str) -> list[str]:
     """Return the pages' console errors, serious axe-core violations and any horizontal overflow.
 
-    Without paths, check the current page.
+    Each page is checked at both widths in both colour schemes. Without paths, check the current page.
     """
     assert AXE.exists(), f"{AXE} is missing: run scripts/contract/setup"
     problems = []
@@ -55,13 +57,13 @@ def accessibility_problems(page: Page, *paths: str) -> list[str]:
         if path is not None:
             page.goto(path)
         page.evaluate(AXE.read_text())
-        for theme, width, height in SIZES:
-            page.emulate_media(color_scheme="dark" if theme == "dark" else "light")
+        for (width, height), (scheme, options) in itertools.product(SIZES, SCHEMES.items()):
+            page.emulate_media(color_scheme=scheme)
             page.set_viewport_size({"width": width, "height": height})
-            label = f"{page.url} ({theme}, {width} px)"
+            label = f"{page.url} ({scheme}, {width} px)"
             if page.evaluate("document.documentElement.scrollWidth") > width:
                 problems.append(f"{label}: the page is wider than the screen")
-            for violation in page.evaluate(FIND_VIOLATIONS):
+            for violation in page.evaluate(FIND_VIOLATIONS, options):
                 if violation["impact"] in {"serious", "critical"}:
                     problems.append(f"{label}: {violation['help']}: {violation['nodes'][0]['html']}")
     return problems
