@@ -305,7 +305,7 @@ async def open_root(settings: RootSettings, *, stop: asyncio.Event) -> AsyncIter
             stack.enter_context(wake_on_completion(ledger, completed))
             kubo = (*charter.stores, settings.ipfs)[0]
             services.append(copy_manifests(ledger, store, completed, file=directory.copies, kubo=kubo))
-        services.append(server.money.prepare())
+        services.append(server.money.run())
         announcer, woken = None, asyncio.Event()
         if peer is not None:
             from rendezvous.peer.announce import Announcer, announce

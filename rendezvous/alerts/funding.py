@@ -19,8 +19,7 @@ def uncovered_tasks(reader: LedgerReader, payer: Address | None) -> dict[Address
         return {}
     from rendezvous.money.reader import MoneyReader
 
-    channels = MoneyReader(reader).all_channels(payer)
-    return {row.payee: row.accepted - row.covered for row in channels if row.covered < row.accepted}
+    return MoneyReader(reader).count_uncovered(payer)
 
 
 def await_funding(tasks: int) -> Refusal:

@@ -30,12 +30,22 @@ T = TypeVar("T")
 #: Totals are reused for long enough that updating them takes at most this share of a core, or for ``MAX_AGE_S``.
 CPU_SHARE: Final = 0.05
 MAX_AGE_S: Final = 5.0
+#: Totals are also updated this often without a request, so that no request has much to catch up on.
+UPDATE_INTERVAL_S: Final = 30.0
 
 
 class MoneyReports:
-    """The current totals of a swarm's payments. Callers check who may see them."""
+    """The current totals of a swarm's payments. Callers check who may see them.
+
+    After a start, queries wait until the existing payments have been read. With ``wait=False``, they return nothing
+    instead, as in an unpaid swarm.
+
+    Attributes:
+        is_loading: Whether the existing payments are still being read.
+    """
 
     def __init__(self, ledger: Ledger, publisher: SettingsPublisher) -> None:
+        self.is_loading = False
         self._ledger: Final = ledger
         self._publisher: Final = publisher
         self._tally: Tally | None = None
@@ -46,38 +56,42 @@ class MoneyReports:
         #: The thread of a cancelled request keeps running after its turn.
         self._updating: Final = threading.Lock()
 
-    async def prepare(self) -> None:
-        """Read the existing payments, so that the first request after a start need not wait for that."""
-        if self._publisher.payer is None:
-            return
-        with contextlib.suppress(LedgerUnavailable):  # that request tries again
-            while self._sums is None and await self._use_tally(lambda reader, tally: tally.catch_up(reader)):
-                pass
-            await self.read_totals()
+    async def run(self) -> None:
+        """Read the existing payments, then follow new ones. Return at once in an unpaid swarm."""
+        self.is_loading = self._publisher.payer is not None
+        while self._publisher.payer is not None:
+            with contextlib.suppress(LedgerUnavailable):  # the next request or round tries again
+                while self._sums is None and await self._use_tally(lambda reader, tally: tally.catch_up(reader)):
+                    pass
+                await self.read_totals()
+            self.is_loading = False
+            await asyncio.sleep(UPDATE_INTERVAL_S)
 
-    async def read_costs(self, jobs: Sequence[JobId], *, is_fresh: bool = False) -> dict[JobId, JobCost]:
+    async def read_costs(
+        self, jobs: Sequence[JobId], *, is_fresh: bool = False, wait: bool = True
+    ) -> dict[JobId, JobCost]:
         """Return the costs of those jobs that have a spending limit or have paid a reward.
 
         With ``is_fresh``, they include every result that has been accepted so far.
         """
-        if self._publisher.payer is None:
+        if self._find_payer(wait=wait) is None:
             return {}
         from rendezvous.money.totals import read_costs
 
         return await self._read(lambda reader, sums: read_costs(reader, jobs, sums=sums), is_fresh=is_fresh)
 
-    async def read_earnings(self, payees: Iterable[Address]) -> dict[Address, EarningsView]:
+    async def read_earnings(self, payees: Iterable[Address], *, wait: bool = True) -> dict[Address, EarningsView]:
         """Return the earnings of these payout addresses."""
-        if self._publisher.payer is None:
+        if self._find_payer(wait=wait) is None:
             return {}
         from rendezvous.money.totals import list_earnings
 
         addresses = list(payees)
         return await self._read(lambda _, sums: list_earnings(addresses, sums=sums))
 
-    async def read_totals(self) -> Totals | None:
+    async def read_totals(self, *, wait: bool = True) -> Totals | None:
         """Return the payer's rewards and gas, or None in an unpaid swarm."""
-        if (payer := self._publisher.payer) is None:
+        if (payer := self._find_payer(wait=wait)) is None:
             return None
         from rendezvous.money.totals import read_totals
 
@@ -90,6 +104,9 @@ class MoneyReports:
         from rendezvous.money.steps import read_steps
 
         return msgspec.structs.replace(task, payments=await self._ledger.read(lambda reader: read_steps(reader, task)))
+
+    def _find_payer(self, *, wait: bool) -> Address | None:
+        return None if self.is_loading and not wait else self._publisher.payer
 
     async def _read(self, query: Callable[[LedgerReader, Sums], T], *, is_fresh: bool = False) -> T:
         def read(reader: LedgerReader, tally: Tally) -> T:

@@ -98,7 +98,7 @@ async def job(server: ApiServer, request: PageRequest) -> Page | Refusal:
             "wait_reasons": {
                 diagnosis.task: _describe_wait(diagnosis) for diagnosis in diagnoses if isinstance(diagnosis, WhyView)
             },
-            "cost": (await server.money.read_costs([job_id])).get(job_id),
+            "cost": (await server.money.read_costs([job_id], wait=False)).get(job_id),
             "stalls": await find_job_stalls(server, view),
             "verdict": await find_verdict(server, view),
             "is_judged": view.total <= MAX_JUDGED_TASKS,

@@ -71,7 +71,7 @@ async def money(server: ApiServer, request: PageRequest) -> Page | Refusal:
         "money.html",
         {
             **context,
-            "totals": await server.money.read_totals(),
+            "totals": await server.money.read_totals(wait=False),
             "ethereum": ethereum,
             "chain": server.chain_seen(),
             "amounts": _describe_amounts,

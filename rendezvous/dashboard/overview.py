@@ -89,8 +89,8 @@ async def overview(server: ApiServer, request: PageRequest) -> Page:
         {
             **context,
             **workers,
-            "totals": await server.money.read_totals(),
-            "costs": await server.money.read_costs([job.id for job in context["jobs"]]),
+            "totals": await server.money.read_totals(wait=False),
+            "costs": await server.money.read_costs([job.id for job in context["jobs"]], wait=False),
             "chart": build_swarm_chart(server.throughput, step_s, now=now),
             "rates": measure_rates(server.throughput, now=now),
             "started_at": server.throughput.started_at,

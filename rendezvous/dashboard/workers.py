@@ -40,7 +40,7 @@ async def workers(server: ApiServer, request: PageRequest) -> Page:
     return Page(
         "workers.html",
         {
-            "workers": await workers_api.add_earnings(server, views),
+            "workers": await workers_api.add_earnings(server, views, wait=False),
             "state": state,
             "states": STATES,
             "next": _sort_key(matches[PAGE_SIZE - 1]) if len(matches) > PAGE_SIZE else None,
@@ -72,7 +72,7 @@ async def worker(server: ApiServer, request: PageRequest) -> Page | Refusal:
         }
 
     context = await server.ledger.read(load)
-    (context["worker"],) = await workers_api.add_earnings(server, [context["worker"]])
+    (context["worker"],) = await workers_api.add_earnings(server, [context["worker"]], wait=False)
     context["is_shared"] = sum(other.payout == entry.payout for other in server.fleet.all()) > 1
     return Page("worker.html", context)
 

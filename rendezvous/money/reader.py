@@ -334,6 +334,14 @@ class MoneyReader:
         """
         return {row.payee: row.tasks for row in self._database.rows(sql, payer=payer, adopted=ADOPTED)}
 
+    def count_uncovered(self, payer: Address) -> dict[Address, int]:
+        """Count each payee's accepted tasks that final collateral does not cover, omitting payees with none."""
+        sql = """
+            SELECT payee, accepted - covered AS tasks FROM channels WHERE payer = :payer AND covered < accepted
+            ORDER BY payee
+        """
+        return dict(self._database.rows(sql, payer=payer))
+
     def has_channels(self, payer: Address) -> bool:
         return bool(self._database.rows("SELECT payee FROM channels WHERE payer = :payer LIMIT 1", payer=payer))
 

@@ -2,24 +2,29 @@
 
 Summing a million payments takes seconds, and storing the sums would slow every write. A root therefore keeps them in
 memory. Payment rows are numbered and never deleted, so each update reads only new rows and those that can still change.
+
+A reward is added as pending once, when it is first seen, and is moved to the paid amounts when its intent is done. A
+queued intent therefore needs no attention until it leaves the queue, which counting index entries reveals.
+In the rare cases that change the past, a recovery or the reorg of a final block, everything is read again.
 """
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator
+from itertools import chain
 from typing import Any, Final
 
 import attrs
 
 from rendezvous.ledger.db.reading import Reader, ReadingDatabase
-from rendezvous.money.ops import IntentKind, IntentState
+from rendezvous.money.ops import IntentKind
 from swarm.model import Address, Wei
 
 __all__: list[str] = []
 
-#: The number of unsettled intents that are tracked individually. All intents after them are read again in each update.
-MAX_UNSETTLED: Final = 20_000
+#: Unsettled intents are tracked in ranges of this many numbers. A range is skipped while all of them are queued.
+RANGE_SIZE: Final = 1_000
 #: Rows per query while catching up, which then takes a fraction of a second.
 BATCH_SIZE: Final = 50_000
 
@@ -29,31 +34,51 @@ _RECOVERY: Final = """
     UNION ALL SELECT state, count(*), count(voucher), count(delivery) FROM recovered_payments GROUP BY state ORDER BY 1
 """
 _LAST_INTENT: Final = "SELECT coalesce(max(n), 0) AS n FROM intents"
+_QUEUED: Final = """
+    SELECT j.value AS start, (
+        SELECT count(*) FROM intents WHERE state = 'queued' AND sender IN (SELECT address FROM senders)
+            AND n >= j.value AND n < j.value + CAST(:size AS BIGINT) AND n <= :last) AS intents
+    FROM json_each(:starts) AS j
+"""
 _UNREAD: Final = """
     (SELECT * FROM intents WHERE n IN (SELECT value FROM json_each(:known))
         UNION ALL SELECT * FROM intents WHERE n > :after AND n <= :up_to) AS reward
 """
-_IS_FOR_TASK: Final = "kind IN ('create', 'complete', 'fail')"
-_CAN_CHANGE: Final = "n > :last OR n IN (SELECT value FROM json_each(:unsettled)) AS can_change"
-#: A finished intent can still be undone while its transaction is watched for reorgs.
+#: The final transactions that are still watched for reorgs, and the same columns of any finished ones.
+_FINAL: Final = """
+    SELECT sender, nonce, mined_tx, final_at FROM transactions
+    WHERE state IN ('signed', 'sent', 'mined', 'foreign', 'final') AND state = 'final'
+"""
+_FINISHED: Final = """
+    SELECT sender, nonce, mined_tx, final_at FROM transactions WHERE state IN ('final', 'buried')
+        AND sender IN (SELECT address FROM senders) AND nonce IN (SELECT value FROM json_each(:nonces))
+"""
+#: An intent is settled only if its reorg would be noticed, so its transaction must be buried or listed in ``:final``.
 _UNSETTLED: Final = f"""
-    SELECT n FROM {_UNREAD}
-    WHERE {_IS_FOR_TASK} AND (state NOT IN ('done', 'void') OR (sender, nonce) IN (
-        SELECT sender, nonce FROM transactions WHERE state IN ('signed', 'sent', 'mined', 'foreign', 'final')))
-    ORDER BY n LIMIT :limit
+    SELECT n, kind FROM {_UNREAD}
+    WHERE state NOT IN ('done', 'void') OR (sender, nonce) IN (
+        SELECT sender, nonce FROM transactions WHERE state IN ('signed', 'sent', 'mined', 'foreign', 'final')
+            AND NOT mined_tx IN (SELECT value FROM json_each(:final)))
 """  # noqa: S608 -- only constants are interpolated
+#: A late result turns a queued refund into a payment.
+_PAID_INSTEAD: Final = "SELECT n FROM intents WHERE n IN (SELECT value FROM json_each(:refunds)) AND kind = 'complete'"
 _JOB: Final = """
     coalesce(
         (SELECT job FROM tasks WHERE id = reward.task), (SELECT min(job) FROM archive WHERE id = reward.task),
         (SELECT min(jobs.n) FROM recovered_payments JOIN jobs ON jobs.id = job WHERE task = reward.task))
 """
-_INTENTS: Final = f"""
-    SELECT {_CAN_CHANGE}, sender, kind, state, payee, amount_wei, count(*) AS rewards FROM {_UNREAD}
-    WHERE {_IS_FOR_TASK} AND state <> 'void' GROUP BY 1, 2, 3, 4, 5, 6
-"""  # noqa: S608 -- only constants are interpolated
+#: PostgreSQL hashes this form of a list, but rejects an empty one.
+_IS_INCLUDED: Final = "n NOT IN (SELECT j.value FROM json_each(:excluded) AS j)"
+_IS_REWARD: Final = f"kind = 'complete' AND state <> 'void' AND {_IS_INCLUDED}"
 _COSTS: Final = f"""
-    SELECT {_CAN_CHANGE}, {_JOB} AS job, amount_wei AS reward_wei, count(*) AS rewards FROM {_UNREAD}
-    WHERE kind = 'complete' AND state <> 'void' GROUP BY 1, 2, 3
+    SELECT {_JOB} AS job, amount_wei AS reward_wei, count(*) AS rewards FROM {_UNREAD} WHERE {_IS_REWARD} GROUP BY 1, 2
+"""  # noqa: S608 -- only constants are interpolated
+_REWARDS: Final = f"""
+    SELECT sender, payee, amount_wei, count(*) AS rewards FROM {_UNREAD} WHERE {_IS_REWARD} GROUP BY 1, 2, 3
+"""  # noqa: S608 -- only constants are interpolated
+_DONE: Final = f"""
+    SELECT sender, kind, payee, amount_wei, count(*) AS intents FROM {_UNREAD}
+    WHERE kind IN ('create', 'complete', 'fail') AND state = 'done' AND {_IS_INCLUDED} GROUP BY 1, 2, 3, 4
 """  # noqa: S608 -- only constants are interpolated
 _CHANNELS: Final = "SELECT payer, payee, accepted, owed_wei, settled_wei, locked_wei FROM channels"
 #: A voucher of generation 0 was adopted after a restore. Its rewards are among the recovered payments.
@@ -93,12 +118,16 @@ class Sums:
 class Tally:
     """The sums of the rows that can no longer change, and how far they have been read. It is not thread-safe."""
 
-    _max_unsettled: int = MAX_UNSETTLED
+    _range_size: int = RANGE_SIZE
     _batch_size: int = BATCH_SIZE
     _recovery: list[Any] | None = None
     _settled: Counter[_Key] = attrs.Factory(Counter)
     _last_intent: int = 0
-    _unsettled_intents: list[int] = attrs.Factory(list)
+    #: The numbers of the unsettled intents, by the start of their range.
+    _ranges: dict[int, list[int]] = attrs.Factory(dict)
+    #: Those of them that are refunds.
+    _refunds: set[int] = attrs.Factory(set)
+    _final: set[Any] = attrs.Factory(set)
     _last_vouchers: Counter[tuple[Address, Address]] = attrs.Factory(Counter)
     _last_nonces: dict[Address, int] = attrs.Factory(dict)
 
@@ -108,7 +137,8 @@ class Tally:
             pass
         database = reader._database
         unsettled: Counter[_Key] = Counter()
-        self._add_intents(database, unsettled, up_to=max(self._last_intent, database.row(_LAST_INTENT).n))
+        last = max(self._last_intent, database.row(_LAST_INTENT).n)
+        self._add_intents(database, up_to=last, starts=self._find_changed_ranges(database))
         self._add_channels(database, unsettled)
         self._add_fees(database, unsettled)
         return Sums(settled=self._settled, unsettled=unsettled)
@@ -117,10 +147,13 @@ class Tally:
         """Read a batch of intents if there are many new ones, and return whether that made progress."""
         database = reader._database
         recovery, last = database.rows(_RECOVERY), database.row(_LAST_INTENT).n
-        if recovery != self._recovery or last < self._last_intent:
+        final = set(database.rows(_FINAL))
+        is_reorged = not self._final.issubset(database.rows(_FINISHED, nonces=[row.nonce for row in self._final]))
+        if is_reorged or recovery != self._recovery or last < self._last_intent:
             self._restart(database, recovery)
+        self._final = final
         if last > (start := self._last_intent) + self._batch_size:
-            self._add_intents(database, Counter(), up_to=start + self._batch_size)
+            self._add_intents(database, up_to=start + self._batch_size, starts=[])
         return self._last_intent > start
 
     def _restart(self, database: ReadingDatabase, recovery: list[Any]) -> None:
@@ -128,18 +161,39 @@ class Tally:
         for row in database.rows(_RECOVERED_VOUCHERS):
             _add(settled, _list_voucher(row, row.payee))
         self._recovery, self._settled = recovery, settled
-        self._last_intent, self._unsettled_intents = 0, []
+        self._last_intent, self._ranges, self._refunds = 0, {}, set()
         self._last_vouchers, self._last_nonces = Counter(), {}
 
-    def _add_intents(self, database: ReadingDatabase, unsettled: Counter[_Key], *, up_to: int) -> None:
-        unread = {"known": self._unsettled_intents, "after": self._last_intent, "up_to": up_to}
-        numbers = [row.n for row in database.rows(_UNSETTLED, limit=self._max_unsettled, **unread)]
-        last = up_to if len(numbers) < self._max_unsettled else max(self._last_intent, numbers[-1])
-        intents, costs = (database.rows(sql, last=last, unsettled=numbers, **unread) for sql in (_INTENTS, _COSTS))
-        for rows, list_amounts in ((intents, _list_intent), (costs, _list_cost)):
+    def _find_changed_ranges(self, database: ReadingDatabase) -> list[int]:
+        """Return the starts of the ranges that have an unsettled intent outside the queue."""
+        if not self._ranges:  # PostgreSQL cannot infer the type of an empty list
+            return []
+        rows = database.rows(_QUEUED, starts=list(self._ranges), size=self._range_size, last=self._last_intent)
+        return [start for start, queued in rows if queued != len(self._ranges[start])]
+
+    def _add_intents(self, database: ReadingDatabase, *, up_to: int, starts: list[int]) -> None:
+        """Read the new intents, and the unsettled ones of some ranges.
+
+        The queries do not share a snapshot, so the first one decides which intents are settled and which are refunds.
+        """
+        known = list(chain.from_iterable(self._ranges[start] for start in starts))
+        new = {"after": self._last_intent, "up_to": up_to}
+        kinds = dict(database.rows(_UNSETTLED, known=known, final=[row.mined_tx for row in self._final], **new))
+        refunds = {n for n, kind in kinds.items() if kind == IntentKind.FAIL}
+        paid_instead = [row.n for row in database.rows(_PAID_INSTEAD, refunds=sorted(self._refunds))]
+        accepted = {"known": paid_instead, "excluded": [0, *refunds - self._refunds], **new}
+        costs, rewards = database.rows(_COSTS, **accepted), database.rows(_REWARDS, **accepted)
+        done = database.rows(_DONE, known=known, excluded=[0, *kinds], **new)
+
+        for rows, list_amounts in ((costs, _list_cost), (rewards, _list_reward), (done, _list_done)):
             for row in rows:
-                _add(unsettled if row.can_change else self._settled, list_amounts(row))
-        self._last_intent, self._unsettled_intents = last, numbers
+                _add(self._settled, list_amounts(row))
+        for start in starts:
+            del self._ranges[start]
+        for n in kinds:
+            self._ranges.setdefault(n - n % self._range_size, []).append(n)
+        self._refunds = self._refunds.difference(known).union(refunds).difference(paid_instead)
+        self._last_intent = up_to
 
     def _add_channels(self, database: ReadingDatabase, unsettled: Counter[_Key]) -> None:
         for payer, payee, last, owed_wei, settled_wei, locked_wei in database.rows(_CHANNELS):
@@ -167,13 +221,16 @@ def _add(sums: Counter[_Key], amounts: Iterator[tuple[_Key, int]]) -> None:
         sums[key] += amount
 
 
-def _list_intent(row: Any) -> Iterator[tuple[_Key, int]]:
-    total_wei, is_done = int(row.amount_wei) * row.rewards, row.state == IntentState.DONE
-    if is_done:
-        yield ("reserved_wei", row.sender), total_wei if row.kind == IntentKind.CREATE else -total_wei
+def _list_done(row: Any) -> Iterator[tuple[_Key, int]]:
+    total_wei = int(row.amount_wei) * row.intents
+    yield ("reserved_wei", row.sender), total_wei if row.kind == IntentKind.CREATE else -total_wei
     if row.kind == IntentKind.COMPLETE:
-        yield ("payee_rewards", row.payee), row.rewards
-        yield from _list_payment(row.sender, row.payee, total_wei if is_done else 0, 0 if is_done else total_wei)
+        yield from _list_payment(row.sender, row.payee, total_wei, -total_wei)
+
+
+def _list_reward(row: Any) -> Iterator[tuple[_Key, int]]:
+    yield ("payee_rewards", row.payee), row.rewards
+    yield from _list_payment(row.sender, row.payee, 0, int(row.amount_wei) * row.rewards)
 
 
 def _list_cost(row: Any) -> Iterator[tuple[_Key, int]]:

@@ -118,9 +118,9 @@ def view(server: ApiServer, worker: Worker, active: int, checked: SpotChecked | 
     )
 
 
-async def add_earnings(server: ApiServer, views: Sequence[WorkerView]) -> list[WorkerView]:
+async def add_earnings(server: ApiServer, views: Sequence[WorkerView], *, wait: bool = True) -> list[WorkerView]:
     """Return worker views with the earnings of their payout addresses."""
-    earnings = await server.money.read_earnings(item.payout for item in views)
+    earnings = await server.money.read_earnings((item.payout for item in views), wait=wait)
     return [msgspec.structs.replace(item, earnings=earnings.get(item.payout)) for item in views]
 
 

@@ -41,7 +41,7 @@ from rendezvous.money.ops import (
     Sender,
     Signed,
 )
-from rendezvous.money.tally import Tally
+from rendezvous.money.tally import Sums, Tally
 from rendezvous.money.totals import read_totals
 from swarm.content.cid import raw_cid
 from swarm.errors import RpcError, RpcUnreachable
@@ -146,7 +146,7 @@ class Simulation:
             PayerOnChain(self.chain, CONTRACT, ROOT, Finality(self.rules), max_blocks=window),
         )
         self.deposits = 0
-        self.tally = Tally(max_unsettled=7, batch_size=10)
+        self.tally = Tally(range_size=7, batch_size=10)
 
     def run(self) -> None:
         """Inject failures, recover, and check the invariants."""
@@ -192,7 +192,7 @@ class Simulation:
             await getattr(self, f"do_{name}")()
             self.check_flags_now()
             if step % 8 == 0:
-                self.tally.update(self.world.reader)
+                self.check_totals()
         await self.heal()
         await self.check()
 
@@ -491,6 +491,12 @@ class Simulation:
         ]
         assert statuses == [entry.ok], "an outcome was recorded before it was final"
 
+    def check_totals(self) -> Sums:
+        """Assert that the running totals equal those of a root that has just started."""
+        sums = self.tally.update(self.world.reader)
+        assert read_totals(self.world.reader, ROOT, sums=sums) == read_totals(self.world.reader, ROOT)
+        return sums
+
     async def check_audit(self) -> None:
         report = await self.auditor.audit()
         assert report.differences == [], report.differences
@@ -514,8 +520,7 @@ class Simulation:
         assert sorted(withdrawn) == sorted(
             each.amount_wei for each in intents if each.kind is IntentKind.WITHDRAW and each.state is IntentState.DONE
         )
-        sums = self.tally.update(self.world.reader)
-        assert read_totals(self.world.reader, ROOT, sums=sums) == read_totals(self.world.reader, ROOT)
+        sums = self.check_totals()
         for worker in self.workers:
             in_vouchers = self.world.reader.channel(ROOT, worker.address)
             earned_wei = sums.get("paid_wei", worker.address) + sums.get("pending_wei", worker.address)

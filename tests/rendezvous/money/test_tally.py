@@ -7,9 +7,11 @@ from collections.abc import Iterator
 import pytest
 
 from rendezvous.ledger.settings import LedgerSettings
+from rendezvous.money import ops
 from rendezvous.money.steps import read_steps
 from rendezvous.money.tally import Tally
 from rendezvous.money.totals import list_earnings, read_costs
+from swarm.content.cid import raw_cid
 from swarm.model import Settle
 from swarm.wire.payments import EarningsView, JobCost
 from tests.rendezvous.ledger_harness import ALICE, BOB, World, new_task
@@ -61,6 +63,47 @@ def test_earnings_add_up_both_modes_and_only_paid_jobs_have_a_cost(world: World)
         jobs[0]: JobCost(cost_wei="7", rewards=1),
         jobs[1]: JobCost(cost_wei=str(REWARD), rewards=1),
     }
+
+
+def record(world: World, *entries: ops.Entry) -> None:
+    assert all(world.apply(ops.WriteJournal(address=PAYER, epoch=1, entries=entries)))
+
+
+def mine(nonce: int) -> tuple[ops.Entry, ...]:
+    return ops.Mined(nonce=nonce, hash=f"0x{nonce}", number=1, block_hash="0x1"), ops.Finalized(nonce=nonce, ok=True)
+
+
+def send(world: World, kind: ops.IntentKind, *, nonce: int) -> None:
+    """Put the oldest queued intent of a kind into a final block."""
+    n = next(each.n for each in world.reader.intents(PAYER) if each.kind is kind and each.nonce is None)
+    attempt = ops.Attempt(number=0, hash=f"0x{nonce}", raw=b"", max_fee_wei=1, tip_wei=1)
+    fields = {"data": b"", "value_wei": 0, "draw_wei": 0, "gas": 1, "block": 1, "attempt": attempt}
+    record(world, ops.Signed(nonce=nonce, items=(ops.Item(n=n, kind=kind),), **fields), *mine(nonce))
+
+
+def test_running_totals_follow_a_payment_out_of_a_long_queue(world: World) -> None:
+    sender = {"holder": "root", "chain_id": 1, "contract": PAYER, "anchor_number": 0, "anchor_hash": "0x0"}
+    world.apply(ops.ClaimSender(address=PAYER, nonce=0, balance_wei=0, **sender))
+    world.submit(*(new_task(reward_wei=REWARD) for _ in range(5)))
+    tally = Tally(range_size=2, batch_size=2)
+
+    def count_rewards() -> list[int]:
+        sums = tally.update(world.reader)
+        return [sums.get(name, PAYER) // REWARD for name in ("reserved_wei", "owed_wei", "spent_wei")]
+
+    assert count_rewards() == [0, 0, 0]
+    send(world, ops.IntentKind.CREATE, nonce=0)
+    (lease,) = world.claim(ALICE)
+    world.cancel(lease.task)
+    assert count_rewards() == [1, 0, 0]
+    world.complete(ALICE, lease, cid=raw_cid(b"late"))  # the queued refund becomes a payment
+    assert count_rewards() == count_rewards() == [1, 1, 0]
+    send(world, ops.IntentKind.COMPLETE, nonce=1)
+    assert count_rewards() == [0, 0, 1]
+    record(world, ops.Reorged(nonce=1))
+    assert count_rewards() == [1, 1, 0]
+    record(world, *mine(1), ops.Buried(nonce=1, number=1, block_hash="0x1"))
+    assert count_rewards() == [0, 0, 1]
 
 
 @pytest.mark.parametrize(("settle", "is_final"), [(Settle.TASK, False), (Settle.CHANNEL, True)])
