@@ -70,27 +70,26 @@ def action_routes(*actions: Action) -> tuple[PageRoute, ...]:
 
 
 async def _show_form(action: Action, server: ApiServer, request: PageRequest) -> Page:
-    del server
-    return _form_page(action, request.http.query)
+    return await _form_page(server, action, request.http.query)
 
 
 async def _run_action(action: Action, server: ApiServer, request: PageRequest) -> Page | Redirect:
     """Run the action and redirect back, or show the form again with the error."""
     if missing := [field for field in action.fields if not request.form.get(field)]:
-        return _form_page(
-            action, request.form, error=Refusal(RefusalCode.BAD_REQUEST, f"missing form field: {missing[0]}")
-        )
+        error = Refusal(RefusalCode.BAD_REQUEST, f"missing form field: {missing[0]}")
+        return await _form_page(server, action, request.form, error)
     result = await or_refusal(action.run(server, request))
     if isinstance(result, Refusal):
-        return _form_page(action, request.form, error=result)
+        return await _form_page(server, action, request.form, result)
     return Redirect(page_url(*request.form.get("back", "").split("/")), result)
 
 
-def _form_page(action: Action, form: Form, error: Refusal | None = None) -> Page:
+async def _form_page(server: ApiServer, action: Action, form: Form, error: Refusal | None = None) -> Page:
     params = {field: form.get(field, "") for field in action.fields}
+    job = await server.ledger.read(lambda reader: reader.job(params["job"])) if params.get("job") else None
     values = {
         "action": action,
-        "title": action.title.format(**params),
+        "title": action.title.format_map(params | {"job": job.name} if job and job.name else params),
         "params": params,
         "back": form.get("back", ""),
         "why": form.get("why", ""),

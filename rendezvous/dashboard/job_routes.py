@@ -33,7 +33,7 @@ def _actions(noun: str, cancel_text: str, retry_text: str) -> tuple[Action, Acti
     cancel = Action(
         name=f"cancel-{noun}",
         fields=(noun,),
-        button="Cancel",
+        button=f"Cancel {noun}",
         title=f"Cancel {noun} {{{noun}}}?",
         description=cancel_text,
         command=f"swarm cancel {{{noun}}}",

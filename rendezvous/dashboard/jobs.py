@@ -57,8 +57,9 @@ async def jobs(server: ApiServer, request: PageRequest) -> Page:
         paused = {pause.name for pause in reader.pauses() if pause.scope is Scope.JOB}
         return {"jobs": matches, "next": cursor, "forecasts": forecasts(reader, matches, now=now), "paused": paused}
 
-    filters = {"state": state, "owner": owner, "states": STATES}
-    return Page("jobs.html", {**await server.ledger.read(load), **filters})
+    context = await server.ledger.read(load)
+    costs = await server.money.read_costs([job.id for job in context["jobs"]], wait=False)
+    return Page("jobs.html", {**context, "costs": costs, "state": state, "owner": owner, "states": STATES})
 
 
 async def job(server: ApiServer, request: PageRequest) -> Page | Refusal:

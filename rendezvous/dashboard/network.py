@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import itertools
 import math
 from collections import Counter
 from collections.abc import Sequence
+from functools import partial
 from typing import Any, Final
 
 import attrs
@@ -34,7 +34,9 @@ __all__: list[str] = []
 
 #: The most labels that fit around the map on a phone. Larger swarms are grouped by status.
 MAX_MARKERS: Final = 10
+#: On a phone, and on a wider screen.
 MAX_LABEL_CHARS: Final = 11
+MAX_WIDE_LABEL_CHARS: Final = 19
 PAGE_SIZE: Final = 50
 #: In percent of the map's width and height.
 WORKER_RADII: Final = (37.0, 36.0)
@@ -90,6 +92,7 @@ async def network(server: ApiServer, request: PageRequest) -> Page:
             "methods": METHODS,
             "connections": Counter(connections.values()),
             "markers": markers,
+            "shorten": partial(_shorten, max_chars=MAX_WIDE_LABEL_CHARS),
             "lines": _draw_lines(connections, markers, marker_of),
             "is_grouped": any(marker.count for marker in markers),
             "gossip": _describe_gossip(server, [node.worker for node in workers if node.worker and node.is_online]),
@@ -109,7 +112,7 @@ def _place_markers(roots: Sequence[Node], workers: Sequence[Node]) -> tuple[list
     """Place the workers on a ring around the roots. Return the markers, and the index of each node's marker."""
     markers = []
     for index, root in enumerate(roots):
-        x, y = _place(index, len(roots), ROOT_RADII) if len(roots) > 1 else (50.0, 50.0)
+        x, y = _place(index / len(roots) - 0.25, ROOT_RADII) if len(roots) > 1 else (50.0, 50.0)
         label = f"root {index + 1}" if len(roots) > 1 else "root"
         markers.append(Marker(label=label, title=root.name, status=root.status, x=x, y=y))
     counts = Counter(node.status for node in workers)
@@ -118,7 +121,8 @@ def _place_markers(roots: Sequence[Node], workers: Sequence[Node]) -> tuple[list
     single = sorted(
         (node for node in workers if node.status not in groups), key=lambda node: (node.name, _get_id(node))
     )
-    places = (_place(index, len(single) + len(groups), WORKER_RADII) for index in itertools.count())
+    positions = (len(single) + len(groups)) | 1  # an odd number, so that no line passes through the centre
+    places = (_place(index / positions, WORKER_RADII) for index in range(positions))
     indexes = {}
     for node, (x, y) in zip(single, places, strict=False):
         indexes[_get_id(node)] = len(markers)
@@ -140,15 +144,15 @@ def _choose_groups(counts: Counter[str]) -> list[str]:
     return ["offline"] if counts.total() - counts["offline"] < MAX_MARKERS else list(counts)
 
 
-def _shorten(name: str) -> str:
+def _shorten(name: str, max_chars: int = MAX_LABEL_CHARS) -> str:
     """Remove the middle of a long name, since similar names usually differ at the end."""
-    half = MAX_LABEL_CHARS // 2
-    return name if len(name) <= MAX_LABEL_CHARS else f"{name[:half]}…{name[-half:]}"
+    half = max_chars // 2
+    return name if len(name) <= max_chars else f"{name[:half]}…{name[-half:]}"
 
 
-def _place(index: int, count: int, radii: tuple[float, float]) -> tuple[float, float]:
-    """Return a position on a ring. The number of positions is odd, so that no line passes through the centre."""
-    angle = math.tau * index / (count | 1)
+def _place(turns: float, radii: tuple[float, float]) -> tuple[float, float]:
+    """Return a position on a ring, clockwise from the top."""
+    angle = math.tau * turns
     return round(50 + radii[0] * math.sin(angle), 1), round(50 - radii[1] * math.cos(angle), 1)
 
 

@@ -127,7 +127,7 @@ def from_dead_letters(groups: Sequence[DeadLetters], tasks: int) -> Iterator[Pro
             message=f"{number(tasks)} {'task' if tasks == 1 else 'tasks'} failed",
             hint="Review and retry them by reason:",
             buttons=tuple(
-                Button(f"{group.reason} {counted(group.tasks)}", page_url("failed", group.reason)) for group in groups
+                Button(f"{group.reason} ({counted(group.tasks)})", page_url("failed", group.reason)) for group in groups
             ),
             is_urgent=False,
         )

@@ -154,7 +154,7 @@ def test_requester_pays_within_allowance_and_payer_key_never_leaks(
     )
     assert "Paid to workers 0.004 eth in final blocks Pending 0 eth" in page
     assert all(text in page for text in ("Reserved 0 eth", "0.746 eth free in the contract", " eth alice"))
-    assert "0.004 eth cost 0.001 eth left of a 0.005 eth budget" in read_page(root, f"/jobs/{job}")
+    assert "Cost 0.004 eth Budget left 0.001 eth of 0.005 eth" in read_page(root, f"/jobs/{job}")
     assert "not recorded" not in page
     assert "Spending All payments Paid to workers 0.004 eth Pending 0 eth Reserved 0 eth Gas" in read_page(root, "/")
 

@@ -19,7 +19,7 @@ function formatRelative(at) {
   for (const [unit, length] of [["day", 86400], ["hour", 3600], ["minute", 60]]) {
     if (Math.abs(seconds) >= length) return relativeFormat.format(Math.trunc(seconds / length), unit);
   }
-  return relativeFormat.format(Math.trunc(seconds), "second");
+  return Math.abs(seconds) < 1 ? "now" : relativeFormat.format(Math.trunc(seconds), "second");
 }
 
 function showTimes(root) {
@@ -103,7 +103,8 @@ for (const field of document.querySelectorAll("input[data-zone]")) {
 document.querySelector("form[data-auto-submit]")?.requestSubmit();
 
 const theme = document.getElementById("theme");
-const isDark = () => (document.documentElement.dataset.theme ?? (matchMedia("(prefers-color-scheme: dark)").matches ? "dark" : "light")) === "dark";
+const prefersDark = matchMedia("(prefers-color-scheme: dark)");
+const isDark = () => (document.documentElement.dataset.theme ?? (prefersDark.matches ? "dark" : "light")) === "dark";
 const updateThemeLabel = () => (theme.textContent = isDark() ? "Light" : "Dark");
 theme.hidden = false;
 theme.addEventListener("click", () => {
@@ -113,4 +114,5 @@ theme.addEventListener("click", () => {
   } catch {} // storage may be disabled
   updateThemeLabel();
 });
+prefersDark.addEventListener("change", updateThemeLabel);
 updateThemeLabel();

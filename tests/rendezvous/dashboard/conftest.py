@@ -39,7 +39,10 @@ FLAGS = (
 
 SIZES = ((390, 844), (1280, 800))
 #: Each colour scheme's axe-core options. A scheme changes only colours, so the other rules are not run twice.
-SCHEMES: dict[Literal["light", "dark"], dict[str, Any]] = {"light": {}, "dark": {"runOnly": ["cat.color"]}}
+SCHEMES: dict[Literal["light", "dark"], dict[str, Any]] = {
+    "light": {},
+    "dark": {"runOnly": ["color-contrast", "link-in-text-block"]},
+}
 AXE = Path(__file__).parents[3] / "node_modules" / "axe-core" / "axe.min.js"
 #: Describing the rules that passed would take most of the time.
 FIND_VIOLATIONS = "async more => (await axe.run({resultTypes: ['violations'], preload: false, ...more})).violations"

@@ -17,11 +17,13 @@ from structlog.testing import capture_logs
 from yarl import URL
 
 from rendezvous.api.bootstrap import RootIdentity
+from rendezvous.api.http.auth import digest_of
 from rendezvous.api.http.rate_limit import Limits, RateLimiter
 from rendezvous.api.resources import ApiServer
 from rendezvous.dashboard.app import Dashboard, add_dashboard
 from rendezvous.dashboard.login import LOGIN_TTL_S, Logins
 from rendezvous.dashboard.page import Page, PageRequest, PageRoute
+from rendezvous.dashboard.routes import PAGES
 from rendezvous.ledger.models.admin_ops import Revoke
 from tests.rendezvous.api_harness import ApiHarness, running_api
 
@@ -69,6 +71,19 @@ async def test_other_keys_are_rejected_with_reason(tmp_path: Path) -> None:
             async with stage.http.post(stage.url + "/login", data={"key": key, "to": "/"}) as response:
                 assert response.status == status
                 assert message in await response.text()
+
+
+async def test_requester_cannot_open_any_page(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as stage:
+        key = (await stage.requester("alice")).key
+        assert key is not None
+        logins = Logins(stage.server.publisher.charter, clock=stage.server.wall)
+        headers = {"Authorization": f"Bearer {key}", "Cookie": f"{logins.cookie}={logins.new(digest_of(key))}"}
+        for route in PAGES:
+            url = stage.url + re.sub(r"[{}]", "", route.path)
+            async with stage.http.request(route.method, url, headers=headers) as response:
+                assert (route.path, response.status) == (route.path, 403)
+                assert "requires an operator key" in await response.text()
 
 
 @pytest.mark.parametrize(

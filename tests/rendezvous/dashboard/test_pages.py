@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import attrs
 import pytest
 from playwright.sync_api import Browser, Page, expect
 
 from rendezvous.ledger.models.admin_ops import FailByHand
+from swarm.wire.payments import EthereumSettings
 from tests.rendezvous.dashboard.conftest import Root, accessibility_problems
 
 pytestmark = pytest.mark.xdist_group("dashboard")
@@ -97,6 +99,17 @@ def test_site_can_be_paused_with_reason_and_resumed(dashboard: Page, root: Root)
     expect(dashboard.get_by_role("status").filter(has_text="Resumed: milk.example")).to_be_visible()
 
 
+def test_job_is_cancelled_under_its_name(dashboard: Page, root: Root) -> None:
+    submit(root, "fig.example", 2)
+    dashboard.goto("/jobs")
+    dashboard.get_by_role("link", name="all of fig.example").click()
+    dashboard.get_by_role("link", name="Cancel").click()
+    expect(dashboard.get_by_role("heading")).to_have_text("Cancel job all of fig.example?")
+    dashboard.get_by_role("button", name="Cancel job").click()
+
+    expect(dashboard.locator(".figures li")).to_have_text(["Done 0 of 2", "Failed 0 and 2 cancelled"])
+
+
 def test_retry_all_requeues_tasks_by_reason(dashboard: Page, root: Root) -> None:
     tasks = submit(root, "tea.example", 700)
     reason = "selector_missing"
@@ -144,9 +157,23 @@ def test_pages_are_accessible(dashboard: Page, root: Root) -> None:
     tasks = submit(root, "a-long-name-of-a-site-that-fits-on-no-telephone.example.org", 3)
     root.call(root.stage.server.ledger.call, FailByHand(tasks=tuple(tasks[:1]), who="bob", reason="http_4xx"))
 
-    pages = ["/", "/failed", "/failed/http_4xx", "/sites", "/history"]
+    pages = ["/", "/jobs", "/failed", "/failed/http_4xx", "/sites", "/history"]
     site = "/sites/a-long-name-of-a-site-that-fits-on-no-telephone.example.org"
-    assert accessibility_problems(dashboard, *pages, site, "/network", "/do/pause-swarm") == []
+    assert accessibility_problems(dashboard, *pages, site, "/do/pause-swarm") == []
+
+
+def test_pages_do_not_wait_for_payment_totals(dashboard: Page, root: Root) -> None:
+    server, unpaid = root.stage.server, root.stage.server.publisher.charter
+    ethereum = EthereumSettings(network="test", chain_id=1, contract="0x" + "1" * 40, payer="0x" + "2" * 40)
+    server.publisher.charter, server.money.is_loading = attrs.evolve(unpaid, ethereum=ethereum), True
+    try:
+        assert accessibility_problems(dashboard, "/money") == []
+        paid = dashboard.locator(".figures li").first
+        expect(paid).to_have_text("Paid to workers – adding up the payments…")
+        server.money.is_loading = False
+        expect(paid).to_have_text("Paid to workers 0 eth in final blocks")
+    finally:
+        server.publisher.charter = unpaid
 
 
 def test_login_page_is_accessible(visitor: Page) -> None:
