@@ -301,8 +301,8 @@ async def test_progress_reports_samples_and_waiting_sites(tmp_path: Path) -> Non
     assert "rate_per_s" not in progress, "too early to say"
 
 
-async def test_tasks_are_found_by_the_end_of_their_id_only_by_their_owner(tmp_path: Path) -> None:
-    async with running_api(tmp_path) as api:
+async def test_tasks_are_found_by_the_end_of_their_id_only_by_their_owner(tmp_path: Path, database: str) -> None:
+    async with running_api(tmp_path, ledger=database) as api:
         carol, dave = await api.requester("carol"), await api.requester("dave")
         response = (await carol.post("/v1/tasks", {"tasks": [task(), task(urls=["http://h.example/2"])]})).data
         id_ = response["tasks"][1]["id"]
