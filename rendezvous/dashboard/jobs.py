@@ -17,12 +17,13 @@ from rendezvous.dashboard.failures import EXPLANATIONS
 from rendezvous.dashboard.page import Page, PageRequest
 from rendezvous.dashboard.progress import forecasts
 from rendezvous.dashboard.submissions import read_submission
-from rendezvous.dashboard.verdicts import MAX_JUDGED_TASKS, find_verdict
+from rendezvous.dashboard.verdicts import find_verdict
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.ledger.readers.jobs import slowest_s
 from rendezvous.policy.pauses import Scope
 from swarm.crawler.jobs.crawls import format_command, submission_of
 from swarm.crawler.links.skips import explain
+from swarm.crawler.outputs.verdict import MAX_JUDGED_TASKS
 from swarm.formatting.forecast import Forecast
 from swarm.model import Refusal, RefusalCode
 from swarm.wire import AcceptedBy, CrawlRules, JobView, OnDrop
