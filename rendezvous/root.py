@@ -35,6 +35,7 @@ from rendezvous.api.sockets import claim_bind, listen, peer_address, peer_port, 
 from rendezvous.api.worker.ipfs_rpc import add_ipfs_routes
 from rendezvous.directory import RootDirectory, open_directory
 from rendezvous.fleet.registry import RESERVED_S, Fleet
+from rendezvous.lazy_dashboard import add_lazy_dashboard
 from rendezvous.ledger.db.engine import is_shared
 from rendezvous.ledger.ledger import open_ledger
 from rendezvous.ledger.sampler import sample_progress
@@ -264,7 +265,9 @@ async def open_root(settings: RootSettings, *, stop: asyncio.Event) -> AsyncIter
                 )
             )
         app = build_app(server)
-        if settings.dashboard:
+        if settings.lazy_dashboard:
+            add_lazy_dashboard(app, server)
+        else:
             from rendezvous.dashboard.app import add_dashboard
 
             add_dashboard(app, server)

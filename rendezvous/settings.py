@@ -366,8 +366,7 @@ class RootSettings:
         many=True,
     )
     log_level: str = setting("minimum log level", default="info", parse=choice("debug", "info", "warning", "error"))
-    #: The local swarm starts faster without it.
-    dashboard: bool = setting("serve the dashboard", default=True, parse=switch, hidden=True)
+    lazy_dashboard: bool = setting("load the dashboard on its first request", default=False, parse=switch, hidden=True)
 
     @property
     def tier_shares(self) -> Mapping[str, float]:

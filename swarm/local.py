@@ -280,7 +280,7 @@ def _root_command(settings: LocalSettings, directory: Path, ready: Path) -> list
     if settings.share:
         command += ["--bind", f"0.0.0.0:{_free_port()}", "--share"]
     else:
-        command += ["--bind", "127.0.0.1:0", "--p2p", "off", "--newcomer-budget", "0", "--dashboard", "off"]
+        command += ["--bind", "127.0.0.1:0", "--p2p", "off", "--newcomer-budget", "0", "--lazy-dashboard", "on"]
     return command + _site_options(settings)
 
 
