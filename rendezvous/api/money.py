@@ -49,6 +49,7 @@ class MoneyReports:
         self._ledger: Final = ledger
         self._publisher: Final = publisher
         self._tally: Tally | None = None
+        self._session_id: int | None = None
         self._sums: Sums | None = None
         self._expires_at = 0.0
         #: Waiting requests must not occupy the ledger's reader threads.
@@ -111,9 +112,11 @@ class MoneyReports:
     async def _read(self, query: Callable[[LedgerReader, Sums], T], *, is_fresh: bool = False) -> T:
         def read(reader: LedgerReader, tally: Tally) -> T:
             if is_fresh or self._sums is None or time.monotonic() >= self._expires_at:
-                self._sums, started_at = None, time.thread_time()
+                # The thread's CPU time does not include the work of a PostgreSQL server.
+                clock = time.thread_time if self._session_id is None else time.monotonic
+                self._sums, started_at = None, clock()
                 self._sums = tally.update(reader)
-                self._expires_at = time.monotonic() + min(MAX_AGE_S, (time.thread_time() - started_at) / CPU_SHARE)
+                self._expires_at = time.monotonic() + min(MAX_AGE_S, (clock() - started_at) / CPU_SHARE)
             return query(reader, self._sums)
 
         return await self._use_tally(read)
@@ -123,7 +126,10 @@ class MoneyReports:
 
         def read(reader: LedgerReader) -> T:
             with self._updating:
-                self._tally = self._tally or Tally()
+                # A PostgreSQL failure can undo commits that were already counted, and their numbers are then reused.
+                session_id = self._ledger.session_id
+                if self._tally is None or session_id != self._session_id:
+                    self._tally, self._sums, self._session_id = Tally(), None, session_id
                 return use(reader, self._tally)
 
         async with self._turn:

@@ -219,6 +219,11 @@ class Ledger:
             return query(self.reader)
         return await self._loop.run_in_executor(self._readers, query, self.reader)
 
+    @property
+    def session_id(self) -> int | None:
+        """The writer's PostgreSQL session, or None on SQLite. It changes after every failure of the database."""
+        return self._core.session_id
+
     async def read_durable(self, query: Callable[[LedgerReader], T | None]) -> T | None:
         """Run a query like ``read``, and wait until no failure can undo its result, unless that is None.
 
