@@ -12,6 +12,7 @@ from itertools import groupby
 from pathlib import PurePath
 from types import FrameType
 from typing import Final
+from urllib.parse import unquote, urlsplit
 
 from swarm.executors.details import MAX_DETAIL_CHARS, join_traceback
 from swarm.formatting.secrets import MASK, is_sensitive_name, mask_secrets
@@ -32,7 +33,7 @@ _MAX_SEARCHED_CHARS: Final = 4 * MAX_DETAIL_CHARS
 _CALLERS: Final = re.compile(r"swarm\.worker\.execute|swarm\.executors\.function|(trio|outcome)(\..*)?")
 #: The directories of an absolute path. They may contain spaces if the path is quoted.
 _DIRECTORIES: Final = re.compile(
-    r"""(?<=['"])(?:/[^/'"]+)+(?=/)|(?:(?<![^\s(\[=,])|(?<=file://))(?:/[^/\s'"]+)+(?=/)"""
+    r"""(?<=['"])(?:/[^/'"]+)+(?=/)|(?:(?<![^\s(\[<`=,:])|(?<=://)|(?<=:///))(?:/[^/\s'"]+)+(?=/)"""
 )
 _HINTS: Final = {
     "no running event loop|no current event loop|unrecognized yield message": (
@@ -82,7 +83,13 @@ def _list_secrets(task: TaskBody, environment: Mapping[str, str]) -> Iterator[st
     yield from (cookie.value or "" for cookie in task.cookies or ())
     if (request := task.request) is not None:
         yield from (*request.headers.values(), *request.cookies.values())
-        yield from (request.proxy or "", request.body.decode(errors="replace"))
+        yield request.body.decode(errors="replace")
+        for name, value in request.headers.items():
+            if is_sensitive_name(name):  # such as the token after "Bearer"
+                yield value.rpartition(" ")[2]
+        if request.proxy:
+            password = urlsplit(request.proxy).password or ""
+            yield from (request.proxy, password, unquote(password))
 
 
 def _list_frames(error: BaseException) -> list[str]:

@@ -226,6 +226,8 @@ async def test_plain_function_can_run_asyncio():
     [
         (str(FileNotFoundError(2, "Missing", "/home/ada/my models/a.bin")), "[Errno 2] Missing: '…/a.bin'"),
         ("cannot import x (/srv/app/x.py) or file:///srv/y", "cannot import x (…/x.py) or file://…/y"),
+        ("`/srv/a`, file:/srv/b, sqlite:////srv/c", "`…/a`, file:…/b, sqlite:///…/c"),
+        ("bad from-bearer or from@proxy", "bad *** or ***"),
         (repr(Path("/home/ada/a.bin")), "PosixPath('…/a.bin')"),
         ("postgresql://ada:hunter2@db/shop is down", "postgresql://ada:***@db/shop is down"),
         ("401 for https://api.example/v1?api_key=abc&q=tea", "401 for https://api.example/v1?api_key=***&q=tea"),
@@ -238,7 +240,11 @@ async def test_plain_function_can_run_asyncio():
     ],
 )
 def test_message_has_no_directories_or_secrets(message, expected):
-    request = RequestOptions(headers={"X-Client": "from-header"}, cookies={"id": "from-cookie"})
+    request = RequestOptions(
+        headers={"X-Client": "from-header", "Authorization": "Bearer from-bearer"},
+        cookies={"id": "from-cookie"},
+        proxy="http://ada:from%40proxy@proxy.example:8080",
+    )
     environment = {"SHOP_API_KEY": "from-environment", "SHOP": "shop.example", "PWD": "/home/ada"}
 
     detail = describe_exception(ValueError(message), grant(request=request).task, environment)
