@@ -10,12 +10,16 @@ import zlib
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
+import orjson
+
 from swarm.errors import MalformedInput
 
 __all__: list[str] = []
 
 #: About 5,000 tokens. Clients commonly truncate or reject a response of more than 10,000 to 25,000.
 MAX_PART_BYTES: Final = 20_000
+#: JSON takes up to six bytes for a control character.
+_MAX_ESCAPED_BYTES: Final = 25_000
 #: The text's checksum, and an offset in bytes.
 CURSOR_PATTERN: Final = "^[0-9a-f]{8}-[0-9]{1,15}$"
 
@@ -48,6 +52,8 @@ class PagedText:
         if checksum != self._checksum or start > self._size:
             raise MalformedInput("the cursor is invalid, or the content has changed", hint="start again without it")
         data = os.pread(self._file.fileno(), MAX_PART_BYTES, start)
+        while len(orjson.dumps(data.decode(errors="ignore"))) > _MAX_ESCAPED_BYTES:
+            data = data[: len(data) * 3 // 4]
         is_mid_line = start > 0 and os.pread(self._file.fileno(), 1, start - 1) != b"\n"
         line_end = (data.find if is_mid_line else data.rfind)(b"\n") + 1
         text, size = codecs.utf_8_decode(data[:line_end] or data, "replace", False)  # keeps characters whole

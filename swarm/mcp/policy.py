@@ -78,6 +78,10 @@ class Policy:
             # Only the worker sees where redirects and links lead, and what a name resolves to when it connects.
             values["label"] = [*values.get("label", ()), PUBLIC_ONLY_LABEL]
         submission = build_submission(JobDefinition("crawl", urls, values, interface="form"))
+        if len(submission.tasks) > (limit := values.get("max-pages", self.max_pages)):  # a crawl fetches all of them
+            raise MalformedInput(
+                f"{len(submission.tasks)} urls exceed the limit of {limit} pages per job", hint="pass fewer urls"
+            )
         for task in submission.tasks:
             try:
                 await self.guard.vet_if_known(*host_and_port(task.urls[0]))

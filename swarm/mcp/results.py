@@ -50,13 +50,13 @@ class JobResults:
         self.verdict: Verdict = evidence.judge(job, client.warnings(job.id))
         spec = next((task.spec for task in client.tasks(job=job.id)), {})
         self.notes = [*map(str, self.verdict.dead_links), *notes.describe(), *notes.describe_empty_fields(spec)]
-        if (crawl := job.crawl) and crawl.rules.scope != "page":
+        if crawl := job.crawl:
             for reason in (reason for reason in crawl.left_out if not is_gap(reason, crawl.rules)):
                 gap = describe_skip(reason, crawl)
                 if reason == Skip.MAX_PAGES and crawl.rules.max_pages == max_pages:
                     gap = attrs.evolve(gap, remedy="narrow the crawl, or ask the user to raise swarm mcp --max-pages")
                     self.verdict = attrs.evolve(self.verdict, gaps=(*self.verdict.gaps, gap))
-                else:
+                elif crawl.rules.scope != "page":
                     self.notes.append(str(gap))
 
     def describe(self) -> dict[str, Any]:

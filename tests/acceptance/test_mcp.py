@@ -15,7 +15,7 @@ from anyio.from_thread import start_blocking_portal
 
 from swarm.client import Client
 from swarm.crawling import start_crawl
-from swarm.mcp.paging import MAX_PART_BYTES
+from swarm.mcp.paging import MAX_PART_BYTES, PagedText
 from swarm.mcp.policy import Policy
 from swarm.mcp.server import build_server
 from swarm.web.guard import Guard
@@ -218,6 +218,19 @@ def test_reaching_the_servers_page_limit_makes_a_job_incomplete(root, site, page
         assert "swarm mcp --max-pages" in status["gaps"][0]
         status, rows = session.crawl(site.url, extract=TITLE, max_pages=2)
         assert (status["verdict"], len(rows)) == ("Complete, up to --max-pages 2", 2)
+        details = {"each": "a", "extract": {"text": "::text"}, "detail": "::attr(href)", "detail_extract": TITLE}
+        status, rows = session.crawl(site.url, scope="page", **details)
+        assert (status["complete"], [row["title"] for row in rows]) == (False, ["a", "b", None])
+        assert "swarm mcp --max-pages" in status["gaps"][0]
+
+
+def test_escaping_does_not_enlarge_a_response_beyond_the_limit():
+    text, parts, cursor = PagedText([b"\x01" * 30_000]), [], None
+    while not parts or cursor:
+        part, _, cursor = text.read(cursor)
+        parts.append(part)
+    assert "".join(parts) == "\x01" * 30_000
+    assert max(len(json.dumps(part)) for part in parts) <= 25_000
 
 
 def test_a_waiting_job_is_explained_and_can_be_cancelled(root, site):
@@ -245,11 +258,12 @@ def test_a_waiting_job_is_explained_and_can_be_cancelled(root, site):
         {"disable_guard": ["actions"]},
         {"max_pages": 21},
         {"max_pages": None},
+        {"urls": [f"http://127.0.0.1/{number}" for number in range(21)]},
         {"urls": ["@urls.txt"]},
         {"urls": ["${HOME}"]},
         {"urls": ["file:///missing/page.html"]},
     ],
-    ids=str,
+    ids=lambda arguments: str(arguments)[:40],
 )
 def test_a_forbidden_argument_is_refused_before_the_swarm_is_used(arguments):
     server = build_server(Policy({"max_pages": 20}, Guard()), partial(pytest.fail, "a client was opened"))
