@@ -74,6 +74,7 @@ def parse(
     from swarm.crawler.outputs.guard import check_empty_run, check_verdict
     from swarm.crawler.outputs.markdown.documents import build_entries
     from swarm.crawler.outputs.output import open_output
+    from swarm.crawler.outputs.saving import describe_selection
     from swarm.crawler.outputs.target import ARCHIVE_FORMATS, MARKDOWN_FORMATS, has_markdown_field
     from swarm.storage.outfile import clean_up_on_signals
     from swarm.wire import ACCESS_LOST
@@ -112,9 +113,10 @@ def parse(
         else:
             run = f"{job}+{hashlib.sha256(orjson.dumps(spec, option=orjson.OPT_SORT_KEYS)).hexdigest()[:16]}"
             run += "+no-ids" * no_ids
-            with open_output(target, run) as writer:
+            is_markdown = target.format in MARKDOWN_FORMATS
+            selection = describe_selection(client, job, "+".join(require)) if is_markdown else ""
+            with open_output(target, run, selection=selection) as writer:
                 has_data, pages = bool(writer.known), 0
-                is_markdown = target.format in MARKDOWN_FORMATS
                 parsed = _parse_job(client, job, spec, errors, known=writer.known, is_markdown=is_markdown)
                 for result, task_rows, emptied in repairs.watch(parsed):
                     valid = [*without_ids(valid_rows(task_rows, broken), no_ids)]

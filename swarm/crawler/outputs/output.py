@@ -76,8 +76,11 @@ class Output(Protocol):
 
 
 @contextlib.contextmanager
-def open_output(target: Target, run: str) -> Iterator[Output]:
-    """Open an output. ``run`` identifies the job and its options; reopening the same run resumes it."""
+def open_output(target: Target, run: str, *, selection: str = "", force: bool = False) -> Iterator[Output]:
+    """Open an output. ``run`` identifies the job and its options; reopening the same run resumes it.
+
+    Unless ``force`` is set, a folder refuses to delete pages that were written with another ``selection``.
+    """
     if target.format in DATABASES:
         from swarm.crawler.outputs.database import open_table
 
@@ -88,7 +91,8 @@ def open_output(target: Target, run: str) -> Iterator[Output]:
             else:
                 yield table
         return
-    with contextlib.closing((_Folder if target.format == MARKDOWN_FOLDER else _File)(target, run)) as file:
+    file = _Folder(target, run, selection, force=force) if target.format == MARKDOWN_FOLDER else _File(target, run)
+    with contextlib.closing(file):
         yield file
 
 
@@ -215,10 +219,10 @@ class _File:
 class _Folder(_File):
     """A folder of Markdown files. Its rows are spooled like those of a single file."""
 
-    def __init__(self, target: Target, run: str) -> None:
+    def __init__(self, target: Target, run: str, selection: str, *, force: bool) -> None:
         from swarm.crawler.outputs.markdown.folder import Folder
 
-        self._folder = Folder(target.location)
+        self._folder, self._force = Folder(target.location, selection), force
         super().__init__(attrs.evolve(target, format=MARKDOWN_FILE), run)
         self.identify = self._folder.identify
 
@@ -229,6 +233,8 @@ class _Folder(_File):
     def _replace(self, rows: Iterable[dict[str, Any]], *, may_shrink: bool) -> int:
         if not may_shrink:
             check_rows(self._target, len(self._folder.list_pages()), filter(is_document, rows))
+        if not self._force:
+            self._folder.check_selection(rows)
         return self._folder.write(rows)
 
 

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from attrs import evolve
+from msgspec.structs import replace
 
 from swarm.crawler.outputs.downloads import save_files
 from swarm.crawler.outputs.formats import write_rows
@@ -19,6 +20,7 @@ from swarm.crawler.outputs.rows import rows_of
 from swarm.crawler.outputs.target import (
     ARCHIVE_FORMATS,
     DATABASES,
+    MARKDOWN_FOLDER,
     MARKDOWN_FORMATS,
     TABLE,
     Target,
@@ -84,7 +86,8 @@ def save(
         The total number of rows, or of pages for an archive. It is 0 if every task failed.
 
     Raises:
-        BadRun: Existing data was kept because the run is bad, extracted nothing, or is incomplete and smaller.
+        BadRun: Existing data was kept because the run is bad, extracted nothing, or is incomplete and smaller; or
+            because it would delete the pages of a different job from a folder.
         ConfigurationError: The output or its format is not supported.
         OSError: The file cannot be created.
         SwarmError: Writing failed, or the root became unreachable.
@@ -120,7 +123,8 @@ def save(
     load = partial(_with_pages, client) if target.format in ARCHIVE_FORMATS else partial(_with_rows, rows)
     if is_markdown := target.format in MARKDOWN_FORMATS:
         load = partial(_with_documents, client, rows)
-    with open_output(target, f"{job}+{chosen}" if chosen else job) as writer:
+    selection = describe_selection(client, job, chosen) if target.format == MARKDOWN_FOLDER else ""
+    with open_output(target, f"{job}+{chosen}" if chosen else job, selection=selection, force=force) as writer:
         has_data, pages = bool(writer.known), 0
         # A finished table also has the rows of results with gaps, which the verdict needs to see again.
         has_gaps = target.format in DATABASES and is_marked_incomplete(target, writer.identify)
@@ -151,6 +155,15 @@ def save(
         written = writer.finish(may_shrink=not is_guarded or may_shrink(target, verdict, writer.identify))
         record_verdict(target, verdict, writer.identify)
     return written
+
+
+def describe_selection(client: Client, job: str, chosen: str) -> str:
+    """Return a text that is equal for runs of a crawl that select the same pages. ``chosen`` names any row filters."""
+    if (crawl := client.job(job).crawl) is None:
+        return repr((job, chosen))
+    spec = next((task.spec for task in client.tasks(job=job)), {})
+    filters = [spec.get(name) for name in ("extract_from", "require", "next", "next_param")]
+    return repr((replace(crawl.rules, since=None), filters, chosen))
 
 
 def lacks_markdown(client: Client, job: str, target: Target) -> bool:

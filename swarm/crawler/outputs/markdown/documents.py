@@ -37,6 +37,8 @@ _HEADING: Final = re.compile(r"\A#+ (.+)")
 _TASK_ID: Final = re.compile(r"[0-9a-f-]{36}")
 #: Keys that YAML reads as strings without quotes.
 _PLAIN_KEY: Final = re.compile(r"(?!(?:y|n|yes|no|on|off|true|false|null)\Z)[a-z_]\w*", re.IGNORECASE | re.ASCII)
+#: The page's URL in its front matter. It is named ``_url`` if the job has its own field ``url``.
+_PAGE_URL: Final = re.compile(rb'---\nurl: (?:.*\ntitle: .*\n_url: )?(".*")\n')
 #: JSON is valid YAML, apart from these characters.
 _NOT_IN_YAML: Final = re.compile("[\x7f-\x9f\u2028\u2029\ufeff\ufffe\uffff]")
 
@@ -85,6 +87,14 @@ def format_front_matter(row: Row) -> str:
     fields |= {name: value for name, value in row.items() if name not in _OMITTED}
     lines = (f"{name if _PLAIN_KEY.fullmatch(name) else _to_yaml(name)}: {_to_yaml(fields[name])}" for name in fields)
     return "\n".join(["---", *lines, "---", "", ""])
+
+
+def read_url(document: bytes) -> str | None:
+    """Return the URL that ``format_front_matter`` wrote, or None for any other file."""
+    try:
+        return str(orjson.loads(match[1])) if (match := _PAGE_URL.match(document)) else None
+    except orjson.JSONDecodeError:
+        return None
 
 
 def _to_yaml(value: object) -> str:

@@ -2,6 +2,9 @@
 
 An index in the folder has the digest of each file that was written. A file is replaced or deleted only if it still has
 that digest, so the user's own files and edits are safe. Symbolic links inside the folder are never followed.
+
+The index also identifies the job's selection of pages. A page that the same selection no longer has is stale, but one
+that another selection lacks is not.
 """
 
 from __future__ import annotations
@@ -10,15 +13,24 @@ import contextlib
 import hashlib
 import os
 import posixpath
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 from urllib.parse import urlsplit
 
-from swarm.crawler.outputs.markdown.documents import PAGE_ID, TEXT, Row, format_front_matter, is_document, list_urls
+from swarm.crawler.outputs.markdown.documents import (
+    PAGE_ID,
+    TEXT,
+    Row,
+    format_front_matter,
+    is_document,
+    list_urls,
+    read_url,
+)
 from swarm.crawler.outputs.markdown.links import rewrite_links, to_key
-from swarm.crawler.outputs.markdown.names import fold, list_names, split_url
-from swarm.errors import ConfigurationError
+from swarm.crawler.outputs.markdown.names import EXTENSION, fold, list_names, split_url
+from swarm.errors import BadRun, ConfigurationError
+from swarm.formatting.counts import number_of
 from swarm.storage.outfile import open_outfile, translate_write_errors
 
 __all__: list[str] = []
@@ -27,10 +39,22 @@ __all__: list[str] = []
 INDEX: Final = ".swarm-pages"
 
 
-class Folder:
-    """A folder of pages, which is created when it is first written."""
+class SavedPage(NamedTuple):
+    digest: str
+    url: str
 
-    def __init__(self, location: str) -> None:
+
+class Folder:
+    """A folder of pages, which is created when it is first written.
+
+    Args:
+        location: The folder's path.
+        selection: A text that is equal for jobs that select the same pages.
+    """
+
+    def __init__(self, location: str, selection: str = "") -> None:
+        self._location = location
+        self._header = f"# {_hash(selection.encode())}"
         self._root = Path(os.path.realpath(location))
         self._index = self._root / INDEX
         if self._index.is_symlink():
@@ -38,19 +62,29 @@ class Folder:
 
     def identify(self) -> str:
         """Return a value that changes when other pages are written."""
-        return _read_digest(self._index) or ""
+        return _hash("\n".join(self._read_index()).encode())
 
-    def list_pages(self) -> dict[str, str]:
-        """Return the digest of each file that an earlier run wrote and that has not been changed since."""
-        if not self._index.is_file():
-            return {}
-        with self._index.open(encoding="utf-8", errors="replace") as lines:
-            entries = (line.rstrip("\n").partition("  ") for line in lines)
-            return {path: digest for digest, _, path in entries if self._is_intact(path, digest)}
+    def list_pages(self) -> dict[str, SavedPage]:
+        """Return the pages that an earlier run wrote and that have not been changed since, by path."""
+        entries = (line.partition("  ") for line in self._read_index())
+        return {path: page for digest, _, path in entries if (page := self._read_page(path)) and page.digest == digest}
+
+    def check_selection(self, rows: Iterable[Row]) -> None:
+        """Raise ``BadRun`` if writing the rows would delete pages of another selection."""
+        if self._header in self._read_index():
+            return
+        urls = {url for row in rows if is_document(row) for url in list_urls(row)}
+        if lost := [page.url for page in self.list_pages().values() if page.url not in urls]:
+            raise BadRun(
+                f"{self._location} was not changed because this run would delete {number_of(len(lost), 'page')} "
+                f"saved with other URLs or options, such as {lost[0]}",
+                hint="choose another folder, or delete this one",
+            )
 
     def write(self, rows: Iterable[Row]) -> int:
         """Replace the pages of earlier runs, and return the number of new ones. ``rows`` is read three times."""
-        previous, written = self.list_pages(), {}
+        previous = {path: page.digest for path, page in self.list_pages().items()}
+        written = {}
         names = self._choose_paths([list_urls(row)[-1] for row in rows if is_document(row)], previous)
         paths = _map_urls(rows, names)
         self._root.mkdir(exist_ok=True)
@@ -58,7 +92,7 @@ class Folder:
             index.write("\n")  # an interrupted run may have left half a line
             for row, path in zip(filter(is_document, rows), names, strict=True):
                 content = f"{format_front_matter(row)}{rewrite_links(row[TEXT] or '', path, paths)}\n".encode()
-                written[path] = hashlib.sha256(content).hexdigest()
+                written[path] = _hash(content)
                 if previous.pop(path, None) != written[path]:
                     index.write(f"{written[path]}  {path}\n")  # first, so that a crash leaves no unlisted file
                     (self._root / path).parent.mkdir(parents=True, exist_ok=True)
@@ -67,10 +101,11 @@ class Folder:
         for path in previous:
             self._delete(path)
         with open_outfile(str(self._index)) as file:
+            file.write(f"{self._header}\n")
             file.writelines(f"{digest}  {path}\n" for path, digest in written.items())
         return len(written)
 
-    def _choose_paths(self, urls: list[str], previous: dict[str, str]) -> list[str]:
+    def _choose_paths(self, urls: list[str], previous: Container[str]) -> list[str]:
         """Return a distinct path for each URL. The choice does not depend on the order in which pages were found."""
         with_host = len({urlsplit(url).netloc for url in urls}) > 1
         paths, taken = [""] * len(urls), set()
@@ -94,9 +129,16 @@ class Folder:
                 directory += "_"
         return directory
 
-    def _is_intact(self, path: str, digest: str) -> bool:
+    def _read_index(self) -> list[str]:
+        return self._index.read_text("utf-8", "replace").splitlines() if self._index.is_file() else []
+
+    def _read_page(self, path: str) -> SavedPage | None:
+        """Return None unless a path from the index, which anyone may have edited, is a page inside the folder."""
         file = f"{self._root}/{path}"  # unlike Path, this keeps an absolute path inside the folder
-        return "\0" not in path and os.path.realpath(file) == file and _read_digest(Path(file)) == digest
+        if not (path.endswith(EXTENSION) and os.path.isfile(file) and os.path.realpath(file) == file):
+            return None
+        content = Path(file).read_bytes()
+        return SavedPage(_hash(content), url) if (url := read_url(content)) else None
 
     def _delete(self, path: str) -> None:
         (self._root / path).unlink(missing_ok=True)
@@ -122,8 +164,5 @@ def _map_urls(rows: Iterable[Row], names: Iterable[str]) -> dict[str, str]:
     return {url: by_page[page] for url, page in aliases.items() if page in by_page} | paths
 
 
-def _read_digest(path: Path) -> str | None:
-    if not os.path.isfile(path):
-        return None
-    with path.open("rb") as file:
-        return hashlib.file_digest(file, "sha256").hexdigest()
+def _hash(content: bytes) -> str:
+    return hashlib.sha256(content).hexdigest()

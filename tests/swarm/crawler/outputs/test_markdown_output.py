@@ -1,16 +1,21 @@
 """Markdown files and folders."""
 
+import hashlib
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import yaml
 
 from swarm.client import Client
-from swarm.crawler.outputs.markdown.documents import URLS, format_front_matter
+from swarm.crawler.outputs.markdown.documents import URLS, format_front_matter, read_url
 from swarm.crawler.outputs.markdown.folder import INDEX, Folder
 from swarm.crawler.outputs.markdown.links import rewrite_links
+from swarm.crawler.outputs.saving import describe_selection
 from swarm.crawler.outputs.target import read_target
+from swarm.errors import BadRun
 from swarm.outputs import save
+from swarm.wire import CrawlRules
 from tests.fake_api import KEY
 
 SITE = "http://site"
@@ -138,6 +143,34 @@ def test_symbolic_links_and_index_entries_do_not_lead_out_of_the_folder():
     assert files["docs/sub_/a.md"] == "new"
 
 
+def test_an_index_cannot_claim_files_that_are_not_pages():
+    write("/a")
+    for name in ("notes.md", "notes.txt"):
+        Path("docs", name).write_text("mine")
+        with Path("docs", INDEX).open("a") as index:
+            index.write(f"{hashlib.sha256(b'mine').hexdigest()}  {name}\n0  \0.md\n")
+    write("/b")
+    assert sorted(path.name for path in Path("docs").iterdir()) == [INDEX, "b.md", "notes.md", "notes.txt"]
+
+
+@pytest.mark.parametrize("fields", [{}, {"url": "own"}, {"url": None, "title": "a\nb"}])
+def test_the_url_is_read_back_from_front_matter(fields):
+    url = f'{SITE}/?q="\\'
+    assert read_url(format_front_matter({"_url": url, "markdown": "", **fields}).encode()) == url
+
+
+def test_only_the_same_selection_may_delete_pages():
+    home, guide, other = ({"_url": url, "markdown": "text"} for url in (f"{SITE}/", f"{SITE}/guide", "http://other/"))
+    Folder("docs", "site").write([home, guide])
+
+    Folder("docs", "site").check_selection([home])
+    Folder("docs", "both sites").check_selection([home, guide, other])
+    with pytest.raises(BadRun, match=f"delete 1 page .* such as {SITE}/\n"):
+        Folder("docs", "section").check_selection([guide])
+    with pytest.raises(BadRun, match="delete 2 pages"):  # one of which has the same file name
+        Folder("docs", "other site").check_selection([other])
+
+
 def test_an_interrupted_write_leaves_no_foreign_files():
     class Rows:
         passes = 0
@@ -192,6 +225,33 @@ def test_an_incomplete_run_keeps_a_complete_output(swarm, api, output):
     assert read_files() == before
     swarm("results", job, "-o", output, "--accept")
     assert [*read_files().values()] == ["new"]
+
+
+def test_another_job_deletes_pages_only_when_accepted(swarm, api):
+    swarm("results", run_job(swarm, api, "old", "old"), "-o", "docs/")
+    job = run_job(swarm, api, "new")
+
+    refused = swarm("results", job, "-o", "docs/")
+    assert refused.code
+    assert f"would delete 1 page saved with other URLs or options, such as {SITE}/1" in refused.err
+    assert read_files() == {"docs/0.md": "old", "docs/1.md": "old"}
+    swarm("results", job, "-o", "docs/", "--accept")
+    assert read_files() == {"docs/0.md": "new"}
+
+
+def test_a_selection_depends_on_what_limits_a_crawls_pages():
+    def describe(chosen="", spec=None, **rules):
+        job = SimpleNamespace(crawl=SimpleNamespace(rules=CrawlRules(**{"start": (SITE,), **rules})))
+        client = SimpleNamespace(job=lambda _: job, tasks=lambda job: [SimpleNamespace(spec=spec or {})])
+        return describe_selection(client, "job", chosen)
+
+    assert describe() == describe(since="last") == describe(spec={"extract": {"title": "h1"}})
+    assert describe() not in (
+        describe("changed"),
+        describe(max_pages=5),
+        describe(start=(f"{SITE}/guide/",)),
+        describe(spec={"extract_from": ["/guide/*"]}),
+    )
 
 
 def test_a_resumed_export_links_to_earlier_pages_and_through_duplicates(swarm, api, url):
