@@ -132,6 +132,28 @@ def test_following_nofollow_links_still_obeys_robots_txt(site, crawl):
     assert "/secret" not in run.served.requests
 
 
+def test_a_crawl_whose_pages_all_opt_out_is_incomplete(site, crawl):
+    site.page("/", site.item("/open"), head='<meta name="tdm-reservation" content="1">')
+
+    run = crawl(spec={"purpose": "ai-input"})
+
+    assert "Incomplete:\n  every page opted out of --purpose" in run.summary
+    assert not run.passes_strict
+
+
+def test_the_summary_names_the_baseline_and_how_its_rules_differ(site, crawl):
+    site.page("/", site.item("/a"))
+
+    narrow = crawl(since="last", depth=0)
+    wide = crawl(since="last")
+    same = crawl(since="last")
+
+    assert "No baseline" in narrow.summary
+    assert f"Baseline: crawl {narrow.job}\n    it differs in --depth, so" in wide.summary
+    assert f"Baseline: crawl {wide.job}\n" in same.summary
+    assert "it differs" not in same.summary
+
+
 def test_a_purpose_skips_pages_that_opt_out_and_the_crawl_is_complete(site, crawl):
     reserved = site.item("/reserved", head='<meta name="tdm-reservation" content="1">')
     site.page("/", site.item("/open"), site.item("/news/1"), reserved)
@@ -148,7 +170,7 @@ def test_a_purpose_skips_pages_that_opt_out_and_the_crawl_is_complete(site, craw
     assert run.passes_strict
     assert "2 pages skipped, with any links: opted out of --purpose" in run.summary
     assert "Content-Signal: ai-train=no" in run.why("/news/1")
-    assert "tdm-reservation: 1" in run.why("/reserved")
+    assert run.why("/reserved").endswith("because it opts out of --purpose: the response has tdm-reservation: 1")
     assert all("purpose" in task.requires.labels for task in run.client.tasks(job=run.job))
 
     details = {"each": "a", "detail": "::attr(href)", "detail_extract": {"d": "h1::text"}, "purpose": "ai-train"}

@@ -19,7 +19,7 @@ from rendezvous.policy.crawler.repairs import apply_repairs
 from swarm.crawler.links.endings import describe_progress
 from swarm.crawler.links.scope import clean_url
 from swarm.crawler.links.skips import DEFAULT_SITEMAP, DESCRIPTIONS, PAGINATION_ENDS, Skip, explain
-from swarm.model import GONE, OUT_OF_SCOPE, Cid, JobId, Status
+from swarm.model import GONE, OUT_OF_SCOPE, Cid, JobId, Reason, Status
 from swarm.urls.canonical import canonical
 from swarm.wire import LAST, RUN_WARNINGS, AddressView, CrawlRules, CrawlView
 
@@ -241,4 +241,6 @@ def _task_outcome(job: JobId, url: str, task: Any) -> AddressView:
     message = messages.get(task.status, f"it is {task.status}") + (f", {cause}" if cause else "")
     if task.reason == GONE:
         message = "it was in a previous crawl but no longer exists"
+    elif task.reason == Reason.OPTED_OUT:
+        message = f"it was skipped, because it opts out of --purpose: {task.detail}"
     return AddressView(url=url, job=job, task=task.id, status=task.status, reason=task.reason, message=message)

@@ -156,7 +156,7 @@ def crawl(definition: JobDefinition) -> int:
             announce_held_rows()
         started = time.monotonic()
         stats = CrawlStats(no_ids=no_ids, client=client if draft["extract"] else None)
-        output_existed = target is not None and target.has_content
+        output_existed = target is not None and (target.has_content or Path(target.location).is_dir())
         rejection, chosen = None, "no-ids" * no_ids
         try:
             to_terminal = target is None and sys.stdout.isatty()

@@ -30,10 +30,11 @@ from swarm.crawler.outputs.render_stats import RenderStats
 from swarm.crawler.outputs.row_notes import RowNotes
 from swarm.crawler.outputs.rows import rows_of
 from swarm.crawler.outputs.verdict import Evidence, Verdict, describe_skip, is_gap
+from swarm.errors import ApiError
 from swarm.formatting import shell
 from swarm.formatting.terminal import fit
 from swarm.model import DISCARDED, DUPLICATE, OUT_OF_SCOPE, Reason
-from swarm.wire import RECHECK_KEY
+from swarm.wire import LAST, RECHECK_KEY
 
 if TYPE_CHECKING:
     from swarm.client import Client, Result
@@ -41,6 +42,8 @@ if TYPE_CHECKING:
 
 _PATTERNS_SHOWN: Final = 8
 _FEW_PAGES: Final = 5
+#: The rules that decide which pages a crawl reaches.
+_LIMITS: Final = ("scope", "include", "exclude", "depth", "max_pages", "follow_nofollow")
 _NOT_DOWNLOADED: Final = "not_downloaded"
 _DISCARDED: Final = {
     DUPLICATE: ("duplicate page", "dropped (override: --disable-guard duplicates)"),
@@ -126,7 +129,8 @@ def print_summary(
     warnings = client.warnings(job.id)
     verdict = stats.evidence.judge(job, warnings)
     pages = stats.link_graph.load(client) if has_fields and not stats.joins.is_joined else {}
-    lines = [*_describe_rows(pages), *(line for gap in verdict.dead_links for line in format_gap(gap))]
+    lines = [*_describe_baseline(client, job.crawl), *_describe_rows(pages)]
+    lines += [line for gap in verdict.dead_links for line in format_gap(gap)]
     lines += [*_describe_discarded(stats), *stats.joins.describe()]
     advice = [*stats.rendering.describe(client)]
     doubts = [message for level, message in advice if level >= logging.WARNING]
@@ -157,6 +161,25 @@ def check_strict(job: JobView, stats: CrawlStats) -> bool:
     if verdict.is_complete and has_broken_links:
         click.echo("error: --strict does not accept broken links; --exclude skips them", err=True)
     return verdict.is_complete and not has_broken_links
+
+
+def _describe_baseline(client: Client, crawl: CrawlView | None) -> Iterator[str]:
+    """Name the crawl that ``--since`` chose, which may have had narrower rules."""
+    if crawl is None or crawl.rules.since is None:
+        return
+    if crawl.rules.since == LAST:  # the root replaces it with a job's ID if it finds one
+        yield "No baseline: --since found no earlier good crawl from the same start URLs"
+        return
+    yield f"Baseline: crawl {crawl.rules.since}"
+    try:
+        baseline = client.job(crawl.rules.since).crawl
+    except ApiError:  # it may have been deleted meanwhile
+        return
+    rules = (baseline or crawl).rules
+    if names := [name for name in _LIMITS if getattr(rules, name) != getattr(crawl.rules, name)]:
+        options = ", ".join(f"--{name.replace('_', '-')}" for name in names)
+        yield f"    it differs in {options}, so pages that it did not reach count as new"
+        yield "    to choose another, use --since JOB"
 
 
 def _describe_rows(pages: Mapping[str, CrawledPage]) -> Iterator[str]:

@@ -120,8 +120,10 @@ def watch_job(
 
 
 def _has_succeeded(client: Client, view: JobView) -> bool:
-    """Return whether every task completed, or was skipped because of the job's purpose."""
+    """Return whether every task completed, or if some did and the others opted out of the job's purpose."""
     completed, failed = (view.counts.get(status, 0) for status in (Status.COMPLETED, Status.FAILED))
+    if failed and not completed:
+        return False
     failures = client.tasks(job=view.id, status=Status.FAILED) if failed else ()
     return completed + failed >= view.total and all(task.reason == Reason.OPTED_OUT for task in failures)
 

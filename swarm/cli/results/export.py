@@ -220,7 +220,7 @@ def write_job(
         saved = (save_files(client, result) for result in client.results(job))
         write_rows(collector.collect_rows(saved), output_format or "jsonl", None)
     else:
-        output_existed = target.has_content
+        output_existed = target.has_content or Path(target.location).is_dir()
         try:
             written = _save(client, job, view, target, collector, force=accept)
         except BadRun as exc:

@@ -152,6 +152,9 @@ class Evidence:
                 continue
             noun, problem, remedy = _RESULT_GAPS[reason]
             gaps.append(Gap(reason, f"{number_of(count, noun)} {problem}", example, remedy.format(job=job.id)))
+        has_opt_outs = any(gap.reason == Reason.OPTED_OUT for gap in dead_links)
+        if has_opt_outs and job.done and not (gaps or job.counts.get(Status.COMPLETED)):
+            gaps.append(Gap(NO_ROWS, "every page opted out of --purpose", remedy="ask the site's owner for permission"))
         gaps += [*_list_open_tasks(job), *map(_describe_warning, warnings)]
         limits = page_limits + ["--scroll or --max-clicks"] * self._is_limited
         if crawl := job.crawl:
