@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import contextlib
 import html
+import re
 from collections.abc import Iterator
-from functools import cached_property, partial
+from functools import cached_property, lru_cache, partial
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import urljoin
 
@@ -25,6 +26,10 @@ _GUARDS: Final = (")]}',", ")]}'", "while(1);", "for(;;);")
 #: ``@odata.nextLink``. HAL and JSON:API nest them in an object.
 _NEXT: Final = frozenset({"next", "nexturl", "nexthref", "nextlink", "nextpage", "nextpageurl", "odatanextlink"})
 MAX_NEXT_DEPTH: Final = 3
+#: A URL, or a path from the root, that ``urljoin`` does not normalise: it has no dot segment or empty part.
+_PLAIN_URL: Final = re.compile(
+    r"(?P<origin>https?://[\w.:-]++)?(?:/[\w%~+,=@-][\w%~+,=@.-]*+)++/?(?:\?[\w%~+,=&.-]++)?", re.ASCII
+)
 _LINKED_DATA: Final = 'script[type*="application/ld+json" i]'
 
 
@@ -196,9 +201,16 @@ def _parse_json(text: str) -> tuple[Any, bool]:
     return values[0] if len(values) == 1 else values or None, reader.is_truncated
 
 
+@lru_cache(maxsize=16)
+def _resolve_root(base_url: str) -> str:
+    return urljoin(base_url, "/")
+
+
 def absolute(url: str, base_url: str) -> str:
     """Resolve a URL against a base URL."""
     try:
+        if plain := _PLAIN_URL.fullmatch(url):  # urljoin is slow, and a list has hundreds of URLs
+            return url if plain["origin"] else _resolve_root(base_url) + url[1:]
         return urljoin(base_url, url)
     except ValueError:  # an invalid URL, such as http://[
         return url

@@ -16,7 +16,8 @@ if TYPE_CHECKING:
     from selectolax.lexbor import LexborNode
 
 HEADINGS: Final = frozenset({"h1", "h2", "h3", "h4", "h5", "h6"})
-TITLE_NAMES: Final = HEADINGS | {"title", "headline", "heading", "name"}
+TITLE_NAMES: Final = frozenset({"title", "headline", "heading", "name"})
+_TITLE: Final = re.compile("|".join(TITLE_NAMES))
 #: A ``header`` or ``footer`` with more links belongs to the page, not to a record.
 MAX_RECORD_LINKS: Final = 12
 #: Further kinds share their bits, which bounds the memory for a page whose every element has its own class.
@@ -24,19 +25,17 @@ SHAPE_BITS: Final = 1024
 _NO_CONTENT: Final = frozenset(
     {"-comment", "script", "style", "template", "noscript", "iframe", "svg", "select", "textarea", "source", "input"}
 )
-#: The most frequent attributes that cannot hide an element, apart from its classes.
-_NEUTRAL: Final = frozenset(
-    {"class", "id", "href", "title", "target", "rel", "src", "alt", "aria-label", "data-testid"}
-)
+#: Other empty elements, such as icons, only separate words.
+_USEFUL_IF_EMPTY: Final = frozenset({"a", "img", "time", "td", "th"})
+_BLOCKS: Final = frozenset(BLOCK.pattern.split("|")) | HEADINGS
+#: Only these and its classes can hide an element or make it a menu.
+_HIDING_ATTRIBUTES: Final = frozenset({"hidden", "style", "role"})
 _MENU_TAGS: Final = frozenset({"nav", "dialog", "header", "footer"})
 _MENU_ROLES: Final = frozenset({"navigation", "banner", "contentinfo", "dialog", "menu", "menubar"})
 #: Classes that describe a state or a post's topics, not the element: "has-sidebar", "tag-social", "md:hidden".
 _MODIFIER: Final = re.compile(r"(?<![a-z])(?:has|with|without|no|tag)[-_]\S+|(?<!\S)(?:category-|[^\s:]*:)\S*")
 _WORD: Final = re.compile(r"[A-Z]?[a-z]+|[A-Z]+")
-_INLINE_EDGE: Final = "\0"
-#: Words in neighbouring inline elements, which style sheets set apart: ``<i>1999</i><i>2h</i>``.
-_ADJACENT: Final = re.compile(r"\0(?<=\w\0)\0+(?=\w)")
-_AT_SUPERSCRIPT: Final = re.compile(f"\0*{SUPERSCRIPT}\0*")
+_FIRST_CLASS: Final = re.compile(r"[^\s\d]\S*")
 _DIGITS: Final = re.compile(r"\d+")
 
 
@@ -45,11 +44,10 @@ class Box:
     """A visible element.
 
     Attributes:
-        path: A number that is equal for elements whose ancestors have the same tags.
+        path: A number that is equal for elements that have the same tag, and whose ancestors do.
         href: The address of the link that the element is or is inside, or "".
         index: Its position in ``Layout.boxes``. Its descendants follow it, up to ``stop``.
         text_start: Its first piece of ``Layout.texts``. The last is before ``text_stop``.
-        text: The cached result of ``Layout.read_text``.
         kind: The tag and the first class without digits, which repeated elements share.
         is_title: It is a heading, or its class names it a title.
         size: The number of characters in its text.
@@ -58,7 +56,9 @@ class Box:
 
     element: LexborNode
     tag: str
-    attributes: dict[str, str | None]
+    classes: str
+    kind: str
+    is_title: bool
     parent: Box | None
     path: int
     href: str
@@ -66,19 +66,16 @@ class Box:
     text_start: int
     stop: int = 0
     text_stop: int = 0
-    text: str | None = None
-    kind: str = ""
-    is_title: bool = False
     size: int = 0
     shape: int = 0
 
     def is_named(self, words: frozenset[str]) -> bool:
         """Return whether the tag or a word in a class is one of ``words``."""
-        return not words.isdisjoint(_list_names(self.tag, self.attributes.get("class")))
+        return self.tag in words or _has_name(self.classes, words)
 
     def is_identified(self, words: frozenset[str]) -> bool:
         """Return whether the ID has one or two words, of which the last is one of ``words``."""
-        names = _WORD.findall(self.attributes.get("id") or "") if "id" in self.attributes else ()
+        names = _WORD.findall(name) if (name := self.element.id) else ()
         return 0 < len(names) <= 2 and names[-1].lower() in words
 
     def contains(self, other: Box) -> bool:
@@ -93,13 +90,19 @@ class Box:
 
 
 class Layout:
-    """The boxes and the text of a page, in document order."""
+    """The boxes and the text of a page, in document order.
+
+    Attributes:
+        texts: The pieces of text that are not blank, with their whitespace collapsed.
+        owners: The innermost box around each piece.
+    """
 
     def __init__(self, body: LexborNode) -> None:
-        self.boxes = [Box(body, "body", {}, None, 0, "", 0, 0)]
+        self.boxes = [Box(body, "body", "", "", False, None, 0, "", 0, 0)]
         self.texts: list[str] = []
-        #: The innermost box around each piece of text that is not blank, by the index of the piece.
-        self.owners: dict[int, Box] = {}
+        self.owners: list[Box] = []
+        #: Each piece after whatever separates it from the previous one.
+        self._spaced: list[str] = []
         self._read()
 
     @cached_property
@@ -112,22 +115,14 @@ class Layout:
         return boxes
 
     def read_text(self, box: Box) -> str:
-        if box.text is None:
-            text = "".join(self.texts[box.text_start : box.text_stop])
-            if SUPERSCRIPT in text:
-                text = separate_superscripts(_AT_SUPERSCRIPT.sub(SUPERSCRIPT, text))
-            if _INLINE_EDGE in text:
-                text = _ADJACENT.sub(" ", text).replace(_INLINE_EDGE, "")
-            box.text = " ".join(text.split())
-        return box.text
+        return separate_superscripts("".join(self._spaced[box.text_start : box.text_stop])).lstrip()
 
     def list_inside(self, box: Box) -> list[Box]:
         """Return a box and its descendants."""
         return self.boxes[box.index : box.stop]
 
-    def iter_pieces(self, start: int, stop: int) -> Iterator[int]:
-        """Yield the indexes of the pieces of text in a range that are not blank."""
-        return filter(self.owners.__contains__, range(start, stop))
+    def list_texts(self, box: Box) -> list[str]:
+        return self.texts[box.text_start : box.text_stop]
 
     def iter_children(self, box: Box) -> Iterator[Box]:
         index = box.index + 1
@@ -136,45 +131,51 @@ class Layout:
             index = self.boxes[index].stop
 
     def _read(self) -> None:
-        boxes, texts, owners = self.boxes, self.texts, self.owners
+        boxes, texts, owners, spaced = self.boxes, self.texts, self.owners, self._spaced
         paths: dict[tuple[int, str], int] = {}
         bits: dict[str, int] = {}
         box = previous = boxes[0]
-        pending = [(box.element.iter(include_text=True), "")]
-        while pending:  # pages nest too deeply for recursion
-            for node in pending[-1][0]:
-                tag = node.tag or "-comment"
-                if tag == "-text":
-                    text = node.text_content or " "
-                    if text.isspace():
-                        text = " "  # indentation would be most of the text to collapse
-                    else:
-                        owners[len(texts)] = box
-                        box.size += len(text.strip())
-                    texts.append(text)
-                elif tag not in _NO_CONTENT:
-                    attributes = node.attributes
-                    kind, is_title, gap, is_shown = _read_markup(tag, attributes.get("class"))
-                    is_plain = is_shown and _NEUTRAL.issuperset(attributes)
-                    if not is_plain and _is_skipped(node, tag, attributes) and not _continues_list(node, box, previous):
-                        continue
-                    texts.append(SUPERSCRIPT if tag == "sup" else gap)
-                    path = paths.setdefault((box.path, tag), len(paths) + 1)
-                    href = _read_href(attributes) if tag == "a" else box.href
-                    box = Box(
-                        node, tag, attributes, box, path, href, len(boxes), len(texts), 0, 0, None, kind, is_title
-                    )
-                    boxes.append(box)
-                    pending.append((node.iter(include_text=True), gap))
-                    break
-            else:
-                box.stop, box.text_stop = len(boxes), len(texts)
-                texts.append(pending.pop()[1])
-                parent = box.parent or box
-                if box.size and parent is not box:
+        gap, edges = " ", 0  # the separator and the number of tags since the last piece
+        node = box.element.first_child
+        while True:  # pages nest too deeply for recursion
+            if node is None:
+                box.stop, box.text_stop, parent = len(boxes), len(texts), box.parent
+                if parent is None:
+                    return
+                if box.size:
                     parent.size += box.size
                     parent.shape |= box.shape | 1 << bits.setdefault(box.kind, len(bits)) % SHAPE_BITS
-                box, previous = parent, box
+                gap, edges = " " if box.tag in _BLOCKS else gap, edges + 1
+                node, box, previous = box.element, parent, box
+            elif node.is_text_node:
+                if node.is_empty_text_node or not (text := " ".join((raw := node.text_content or "").split())):
+                    gap = " "
+                else:
+                    # Style sheets set apart the words in neighbouring inline elements: <i>1999</i><i>2h</i>.
+                    if raw[0].isspace() or (not gap and edges > 1 and (texts[-1][-1] + text[0]).isalnum()):
+                        gap = " "
+                    texts.append(text)
+                    spaced.append(gap + text)
+                    owners.append(box)
+                    box.size += len(text)
+                    gap, edges = " " if raw[-1].isspace() else "", 0
+            elif (tag := node.tag or "-comment") in _NO_CONTENT:
+                pass
+            elif (child := node.first_child) is None and tag not in _USEFUL_IF_EMPTY:
+                gap, edges = " " if tag in _BLOCKS else gap, edges + 2
+            else:
+                attributes = node.attributes
+                kind, is_title, is_shown = _read_markup(tag, classes := attributes.get("class") or "")
+                is_shown = is_shown and _HIDING_ATTRIBUTES.isdisjoint(attributes)
+                if is_shown or not _is_skipped(node, tag, attributes) or _continues_list(node, box, previous):
+                    path = paths.setdefault((box.path, tag), len(paths) + 1)
+                    href = _read_href(attributes) if tag == "a" else box.href
+                    box = Box(node, tag, classes, kind, is_title, box, path, href, len(boxes), len(texts))
+                    boxes.append(box)
+                    gap, edges = " " if tag in _BLOCKS else gap or SUPERSCRIPT * (tag == "sup"), edges + 1
+                    node = child
+                    continue
+            node = node.next
 
 
 def _is_skipped(element: LexborNode, tag: str, attributes: dict[str, str | None]) -> bool:
@@ -190,7 +191,7 @@ def _continues_list(element: LexborNode, parent: Box, previous: Box) -> bool:
     """Return whether a hidden element is a record like the one before it, which "Show more" would reveal."""
     if previous.parent is not parent or previous.tag != element.tag or not previous.shape:
         return False
-    classes, own = (set((one.get("class") or "").split()) for one in (previous.attributes, element.attributes))
+    classes, own = set(previous.classes.split()), set((element.attributes.get("class") or "").split())
     if not (classes <= own and (classes or previous.tag in ("li", "tr", "article"))):
         return False
     links = (one.css_first("a[href]") for one in (previous.element, element))
@@ -204,14 +205,16 @@ def _read_href(attributes: dict[str, str | None]) -> str:
 
 
 @lru_cache(maxsize=4096)
-def _read_markup(tag: str, classes: str | None) -> tuple[str, bool, str, bool]:
-    """Return an element's ``kind`` and ``is_title``, the text at its edges, and whether its tag and classes show it."""
-    kind = ".".join([tag, *_DIGITS.sub("", classes or "").split()[:1]])
+def _read_markup(tag: str, classes: str) -> tuple[str, bool, bool]:
+    """Return an element's ``kind`` and ``is_title``, and whether its tag and classes show it."""
+    first = _FIRST_CLASS.search(classes)
     is_shown = tag not in _MENU_TAGS and not is_hidden_markup(tag, {"class": classes})
-    is_title = not TITLE_NAMES.isdisjoint(_list_names(tag, classes))
-    return kind, is_title, " " if BLOCK.fullmatch(tag) else _INLINE_EDGE, is_shown
+    is_title = tag in HEADINGS or (_TITLE.search(classes.lower()) is not None and _has_name(classes, TITLE_NAMES))
+    return f"{tag}.{_DIGITS.sub('', first[0])}" if first else tag, is_title, is_shown
 
 
 @lru_cache(maxsize=4096)
-def _list_names(tag: str, classes: str | None) -> frozenset[str]:
-    return frozenset([tag, *map(str.lower, _WORD.findall(_MODIFIER.sub("", classes or "")))])
+def _has_name(classes: str, words: frozenset[str]) -> bool:
+    if words.isdisjoint(map(str.lower, _WORD.findall(classes))):
+        return False
+    return not words.isdisjoint(map(str.lower, _WORD.findall(_MODIFIER.sub("", classes))))

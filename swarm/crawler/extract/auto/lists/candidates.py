@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
+from operator import attrgetter
 from typing import Final
 
 import attrs
@@ -19,18 +20,22 @@ MIN_SIMILARITY: Final = 0.5
 
 def group_boxes(layout: Layout) -> Iterator[list[Box]]:
     """Yield the siblings with one tag, and the boxes of one kind at one path, such as the cells of a grid."""
-    siblings: dict[tuple[Box | None, str], list[Box]] = defaultdict(list)
-    cousins: dict[tuple[int, str], list[Box]] = defaultdict(list)
+    levels: dict[int, list[Box]] = defaultdict(list)
     for box in layout.boxes:
         if box.size:
-            siblings[box.parent, box.tag].append(box)
-            cousins[box.path, box.kind].append(box)
-    yield from (group for group in siblings.values() if len(group) > 1)
-    for group in (group for group in cousins.values() if len(group) > 1):
-        first = group[0]
-        # Boxes that each have their own parent are fields of the parents.
-        if len(group) > len({box.parent for box in group}) and group != siblings[first.parent, first.tag]:
-            yield group
+            levels[box.path].append(box)
+    for level in filter(_has_siblings, levels.values()):
+        families = {parent: list(boxes) for parent, boxes in itertools.groupby(level, attrgetter("parent"))}
+        yield from (family for family in families.values() if len(family) > 1)
+        kinds: dict[str, list[Box]] = defaultdict(list)
+        for box in level:
+            kinds[box.kind].append(box)
+        yield from (group for group in kinds.values() if _has_siblings(group) and group != families[group[0].parent])
+
+
+def _has_siblings(boxes: Sequence[Box]) -> bool:
+    """Return whether some boxes share a parent. Boxes that each have their own are fields of the parents."""
+    return len(boxes) > 1 and len(boxes) > len({box.parent for box in boxes})
 
 
 def build_records(layout: Layout, group: Sequence[Box]) -> list[Box]:
@@ -82,9 +87,7 @@ def _is_grid_row(layout: Layout, row: Box) -> bool:
     hrefs = set()
     for cell in cells:
         inside = layout.list_inside(cell)
-        if len(list(layout.iter_pieces(cell.text_start, cell.text_stop))) == 1 and all(
-            box.tag != "img" for box in inside
-        ):
+        if cell.text_stop - cell.text_start == 1 and all(box.tag != "img" for box in inside):
             return False
         hrefs.add(next((box.href for box in inside if box.href), ""))
     return "" not in hrefs and len(hrefs) == len(cells)
@@ -106,7 +109,7 @@ def is_extended(layout: Layout, record: Box) -> bool:
 def _add_followers(layout: Layout, records: list[Box]) -> list[Box]:
     """Extend records that have no element of their own, such as a heading and a paragraph, or ``dt`` and ``dd``."""
     pairs = [(left, right) for left, right in itertools.pairwise(records) if left.parent is right.parent]
-    apart = [(left, right) for left, right in pairs if any(layout.iter_pieces(left.text_stop, right.text_start))]
+    apart = [(left, right) for left, right in pairs if left.text_stop < right.text_start]
     if 2 * len(apart) <= len(pairs):
         return records
     gaps = [list(_iter_followers(layout, left, right.index)) for left, right in apart]
@@ -140,5 +143,5 @@ def _extend(layout: Layout, record: Box, followers: Sequence[Box]) -> Box:
         shape |= box.shape
     after = next(_iter_followers(layout, last, len(layout.boxes)), None)
     text_stop = after.text_start if after else (record.parent or last).text_stop
-    size = sum(len(layout.texts[index].strip()) for index in layout.iter_pieces(record.text_start, text_stop))
-    return attrs.evolve(record, stop=last.stop, text_stop=text_stop, size=size, shape=shape, text=None)
+    size = sum(map(len, layout.texts[record.text_start : text_stop]))
+    return attrs.evolve(record, stop=last.stop, text_stop=text_stop, size=size, shape=shape)

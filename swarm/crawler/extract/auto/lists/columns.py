@@ -69,10 +69,7 @@ def read_columns(
 
 def find_shared_texts(layout: Layout, records: Sequence[Box]) -> set[str]:
     """Return the pieces of text that every record has, such as labels and the names of buttons."""
-    texts = [
-        {" ".join(layout.texts[index].split()) for index in layout.iter_pieces(record.text_start, record.text_stop)}
-        for record in records
-    ]
+    texts = [set(layout.list_texts(record)) for record in records]
     return set.intersection(*texts) if len(texts) > 1 else set()
 
 
@@ -96,8 +93,7 @@ def find_title(layout: Layout, record: Box, anchor: Box, shared: Collection[str]
         return best, layout.read_text(best)
     if anchor.href and (label := next(_iter_labels(layout, anchor), "")):
         return anchor, label
-    for index in layout.iter_pieces(record.text_start, record.text_stop):
-        text = " ".join(layout.texts[index].split())
+    for index, text in enumerate(layout.list_texts(record), record.text_start):
         is_name = text not in shared and any(map(str.isalpha, text)) and len(text) <= MAX_TITLE_CHARACTERS
         if is_name and not any(find_dates(text)):
             return attrs.evolve(record, text_start=index, text_stop=index + 1), text
@@ -105,7 +101,7 @@ def find_title(layout: Layout, record: Box, anchor: Box, shared: Collection[str]
 
 
 def _iter_labels(layout: Layout, outer: Box) -> Iterator[str]:
-    labels = (box.attributes.get(name) for box in layout.list_inside(outer) for name in _LABEL_ATTRIBUTES)
+    labels = (box.element.attrs.get(name) for box in layout.list_inside(outer) for name in _LABEL_ATTRIBUTES)
     return (" ".join(label.split()) for label in labels if label)
 
 
@@ -121,9 +117,9 @@ def _complete_title(layout: Layout, record: Box, title: str) -> str:
 def find_image(layout: Layout, record: Box) -> str | None:
     """Return the address of a record's first image that is not an icon."""
     for box in layout.list_inside(record):
-        if box.tag == "img" and not _ICON_WIDTH.fullmatch(box.attributes.get("width") or ""):
+        if box.tag == "img" and not _ICON_WIDTH.fullmatch(box.element.attrs.get("width") or ""):
             for name in _IMAGE_SOURCES:
-                source = (box.attributes.get(name) or "").strip()
+                source = (box.element.attrs.get(name) or "").strip()
                 if source and not _PLACEHOLDER.search(source):
                     return source.split()[0].rstrip(",") if name.endswith("srcset") else source
     return None
@@ -131,12 +127,11 @@ def find_image(layout: Layout, record: Box) -> str | None:
 
 def _read_price(layout: Layout, record: Box, title: Box) -> int | float | None:
     """Return the first amount of money that stands on its own and is not a former price or a discount."""
-    for index in layout.iter_pieces(record.text_start, record.text_stop):
-        box, text = layout.owners[index], layout.texts[index].strip()
-        if len(text) > MAX_LABEL_CHARACTERS or not _has_currency(text):
+    for index, piece in enumerate(layout.list_texts(record), record.text_start):
+        if len(piece) > MAX_LABEL_CHARACTERS or not _has_currency(piece):
             continue
         # The currency, the whole amount and the cents may each have an element.
-        is_split = False
+        box, text, is_split = layout.owners[index], piece, False
         for outer in _iter_small_ancestors(box, record):
             wider = layout.read_text(outer)
             if wider != text and AMOUNT.search(text) and not _CENTS.fullmatch(wider.removeprefix(text)):
@@ -171,9 +166,7 @@ def _iter_small_ancestors(box: Box, record: Box) -> Iterator[Box]:
 
 
 def _read_date(layout: Layout, record: Box, title: Box, language: str) -> str | None:
-    texts = [box.attributes.get("datetime") or "" for box in layout.list_inside(record) if box.tag == "time"]
-    if YEAR.search(layout.read_text(record)):
-        pieces = layout.texts[record.text_start : title.text_start] + layout.texts[title.text_stop : record.text_stop]
-        labels = (" ".join(piece.split()) for piece in filter(YEAR.search, pieces))
-        texts += (label for label in labels if len(label) <= MAX_LABEL_CHARACTERS)
+    texts = [box.element.attrs.get("datetime") or "" for box in layout.list_inside(record) if box.tag == "time"]
+    pieces = layout.texts[record.text_start : title.text_start] + layout.texts[title.text_stop : record.text_stop]
+    texts += (piece for piece in pieces if len(piece) <= MAX_LABEL_CHARACTERS and YEAR.search(piece))
     return next((date for text in texts for date, _ in find_dates(text, language)), None)

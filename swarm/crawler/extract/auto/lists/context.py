@@ -25,7 +25,7 @@ _SECONDARY_NAMES: Final = frozenset(
     | {"popular", "recently", "recommendations", "recommended", "related", "similar", "upsell", "upsells"}
 )
 _CAROUSEL_NAMES: Final = frozenset({"carousel", "slick", "slider", "splide", "swiper"})
-_BUY_BUTTON: Final = re.compile(r"\s*add to (?:bag|basket|cart)\b", re.IGNORECASE)
+_BUY_BUTTON: Final = re.compile(r"add to (?:bag|basket|cart)\b", re.IGNORECASE)
 #: A product's own button is among this many texts below its name.
 MAX_PIECES_TO_BUTTON: Final = 100
 #: A page that declares more products lists them.
@@ -68,16 +68,16 @@ class Context:
         self.is_numbered = _PAGE_NUMBER.search(data.url) is not None
         self.has_pager = root.css_first(_PAGER) is not None
         self._places = {layout.boxes[0]: Place.MAIN}
-        lengths = [0] * len(layout.texts)
-        for index, owner in layout.owners.items():
-            if owner.size > MAX_LABEL_CHARACTERS and not owner.href:
-                length = len(layout.texts[index].strip())
-                if length > MAX_LABEL_CHARACTERS and self.find_place(owner) != Place.SECONDARY:
-                    lengths[index] = length
+        lengths = (
+            len(text)
+            if len(text) > MAX_LABEL_CHARACTERS and not owner.href and self.find_place(owner) != Place.SECONDARY
+            else 0
+            for text, owner in zip(layout.texts, layout.owners, strict=True)
+        )
         self.prose = [0, *itertools.accumulate(lengths)]
-        start = self.headline.text_start if self.headline else len(lengths)
-        below_headline = itertools.islice(layout.iter_pieces(start, len(lengths)), MAX_PIECES_TO_BUTTON)
-        self.buy_button = next((index for index in below_headline if _BUY_BUTTON.match(layout.texts[index])), None)
+        start = self.headline.text_start if self.headline else len(layout.texts)
+        below_headline = enumerate(layout.texts[start : start + MAX_PIECES_TO_BUTTON], start)
+        self.buy_button = next((index for index, text in below_headline if _BUY_BUTTON.match(text)), None)
 
     def find_place(self, box: Box | None) -> Place:
         """Return the part of the page that a box is in, by its name and those of its ancestors."""

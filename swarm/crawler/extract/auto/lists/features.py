@@ -57,7 +57,6 @@ def _describe_record(layout: Layout, record: Box) -> dict[str, float]:
     boxes, text = _list_first(layout, record), layout.read_text(record)[:MAX_CHARACTERS]
     links = [box for box in boxes if box.tag == "a" and box.href]
     titles = [box for box in boxes if box.is_title and box.size]
-    fields = list(itertools.islice(layout.iter_pieces(record.text_start, record.text_stop), FULL_FIELDS))
     return {
         "headings": log(max(sum(box.tag in HEADINGS for box in titles), 1)),
         "linked_title": any(title.href or any(map(title.contains, links)) for title in titles),
@@ -65,7 +64,7 @@ def _describe_record(layout: Layout, record: Box) -> dict[str, float]:
         "price": AMOUNT.search(text) is not None,
         "year": YEAR.search(text) is not None,
         "digit": any(map(str.isdigit, text)),
-        "fields": log(len(fields)),
+        "fields": log(min(record.text_stop - record.text_start, FULL_FIELDS)),
         "extended": is_extended(layout, record),
         "paragraph": record.tag == "p",
         "table_row": record.tag == "tr",

@@ -6,10 +6,9 @@ surroundings, and the best is the page's list if its score is positive. ``script
 
 from __future__ import annotations
 
-import itertools
 import json
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -17,7 +16,7 @@ from swarm.crawler.extract.auto.lists.boxes import Box
 from swarm.crawler.extract.auto.lists.candidates import build_records, group_boxes
 from swarm.crawler.extract.auto.lists.columns import find_shared_texts, read_columns
 from swarm.crawler.extract.auto.lists.context import Context, Place
-from swarm.crawler.extract.auto.lists.features import describe_list
+from swarm.crawler.extract.auto.lists.features import MAX_RELATED, describe_list
 from swarm.crawler.extract.auto.lists.links import find_own_links
 from swarm.crawler.extract.auto.lists.lone import find_lone_record
 from swarm.crawler.extract.auto.lists.siblings import find_siblings
@@ -34,9 +33,15 @@ __all__ = ["find_records"]
 #: Only this many groups are scored: those with the most text, of which a record counts up to ``FULL_RECORD_SIZE``.
 MAX_CANDIDATES: Final = 10
 FULL_RECORD_SIZE: Final = 150
+#: Once a list is found, groups with less than this share of its text are not scored.
+MIN_SHARE: Final = 0.3
 #: The scores that suffice if something else suggests a list: a page number, or the user's example.
 MIN_NUMBERED_SCORE: Final = -3.0
 MIN_EXAMPLE_SCORE: Final = -6.0
+#: A directory, such as category tiles or annotated links, has plain records and often a long introduction.
+MIN_DIRECTORY_SCORE: Final = -1.5
+#: Its records are built alike and fill a part of the page. These are the least values of their features.
+_DIRECTORY: Final = {"own_link": 1, "similarity": 0.9, "box_share": 1 / 3}
 WEIGHTS_PATH: Final = Path(__file__).with_name("weights.json")
 _WEIGHTS: Final[Mapping[str, float]] = json.loads(WEIGHTS_PATH.read_bytes())["weights"]
 
@@ -82,23 +87,43 @@ def is_plausible_list(page: HtmlPage, data: PageData, elements: Sequence[LexborN
 
 
 def _choose_records(context: Context, data: PageData) -> Sequence[Box]:
-    best = max(list_candidates(context), key=lambda candidate: candidate.score, default=None)
-    has_titles = best is not None and best.features["linked_title"] > 0
-    # The last page of a list can be too short to convince on its own, or to outweigh a menu.
-    is_list = best is not None and best.score > (MIN_NUMBERED_SCORE if context.is_numbered and has_titles else 0)
-    may_be_menu = best is not None and context.is_numbered and not has_titles and not best.features["fields"]
+    best = max(iter_candidates(context), key=lambda candidate: candidate.score, default=None)
+    is_list = best is not None and best.score > _require_score(context, best)
+    may_be_menu = best and context.is_numbered and not best.features["linked_title"] and not best.features["fields"]
     if (not is_list or may_be_menu) and (lone := find_lone_record(context, data)):
         return [lone]
     return best.records if best and is_list else []
 
 
-def list_candidates(context: Context) -> list[Candidate]:
-    """Return the largest groups of repeated elements outside sidebars and menus, with their features."""
-    groups = sorted(group_boxes(context.layout), key=_measure, reverse=True)
-    built = (build_records(context.layout, part) for group in groups for part in _split_by_place(context, group))
-    lists = itertools.islice((_add_siblings(context, one) for one in built if len(one) > 1), MAX_CANDIDATES)
-    distinct = {tuple(box.index for box in records): records for records in lists}
-    return [Candidate(records, describe_list(context, records)) for records in distinct.values()]
+def _require_score(context: Context, candidate: Candidate) -> float:
+    """Return the score above which the best candidate is the page's list."""
+    features = candidate.features
+    # The last page of a list can be too short to convince on its own, or to outweigh a menu.
+    if context.is_numbered and features["linked_title"]:
+        return MIN_NUMBERED_SCORE
+    is_directory = len(candidate.records) > MAX_RELATED and all(
+        features[name] >= _DIRECTORY[name] for name in _DIRECTORY
+    )
+    return MIN_DIRECTORY_SCORE if is_directory and not context.is_single_item else 0
+
+
+def iter_candidates(context: Context, min_share: float = MIN_SHARE) -> Iterator[Candidate]:
+    """Yield the largest groups of repeated elements outside sidebars and menus, with their features."""
+    seen: set[tuple[int, ...]] = set()
+    min_size = 0.0
+    for group in sorted(group_boxes(context.layout), key=_measure, reverse=True):
+        if len(seen) >= MAX_CANDIDATES or _measure(group) < min_size:
+            return
+        for part in _split_by_place(context, group):
+            if len(records := build_records(context.layout, part)) < 2:
+                continue
+            records = _add_siblings(context, records)
+            if (indexes := tuple(box.index for box in records)) not in seen:
+                seen.add(indexes)
+                candidate = Candidate(records, describe_list(context, records))
+                yield candidate
+                if candidate.score > 0:
+                    min_size = max(min_size, min_share * _measure(part))
 
 
 def _measure(group: Sequence[Box]) -> int:

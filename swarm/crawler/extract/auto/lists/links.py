@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import itertools
+import re
 from collections import Counter, defaultdict
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
+from swarm.crawler.extract.actions import is_action_label
 from swarm.crawler.extract.auto.lists.boxes import HEADINGS, Box, Layout
 
 __all__: list[str] = []
@@ -17,6 +19,7 @@ MIN_DISTINCT: Final = 0.7
 MAX_HEADING_LEVELS: Final = 3
 #: A record's own link is among its first ones.
 MAX_LINKS: Final = 30
+_OTHER_BUTTON: Final = re.compile(r"\b(?:download|pdf|edit)\b", re.IGNORECASE)
 
 
 class OwnLink(NamedTuple):
@@ -31,7 +34,8 @@ class _Position(NamedTuple):
 
     is_own: bool
     is_button: bool
-    characters: int
+    #: How much the texts say about the records.
+    weight: int
 
 
 def find_own_links(layout: Layout, records: Sequence[Box]) -> list[OwnLink]:
@@ -41,43 +45,54 @@ def find_own_links(layout: Layout, records: Sequence[Box]) -> list[OwnLink]:
     for found in links:
         for key, box in found.items():
             columns[key].append(box)
-    positions = {key: _describe(layout, boxes) for key, boxes in columns.items()}
+    positions: dict[Box, _Position] = {}
+    for boxes in columns.values():
+        positions |= dict.fromkeys(boxes, _describe(layout, boxes))
     counts = Counter(href for found in links for href in {box.href for box in found.values()})
-    own = []
-    for record, found in zip(records, links, strict=True):
-        keys = [key for key, box in found.items() if counts[box.href] <= max(len(records) / 2, 2)]
-        keys = [key for key in keys if positions[key].is_own] or keys
-        following = {box.index: box for box in found.values()}
-        ranks = {
-            key: (
-                rate_title(layout, record, found[key]),
-                not _is_parent_page(found[key], following.get(found[key].stop)),
-                positions[key].characters,
-            )
-            for key in keys
-        }
-        best = max(ranks, key=ranks.__getitem__, default=None)
-        own.append(OwnLink(found[best], positions[best].is_button) if best else OwnLink(record, is_button=False))
-    return own
+    limit = max(len(records) / 2, 2)
+    return [
+        _choose_link(layout, record, {box: positions[box] for box in found.values() if counts[box.href] <= limit})
+        for record, found in zip(records, links, strict=True)
+    ]
+
+
+def _choose_link(layout: Layout, record: Box, positions: Mapping[Box, _Position]) -> OwnLink:
+    links = [link for link, position in positions.items() if position.is_own] or list(positions)
+    if not links:
+        return OwnLink(record, is_button=False)
+    by_index = {link.index: link for link in positions}
+
+    def rank(link: Box) -> tuple[int, bool, int]:
+        is_parent = _is_parent_page(link, by_index.get(link.stop))
+        return rate_title(layout, record, link), not is_parent, positions[link].weight
+
+    best = max(links, key=rank) if len(links) > 1 else links[0]
+    return OwnLink(best, positions[best].is_button)
 
 
 def _index_links(layout: Layout, record: Box) -> dict[tuple[str, str, int], Box]:
     """Return a record's links by their position: their kind, their parent's, and their number among such links."""
-    links, seen = {}, Counter[tuple[str, str]]()
+    links = {}
+    seen: dict[tuple[str, str], int] = {}
     for box in [box for box in layout.list_inside(record) if box.tag == "a" and box.href][:MAX_LINKS]:
         kinds = box.kind, box.parent.kind if box.parent else ""
-        seen[kinds] += 1
+        seen[kinds] = seen.get(kinds, 0) + 1
         links[*kinds, seen[kinds]] = box
     return links
 
 
 def _describe(layout: Layout, links: Sequence[Box]) -> _Position:
     texts = {layout.read_text(box) for box in links}
+    is_button = len(links) > 1 and len(texts) == 1 and texts != {""}
     return _Position(
         is_own=len({box.href for box in links}) >= MIN_DISTINCT * len(links),
-        is_button=len(links) > 1 and len(texts) == 1 and texts != {""},
-        characters=sum(map(len, texts)),
+        is_button=is_button,
+        weight=all(map(_opens_record, texts)) if is_button else sum(map(len, texts)),
     )
+
+
+def _opens_record(label: str) -> bool:
+    return not (_OTHER_BUTTON.search(label) or is_action_label(label))
 
 
 def _is_parent_page(link: Box, other: Box | None) -> bool:

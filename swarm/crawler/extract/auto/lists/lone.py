@@ -33,11 +33,8 @@ def find_lone_record(context: Context, data: PageData) -> Box | None:
     if len(urls) != 1 or (urls[0] or "").rstrip("/") in data.url:
         return None
     record = _grow(context, titles[urls[0]][1])
-    main_size = sum(
-        len(layout.texts[index].strip())
-        for index, box in layout.owners.items()
-        if context.find_place(box) == Place.MAIN
-    )
+    pieces = zip(layout.texts, layout.owners, strict=True)
+    main_size = sum(len(text) for text, box in pieces if context.find_place(box) == Place.MAIN)
     return record if context.is_numbered or 2 * record.size > main_size else None
 
 

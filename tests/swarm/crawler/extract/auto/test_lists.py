@@ -308,3 +308,41 @@ def test_records_behind_a_show_more_button_are_kept_but_hidden_copies_are_not(hi
 def test_text_that_all_records_share_is_not_a_title():
     row = '<tr><td><a href="/show/{0}">Show</a> <a href="/edit/{0}">Edit</a><td>{0}<td>$4.50<td>2024-03-01'
     assert titles_of(f"<h1>Teas</h1><table>{''.join(map(row.format, TEAS))}</table>") == TEAS
+
+
+@pytest.mark.parametrize(
+    "buttons",
+    [
+        "<td><a href=/show/{0}>Show</a><td><a href=/files/{0}>Download</a>",
+        "<td><a href=/files/{0}>Download PDF</a><td><a href=/show/{0}>View</a>",
+        "<td><a href=/edit/{0}>Edit</a> <a href=/delete/{0}>Delete</a> <a href=/show/{0}>Open</a>",
+        "<td><a href=/show/{0}>Show</a> <a href=/history/{0}>Show its history</a>",
+    ],
+)
+def test_url_is_that_of_the_button_that_opens_the_record(buttons):
+    row = f"<tr><td>{{0}}<td>$4.50<td>2024-03-01{buttons}"
+    rows = read_values(f"<h1>Teas</h1><table>{''.join(map(row.format, TEAS))}</table>", "title", "url")
+    assert rows == [(name, f"https://shop.example/show/{name}") for name in TEAS]
+
+
+@pytest.mark.parametrize(("markup", "count"), [("", 12), ('<meta property="og:type" content=product>', 0)])
+def test_directory_below_an_introduction_is_a_list_unless_the_page_is_one_item(markup, count):
+    tiles = "".join(f"<div class=tile><a href=/c/{number}>Region {number}</a></div>" for number in range(12))
+    html = f"{markup}<h1>Tea by region</h1>{PROSE * 5}<div>{tiles}</div>{PROSE * 3}"
+    assert titles_of(html) == [f"Region {number}" for number in range(count)]
+
+
+@pytest.mark.parametrize(
+    ("details", "text"),
+    [
+        ("<b>4</b> <b>€</b>", "4 €"),
+        ("<b>$</b><b>4</b>", "$4"),
+        ("loose<br>leaf", "loose leaf"),
+        ("loose<i class=icon></i>leaf", "loose leaf"),
+        ("loose&nbsp;<b>\n leaf </b>&nbsp;", "loose leaf"),
+        ("<b>$19</b><sup><i>99</i></sup>", "$19.99"),
+        ("lo<span hidden>x</span>ose", "loose"),
+    ],
+)
+def test_text_is_spaced_as_it_is_displayed(details, text):
+    assert find(cards(details=details))[0].values["text"] == f"Sencha {text}"
