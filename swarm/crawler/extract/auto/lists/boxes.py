@@ -48,6 +48,7 @@ class Box:
         href: The address of the link that the element is or is inside, or "".
         index: Its position in ``Layout.boxes``. Its descendants follow it, up to ``stop``.
         text_start: Its first piece of ``Layout.texts``. The last is before ``text_stop``.
+        text: The cached result of ``Layout.read_text``.
         kind: The tag and the first class without digits, which repeated elements share.
         is_title: It is a heading, or its class names it a title.
         size: The number of characters in its text.
@@ -56,9 +57,7 @@ class Box:
 
     element: LexborNode
     tag: str
-    classes: str
-    kind: str
-    is_title: bool
+    attributes: dict[str, str | None]
     parent: Box | None
     path: int
     href: str
@@ -66,16 +65,19 @@ class Box:
     text_start: int
     stop: int = 0
     text_stop: int = 0
+    text: str | None = None
+    kind: str = ""
+    is_title: bool = False
     size: int = 0
     shape: int = 0
 
     def is_named(self, words: frozenset[str]) -> bool:
         """Return whether the tag or a word in a class is one of ``words``."""
-        return self.tag in words or _has_name(self.classes, words)
+        return self.tag in words or _has_name(self.attributes.get("class") or "", words)
 
     def is_identified(self, words: frozenset[str]) -> bool:
         """Return whether the ID has one or two words, of which the last is one of ``words``."""
-        names = _WORD.findall(name) if (name := self.element.id) else ()
+        names = _WORD.findall(name) if (name := self.attributes.get("id")) else ()
         return 0 < len(names) <= 2 and names[-1].lower() in words
 
     def contains(self, other: Box) -> bool:
@@ -98,7 +100,7 @@ class Layout:
     """
 
     def __init__(self, body: LexborNode) -> None:
-        self.boxes = [Box(body, "body", "", "", False, None, 0, "", 0, 0)]
+        self.boxes = [Box(body, "body", {}, None, 0, "", 0, 0)]
         self.texts: list[str] = []
         self.owners: list[Box] = []
         #: Each piece after whatever separates it from the previous one.
@@ -115,7 +117,9 @@ class Layout:
         return boxes
 
     def read_text(self, box: Box) -> str:
-        return separate_superscripts("".join(self._spaced[box.text_start : box.text_stop])).lstrip()
+        if box.text is None:
+            box.text = separate_superscripts("".join(self._spaced[box.text_start : box.text_stop])).lstrip()
+        return box.text
 
     def list_inside(self, box: Box) -> list[Box]:
         """Return a box and its descendants."""
@@ -165,12 +169,13 @@ class Layout:
                 gap, edges = " " if tag in _BLOCKS else gap, edges + 2
             else:
                 attributes = node.attributes
-                kind, is_title, is_shown = _read_markup(tag, classes := attributes.get("class") or "")
+                kind, is_title, is_shown = _read_markup(tag, attributes.get("class") or "")
                 is_shown = is_shown and _HIDING_ATTRIBUTES.isdisjoint(attributes)
                 if is_shown or not _is_skipped(node, tag, attributes) or _continues_list(node, box, previous):
                     path = paths.setdefault((box.path, tag), len(paths) + 1)
                     href = _read_href(attributes) if tag == "a" else box.href
-                    box = Box(node, tag, classes, kind, is_title, box, path, href, len(boxes), len(texts))
+                    box = Box(node, tag, attributes, box, path, href, len(boxes), len(texts))
+                    box.kind, box.is_title = kind, is_title
                     boxes.append(box)
                     gap, edges = " " if tag in _BLOCKS else gap or SUPERSCRIPT * (tag == "sup"), edges + 1
                     node = child
@@ -191,7 +196,7 @@ def _continues_list(element: LexborNode, parent: Box, previous: Box) -> bool:
     """Return whether a hidden element is a record like the one before it, which "Show more" would reveal."""
     if previous.parent is not parent or previous.tag != element.tag or not previous.shape:
         return False
-    classes, own = set(previous.classes.split()), set((element.attributes.get("class") or "").split())
+    classes, own = (set((one.get("class") or "").split()) for one in (previous.attributes, element.attributes))
     if not (classes <= own and (classes or previous.tag in ("li", "tr", "article"))):
         return False
     links = (one.css_first("a[href]") for one in (previous.element, element))

@@ -144,4 +144,4 @@ def _extend(layout: Layout, record: Box, followers: Sequence[Box]) -> Box:
     after = next(_iter_followers(layout, last, len(layout.boxes)), None)
     text_stop = after.text_start if after else (record.parent or last).text_stop
     size = sum(map(len, layout.texts[record.text_start : text_stop]))
-    return attrs.evolve(record, stop=last.stop, text_stop=text_stop, size=size, shape=shape)
+    return attrs.evolve(record, stop=last.stop, text_stop=text_stop, size=size, shape=shape, text=None)

@@ -96,12 +96,12 @@ def find_title(layout: Layout, record: Box, anchor: Box, shared: Collection[str]
     for index, text in enumerate(layout.list_texts(record), record.text_start):
         is_name = text not in shared and any(map(str.isalpha, text)) and len(text) <= MAX_TITLE_CHARACTERS
         if is_name and not any(find_dates(text)):
-            return attrs.evolve(record, text_start=index, text_stop=index + 1), text
-    return attrs.evolve(record, text_stop=record.text_start), ""
+            return attrs.evolve(record, text_start=index, text_stop=index + 1, text=None), text
+    return attrs.evolve(record, text_stop=record.text_start, text=None), ""
 
 
 def _iter_labels(layout: Layout, outer: Box) -> Iterator[str]:
-    labels = (box.element.attrs.get(name) for box in layout.list_inside(outer) for name in _LABEL_ATTRIBUTES)
+    labels = (box.attributes.get(name) for box in layout.list_inside(outer) for name in _LABEL_ATTRIBUTES)
     return (" ".join(label.split()) for label in labels if label)
 
 
@@ -117,9 +117,9 @@ def _complete_title(layout: Layout, record: Box, title: str) -> str:
 def find_image(layout: Layout, record: Box) -> str | None:
     """Return the address of a record's first image that is not an icon."""
     for box in layout.list_inside(record):
-        if box.tag == "img" and not _ICON_WIDTH.fullmatch(box.element.attrs.get("width") or ""):
+        if box.tag == "img" and not _ICON_WIDTH.fullmatch(box.attributes.get("width") or ""):
             for name in _IMAGE_SOURCES:
-                source = (box.element.attrs.get(name) or "").strip()
+                source = (box.attributes.get(name) or "").strip()
                 if source and not _PLACEHOLDER.search(source):
                     return source.split()[0].rstrip(",") if name.endswith("srcset") else source
     return None
@@ -166,7 +166,7 @@ def _iter_small_ancestors(box: Box, record: Box) -> Iterator[Box]:
 
 
 def _read_date(layout: Layout, record: Box, title: Box, language: str) -> str | None:
-    texts = [box.element.attrs.get("datetime") or "" for box in layout.list_inside(record) if box.tag == "time"]
+    texts = [box.attributes.get("datetime") or "" for box in layout.list_inside(record) if box.tag == "time"]
     pieces = layout.texts[record.text_start : title.text_start] + layout.texts[title.text_stop : record.text_stop]
     texts += (piece for piece in pieces if len(piece) <= MAX_LABEL_CHARACTERS and YEAR.search(piece))
     return next((date for text in texts for date, _ in find_dates(text, language)), None)

@@ -39,7 +39,7 @@ MIN_SHARE: Final = 0.3
 MIN_NUMBERED_SCORE: Final = -3.0
 MIN_EXAMPLE_SCORE: Final = -6.0
 #: A directory, such as category tiles or annotated links, has plain records and often a long introduction.
-MIN_DIRECTORY_SCORE: Final = -1.5
+MIN_DIRECTORY_SCORE: Final = -1.0
 #: Its records are built alike and fill a part of the page. These are the least values of their features.
 _DIRECTORY: Final = {"own_link": 1, "similarity": 0.9, "box_share": 1 / 3}
 WEIGHTS_PATH: Final = Path(__file__).with_name("weights.json")
@@ -104,7 +104,8 @@ def _require_score(context: Context, candidate: Candidate) -> float:
     is_directory = len(candidate.records) > MAX_RELATED and all(
         features[name] >= _DIRECTORY[name] for name in _DIRECTORY
     )
-    return MIN_DIRECTORY_SCORE if is_directory and not context.is_single_item else 0
+    may_be_item = context.is_single_item or context.is_shared_as_article
+    return MIN_DIRECTORY_SCORE if is_directory and not may_be_item else 0
 
 
 def iter_candidates(context: Context, min_share: float = MIN_SHARE) -> Iterator[Candidate]:

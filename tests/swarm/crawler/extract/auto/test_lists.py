@@ -325,10 +325,10 @@ def test_url_is_that_of_the_button_that_opens_the_record(buttons):
     assert rows == [(name, f"https://shop.example/show/{name}") for name in TEAS]
 
 
-@pytest.mark.parametrize(("markup", "count"), [("", 12), ('<meta property="og:type" content=product>', 0)])
-def test_directory_below_an_introduction_is_a_list_unless_the_page_is_one_item(markup, count):
+@pytest.mark.parametrize(("kind", "count"), [("website", 12), ("product", 0), ("article", 0)])
+def test_directory_below_an_introduction_is_a_list_unless_the_page_is_one_item(kind, count):
     tiles = "".join(f"<div class=tile><a href=/c/{number}>Region {number}</a></div>" for number in range(12))
-    html = f"{markup}<h1>Tea by region</h1>{PROSE * 5}<div>{tiles}</div>{PROSE * 3}"
+    html = f"<meta property=og:type content={kind}><h1>Tea by region</h1>{PROSE * 5}<div>{tiles}</div>{PROSE * 3}"
     assert titles_of(html) == [f"Region {number}" for number in range(count)]
 
 
