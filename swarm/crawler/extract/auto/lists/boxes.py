@@ -139,6 +139,7 @@ class Layout:
         paths: dict[tuple[int, str], int] = {}
         bits: dict[str, int] = {}
         box = previous = boxes[0]
+        rules = _Filter(box.element)
         gap, edges = " ", 0  # the separator and the number of tags since the last piece
         node = box.element.first_child
         while True:  # pages nest too deeply for recursion
@@ -171,7 +172,7 @@ class Layout:
                 attributes = node.attributes
                 kind, is_title, is_shown = _read_markup(tag, attributes.get("class") or "")
                 is_shown = is_shown and _HIDING_ATTRIBUTES.isdisjoint(attributes)
-                if is_shown or not _is_skipped(node, tag, attributes) or _continues_list(node, box, previous):
+                if is_shown or not rules.is_skipped(node, tag, attributes) or rules.continues_list(node, box, previous):
                     path = paths.setdefault((box.path, tag), len(paths) + 1)
                     href = _read_href(attributes) if tag == "a" else box.href
                     box = Box(node, tag, attributes, box, path, href, len(boxes), len(texts))
@@ -183,25 +184,58 @@ class Layout:
             node = node.next
 
 
-def _is_skipped(element: LexborNode, tag: str, attributes: dict[str, str | None]) -> bool:
-    if tag in _MENU_TAGS or attributes.get("role") in _MENU_ROLES:
-        is_skipped = tag not in ("header", "footer") or len(element.css("a")) > MAX_RECORD_LINKS
-    else:
-        is_skipped = is_hidden_markup(tag, attributes)
-    # Scripts reveal a hidden page, and an unclosed nav swallows the rest of one.
-    return is_skipped and element.css_first("h1:not(header *), main") is None
+class _Filter:
+    """Decides which menus and hidden elements to read. It caches its searches, which would take quadratic time."""
+
+    def __init__(self, body: LexborNode) -> None:
+        self._body = body
+        #: The ``mem_id`` of headers and footers that are known to have few links.
+        self._record_parts: set[int] = set()
+        self._first_hrefs: dict[Box, str] = {}
+
+    @cached_property
+    def _around_content(self) -> set[int]:
+        """The ``mem_id`` of the page's headlines, its ``main`` and their ancestors."""
+        ids = set()
+        for content in self._body.css("h1:not(header *), main"):
+            node: LexborNode | None = content
+            while node is not None and node.mem_id not in ids:
+                ids.add(node.mem_id)
+                node = node.parent
+        return ids
+
+    def is_skipped(self, element: LexborNode, tag: str, attributes: dict[str, str | None]) -> bool:
+        if tag in ("header", "footer"):
+            is_skipped = element.mem_id not in self._around_content and self._has_many_links(element)
+        else:
+            is_skipped = tag in _MENU_TAGS or attributes.get("role") in _MENU_ROLES or is_hidden_markup(tag, attributes)
+        # Scripts reveal a hidden page, and an unclosed nav swallows the rest of one.
+        return is_skipped and element.mem_id not in self._around_content
+
+    def _has_many_links(self, element: LexborNode) -> bool:
+        if element.mem_id in self._record_parts:
+            return False
+        if len(element.css("a")) > MAX_RECORD_LINKS:
+            return True
+        self._record_parts.update(inner.mem_id for inner in element.css("header, footer"))
+        return False
+
+    def continues_list(self, element: LexborNode, parent: Box, previous: Box) -> bool:
+        """Return whether a hidden element is a record like the one before it, which "Show more" would reveal."""
+        if previous.parent is not parent or previous.tag != element.tag or not previous.shape:
+            return False
+        classes, own = (set((one.get("class") or "").split()) for one in (previous.attributes, element.attributes))
+        if not (classes <= own and (classes or previous.tag in ("li", "tr", "article"))):
+            return False
+        if previous not in self._first_hrefs:
+            self._first_hrefs[previous] = _find_href(previous.element)
+        first = self._first_hrefs[previous]
+        return bool(first) and _find_href(element) not in ("", first)
 
 
-def _continues_list(element: LexborNode, parent: Box, previous: Box) -> bool:
-    """Return whether a hidden element is a record like the one before it, which "Show more" would reveal."""
-    if previous.parent is not parent or previous.tag != element.tag or not previous.shape:
-        return False
-    classes, own = (set((one.get("class") or "").split()) for one in (previous.attributes, element.attributes))
-    if not (classes <= own and (classes or previous.tag in ("li", "tr", "article"))):
-        return False
-    links = (one.css_first("a[href]") for one in (previous.element, element))
-    first, second = (_read_href(link.attributes) if link else "" for link in links)
-    return bool(first and second) and first != second
+def _find_href(element: LexborNode) -> str:
+    link = element.css_first("a[href]")
+    return _read_href(link.attributes) if link else ""
 
 
 def _read_href(attributes: dict[str, str | None]) -> str:

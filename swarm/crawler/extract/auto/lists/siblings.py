@@ -29,8 +29,8 @@ def find_siblings(layout: Layout, records: Collection[Box]) -> Iterator[tuple[Bo
         if box in own:
             stop = box.stop
         elif box.index >= stop and box.tag == model.tag and compare_shapes(box, model) >= MIN_SIMILARITY:
-            has_record = bisect_left(starts, box.index) < bisect_left(starts, box.stop)
-            anchor = next((one for one in layout.list_inside(box) if one.href or one.tag in HEADINGS), None)
-            if anchor and not has_record:
-                stop = box.stop
+            if bisect_left(starts, box.index) < bisect_left(starts, box.stop):
+                continue  # it contains a record
+            stop = box.stop
+            if anchor := next((one for one in layout.list_inside(box) if one.href or one.tag in HEADINGS), None):
                 yield box, anchor

@@ -305,6 +305,19 @@ def test_records_behind_a_show_more_button_are_kept_but_hidden_copies_are_not(hi
     assert rows == [(f"Green tea {number}",) for number in range(6)]
 
 
+@pytest.mark.parametrize(
+    "html",
+    [
+        "<div hidden>" * 500 + f"<main>{cards()}</main><div hidden>{cards(['Mug', 'Pot'])}</div>",
+        "<header>" * 500 + cards(),
+        "<footer>" * 500 + f"<main>{cards()}</main><footer><ul>{LINKS}</ul></footer>",
+    ],
+    ids=["hidden", "headers", "footers"],
+)
+def test_list_inside_nested_hidden_elements_or_footers_is_found(html):
+    assert titles_of(html) == TEAS
+
+
 def test_text_that_all_records_share_is_not_a_title():
     row = '<tr><td><a href="/show/{0}">Show</a> <a href="/edit/{0}">Edit</a><td>{0}<td>$4.50<td>2024-03-01'
     assert titles_of(f"<h1>Teas</h1><table>{''.join(map(row.format, TEAS))}</table>") == TEAS
