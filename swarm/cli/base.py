@@ -48,6 +48,7 @@ __all__ = [
     "is_logged_in",
     "job_argument",
     "print_error",
+    "print_notice",
     "print_warning",
     "run",
 ]
@@ -142,9 +143,14 @@ def _exit_code(error: SwarmError) -> int:
     return EXIT_REFUSED
 
 
+def print_notice(message: str) -> None:
+    """Print a message to stderr, wrapped to the terminal's width."""
+    click.echo(fit(message, sys.stderr), err=True)
+
+
 def print_warning(message: str) -> None:
     """Print a warning to stderr."""
-    click.echo(fit(f"warning: {message}", sys.stderr), err=True)
+    print_notice(f"warning: {message}")
 
 
 def is_logged_in() -> bool:

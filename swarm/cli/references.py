@@ -6,9 +6,8 @@ import itertools
 from typing import TYPE_CHECKING, Final
 from urllib.parse import quote
 
-import click
-
 from swarm.api.references import match_job, match_task
+from swarm.cli.base import print_notice
 from swarm.errors import ApiError, ConfigurationError
 from swarm.formatting.ids import FULL_ID
 
@@ -60,7 +59,7 @@ def _find_latest(client: Client) -> str:
         return newest.id
     view = next((view for view in jobs if not view.is_scheduled), newest)
     origin = "the latest scheduled run" if view.is_scheduled else "the latest job started by hand"
-    click.echo(f"using job {view.id}, {origin}; for a schedule's last run, pass its name", err=True)
+    print_notice(f"using job {view.id}, {origin}; for a schedule's last run, pass its name")
     return view.id
 
 

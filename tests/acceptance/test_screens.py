@@ -93,6 +93,27 @@ def test_doctor_keeps_its_findings(world, screen):
     assert re.sub(r"[\s\d.]", "", "".join(narrow)) == re.sub(r"[\s\d.]", "", "".join(wide))
 
 
+def test_a_tasks_history_names_its_worker(world):
+    task = next(world[2].api.tasks_of(world[1][0]))["id"]
+    lines = read_screen([*command("swarm"), "show", task], world[0])
+    history = lines[lines.index("") + 1 :]
+    assert max(map(len, history)) <= COLUMNS
+    assert [line.split()[4][:9] for line in history if " granted " in line] == ["a-name-th"]
+
+
+def test_notices_are_wrapped_and_keep_their_commands_whole(world, screen):
+    job = world[1][2]
+    assert screen("pause", "last")[-1].strip() == f"swarm resume {job}"
+
+
+def test_watch_does_not_report_its_own_duration_as_the_jobs(swarm):
+    assert "done: 1 completed, 1 failed" in swarm("watch", "shop").err.splitlines()
+
+
+def test_show_does_not_call_an_unknown_name_a_task(swarm):
+    assert "error: job or task my shop was not found" in swarm("show", "my shop").err
+
+
 def test_pipes_get_whole_values(world, swarm):
     assert f"{world[1][2]}  {LONG}" in swarm("ls").out
 

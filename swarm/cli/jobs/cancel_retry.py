@@ -7,7 +7,7 @@ from typing import Any
 
 import click
 
-from swarm.cli.base import Command, as_json, connect
+from swarm.cli.base import Command, as_json, connect, print_notice
 from swarm.cli.references import find_job
 from swarm.errors import ApiError
 
@@ -63,4 +63,4 @@ def _print_response(response: dict[str, Any], verb: str, as_json: bool) -> None:
     else:
         click.echo(f"{number_of(response.get('changed', 0), 'task')} {verb}")
         for failure in response.get("faults", ()):
-            click.echo(f"skipped: {failure['task']}: {failure['error']['message']}", err=True)
+            print_notice(f"skipped: {failure['task']}: {failure['error']['message']}")

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import sys
+
 import click
 
 from swarm.cli.base import Command, connect, expect_job, is_logged_in, job_argument
 from swarm.cli.references import latest_job
+from swarm.formatting.terminal import fit
 
 
 @click.command(cls=Command, examples=[("pause the latest job", "swarm pause"), ("pause another", "swarm pause JOB")])
@@ -19,7 +22,7 @@ def pause(job: str | None) -> None:
         job = latest_job(client, job, is_change=True)
         with expect_job(client, job):
             view = client.pause_job(job)
-    click.echo(f"paused {view.name or job}; to continue, run: swarm resume {job}")
+    click.echo(fit(f"paused {view.name or job}; to continue, run: swarm resume {job}", sys.stdout))
 
 
 @click.command(cls=Command, examples=[("resume the latest job", "swarm resume")])
@@ -37,4 +40,4 @@ def resume(job: str | None) -> None:
             check_paused(client.job(job))  # a field warning has its own remedy
             view = client.resume_job(job)
     advice = f"follow it with: swarm watch {job}" if is_logged_in() else "if its command has ended, rerun that command"
-    click.echo(f"resumed {view.name or job}; {advice}")
+    click.echo(fit(f"resumed {view.name or job}; {advice}", sys.stdout))

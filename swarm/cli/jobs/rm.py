@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from swarm.cli.base import EXIT_REFUSED, Command, connect, expect_job, is_logged_in, print_error
+from swarm.cli.base import EXIT_REFUSED, Command, connect, expect_job, is_logged_in, print_error, print_notice
 from swarm.cli.references import find_job
 from swarm.errors import ApiError, ConfigurationError, SwarmError
 from swarm.model import RefusalCode
@@ -39,7 +39,7 @@ def rm(jobs: tuple[str, ...], yes: bool) -> int:
     with connect() as client:
         views = [*{view.id: view for view in (_load_job(client, job) for job in jobs)}.values()]
         if not yes:
-            click.echo("\n".join(map(_describe, views)), err=True)
+            print_notice("\n".join(map(_describe, views)))
             click.confirm(
                 f"Permanently delete {'this job' if len(views) == 1 else 'these jobs'}?", abort=True, err=True
             )
@@ -81,6 +81,6 @@ def _delete(client: Client, view: JobView) -> bool:
 def _wait_until_freed(client: Client, job: str) -> None:
     while (deletion := client.deletion(job)).is_pending:
         if deletion.postponed:
-            click.echo(f"the disk space of {job} has not been freed yet: {deletion.postponed}", err=True)
+            print_notice(f"the disk space of {job} has not been freed yet: {deletion.postponed}")
             return
         time.sleep(POLL_INTERVAL_S)

@@ -6,11 +6,13 @@ import itertools
 import sys
 import time
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
+from urllib.parse import unquote
 
 import click
 
-from swarm.cli.base import Command, as_json, connect, expect_job, expect_task
+from swarm.cli.base import Command, as_json, connect, expect_job, expect_task, explain_not_found, print_notice
 from swarm.cli.output import format_time
 from swarm.cli.payments.costs import find_cost
 from swarm.cli.references import find_task, latest_job
@@ -139,7 +141,9 @@ def show(id_: str | None, as_json: bool) -> None:
         except ApiError as exc:
             if exc.status != 404:
                 raise
-            _show_task(client, id_, as_json)
+            with explain_not_found(lambda _: _describe_unknown(id_)):
+                task = client.task(id_)
+            _show_task(client, task, as_json)
             return
         job = msgspec.structs.replace(job, cost=find_cost(client, job.id))
         if as_json:
@@ -154,14 +158,20 @@ def show(id_: str | None, as_json: bool) -> None:
         print_pairs([*pairs, ("size", format_size(job.size_bytes))])
         print_repairs(job)
         for line in warning_lines(job.warnings):
-            click.echo(line, err=True)
+            print_notice(line)
 
 
-def _show_task(client: Client, id_: str, as_json: bool) -> None:
+def _describe_unknown(id_: str) -> SwarmError:
+    return SwarmError(
+        f"job or task {unquote(id_)} was not found", hint="list jobs with 'swarm ls', and tasks with 'swarm ls JOB'"
+    )
+
+
+def _show_task(client: Client, task: TaskView, as_json: bool) -> None:
     from swarm.cli.output import print_json
     from swarm.eth.descriptions import merge_steps
 
-    task, history = client.task(id_), list(client.history(id_))
+    history = list(client.history(task.id))
     if as_json:
         print_json({"task": task, "history": history})
         return
@@ -176,8 +186,16 @@ def _show_task(client: Client, id_: str, as_json: bool) -> None:
         pairs += [("warning", warning) for warning in _load_render_warnings(client, task.result)]
     print_pairs([*pairs, *_list_payments(task)])
     click.echo()
-    rows = (_timeline_row(entry) for entry in merge_steps(history, task.payments))
-    print_table(("time", "event", "status", "by", "fence", "reason"), rows, empty="no history", optional=("fence",))
+    names = _load_worker_names(client) if sys.stdout.isatty() else {}
+    rows = (_timeline_row(entry, names) for entry in merge_steps(history, task.payments))
+    columns = ("time", "event", "status", "by", "fence", "reason")
+    print_table(columns, rows, empty="no history", optional=("fence",), cut=("by",))
+
+
+def _load_worker_names(client: Client) -> dict[str, str | None]:
+    with suppress(ApiError):  # only operators may list workers
+        return {worker["address"]: worker.get("name") for worker in client.workers()}
+    return {}
 
 
 def _list_payments(task: TaskView) -> Iterator[tuple[str, object]]:
@@ -196,17 +214,17 @@ def _list_payments(task: TaskView) -> Iterator[tuple[str, object]]:
             yield name, at and format_time(at)
 
 
-def _timeline_row(entry: EventView | PaymentStep) -> tuple[object, ...]:
+def _timeline_row(entry: EventView | PaymentStep, names: Mapping[str, str | None]) -> tuple[object, ...]:
     from swarm.wire import EventView
 
     at = format_time(entry.at) if entry.at else ""
     if isinstance(entry, EventView):
-        return at, entry.move, entry.to, _format_actor(entry.who or entry.by), entry.fence, entry.reason
+        return at, entry.move, entry.to, _format_actor(entry.who or entry.by, names), entry.fence, entry.reason
     return at, entry.step, None if entry.is_final else "not yet", "chain", None, None
 
 
-def _format_actor(name: str) -> object:
-    return Short(name, shorten_address(name)) if name.startswith("0x") else name
+def _format_actor(actor: str, names: Mapping[str, str | None]) -> object:
+    return Short(actor, names.get(actor) or shorten_address(actor)) if actor.startswith("0x") else actor
 
 
 def _load_render_warnings(client: Client, result: str) -> list[str]:
@@ -245,9 +263,9 @@ def why(task: str, as_json: bool) -> None:
             print_json(view)
             return
         click.echo(fit(view.message, sys.stdout))
-        click.echo(f"crawl: {view.job}" + (f"; swarm show {view.task}" if view.task else ""), err=True)
+        print_notice(f"crawl: {view.job}" + (f"; for details: swarm show {view.task}" if view.task else ""))
         if latest is not None and latest.id != view.job:
-            click.echo(f"that is not your latest job; for its failures: swarm ls {latest.id} --status failed", err=True)
+            print_notice(f"that is not your latest job; for its failures: swarm ls {latest.id} --status failed")
         if view.task is None or view.status not in (Status.PENDING, Status.WAITING):
             return
         task = view.task

@@ -20,6 +20,7 @@ from swarm.cli.base import (
     is_logged_in,
     job_argument,
     print_error,
+    print_notice,
 )
 from swarm.cli.help import OPTION_SECTIONS
 from swarm.cli.local import format_options, local_options, open_swarm
@@ -65,7 +66,7 @@ def watch(job: str | None, local_settings: Mapping[str, Any], as_json: bool) -> 
 
                 print_json_lines(client.watch(job))
                 return 0
-            return watch_job(client, job, local_settings)
+            return watch_job(client, job, local_settings, is_timed=False)
 
 
 def watch_job(
@@ -75,12 +76,13 @@ def watch_job(
     *,
     strict: bool = False,
     export: Callable[[], int] | None = None,
+    is_timed: bool = True,
 ) -> int:
     """Show a job's progress and summary on stderr, and return the exit code. Ctrl-C does not cancel the job.
 
     ``local_settings`` are repeated in the hint on how to resume. If ``strict`` is set, failed or cancelled tasks
     and field warnings make the exit code non-zero. ``export`` writes the rows while it shows the progress, and returns
-    its own exit code.
+    its own exit code. ``is_timed`` reports the wait as the job's duration, which is wrong if the job began earlier.
     """
     started = time.monotonic()
     try:
@@ -91,8 +93,8 @@ def watch_job(
     except KeyboardInterrupt:
         state, action = ("the job is still running", "reattach") if is_logged_in() else ("paused", "resume")
         command = "rerun this command" if export else f"swarm watch {job}{format_options(local_settings)}"
-        click.echo(f"\n{state}\nto {action}: {command}", err=True)
-        click.echo(f"to cancel: swarm cancel {job}", err=True)
+        print_notice(f"\n{state}\nto {action}: {command}")
+        print_notice(f"to cancel: swarm cancel {job}")
         return EXIT_INTERRUPTED
     except JobPaused as exc:
         print_error(str(exc), exc.hint)
@@ -103,7 +105,8 @@ def watch_job(
                 f"job {job} is saved; once the root is back, run: swarm watch {job}{format_options(local_settings)}"
             )
         raise
-    click.echo(f"done in {time.monotonic() - started:.1f} s: {counts_text(view)}", err=True)
+    duration = f" in {time.monotonic() - started:.1f} s" if is_timed else ""
+    print_notice(f"done{duration}: {counts_text(view)}")
     _report_failures(client, view)
     print_cost(client, job)
     if export_code:
@@ -113,7 +116,7 @@ def watch_job(
         if view.repairs or view.awaits_repair:
             print_repairs(client.job(job))
         _report_verdict(client, job)
-        click.echo(f"to print the results: swarm results {job}", err=True)
+        print_notice(f"to print the results: swarm results {job}")
     if strict and not _has_succeeded(client, view):
         return EXIT_TASKS_FAILED
     return EXIT_FIELD_DROPPED if strict and has_dropped else 0
@@ -137,9 +140,9 @@ def _report_failures(client: Client, view: JobView) -> None:
         reason = task.reason or task.status
         examples.setdefault(reason, failure_text(reason, task.urls[0] if task.urls else task.id, task.detail))
     for example in examples.values():
-        click.echo(example, err=True)
+        print_notice(example)
     if failed > 1:
-        click.echo(f"to list all {number_of(failed, 'failure')}: swarm ls {view.id} --status failed", err=True)
+        print_notice(f"to list all {number_of(failed, 'failure')}: swarm ls {view.id} --status failed")
 
 
 def _report_verdict(client: Client, job: str) -> None:
@@ -151,12 +154,12 @@ def _report_verdict(client: Client, job: str) -> None:
     view = client.job(job)
     if view.total > MAX_JUDGED_TASKS:
         report_budget_stop(view)
-        click.echo("swarm results reports whether the results are complete", err=True)
+        print_notice("swarm results reports whether the results are complete")
         return
     stats, evidence = RenderStats(), Evidence()
     for result in client.results(job):
         stats.record(result)
         evidence.record(result)
     for _, message in stats.describe(client):
-        click.echo(message, err=True)
+        print_notice(message)
     print_verdict(evidence.judge(view, view.warnings))

@@ -9,7 +9,7 @@ from pathlib import Path
 import click
 
 from swarm.api.address import normalize_root_url, parse_api_key
-from swarm.cli.base import Command
+from swarm.cli.base import Command, print_warning
 from swarm.errors import ConfigurationError
 
 
@@ -38,7 +38,7 @@ def login(url: str, key_file: str | None) -> None:
         next(client.tasks(), None)  # raises if the root rejects the key
     path = write_profile(os.environ, Profile(url=url, key=key))
     if is_plain(url):
-        click.echo("warning: the API key is sent unencrypted; use HTTPS for a remote root", err=True)
+        print_warning("the API key is sent unencrypted; use HTTPS for a remote root")
     click.echo(f"logged in to {url}; credentials saved in {path}")
 
 
@@ -60,7 +60,7 @@ def logout() -> None:
     roots_path(os.environ).unlink(missing_ok=True)
     click.echo(f"logged out: removed {path}" if existed else f"not logged in: {path} does not exist")
     if variables := [name for name in (URL_VARIABLE, KEY_VARIABLE) if os.environ.get(name)]:
-        click.echo(f"warning: to log out completely, also unset {' and '.join(variables)}", err=True)
+        print_warning(f"to log out completely, also unset {' and '.join(variables)}")
 
 
 def _read_key(key_file: str | None, url: str) -> str:

@@ -2,20 +2,18 @@
 
 from __future__ import annotations
 
-import sys
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 import click
 
-from swarm.cli.base import Command, as_json, connect
+from swarm.cli.base import Command, as_json, connect, print_notice
 from swarm.cli.output import format_time, number_of
 from swarm.cli.tables import Short, print_pairs, print_table
 from swarm.formatting.durations import age
 from swarm.formatting.ids import shorten_address, shorten_id
 from swarm.formatting.sizes import format_bytes
-from swarm.formatting.terminal import fit
 
 __all__: list[str] = []
 
@@ -117,11 +115,11 @@ def workers(as_json: bool) -> None:
     )
     print_table(columns, rows, empty="no workers yet", optional=optional, cut=("name",))
     if is_paid and len({worker["payout"] for worker in views}) < len(views):
-        click.echo("workers that share a payout address show its total earnings", err=True)
+        print_notice("workers that share a payout address show its total earnings")
     for worker in views:
         if stall := worker.get("stall"):
             message = f"{worker.get('name') or worker['address']}: {stall['message']}; {stall['hint']}"
-            click.echo(fit(message, sys.stderr), err=True)
+            print_notice(message)
 
 
 def _list_earnings(worker: Mapping[str, Any]) -> tuple[str, str]:

@@ -6,9 +6,7 @@ import functools
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
-import click
-
-from swarm.cli.base import is_logged_in
+from swarm.cli.base import is_logged_in, print_notice
 from swarm.cli.flags import add_flags
 from swarm.crawler.jobs.definition import JobDefinition, split_pairs
 
@@ -65,4 +63,4 @@ def report_invalid_rows(broken: Sequence[str], hint: str = "") -> None:
     if broken:
         from swarm.cli.output import number_of
 
-        click.echo(f"{number_of(len(broken), 'row')} failed schema validation, such as {broken[0]}{hint}", err=True)
+        print_notice(f"{number_of(len(broken), 'row')} failed schema validation, such as {broken[0]}{hint}")

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 from click.core import ParameterSource
 
-from swarm.cli.base import connect, is_logged_in
+from swarm.cli.base import connect, is_logged_in, print_notice, print_warning
 from swarm.cli.flags import add_flags
 from swarm.cli.options.quoting import check_quotes
 from swarm.cli.references import find_job
@@ -70,7 +70,7 @@ def open_job_file(path: Path) -> JobFile:
 
     file = JobFile(path)
     for warning in file.warnings:
-        click.echo(f"warning: {warning}", err=True)
+        print_warning(warning)
     return file
 
 
@@ -81,7 +81,7 @@ def warn_of_unmatchable_globs(job: JobDefinition) -> None:
             start = glob.partition("*")[0]
             if not start.startswith(("/", "http")) and not "http".startswith(start):
                 hint = f"paths start with /; use '/{glob}', or '*{glob}' to match any prefix"
-                click.echo(f"warning: {option.flag} {glob} matches nothing: {hint}", err=True)
+                print_warning(f"{option.flag} {glob} matches nothing: {hint}")
 
 
 def _define_job(command: str, values: dict[str, Any]) -> JobDefinition:
@@ -105,7 +105,7 @@ def _define_job(command: str, values: dict[str, Any]) -> JobDefinition:
             option.flag for name, option in OPTIONS.items() if option.worker_label == "steps" and name in file.values
         ]:
             hint = f"swarm run {shell.quote(first)} --max-pages 5 -o sample.jsonl"
-            click.echo(f"note: try does not test {', '.join(untested)}; for a short crawl, run: {hint}", err=True)
+            print_notice(f"note: try does not test {', '.join(untested)}; for a short crawl, run: {hint}")
     else:
         raise ConfigurationError(f"{first} is a job file", hint=f"run it with: swarm run {shell.quote(first)}")
     warn_of_unmatchable_globs(job)
@@ -125,6 +125,6 @@ def _save_job(job: JobDefinition, path: Path) -> None:
             f"--save {path}: the name of a job file must end in .toml", hint="to save the rows, use -o"
         )
     variables = write_job_file(job, path)
-    click.echo(f"saved the job; to repeat it, run: swarm run {shell.quote(str(path))}", err=True)
+    print_notice(f"saved the job; to repeat it, run: swarm run {shell.quote(str(path))}")
     for variable, secret in variables.items():
-        click.echo(f"  {secret} was left out; set it in the environment variable {variable}", err=True)
+        print_notice(f"  {secret} was left out; set it in the environment variable {variable}")

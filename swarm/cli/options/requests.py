@@ -13,8 +13,7 @@ from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
-import click
-
+from swarm.cli.base import print_notice, print_warning
 from swarm.cli.flags import add_flags
 from swarm.cli.options.cookie_jar import is_cookie_jar, read_cookie_jar, select_cookies
 from swarm.crawler.jobs.limits import check_limit
@@ -182,7 +181,7 @@ def _read_login_fields(text: str) -> Iterator[tuple[str, str]]:
             value = next(iter(_read_lines("--login-field", value)), "")
         for pattern, part in _SUSPECT_PARTS if is_from_file else ():
             if re.search(pattern, value):  # a failed login is not repeated, so the user should know beforehand
-                click.echo(f"warning: --login-field {name}: the value is sent as written, with {part}", err=True)
+                print_warning(f"--login-field {name}: the value is sent as written, with {part}")
         yield name, value
 
 
@@ -191,7 +190,7 @@ def _read_cookie_files(values: Iterable[str], url: str) -> Iterator[str]:
     for text in values:
         lines, source = _read_lines("--cookie", text), text if text.startswith("@") else "value"
         if not "".join(lines).strip():
-            click.echo(f"warning: --cookie {source} is empty", err=True)
+            print_warning(f"--cookie {source} is empty")
         yield from _read_jar(lines, url, source=source) if is_cookie_jar(lines) else lines
 
 
@@ -206,7 +205,7 @@ def _read_jar(lines: Iterable[str], url: str, *, source: str) -> Iterator[str]:
             hint="log in again and save the cookies; nothing was sent",
         )
     if reasons:
-        click.echo(f"--cookie {source}: using {len(cookies)}, skipped {reasons}", err=True)
+        print_notice(f"--cookie {source}: using {len(cookies)}, skipped {reasons}")
     for name, value in cookies.items():
         try:
             read_options({"cookies": {name: value}})

@@ -16,9 +16,9 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, BinaryIO, Final
 
 import attrs
-import click
 import orjson
 
+from swarm.cli.base import print_notice, print_warning
 from swarm.cli.flags import add_flags
 from swarm.errors import ConfigurationError, MalformedInput, SwarmError
 
@@ -164,7 +164,7 @@ def _read_argument(source: str, options: InputOptions, urls: Urls) -> Iterator[t
     try:
         yield canonical(source, keep_route=options.keep_routes), ""
         if not options.keep_routes and route_of(source):
-            click.echo(f"warning: ignored the #/ route of {source}; to open it, use --render auto", err=True)
+            print_warning(f"ignored the #/ route of {source}; to open it, use --render auto")
     except MalformedInput as exc:
         raise ConfigurationError(f"invalid URL {source!r}: {exc}") from exc
     urls.listed += 1
@@ -266,7 +266,7 @@ def _select_columns(source_name: str, table: Any, options: InputOptions) -> dict
     names = free_names(others, options.reserved_names)
     shown = ", ".join(new if new == name else f"{name} (as {new})" for name, new in names.items())
     suffix = f"; copying {shown} to the results" if shown else ""
-    click.echo(f"{source_name} is a table: reading URLs from {table.names[table.url]}{suffix}", err=True)
+    print_notice(f"{source_name} is a table: reading URLs from {table.names[table.url]}{suffix}")
     return names
 
 
@@ -279,7 +279,7 @@ class _Notes:
         self.first: dict[str, str] = {}
 
     def report(self, message: str) -> None:
-        click.echo(f"{self.source_name}: {message}", err=True)
+        print_notice(f"{self.source_name}: {message}")
 
     def count(self, message: str, line: int, url: str | None = None) -> None:
         self.counts[message] = self.counts.get(message, 0) + 1

@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-import sys
 from typing import TYPE_CHECKING
 
-import click
-
+from swarm.cli.base import print_notice
 from swarm.errors import ApiError
-from swarm.formatting.terminal import fit
 
 if TYPE_CHECKING:
     from swarm.client import Client
@@ -37,4 +34,4 @@ def print_cost(client: Client, job: str) -> None:
     from swarm.eth.descriptions import describe_budget, describe_cost
 
     budget = f" Budget: {text}." if (text := describe_budget(cost)) else ""
-    click.echo(fit(f"Cost: {describe_cost(cost)}.{budget}", sys.stderr), err=True)
+    print_notice(f"Cost: {describe_cost(cost)}.{budget}")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from swarm.cli.base import Command, acceptance_option, as_json, connect
+from swarm.cli.base import Command, acceptance_option, as_json, connect, print_notice
 from swarm.cli.flags import add_flags
 from swarm.cli.options.payment import check_paid
 from swarm.cli.options.sources import InputOptions, encoding_option, open_urls, url_column_option
@@ -103,5 +103,5 @@ def quote(
     pairs.append(("allowance", None if left_wei is None else f"{show_wei(left_wei)} left"))
     print_pairs(pairs)
     if not fits:
-        click.echo("the rewards exceed your remaining allowance, so the root would reject this job", err=True)
+        print_notice("the rewards exceed your remaining allowance, so the root would reject this job")
     return 0 if fits else 1

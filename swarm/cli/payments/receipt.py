@@ -9,13 +9,13 @@ from typing import TYPE_CHECKING
 
 import click
 
-from swarm.cli.base import Command, connect, expect_job, expect_task, explain_not_found, print_error
+from swarm.cli.base import Command, connect, expect_job, expect_task, explain_not_found, print_error, print_notice
 from swarm.cli.references import find_task, latest_job
 from swarm.cli.results.archives import DEFAULT_NODE, DEFAULT_TIMEOUT_S, ipfs_options, is_archive
 from swarm.cli.results.verification import verify_archive
 from swarm.errors import ApiError, ConfigurationError, SwarmError
 from swarm.formatting.ids import shorten_address
-from swarm.formatting.terminal import fit, unwrap
+from swarm.formatting.terminal import unwrap
 from swarm.model import MAX_TIMESTAMP, RefusalCode, Status
 from swarm.storage.outfile import check_outfile, open_outfile
 
@@ -72,7 +72,7 @@ def receipt(task: str | None, job: str | None, output: Path | None) -> None:
 
     with open_outfile(str(output), "wb") as file:
         file.write(msgspec.json.format(msgspec.json.encode(signed_receipt)) + b"\n")
-    click.echo(f"wrote {output}", err=True)
+    print_notice(f"wrote {output}")
 
 
 def _write_all(client: Client, job: str, output: Path | None) -> None:
@@ -94,9 +94,9 @@ def _write_all(client: Client, job: str, output: Path | None) -> None:
                     raise
                 missing += 1
     if output is not None:
-        click.echo(f"wrote {output}", err=True)
+        print_notice(f"wrote {output}")
     if missing:
-        click.echo(f"{missing} of {completed} tasks have no receipt", err=True)
+        print_notice(f"{missing} of {completed} tasks have no receipt")
 
 
 @click.command(
@@ -175,7 +175,7 @@ def verify(
             ("on-chain ID", "0x" + chain_task_id(completion.task, completion.generation).hex()),
         ]
     print_pairs(pairs)
-    click.echo("both signatures are valid", err=True)
+    print_notice("both signatures are valid")
     return 0
 
 
@@ -216,5 +216,5 @@ def _verify_all(lines: list[bytes], signer: str | None) -> int:
     ]
     print_table(("worker", "accepted", "rewards", "first", "last"), rows, empty="")
     verdict = f"all {len(receipts)} receipts are valid; accepted by {receipts[0].acceptance.signer}"
-    click.echo(fit(verdict, sys.stderr), err=True)
+    print_notice(verdict)
     return 0

@@ -23,6 +23,7 @@ from swarm.cli.base import (
     connect,
     expect_job,
     job_argument,
+    print_notice,
 )
 from swarm.cli.help import OPTION_SECTIONS
 from swarm.cli.options.extraction import valid_rows
@@ -154,7 +155,7 @@ def _follow(client: Client, schedule: str, output: str, write: Callable[[str, st
         except ApiUnreachable as exc:
             if not written_at:
                 raise
-            click.echo(f"{exc}; retrying", err=True)
+            print_notice(f"{exc}; retrying")
         time.sleep(FOLLOW_INTERVAL_S)
 
 
@@ -232,29 +233,25 @@ def write_job(
             return EXIT_INTERRUPTED
         if accept and not view.done:  # the verdict came while we waited
             accept_run(client, job)
-        click.echo(f"{number_of(written, target.item_noun)} in {target.name}", err=True)
+        print_notice(f"{number_of(written, target.item_noun)} in {target.name}")
         view = client.job(job)
         if output_existed and not (written or accept) and view.counts.get(Status.FAILED) == view.total:
-            click.echo(f"{target.name} was left unchanged", err=True)
+            print_notice(f"{target.name} was left unchanged")
     if client.has_recovered:
-        click.echo("the root had lost some results and recovered them from workers", err=True)
+        print_notice("the root had lost some results and recovered them from workers")
     if collector.empty_urls:
-        click.echo(
-            f"{number_of(len(collector.empty_urls), 'page')} had 0 rows, such as {collector.empty_urls[0]}", err=True
-        )
+        print_notice(f"{number_of(len(collector.empty_urls), 'page')} had 0 rows, such as {collector.empty_urls[0]}")
     for line in (*collector.joins.describe(), *collector.notes.describe()):
-        click.echo(line, err=True)
+        print_notice(line)
     for _, message in collector.rendering.describe(client):
-        click.echo(message, err=True)
+        print_notice(message)
     warnings = client.warnings(job) if view.done else ()
     if view.repairs or view.awaits_repair:
         print_repairs(client.job(job))
     print_warnings(warnings)
     verdict = collector.evidence.judge(view, warnings)
     if (failed_count := view.counts.get(Status.FAILED, 0)) and not failed:
-        click.echo(
-            f"{number_of(failed_count, 'task')} failed; to see why, run: swarm results {argument} --failed", err=True
-        )
+        print_notice(f"{number_of(failed_count, 'task')} failed; to see why, run: swarm results {argument} --failed")
     if verdict.gaps or verdict.limits or verdict.doubts:
         print_verdict(verdict)
     is_bad = any(warning.is_bad_run for warning in warnings)
@@ -289,13 +286,13 @@ def _save(
             return write(each=on_result)
     is_database = target.format in DATABASES and not view.awaits_repair
     when = "as rows arrive, or at the end if it has earlier rows" if is_database else "when the job finishes"
-    click.echo(f"{target.name} will be written {when}; Ctrl-C stops waiting but does not cancel the job", err=True)
+    print_notice(f"{target.name} will be written {when}; Ctrl-C stops waiting but does not cancel the job")
     try:
         with progress_shown(client, view.id):
             return write(each=collector.record)
     except KeyboardInterrupt:
         state = f"{target.name} does not have all rows yet" if is_database else f"nothing was written to {target.name}"
-        click.echo(f"\n{state}; the job was not cancelled", err=True)
+        print_notice(f"\n{state}; the job was not cancelled")
         return None
 
 
@@ -364,7 +361,7 @@ class _ResultCollector:
     def report_problems(self) -> int:
         """Print the results that could not be read, and return the exit code."""
         for problem in self.problems:
-            click.echo(f"error: {problem}", err=True)
+            print_notice(f"error: {problem}")
         return EXIT_REFUSED if self.problems else 0
 
     def record(self, result: Result) -> None:

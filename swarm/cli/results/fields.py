@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from swarm.cli.base import Command, as_json, connect, expect_job, job_argument
+from swarm.cli.base import Command, as_json, connect, expect_job, job_argument, print_notice
 from swarm.cli.flags import add_flags
 from swarm.cli.references import latest_job
 from swarm.formatting.terminal import fit
@@ -62,9 +62,9 @@ def fields(job: str | None, accept: tuple[str, ...], as_json: bool) -> None:
     empty_message = f"job {job} has no extracted fields yet; to select another job, run: swarm fields JOB"
     print_table(("field", "found", "type", "last run", "example"), rows, empty=empty_message, cut=("example",))
     if view.fields:
-        click.echo(f"based on {number_of(view.pages, 'page')}", err=True)
+        print_notice(f"based on {number_of(view.pages, 'page')}")
     for repair in view.repairs:
-        click.echo(repair.describe(job), err=True)
+        print_notice(repair.describe(job))
     print_warnings(view.warnings)
 
 
@@ -92,14 +92,14 @@ def print_warnings(warnings: Iterable[FieldWarning]) -> None:
 def print_repairs(job: JobView) -> None:
     """Print the selectors that were replaced, or that the job's rows may still change."""
     for repair in job.repairs:
-        click.echo(repair.describe(job.id), err=True)
+        print_notice(repair.describe(job.id))
     if job.awaits_repair:
-        click.echo("with --on-drop repair, broken rows are repaired when the job has finished", err=True)
+        print_notice("with --on-drop repair, broken rows are repaired when the job has finished")
 
 
 def announce_held_rows() -> None:
     """Explain why a job with ``--on-drop repair`` prints no rows while it runs."""
-    click.echo("rows are written when the job has finished, because a repair may change them", err=True)
+    print_notice("rows are written when the job has finished, because a repair may change them")
 
 
 def report_warnings(client: Client, job: str) -> bool:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 import click
 import orjson
 
-from swarm.cli.base import EXIT_REFUSED, Command, expect_job, job_argument, print_error
+from swarm.cli.base import EXIT_REFUSED, Command, expect_job, job_argument, print_error, print_notice
 from swarm.cli.help import OPTION_SECTIONS
 from swarm.cli.options.extraction import extraction_options, report_invalid_rows, task_spec, valid_rows
 from swarm.cli.options.output import output_options, target_of, without_ids
@@ -133,16 +133,14 @@ def parse(
                 written = writer.finish()
         if repairs.done:
             client.end_warnings(job, repairs.done)
-    click.echo(
-        f"{number_of(written, target.item_noun if target else 'row')}{f' in {target.name}' if target else ''}", err=True
-    )
+    print_notice(f"{number_of(written, target.item_noun if target else 'row')}{f' in {target.name}' if target else ''}")
     if not (written or broken or errors):
-        click.echo(f"no selector matched in job {source.name}; to select another job, run: swarm parse JOB", err=True)
+        print_notice(f"no selector matched in job {source.name}; to select another job, run: swarm parse JOB")
     report_invalid_rows(broken)
     for field in repairs.done:
-        click.echo(f"{field} was found again, so its warning is cleared", err=True)
+        print_notice(f"{field} was found again, so its warning is cleared")
     if repairs.done:
-        click.echo(f"only this output was repaired: swarm results {job} still returns the original rows", err=True)
+        print_notice(f"only this output was repaired: swarm results {job} still returns the original rows")
     for error in errors:
         print_error(error)
     return EXIT_REFUSED if errors else 0

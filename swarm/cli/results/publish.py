@@ -9,7 +9,7 @@ from typing import IO, TYPE_CHECKING
 
 import click
 
-from swarm.cli.base import Command, expect_job, print_warning
+from swarm.cli.base import Command, expect_job, print_notice, print_warning
 from swarm.cli.results.archives import Source, ipfs_options, open_job, open_node, report_archive, report_gaps
 from swarm.errors import ConfigurationError, SwarmError
 from swarm.formatting import shell
@@ -61,7 +61,7 @@ def publish(*, job: str, yes: bool, allow_secrets: bool, ipfs: str, ipfs_timeout
             )
         size = format_size(os.fstat(file.fileno()).st_size)
         contents = f"{number_of(archive.pages, 'page')}, {number_of(archive.rows, 'row')}, {size}"
-        click.echo(f"job {archive.job.name or archive.job.id}: {counts_text(archive.job)}; {contents}", err=True)
+        print_notice(f"job {archive.job.name or archive.job.id}: {counts_text(archive.job)}; {contents}")
         report_archive(archive)
         print_warnings(archive.job.warnings)
         report_budget_stop(archive.job)
@@ -73,7 +73,7 @@ def publish(*, job: str, yes: bool, allow_secrets: bool, ipfs: str, ipfs_timeout
             click.confirm(f"Publish it through {ipfs}? This cannot be undone.", abort=True, err=True)
         node.pin(file, archive.cid)
     click.echo(archive.cid)
-    click.echo(f"pinned; read it with: swarm results ipfs://{archive.cid}", err=True)
+    print_notice(f"pinned; read it with: swarm results ipfs://{archive.cid}")
 
 
 def _write(source: Source, file: IO[bytes]) -> tuple[WrittenArchive, list[str]]:

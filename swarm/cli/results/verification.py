@@ -7,9 +7,7 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-import click
-
-from swarm.cli.base import print_warning
+from swarm.cli.base import print_notice, print_warning
 from swarm.cli.results.archives import open_archive, report_gaps
 from swarm.errors import InvalidArchive
 
@@ -85,7 +83,7 @@ def verify_archive(argument: str, signer: str | None, ipfs: str, timeout_s: floa
     print_warnings(job.warnings)
     report_budget_stop(job)
     report_gaps(job)
-    click.echo("every block and the signature are valid", err=True)
+    print_notice("every block and the signature are valid")
     if signer is None:
         print_warning("anyone can sign an archive; pass --signer with the key of a swarm that you trust")
 

@@ -5,6 +5,7 @@ trio and the cryptography libraries are imported only when the worker starts, to
 
 from __future__ import annotations
 
+import difflib
 import os
 import sys
 from collections.abc import Callable, Sequence
@@ -135,6 +136,8 @@ def worker(link: str | None, discover: bool, **options: Any) -> None:
     """
     if discover and link is not None:
         raise click.UsageError("--discover and LINK cannot be used together")
+    if link is not None and (commands := difflib.get_close_matches(link, COMMANDS)):
+        raise click.UsageError(f"{link} is not a join link; did you mean 'swarm-worker {commands[0]} [OPTIONS]'?")
     settings = load(WorkerSettings, options, os.environ, other_prefixes=(ROOT_PREFIX,))
     import_lean("httpx", "structlog")
     parser = None

@@ -452,7 +452,7 @@ def test_terminal_progress_fits_width_and_is_erased(
     shown, _, rest = result.err.rpartition(ERASED)
     assert "0 of 1,200 tasks" in shown
     assert max(map(len, re.split(r"[\r\n]+", re.sub(ESCAPES, "", shown)))) <= 40
-    assert rest.startswith("done in")
+    assert rest.startswith("done: 1200 completed")
 
 
 def test_watch_without_jobs_suggests_submit(swarm: Swarm) -> None:

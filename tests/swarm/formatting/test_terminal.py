@@ -18,6 +18,7 @@ from hypothesis import strategies as st
 from swarm.formatting.terminal import escape_line, escape_text, fit, wrap
 from tests.patience import TEST_TIMEOUT_S
 from tests.sites import open_site, reply
+from tests.terminal import read_screen
 from tests.tied import tied
 
 HOSTILE = "a\x1b]0;T\x07\x9b2J\u202eb"
@@ -124,6 +125,11 @@ def test_ordinary_text_is_unchanged() -> None:
 @given(st.text())
 def test_escaped_json_has_the_same_value(text: str) -> None:
     assert json.loads(escape_text(json.dumps([text], ensure_ascii=False, indent=2))) == [text]
+
+
+def test_notices_are_wrapped_on_a_terminal() -> None:
+    program = "from swarm.cli.base import print_notice; print_notice('word ' * 20)"
+    assert read_screen([sys.executable, "-c", program]) == [" ".join(["word"] * 16), "  word word word word"]
 
 
 def test_prose_is_wrapped_on_a_terminal_and_commands_are_not() -> None:

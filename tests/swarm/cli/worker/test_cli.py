@@ -39,6 +39,12 @@ def test_help_shows_every_setting_examples_and_exit_codes(capsys: pytest.Capture
     assert "Another process is using the data directory" in output
 
 
+@pytest.mark.parametrize("arguments", [["stats"], ["--name", "attic", "status"]])
+def test_misspelt_or_misplaced_command_is_explained(capsys: pytest.CaptureFixture[str], arguments: list[str]) -> None:
+    assert main(arguments) == 2
+    assert "did you mean 'swarm-worker status [OPTIONS]'?" in capsys.readouterr().err
+
+
 def test_link_can_be_read_from_stdin(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
