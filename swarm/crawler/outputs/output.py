@@ -18,7 +18,7 @@ import orjson
 
 from swarm.crawler.outputs.destination import Destination
 from swarm.crawler.outputs.formats import FORMATS
-from swarm.crawler.outputs.incomplete import check_rows
+from swarm.crawler.outputs.incomplete import check_rows, describe_kept_output
 from swarm.crawler.outputs.markdown.documents import is_document
 from swarm.crawler.outputs.spool import Spool, spool_directory
 from swarm.crawler.outputs.target import ARCHIVE_FORMATS, DATABASES, MARKDOWN_FILE, MARKDOWN_FOLDER, Target
@@ -233,6 +233,8 @@ class _Folder(_File):
     def _replace(self, rows: Iterable[dict[str, Any]], *, may_shrink: bool) -> int:
         if not may_shrink:
             check_rows(self._target, len(self._folder.list_pages()), filter(is_document, rows))
+            if lost := self._folder.list_lost_urls(rows):
+                raise describe_kept_output(self._target.name, f"it would delete the page of {lost[0]}")
         if not self._force:
             self._folder.check_selection(rows)
         return self._folder.write(rows)

@@ -69,12 +69,14 @@ class Folder:
         entries = (line.partition("  ") for line in self._read_index())
         return {path: page for digest, _, path in entries if (page := self._read_page(path)) and page.digest == digest}
 
+    def list_lost_urls(self, rows: Iterable[Row]) -> list[str]:
+        """Return the URLs of the pages that writing the rows would delete."""
+        urls = {url for row in rows if is_document(row) for url in list_urls(row)}
+        return [page.url for page in self.list_pages().values() if page.url not in urls]
+
     def check_selection(self, rows: Iterable[Row]) -> None:
         """Raise ``BadRun`` if writing the rows would delete pages of another selection."""
-        if self._header in self._read_index():
-            return
-        urls = {url for row in rows if is_document(row) for url in list_urls(row)}
-        if lost := [page.url for page in self.list_pages().values() if page.url not in urls]:
+        if self._header not in self._read_index() and (lost := self.list_lost_urls(rows)):
             raise BadRun(
                 f"{self._location} was not changed because this run would delete {number_of(len(lost), 'page')} "
                 f"saved with other URLs or options, such as {lost[0]}",

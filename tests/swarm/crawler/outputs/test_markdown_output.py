@@ -227,6 +227,15 @@ def test_an_incomplete_run_keeps_a_complete_output(swarm, api, output):
     assert [*read_files().values()] == ["new"]
 
 
+def test_new_pages_do_not_make_up_for_a_failed_one(swarm, api):
+    swarm("results", run_job(swarm, api, "old", "old"), "-o", "docs/")
+
+    result = swarm("results", run_job(swarm, api, "new", None, "new"), "-o", "docs/")
+
+    assert f"it would delete the page of {SITE}/1" in result.err
+    assert read_files() == {"docs/0.md": "old", "docs/1.md": "old"}
+
+
 def test_another_job_deletes_pages_only_when_accepted(swarm, api):
     swarm("results", run_job(swarm, api, "old", "old"), "-o", "docs/")
     job = run_job(swarm, api, "new")
