@@ -90,7 +90,8 @@ def load_executors(
             if f"{MOVED.get(module, module)}:{name}" != BUILT_IN[plugin.name]:
                 log.warning("executor_left_out", kind=plugin.name, plugin=plugin.value, why="the kind is built in")
         elif not _KIND.fullmatch(plugin.name):
-            log.warning("executor_left_out", kind=plugin.name, plugin=plugin.value, why="invalid kind name")
+            why = f"invalid kind name: it must match {_KIND.pattern}"
+            log.warning("executor_left_out", kind=plugin.name, plugin=plugin.value, why=why)
         else:
             by_kind[plugin.name] = plugin
     return Executors(by_kind, extra or {})

@@ -176,8 +176,8 @@ def unknown_worker(wanted: str) -> Refusal:
     """Return the error for an unknown or ambiguous worker ID."""
     return Refusal(
         RefusalCode.NOT_FOUND,
-        f"worker {wanted[:120]} is unknown or ambiguous; list addresses with swarm workers, and if "
-        "several workers share one, use the ADDRESS:INSTANCE shown by swarm workers --json",
+        f"worker {wanted[:120]} is unknown or ambiguous; use its full address from swarm workers --json, "
+        "or ADDRESS:INSTANCE if several workers share one",
     )
 
 
