@@ -40,6 +40,7 @@ function createActions(page, history) {
   let hasClicked = false;
   let mostButtons = 0;
   let idleClicks = 0;
+  let isLoadMore = false;
 
   const getLabel = (button) => button.textContent.replace(/[\d\s,.]+/g, "");
   const findButtons = (selector) =>
@@ -140,10 +141,13 @@ function createActions(page, history) {
     },
 
     record() {
-      const { lost, added, hasNewRows, ...change } = history.record(action);
+      const { lost, added, hasNewRows, hasAppended, ...change } = history.record(action);
+      isLoadMore ||= hasAppended && Boolean(action.button) && !action.rowButton;
       // What one click has shown and the next has removed, such as a dialog, is lost however little it is.
+      // Beside a button that appends rows, it is a ticker.
       const isOverwritten =
         action.button &&
+        !isLoadMore &&
         !hasNewRows &&
         !change.hasReplaced &&
         added.length > 0 &&

@@ -36,7 +36,7 @@ class _Change(msgspec.Struct, frozen=True, rename="camel"):
     has_replaced: bool
     #: It removed other content.
     has_lost: bool
-    #: It brought back an earlier state of the page.
+    #: It brought back earlier content, not counting clocks and tickers.
     is_repeat: bool
 
 

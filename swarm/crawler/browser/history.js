@@ -23,6 +23,8 @@ function createHistory(copyPage, rowSelector) {
   // For each element, the attributes that it had when it was last displayed, or null if it has always been hidden.
   const displayed = new WeakMap();
   let current = null;
+  // The size and the earlier texts of the largest list that clicks have added rows to.
+  const mainList = { size: 0, texts: new Set() };
 
   // States
 
@@ -205,9 +207,8 @@ function createHistory(copyPage, rowSelector) {
     const hasUpdated = action.isScroll && isInPlace(before, after);
     change.dropped.push(...(hasUpdated ? [] : before.texts), ...dropped.flatMap((node) => collect(node, "texts")));
     change.kept += kept.length;
-    change.hasNewRows ||= arrived.some(
-      (child) => !isPlaceholder(child) && (kept.length > 0 || isRow(child) || holdsRows(child)),
-    );
+    const isNewRow = (child) => !isPlaceholder(child) && (kept.length > 0 || isRow(child) || holdsRows(child));
+    if (arrived.some(isNewRow)) change.lists.push({ before, size: measure(after), hasReplaced: kept.length > 0 });
   }
 
   const measure = (node) =>
@@ -234,6 +235,7 @@ function createHistory(copyPage, rowSelector) {
         hasChanged: false,
         hasGrown: false,
         hasNewRows: false,
+        hasAppended: false,
         hasReplaced: false,
         isRepeat: false,
         lost: [],
@@ -255,19 +257,29 @@ function createHistory(copyPage, rowSelector) {
         (!after.isNew || (!added.length && after.size < before.size))
       ) {
         current = before;
-        return { ...result, isRepeat: !after.isNew && added.some((text) => !PLACEHOLDER.test(text)) };
+        // Clocks, tickers and carousels also return to earlier values.
+        const isContent = (text) =>
+          mainList.size ? mainList.texts.has(text) && !PLACEHOLDER.test(text) : isLasting(text);
+        return { ...result, isRepeat: !after.isNew && added.some(isContent) };
       }
       const size = measure(before);
-      const change = { dropped: [], kept: 0, hasNewRows: hasRevealed && Boolean(action.button) };
+      const change = { dropped: [], kept: 0, lists: [] };
       merge(before, after, action, change, false);
+      const [list] = change.lists.sort((a, b) => b.size - a.size);
+      const hasNewRows = Boolean(list || (hasRevealed && action.button));
+      if (action.button && list?.size > mainList.size) {
+        mainList.size = list.size;
+        for (const text of collect(list.before, "texts")) mainList.texts.add(text);
+      }
       const shown = new Set(newTexts);
       const lost = change.dropped.filter((text) => !shown.has(text) && isLasting(text));
-      const hasGrown = after.isNew && (measure(after) > size || change.hasNewRows);
+      const hasGrown = after.isNew && (measure(after) > size || hasNewRows);
       return {
         ...result,
         hasChanged: hasChanged || hasRevealed,
         hasGrown,
-        hasNewRows: change.hasNewRows,
+        hasNewRows,
+        hasAppended: list?.hasReplaced === false,
         hasReplaced: change.kept > 0,
         lost,
         added: added.filter(isLasting),

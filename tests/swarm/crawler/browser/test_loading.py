@@ -97,6 +97,33 @@ async def test_lists_that_grow_are_loaded_to_their_end():
     assert summarize(await render_all(cases)) == dict.fromkeys(cases, (items(30), (), False))
 
 
+async def test_tickers_are_not_mistaken_for_the_list():
+    # The ticker advances with each click, as it would if its timer happened to fire then.
+    ticker = """let ticks = 0; const tick = () => $('aside').innerHTML = values[ticks++ % values.length]; tick();
+        document.addEventListener('click', tick);"""
+    more = "load(); let n = 0; $('button').onclick = () => ++n != 2 && count < 30 && load();"
+    circular = REPLACE + PAGER.replace("at++", "at = 1 - at")
+    sources = {
+        "clock": (["<span>12</span>:<span>00</span>", "<span>12</span>:<span>01</span>"], more),
+        "news": (["Rain today", "Sun tomorrow", "Snow on Monday"], more),
+        "carousel": (["<h3>Hats</h3><h3>Shoes</h3>", "<h3>Bags</h3><h3>Belts</h3>"], more),
+        "circular": (["Rain today", "Sun tomorrow"], circular),
+    }
+    cases = {
+        name: (
+            f"const values = {json.dumps(values)}; {ticker} {source}",
+            f"{BUTTON}<aside></aside>",
+            {"click": "button"},
+        )
+        for name, (values, source) in sources.items()
+    }
+
+    warning = "clicking 'button' returned to earlier rows; make --click match only the Next button"
+    assert summarize(await render_all(cases)) == dict.fromkeys(cases, (items(30), (), False)) | {
+        "circular": (items(8), (warning,), False)
+    }
+
+
 async def test_virtual_lists_give_each_row_once():
     recycle = """const draw = (rows) => rows.forEach((n) => {
         const row = list.children[n % 6] ?? list.appendChild(document.createElement('p'));
