@@ -7,7 +7,9 @@ from typing import Final, NamedTuple
 from rendezvous.ledger.db.reading import Reader
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.base import Operation, WorkerRef
+from rendezvous.ledger.models.rows import decode_requirements
 from rendezvous.ledger.state.transaction import Transaction
+from swarm.wire.tasks import PUBLIC_ONLY_LABEL
 
 __all__: list[str] = []
 
@@ -59,11 +61,15 @@ class RobotsReader(Reader):
         rows = self._database.rows(sql, origins=origins)
         return {row.origin: StoredRobots(*row) for row in rows if row.fetched_at >= since}
 
-    def held_hosts(self, worker: WorkerRef) -> list[str]:
-        """Return the hosts of a worker's active tasks."""
+    def held_hosts(self, worker: WorkerRef) -> set[tuple[str, bool]]:
+        """Return the host of each of a worker's active tasks, and whether the task is ``public-only``."""
         sql = """
-            SELECT (SELECT hosts.host FROM lanes JOIN hosts ON hosts.n = lanes.host WHERE lanes.n = tasks.lane) AS host
+            SELECT (SELECT hosts.host FROM lanes JOIN hosts ON hosts.n = lanes.host WHERE lanes.n = tasks.lane) AS host,
+                (SELECT key FROM lanes JOIN demands ON demands.n = lanes.demand WHERE lanes.n = tasks.lane) AS demand
             FROM tasks WHERE status = 'active'
             AND worker = (SELECT n FROM workers WHERE address = :address AND instance = :instance)
         """
-        return [row.host for row in self._database.rows(sql, address=worker.address, instance=worker.instance)]
+        rows = self._database.rows(sql, address=worker.address, instance=worker.instance)
+        demands = {row.demand for row in rows}
+        public = {demand for demand in demands if PUBLIC_ONLY_LABEL in decode_requirements(demand).requires.labels}
+        return {(row.host, row.demand in public) for row in rows}

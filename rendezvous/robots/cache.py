@@ -74,7 +74,9 @@ log = structlog.get_logger()
 class _CacheEntry:
     """The cached rules or error for one origin. Times are on the cache's monotonic clock."""
 
+    key: str
     proxy: str | None = attrs.field(default=None, repr=False)
+    public_only: bool = False
     fetch: asyncio.Task[None] | None = None
     fetch_started_at: float = 0.0
     rules: str | None = None
@@ -132,6 +134,7 @@ class RobotsCache:
             allow_unresolved=allow_unresolved,
             resolve=resolve,
         )
+        self._public_guard = Guard(resolve=resolve)
         #: Also used for the root's other requests to sites.
         self.access: Final = SiteAccess(agent=agent, guard=guard, tls=tls, signer=signer)
         self._timeout_s = timeout_s
@@ -143,12 +146,15 @@ class RobotsCache:
         self._origins: OrderedDict[str, _CacheEntry] = OrderedDict()
         self._fetches = asyncio.Semaphore(limit_to_descriptors(MAX_FETCHES))
 
-    async def rules(self, origin: str, *, proxy: str | None = None) -> RobotsAnswer | Refusal:
+    async def rules(
+        self, origin: str, *, proxy: str | None = None, public_only: bool = False
+    ) -> RobotsAnswer | Refusal:
         """Return an origin's rules for our user agent.
 
         Args:
             origin: ``scheme://host[:port]``.
             proxy: The URL of a proxy to fetch through. The result is cached for that proxy only.
+            public_only: Refuse private addresses even if the cache allows them. The result is then cached separately.
 
         Returns:
             The rules and their remaining lifetime, or a ``bad_url`` or ``robots_unavailable`` rejection. In the latter,
@@ -160,7 +166,7 @@ class RobotsCache:
             name = origin_of(canonical_or_refused(origin))
         except TaskFailed as exc:
             return Refusal(RefusalCode.BAD_URL, f"invalid origin: {exc.detail}")
-        entry = self._get_entry(name, proxy)
+        entry = self._get_entry(name, proxy, public_only=public_only and self.access.guard != self._public_guard)
         if entry.fetch is None and self._clock() >= entry.expires_at:
             entry.fetch_started_at = self._clock()
             entry.fetch = asyncio.create_task(self._refresh(name, entry))
@@ -191,7 +197,7 @@ class RobotsCache:
         if entry.is_delegated or entry.refusal is not None:
             return False
         entry.is_delegated = True
-        return not await self._load(origin, entry) and entry.fetch is None
+        return not await self._load(entry) and entry.fetch is None
 
     async def accept(self, origin: str, rules: str) -> None:
         """Cache the rules that a trusted worker has downloaded, unless the root has fetched the file meanwhile."""
@@ -215,22 +221,22 @@ class RobotsCache:
 
     async def _refresh(self, name: str, entry: _CacheEntry) -> None:
         try:
-            if not await self._load(_cache_key(name, entry.proxy), entry):
+            if not await self._load(entry):
                 async with self._fetches:
                     await self._fetch(name, entry)
         finally:
             entry.fetch = None
             self._evict()
 
-    async def _load(self, key: str, entry: _CacheEntry) -> bool:
+    async def _load(self, entry: _CacheEntry) -> bool:
         """Load the last known rules from the store, and return whether they are fresh."""
-        if self._store is None or (found := await self._store.load(key)) is None:
+        if self._store is None or (found := await self._store.load(entry.key)) is None:
             return False
         stored, age_s = found
         entry.rules, entry.crawl_delay_s = stored.rules, stored.crawl_delay_s
         if age_s >= CACHE_TTL_S:
             return False
-        await self._record_success(key, entry, fresh_s=CACHE_TTL_S - age_s)
+        await self._record_success(entry, fresh_s=CACHE_TTL_S - age_s)
         return True
 
     async def _fetch(self, name: str, entry: _CacheEntry) -> None:
@@ -239,7 +245,7 @@ class RobotsCache:
             hop = await fetch_robots(
                 name,
                 agent=self.access.agent,
-                guard=self.access.guard,
+                guard=self._public_guard if entry.public_only else self.access.guard,
                 tls=self.access.tls,
                 timeout_s=self._timeout_s,
                 signer=self.access.signer,
@@ -258,18 +264,17 @@ class RobotsCache:
         await self._save(name, entry, b"" if hop is None else hop.body, status=hop.status if hop else None)
 
     async def _save(self, name: str, entry: _CacheEntry, body: bytes, *, status: int | None = None) -> None:
-        key = _cache_key(name, entry.proxy)
         is_long = len(body) > LONG_RULES_CHARS
         rules, crawl_delay_s = await asyncio.to_thread(_parse_rules, body) if is_long else _parse_rules(body)
         entry.rules, entry.crawl_delay_s = rules, crawl_delay_s
         if self._store is not None:
-            self._store.save(key, rules, crawl_delay_s)
-        await self._record_success(key, entry, fresh_s=CACHE_TTL_S)
+            self._store.save(entry.key, rules, crawl_delay_s)
+        await self._record_success(entry, fresh_s=CACHE_TTL_S)
         log.info("robots_read", origin=name, status=status, rules_chars=len(rules))
 
-    async def _record_success(self, key: str, entry: _CacheEntry, *, fresh_s: float) -> None:
-        if key in self._outages:
-            await asyncio.to_thread(self._outages.clear, key)
+    async def _record_success(self, entry: _CacheEntry, *, fresh_s: float) -> None:
+        if entry.key in self._outages:
+            await asyncio.to_thread(self._outages.clear, entry.key)
         entry.refusal, entry.expires_at, entry.is_delegated = None, self._clock() + fresh_s, False
 
     def _record_unreachable(self, name: str, entry: _CacheEntry, failure: HostUnreachable) -> None:
@@ -283,9 +288,7 @@ class RobotsCache:
         self, name: str, entry: _CacheEntry, failure: TaskFailed, retry_after_s: float | None
     ) -> None:
         now = self._wall_clock()
-        outage = await asyncio.to_thread(
-            self._outages.record_failure, _cache_key(name, entry.proxy), now=now, rules=entry.rules
-        )
+        outage = await asyncio.to_thread(self._outages.record_failure, entry.key, now=now, rules=entry.rules)
         delay_s = backoff_delay(FIRST_RETRY_S, MAX_RETRY_S, retries=outage.failures - 1)
         is_lost = now - outage.since >= LOST_AFTER_S
         is_final = outage.failures >= (MAX_FAILURES if outage.rules is None else MAX_FAILURES_IF_KNOWN)
@@ -308,9 +311,9 @@ class RobotsCache:
             failures=outage.failures,
         )
 
-    def _get_entry(self, name: str, proxy: str | None) -> _CacheEntry:
-        key = _cache_key(name, proxy)
-        entry = self._origins.setdefault(key, _CacheEntry(proxy=proxy))
+    def _get_entry(self, name: str, proxy: str | None, *, public_only: bool = False) -> _CacheEntry:
+        key = _cache_key(name, proxy) + (" public" if public_only else "")
+        entry = self._origins.setdefault(key, _CacheEntry(key=key, proxy=proxy, public_only=public_only))
         self._origins.move_to_end(key)
         self._evict()
         return entry

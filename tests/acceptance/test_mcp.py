@@ -307,9 +307,20 @@ def test_a_public_site_cannot_lead_to_a_private_address(session, site, pages, in
 
     assert [(row["title"], row["secret"]) for row in rows] == [("Home", None)]
     assert not status["complete"]
-    assert set(intranet.paths) <= {"/robots.txt"}  # from the root
+    assert intranet.paths == []
     assert all("public-only" in task.requires.labels for task in operator.tasks(job=status["job"]))
     assert sorted("public-only" in worker["labels"] for worker in operator.workers()) == [False, True]
+
+
+def test_the_root_follows_robots_txt_to_a_private_address_only_for_other_jobs(session, site, pages, intranet, operator):
+    pages |= {"/robots.txt": redirect(f"{intranet.url}/rules"), "/": page("Teas")}
+    with pytest.raises(ToolError, match="address_refused"):
+        session.call("read_page", url=site.url)
+    assert intranet.paths == []
+
+    job = start_crawl(operator, CrawlRules(start=(f"{site.url}/",), scope="page"), {})
+    until(lambda: operator.job(job).done, "the user's crawl")
+    assert (operator.job(job).counts["completed"], intranet.paths) == (1, ["/rules"])
 
 
 def test_only_the_keys_own_mcp_jobs_are_accessible(root, session, site, pages, operator):

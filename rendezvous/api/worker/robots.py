@@ -4,7 +4,8 @@ Several tasks for a host may be granted before its ``Crawl-delay`` is known. The
 them.
 
 Lookups for sites where the worker holds no task (redirect targets) have a low rate limit, so that a worker cannot make
-the root contact arbitrary sites in bulk.
+the root contact arbitrary sites in bulk. A lookup for a ``public-only`` task never reaches a private address, even if
+the root allows them.
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ from swarm.urls.canonical import canonical, host_of
 from swarm.web.transfer import origin_of
 from swarm.wire import ProxiedRobotsRequest, RobotsAnswer
 from swarm.wire.fetching import RobotsBatchRequest, RobotsBatchResponse
+from swarm.wire.tasks import PUBLIC_ONLY_LABEL
 
 #: Maximum retry delay sent to a worker. The ledger enforces the full delay.
 MAX_WAIT_S: Final = 60.0
@@ -38,9 +40,11 @@ async def robots(server: ApiServer, call: Call) -> RobotsAnswer | Refusal:
     """Get the robots.txt rules that apply to the swarm's user agent on an origin."""
     origin = canonical(call.queries["origin"])
     is_cached = server.robots.get_cached(origin_of(origin))
-    if not is_cached and (refusals := await _limit_unrelated_lookups(server, call, [origin])):
+    refusals, public = await _check_lookups(server, call, [] if is_cached else [origin])
+    if refusals:
         return refusals[origin]
-    return await _apply_to_host(server, call, host_of(origin), await server.robots.rules(origin))
+    result = await server.robots.rules(origin, public_only=origin in public)
+    return await _apply_to_host(server, call, host_of(origin), result)
 
 
 async def robots_batch(server: ApiServer, call: Posted[RobotsBatchRequest]) -> RobotsBatchResponse | Refusal:
@@ -55,12 +59,12 @@ async def robots_batch(server: ApiServer, call: Posted[RobotsBatchRequest]) -> R
                 await server.robots.accept(name, call.body.downloaded[origin])
             if server.robots.needs_fetch(name):
                 uncached[origin] = name
-    refusals = await _limit_unrelated_lookups(server, call, uncached)
+    refusals, public = await _check_lookups(server, call, uncached)
     offered = [*uncached.keys() - refusals.keys()] if is_trusted and call.body.can_download else []
     delegated = tuple(
         compress(offered, await asyncio.gather(*(server.robots.delegate(uncached[key]) for key in offered)))
     )
-    results = await _look_up_ready(server, set(call.body.origins).difference(refusals, delegated))
+    results = await _look_up_ready(server, set(call.body.origins).difference(refusals, delegated), public)
     limiting = [origin for origin, result in results.items() if _may_limit_host(result)]
     applied = await asyncio.gather(
         *(_apply_to_host(server, call, host_of(origin), results[origin]) for origin in limiting)
@@ -76,12 +80,14 @@ async def robots_batch(server: ApiServer, call: Posted[RobotsBatchRequest]) -> R
     return response
 
 
-async def _look_up_ready(server: ApiServer, origins: Collection[str]) -> dict[str, RobotsAnswer | Refusal]:
+async def _look_up_ready(
+    server: ApiServer, origins: Collection[str], public: Collection[str]
+) -> dict[str, RobotsAnswer | Refusal]:
     """Return the results that arrive in time. The other fetches continue in the background."""
     results: dict[str, RobotsAnswer | Refusal] = {}
 
     async def look_up(origin: str) -> None:
-        results[origin] = await server.robots.rules(origin)
+        results[origin] = await server.robots.rules(origin, public_only=origin in public)
 
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(_BATCH_WAIT_S):
@@ -98,9 +104,10 @@ async def proxied_robots(server: ApiServer, call: Posted[ProxiedRobotsRequest]) 
     origin, proxy, worker = canonical(call.body.origin), call.body.proxy, call.identity.worker
     if worker is None or not await server.ledger.call(HoldsProxy(worker=worker, proxy=proxy)):
         return Refusal(RefusalCode.FORBIDDEN, "this worker holds no task that uses this proxy")
-    if refusals := await _limit_unrelated_lookups(server, call, [origin]):
+    refusals, public = await _check_lookups(server, call, [origin])
+    if refusals:
         return refusals[origin]
-    result = await server.robots.rules(origin, proxy=proxy)
+    result = await server.robots.rules(origin, proxy=proxy, public_only=origin in public)
     # All jobs share a host's rate limit, so only a response that the proxy cannot forge may change it.
     is_response = isinstance(result, RobotsAnswer) or (result.details or {}).get("reason") == Reason.HTTP_5XX
     if is_response and origin.startswith("https:"):
@@ -130,14 +137,25 @@ async def _granted_before_delay(server: ApiServer, call: Call, host: str) -> boo
     return worker is not None and await server.ledger.read(lambda reader: reader.predates_crawl_delay(worker, host))
 
 
-async def _limit_unrelated_lookups(server: ApiServer, call: Call, origins: Collection[str]) -> dict[str, Refusal]:
-    """Apply the lookup rate limit to the origins where the worker holds no task, and return the rejections."""
+async def _check_lookups(
+    server: ApiServer, call: Call, origins: Collection[str]
+) -> tuple[dict[str, Refusal], set[str]]:
+    """Return the lookups that exceed the rate limit for unrelated sites, and the origins that must be public."""
     worker = call.identity.worker
-    hosts = await server.ledger.read(lambda reader: reader.held_hosts(worker), brief=True) if worker and origins else []
-    domains = {host.removeprefix("www.") for host in hosts}  # many domains redirect to or from www
-    return {
+    held = (
+        await server.ledger.read(lambda reader: reader.held_hosts(worker), brief=True) if worker and origins else set()
+    )
+    domains = {host.removeprefix("www.") for host, _ in held}  # many domains redirect to or from www
+    refusals = {
         origin: refusal
         for origin in origins
         if host_of(origin).removeprefix("www.") not in domains
         and (refusal := server.limiter.charge_stray(call.identity.digest, held_hosts=len(domains)))
     }
+    if held:
+        is_restricted = any(public_only for _, public_only in held)
+    else:  # the task may have just been cancelled
+        known = worker and server.fleet.get(worker)
+        is_restricted = known is not None and PUBLIC_ONLY_LABEL in known.facts.labels
+    # Any task may have been redirected to an origin, so only an unrestricted task for the same host is an exception.
+    return refusals, {origin for origin in origins if is_restricted and (host_of(origin), False) not in held}

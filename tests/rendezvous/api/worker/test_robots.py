@@ -8,8 +8,9 @@ import threading
 from pathlib import Path
 from typing import Any
 
+import swarm
 from rendezvous.api.http.rate_limit import Limits, RateLimiter
-from swarm.wire import NewTask
+from swarm.wire import Hello, NewTask, Requires
 from tests.patience import TEST_TIMEOUT_S
 from tests.rendezvous.api_harness import Caller, running_api
 from tests.sites import Page, Site, certificate, head, open_site, reply
@@ -124,6 +125,32 @@ async def test_only_a_trusted_worker_may_download_the_rules_for_the_root(tmp_pat
             assert response["rules"][forged]["rules"] == ""
 
     assert [site.paths for site in sites] == [[], [], ["/robots.txt"], ["/robots.txt"]]
+
+
+async def test_lookup_for_a_public_only_task_reaches_no_private_address(tmp_path: Path) -> None:
+    with open_site({}) as site, open_site({}) as redirect_target:
+        async with running_api(tmp_path, host_rate=0.0, allow_private=True) as api:
+            alice = await api.worker("alice")
+            await api.submit(api.operator, urls=(f"{site.url}/",), requires=Requires(labels=("public-only",)))
+            hello = Hello(version=swarm.__version__, kinds={"noop": "1"}, slots=9, labels=("public-only",))
+            (grant,) = (await alice.poll(free=9, want=9, hello=hello))["grants"]
+
+            async def is_refused(origin: str) -> bool:
+                while not any((batch := (await alice.post("/v1/robots/batch", {"origins": [origin]})).data).values()):
+                    pass  # the root is still downloading
+                assert ((await alice.get(f"/v1/robots?origin={origin}")).status == 200) == (origin in batch["rules"])
+                return bool(batch["errors"]) and batch["errors"][origin]["details"] == {"reason": "address_refused"}
+
+            assert await is_refused(site.url)
+            assert await is_refused(redirect_target.url)
+            await api.operator.post(f"/v1/tasks/{grant['task']['id']}/cancel", {})
+            assert await is_refused(redirect_target.url)
+            assert site.paths == redirect_target.paths == []
+
+            await submit(api.operator, site, 1)
+            await alice.poll(free=9, want=9)
+            assert not await is_refused(site.url)
+            assert not await is_refused(redirect_target.url)
 
 
 def test_limit_on_unrelated_lookups_grows_with_the_hosts_held() -> None:
