@@ -145,7 +145,10 @@ async def build_server(
     async def recall(ref: WorkerRef) -> SeenWorker | None:
         return await ledger.read(lambda reader: reader.worker(ref))
 
-    fleet = Fleet(clock=time.monotonic, fits=fits, recall=recall)
+    async def recall_peer_id(ref: WorkerRef) -> str | None:
+        return await ledger.read(lambda reader: reader.worker_peer_id(ref), brief=True)
+
+    fleet = Fleet(clock=time.monotonic, fits=fits, recall=recall, recall_peer_id=recall_peer_id)
     ledger.is_cut_off = fleet.is_silent
     await ledger.call(ReleaseUntrusted())
     fleet.set_trusted(await ledger.read(lambda reader: reader.trusted_addresses()))

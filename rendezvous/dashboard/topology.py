@@ -1,7 +1,7 @@
 """The swarm's graph of roots and workers, built from the workers' reports.
 
-Reports are untrusted. A worker determines only its own status, and a connection to another worker is dropped if that
-worker's report contradicts it.
+Reports are untrusted. A worker determines only its own status, its peer ID is the one that it proved at enrolment, and
+a connection to another worker is dropped if that worker's report contradicts it.
 """
 
 from __future__ import annotations
@@ -102,7 +102,7 @@ def _classify(worker: Worker) -> str:
 
 
 def find_connections(nodes: Sequence[Node]) -> Connections:
-    """Return the connections between nodes. If several claim one peer ID, the first that is online has it."""
+    """Return the connections between nodes. If several share one peer key, the first that is online has it."""
     indexes: dict[str | None, int] = {}
     for index, node in enumerate(nodes):
         if node.is_online:

@@ -47,6 +47,7 @@ class Fleet:
         clock: returns monotonic seconds.
         fits: checks a worker's capabilities against a task kind and its requirements.
         recall: loads a worker's saved status from the ledger.
+        recall_peer_id: loads the peer ID that a worker enrolled with.
     """
 
     def __init__(
@@ -55,10 +56,12 @@ class Fleet:
         clock: Callable[[], float],
         fits: Callable[[WorkerFacts, str, Requires], bool],
         recall: Callable[[WorkerRef], Awaitable[SeenWorker | None]] = _load_nothing,
+        recall_peer_id: Callable[[WorkerRef], Awaitable[str | None]] = _load_nothing,
     ) -> None:
         self._clock = clock
         self._fits = fits
         self._load_worker = recall
+        self._load_peer_id = recall_peer_id
         self.load_meter: Final = LoadMeter(clock)
         self._workers: dict[WorkerRef, Worker] = {}
         #: The worker and expiry time of each task reservation, oldest first.
@@ -127,7 +130,10 @@ class Fleet:
         """
         if ref not in self._workers:
             saved = await self._load_worker(ref)
-            if saved is not None and ref not in self._workers:
+            if saved is None:  # it was removed, or has just enrolled at another root
+                peer_id = await self._load_peer_id(ref)
+                self._workers.setdefault(ref, Worker(ref=ref, payout=payout, peer_id=peer_id))
+            elif ref not in self._workers:
                 self.load((saved,))
         return self.get_or_create(ref, payout)
 
@@ -142,14 +148,13 @@ class Fleet:
         return ref in self._workers
 
     def record_hello(self, worker: Worker, hello: Hello) -> None:
-        """Record the capabilities in a worker's hello."""
+        """Record the capabilities in a worker's hello. Its peer ID is ignored, because only an enrolment proves one."""
         worker.hello = hello
         worker.facts = msgspec.structs.replace(
             facts_of(hello), prefix=worker.facts.prefix, is_trusted=worker.ref.address in self.trusted
         )
         worker.introduced = self._introduced_at = self._clock()
         worker.slots = hello.slots
-        worker.peer_id = hello.peer_id or worker.peer_id
         worker.unsaved = True
 
     def set_trusted(self, trusted: frozenset[Address]) -> None:

@@ -120,6 +120,12 @@ class WorkerReader(Reader):
         row = self._database.row(sql, address=worker.address, instance=worker.instance)
         return None if row is None else seen_worker(row)
 
+    def worker_peer_id(self, worker: WorkerRef) -> str | None:
+        """Return the peer ID that a worker enrolled with, even if it has no saved status."""
+        sql = "SELECT peer_id FROM workers WHERE address = :address AND instance = :instance"
+        row = self._database.row(sql, address=worker.address, instance=worker.instance)
+        return None if row is None else row.peer_id
+
     def signing_keys(self, *, seen_since: float) -> list[SigningKey]:
         """Return the request-signing keys of unrevoked workers seen since a Unix time, oldest worker first."""
         sql = """

@@ -22,12 +22,16 @@ from tests.rendezvous.api_harness import HELLO, Worker
 from tests.rendezvous.dashboard.conftest import Root, accessibility_problems
 
 
+def slug(name: str) -> str:
+    return hashlib.sha256(name.encode()).hexdigest()[:8]
+
+
 def peer(name: str) -> str:
-    return peer_id_from_seed(hashlib.sha256(f"peer {name}".encode()).digest())
+    return peer_id_from_seed(hashlib.sha256(f"peer {slug(name)}".encode()).digest())
 
 
 def join(root: Root, name: str, peers: dict[str, list[str]] | None, *, p2p: bool = True, **fields: Any) -> Worker:
-    worker = root.call(root.stage.worker, hashlib.sha256(name.encode()).hexdigest()[:8])
+    worker = root.call(root.stage.worker, slug(name))
     addrs = ("/ip4/127.0.0.1/tcp/1",) if p2p else ()
     hello = msgspec.structs.replace(HELLO, name=name, peer_id=peer(name), addrs=addrs)
     reported = peers and {peer(other): found_by for other, found_by in peers.items()}
@@ -75,6 +79,31 @@ def test_map_shows_confirmed_connections_and_a_silent_worker_as_offline(dashboar
     get_entry(root, bob).last_poll = root.stage.server.clock() - OFFLINE_AFTER_S
     expect(nodes.nth(2)).to_have_text("bob: Offline")
     assert lines.all_text_contents() == ["<b>liar to old: Not reported", "alice to hub: mDNS"]
+
+
+def test_worker_cannot_claim_the_peer_id_of_another(dashboard: Page, root: Root) -> None:
+    join(root, "ivan", {"judy": ["mdns"]})
+    join(root, "judy", {"ivan": ["mdns"]})
+    impostor = join(root, "impostor", {"judy": ["mdns"]})
+    hello = msgspec.structs.replace(HELLO, name="impostor", peer_id=peer("ivan"))
+    root.call(impostor.poll, hello=hello)
+
+    dashboard.goto("/network?page=impostor")
+
+    assert dashboard.locator(".map line > title").all_text_contents() == ["ivan to judy: mDNS"]
+    assert get_entry(root, impostor).peer_id == peer("impostor")
+
+
+def test_peer_id_of_a_removed_worker_is_loaded_from_its_enrolment(root: Root) -> None:
+    worker, server = join(root, "kim", {}), root.stage.server
+    root.call(worker.poll)
+    ref = get_entry(root, worker).ref
+    assert root.call(root.stage.operator.call, "DELETE", f"/v1/workers/{worker.address}").status == 200
+    del server.fleet._workers[ref]  # as after a restart
+
+    root.call(worker.poll, hello=msgspec.structs.replace(HELLO, peer_id=peer("ivan")))
+
+    assert get_entry(root, worker).peer_id == peer("kim")
 
 
 def test_large_swarm_is_grouped(dashboard: Page, root: Root) -> None:

@@ -246,6 +246,7 @@ def test_oldest_ready_time_ignores_claimed_tasks(world: World) -> None:
         lambda reader: reader.inline_manifests(0, 100),
         lambda reader: reader.key(b"key"),
         lambda reader: reader.worker(ALICE),
+        lambda reader: reader.worker_peer_id(ALICE),
         lambda reader: reader.leases_of(ALICE),
         lambda reader: reader.task("task"),
         lambda reader: reader.tasks("owner", status=Status.COMPLETED),
