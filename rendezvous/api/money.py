@@ -37,11 +37,11 @@ UPDATE_INTERVAL_S: Final = 30.0
 class MoneyReports:
     """The current totals of a swarm's payments. Callers check who may see them.
 
-    After a start, queries wait until the existing payments have been read. With ``wait=False``, they return nothing
-    instead, as in an unpaid swarm.
+    All payments are added up after a start, a recovery, a database failure or the reorg of a final block. Queries wait
+    for that. With ``wait=False``, they return nothing instead, as in an unpaid swarm.
 
     Attributes:
-        is_loading: Whether the existing payments are still being read.
+        is_loading: Whether the payments are being added up.
     """
 
     def __init__(self, ledger: Ledger, publisher: SettingsPublisher) -> None:
@@ -52,21 +52,21 @@ class MoneyReports:
         self._session_id: int | None = None
         self._sums: Sums | None = None
         self._expires_at = 0.0
+        self._fell_behind: Final = asyncio.Event()
         #: Waiting requests must not occupy the ledger's reader threads.
         self._turn: Final = asyncio.Lock()
+        self._loading_turn: Final = asyncio.Lock()
         #: The thread of a cancelled request keeps running after its turn.
         self._updating: Final = threading.Lock()
 
     async def run(self) -> None:
         """Read the existing payments, then follow new ones. Return at once in an unpaid swarm."""
-        self.is_loading = self._publisher.payer is not None
         while self._publisher.payer is not None:
             with contextlib.suppress(LedgerUnavailable):  # the next request or round tries again
-                while self._sums is None and await self._use_tally(lambda reader, tally: tally.catch_up(reader)):
-                    pass
                 await self.read_totals()
-            self.is_loading = False
-            await asyncio.sleep(UPDATE_INTERVAL_S)
+            self._fell_behind.clear()
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(self._fell_behind.wait(), UPDATE_INTERVAL_S)
 
     async def read_costs(
         self, jobs: Sequence[JobId], *, is_fresh: bool = False, wait: bool = True
@@ -75,28 +75,29 @@ class MoneyReports:
 
         With ``is_fresh``, they include every result that has been accepted so far.
         """
-        if self._find_payer(wait=wait) is None:
+        if self._publisher.payer is None:
             return {}
         from rendezvous.money.totals import read_costs
 
-        return await self._read(lambda reader, sums: read_costs(reader, jobs, sums=sums), is_fresh=is_fresh)
+        costs = await self._read(lambda reader, sums: read_costs(reader, jobs, sums=sums), wait=wait, is_fresh=is_fresh)
+        return costs or {}
 
     async def read_earnings(self, payees: Iterable[Address], *, wait: bool = True) -> dict[Address, EarningsView]:
         """Return the earnings of these payout addresses."""
-        if self._find_payer(wait=wait) is None:
+        if self._publisher.payer is None:
             return {}
         from rendezvous.money.totals import list_earnings
 
         addresses = list(payees)
-        return await self._read(lambda _, sums: list_earnings(addresses, sums=sums))
+        return await self._read(lambda _, sums: list_earnings(addresses, sums=sums), wait=wait) or {}
 
     async def read_totals(self, *, wait: bool = True) -> Totals | None:
         """Return the payer's rewards and gas, or None in an unpaid swarm."""
-        if (payer := self._find_payer(wait=wait)) is None:
+        if (payer := self._publisher.payer) is None:
             return None
         from rendezvous.money.totals import read_totals
 
-        return await self._read(lambda reader, sums: read_totals(reader, payer, sums=sums))
+        return await self._read(lambda reader, sums: read_totals(reader, payer, sums=sums), wait=wait)
 
     async def add_steps(self, task: TaskView) -> TaskView:
         """Return a task with the steps of its payment."""
@@ -106,20 +107,34 @@ class MoneyReports:
 
         return msgspec.structs.replace(task, payments=await self._ledger.read(lambda reader: read_steps(reader, task)))
 
-    def _find_payer(self, *, wait: bool) -> Address | None:
-        return None if self.is_loading and not wait else self._publisher.payer
-
-    async def _read(self, query: Callable[[LedgerReader, Sums], T], *, is_fresh: bool = False) -> T:
-        def read(reader: LedgerReader, tally: Tally) -> T:
+    async def _read(self, query: Callable[[LedgerReader, Sums], T], *, wait: bool, is_fresh: bool = False) -> T | None:
+        def read(reader: LedgerReader, tally: Tally) -> T | None:
             if is_fresh or self._sums is None or time.monotonic() >= self._expires_at:
                 # The thread's CPU time does not include the work of a PostgreSQL server.
                 clock = time.thread_time if self._session_id is None else time.monotonic
                 self._sums, started_at = None, clock()
-                self._sums = tally.update(reader)
+                self._sums = tally.try_update(reader)
                 self._expires_at = time.monotonic() + min(MAX_AGE_S, (clock() - started_at) / CPU_SHARE)
-            return query(reader, self._sums)
+            return None if self._sums is None else query(reader, self._sums)
 
-        return await self._use_tally(read)
+        while True:
+            async with self._turn:
+                if not self.is_loading:
+                    if (result := await self._use_tally(read)) is not None:
+                        return result
+                    self.is_loading = True
+                    self._fell_behind.set()
+            if not wait:
+                return None
+            await self._load()
+
+    async def _load(self) -> None:
+        """Add up the payments in batches, so that the root can stop between them."""
+        async with self._loading_turn:
+            while self.is_loading:
+                if not await self._use_tally(lambda reader, tally: tally.catch_up(reader)):
+                    await self._use_tally(lambda reader, tally: tally.update(reader))
+                    self.is_loading = False
 
     async def _use_tally(self, use: Callable[[LedgerReader, Tally], T]) -> T:
         from rendezvous.money.tally import Tally
@@ -132,5 +147,4 @@ class MoneyReports:
                     self._tally, self._sums, self._session_id = Tally(), None, session_id
                 return use(reader, self._tally)
 
-        async with self._turn:
-            return await self._ledger.read(read)
+        return await self._ledger.read(read)

@@ -89,6 +89,7 @@ async def overview(server: ApiServer, request: PageRequest) -> Page:
         {
             **context,
             **workers,
+            "is_paid": server.publisher.payer is not None,
             "totals": await server.money.read_totals(wait=False),
             "costs": await server.money.read_costs([job.id for job in context["jobs"]], wait=False),
             "chart": build_swarm_chart(server.throughput, step_s, now=now),

@@ -27,6 +27,8 @@ __all__: list[str] = []
 RANGE_SIZE: Final = 1_000
 #: Rows per query while catching up, which then takes a fraction of a second.
 BATCH_SIZE: Final = 50_000
+#: The most new rows that ``try_update`` reads. They take less than 0.1 s.
+MAX_BACKLOG: Final = 10_000
 
 #: A recovery rewrites old rows. It then also changes one of these values.
 _RECOVERY: Final = """
@@ -80,6 +82,7 @@ _DONE: Final = f"""
     SELECT sender, kind, payee, amount_wei, count(*) AS intents FROM {_UNREAD}
     WHERE kind IN ('create', 'complete', 'fail') AND state = 'done' AND {_IS_INCLUDED} GROUP BY 1, 2, 3, 4
 """  # noqa: S608 -- only constants are interpolated
+_VOUCHER_COUNT: Final = "SELECT coalesce(sum(accepted), 0) AS n FROM channels"
 _CHANNELS: Final = "SELECT payer, payee, accepted, owed_wei, settled_wei, locked_wei FROM channels"
 #: A voucher of generation 0 was adopted after a restore. Its rewards are among the recovered payments.
 _VOUCHERS: Final = f"""
@@ -135,26 +138,39 @@ class Tally:
         """Read the ledger's changes. The result is valid until the next update."""
         while self.catch_up(reader):
             pass
+        return self._read_changes(reader._database)
+
+    def try_update(self, reader: Reader) -> Sums | None:
+        """Like ``update``, but return None if there are too many rows to read quickly."""
         database = reader._database
+        intents = self._check_history(database) - self._last_intent
+        vouchers = database.row(_VOUCHER_COUNT).n - self._last_vouchers.total()
+        return None if intents + vouchers > MAX_BACKLOG else self._read_changes(database)
+
+    def catch_up(self, reader: Reader) -> bool:
+        """Read a batch of intents if there are many new ones, and return whether that made progress."""
+        last = self._check_history(reader._database)
+        if last > (start := self._last_intent) + self._batch_size:
+            self._add_intents(reader._database, up_to=start + self._batch_size, starts=[])
+        return self._last_intent > start
+
+    def _check_history(self, database: ReadingDatabase) -> int:
+        """Start again if counted rows have changed. Return the number of the last intent."""
+        recovery, last = database.rows(_RECOVERY), int(database.row(_LAST_INTENT).n)
+        final = set(database.rows(_FINAL))
+        is_reorged = not self._final.issubset(database.rows(_FINISHED, nonces=[row.nonce for row in self._final]))
+        if is_reorged or recovery != self._recovery or last < self._last_intent:
+            self._restart(database, recovery)
+        self._final = final
+        return last
+
+    def _read_changes(self, database: ReadingDatabase) -> Sums:
         unsettled: Counter[_Key] = Counter()
         last = max(self._last_intent, database.row(_LAST_INTENT).n)
         self._add_intents(database, up_to=last, starts=self._find_changed_ranges(database))
         self._add_channels(database, unsettled)
         self._add_fees(database, unsettled)
         return Sums(settled=self._settled, unsettled=unsettled)
-
-    def catch_up(self, reader: Reader) -> bool:
-        """Read a batch of intents if there are many new ones, and return whether that made progress."""
-        database = reader._database
-        recovery, last = database.rows(_RECOVERY), database.row(_LAST_INTENT).n
-        final = set(database.rows(_FINAL))
-        is_reorged = not self._final.issubset(database.rows(_FINISHED, nonces=[row.nonce for row in self._final]))
-        if is_reorged or recovery != self._recovery or last < self._last_intent:
-            self._restart(database, recovery)
-        self._final = final
-        if last > (start := self._last_intent) + self._batch_size:
-            self._add_intents(database, up_to=start + self._batch_size, starts=[])
-        return self._last_intent > start
 
     def _restart(self, database: ReadingDatabase, recovery: list[Any]) -> None:
         settled: Counter[_Key] = Counter()
