@@ -407,8 +407,15 @@ function install(willScroll, rowSelector) {
     }
   }
 
+  // Returns a function that tells whether the page has since changed or has work left.
+  function watch() {
+    const before = mutations;
+    return () => mutations !== before || pending.size > 0;
+  }
+
+  let isRecordStale = watch();
   const states = createHistory(
-    () => (storeFormState(), flatten()),
+    () => (storeFormState(), (isRecordStale = watch()), flatten()),
     rowSelector && isSelector(rowSelector) ? rowSelector : null,
   );
   const actions = createActions(
@@ -417,6 +424,7 @@ function install(willScroll, rowSelector) {
       walk,
       nextFrame,
       notifyObservers,
+      watch,
       beginAction() {
         repeats.clear();
         lateTimers.clear();
@@ -424,11 +432,6 @@ function install(willScroll, rowSelector) {
       expectIntervals() {
         repeats.clear();
         for (const expect of intervals.values()) expect();
-      },
-      // Returns a function that tells whether the page has since changed or has work left.
-      watch() {
-        const before = mutations;
-        return () => mutations !== before || pending.size > 0;
       },
     },
     states,
@@ -462,7 +465,8 @@ function install(willScroll, rowSelector) {
 
     isSelector,
 
-    // Makes the next `settle` wait for the long timers and the transitions of the last action. Returns whether it has any.
+    // Makes the next `settle` wait for the long timers and the transitions of the last action.
+    // Returns whether it has any, or whether some have run since the page was recorded.
     expectLateWork() {
       repeats.clear();
       const isFinite = (animation) =>
@@ -479,7 +483,7 @@ function install(willScroll, rowSelector) {
           ),
       ];
       for (const expect of work) expect();
-      return work.length > 0;
+      return work.length > 0 || isRecordStale();
     },
 
     // Stops waiting for work that has already outlasted a time limit.

@@ -79,6 +79,13 @@ async def test_lists_that_grow_are_loaded_to_their_end():
             BUTTON,
             click,
         ),
+        # The rows arrive just after the page has been measured, as they may on a busy machine.
+        "raced": (
+            "load(); $('button').onclick = ({target}) => { target.remove(); main.getBoundingClientRect = () =>"
+            "(delete main.getBoundingClientRect, queueMicrotask(() => load(20)), main.getBoundingClientRect()) }",
+            BUTTON,
+            click,
+        ),
         "ignored": ("load(); let n = 0; $('button').onclick = () => ++n != 2 && count < 30 && load()", BUTTON, click),
         "folding": (
             "load(); $('button').onclick = ({target}) => { main.replaceChildren(); count = 0;"
