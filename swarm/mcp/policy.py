@@ -19,7 +19,7 @@ from swarm.errors import MalformedInput
 from swarm.web.capture import HostUnreachable
 from swarm.web.guard import Guard
 from swarm.web.transfer import host_and_port
-from swarm.wire import Submission
+from swarm.wire import JobView, Submission
 from swarm.wire.tasks import PUBLIC_ONLY_LABEL
 
 __all__: list[str] = []
@@ -89,6 +89,11 @@ class Policy:
                 hint = "only the user can allow private addresses, with: swarm mcp --allow-private on"
                 raise MalformedInput(exc.detail, hint=hint) from exc
         return replace(submission, name=f"{JOB_PREFIX}{submission.name}"[:64])
+
+
+def is_mcp_job(job: JobView, owner: str) -> bool:
+    """Return whether a model started a job with an owner's API key."""
+    return job.owner == owner and (job.name or "").startswith(JOB_PREFIX)
 
 
 def _describe_option(option: Option) -> dict[str, Any]:

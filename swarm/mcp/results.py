@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
@@ -21,6 +22,15 @@ __all__: list[str] = []
 #: Messages quote URLs and errors that a site controls.
 MAX_MESSAGE_CHARS: Final = 600
 MAX_MESSAGES: Final = 10
+#: Replacements for the commands and options in shared messages, which a model cannot use.
+_REWORDINGS: Final = {
+    r"swarm try": "try_fields",
+    r"run the command again, or: swarm retry \S+": "start the job again",
+    r"try again with: swarm results \S+": "call the tool again",
+    r"swarm why URL has each reason": "the _error column has each reason",
+    r" \(to skip them: --purpose \S+\)": "",
+    r"--purpose": "this use",
+}
 
 
 class JobResults:
@@ -95,6 +105,13 @@ def explain_wait(client: Client, job: JobView) -> list[str]:
 
 
 def shorten(messages: Iterable[object]) -> list[str]:
-    """Limit the number and the length of messages."""
-    texts = [text if len(text) <= MAX_MESSAGE_CHARS else f"{text[:MAX_MESSAGE_CHARS]}…" for text in map(str, messages)]
+    """Reword messages for a model, and limit their number and length."""
+    texts = list(map(_reword, messages))
     return texts if len(texts) <= MAX_MESSAGES else [*texts[:MAX_MESSAGES], f"and {len(texts) - MAX_MESSAGES} more"]
+
+
+def _reword(message: object) -> str:
+    text = str(message)
+    for pattern, replacement in _REWORDINGS.items():
+        text = re.sub(pattern, replacement, text)
+    return text if len(text) <= MAX_MESSAGE_CHARS else f"{text[:MAX_MESSAGE_CHARS]}…"

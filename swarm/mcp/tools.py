@@ -15,11 +15,11 @@ from msgspec.structs import replace
 
 from swarm.client import Client, Result
 from swarm.crawler.outputs.verdict import UNREADABLE
-from swarm.crawling import submit_crawl
 from swarm.errors import ApiError, SwarmError
+from swarm.mcp.budget import submit_within_budget
 from swarm.mcp.connection import Connection
 from swarm.mcp.paging import PagedText
-from swarm.mcp.policy import JOB_PREFIX, Policy
+from swarm.mcp.policy import Policy, is_mcp_job
 from swarm.mcp.results import JobResults, count_finished, explain_wait, shorten
 from swarm.wire import JobView
 
@@ -32,6 +32,11 @@ POLL_INTERVAL_S: Final = 0.2
 PAGE_PRIORITY: Final = 6
 #: The number of pages, and of jobs, that are kept for paging.
 CACHE_SIZE: Final = 16
+#: By a part of the content type.
+_NO_TEXT_HINTS: Final = {
+    "html": "if the page needs JavaScript, set render to always",
+    "json": "use try_fields with json: selectors",
+}
 
 Response = dict[str, Any]
 #: Receives the numbers of finished and known tasks.
@@ -78,7 +83,7 @@ class Tools:
         """
         submission = await self._policy.build_submission(urls, options)
         async with self._connection.use() as client:
-            job = await run_sync(submit_crawl, client, submission)
+            job = await run_sync(submit_within_budget, client, submission)
             self._connection.jobs.add(job)
             await run_sync(client.job, job)
         return {"job": job}
@@ -121,7 +126,7 @@ class Tools:
         """Return a job's status if a model started it with this API key. An operator's key can access any job."""
         view = await run_sync(Client.job, client, job)  # LocalClient.job would resume the job
         account = await run_sync(client.account)
-        if view.owner != account.owner or not (view.name or "").startswith(JOB_PREFIX):
+        if not is_mcp_job(view, account.owner):
             raise SwarmError(f"job {job} was not started with start_job", hint="only the user can access other jobs")
         return view
 
@@ -138,7 +143,7 @@ class Tools:
         submission = await self._policy.build_submission([url], options | {"scope": "page", "max-pages": 1})
         tasks = tuple(replace(task, priority=PAGE_PRIORITY, max_attempts=1) for task in submission.tasks)
         async with self._connection.use() as client:
-            job = await run_sync(submit_crawl, client, replace(submission, tasks=tasks))
+            job = await run_sync(submit_within_budget, client, replace(submission, tasks=tasks))
             try:
                 view = await _wait_for(partial(Client.job, client, job), MAX_WAIT_S, report)
                 if not view.done:
@@ -147,7 +152,7 @@ class Tools:
                 results = await run_sync(JobResults, client, view)
             finally:
                 with anyio.CancelScope(shield=True):
-                    await run_sync(_discard_job, client, job)
+                    await run_sync(_discard_job, client, job, submission.budget_wei is not None)
         if failures := [gap for gap in (*results.verdict.gaps, *results.verdict.dead_links) if gap.is_failure]:
             raise SwarmError(shorten([attrs.evolve(failures[0], remedy="")])[0])
         return results
@@ -172,15 +177,21 @@ def _read_markdown(result: Result | None) -> tuple[str, str]:
         raise SwarmError(f"the page could not be read: {result and (result.problem or result.detail)}")
     outcome = result.manifest.outcomes[0]
     if not result.records:
+        content_type = outcome.headers.get("content-type", "no content type")
+        hints = (hint for name, hint in _NO_TEXT_HINTS.items() if name in content_type.lower())
         raise SwarmError(
-            f"no text was found in the response ({outcome.headers.get('content-type', 'no content type')})",
-            hint="if the page needs JavaScript, set render to always; for JSON, use try_fields with json: selectors",
+            f"no text was found in the response ({content_type})",
+            hint=next(hints, "read_page reads only web pages and PDFs that contain text"),
         )
     return outcome.final_url or outcome.url, str(result.records[0]["markdown"])
 
 
-def _discard_job(client: Client, job: str) -> None:
-    """Delete a job of one page, which would otherwise become the baseline of the user's ``--since last``."""
-    with contextlib.suppress(ApiError):  # a payment may depend on it
+def _discard_job(client: Client, job: str, is_paid: bool) -> None:
+    """Delete a job of one page, which would otherwise become the baseline of the user's ``--since last``.
+
+    A paid job is only cancelled, because it counts towards the budget.
+    """
+    with contextlib.suppress(ApiError):
         client.cancel_job(job)
-        client.delete_job(job)
+        if not is_paid:
+            client.delete_job(job)

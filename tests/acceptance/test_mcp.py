@@ -7,6 +7,7 @@ workers allow private addresses.
 import contextlib
 import json
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
 import mcp
@@ -22,6 +23,7 @@ from swarm.web.guard import Guard
 from swarm.wire import CrawlRules
 from tests.acceptance.harness import Scene, command, until
 from tests.acceptance.netns import new_namespace
+from tests.acceptance.test_paid import REWARD, paying_on
 from tests.patience import TEST_TIMEOUT_S
 from tests.preloaded import run
 from tests.sites import open_site, redirect, reply
@@ -134,7 +136,7 @@ def intranet(root):
 
 def test_every_tool_works_over_stdio_with_the_local_swarm(tmp_path):
     pages = {
-        "/robots.txt": reply(b"User-agent: *\nContent-Signal: /closed ai-input=no\nAllow: /\n"),
+        "/robots.txt": reply(b"User-agent: *\nContent-Signal: /closed ai-input=no\nContent-Signal: /green search=no"),
         "/": page("Teas", "<p>Our teas are picked by hand.</p>", "/green", "/closed"),
         "/green": page("Green"),
         "/closed": page("Closed"),
@@ -160,7 +162,8 @@ def test_every_tool_works_over_stdio_with_the_local_swarm(tmp_path):
         status, rows = session.crawl(site.url, extract=TITLE)
         assert [row["title"] for row in rows] == ["Teas", "Green"]
         assert (status["complete"], status["total_rows"]) == (True, 2)
-        assert "1 page skipped" in status["notes"][0]
+        assert status["notes"][0].startswith("1 page skipped, with any links: opted out of this use")
+        assert status["notes"][1] == "1 page opted out of search"
         assert session.progress[-1] == (3, 3)
         assert session.call("cancel_job", job=status["job"]) == status
         assert "/closed" not in site.paths
@@ -183,15 +186,18 @@ def test_a_long_page_is_fetched_once_and_leaves_no_job(session, site, pages, ope
 def test_a_page_without_the_requested_data_is_not_reported_as_complete(session, site, pages):
     pages["/"] = page("Teas")
     pages |= {"/broken": reply(status=500), "/data": reply(b"[1]", headers={"Content-Type": "application/json"})}
-    for path, message in {"/missing": "HTTP 404", "/broken": "HTTP 500", "/data": "no text .*application/json"}.items():
+    pages["/image"] = reply(b"\x89PNG", headers={"Content-Type": "image/png"})
+    messages = {"/missing": "HTTP 404", "/broken": "HTTP 500", "/data": "json: selectors", "/image": "only web pages"}
+    for path, message in messages.items():
         with pytest.raises(ToolError, match=message):
             session.call("read_page", url=site.url + path)
     with pytest.raises(ToolError, match="each requires extract"):
         session.call("try_fields", url=site.url, each="h1")
     nothing = session.call("try_fields", url=site.url, extract={"price": ".price::text"})
     assert (nothing["rows"], nothing["complete"]) == ([], False)
+    assert nothing["gaps"] == ["no page yielded a row; test the fields on one page with try_fields"]
     some = session.call("try_fields", url=site.url, extract=TITLE | {"price": ".price::text"})
-    assert "no row has a value for price" in some["notes"][0]
+    assert some["notes"] == ["no row has a value for price; check the selector with try_fields"]
 
 
 def test_each_row_is_read_once_across_restarts(root, site, pages):
@@ -222,6 +228,36 @@ def test_reaching_the_servers_page_limit_makes_a_job_incomplete(root, site, page
         status, rows = session.crawl(site.url, scope="page", **details)
         assert (status["complete"], [row["title"] for row in rows]) == (False, ["a", "b", None])
         assert "swarm mcp --max-pages" in status["gaps"][0]
+
+
+@pytest.mark.parametrize("settle", ["task", "channel"])
+def test_the_budget_limits_the_total_of_all_calls_and_restarts(scene, hardhat, settle):
+    pages = {f"/{number}": page(f"Page {number}", "", f"/{number + 1}") for number in range(9)}
+    with paying_on(hardhat, scene.directory) as paid, open_site(pages) as site:
+        root = scene.root(*paid.options, "--allow-private", "on")
+        worker = scene.worker(root, "--p2p", "off", "--allow-private", "on", name="alice")
+
+        def start(budget_wei):
+            options = {"max_pages": 20, "reward": f"{REWARD}wei", "budget": f"{budget_wei}wei", "settle": settle}
+            policy = Policy(options, Guard(allow_private=True))
+            return open_session(build_server(policy, partial(Client, root.url, root.operator_key)))
+
+        with start(3 * REWARD - 1) as session, ThreadPoolExecutor() as pool:
+            calls = [pool.submit(session.call, "read_page", url=f"{site.url}/{number}") for number in range(4)]
+            errors = [str(error) for call in calls if (error := call.exception())]
+        assert ["only the user can raise swarm mcp --budget" in error for error in errors] == [True, True]
+
+        with start(6 * REWARD) as session:
+            assert len(session.crawl(f"{site.url}/0", extract=TITLE, depth=0)[1]) == 1
+            status, rows = session.crawl(f"{site.url}/0", extract=TITLE)
+            assert (len(rows), status["complete"]) == (3, False)
+            with pytest.raises(ToolError, match="the budget has 0wei left"):
+                session.call("try_fields", url=f"{site.url}/0")
+
+        with Client(root.url, root.operator_key) as client:
+            assert sum(int(client.cost(job.id).cost_wei) for job in client.jobs()) == 6 * REWARD
+        if settle == "task":
+            until(lambda: paid.ether(worker.address) == 6 * REWARD, "six rewards", guard=[root.process])
 
 
 def test_escaping_does_not_enlarge_a_response_beyond_the_limit():

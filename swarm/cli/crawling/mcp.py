@@ -22,7 +22,8 @@ __all__: list[str] = []
 _OPTIONS: Final = (
     OPTIONS["purpose"]._replace(default="ai-input"),
     OPTIONS["max_pages"]._replace(default=1_000, help="Fetch at most N pages per job."),
-    *(OPTIONS[name] for name in ("max_time", "label", "trusted_only", "reward", "budget", "settle")),
+    *(OPTIONS[name] for name in ("max_time", "label", "trusted_only", "reward", "settle")),
+    OPTIONS["budget"]._replace(help="Maximum total of the rewards of this API key's MCP jobs, including earlier ones."),
     *(option for option in options_of("crawl", Part.LOCAL) if option.name != "share"),
 )
 
