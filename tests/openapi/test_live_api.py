@@ -32,7 +32,7 @@ class LiveApi:
 class NoRules:
     """A robots.txt cache that allows everything and fetches nothing."""
 
-    async def rules(self, origin: str) -> RobotsAnswer:
+    async def rules(self, origin: str, *, public_only: bool = False) -> RobotsAnswer:
         return RobotsAnswer(origin=origin, rules="", fresh_s=60.0)
 
     def needs_fetch(self, origin: str) -> bool:

@@ -374,7 +374,7 @@ class _FakeRobots:
         self.lookups: list[str] = []
         self._crawl_delay_s = crawl_delay_s
 
-    async def rules(self, origin: str) -> RobotsAnswer | Refusal:
+    async def rules(self, origin: str, *, public_only: bool = False) -> RobotsAnswer | Refusal:
         self.lookups.append(origin)
         return RobotsAnswer(origin=origin, rules="", fresh_s=60.0, crawl_delay_s=self._crawl_delay_s)
 
