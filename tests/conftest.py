@@ -39,6 +39,9 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
 # Frequent garbage collections are costly with thousands of tests and modules in memory.
 gc.set_threshold(20_000)
 
+# By default, structlog draws each traceback with all its local variables, which takes up to a second.
+structlog.get_config()["processors"][-1].exception_formatter = structlog.dev.plain_traceback
+
 ALLOWED_SETTINGS = frozenset({"SWARM_KUBO", "SWARM_SEAWEEDFS"})
 
 
