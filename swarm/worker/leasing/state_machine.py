@@ -253,21 +253,24 @@ class StateMachine(LeaseTable):
         """The number of free slots."""
         return max(0, self.slots - self.working)
 
-    def _capacity(self, now: float, *, requested_at: float = math.inf) -> int:
-        """Return the number of grants that the worker can accept. Its throughput counts as of their request."""
+    def _capacity(self, now: float, *, requested_at: float = math.inf, reported: int = 0) -> int:
+        """Return the number of grants that the worker can accept. Its throughput counts as of their request.
+
+        ``reported`` leases end before the grants arrive, because the same poll reports them.
+        """
         if self._throttle.local_reason(now) is not None:
             return 0
         accepts_limits = self._handshake.root_accepts_limits
         limit = self._claims.max_working(self.slots, min(now, requested_at), root_accepts_limits=accepts_limits)
         limit = limit if self.task_limit is None else min(limit, self.task_limit)
-        return max(0, min(limit - self._working, MAX_HELD - len(self._leases), MAX_SLOTS))
+        return max(0, min(limit - self._working, MAX_HELD - len(self._leases) + reported, MAX_SLOTS))
 
-    def _advertised_capacity(self, now: float) -> int:
+    def _advertised_capacity(self, now: float, reported: int = 0) -> int:
         """Return the capacity to send to the root. Reports that are being retried reduce it, as backpressure."""
-        return max(0, self._capacity(now) - self._reports.retrying)
+        return max(0, self._capacity(now, reported=reported) - self._reports.retrying)
 
-    def _tasks_to_request(self, now: float) -> int:
-        if self.throttle_reason(now) is not None or not (capacity := self._advertised_capacity(now)):
+    def _tasks_to_request(self, now: float, reported: int = 0) -> int:
+        if self.throttle_reason(now) is not None or not (capacity := self._advertised_capacity(now, reported)):
             return 0
         outstanding = len(self._leases) + len(self._reports)
         return self._claims.ramp_up(capacity, outstanding=outstanding, is_alone=self._is_alone)
@@ -326,9 +329,10 @@ class StateMachine(LeaseTable):
         hello = None
         if not any(report.alone for report in reports):
             hello = self._handshake.build_hello(self.hello, self.find_stall(now))
-        wanted, free = self._tasks_to_request(now), self._advertised_capacity(now)
-        offers, want = self._claims.split_claim(self.offers, now, wanted=wanted, free=free, want_limit=self.want_limit)
         reported = {report.entry.fence for report in reports}
+        ending = len(reported & self._leases.keys())
+        wanted, free = self._tasks_to_request(now, ending), self._advertised_capacity(now, ending)
+        offers, want = self._claims.split_claim(self.offers, now, wanted=wanted, free=free, want_limit=self.want_limit)
         are_stats_due = self.draining or now - self._stats_at >= HEARTBEAT_S
         return PollRequest(
             boot=self.boot,

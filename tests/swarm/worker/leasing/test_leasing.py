@@ -751,6 +751,21 @@ def test_stalled_uploads_stay_within_protocol_limit(alice: Harness) -> None:
         alice.machine.uploading(number)
 
 
+@pytest.mark.parametrize("is_acknowledged", [True, False])
+def test_poll_that_reports_a_lease_claims_its_place(alice: Harness, is_acknowledged: bool) -> None:
+    limit = 2 * MAX_SLOTS
+    for number in range(1, limit + 1):
+        alice.machine.restore_lease(task_id(number), number, alice.now)
+    alice.machine.report(done(1), alice.now)
+    request = alice.next_poll()
+    outcome = accepted(1) if is_acknowledged else rejected(1, "internal")
+    effects = alice.respond(request, outcomes=(outcome,), grants=(grant(limit + 1),))
+
+    assert request.free == 1
+    assert (Start(grant=grant(limit + 1)) in effects) == is_acknowledged
+    assert len(alice.machine.leases) == limit
+
+
 # Throttling
 
 
