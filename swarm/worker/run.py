@@ -249,9 +249,15 @@ async def work(
         if settings.metrics_bind is not None:
             stack.enter_context(serve_metrics(settings.metrics_bind, stats, partial(p2p.collect_stats, counters)))
 
+        slot_count = 0
+
         def apply(effects: Iterable[Effect]) -> None:
+            nonlocal slot_count
             p2p.trust(machine.roots)
             dispatch.apply(effects)
+            while slot_count < min(counters.grants.total(), machine.max_running):  # slots start on demand
+                slot_count += 1
+                nursery.start_soon(slot, grants.clone(), triage.take)
 
         def check_lease(fence: int) -> None:
             overdue = machine.check_before_fetch(fence, clock())
@@ -287,8 +293,6 @@ async def work(
             clock=clock,
         )
         triage = Triage(machine, dispatch, means.network, SiteCheck(means.fetch, traffic), nursery)
-        for _ in range(machine.max_running):
-            nursery.start_soon(slot, grants.clone(), triage.take)
 
         nursery.start_soon(uploads.run)
         nursery.start_soon(partial(handle_pushes, api.pushes, machine, apply, wake=wake, clock=clock))

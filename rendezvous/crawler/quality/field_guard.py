@@ -174,7 +174,7 @@ class FieldGuard:
                 ):
                     self._wakeup.set()
                     await asyncio.sleep(delay_s)
-                    delay_s = min(2 * delay_s, 0.05)
+                    delay_s = min(1.2 * delay_s, 0.05)
 
     async def _check(self) -> bool:
         """Check the tasks completed since the last check. Return True if more may be waiting."""

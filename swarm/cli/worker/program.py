@@ -139,14 +139,7 @@ def worker(link: str | None, discover: bool, **options: Any) -> None:
     if link is not None and (commands := difflib.get_close_matches(link, COMMANDS)):
         raise click.UsageError(f"{link} is not a join link; did you mean 'swarm-worker {commands[0]} [OPTIONS]'?")
     settings = load(WorkerSettings, options, os.environ, other_prefixes=(ROOT_PREFIX,))
-    import_lean("httpx", "structlog")
-    parser = None
-    if link == "-":  # the parser loads its modules while this process does
-        from swarm.crawler.parsing.parser_client import ParserProcess
-
-        parser = ParserProcess()
-        click.get_current_context().call_on_close(parser.close)
-    import_lean("swarm.worker.start")
+    import_lean("httpx", "structlog", "swarm.worker.start")
     from swarm.cli.worker.display import WorkerDisplay, describe_worker_event
     from swarm.process.logs import configure, configure_screen
     from swarm.process.screen import open_screen
@@ -159,12 +152,14 @@ def worker(link: str | None, discover: bool, **options: Any) -> None:
         configure_screen(screen, describe_worker_event, level=settings.log_level)
     else:
         configure(level=settings.log_level)
+    parser = None
     if link == "-":
-        from swarm.web.agent import trusted_cas
+        from swarm.crawler.parsing.parser_client import ParserProcess
 
         import_lean("httpcore", "swarm.crawler.executors.crawl")  # preload while waiting for the link
-        trusted_cas(settings.site_ca_file).load_cas()
         link = sys.stdin.readline()
+        parser = ParserProcess()  # any earlier, it would compete with a local root that is starting
+        click.get_current_context().call_on_close(parser.close)
     elif discover:
         from swarm.cli.worker.link import choose_swarm
 
