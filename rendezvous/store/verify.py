@@ -232,6 +232,7 @@ def _build_item(
         links=next((outcome.links for outcome in manifest.outcomes if outcome.links is not None), None),
         has_news=manifest.is_payable,
         executor_version=manifest.versions.get(manifest.kind),
+        opt_out=next((outcome.detail for outcome in manifest.outcomes if outcome.is_skipped), None),
         is_gone=any(outcome.change == "gone" and outcome.body is None for outcome in manifest.outcomes),
     )
 

@@ -59,7 +59,9 @@ def show_live(display: AbstractContextManager[object]) -> Iterator[None]:
 
 def counts_text(view: JobView) -> str:
     """Format a job's task counts, as in ``20 completed, 1 failed, 3 active``."""
-    parts = [f"{view.counts[status]} {status}" for status in STATUS_ORDER if view.counts.get(status)]
+    counts: dict[str, int] = {status: view.counts.get(status, 0) for status in STATUS_ORDER}
+    counts |= {"failed": counts["failed"] - view.opted_out, "opted out": view.opted_out}
+    parts = [f"{count} {status}" for status, count in counts.items() if count]
     return "paused: " * view.is_paused + (", ".join(parts) or "no tasks") + (", open" if view.is_open else "")
 
 

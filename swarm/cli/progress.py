@@ -219,8 +219,8 @@ class _LiveDisplay:
         # These colours are distinct on both light and dark backgrounds.
         colours: Mapping[str, Any] = {"style": "bright_black", "complete_style": "green", "finished_style": "green"}
         bar.add_row(ProgressBar(total=max(view.total, 1), completed=_count_finished(view), **colours), done)
-        failed = view.counts.get(Status.FAILED, 0)
-        parts = (str(self._forecast), f"{failed:,} failed" if failed else "")
+        counts = {"failed": view.counts.get(Status.FAILED, 0) - view.opted_out, "opted out": view.opted_out}
+        parts = (str(self._forecast), *(f"{count:,} {name}" for name, count in counts.items() if count))
         lines = [
             Text(", ".join(filter(None, parts))),
             *(Text(escape_line(warning.message), style="yellow") for warning in _list_settled(view)),

@@ -116,6 +116,11 @@ class UrlOutcome(Response, frozen=True):
     #: The purposes for which the site does not want this page to be used, such as ``ai-train``.
     opt_outs: Annotated[tuple[Label, ...], Meta(max_length=16)] = ()
 
+    @property
+    def is_skipped(self) -> bool:
+        """True for a start page that opts out of the job's purpose. It has only the site's sitemaps."""
+        return bool(self.opt_outs) and self.status is None
+
     def __post_init__(self) -> None:
         """Accept the first release's positional order, too: ``..., record_count, reason, detail, took_s``.
 

@@ -38,6 +38,10 @@ class HostUnreachable(TaskFailed):
     """No connection could be made to the host, for example because it is unknown, down or forbidden."""
 
 
+class SiteOptedOut(TaskFailed):
+    """The whole site opts out of the job's purpose, and not only the requested page."""
+
+
 class TaskDeferred(Exception):
     """The task cannot run yet, for example because robots.txt is unavailable. Its lease is released.
 

@@ -23,7 +23,7 @@ from swarm.model import AGENT, Address, Reason, is_retryable
 from swarm.urls.canonical import host_of
 from swarm.web.agent import trusted_cas, user_agent
 from swarm.web.blocked import raise_if_blocked
-from swarm.web.capture import Capture, TaskDeclined, TaskDeferred, TaskFailed
+from swarm.web.capture import Capture, SiteOptedOut, TaskDeclined, TaskDeferred, TaskFailed
 from swarm.web.cookies import Cookies
 from swarm.web.dns import DnsCache, Resolve, resolve_name
 from swarm.web.encodings import charset_of
@@ -345,7 +345,8 @@ class Fetcher:
         with self._origins.pin(name, proxy) as origin:
             rules = await self._get_rules(name, origin, proxy)
             if purpose in rules.list_opt_outs(url):
-                raise TaskFailed(Reason.OPTED_OUT, f"robots.txt of {name} has Content-Signal: {purpose}=no")
+                error = SiteOptedOut if rules.signals[purpose].covers_site else TaskFailed
+                raise error(Reason.OPTED_OUT, f"robots.txt of {name} has Content-Signal: {purpose}=no")
             if purpose not in TDM_PURPOSES:
                 return False
             async with origin.tdm_lock:
@@ -373,13 +374,14 @@ class Fetcher:
         """Reject a response that reserves TDM rights against a purpose. Return the purposes that it opts out of."""
         if hop.status >= 400:
             return ()
-        rules = self._origins.get(origin_of(hop.url), proxy).rules
-        opt_outs = rules.list_opt_outs(hop.url) if rules else []
+        origin = self._origins.get(origin_of(hop.url), proxy)
+        opt_outs = origin.rules.list_opt_outs(hop.url) if origin.rules else []
         stated = read_reservation(hop.headers, hop.body if purpose else hop.body[:_REPORT_SCAN_BYTES])
         if is_reserved if stated is None else stated:
             if purpose in TDM_PURPOSES:
                 source = "the response" if stated else origin_of(hop.url) + TDM_FILE_PATH
-                raise TaskFailed(Reason.OPTED_OUT, f"{source} has tdm-reservation: 1")
+                error = SiteOptedOut if origin.tdm_rules.covers_site else TaskFailed
+                raise error(Reason.OPTED_OUT, f"{source} has tdm-reservation: 1")
             opt_outs += TDM_PURPOSES
         return tuple(dict.fromkeys(opt_outs))
 

@@ -47,6 +47,14 @@ class PathRules:
         path = _decode("/" + url.split("/", 3)[3])
         return next((opts_out for parts, opts_out in self._rules if _matches(parts, path)), False)
 
+    @property
+    def covers_site(self) -> bool:
+        """True if every URL opts out."""
+        for parts, opts_out in self._rules:
+            if not opts_out or ("".join(parts) in ("", "/") and not parts[-1]):
+                return opts_out
+        return False
+
 
 def _split_pattern(pattern: str) -> list[str]:
     """Return the text between the wildcards of a pattern that matches a whole path."""
@@ -108,7 +116,7 @@ def read_reservation(headers: Mapping[str, str], body: bytes) -> bool | None:
         value = _find_property(package) or _find_meta(package)
     else:
         value = _find_meta(body) if "html" in headers.get("content-type", "html").lower() else None
-    return _RESERVATIONS.get(value or headers.get("tdm-reservation", "").partition(",")[0])
+    return _RESERVATIONS.get(value or headers.get("tdm-reservation", "").partition(",")[0].strip())
 
 
 def _find_property(document: bytes) -> str | None:

@@ -57,11 +57,11 @@ class RobotsRules:
         self.text = text
         self._parsed = Protego.parse(_ESCAPED_QUESTION_MARK.sub("%253F", text))
         lines = _directives(text) if "content-signal" in text.lower() else ()
-        self._signals = parse_signals(value for kind, value in lines if kind == "signal")
+        self.signals = parse_signals(value for kind, value in lines if kind == "signal")
 
     def list_opt_outs(self, url: str) -> list[str]:
         """Return the purposes that the ``Content-Signal`` lines of a reduced file refuse for a canonical URL."""
-        return [purpose for purpose, rules in self._signals.items() if rules.opts_out(url)]
+        return [purpose for purpose, rules in self.signals.items() if rules.opts_out(url)]
 
     def allowed(self, url: str) -> bool:
         """Return whether a URL of this origin may be fetched."""
@@ -128,7 +128,7 @@ def _lines(text: str) -> Iterator[tuple[set[str], str]]:
     """Yield the lowercase agents and the normalized text of each line. The text of a User-agent line is empty.
 
     Only Allow and Disallow end a group's list of agents (RFC 9309 §2.2.1). Crawl-delay and Content-Signal leave the
-    list open, and apply only to the agents named directly before them. A signal before any group is for all agents.
+    list open, and apply only to the agents named directly before them. A signal before any group belongs to ``*``.
     """
     agents: set[str] = set()
     delay_agents: set[str] = set()

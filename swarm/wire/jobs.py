@@ -140,6 +140,8 @@ class JobView(Response, frozen=True):
     cost: JobCost | None = None
     #: True if there is no evidence that the site accepted the job's login.
     has_unverified_login: bool = False
+    #: The number of ``failed`` tasks that were skipped because their page opts out of the job's purpose.
+    opted_out: int = 0
 
 
 class DeletionView(Response, frozen=True):

@@ -12,6 +12,7 @@ import httpx
 import pytest
 
 from swarm.cli.crawling.crawl_summary import CrawlStats, check_strict, print_summary
+from swarm.cli.output import counts_text
 from swarm.client import Client
 from swarm.crawler.outputs.rows import rows_of
 from swarm.crawling import crawl as crawl_from_python
@@ -21,6 +22,7 @@ from tests.acceptance.harness import Scene, command
 from tests.conformance.kind_sites import MISSING, WORDS, XML, Response, RunningSite, SiteModel, open_sites, urlset
 from tests.patience import TEST_TIMEOUT_S
 from tests.pdf_files import SCAN, build_pdf, show
+from tests.preloaded import run as run_command
 
 pytestmark = [pytest.mark.acceptance, pytest.mark.xdist_group("crawl-cases")]
 
@@ -141,6 +143,39 @@ def test_a_crawl_whose_pages_all_opt_out_is_incomplete(site, crawl):
     assert not run.passes_strict
 
 
+@pytest.mark.parametrize(("path", "rows", "tasks"), [("/$", 1, 3), ("/", 0, 1), ("/*a", 0, 3)])
+def test_sitemaps_are_read_if_the_start_page_opts_out_unless_the_whole_site_does(site, crawl, path, rows, tasks):
+    site.page("/", site.item("/linked"))
+    site.item("/a")
+    robots = f"User-agent: *\nContent-Signal: /$ search=no\nContent-Signal: {path} search=no\nSitemap: /map.xml"
+    site.pages["/robots.txt"] = Response(robots.encode(), content_type="text/plain")
+    site.xml("/map.xml", urlset(["/a"]))
+
+    for _ in range(2):
+        run = crawl(spec={"purpose": "search"}, since="last")
+
+        assert run.rows == site.titles[1 : 1 + rows]
+        assert (run.passes_strict, run.client.job(run.job).total) == (bool(rows), tasks)
+        assert "Content-Signal: search=no" in run.why("/")
+        assert "skipped, with any links: opted out of --purpose\n    such as /: " in run.summary
+        assert "/" not in run.served.requests
+
+
+def test_a_markdown_export_counts_changes_and_opt_outs(swarm, site, crawl, tmp_path):
+    root, _ = swarm
+    site.page("/", site.item("/a"), site.item("/b"), site.item("/c", head='<meta name="tdm-reservation" content="1">'))
+    env = {"SWARM_URL": root.url, "SWARM_KEY": root.operator_key}
+    url = crawl(depth=0).served.origin
+    command = ("crawl", url, "--markdown", "--purpose", "ai-input", "--since", "last", "-o", f"{tmp_path}/docs/")
+    run_command("swarm", *command, env=env)
+    del site.pages["/b"]
+
+    assert "2 unchanged, 1 gone" in run_command("swarm", *command, env=env).stderr
+    notices = run_command("swarm", "results", env=env).stderr
+    assert "1 page skipped, with any links: opted out of --purpose" in notices
+    assert "failed" not in notices
+
+
 def test_the_summary_names_the_baseline_and_how_its_rules_differ(site, crawl):
     site.page("/", site.item("/a"))
 
@@ -169,6 +204,7 @@ def test_a_purpose_skips_pages_that_opt_out_and_the_crawl_is_complete(site, craw
     assert run.rows == [site.titles[1]]
     assert run.passes_strict
     assert "2 pages skipped, with any links: opted out of --purpose" in run.summary
+    assert counts_text(run.client.job(run.job)) == "2 completed, 2 opted out"
     assert "Content-Signal: ai-train=no" in run.why("/news/1")
     assert run.why("/reserved").endswith("because it opts out of --purpose: the response has tdm-reservation: 1")
     assert all("purpose" in task.requires.labels for task in run.client.tasks(job=run.job))

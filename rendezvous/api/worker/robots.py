@@ -155,7 +155,7 @@ async def _check_lookups(
     if held:
         is_restricted = any(public_only for _, public_only in held)
     else:  # the task may have just been cancelled
-        known = worker and server.fleet.get(worker)
+        known = server.fleet.get(worker) if worker else None
         is_restricted = known is not None and PUBLIC_ONLY_LABEL in known.facts.labels
     # Any task may have been redirected to an origin, so only an unrestricted task for the same host is an exception.
     return refusals, {origin for origin in origins if is_restricted and (host_of(origin), False) not in held}

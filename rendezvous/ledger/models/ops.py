@@ -172,6 +172,8 @@ class DoneItem(Value, frozen=True, kw_only=True):
     same_as: TaskId | None = None
     #: The page was in the previous crawl but no longer exists.
     is_gone: bool = False
+    #: The statement by which a start page opts out of the job's purpose. The result has only its sitemaps.
+    opt_out: str | None = None
     #: False if nothing new had to be fetched, in which case the reward is refunded.
     has_news: bool = True
     #: The spot check passed: the rows match the stored page.

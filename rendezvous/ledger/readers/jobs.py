@@ -132,7 +132,7 @@ class JobReader(RunReader):
         return int(self._database.row(sql, window=JOBS_SEARCHED).jobs)
 
     def _jobs(self, numbers: Iterable[int]) -> dict[int, JobView]:
-        """Return job views by number, in the given order, omitting deleted jobs. No tasks are scanned."""
+        """Return job views by number, in the given order, omitting deleted jobs."""
         counts: dict[int, dict[str, int]] = {number: {} for number in numbers}
         sizes: dict[int, int | None] = {}
         job_numbers = list(counts)
@@ -146,6 +146,7 @@ class JobReader(RunReader):
                 sizes[row.job] = row.result_bytes
         crawls, warnings = self._crawls_of(counts), self._warnings_of(counts)
         repairs = self._repairs_of(counts)
+        opted_out = self._count_opted_out([number for number in counts if Status.FAILED in counts[number]])
         # This query runs last, so that a job that was deleted in the meantime does not look empty.
         sql = """
             SELECT n, id, owner, name, created_at, settle, acceptance, is_scheduled, is_open, is_trusted_only,
@@ -172,6 +173,7 @@ class JobReader(RunReader):
                 is_open=bool(jobs[number].is_open),
                 trusted_only=bool(jobs[number].is_trusted_only),
                 has_unverified_login=bool(jobs[number].has_unverified_login),
+                opted_out=min(opted_out.get(number, 0), tasks.get(Status.FAILED, 0)),  # the counts are older
                 repairs=repairs[number][0] if number in repairs else (),
                 awaits_repair=number in repairs
                 and (not tasks.keys() <= TERMINAL or repairs[number][1] != tasks.get(Status.COMPLETED, 0)),
@@ -179,6 +181,14 @@ class JobReader(RunReader):
             for number, tasks in counts.items()
             if number in jobs
         }
+
+    def _count_opted_out(self, jobs: list[int]) -> dict[int, int]:
+        sql = """
+            SELECT job, count(*) AS tasks FROM tasks
+            WHERE job IN (SELECT value FROM json_each(:jobs)) AND status = 'failed' AND reason = 'opted_out'
+            GROUP BY job
+        """
+        return {row.job: row.tasks for row in self._database.rows(sql, jobs=jobs)} if jobs else {}
 
     def samples(self, view: JobView, *, now: float) -> list[Sample]:
         """Return a job's progress from its creation until ``now``. ``view`` supplies the current counts."""

@@ -252,7 +252,9 @@ def _complete(tx: Transaction, poll: PollState, row: TaskRow, item: DoneItem) ->
     row.result_bytes = item.size_bytes
     row.detail = row.lease_until = None
     row.reason = DUPLICATE if item.same_as is not None else GONE if item.is_gone else None
-    if item.same_as == row.id:
+    if item.opt_out is not None:
+        row.reason, row.detail = Reason.OPTED_OUT, item.opt_out
+    elif item.same_as == row.id:
         row.reason, row.detail = OUT_OF_SCOPE, "it redirects to a URL that --scope or --exclude rejects"
     elif item.same_as is not None:
         row.detail = f"task {item.same_as} has the same page"

@@ -108,7 +108,7 @@ def crawl(definition: JobDefinition) -> int:
     from swarm.crawler.jobs.crawls import build_rules, build_submission
     from swarm.crawler.outputs.downloads import save_files
     from swarm.crawler.outputs.saving import save
-    from swarm.crawler.outputs.target import has_markdown_field
+    from swarm.crawler.outputs.target import MARKDOWN_FORMATS, describe_bare_name, has_markdown_field
     from swarm.crawling import submit_crawl
     from swarm.storage.outfile import clean_up_on_signals
 
@@ -125,6 +125,8 @@ def crawl(definition: JobDefinition) -> int:
             )
     markdown = has_markdown_field(definition["extract"])
     target = target_of(definition["output"], output_format, definition["table"], no_ids=no_ids, markdown=markdown)
+    if markdown and (warning := describe_bare_name(target, output_format)):
+        print_warning(warning)
     request = RequestArguments(**definition.select(Part.REQUEST)).for_urls(lambda: crawl_rules.start)
     local_settings, draft = definition.select(Part.LOCAL), definition
     if definition["example"]:
@@ -195,7 +197,7 @@ def crawl(definition: JobDefinition) -> int:
         warnings = client.warnings(job)
         is_bad = any(warning.is_bad_run for warning in warnings)
         if not is_bad:
-            _print_changes(stats, written=written)
+            _print_changes(stats, written=written, omits_gone=target is not None and target.format in MARKDOWN_FORMATS)
         view = client.job(job)
         extract = definition["extract"]
         if target and output_existed and stats.failed and not (stats.pages or stats.discarded):
@@ -258,11 +260,11 @@ def _find_resume_file(job: JobDefinition, rules: CrawlRules, request: RequestOpt
     return ResumeFile.of(key, os.environ)
 
 
-def _print_changes(stats: CrawlStats, *, written: int) -> None:
+def _print_changes(stats: CrawlStats, *, written: int, omits_gone: bool) -> None:
     from swarm.cli.output import number_of
 
     # After a resume the counts are incomplete, because rows that were already written are not read again.
-    if written and stats.changes.total() == written:
+    if stats.changes and stats.changes.total() == written + (stats.changes["gone"] if omits_gone else 0):
         click.echo(", ".join(f"{count} {change}" for change, count in stats.changes.most_common()), err=True)
     if stats.assumed:
         pages = number_of(stats.assumed, "page")

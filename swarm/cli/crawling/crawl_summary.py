@@ -103,7 +103,7 @@ class CrawlStats:
             self.problems.append(f"{result.urls[0]}: {result.problem}")
         elif RECHECK_KEY in result.meta:
             return  # a recheck of a page that has been counted
-        elif result.cid is None:
+        elif result.cid is None or result.reason == Reason.OPTED_OUT:
             self.failed[result.task] = result
         else:
             if result.reason in DISCARDED:

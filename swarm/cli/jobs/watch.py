@@ -31,7 +31,7 @@ from swarm.cli.references import latest_job
 from swarm.cli.results.bad_runs import report_budget_stop
 from swarm.cli.results.fields import print_repairs, report_warnings
 from swarm.errors import JobPaused, UnreachableError
-from swarm.model import Reason, Status
+from swarm.model import Status
 
 if TYPE_CHECKING:
     from swarm.client import Client
@@ -117,18 +117,10 @@ def watch_job(
             print_repairs(client.job(job))
         _report_verdict(client, job)
         print_notice(f"to print the results: swarm results {job}")
-    if strict and not _has_succeeded(client, view):
+    completed = view.counts.get(Status.COMPLETED, 0)
+    if strict and completed + (view.opted_out if completed else 0) < view.total:
         return EXIT_TASKS_FAILED
     return EXIT_FIELD_DROPPED if strict and has_dropped else 0
-
-
-def _has_succeeded(client: Client, view: JobView) -> bool:
-    """Return whether every task completed, or if some did and the others opted out of the job's purpose."""
-    completed, failed = (view.counts.get(status, 0) for status in (Status.COMPLETED, Status.FAILED))
-    if failed and not completed:
-        return False
-    failures = client.tasks(job=view.id, status=Status.FAILED) if failed else ()
-    return completed + failed >= view.total and all(task.reason == Reason.OPTED_OUT for task in failures)
 
 
 def _report_failures(client: Client, view: JobView) -> None:
@@ -141,8 +133,8 @@ def _report_failures(client: Client, view: JobView) -> None:
         examples.setdefault(reason, failure_text(reason, task.urls[0] if task.urls else task.id, task.detail))
     for example in examples.values():
         print_notice(example)
-    if failed > 1:
-        print_notice(f"to list all {number_of(failed, 'failure')}: swarm ls {view.id} --status failed")
+    if (failures := failed - view.opted_out) > 1:
+        print_notice(f"to list all {number_of(failures, 'failure')}: swarm ls {view.id} --status failed")
 
 
 def _report_verdict(client: Client, job: str) -> None:

@@ -24,6 +24,7 @@ from swarm.cli.base import (
     expect_job,
     job_argument,
     print_notice,
+    print_warning,
 )
 from swarm.cli.help import OPTION_SECTIONS
 from swarm.cli.options.extraction import valid_rows
@@ -204,15 +205,18 @@ def write_job(
     """
     from swarm.cli.output import number_of
     from swarm.cli.results.verdicts import print_verdict
-    from swarm.crawler.outputs.saving import lacks_markdown
-    from swarm.model import Status
+    from swarm.crawler.outputs.saving import has_markdown
+    from swarm.crawler.outputs.target import MARKDOWN_FORMATS, describe_bare_name
+    from swarm.model import Reason, Status
 
     name = name or job
     argument = shell.join([name])
     with expect_job(client, job):
         view = client.job(job)
-    if target is not None and lacks_markdown(client, job, target):
+    if target is not None and target.format in MARKDOWN_FORMATS and not has_markdown(client, job):
         target = target_of(target.location, output_format, target.table, no_ids=no_ids)
+    if (warning := describe_bare_name(target, output_format)) and has_markdown(client, job):
+        print_warning(warning)
     if accept:
         accept_run(client, job)
     save_body = partial(save_bodies, client, directory=Path(bodies), by_url=by_url) if bodies else None
@@ -250,7 +254,10 @@ def write_job(
         print_repairs(client.job(job))
     print_warnings(warnings)
     verdict = collector.evidence.judge(view, warnings)
-    if (failed_count := view.counts.get(Status.FAILED, 0)) and not failed:
+    for gap in verdict.dead_links:
+        if gap.reason == Reason.OPTED_OUT:
+            print_notice(gap.cause)
+    if (failed_count := view.counts.get(Status.FAILED, 0) - view.opted_out) and not failed:
         print_notice(f"{number_of(failed_count, 'task')} failed; to see why, run: swarm results {argument} --failed")
     if verdict.gaps or verdict.limits or verdict.doubts:
         print_verdict(verdict)
@@ -378,7 +385,7 @@ class _ResultCollector:
             except (PeerError, ApiError) as exc:  # an unreachable root or a full disk aborts the export instead
                 self.problems.append(f"task {result.task} ({result.urls[0]}): cannot save the body: {exc}")
         outcomes = result.manifest.outcomes if result.manifest else ()
-        self.empty_urls += [outcome.url for outcome in outcomes if outcome.record_count == 0 and outcome.reason is None]
+        self.empty_urls += [one.url for one in outcomes if one.record_count == 0 and not (one.reason or one.is_skipped)]
 
 
 def save_bodies(client: Client, result: Result, directory: Path, *, by_url: bool = False) -> None:

@@ -245,7 +245,7 @@ async def _parse_batch(
         rows[number] = []
         if parsed.found and parsed.found.issuperset(spec.get("require", ())):
             ids = {"_url": outcome.url, "_task": page.result.task, "_cid": page.result.cid}
-            ids |= describe_page(page) if is_markdown else {}
+            ids |= describe_page(page.result, page.outcome, page.body) if is_markdown else {}
             warning = {name: text for name, text in describe_rendering(outcome).items() if name == WARNING}
             rows[number] = [ids | orjson.loads(line) | warning for line in parsed.records.splitlines()]
 

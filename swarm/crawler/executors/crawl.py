@@ -39,6 +39,7 @@ from swarm.executors.base import Capture, Execution, TaskDeferred, TaskFailed, T
 from swarm.executors.details import MAX_DETAIL_CHARS
 from swarm.executors.spec import read_spec
 from swarm.model import Reason, is_retryable
+from swarm.web.capture import SiteOptedOut
 from swarm.wire import Count, Glob, TaskBody
 
 NOT_MODIFIED: Final = 304
@@ -119,12 +120,28 @@ class Crawl:
 
             try:
                 return await each_url(task, page_tools, process)
+            except TaskFailed as exc:
+                if exc.reason != Reason.OPTED_OUT or isinstance(exc, SiteOptedOut) or not spec.sitemaps:
+                    raise
+                return await _report_only_sitemaps(task.urls[0], exc, spec, tools, parser)
             except TaskDeferred as exc:
                 if spec.depth or spec.is_sitemap or not exc.site_held:
                     raise
                 # A crawl needs its start page. Count the attempt, so that the job fails instead of waiting forever.
                 reason = exc.reason if is_retryable(exc.reason) else Reason.CONNECT
                 raise TaskFailed(reason, exc.detail) from exc
+
+
+async def _report_only_sitemaps(
+    url: str, opt_out: TaskFailed, spec: CrawlSpec, tools: Tools, parser: Parser
+) -> Execution:
+    """Complete the task of a start page that opts out, if sitemaps lead to other pages. Otherwise raise ``opt_out``."""
+    outlinks = await add_sitemaps(Outlinks(), url, tools, parser)
+    if spec.purpose is None or not (outlinks.links or outlinks.sitemaps):
+        raise opt_out
+    links = await tools.store(msgspec.json.encode(outlinks))
+    outcome = UrlOutcome(url=url, links=links, record_count=0, opt_outs=(spec.purpose,), detail=opt_out.detail)
+    return Execution(outcomes=(outcome,))
 
 
 def _read_previous(task: TaskBody, spec: CrawlSpec) -> PreviousPage | None:

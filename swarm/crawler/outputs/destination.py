@@ -56,6 +56,6 @@ class Destination:
         elif size_bytes and row_format and row_format.count:
             local = contextlib.nullcontext(self._target.location)
             with self._bucket.download(spool_directory(os.environ)) if self._bucket else local as path:
-                check_rows(self._target, row_format.count(path), rows)
+                check_rows(self._target, row_format.count(path), filter(row_format.writes, rows))
         elif size_bytes:
             check_bytes(self._target, size_bytes, file.seek(0, os.SEEK_END))

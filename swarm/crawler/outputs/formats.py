@@ -15,7 +15,7 @@ import attrs
 import orjson
 
 from swarm.crawler.outputs.csv_file import count_csv, write_csv, write_excel, write_tsv
-from swarm.crawler.outputs.markdown.documents import count_documents, write_documents
+from swarm.crawler.outputs.markdown.documents import count_documents, is_document, write_documents
 from swarm.formatting.terminal import wrap
 from swarm.storage.outfile import open_outfile
 
@@ -32,11 +32,13 @@ class Format:
         write: Writes rows to an open file and returns their number.
         encoding: The text encoding, or None for a binary format.
         count: Returns the number of rows in the file at a path.
+        writes: Returns whether ``write`` includes a row.
     """
 
     write: Callable[[Iterable[Row], IO[Any]], int]
     encoding: str | None = "utf-8"
     count: Callable[[str], int] | None = None
+    writes: Callable[[Row], bool] = lambda row: True
 
 
 def write_rows(rows: Iterable[Row], output_format: str, output: str | None) -> int:
@@ -102,5 +104,5 @@ FORMATS: Final[Mapping[str, Format]] = {
     # Excel recognises UTF-16 in every locale, but UTF-8 only with a byte order mark.
     "excel": Format(write_excel, "utf-16-le", partial(count_csv, encoding="utf-16-le")),
     "parquet": Format(_write_parquet, None, _count_parquet),
-    "markdown": Format(write_documents, count=count_documents),
+    "markdown": Format(write_documents, count=count_documents, writes=is_document),
 }

@@ -197,8 +197,7 @@ class _File:
         with self._destination.open(self._encoding) as file:
             written = self._write(self._spool, file)
             if not may_shrink:
-                is_markdown = self._target.format == MARKDOWN_FILE
-                self._destination.check_size(file, filter(is_document, rows) if is_markdown else rows)
+                self._destination.check_size(file, rows)
         return written
 
     def close(self) -> None:

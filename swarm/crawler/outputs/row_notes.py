@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from swarm.crawler.extract.auto.page_types import GUESSED
 from swarm.formatting.counts import number_of
-from swarm.model import PURPOSES
+from swarm.model import PURPOSES, Reason
 from swarm.wire import RECHECK_KEY
 
 if TYPE_CHECKING:
@@ -29,7 +29,7 @@ class RowNotes:
 
     def record(self, result: Result) -> None:
         """Count the rows of one result."""
-        if result.manifest is None or RECHECK_KEY in result.meta:
+        if result.manifest is None or RECHECK_KEY in result.meta or result.reason == Reason.OPTED_OUT:
             return
         self._without_key += result.rows_without_key
         self._opt_outs.update(purpose for page in result.manifest.outcomes for purpose in page.opt_outs)

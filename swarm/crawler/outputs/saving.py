@@ -14,7 +14,7 @@ from swarm.crawler.outputs.downloads import save_files
 from swarm.crawler.outputs.formats import write_rows
 from swarm.crawler.outputs.guard import check_empty_run, check_verdict, has_values
 from swarm.crawler.outputs.incomplete import is_marked_incomplete, may_shrink, record_verdict
-from swarm.crawler.outputs.markdown.documents import TEXT, build_entries
+from swarm.crawler.outputs.markdown.documents import TEXT, build_entries, needs_page
 from swarm.crawler.outputs.output import open_output
 from swarm.crawler.outputs.rows import rows_of
 from swarm.crawler.outputs.target import (
@@ -98,7 +98,7 @@ def save(
             save(client, job, "pages.parquet")
     """
     target = output if isinstance(output, Target) else read_target(output, table=table, markdown=True)
-    if lacks_markdown(client, job, target):
+    if target.format in MARKDOWN_FORMATS and not has_markdown(client, job):
         target = read_target(target.location, table=table)
     is_file = not (target.is_stream or "://" in target.location)
     directory = Path(target.location).parent if is_file else Path()
@@ -166,14 +166,14 @@ def describe_selection(client: Client, job: str, chosen: str) -> str:
     return repr((replace(crawl.rules, since=None), filters, chosen))
 
 
-def lacks_markdown(client: Client, job: str, target: Target) -> bool:
-    """Return whether a target was read as a Markdown output, although the job has no such field."""
-    if target.format not in MARKDOWN_FORMATS or (task := next(iter(client.tasks(job=job)), None)) is None:
-        return False
+def has_markdown(client: Client, job: str) -> bool:
+    """Return whether a job has the field of ``--markdown``. A job without tasks may still get it."""
+    if (task := next(iter(client.tasks(job=job)), None)) is None:
+        return True
     if "extract" in task.spec:
-        return not has_markdown_field(task.spec["extract"])
+        return has_markdown_field(task.spec["extract"])
     rows = (row for result in client.results(job) for row in result.records)  # an archive does not keep selectors
-    return TEXT not in next(rows, {})
+    return TEXT in next(rows, {})
 
 
 def _list_emptied_urls(result: Result) -> Sequence[str]:
@@ -197,16 +197,18 @@ def _with_rows(
 def _with_documents(
     client: Client, rows: Callable[[Result], Iterable[Mapping[str, Any]]], results: Sequence[Result]
 ) -> Iterator[tuple[Result, Sequence[Any]]]:
-    for result, pages in _with_pages(client, results):
+    for result, pages in _with_pages(client, results, is_wanted=needs_page):
         yield result, build_entries(result, rows(result), pages) if result.problem is None else ()
 
 
-def _with_pages(client: Client, results: Sequence[Result]) -> Iterator[tuple[Result, Sequence[Any]]]:
+def _with_pages(
+    client: Client, results: Sequence[Result], *, is_wanted: Callable[[Result], bool] | None = None
+) -> Iterator[tuple[Result, Sequence[Any]]]:
     """Pair each result with its stored pages, setting ``problem`` if a page cannot be read."""
     for start in range(0, len(results), PAGE_BATCH_SIZE):
         batch = results[start : start + PAGE_BATCH_SIZE]
         pages: dict[str, list[Page]] = {}
-        for page in client.pages_of(batch, with_responses=True):
+        for page in client.pages_of(filter(is_wanted, batch), with_responses=True):
             pages.setdefault(page.result.task, []).append(page)
         for result in batch:
             items = pages.get(result.task, [])

@@ -154,6 +154,15 @@ def describe_unknown_extension(target: Target) -> str | None:
     return f"{target.name} gets JSON Lines; {'Markdown requires --markdown' if extension == '.md' else remedy}"
 
 
+def describe_bare_name(target: Target | None, output_format: str | None) -> str | None:
+    """Return a warning for a job with ``--markdown`` whose output has neither a trailing slash nor an extension."""
+    if target is None or output_format or target.format != "jsonl" or target.is_stream or target.is_object:
+        return None
+    if os.path.splitext(name := target.name)[1]:
+        return None
+    return f"{name} gets JSON Lines; for Markdown, use -o {name}/ for a folder or -o {name}.md for one file"
+
+
 def _check_folder(name: str) -> None:
     """Check that a folder is writable or can be created, without changing it."""
     if os.path.isdir(name):

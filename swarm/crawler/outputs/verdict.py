@@ -153,8 +153,9 @@ class Evidence:
             noun, problem, remedy = _RESULT_GAPS[reason]
             gaps.append(Gap(reason, f"{number_of(count, noun)} {problem}", example, remedy.format(job=job.id)))
         has_opt_outs = any(gap.reason == Reason.OPTED_OUT for gap in dead_links)
-        if has_opt_outs and job.done and not (gaps or job.counts.get(Status.COMPLETED)):
-            gaps.append(Gap(NO_ROWS, "every page opted out of --purpose", remedy="ask the site's owner for permission"))
+        if has_opt_outs and job.done and not (gaps or self._has_rows):
+            cause = "every page opted out of --purpose" + (" or yielded no row" if self._has_pages else "")
+            gaps.append(Gap(NO_ROWS, cause, remedy="ask the site's owner for permission"))
         gaps += [*_list_open_tasks(job), *map(_describe_warning, warnings)]
         limits = page_limits + ["--scroll or --max-clicks"] * self._is_limited
         if crawl := job.crawl:
@@ -170,8 +171,7 @@ class Evidence:
         groups: dict[tuple[str, bool], list[_Failure]] = {}
         for failure in (failure for failures in self._failures.values() for failure in failures):
             is_dead = job.crawl is not None and failure.may_be_dead_link and failure.url not in start
-            is_dead = is_dead or failure.reason == Reason.OPTED_OUT
-            groups.setdefault((failure.reason, is_dead), []).append(failure)
+            groups.setdefault((failure.reason, is_dead or failure.reason == Reason.OPTED_OUT), []).append(failure)
         gaps: list[Gap] = []
         dead_links: list[Gap] = []
         for (reason, is_dead), failures in sorted(groups.items()):
@@ -179,8 +179,8 @@ class Evidence:
             if reason == Reason.ROBOTS:
                 gap = Gap(reason, f"{pages} disallowed by robots.txt", url, is_failure=True)
             elif reason == Reason.OPTED_OUT:
-                cause = f"{pages} skipped{', with any links' * bool(job.crawl)}: opted out of --purpose"
-                gap = Gap(reason, cause, f"{url}: {detail}", is_failure=True)
+                skipped = "skipped, with any links" if job.crawl else "skipped"
+                gap = Gap(reason, f"{pages} {skipped}: opted out of --purpose", f"{url}: {detail}", is_failure=True)
             else:
                 example = f"{url}: {detail.removeprefix(f'{url} ')}" if detail else url
                 usual = "check the URL" if reason in _DEAD_LINKS else f"run the command again, or: swarm retry {job.id}"
@@ -236,7 +236,7 @@ def _list_limits(crawl: CrawlView) -> list[str]:
 
 
 def _list_failures(result: Result) -> Iterator[_Failure]:
-    if result.status == Status.FAILED:
+    if result.status == Status.FAILED or result.reason == Reason.OPTED_OUT:
         yield _Failure(result.urls[0], result.reason or result.status, result.detail or "")
     for outcome in result.manifest.outcomes if result.manifest else ():
         if outcome.reason is not None:

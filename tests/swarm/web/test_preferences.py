@@ -1,4 +1,9 @@
-"""Content Signals and TDM reservations, including an equivalent of each example in their specifications."""
+"""Content Signals and TDM reservations.
+
+The Content Signals Policy and its example are in Cloudflare's documentation of managed robots.txt (``MANAGED``). The
+IETF's draft-romm-aipref-contentsignals defines the three purposes, but has no syntax or examples. Paths (``SECTIONS``)
+appear only on contentsignals.org, and follow third-party quotations of it.
+"""
 
 import io
 import json
@@ -26,13 +31,28 @@ Allow: /news/
 User-Agent: *
 Disallow: /account/
 """
+MANAGED = """
+# If a content-signal = no, the use is refused.
+# search: a search index
+
+User-Agent: *
+Content-signal: search=yes, ai-train=no
+Allow: /
+
+User-agent: GPTBot
+Disallow: /
+
+User-agent: *
+Disallow: /account/
+"""
 ANY = "User-agent: *\nContent-Signal: "
 
 
 @pytest.mark.parametrize(
     ("robots", "path", "expected"),
     [
-        (ANY + "search=yes, ai-train=no\nAllow: /", "/", "ai-train"),
+        (MANAGED, "/", "ai-train"),
+        (MANAGED.partition("User-Agent")[0], "/", ""),
         (ANY + "ai-train=no, search=no, ai-input=no", "/", "search ai-input ai-train"),
         (ANY + "ai-train=no, search=yes, ai-input=no", "/a", "ai-input ai-train"),
         (ANY + "ai-train=yes, search=yes, ai-input=yes", "/", ""),
@@ -54,8 +74,9 @@ def test_content_signals(robots, path, expected):
     assert RobotsRules(reduce_robots(robots)).list_opt_outs(f"https://site.example{path}") == expected.split()
 
 
-def test_signals_do_not_change_what_may_be_fetched():
-    rules = RobotsRules(reduce_robots(SECTIONS))
+@pytest.mark.parametrize("robots", [MANAGED, SECTIONS], ids=["managed", "sections"])
+def test_signals_do_not_change_what_may_be_fetched(robots):
+    rules = RobotsRules(reduce_robots(robots))
     assert [rules.allowed(f"https://site.example{path}") for path in ("/news/1", "/account/")] == [True, False]
 
 

@@ -14,6 +14,7 @@ from swarm.model import DUPLICATE
 
 if TYPE_CHECKING:
     from swarm.client import Page, Result
+    from swarm.content.manifest import UrlOutcome
 
 __all__: list[str] = []
 
@@ -47,22 +48,36 @@ def build_entries(result: Result, rows: Iterable[Row], pages: Iterable[Page]) ->
     """Add to a result's rows what a Markdown output needs. A duplicate has one entry, which only serves links."""
     if result.reason == DUPLICATE and (original := _TASK_ID.search(result.detail or "")):
         return [{PAGE_ID: original[0], URLS: result.urls}]
-    details = {page.outcome.url: describe_page(page) for page in pages}
+    bodies = {page.outcome.url: page.body for page in pages}
+    details = {one.url: describe_page(result, one, bodies.get(one.url, b"")) for one in _list_stored(result)}
     return [{**row, **details.get(row["_url"], {})} for row in rows]
 
 
-def describe_page(page: Page) -> dict[str, Any]:
+def needs_page(result: Result) -> bool:
+    """Return whether a result's rows take their title from its stored page."""
+    return any(map(_is_html, _list_stored(result))) and not all(row.get("title") for row in result.records)
+
+
+def _list_stored(result: Result) -> list[UrlOutcome]:
+    return [outcome for outcome in result.manifest.outcomes if outcome.body] if result.manifest else []
+
+
+def _is_html(outcome: UrlOutcome) -> bool:
+    return "html" in outcome.headers.get("content-type", "html").lower()
+
+
+def describe_page(result: Result, outcome: UrlOutcome, body: bytes) -> dict[str, Any]:
     """Return the fields that a stored page adds to its rows."""
     from swarm.web.encodings import charset_of, decode
 
-    outcome, title = page.outcome, ""
-    if "html" in (content_type := outcome.headers.get("content-type", "html")).lower():
-        matches = _HTML_TITLE.finditer(decode(page.body, charset_of(content_type)))
+    title = ""
+    if _is_html(outcome):
+        matches = _HTML_TITLE.finditer(decode(body, charset_of(outcome.headers.get("content-type", ""))))
         title = next((match[2][:_MAX_TITLE_CHARS] for match in matches if match[2] is not None), "")
     urls = [outcome.url, *(answer.url for answer in outcome.answers), outcome.final_url or outcome.url]
     if "#" in outcome.url:  # responses do not have the hash route
         urls = [outcome.url]
-    return {PAGE_ID: page.result.task, URLS: urls, _TITLE: " ".join(html.unescape(title).split())}
+    return {PAGE_ID: result.task, URLS: urls, _TITLE: " ".join(html.unescape(title).split())}
 
 
 def is_document(row: Row) -> bool:

@@ -286,6 +286,14 @@ def test_a_job_without_selectors_is_recognised_by_its_rows(swarm, api):
     assert read_files() == {"docs/0.md": "text"}
 
 
+def test_a_name_without_a_slash_or_an_extension_is_explained(swarm, api):
+    run_job(swarm, api, "text")
+    assert "docs gets JSON Lines; for Markdown, use -o docs/" in swarm("results", "-o", "docs").err
+    assert "warning" not in swarm("results", "-o", "docs", "-f", "jsonl").err
+    run_job(swarm, api, "text", options=("-e", "markdown=p::text"))
+    assert "warning" not in swarm("results", "-o", "rows").err
+
+
 def test_other_jobs_and_explicit_formats_keep_json_lines(swarm, api):
     run_job(swarm, api, "text", options=("-e", "markdown=p::text"))
     assert "Markdown requires --markdown" in swarm("results", "-o", "all.md").err
