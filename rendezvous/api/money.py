@@ -30,8 +30,10 @@ T = TypeVar("T")
 #: Totals are reused for long enough that updating them takes at most this share of a core, or for ``MAX_AGE_S``.
 CPU_SHARE: Final = 0.05
 MAX_AGE_S: Final = 5.0
-#: Totals are also updated this often without a request, so that no request has much to catch up on.
-UPDATE_INTERVAL_S: Final = 30.0
+#: If an update takes longer than this, callers that do not wait use the totals of the last background update.
+MAX_QUICK_UPDATE_S: Final = 0.05
+#: Older totals are never returned. This allows for one late background update.
+MAX_BACKGROUND_AGE_S: Final = 2 * MAX_AGE_S
 
 
 class MoneyReports:
@@ -51,7 +53,7 @@ class MoneyReports:
         self._tally: Tally | None = None
         self._session_id: int | None = None
         self._sums: Sums | None = None
-        self._expires_at = 0.0
+        self._updated_at = self._update_s = 0.0
         self._fell_behind: Final = asyncio.Event()
         #: Waiting requests must not occupy the ledger's reader threads.
         self._turn: Final = asyncio.Lock()
@@ -66,7 +68,7 @@ class MoneyReports:
                 await self.read_totals()
             self._fell_behind.clear()
             with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(self._fell_behind.wait(), UPDATE_INTERVAL_S)
+                await asyncio.wait_for(self._fell_behind.wait(), max(MAX_AGE_S, self._update_s / CPU_SHARE))
 
     async def read_costs(
         self, jobs: Sequence[JobId], *, is_fresh: bool = False, wait: bool = True
@@ -107,16 +109,26 @@ class MoneyReports:
 
         return msgspec.structs.replace(task, payments=await self._ledger.read(lambda reader: read_steps(reader, task)))
 
+    @property
+    def _age_s(self) -> float:
+        return time.monotonic() - self._updated_at
+
+    def _get_recent_sums(self) -> Sums | None:
+        is_valid = self._session_id == self._ledger.session_id and self._age_s < MAX_BACKGROUND_AGE_S
+        return self._sums if is_valid else None
+
     async def _read(self, query: Callable[[LedgerReader, Sums], T], *, wait: bool, is_fresh: bool = False) -> T | None:
         def read(reader: LedgerReader, tally: Tally) -> T | None:
-            if is_fresh or self._sums is None or time.monotonic() >= self._expires_at:
+            if is_fresh or self._sums is None or self._age_s >= min(MAX_AGE_S, self._update_s / CPU_SHARE):
                 # The thread's CPU time does not include the work of a PostgreSQL server.
                 clock = time.thread_time if self._session_id is None else time.monotonic
-                self._sums, started_at = None, clock()
+                started_at = clock()
                 self._sums = tally.try_update(reader)
-                self._expires_at = time.monotonic() + min(MAX_AGE_S, (clock() - started_at) / CPU_SHARE)
+                self._updated_at, self._update_s = time.monotonic(), clock() - started_at
             return None if self._sums is None else query(reader, self._sums)
 
+        if not (wait or is_fresh) and self._update_s > MAX_QUICK_UPDATE_S and (sums := self._get_recent_sums()):
+            return await self._ledger.read(lambda reader: query(reader, sums))
         while True:
             async with self._turn:
                 if not self.is_loading:

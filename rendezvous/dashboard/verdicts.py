@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 __all__: list[str] = []
 
 #: The page waits this long. If that is not enough, one of its next updates has the verdict.
-WAIT_S: Final = 0.2
+WAIT_S: Final = 0.1
 
 
 async def find_verdict(server: ApiServer, job: JobView) -> Verdict | None:

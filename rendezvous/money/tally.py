@@ -110,11 +110,10 @@ class Sums:
     A payer has the fields of ``totals.Totals``.
     """
 
-    _settled: Counter[_Key]
-    _unsettled: Counter[_Key]
+    _amounts: Counter[_Key]
 
     def get(self, quantity: str, subject: int | Address) -> int:
-        return self._settled[quantity, subject] + self._unsettled[quantity, subject]
+        return self._amounts[quantity, subject]
 
 
 @attrs.define
@@ -135,7 +134,7 @@ class Tally:
     _last_nonces: dict[Address, int] = attrs.Factory(dict)
 
     def update(self, reader: Reader) -> Sums:
-        """Read the ledger's changes. The result is valid until the next update."""
+        """Read the ledger's changes, and return the totals."""
         while self.catch_up(reader):
             pass
         return self._read_changes(reader._database)
@@ -170,7 +169,9 @@ class Tally:
         self._add_intents(database, up_to=last, starts=self._find_changed_ranges(database))
         self._add_channels(database, unsettled)
         self._add_fees(database, unsettled)
-        return Sums(settled=self._settled, unsettled=unsettled)
+        amounts = self._settled.copy()
+        amounts.update(unsettled)
+        return Sums(amounts=amounts)
 
     def _restart(self, database: ReadingDatabase, recovery: list[Any]) -> None:
         settled: Counter[_Key] = Counter()
