@@ -21,11 +21,10 @@ from urllib.parse import urlsplit
 
 import click
 
-from rendezvous.commands.base import apply, duration_of, find_data_directory, open_ledger_engine, options
+from rendezvous.commands.base import apply, duration_of, find_data_directory, open_ledger_engine, options, print_text
 from rendezvous.commands.help import OPTION_SECTIONS, Sections
 from rendezvous.settings import RootSettings
 from swarm.errors import ConfigurationError, DirectoryLocked, SwarmError, UnreachableError
-from swarm.formatting.terminal import fit
 from swarm.process.command_line import EXIT_USAGE
 from swarm.process.command_line import run as run_program
 from swarm.process.fast_import import configure_process, import_lean
@@ -110,8 +109,8 @@ def init(settings: RootSettings, swarm_of: Path | None) -> None:
     with open_directory(settings.data, name=settings.name) as directory:
         from swarm.protocol.signing import peer_id_from_seed
 
-        click.echo(f"swarm {directory.swarm.name} is in {directory.path}, key ID {peer_id_from_seed(directory.seed)}")
-        click.echo("back up swarm.key: the swarm cannot be recovered without it")
+        print_text(f"swarm {directory.swarm.name} is in {directory.path}, key ID {peer_id_from_seed(directory.seed)}")
+        print_text("back up swarm.key: the swarm cannot be recovered without it")
 
 
 @cli.command(
@@ -192,7 +191,7 @@ async def _run(settings: RootSettings, display: RootDisplay | None) -> None:
             loop.remove_signal_handler(number)
             signal.signal(number, _force_exit_handler(time.monotonic() + SIGNAL_DEBOUNCE_S))
         if display is None:
-            click.echo("stopping; press Ctrl-C again to exit immediately", err=True)
+            print_text("stopping; press Ctrl-C again to exit immediately", err=True)
         else:
             display.show_stopping()
 
@@ -229,20 +228,20 @@ def _suggest_sharing(settings: RootSettings, info: Ready) -> str | None:
 
 def _print_ready(settings: RootSettings, info: Ready, *, link_hint: str | None, login_note: str | None) -> None:
     """Print the start-up summary to a pipe or a file."""
-    click.echo(f"the root is running at {info.door}; the operator key is in {info.operator_key_file}")
-    click.echo("open that URL in a browser for the dashboard; swarm-root dashboard prints a login link")
-    click.echo(f"workers join with: swarm-worker '{info.join_link}'")
+    print_text(f"the root is running at {info.door}; the operator key is in {info.operator_key_file}")
+    print_text("open that URL in a browser for the dashboard; swarm-root dashboard prints a login link")
+    print_text(f"workers join with: swarm-worker '{info.join_link}'")
     if link_hint is not None and settings.lacks_public_url:
         _warn_local_link(link_hint)
     elif link_hint is not None:
-        click.echo(f"this link works only on this machine; {link_hint}")
+        print_text(f"this link works only on this machine; {link_hint}")
     if login_note is not None:
         click.echo(login_note)
     sys.stdout.flush()
 
 
 def _warn_local_link(hint: str) -> None:
-    click.echo(fit(f"warning: this link works only on this machine: {hint}", sys.stderr), err=True)
+    print_text(f"warning: this link works only on this machine: {hint}", err=True)
 
 
 def _force_exit_handler(earliest: float) -> Callable[[int, Any], None]:
@@ -327,7 +326,7 @@ def invite(settings: RootSettings, uses: int, expires_in: str, url: str | None, 
     link = JoinLink(url=root_url.rstrip("/"), invite=secret, key_id=peer_id_from_seed(directory.seed))
     click.echo(format_join_link(link))
     if trusted:
-        click.echo(f"to revoke this trust, run: swarm-root trust revoke {format_invite_id(op.digest)}", err=True)
+        print_text(f"to revoke this trust, run: swarm-root trust revoke {format_invite_id(op.digest)}", err=True)
     if url is None and is_this_machine(urlsplit(root_url).hostname or ""):
         _warn_local_link("run the root with --share or --public-url, or pass --url")
 
@@ -374,9 +373,9 @@ def add_key(settings: RootSettings, role: str, name: str, allowance: str | None)
         ops.append(SetAllowance(owner=name, amount_wei=parse_wei(allowance)))
     replaced = apply(settings, *ops, PutKey(digest=digest_of(key), role=Role(role), owner=name))
     click.echo(key)
-    click.echo(f"created a key for {role} {name}; it will not be shown again", err=True)
+    print_text(f"created a key for {role} {name}; it will not be shown again", err=True)
     if replaced:
-        click.echo(f"the previous key of {role} {name} is revoked", err=True)
+        print_text(f"the previous key of {role} {name} is revoked", err=True)
 
 
 # Parse -0.01eth as an amount, not as a run of short options that ends in -h.
@@ -410,7 +409,7 @@ def change_allowance(settings: RootSettings, name: str, amount: str | None) -> N
         ),
     )
     amounts = (show_wei(view.granted_wei), show_wei(view.spent_wei), show_wei(view.left_wei))
-    click.echo("{}\tallowance {}\tspent or reserved {}\tleft {}".format(name, *amounts))
+    print_text("{}\tallowance {}\tspent or reserved {}\tleft {}".format(name, *amounts))
 
 
 @keys.command(name="list", examples=[("list all keys", "swarm-root keys list")])
@@ -425,7 +424,7 @@ def list_keys(settings: RootSettings) -> None:
     find_data_directory(settings)
     with open_ledger_engine(settings) as engine:
         for key in LedgerReader(engine).api_keys():
-            click.echo(f"{key.role}\t{key.owner}\t{'revoked' if key.revoked else 'active'}")
+            print_text(f"{key.role}\t{key.owner}\t{'revoked' if key.revoked else 'active'}")
 
 
 @keys.command(name="revoke", examples=[("revoke alice's keys", 'swarm-root keys revoke alice --why "left the team"')])
@@ -446,7 +445,7 @@ def revoke_keys(settings: RootSettings, name: str, why: str) -> None:
     if not revoked.keys and not revoked.workers:
         raise ConfigurationError(f"no keys found for {name}", hint="see swarm-root keys list")
     requeued = f"; tasks requeued: {revoked.requeued}" if revoked.workers else ""
-    click.echo(f"keys revoked for {name}: {revoked.keys}{requeued}")
+    print_text(f"keys revoked for {name}: {revoked.keys}{requeued}")
 
 
 @cli.command(
@@ -464,7 +463,7 @@ def collect_blocks(settings: RootSettings, min_age: str) -> None:
 
     min_age_s = duration_of(min_age, "--min-age")
     deleted, freed_bytes = asyncio.run(collect(settings, find_data_directory(settings), min_age_s=min_age_s))
-    click.echo(f"deleted {deleted} blocks, {freed_bytes} bytes")
+    print_text(f"deleted {deleted} blocks, {freed_bytes} bytes")
 
 
 def _import_commands() -> Iterable[click.Command]:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from rendezvous.commands.base import find_data_directory, options
+from rendezvous.commands.base import find_data_directory, options, print_text
 from rendezvous.commands.help import Command
 from rendezvous.commands.ledger import existing_ledger
 from swarm.errors import LedgerUnavailable
@@ -58,14 +58,14 @@ def _back_up(settings: RootSettings, engine: Engine, ledger_name: str, directory
     from rendezvous.recovery.backup import back_up_all
 
     root = find_data_directory(settings)
-    click.echo(f"copying the ledger at {ledger_name}, then the blocks", err=True)
+    print_text(f"copying the ledger at {ledger_name}, then the blocks", err=True)
     written = back_up_all(root, engine, directory, progress=_progress)
-    click.echo(f"backed up swarm {root.swarm.name} to {directory}; new blocks: {written}")
+    print_text(f"backed up swarm {root.swarm.name} to {directory}; new blocks: {written}")
     if root.copies.exists():
-        click.echo("results stored in Kubo (--ipfs) are not included: back up its repository separately", err=True)
+        print_text("results stored in Kubo (--ipfs) are not included: back up its repository separately", err=True)
     with suppress(LedgerUnavailable):  # a ledger that has not been migrated has no bucket
         if bucket := LedgerReader(engine).bucket_url():
-            click.echo(f"results stored in {bucket} are not included: back up the bucket separately", err=True)
+            print_text(f"results stored in {bucket} are not included: back up the bucket separately", err=True)
 
 
 @click.command(
@@ -102,10 +102,10 @@ def restore(settings: RootSettings, backup: Path) -> None:
         engine.dispose()
     root = find_data_directory(settings)
     start = shlex.join(["swarm-root", "run", "--data", str(root.path)])
-    click.echo(f"restored swarm {root.swarm.name} to {root.path}; start it with your usual options: {start} …")
+    print_text(f"restored swarm {root.swarm.name} to {root.path}; start it with your usual options: {start} …")
     if root.swarm.url is not None:
-        click.echo(f"it will replace the root at {root.swarm.url}; to inspect it only, add --p2p off")
-    click.echo(
+        print_text(f"it will replace the root at {root.swarm.url}; to inspect it only, add --p2p off")
+    print_text(
         "if the swarm pays workers, paid work waits until all payments are accounted for; see swarm-root recovery"
     )
 
@@ -130,20 +130,20 @@ def upgrade(settings: RootSettings, directory: Path) -> None:
     with lock_directory(find_data_directory(settings).path), existing_ledger(settings) as (engine, ledger_name):
         schema = migration_state(engine)
         if not schema.missing:
-            click.echo(f"the ledger at {ledger_name} is up to date (schema {schema.present}); nothing to do")
+            print_text(f"the ledger at {ledger_name} is up to date (schema {schema.present}); nothing to do")
             return
         check_no_roots_running(engine)
-        click.echo(
+        print_text(
             f"the ledger at {ledger_name} has schema {schema.present}; pending migrations: {', '.join(schema.missing)}"
         )
         _back_up(settings, engine, ledger_name, directory)
         rollback_file = directory / f"ledger.before-{schema.missing[0]}"  # survives the next backup
         _link_or_copy(rollback_file, directory / LEDGER_COPY)
         migrate(engine, keeps_copy=False)
-    click.echo(f"the ledger is now up to date (schema {schema.missing[-1]}); you can start the roots")
+    print_text(f"the ledger is now up to date (schema {schema.missing[-1]}); you can start the roots")
     location_args = ["--data", str(settings.data), *([] if settings.ledger is None else ["--ledger", ledger_name])]
     rollback_command = shlex.join(["swarm-root", "migrate", *location_args, "restore", str(rollback_file)])
-    click.echo(f"to roll back, install the previous version and run: {rollback_command}")
+    print_text(f"to roll back, install the previous version and run: {rollback_command}")
 
 
 def _link_or_copy(target: Path, source: Path) -> None:

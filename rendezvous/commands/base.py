@@ -8,6 +8,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import os
+import sys
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
@@ -16,6 +17,7 @@ import click
 
 from rendezvous.settings import RootSettings
 from swarm.errors import ConfigurationError
+from swarm.formatting.terminal import fit
 from swarm.model import Refusal
 from swarm.process.command_line import setting_option
 from swarm.process.settings import ENVIRONMENT_PREFIX, declared, duration_s, load
@@ -122,11 +124,16 @@ def open_payer(settings: RootSettings) -> Iterator[tuple[ChainReader, Address, A
         yield node, contract, address
 
 
+def print_text(message: str, *, err: bool = False) -> None:
+    """Print a message. On a terminal, it is wrapped to the width."""
+    click.echo(fit(message, sys.stderr if err else sys.stdout), err=err)
+
+
 def print_fields(facts: Mapping[str, str]) -> None:
     """Print names and values in two aligned columns."""
     width = max(map(len, facts))
     for name, value in facts.items():
-        click.echo(f"{name:<{width}}  {value}")
+        click.echo(fit(f"{name:<{width}}  {value}", sys.stdout, indent=width + 2))
 
 
 @contextlib.contextmanager

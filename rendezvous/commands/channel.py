@@ -11,13 +11,12 @@ from typing import TYPE_CHECKING
 
 import click
 
-from rendezvous.commands.base import apply, open_payer, options, payer_of, read_money
+from rendezvous.commands.base import apply, open_payer, options, payer_of, print_text, read_money
 from rendezvous.commands.help import Group
 from rendezvous.settings import RootSettings
 from swarm.errors import ConfigurationError
 from swarm.eth.amounts import format_eth, parse_wei, show_wei
 from swarm.formatting.counts import number_of
-from swarm.formatting.terminal import fit
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -64,14 +63,14 @@ def list_channels(settings: RootSettings, as_json: bool) -> None:
         click.echo(orjson.dumps(entries, option=orjson.OPT_INDENT_2).decode())
         return
     if not rows:
-        click.echo("no channels: no job has been paid with vouchers yet", err=True)
+        print_text("no channels: no job has been paid with vouchers yet", err=True)
     elif sys.stdout.isatty():
         _print_table(rows, tasks)
         return
     for row in rows:
         amounts = f"earned {show_wei(row.owed_wei)}\tredeemed {show_wei(row.settled_wei)}"
         exiting = "" if row.exit_at is None else f"\tcloses after {_format_time(row.exit_at)}"
-        click.echo(f"{row.payee}\ttasks {tasks[row.payee]}\t{amounts}\tlocked {show_wei(row.locked_wei)}{exiting}")
+        print_text(f"{row.payee}\ttasks {tasks[row.payee]}\t{amounts}\tlocked {show_wei(row.locked_wei)}{exiting}")
 
 
 def _print_table(rows: list[ChannelRow], tasks: Mapping[str, int]) -> None:
@@ -81,7 +80,7 @@ def _print_table(rows: list[ChannelRow], tasks: Mapping[str, int]) -> None:
         amounts = (format_eth(wei).removesuffix(" eth") for wei in (row.owed_wei, row.settled_wei, row.locked_wei))
         click.echo(line.format(row.payee, tasks[row.payee], *amounts))
         if row.exit_at is not None:
-            click.echo(f"  closes after {_format_time(row.exit_at)}")
+            print_text(f"  closes after {_format_time(row.exit_at)}")
 
 
 @channel.command(
@@ -104,12 +103,12 @@ def pay(settings: RootSettings, workers: tuple[str, ...], every: bool, least: st
     min_wei = 1 if least is None else max(1, parse_wei(least))
     rows = [row for row in _select_channels(settings, workers, every) if row.due_wei >= min_wei]
     if not rows:
-        click.echo("nothing to pay; see swarm-root channel list for the balances")
+        print_text("nothing to pay; see swarm-root channel list for the balances")
         return
     due_wei = sum(row.due_wei for row in rows)
     _confirm(settings, rows, yes=yes)
     apply(settings, *map(payout_of, rows))
-    click.echo(f"queued: the root will pay {show_wei(due_wei)} to {number_of(len(rows), 'worker')}")
+    print_text(f"queued: the root will pay {show_wei(due_wei)} to {number_of(len(rows), 'worker')}")
 
 
 def payout_of(row: ChannelRow) -> AddIntent:
@@ -146,7 +145,7 @@ def _confirm(settings: RootSettings, rows: list[ChannelRow], *, yes: bool) -> No
         ]
     gas, cost_wei = sum(plan.gas for plan in plans), sum(plan.cost_wei for plan in plans)
     cost = f"{gas:,} gas will cost {payer} at most {format_eth(cost_wei)}"
-    click.echo(fit(f"{show_wei(due_wei)} for {number_of(len(rows), 'worker')}; {cost}", sys.stderr), err=True)
+    print_text(f"{show_wei(due_wei)} for {number_of(len(rows), 'worker')}; {cost}", err=True)
     if plans[0].balance_wei < cost_wei:
         raise ConfigurationError(f"{payer} has only {show_wei(plans[0].balance_wei)}", hint="send it ether first")
     if yes:
@@ -191,7 +190,7 @@ def close(settings: RootSettings, workers: tuple[str, ...], every: bool) -> None
     if ops:
         apply(settings, *ops)
     total_wei = sum(row.locked_wei for row in selected)
-    click.echo(f"queued: {number_of(len(ops), 'channel')} with {show_wei(total_wei)} will close after the exit delay")
+    print_text(f"queued: {number_of(len(ops), 'channel')} with {show_wei(total_wei)} will close after the exit delay")
 
 
 def _select_channels(settings: RootSettings, workers: tuple[str, ...], every: bool) -> list[ChannelRow]:

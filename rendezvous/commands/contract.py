@@ -21,6 +21,7 @@ from rendezvous.commands.base import (
     options,
     payer_of,
     print_fields,
+    print_text,
     read_money,
     rpc_of,
 )
@@ -96,12 +97,12 @@ def deploy(settings: RootSettings, exit_delay: str, chain_id: int | None, yes: b
         directory.save_contract(record)
     finally:  # print the address even if it cannot be saved
         _print_fields(msgspec.structs.asdict(deployment), as_json=as_json)
-    click.echo(f"saved in {directory.contract_file}; swarm-root run --rpc URL will use this contract", err=True)
+    print_text(f"saved in {directory.contract_file}; swarm-root run --rpc URL will use this contract", err=True)
 
 
 def _confirm(plan: DeployPlan, *, yes: bool) -> None:
     """Show the cost of the deployment and ask for confirmation. Without a terminal, ``--yes`` is required."""
-    click.echo(
+    print_text(
         f"deploying from {plan.payer} on chain {plan.chain_id}: at most {plan.gas:,} gas at "
         f"{plan.max_fee_wei / GWEI:g} gwei, {show_wei(plan.cost_wei)}; exit delay {plan.exit_delay_s:,} s",
         err=True,

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final, cast
 
 import click
 
-from rendezvous.commands.base import find_data_directory, open_ledger_engine, options
+from rendezvous.commands.base import find_data_directory, open_ledger_engine, options, print_text
 from rendezvous.commands.help import Group
 from swarm.errors import ConfigurationError
 
@@ -56,13 +56,13 @@ def migrate(context: click.Context, /, check: bool, settings: RootSettings) -> N
     with existing_ledger(settings) as (engine, ledger_name):
         schema = migration_state(engine) if check else migrate_ledger(engine)
     if not schema.missing:
-        click.echo(f"the ledger at {ledger_name} is up to date (schema {schema.present})")
+        print_text(f"the ledger at {ledger_name} is up to date (schema {schema.present})")
         return
     state = "has no tables yet" if schema.present is None else f"has schema {schema.present}"
     if check:
-        click.echo(f"the ledger at {ledger_name} {state}; pending migrations: {', '.join(schema.missing)}")
+        print_text(f"the ledger at {ledger_name} {state}; pending migrations: {', '.join(schema.missing)}")
         context.exit(EXIT_MIGRATIONS_PENDING)
-    click.echo(f"the ledger at {ledger_name} {state.replace('has', 'had', 1)}; applied {', '.join(schema.missing)}")
+    print_text(f"the ledger at {ledger_name} {state.replace('has', 'had', 1)}; applied {', '.join(schema.missing)}")
 
 
 @migrate.command(
@@ -83,7 +83,7 @@ def backup(settings: RootSettings, file: Path) -> None:
 
     with existing_ledger(settings) as (engine, ledger_name):
         size_bytes = back_up(engine, file)
-    click.echo(f"copied the ledger at {ledger_name} to {file}, {size_bytes} bytes")
+    print_text(f"copied the ledger at {ledger_name} to {file}, {size_bytes} bytes")
 
 
 @migrate.command(
@@ -107,7 +107,7 @@ def restore(settings: RootSettings, file: Path) -> None:
         lock = lock_directory(settings.data) if engine.dialect.name == "sqlite" else contextlib.nullcontext()
         with lock:
             restore_ledger(engine, file)
-    click.echo(f"restored the ledger at {ledger_name} from {file}")
+    print_text(f"restored the ledger at {ledger_name} from {file}")
 
 
 @migrate.command(examples=[("before installing an earlier release", "swarm-root migrate unpack")])
@@ -123,7 +123,7 @@ def unpack(settings: RootSettings) -> None:
 
     directory = find_data_directory(settings)
     with lock_directory(directory.path), contextlib.closing(BlockStore(directory.blocks, max_bytes=None)) as blocks:
-        click.echo(f"unpacked {blocks.unpack()} blocks in {directory.blocks}")
+        print_text(f"unpacked {blocks.unpack()} blocks in {directory.blocks}")
 
 
 @contextlib.contextmanager

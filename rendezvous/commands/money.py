@@ -21,6 +21,7 @@ from rendezvous.commands.base import (
     options,
     payer_of,
     print_fields,
+    print_text,
     read_money,
 )
 from rendezvous.commands.help import Command, Group
@@ -77,13 +78,13 @@ def _create_keystore(settings: RootSettings, *, key: bytes | None) -> None:
 
     if settings.chain_key is None and not (settings.data / SWARM_KEY).exists():
         with open_directory(settings.data, name=settings.name):
-            click.echo(f"created the data directory {settings.data}", err=True)
+            print_text(f"created the data directory {settings.data}", err=True)
     path = keystore_of(settings)
     if path.exists():
         make_keystore(path, "")  # raises before the user is prompted for a passphrase
     click.echo(make_keystore(path, read_passphrase(settings.passphrase_file, confirm=True), key=key))
-    click.echo(f"saved the encrypted key in {path}; back up this file and the passphrase", err=True)
-    click.echo("next, send ether to this address, and run: swarm-root contract deploy --rpc URL", err=True)
+    print_text(f"saved the encrypted key in {path}; back up this file and the passphrase", err=True)
+    print_text("next, send ether to this address, and run: swarm-root contract deploy --rpc URL", err=True)
 
 
 @wallet.command(
@@ -125,12 +126,12 @@ def resume(settings: RootSettings) -> None:
         nonce = node.number("eth_getTransactionCount", address, "latest")
     sender = read_money(settings, lambda money: money.sender(address))
     if sender is not None and sender.stopped is None and read_money(settings, lambda money: money.recovery_state()):
-        click.echo("signing has already resumed; see swarm-root recovery")
+        print_text("signing has already resumed; see swarm-root recovery")
         return
     if sender is None or sender.stopped is None:
         raise ConfigurationError(f"payments from {address} are not stopped", hint="nothing was changed")
     apply(settings, ResumeSender(address=address, next_nonce=nonce))
-    click.echo(f"the root will resume signing from nonce {max(nonce, sender.next_nonce)}")
+    print_text(f"the root will resume signing from nonce {max(nonce, sender.next_nonce)}")
 
 
 @wallet.command(examples=[("after fixing the error shown in the log", "swarm-root wallet retry")])
@@ -143,7 +144,7 @@ def retry(settings: RootSettings) -> None:
     from rendezvous.money.ops import RetryParked
 
     retried = apply(settings, RetryParked(address=payer_of(settings)))
-    click.echo(f"queued: {retried} parked intents will be retried")
+    print_text(f"queued: {retried} parked intents will be retried")
 
 
 @click.command(
@@ -169,7 +170,7 @@ def deposit(settings: RootSettings, amount: str) -> None:
         raise ConfigurationError(f"{address} has {show_wei(ether_wei)}, less than {amount}", hint="send it ether first")
     op = AddIntent(kind=IntentKind.DEPOSIT, key=uuid.uuid4().hex, sender=address, amount_wei=target_wei)
     apply(settings, op)
-    click.echo(f"queued: the root will raise the contract's balance to {show_wei(target_wei)}")
+    print_text(f"queued: the root will raise the contract's balance to {show_wei(target_wei)}")
 
 
 @click.command(
@@ -206,7 +207,7 @@ def withdraw(settings: RootSettings, amount: str, to: str) -> None:
         )
     op = AddIntent(kind=IntentKind.WITHDRAW, key=uuid.uuid4().hex, sender=address, amount_wei=amount_wei, payee=to)
     apply(settings, op)
-    click.echo(f"queued: the root will pay {show_wei(amount_wei)} to {to}")
+    print_text(f"queued: the root will pay {show_wei(amount_wei)} to {to}")
 
 
 def _parse_positive_wei(amount: str) -> Wei:

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 import click
 import orjson
 
-from rendezvous.commands.base import duration_of, find_data_directory, options
+from rendezvous.commands.base import duration_of, find_data_directory, options, print_text
 from rendezvous.commands.help import Command
 from rendezvous.settings import RootSettings
 from swarm.api.address import normalize_root_url, parse_api_key
@@ -153,7 +153,7 @@ def pause(api: ApiHttp, host: str | None, job: str | None, why: str) -> None:
     """
     response = _post_action(api, "pause", host=host, job=_find_job(api, job), why=why)
     flags = f" --{response['scope']} {response['name']}" if response.get("name") else ""
-    click.echo(f"paused: {_format_target(response)}; to resume, run: swarm-root resume{flags}")
+    print_text(f"paused: {_format_target(response)}; to resume, run: swarm-root resume{flags}")
 
 
 @_command(
@@ -166,7 +166,7 @@ def pause(api: ApiHttp, host: str | None, job: str | None, why: str) -> None:
 def resume(api: ApiHttp, host: str | None, job: str | None, why: str) -> None:
     """Resume the swarm, a host or a job."""
     response = _post_action(api, "resume", host=host, job=_find_job(api, job), why=why)
-    click.echo(f"resumed: {_format_target(response)}")
+    print_text(f"resumed: {_format_target(response)}")
 
 
 def _format_target(response: dict[str, Any]) -> str:
@@ -189,7 +189,7 @@ def quarantine(api: ApiHttp, worker: str, host: str, for_: str, why: str) -> Non
     """
     response = _post_action(api, "quarantine", worker=worker, host=host, for_s=duration_of(for_, "--for"), why=why)
     requeued = response.get("requeued", 0)
-    click.echo(f"{response['worker']} is quarantined from {response['host']}; tasks requeued: {requeued}")
+    print_text(f"{response['worker']} is quarantined from {response['host']}; tasks requeued: {requeued}")
 
 
 @_command(("after the site unblocks the worker", "swarm-root unquarantine 0x71C… example.com"))
@@ -200,7 +200,7 @@ def unquarantine(api: ApiHttp, worker: str, host: str, why: str) -> None:
     """Lift a worker's quarantine on a host."""
     response = _post_action(api, "unquarantine", worker=worker, host=host, why=why)
     host = response["host"]
-    click.echo(f"{response['worker']} is no longer quarantined from {'all sites' if host == '*' else host}")
+    print_text(f"{response['worker']} is no longer quarantined from {'all sites' if host == '*' else host}")
 
 
 @_command(
@@ -217,7 +217,7 @@ def apart(api: ApiHttp, host: str, end: bool, why: str) -> None:
     """
     response = _post_action(api, "apart", host=host, apart=not end, why=why)
     limit = "one worker" if response["apart"] else "any number of workers"
-    click.echo(f"{response['host']}: {limit} per network")
+    print_text(f"{response['host']}: {limit} per network")
 
 
 @_command(("list the rules, with their authors and reasons", "swarm-root rules"))
@@ -233,7 +233,7 @@ def rules(api: ApiHttp) -> None:
             targets = [rule[field] for field in ("worker", "host", "job", "name", "version") if field in rule]
             remaining = age(rule["left_s"]) if "left_s" in rule else ""
             columns = [rule["kind"], " ".join(targets) or "swarm", remaining, rule.get("who", ""), rule.get("why", "")]
-            click.echo("\t".join(columns))
+            print_text("\t".join(columns))
         cursor = f"?cursor={page['next']}" if "next" in page else None
 
 
@@ -251,15 +251,15 @@ def policy(api: ApiHttp) -> None:
             report[name] += page[name]
     for entry in report["quarantines"]:
         author = entry.get("who") or "automatic"
-        click.echo(f"quarantine\t{entry['worker']}\t{entry['host']}\t{age(entry['left_s'])}\t{author}\t{entry['why']}")
+        print_text(f"quarantine\t{entry['worker']}\t{entry['host']}\t{age(entry['left_s'])}\t{author}\t{entry['why']}")
     for entry in report["profiles"]:
-        click.echo(f"profile\t{entry['name']}\t{entry['worker']}\t{entry['state']}\t{entry['challenges']} challenges")
+        print_text(f"profile\t{entry['name']}\t{entry['worker']}\t{entry['state']}\t{entry['challenges']} challenges")
     for entry in report["versions"]:
         total = entry["done"] + entry["failed"]
         versions = f"{entry['kind']} {entry['version']}\tworker {entry['worker']}"
-        click.echo(f"version\t{versions}\t{entry['success_rate']:.1%} of {total}")
+        print_text(f"version\t{versions}\t{entry['success_rate']:.1%} of {total}")
     automatic, second_order = report["quarantines_counted"], report["quarantines_second_order"]
-    click.echo(
+    print_text(
         f"automatic quarantines\t{automatic}, including {second_order} of workers that took over another worker's tasks"
     )
 
@@ -286,8 +286,8 @@ def approve_version(api: ApiHttp, name: str, version: str, withdraw: bool, why: 
     response = _post_action(api, "approve-version", name=name, version=version, approved=not withdraw, why=why)
     versions = response.get("versions", [])
     for warning in response.get("warnings", []):
-        click.echo(f"warning: {warning}", err=True)
-    click.echo(f"{name}: only {', '.join(versions)}" if versions else f"{name}: all versions")
+        print_text(f"warning: {warning}", err=True)
+    print_text(f"{name}: only {', '.join(versions)}" if versions else f"{name}: all versions")
 
 
 @_command(
@@ -308,7 +308,7 @@ def fail(api: ApiHttp, tasks: tuple[str, ...], retry: bool, why: str) -> int:
     for outcome in response["tasks"]:
         error = outcome.get("error")
         errors += error is not None
-        click.echo(f"{outcome['task']}\t" + (f"{error['code']}: {error['message']}" if error else outcome["status"]))
+        print_text(f"{outcome['task']}\t" + (f"{error['code']}: {error['message']}" if error else outcome["status"]))
     return 1 if errors else 0
 
 
@@ -325,7 +325,7 @@ def revoke(api: ApiHttp, owner: str, why: str) -> None:
     exits with code 5 and cannot enrol again until you `admit` it. To give a user a new key, use `keys add`.
     """
     response = _post_action(api, "revoke", owner=owner, why=why)
-    click.echo("keys revoked: {keys}; sessions closed: {sessions}; tasks requeued: {requeued}".format(**response))
+    print_text("keys revoked: {keys}; sessions closed: {sessions}; tasks requeued: {requeued}".format(**response))
 
 
 @_command(("readmit a repaired worker", 'swarm-root admit 0x71C… --why "new disk"'))
@@ -337,7 +337,7 @@ def admit(api: ApiHttp, address: str, why: str) -> None:
     Like any new worker, it needs a join link.
     """
     _post_action(api, "admit", owner=address, why=why)
-    click.echo(f"{address} may enrol again")
+    print_text(f"{address} may enrol again")
 
 
 @_command(("show recent actions", "swarm-root history"), ("show more", "swarm-root history --limit 200"))
@@ -346,9 +346,9 @@ def history(api: ApiHttp, limit: int) -> None:
     """Show the audit log of operator actions, newest first."""
     items = _get(api, f"/v1/admin/acts?limit={limit}")["items"]
     if not items:
-        click.echo("No operator actions yet.", err=True)
+        print_text("No operator actions yet.", err=True)
     for entry in items:
-        click.echo(f"{_format_time(entry['at'])}\t{entry['who']}\t{entry['act']}\t{entry['subject']}\t{entry['why']}")
+        print_text(f"{_format_time(entry['at'])}\t{entry['who']}\t{entry['act']}\t{entry['subject']}\t{entry['why']}")
 
 
 @_command(("check for problems", "swarm-root alerts"), ("check the webhook", "swarm-root alerts --test"))
@@ -362,14 +362,14 @@ def alerts(api: ApiHttp, test: bool = False) -> None:
         response = _request(api, "POST", "/v1/alerts/test")
         if not response["is_delivered"]:
             raise SwarmError(f"the test alert was not delivered: {response['message']}", hint="check --alert-webhook")
-        click.echo(f"sent a test alert; {response['message']}")
+        print_text(f"sent a test alert; {response['message']}")
         return
     active = _get(api, "/v1/alerts")["items"]
     for alert in active:
-        click.echo(f"{_format_time(alert['since'])}\t{alert['code']}\t{alert.get('subject', '')}\t{alert['message']}")
-        click.echo(f"\t{alert['hint']}")
+        print_text(f"{_format_time(alert['since'])}\t{alert['code']}\t{alert.get('subject', '')}\t{alert['message']}")
+        print_text(f"\t{alert['hint']}")
     if not active:
-        click.echo("No active alerts.", err=True)
+        print_text("No active alerts.", err=True)
 
 
 @_command(("get a link to open in any browser", "swarm-root dashboard"))
@@ -380,7 +380,7 @@ def dashboard(api: ApiHttp) -> None:
     """
     response = _request(api, "POST", "/login-links")
     click.echo(response["url"])
-    click.echo(f"this link works once and expires in {response['for_s'] / 60:.0f} minutes", err=True)
+    print_text(f"this link works once and expires in {response['for_s'] / 60:.0f} minutes", err=True)
 
 
 @click.group()
@@ -394,9 +394,9 @@ def show_queue(api: ApiHttp) -> None:
     response = _get(api, "/v1/queue")
     for name in ("pending", "waiting", "active", "oldest_ready_s"):
         if response.get(name) is not None:
-            click.echo(f"{name}\t{response[name]}")
+            print_text(f"{name}\t{response[name]}")
     for host in response.get("hosts", []):
-        click.echo(f"{host['host']}\t{host['ready']}")
+        print_text(f"{host['host']}\t{host['ready']}")
 
 
 @_command(("export to a file", "swarm-root queue export > queue.jsonl"), name="export")
@@ -428,9 +428,9 @@ def import_queue(api: ApiHttp, file: Any) -> int:
         created, duplicates = created + response["created"], duplicates + response["duplicates"]
         rejected += response["refused"]
         for error in response.get("faults", []):
-            click.echo(f"line {offset + error['line']}: {error['code']}: {error['message']}", err=True)
+            print_text(f"line {offset + error['line']}: {error['code']}: {error['message']}", err=True)
         offset += len(lines)
-    click.echo(f"{created} tasks created, {duplicates} already existed, {rejected} lines rejected")
+    print_text(f"{created} tasks created, {duplicates} already existed, {rejected} lines rejected")
     return 1 if rejected else 0
 
 

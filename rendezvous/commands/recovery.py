@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from rendezvous.commands.base import apply, options, read_money
+from rendezvous.commands.base import apply, options, print_text, read_money
 from rendezvous.commands.help import Group
 from rendezvous.settings import RootSettings
 from swarm.errors import ConfigurationError
@@ -86,7 +86,7 @@ def resume(settings: RootSettings, max_cost: str | None, yes: bool) -> None:
     max_wei = None if max_cost is None else parse_wei(max_cost)
     report = _read_report(settings)
     if not report.needs_decision:
-        click.echo("paid work is running; there is nothing to resume")
+        print_text("paid work is running; there is nothing to resume")
         return
     _print_report(report)
     if max_wei is None and not yes:
@@ -96,7 +96,7 @@ def resume(settings: RootSettings, max_cost: str | None, yes: bool) -> None:
             )
         click.confirm("Resume paid work?", abort=True, err=True)
     apply(settings, ResumePaidWork(who=getpass.getuser(), max_wei=report.cost_wei if max_wei is None else max_wei))
-    click.echo("resumed paid work")
+    print_text("resumed paid work")
 
 
 @recovery.command(examples=[("reclaim what was locked after the backup", "swarm-root recovery release")])
@@ -112,13 +112,13 @@ def release(settings: RootSettings) -> None:
     report = _read_report(settings)
     if not report.unknown_wei:
         unread = "" if report.is_chain_read else " yet; the root has not finished reading the chain"
-        click.echo(f"there is nothing to release{unread}")
+        print_text(f"there is nothing to release{unread}")
         return
     report = apply(settings, ReleaseUnknown(who=getpass.getuser()))
     when = " once paid work resumes" if report.paid_work_waits else ""
-    click.echo(f"queued: the root will reclaim {show_wei(report.unknown_wei)}{when}")
+    print_text(f"queued: the root will reclaim {show_wei(report.unknown_wei)}{when}")
     for line in _describe_locked(report):
-        click.echo(f"  {line}")
+        print_text(f"  {line}")
 
 
 def _read_report(settings: RootSettings) -> Report:
@@ -135,7 +135,7 @@ def _read_report(settings: RootSettings) -> Report:
 def _print_report(report: Report) -> None:
     backup_at = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(report.backup_at))
     click.echo(_describe_state(report))
-    click.echo(f"Restored {age(time.time() - report.begun_at)} ago. The backup's last activity was at {backup_at}.")
+    print_text(f"Restored {age(time.time() - report.begun_at)} ago. The backup's last activity was at {backup_at}.")
     sections = {
         "Recovered": _describe_recovered(report),
         "Still unknown": _describe_unknown(report),
@@ -144,7 +144,7 @@ def _print_report(report: Report) -> None:
     }
     for title, description in sections.items():
         if lines := list(description):
-            click.echo(f"\n{title}:")
+            print_text(f"\n{title}:")
             for line in lines:
                 click.echo(textwrap.fill(line, _WIDTH, initial_indent="  ", subsequent_indent="  "))
     if report.needs_decision:

@@ -6,7 +6,7 @@ import time
 
 import click
 
-from rendezvous.commands.base import apply, find_data_directory, open_ledger_engine, options
+from rendezvous.commands.base import apply, find_data_directory, open_ledger_engine, options, print_text
 from rendezvous.commands.help import Group
 from rendezvous.settings import RootSettings
 from swarm.errors import ConfigurationError
@@ -36,7 +36,7 @@ def list_invites(settings: RootSettings) -> None:
     for invite in invites:
         left_s = invite.expires_at - time.time()
         status = f"unused, expires in {age(left_s)}" if left_s > 0 else "expired"
-        click.echo(f"{invite.id}\t{status if invite.address is None else f'used by {invite.address}'}")
+        print_text(f"{invite.id}\t{status if invite.address is None else f'used by {invite.address}'}")
 
 
 @trust.command(
@@ -64,6 +64,6 @@ def revoke_trust(settings: RootSettings, target: str, why: str) -> None:
             "this ID or address has no trusted invite, or its invite is already revoked",
             hint="see swarm-root trust list\nto remove a --trusted-worker, restart the root without it",
         )
-    click.echo(f"revoked the trusted invite {invite.id}")
+    print_text(f"revoked the trusted invite {invite.id}")
     if invite.address is not None:
-        click.echo(f"its worker is still a member; to remove it, run:\n  swarm-root keys revoke {invite.address}")
+        print_text(f"its worker is still a member; to remove it, run:\n  swarm-root keys revoke {invite.address}")
