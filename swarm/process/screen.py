@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import contextlib
 import os
+import sys
 import threading
 from collections.abc import Iterator
-from typing import Final, TextIO
+from typing import Final, TextIO, cast
 
-from swarm.formatting.terminal import escape_line, escape_text, fit, measure_width, unwrap
+from swarm.formatting.terminal import EscapedStream, escape_line, escape_text, fit, measure_width, unwrap
 
 __all__: list[str] = []
 
@@ -29,6 +30,10 @@ class Screen:
     def status_width(self) -> int:
         """The number of columns that the status line may use."""
         return max(1, (measure_width(self._stream) or 0) - _MARGIN)
+
+    @property
+    def has_status(self) -> bool:
+        return bool(self._status)
 
     def say(self, text: str, *, wrap: bool = True) -> None:
         """Print text above the status line."""
@@ -59,14 +64,41 @@ class Screen:
             return True
 
 
+class _ScreenStream(EscapedStream):
+    """A standard stream that prints whole lines above the status line, if there is one."""
+
+    def __init__(self, stream: TextIO, screen: Screen) -> None:
+        super().__init__(unwrap(stream))
+        self._screen = screen
+        self._lock = threading.RLock()
+        self._unfinished = ""
+
+    def write(self, text: str) -> int:
+        with self._lock:
+            output, self._unfinished = self._unfinished + text, ""
+            if self._screen.has_status:
+                lines, newline, self._unfinished = output.rpartition("\n")
+                if newline:
+                    self._screen.say(lines, wrap=False)
+            elif output:
+                super().write(output)
+        return len(text)
+
+
 @contextlib.contextmanager
 def open_screen(stream: TextIO | None) -> Iterator[Screen | None]:
-    """Yield a screen if the stream is a terminal, and remove its status line afterwards."""
+    """Yield a screen if the stream is a terminal, and remove its status line afterwards.
+
+    Meanwhile, whatever other code prints to a terminal, such as a plugin's warnings, appears above the status line.
+    """
     if stream is None or not stream.isatty():
         yield None
         return
     screen = Screen(stream)
-    try:
+    with contextlib.ExitStack() as stack:
+        for standard, redirect in ((sys.stdout, contextlib.redirect_stdout), (sys.stderr, contextlib.redirect_stderr)):
+            if standard is not None and standard.isatty():
+                redirected = stack.enter_context(redirect(cast("TextIO", _ScreenStream(standard, screen))))
+                stack.callback(redirected.write, "")  # prints an unfinished line
+        stack.callback(screen.show_status, "")
         yield screen
-    finally:
-        screen.show_status("")

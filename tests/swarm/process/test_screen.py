@@ -5,7 +5,7 @@ import sys
 import pytest
 
 from swarm.process.log_sentences import describe_event
-from tests.terminal import Terminal
+from tests.terminal import Terminal, read_screen
 
 PROGRAM = r"""
 import logging, sys, structlog
@@ -48,6 +48,22 @@ def test_events_are_sentences_above_the_status_line():
     assert "x" * 77 in terminal.output
     assert "x" * 78 not in terminal.output
     assert "\x1b" not in terminal.output.replace("\x1b[K", "")
+
+
+def test_output_of_other_code_appears_above_the_status_line():
+    program = """
+import sys, warnings
+from swarm.process.screen import open_screen
+
+with open_screen(sys.stdout) as screen:
+    screen.show_status("3 pages")
+    warnings.warn("old API")
+    print("one", end=" ")
+    screen.show_status("4 pages")
+    print("two\\x1b[2J\\nthree", end="")
+"""
+    lines = read_screen([sys.executable, "-c", program])
+    assert lines == ["<string>:7: UserWarning: old API", r"one two\u001b[2J", "three"]
 
 
 def test_the_debug_level_shows_every_event():
