@@ -86,9 +86,14 @@ def failure_text(reason: str, url: str, detail: str | None) -> str:
     """Format a failure reason with an example URL, its detail and any hint."""
     suffix = f": {detail.removeprefix(f'{url} ')}" if detail else ""
     advice = find_advice(reason, detail)
+    return f"{reason}, such as {url}{suffix}" + (f"; {adapt_advice(advice)}" if advice else "")
+
+
+def adapt_advice(advice: str) -> str:
+    """Reword advice for local crawls if the job runs in a swarm."""
     if advice == ADVICE[Reason.ADDRESS_REFUSED] and is_logged_in():
-        advice = "start the root and workers with --allow-private on to crawl localhost and private networks"
-    return f"{reason}, such as {url}{suffix}" + (f"; {advice}" if advice else "")
+        return "start the root and workers with --allow-private on to crawl localhost and private networks"
+    return advice
 
 
 def format_time(at: float) -> str:

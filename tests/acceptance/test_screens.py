@@ -156,3 +156,16 @@ def test_a_change_refuses_an_ambiguous_name(world, swarm, arguments):
     result = swarm(*arguments, "shop")
     assert result.code == 2
     assert f"newest first: {new[-8:]}, {old[-8:]}" in result.err
+
+
+def test_follow_explains_that_a_job_is_not_a_schedule(screen, tmp_path):
+    assert screen("results", "shop", "--follow", "-o", str(tmp_path / "shop.csv")) == [
+        "error: --follow requires a schedule, and shop is not one",
+        "       for a job, omit --follow: -o already waits for it to finish",
+    ]
+
+
+def test_messages_of_the_root_are_wrapped(world):
+    lines = read_screen([*command("swarm-root"), "policy", "--data", str(world[2].data)])
+    assert " ".join(" ".join(lines).split()).endswith("including 0 of workers that took over another worker's tasks")
+    assert max(map(len, lines)) <= COLUMNS

@@ -107,7 +107,8 @@ def watch_job(
         raise
     duration = f" in {time.monotonic() - started:.1f} s" if is_timed else ""
     print_notice(f"done{duration}: {counts_text(view)}")
-    _report_failures(client, view)
+    if not export:
+        _report_failures(client, view)
     print_cost(client, job)
     if export_code:
         return export_code
@@ -124,13 +125,16 @@ def watch_job(
 
 
 def _report_failures(client: Client, view: JobView) -> None:
-    """Print one example per failure reason, based on the first failed tasks."""
+    """Print one example per failure reason, based on the first failed tasks, unless the verdict will do so."""
+    from swarm.crawler.outputs.verdict import MAX_JUDGED_TASKS
+
     if not (failed := view.counts.get(Status.FAILED, 0)):
         return
     examples: dict[str, str] = {}  # by reason
-    for task in islice(client.tasks(job=view.id, status=Status.FAILED), MAX_INSPECTED_TASKS):
-        reason = task.reason or task.status
-        examples.setdefault(reason, failure_text(reason, task.urls[0] if task.urls else task.id, task.detail))
+    if not view.counts.get(Status.COMPLETED) or view.total > MAX_JUDGED_TASKS:
+        for task in islice(client.tasks(job=view.id, status=Status.FAILED), MAX_INSPECTED_TASKS):
+            reason = task.reason or task.status
+            examples.setdefault(reason, failure_text(reason, task.urls[0] if task.urls else task.id, task.detail))
     for example in examples.values():
         print_notice(example)
     if (failures := failed - view.opted_out) > 1:

@@ -22,6 +22,7 @@ from swarm.cli.base import (
     Command,
     connect,
     expect_job,
+    explain_not_found,
     job_argument,
     print_notice,
     print_warning,
@@ -45,7 +46,7 @@ from swarm.crawler.outputs.downloads import save_files
 from swarm.crawler.outputs.formats import write_rows
 from swarm.crawler.outputs.rows import rows_of
 from swarm.crawler.outputs.target import DATABASES
-from swarm.errors import ApiError, ApiUnreachable, BadRun, ConfigurationError, PeerError
+from swarm.errors import ApiError, ApiUnreachable, BadRun, ConfigurationError, PeerError, SwarmError
 from swarm.formatting import shell
 from swarm.formatting.terminal import unwrap
 from swarm.model import DISCARDED
@@ -167,7 +168,9 @@ def _new_runs(client: Client, schedule: str, output: str, *, since: float) -> li
 
     from swarm.protocol.deliveries import expand_placeholders
 
-    zone = ZoneInfo(client.schedule(schedule).timezone)
+    hint = "for a job, omit --follow: -o already waits for it to finish"
+    with explain_not_found(lambda _: SwarmError(f"--follow requires a schedule, and {schedule} is not one", hint=hint)):
+        zone = ZoneInfo(client.schedule(schedule).timezone)
     runs: list[tuple[RunView, datetime]] = []
     for run in client.schedule_runs(schedule):
         due = datetime.fromtimestamp(run.due_at, zone)

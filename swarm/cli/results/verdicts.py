@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from swarm.cli.base import print_notice, print_warning
+from swarm.cli.output import adapt_advice
 from swarm.crawler.outputs.verdict import BAD_RUN, BROKEN_FIELD
 
 if TYPE_CHECKING:
@@ -23,7 +24,7 @@ def format_gap(gap: Gap) -> Iterator[str]:
     if gap.example:
         yield f"    such as {gap.example}"
     if gap.remedy:
-        yield f"    {gap.remedy}"
+        yield f"    {adapt_advice(gap.remedy)}"
 
 
 def print_verdict(verdict: Verdict, *, has_doubts: bool = False) -> None:

@@ -404,8 +404,27 @@ def test_watch_prints_changes_until_job_finishes(swarm: Swarm, api: FakeApi) -> 
 
     assert result.code == 0
     assert result.err.splitlines()[:3] == ["2 pending", "1 completed, 1 pending", "1 completed, 1 failed"]
-    assert f"http_4xx, such as {api.tasks[two]['urls'][0]}" in result.err
+    assert f"1 page failed: http_4xx\n      such as {api.tasks[two]['urls'][0]}" in result.err
+    assert result.err.count("http_4xx") == 1
     assert "swarm results" in result.err
+
+
+@pytest.mark.parametrize("completed", [0, 1])
+@pytest.mark.parametrize("option", ["--wait", "--output={}/rows.csv"])
+def test_submit_describes_a_failure_once(
+    swarm: Swarm, api: FakeApi, tmp_path: Path, option: str, completed: int
+) -> None:
+    def end(_job: object) -> None:
+        for number, task in enumerate(list(api.tasks)):
+            api.finish(task) if number < completed else api.fail(task, "address_refused")
+        api.on_job_request = lambda job: None
+
+    api.on_job_request = end
+
+    result = swarm("submit", "http://site/1", "http://site/2", "-e", "title=h1::text", option.format(tmp_path))
+
+    assert result.err.count("such as http://site/") == 1
+    assert result.err.count("start the root and workers with --allow-private on") == 1
 
 
 def test_submit_wait_sets_exit_code(swarm: Swarm, api: FakeApi) -> None:
