@@ -14,16 +14,7 @@ from rendezvous.alerts.watch import STORE_UNAVAILABLE
 from rendezvous.api.operator.workers import id_of
 from rendezvous.api.resources import ApiServer
 from rendezvous.dashboard.page import Page, PageRequest, PageRoute
-from rendezvous.dashboard.topology import (
-    METHODS,
-    STATUSES,
-    Connections,
-    Node,
-    count_between,
-    describe_root,
-    describe_worker,
-    find_connections,
-)
+from rendezvous.dashboard.topology import METHODS, STATUSES, Connections, Node, describe_worker, find_connections
 from rendezvous.fleet.worker import Worker
 from rendezvous.store.directory import DirectoryStore
 from rendezvous.store.s3 import S3Store
@@ -71,7 +62,7 @@ class Line:
 
 async def network(server: ApiServer, request: PageRequest) -> Page:
     """Show the map, and list the workers on it."""
-    roots = [describe_root(root) for root in server.ledger.cluster.roots()]
+    roots = [Node(name=root.url, status="root", peer_id=root.peer_id) for root in server.ledger.cluster.roots()]
     order, now = list(STATUSES), server.clock()
     workers = sorted(
         (describe_worker(worker, now=now) for worker in server.fleet.all()),
@@ -157,8 +148,10 @@ def _place(turns: float, radii: tuple[float, float]) -> tuple[float, float]:
 
 
 def _draw_lines(connections: Connections, markers: Sequence[Marker], marker_of: Sequence[int]) -> list[Line]:
+    ends = ((marker_of[a], marker_of[b], method) for (a, b), method in connections.items())
+    counts = Counter((min(a, b), max(a, b), method) for a, b, method in ends if a != b)
     lines, drawn = [], Counter[tuple[int, int]]()
-    for (first, second, method), count in sorted(count_between(connections, marker_of).items()):
+    for (first, second, method), count in sorted(counts.items()):
         start, end = markers[first], markers[second]
         angle, gap = math.atan2(end.y - start.y, end.x - start.x), 6 * drawn[first, second]
         drawn[first, second] += 1

@@ -47,9 +47,7 @@ def _describe_workers(server: ApiServer) -> dict[str, Any]:
     fleet = server.fleet
     live = list(fleet.live())
     listed = heapq.nlargest(MAX_WORKERS, fleet.all(), key=lambda entry: (fleet.is_live(entry), entry.stats.tasks_done))
-    listed.sort(
-        key=lambda entry: (not fleet.is_live(entry), entry.name.casefold())
-    )  # rows must not swap at every update
+    listed.sort(key=lambda entry: (not fleet.is_live(entry), entry.name.casefold()))  # keep rows in place
     return {
         "workers": [workers_api.view(server, entry, active=0) for entry in listed],
         "online": len(live),

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Final
 import attrs
 
 from rendezvous.alerts import watch
-from rendezvous.alerts.watch import DROPPED
 from rendezvous.api.stalls import WORKER_STALLED
 from rendezvous.dashboard.page import page_url
 from rendezvous.dashboard.rendering import counted, number, sentence
@@ -95,7 +94,7 @@ def _alert_buttons(alert: Alert, is_running: Callable[[str], bool]) -> Iterator[
     elif alert.code in {watch.QUEUE_OLD, watch.EXPIRED}:
         yield _SITES
         yield _WORKERS
-    elif alert.code == DROPPED:
+    elif alert.code == watch.DROPPED:
         job = alert.subject.rpartition(" of ")[2]
         if is_running(job):
             yield Button("Pause job", page_url("do", "pause-job", job=job))

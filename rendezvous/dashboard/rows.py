@@ -33,11 +33,7 @@ DOWNLOAD_FORMATS: Final = {
 def available_formats() -> dict[str, str]:
     """Return the labels of the available download formats, by name."""
     has_parquet = importlib.util.find_spec("duckdb") is not None
-    return {
-        format_name: label
-        for format_name, (label, *_) in DOWNLOAD_FORMATS.items()
-        if format_name != "parquet" or has_parquet
-    }
+    return {name: label for name, (label, *_) in DOWNLOAD_FORMATS.items() if name != "parquet" or has_parquet}
 
 
 async def rows(server: ApiServer, request: PageRequest) -> Page | Refusal:

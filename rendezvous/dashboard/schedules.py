@@ -30,17 +30,14 @@ def format_local_time(at: float, view: ScheduleView) -> str:
     return datetime.fromtimestamp(at, ZoneInfo(view.timezone)).strftime("%a %H:%M %Z")
 
 
+_RUN_CONTEXT: Final = {"local_time": format_local_time, "skip_reasons": SKIP_DESCRIPTIONS}
+
+
 async def schedules(server: ApiServer, request: PageRequest) -> Page:
     """List schedules."""
     after = request.query("after") or None
     page = await server.ledger.read(lambda reader: reader.schedules(None, after, PAGE_SIZE))
-    values = {
-        "schedules": page.items,
-        "next": page.next,
-        "local_time": format_local_time,
-        "skip_reasons": SKIP_DESCRIPTIONS,
-    }
-    return Page("schedules.html", values)
+    return Page("schedules.html", {"schedules": page.items, "next": page.next, **_RUN_CONTEXT})
 
 
 async def schedule(server: ApiServer, request: PageRequest) -> Page | Refusal:
@@ -52,14 +49,7 @@ async def schedule(server: ApiServer, request: PageRequest) -> Page | Refusal:
     runs, submission = await server.ledger.read(
         lambda reader: (reader.runs(number, None, MAX_RUNS, errors=True), reader.first_submission(number))
     )
-    values = {
-        "view": view,
-        "submission": submission,
-        "runs": runs.items,
-        "local_time": format_local_time,
-        "skip_reasons": SKIP_DESCRIPTIONS,
-    }
-    return Page("schedule.html", values)
+    return Page("schedule.html", {"view": view, "submission": submission, "runs": runs.items, **_RUN_CONTEXT})
 
 
 async def schedule_crawl(

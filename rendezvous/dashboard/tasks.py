@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import Final
 
 from rendezvous.api.requester.tasks import WhyView, explain_task
 from rendezvous.api.resources import ApiServer
@@ -17,7 +17,6 @@ from swarm.content.manifest import Rendering
 from swarm.errors import ContentMismatch, MalformedInput
 from swarm.eth.descriptions import describe_step, merge_steps
 from swarm.model import TERMINAL, Cid, Refusal, RefusalCode, Status, Transition, Via
-from swarm.wire import TaskView
 
 PAGE_SIZE = 50
 MAX_ROWS = 20
@@ -33,14 +32,10 @@ async def task(server: ApiServer, request: PageRequest) -> Page | Refusal:
     """Show a task's timeline and rows, and the reason why it is waiting."""
     task_id, now = request.path("id"), server.wall()
 
-    def load(reader: LedgerReader) -> tuple[TaskView, Any] | None:
-        view = reader.task(task_id, now=now)
-        return None if view is None else (view, reader.history(task_id))
-
-    loaded = await server.ledger.read(load)
-    if loaded is None:
+    view, history = await server.ledger.read(lambda reader: (reader.task(task_id, now=now), reader.history(task_id)))
+    if view is None:
         return Refusal(RefusalCode.NOT_FOUND, f"task {task_id[:40]} not found")
-    view, history = await server.money.add_steps(loaded[0]), loaded[1]
+    view = await server.money.add_steps(view)
     diagnosis = None if Status(view.status) in TERMINAL else await explain_task(server, task_id, None)
     rows, renderings = [], []
     if view.status == Status.COMPLETED and view.result is not None:

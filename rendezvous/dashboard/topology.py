@@ -6,14 +6,12 @@ a connection to another worker is dropped if that worker's report contradicts it
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Sequence
 from typing import Final
 
 import attrs
 
 from rendezvous.fleet.worker import Worker
-from rendezvous.ledger.cluster.roles import RootInfo
 from rendezvous.ledger.state.live_workers import LIVE_S
 from swarm.formatting.ids import shorten_address
 from swarm.wire.network import BOOTSTRAP, DHT, KNOWN, MAX_REPORTED_PEERS, MDNS, Peers
@@ -73,10 +71,6 @@ class Node:
 Connections = dict[tuple[int, int], str]
 
 
-def describe_root(root: RootInfo) -> Node:
-    return Node(name=root.url, status="root", peer_id=root.peer_id)
-
-
 def describe_worker(worker: Worker, *, now: float) -> Node:
     """Describe a worker at the monotonic time ``now``."""
     is_online = worker.last_poll is not None and now - worker.last_poll <= OFFLINE_AFTER_S
@@ -117,9 +111,3 @@ def find_connections(nodes: Sequence[Node]) -> Connections:
             if _RANKS.get(method, _RANKS[UNKNOWN]) < _RANKS[connections.setdefault(ends, UNKNOWN)]:
                 connections[ends] = method
     return connections
-
-
-def count_between(connections: Connections, groups: Sequence[int]) -> Mapping[tuple[int, int, str], int]:
-    """Count the connections of each method between different groups, given the group of each node."""
-    ends: Iterable[tuple[int, int, str]] = ((groups[a], groups[b], method) for (a, b), method in connections.items())
-    return Counter((min(a, b), max(a, b), method) for a, b, method in ends if a != b)
