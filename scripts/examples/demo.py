@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import argparse
 import contextlib
-import functools
 import json
 import os
 import random
@@ -23,6 +22,7 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -108,15 +108,13 @@ class Supervisor:
     def __exit__(self, *_: object) -> None:
         self._starter.shutdown(cancel_futures=True)
         for program in reversed(self.programs):
-            if program.process.poll() is None:
-                program.process.terminate()
+            program.process.terminate()
         deadline = time.monotonic() + STOP_TIMEOUT_S
         for program in reversed(self.programs):
             with contextlib.suppress(subprocess.TimeoutExpired):
                 program.process.wait(max(0.1, deadline - time.monotonic()))
-            if program.process.poll() is None:
-                program.process.kill()
-                program.process.wait()
+            program.process.kill()  # ignored if it has exited
+            program.process.wait()
 
     def start(self, name: str, *command: str) -> Program:
         """Start a program in its own session, so that it does not receive Ctrl-C directly."""
@@ -145,10 +143,10 @@ class Supervisor:
         return result.stdout.strip()
 
     def wait_for(self, probe: Callable[[], T | None], timeout_s: float, description: str) -> T:
-        """Poll until ``probe`` returns a value. Fail on timeout or if a program exits."""
+        """Poll until ``probe`` returns a true value. Fail on timeout or if a program exits."""
         deadline = time.monotonic() + timeout_s
         while True:
-            if (value := probe()) is not None:
+            if value := probe():
                 return value
             for program in self.programs:
                 if program.process.poll() is not None:
@@ -174,32 +172,16 @@ class Supervisor:
         return "\n".join(output)
 
 
-class Reporter:
-    """Labelled sections of output. On a terminal, progress updates overwrite each other."""
+def print_section(label: str, lines: Iterable[str]) -> None:
+    """Print lines in place of the progress message, with a label beside the first."""
+    show_progress("")
+    for index, line in enumerate(lines):
+        print(f"{'' if index else label:<{LABEL_COLUMNS}}{line}", flush=True)
 
-    def __init__(self) -> None:
-        self.started = time.monotonic()
-        self._has_progress = False
 
-    @property
-    def elapsed_s(self) -> float:
-        return time.monotonic() - self.started
-
-    def section(self, label: str, lines: Iterable[str]) -> None:
-        """Print lines, with a label beside the first."""
-        for index, line in enumerate(lines):
-            self._clear_progress()
-            print(f"{'' if index else label:<{LABEL_COLUMNS}}{line}", flush=True)
-
-    def progress(self, message: str) -> None:
-        if sys.stdout.isatty():
-            print(f"\r\033[K[{self.elapsed_s:5.1f} s] {message}", end="", flush=True)
-            self._has_progress = True
-
-    def _clear_progress(self) -> None:
-        if self._has_progress:
-            print("\r\033[K", end="")
-            self._has_progress = False
+def show_progress(message: str) -> None:
+    if sys.stdout.isatty():
+        print(f"\r\033[K{message}", end="", flush=True)
 
 
 # Steps
@@ -242,39 +224,29 @@ def start_root(supervisor: Supervisor, chain: DemoChain | None, kubo: str | None
         *(("--ipfs", kubo) if kubo is not None else ()),
     )
 
-    def read() -> dict[str, Any] | None:
-        try:
-            value: dict[str, Any] = json.loads(ready.read_text())
-        except (FileNotFoundError, ValueError):
-            return None
-        return value
+    def read() -> Any:
+        with contextlib.suppress(FileNotFoundError, ValueError):
+            return json.loads(ready.read_text())
 
-    return supervisor.wait_for(read, START_TIMEOUT_S, "root")
+    return dict(supervisor.wait_for(read, START_TIMEOUT_S, "root"))
 
 
-def start_workers(supervisor: Supervisor, client: Client, join_link: str, reporter: Reporter) -> dict[str, str]:
-    """Start the workers, wait until they receive gossip, and return their names by address."""
-    names: dict[str, str] = {}
+def start_workers(supervisor: Supervisor, client: Client, join_link: str) -> None:
+    """Start the workers, and wait until they receive gossip."""
     for name in WORKERS:
         data = supervisor.directory / name
         options = ("--name", name, "--data", str(data), "--slots", str(SLOTS), "--allow-private", "on")
         supervisor.start(name, "swarm-worker", join_link, *options)
-    for name in WORKERS:
-        address = supervisor.wait_for(
-            functools.partial(address_of, supervisor, name), START_TIMEOUT_S, f"address of {name}"
-        )
-        names[address] = name
 
-    def all_subscribed() -> bool | None:
-        subscribed = {worker["address"] for worker in client.workers() if worker.get("gossip")}
-        reporter.progress(f"{len(subscribed & set(names))} of {len(WORKERS)} workers receive gossip")
-        return True if subscribed >= set(names) else None
+    def all_subscribed() -> bool:
+        subscribed = sum(bool(worker.get("gossip")) for worker in client.workers())
+        show_progress(f"{subscribed} of {len(WORKERS)} workers receive gossip")
+        return subscribed == len(WORKERS)
 
     supervisor.wait_for(all_subscribed, START_TIMEOUT_S, "all workers to receive gossip")
-    return names
 
 
-def scrape(client: Client, supervisor: Supervisor, site: str, reporter: Reporter, *, reward_wei: int) -> str:
+def scrape(client: Client, supervisor: Supervisor, site: str, *, reward_wei: int) -> str:
     """Submit the tasks, wait for them to finish and return the job ID."""
     urls = [f"{site}/item/{number}" for number in range(1, PAGES + 1)]
     defaults: dict[str, Any] = {"kind": "scrape", "spec": {"extract": EXTRACT}, "reward_wei": str(reward_wei)}
@@ -284,22 +256,21 @@ def scrape(client: Client, supervisor: Supervisor, site: str, reporter: Reporter
     job: str | None = None
     for start in range(0, TASKS, BATCH_TASKS):
         job = client.submit(tasks[start : start + BATCH_TASKS], name="demo", job=job).job
-        wait_done(client, supervisor, job, reporter)
+        wait_done(client, supervisor, job)
     assert job is not None
     return job
 
 
-def wait_done(client: Client, supervisor: Supervisor, job: str, reporter: Reporter) -> None:
-    def done() -> bool | None:
+def wait_done(client: Client, supervisor: Supervisor, job: str) -> None:
+    def done() -> bool:
         view = client.job(job)
-        finished = sum(view.counts.get(status, 0) for status in TERMINAL)
-        reporter.progress(f"{finished} of {TASKS} tasks finished")
-        return True if view.done else None
+        show_progress(f"{sum(view.counts.get(status, 0) for status in TERMINAL)} of {TASKS} tasks finished")
+        return view.done
 
     supervisor.wait_for(done, TASK_TIMEOUT_S, "the tasks to finish")
 
 
-def wait_reported(client: Client, supervisor: Supervisor, reporter: Reporter) -> list[WorkerView]:
+def wait_reported(client: Client, supervisor: Supervisor) -> list[WorkerView]:
     """Wait until the workers have found each other and reported all their tasks, which they do every few seconds."""
 
     def reported() -> list[WorkerView] | None:
@@ -310,43 +281,36 @@ def wait_reported(client: Client, supervisor: Supervisor, reporter: Reporter) ->
         peer_ids = {worker.peer_id for worker in workers}
         have_met = all(peer_ids.intersection(network.peers or ()) for network in networks)
         granted = sum(network.arrivals.total for network in networks)
-        return workers if have_met and granted >= TASKS else None
+        return workers if have_met and all(worker.name for worker in workers) and granted >= TASKS else None
 
-    reporter.progress("waiting for the workers to report their peers and tasks")
+    show_progress("waiting for the workers to report their peers and tasks")
     return supervisor.wait_for(reported, START_TIMEOUT_S, "the workers to report their peers and tasks")
 
 
-def wait_settled(client: Client, supervisor: Supervisor, job: str, reporter: Reporter) -> None:
-    """Wait until every task's payment or refund is final on chain."""
+def wait_settled(client: Client, supervisor: Supervisor, job: str) -> list[TaskView]:
+    """Wait until every task's payment or refund is final on chain, and return the tasks."""
 
-    def settled() -> bool | None:
+    def settled() -> list[TaskView] | None:
         tasks = list(client.tasks(job=job))
-        paid = sum(task.paid is not None for task in tasks)
-        reporter.progress(f"{paid} of {len(tasks)} tasks are paid")
-        return True if all(task.paid or task.refunded for task in tasks) else None
+        show_progress(f"{sum(task.paid is not None for task in tasks)} of {len(tasks)} tasks are paid")
+        return tasks if all(task.paid or task.refunded for task in tasks) else None
 
-    supervisor.wait_for(settled, SETTLE_TIMEOUT_S, "payment of the tasks")
+    return supervisor.wait_for(settled, SETTLE_TIMEOUT_S, "payment of the tasks")
 
 
 # Verification
 
 
-def verify_results(client: Client, job: str) -> tuple[list[TaskView], int]:
-    """Return the job's tasks and the number of verified results.
-
-    Raises:
-        DemoError: a result is wrong or a task failed unexpectedly.
-    """
+def verify_results(client: Client, job: str) -> list[TaskView]:
+    """Return the job's tasks, after checking that only the dead link failed and that every result is right."""
     tasks = list(client.tasks(job=job))
     results = {result.task: result for result in client.results(job)}
-    verified = 0
     for task in tasks:
-        if Status(task.status) is Status.COMPLETED:
+        if task.status == Status.COMPLETED:
             verify(client, task, results[task.id])
-            verified += 1
         elif task.reason != "http_4xx":
             raise DemoError(f"{task.urls[0]} is {task.status}: {task.reason}")
-    return tasks, verified
+    return tasks
 
 
 def verify(client: Client, task: TaskView, result: Result) -> None:
@@ -391,27 +355,17 @@ def read_result(client: Client, supervisor: Supervisor, task: TaskView, ipfs: Pa
     return [f"ipfs cat {cid}", rows]
 
 
-def verify_payments(client: Client, chain: DemoChain, tasks: list[TaskView]) -> tuple[int, int]:
-    """Check that the ledger, receipts and chain agree. Return the numbers of paid and refunded tasks.
-
-    Raises:
-        DemoError: they disagree, or a receipt is invalid.
-    """
-    completed = [task for task in tasks if Status(task.status) is Status.COMPLETED]
-    payouts: dict[str, int] = {}
-    for task in completed:
+def verify_payments(client: Client, chain: DemoChain, tasks: list[TaskView]) -> None:
+    """Check that the ledger, receipts and chain agree."""
+    payouts = Counter[str]()
+    for task in (task for task in tasks if task.status == Status.COMPLETED):
         receipt = client.receipt(task.id)
         if error := check_receipt(receipt, signer=chain.payer):
             raise DemoError(f"the receipt of {task.urls[0]} is invalid: {error}")
         if (receipt.completion.result, receipt.acceptance.reward_wei) != (task.result, str(REWARD_WEI)):
             raise DemoError(f"the receipt of {task.urls[0]} has the wrong result or reward")
-        payouts[receipt.completion.payout] = payouts.get(receipt.completion.payout, 0) + 1
-    try:
-        chain.check(tasks, payouts)
-    except ChainError as exc:
-        raise DemoError(str(exc)) from exc
-    paid = sum(task.paid is not None for task in completed)
-    return paid, sum(task.refunded is not None for task in tasks)
+        payouts[receipt.completion.payout] += 1
+    chain.check(tasks, payouts)
 
 
 # Entry point
@@ -419,43 +373,44 @@ def verify_payments(client: Client, chain: DemoChain, tasks: list[TaskView]) -> 
 
 def run_demo(supervisor: Supervisor, *, keep: bool, unpaid: bool) -> str:
     """Run the demo and return its summary line."""
-    reporter = Reporter()
+    started_at = time.monotonic()
     site = start_site(supervisor)
-    reporter.section("Site", [f"{PAGES} items and one dead link at {site}"])
+    print_section("Site", [f"{PAGES} items and one dead link at {site}"])
     chain = None if unpaid else start_chain(supervisor)
     if chain is not None:
-        reporter.section("Chain", [f"Hardhat at {chain.url}, escrow contract {shorten_address(chain.contract)}"])
+        print_section("Chain", [f"Hardhat at {chain.url}, escrow contract {shorten_address(chain.contract)}"])
     ipfs = None if unpaid else find_kubo()
     kubo = None if ipfs is None else start_kubo(supervisor, ipfs)
     ready = start_root(supervisor, chain, kubo)
     key_file = Path(ready["operator_key_file"])
     store = "in Kubo" if kubo else "on disk"
-    reporter.section("Root", [f"root listening at {ready['door']}, storing results {store}"])
+    print_section("Root", [f"root listening at {ready['door']}, storing results {store}"])
     with Client(ready["door"], key_file.read_text().strip()) as client:
-        names = start_workers(supervisor, client, ready["join_link"], reporter)
-        job = scrape(client, supervisor, site, reporter, reward_wei=0 if chain is None else REWARD_WEI)
-        workers = wait_reported(client, supervisor, reporter)
-        reporter.section("Peers", story.describe_peers(workers, root=ready["peer_id"]))
-        reporter.section("Gossip", story.describe_arrivals(workers))
-        tasks, verified = verify_results(client, job)
+        start_workers(supervisor, client, ready["join_link"])
+        job = scrape(client, supervisor, site, reward_wei=0 if chain is None else REWARD_WEI)
+        workers = wait_reported(client, supervisor)
+        names = {worker.address: worker.name or "" for worker in workers}
+        print_section("Peers", story.describe_peers(workers, root=ready["peer_id"]))
+        print_section("Gossip", story.describe_arrivals(workers))
+        tasks = verify_results(client, job)
         first = tasks[0]
         rival = next(name for address, name in names.items() if address != first.assignee)
         rejection = claim_again(ready["door"], first, supervisor.directory / rival)
-        reporter.section("Claim", story.describe_claim(first, names, rival=rival, rejection=rejection))
-        reporter.section("Result", read_result(client, supervisor, first, ipfs))
+        print_section("Claim", story.describe_claim(first, names, rival=rival, rejection=rejection))
+        print_section("Result", read_result(client, supervisor, first, ipfs))
         money = ""
         if chain is not None:
-            wait_settled(client, supervisor, job, reporter)
-            tasks = list(client.tasks(job=job))
-            paid, refunded = verify_payments(client, chain, tasks)
+            tasks = wait_settled(client, supervisor, job)
+            verify_payments(client, chain, tasks)
+            paid, refunded = sum(bool(task.paid) for task in tasks), sum(bool(task.refunded) for task in tasks)
             if (paid, refunded) != (PAGES, 1):
                 raise DemoError(f"{paid} tasks are paid and {refunded} refunded; expected {PAGES} and 1")
             money = f"{paid} paid, {refunded} refunded, "
             for label, task in (("Payment", first), ("Refund", next(task for task in tasks if task.refunded))):
-                reporter.section(label, story.describe_payment(client.task(task.id), names))
+                print_section(label, story.describe_payment(client.task(task.id), names))
             balances = {address: chain.read_balance(address) for address in names}
-            reporter.section("Earned", story.describe_earnings(tasks, names, balances))
-    elapsed_s = reporter.elapsed_s
+            print_section("Earned", story.describe_earnings(tasks, names, balances))
+    elapsed_s = time.monotonic() - started_at
     statuses = [task.status for task in tasks]
     completed, failed = statuses.count(Status.COMPLETED), statuses.count(Status.FAILED)
     by_offer = sum(task.via == Via.OFFER for task in tasks)
@@ -465,7 +420,7 @@ def run_demo(supervisor: Supervisor, *, keep: bool, unpaid: bool) -> str:
         raise DemoError(f"only {by_offer} tasks were granted by offer; expected at least {MIN_GRANTS_BY_OFFER}")
     summary = (
         f"demo ok: {len(tasks)} tasks, {completed} completed, {failed} failed, {by_offer} by offer, "
-        f"{verified} results verified, {money}{elapsed_s:.1f} s"
+        f"{completed} results verified, {money}{elapsed_s:.1f} s"
     )
     if keep:
         print(summary)
@@ -538,16 +493,6 @@ def free_port() -> int:
 def first_line(path: Path) -> str | None:
     line, newline, _ = path.read_text().partition("\n")
     return line if newline else None
-
-
-def address_of(supervisor: Supervisor, name: str) -> str | None:
-    """Read a worker's address from its log."""
-    for line in (supervisor.directory / f"{name}.log").read_text(errors="replace").splitlines():
-        with contextlib.suppress(ValueError):
-            entry = json.loads(line)
-            if entry.get("event") == "worker_started":
-                return str(entry["worker"])
-    return None
 
 
 @contextlib.contextmanager

@@ -115,12 +115,11 @@ def node_command(port: int) -> tuple[str, ...]:
     return (setup.stdout.strip(), str(cli), "node", "--hostname", "127.0.0.1", "--port", str(port))
 
 
-def is_node_up(http: httpx.Client) -> bool | None:
-    """Return True once the node responds, otherwise None."""
+def is_node_up(http: httpx.Client) -> bool:
     try:
         call(http, "eth_chainId")
     except httpx.HTTPError:
-        return None
+        return False
     return True
 
 
