@@ -9,12 +9,31 @@ from pathlib import Path
 
 import pytest
 
+from tests.patience import TEST_TIMEOUT_S
+
 ROOT = Path(__file__).parents[2]
 SCRIPTS = sorted(
     str(script.relative_to(ROOT))
     for script in (ROOT / "scripts").rglob("*")
     if script.is_file() and not script.suffix and "in_venv import need" in script.read_text(errors="replace")
 )
+#: Runs each script with --help. They share the slow imports of installed packages, but each must find its own helpers.
+RUN_ALL = """
+import contextlib, io, os, runpy, sys
+
+root, *scripts = sys.argv[1:]
+path = list(sys.path)
+for script in scripts:
+    file = f"{root}/{script}"
+    sys.argv, sys.path[:] = [file, "--help"], [os.path.dirname(file), *path]
+    try:
+        with contextlib.redirect_stdout(io.StringIO()) as output:
+            runpy.run_path(file, run_name="__main__")
+    except SystemExit as exc:
+        print(script, exc.code, output.getvalue().partition(" ")[0])
+    for name in [name for name in sys.modules if name.partition(".")[0] in ("scripts", "tests")]:
+        del sys.modules[name]
+"""
 
 
 def run_help(script: str, venv: Path | str) -> subprocess.CompletedProcess[str]:
@@ -84,7 +103,22 @@ def test_restart_marker_is_not_passed_to_children(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("script", SCRIPTS)
-def test_script_restarts_in_inactive_environment(script: str) -> None:
-    result = run_help(script, Path(sys.prefix))
+def test_script_restarts_in_inactive_environment(script: str, tmp_path: Path) -> None:
+    (tmp_path / "bin").mkdir()
+    python = tmp_path / "bin" / "python"
+    python.write_text('#!/bin/sh\necho "$@"\n')
+    python.chmod(0o755)
+    result = run_help(script, tmp_path)
+    assert (result.returncode, result.stdout) == (0, f"{ROOT / script} --help\n"), result.stderr
+
+
+def test_restarted_script_runs() -> None:
+    result = run_help("scripts/checks/simulate", sys.prefix)
     assert result.returncode == 0, result.stderr
     assert result.stdout.startswith("usage: ")
+
+
+def test_every_script_prints_its_help() -> None:
+    command = [sys.executable, "-I", "-c", RUN_ALL, str(ROOT), *SCRIPTS]
+    result = subprocess.run(command, capture_output=True, text=True, timeout=TEST_TIMEOUT_S, check=False)
+    assert result.stdout.splitlines() == [f"{script} 0 usage:" for script in SCRIPTS], result.stderr
