@@ -75,7 +75,7 @@ def live_api(tmp_path: Path) -> Iterator[LiveApi]:
 @pytest.mark.parametrize("subjects", ["tasks,results", "jobs,schedules,queue,health,swarm", "workers,rules"])
 def test_api_conforms_to_its_openapi_document(live_api: LiveApi, subjects: str) -> None:
     tags = [option for subject in subjects.split(",") for option in ("--include-tag", subject)]
-    options = ["--config-file", str(HERE / "schemathesis.toml"), "run", *tags, "--checks", "all"]
+    options = ["--config-file", str(HERE / "schemathesis.toml"), "run", *tags]  # all checks run by default
     keys = {f"{role.upper()}_KEY": key or "" for role, key in live_api.keys.items()}
     result = subprocess.run(
         [Path(sys.executable).with_name("st"), *options, f"{live_api.url}/openapi.json"],
