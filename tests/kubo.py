@@ -81,7 +81,8 @@ class Kubo:
         """Run a command through the RPC, which is faster than ``command``."""
         files = None if file is None else {"file": file}
         # Loading CA certificates would take longer than this plain HTTP request.
-        response = httpx.post(f"{self.url}/api/v0/{command}", params=options, files=files, verify=False)  # noqa: S501
+        url = f"{self.url}/api/v0/{command}"
+        response = httpx.post(url, params=options, files=files, verify=False, timeout=TEST_TIMEOUT_S)  # noqa: S501
         assert response.is_success, f"{command}: {response.text}"
         return response
 
@@ -126,7 +127,7 @@ class Kubo:
         try:
             self.port = int(address.read_text().rsplit("/", 1)[1])
             headers = {} if self.secret is None else {"Authorization": f"Bearer {self.secret}"}
-            return httpx.post(f"{self.url}/api/v0/id", headers=headers).is_success
+            return httpx.post(f"{self.url}/api/v0/id", headers=headers, timeout=TEST_TIMEOUT_S).is_success
         except (OSError, IndexError, ValueError, httpx.TransportError):  # not written yet, or not listening yet
             return False
 

@@ -213,7 +213,7 @@ class Reply:
 class RootApi:
     """A synchronous client for the root's API."""
 
-    def __init__(self, url: str, key: str | None, *, netns: Namespace | None = None, timeout_s: float = 10.0) -> None:
+    def __init__(self, url: str, key: str | None, *, netns: Namespace | None = None, timeout_s: float = 30.0) -> None:
         self.url = url
         self.netns = netns
         headers = {"Authorization": f"Bearer {key}"} if key else {}

@@ -95,4 +95,4 @@ def test_public_pages_do_not_reveal_the_invite(scene: Scene) -> None:
     assert f"swarm-worker '{root.join_link}'" in root.process.out.read_text()
 
     for path in ("/", "/join", "/settings", "/docs"):
-        assert invite not in httpx.get(root.url + path, trust_env=False).text
+        assert invite not in httpx.get(root.url + path, trust_env=False, timeout=TEST_TIMEOUT_S).text

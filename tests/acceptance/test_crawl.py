@@ -106,7 +106,7 @@ def test_incremental_crawl_reports_changes_and_saves_bandwidth(scene: Scene) -> 
             by_product = {row["title"].rsplit(" ", 1)[1]: row["_change"] for row in csv.DictReader(file)}
         summary = re.findall(r"(\d+) (new|changed|unchanged|gone)\b", crawled.log.read_text())
         assert {change: int(count) for count, change in summary} == Counter(by_product.values())
-        return by_product, int(httpx.get(f"{url}/later").text)
+        return by_product, int(httpx.get(f"{url}/later", timeout=TEST_TIMEOUT_S).text)
 
     first, first_bytes = changes("first")
     second, both_bytes = changes("second")

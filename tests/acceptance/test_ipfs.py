@@ -15,6 +15,7 @@ from tests.acceptance.exactly_once import assert_finished_once
 from tests.acceptance.harness import RootApi, Scene, Worker, noop, until
 from tests.free_port import free_port
 from tests.kubo import Kubo, make_kubo, running_kubo
+from tests.patience import TEST_TIMEOUT_S
 
 PAGES = 12
 
@@ -106,7 +107,7 @@ def test_inline_manifests_are_copied_to_kubo_despite_outage_and_restart(scene: S
     first = _small_results(root.api, 5)
     until(lambda: first <= _pinned(kubo), "the manifests to be copied")
     for cid in first:
-        page = httpx.get(f"http://127.0.0.1:{gateway}/ipfs/{cid}?format=raw")
+        page = httpx.get(f"http://127.0.0.1:{gateway}/ipfs/{cid}?format=raw", timeout=TEST_TIMEOUT_S)
         assert page.is_success, page.text
         assert raw_cid(page.content) == cid
 

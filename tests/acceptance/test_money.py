@@ -17,6 +17,7 @@ import pytest
 from rendezvous.chain.rpc import open_rpc
 from tests.acceptance.harness import Root, Scene, until
 from tests.acceptance.test_paid import read_page
+from tests.patience import TEST_TIMEOUT_S
 from tests.preloaded import run
 from tests.rendezvous.chain.hardhat import Chain, Hardhat, fresh_chain
 
@@ -144,7 +145,9 @@ def test_requester_pays_within_allowance_and_payer_key_never_leaks(
     assert (cost["cost_wei"], cost["reserved_wei"], cost["left_wei"]) == (str(4 * 10**15), "0", str(10**15))
     dave = {"Authorization": f"Bearer {programs.run(*keys, 'add', 'requester', 'dave', '--data', data)}"}
     paths = (f"/v1/jobs/{job}/cost", f"/v1/tasks/{tasks[0]}", "/v1/workers", "/v1/earnings")
-    statuses = [httpx.get(root.url + path, headers=dave, trust_env=False).status_code for path in paths]
+    statuses = [
+        httpx.get(root.url + path, headers=dave, trust_env=False, timeout=TEST_TIMEOUT_S).status_code for path in paths
+    ]
     assert statuses == [404, 404, 403, 403]
 
     # The dashboard lists the transactions.

@@ -127,7 +127,7 @@ def show_screen(root: Root, *arguments: str) -> str:
 
 def read_page(root: Root, path: str) -> str:
     """Return the text of a dashboard page."""
-    with httpx.Client(base_url=root.url, follow_redirects=True, trust_env=False) as browser:
+    with httpx.Client(base_url=root.url, follow_redirects=True, trust_env=False, timeout=TEST_TIMEOUT_S) as browser:
         page = browser.post("/login", data={"key": root.operator_key, "to": path}).raise_for_status().text
     return " ".join(re.sub(r"<[^>]*>", " ", page).split())
 

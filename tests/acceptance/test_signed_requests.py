@@ -5,6 +5,7 @@ from __future__ import annotations
 import httpx
 
 from tests.acceptance.harness import Scene, until
+from tests.patience import TEST_TIMEOUT_S
 from tests.signed import check_request
 from tests.sites import open_site, redirect, reply
 
@@ -19,7 +20,9 @@ def test_signatures_verify_until_the_worker_is_revoked(scene: Scene) -> None:
         alice = scene.worker(root, "--p2p", "off", "--allow-private", "on", name="alice")
 
         def directory() -> httpx.Response:
-            return httpx.get(f"{root.url}/.well-known/http-message-signatures-directory", trust_env=False)
+            return httpx.get(
+                f"{root.url}/.well-known/http-message-signatures-directory", trust_env=False, timeout=TEST_TIMEOUT_S
+            )
 
         until(lambda: len(directory().json()["keys"]) == 2, "the worker's key to be published")
         job = root.api.submit([{"kind": "scrape", "urls": [f"{site.url}/old"], "spec": {"extract": {"t": "h1"}}}])

@@ -693,5 +693,7 @@ def test_linked_pdfs_are_read_or_reported_and_pass_spot_checks(swarm, site):
     assert "1 of 2 PDF pages" in rows["/get?id=1"]["_warning"]
     assert [rows[f"/files/scan{number}.pdf"]["_reason"] for number in range(3)] == ["pdf_no_text"] * 3
     assert "pdf" in client.task(rows["/files/tea.pdf"]["_task"]).requires.labels
-    metrics = httpx.get(f"{root.url}/metrics", headers={"Authorization": f"Bearer {root.operator_key}"}).text
+    metrics = httpx.get(
+        f"{root.url}/metrics", headers={"Authorization": f"Bearer {root.operator_key}"}, timeout=TEST_TIMEOUT_S
+    ).text
     assert 'swarm_spot_checks_total{found="right"} 5' in metrics

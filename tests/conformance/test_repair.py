@@ -12,6 +12,7 @@ import pytest
 
 from tests.conformance import test_steps
 from tests.conformance.test_steps import last_job
+from tests.patience import TEST_TIMEOUT_S
 
 pytestmark = [pytest.mark.acceptance, pytest.mark.xdist_group("repair")]
 
@@ -39,7 +40,7 @@ def read_teas(rows):
 
 
 def download_from_dashboard(root, job):
-    with httpx.Client(base_url=root.url, headers={"Origin": root.url}) as browser:
+    with httpx.Client(base_url=root.url, headers={"Origin": root.url}, timeout=TEST_TIMEOUT_S) as browser:
         browser.post("login", data={"key": root.operator_key})
         return list(csv.DictReader(io.StringIO(browser.get(f"jobs/{job}/rows/csv").text.lstrip("\ufeff"))))
 

@@ -15,6 +15,7 @@ from swarm.outputs import read_verdict
 from swarm.protocol.deliveries import ExportRequest, ScheduleOutput
 from tests.acceptance.harness import until
 from tests.conformance.test_steps import client, root, site, swarm  # noqa: F401 -- fixtures
+from tests.patience import TEST_TIMEOUT_S
 
 # ruff: noqa: F811 -- the fixtures are imported
 
@@ -56,7 +57,7 @@ def test_every_interface_gives_the_same_verdict(swarm, client, root, site, tmp_p
         url=root.url, key=root.operator_key, job=job, output=output, name="out.csv", force=False, is_truncated=False
     )
     assert export(request).summary == f"incomplete: {cause}; 2 rows in out.csv"
-    with httpx.Client(base_url=root.url, headers={"Origin": root.url}) as browser:
+    with httpx.Client(base_url=root.url, headers={"Origin": root.url}, timeout=TEST_TIMEOUT_S) as browser:
         assert browser.post("/login", data={"key": root.operator_key}).is_redirect
         until(lambda: cause in browser.get(f"/jobs/{job}").text, "the dashboard's verdict")
 

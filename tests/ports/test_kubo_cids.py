@@ -16,6 +16,7 @@ from swarm.content.cid import LEAF_BYTES, build, dag_pb_cid, links, parse_file_n
 from swarm.errors import ConfigurationError, IpfsUnreachable, MalformedInput
 from swarm.storage.ipfs import IpfsUploader
 from tests.kubo import Kubo, find_kubo, running_kubo
+from tests.patience import TEST_TIMEOUT_S
 
 SIZES = [
     0,
@@ -68,7 +69,9 @@ def test_kubo_reads_file_from_our_blocks(kubo: Kubo, uploader: IpfsUploader, siz
     read = httpx.post(f"{kubo.url}/api/v0/cat", params={"arg": dag.root, "offline": "true"}, timeout=60)
     assert read.content == data
     assert uploader.get(dag.root, size_bytes) == data
-    stat = httpx.post(f"{kubo.url}/api/v0/files/stat", params={"arg": f"/ipfs/{dag.root}", "offline": "true"}).json()
+    stat = httpx.post(
+        f"{kubo.url}/api/v0/files/stat", params={"arg": f"/ipfs/{dag.root}", "offline": "true"}, timeout=TEST_TIMEOUT_S
+    ).json()
     assert stat["Size"] == size_bytes
     assert stat["CumulativeSize"] == sum(map(len, dag.blocks.values()))
 
@@ -94,7 +97,10 @@ def test_files_from_older_kubo_profiles_are_readable(
 
 def test_directory_is_rejected(kubo: Kubo, uploader: IpfsUploader) -> None:
     response = httpx.post(
-        f"{kubo.url}/api/v0/add", params={"wrap-with-directory": "true"}, files={"file": ("name", b"hello")}
+        f"{kubo.url}/api/v0/add",
+        params={"wrap-with-directory": "true"},
+        files={"file": ("name", b"hello")},
+        timeout=TEST_TIMEOUT_S,
     )
     directory = json.loads(response.text.splitlines()[-1])["Hash"]
     with pytest.raises(MalformedInput):
@@ -106,7 +112,7 @@ def test_directory_is_rejected(kubo: Kubo, uploader: IpfsUploader) -> None:
 def test_node_links_match_kubo_refs(kubo: Kubo) -> None:
     data = content(3 * LEAF_BYTES)
     root = add(kubo, data)
-    refs = httpx.post(f"{kubo.url}/api/v0/refs", params={"arg": root}).text.splitlines()
+    refs = httpx.post(f"{kubo.url}/api/v0/refs", params={"arg": root}, timeout=TEST_TIMEOUT_S).text.splitlines()
     assert [link.cid for link in links(root, build(data).blocks[root])] == [json.loads(line)["Ref"] for line in refs]
 
 
