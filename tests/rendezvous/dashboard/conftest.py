@@ -102,8 +102,8 @@ def root(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Root]:
 
 @pytest.fixture(scope="module")
 def browser() -> Iterator[Browser]:
-    chromium = shutil.which("chromium")
-    assert chromium is not None, "the tests need chromium: apt-get install chromium"
+    chromium = shutil.which("chromium-headless-shell")
+    assert chromium is not None, "the tests need a browser: apt-get install chromium-headless-shell"
     with sync_playwright() as playwright:
         browser = playwright.chromium.launch(executable_path=chromium, args=FLAGS, timeout=TEST_TIMEOUT_S * 1000)
         yield browser
