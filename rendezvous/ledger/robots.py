@@ -73,3 +73,8 @@ class RobotsReader(Reader):
         demands = {row.demand for row in rows}
         public = {demand for demand in demands if PUBLIC_ONLY_LABEL in decode_requirements(demand).requires.labels}
         return {(row.host, row.demand in public) for row in rows}
+
+    def has_seen_public_only(self) -> bool:
+        """Return whether any ``public-only`` task has been submitted and not yet archived."""
+        sql = "SELECT n FROM demands WHERE key LIKE :pattern LIMIT 1"
+        return bool(self._database.rows(sql, pattern=f'%"{PUBLIC_ONLY_LABEL}"%'))

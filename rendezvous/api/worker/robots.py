@@ -142,9 +142,14 @@ async def _check_lookups(
 ) -> tuple[dict[str, Refusal], set[str]]:
     """Return the lookups that exceed the rate limit for unrelated sites, and the origins that must be public."""
     worker = call.identity.worker
-    held = (
-        await server.ledger.read(lambda reader: reader.held_hosts(worker), brief=True) if worker and origins else set()
-    )
+    held: set[tuple[str, bool]] = set()
+    is_restricted = False
+    if worker and origins:
+        held = await server.ledger.read(lambda reader: reader.held_hosts(worker), brief=True)
+        # The held tasks do not tell, because a task can be cancelled while its worker follows a redirect.
+        known = server.fleet.get(worker)
+        if known is None or known.hello is None or PUBLIC_ONLY_LABEL in known.hello.labels:
+            is_restricted = await server.ledger.read(lambda reader: reader.has_seen_public_only(), brief=True)
     domains = {host.removeprefix("www.") for host, _ in held}  # many domains redirect to or from www
     refusals = {
         origin: refusal
@@ -152,10 +157,5 @@ async def _check_lookups(
         if host_of(origin).removeprefix("www.") not in domains
         and (refusal := server.limiter.charge_stray(call.identity.digest, held_hosts=len(domains)))
     }
-    if held:
-        is_restricted = any(public_only for _, public_only in held)
-    else:  # the task may have just been cancelled
-        known = server.fleet.get(worker) if worker else None
-        is_restricted = known is not None and PUBLIC_ONLY_LABEL in known.facts.labels
     # Any task may have been redirected to an origin, so only an unrestricted task for the same host is an exception.
     return refusals, {origin for origin in origins if is_restricted and (host_of(origin), False) not in held}

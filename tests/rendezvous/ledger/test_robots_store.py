@@ -39,3 +39,4 @@ async def test_stored_rules_are_shared_until_they_expire_or_the_root_restarts(da
             await store.flush()
             assert list(ledger.reader.robots([site.url, other.url], since=0)) == [site.url]
             assert ledger.reader.held_hosts(ALICE) == set()
+            assert not ledger.reader.has_seen_public_only()

@@ -128,12 +128,15 @@ async def test_only_a_trusted_worker_may_download_the_rules_for_the_root(tmp_pat
 
 
 async def test_lookup_for_a_public_only_task_reaches_no_private_address(tmp_path: Path) -> None:
-    with open_site({}) as site, open_site({}) as redirect_target:
+    with open_site({}) as site, open_site({}) as redirect_target, open_site({}) as earlier_target:
         async with running_api(tmp_path, host_rate=0.0, allow_private=True) as api:
             alice = await api.worker("alice")
-            await api.submit(api.operator, urls=(f"{site.url}/",), requires=Requires(labels=("public-only",)))
             hello = Hello(version=swarm.__version__, kinds={"noop": "1"}, slots=9, labels=("public-only",))
-            (grant,) = (await alice.poll(free=9, want=9, hello=hello))["grants"]
+            await alice.poll(free=9, want=9, hello=hello)
+            assert (await alice.get(f"/v1/robots?origin={earlier_target.url}")).status == 200
+
+            await api.submit(api.operator, urls=(f"{site.url}/",), requires=Requires(labels=("public-only",)))
+            (grant,) = (await alice.poll(free=9, want=9))["grants"]
 
             async def is_refused(origin: str) -> bool:
                 while not any((batch := (await alice.post("/v1/robots/batch", {"origins": [origin]})).data).values()):
@@ -150,7 +153,8 @@ async def test_lookup_for_a_public_only_task_reaches_no_private_address(tmp_path
             await submit(api.operator, site, 1)
             await alice.poll(free=9, want=9)
             assert not await is_refused(site.url)
-            assert not await is_refused(redirect_target.url)
+            assert await is_refused(redirect_target.url)  # the cancelled task may have led there
+            assert redirect_target.paths == []
 
 
 def test_limit_on_unrelated_lookups_grows_with_the_hosts_held() -> None:
