@@ -91,12 +91,24 @@ def select_content(page: str) -> LexborNode | None:
     content = _find_container(body, counts, is_article=is_article)
     if is_article and not counts[content.mem_id].code:
         _prune(content, lambda element: _is_teaser(element, counts[element.mem_id]))
+    if title and not is_article:
+        _attach_introduction(body, content, counts)
 
     if title and content.css_first("h1") is None and content.first_child is not None:
         heading = tree.create_node("h1")  # many sites put it in a banner above the content
         heading.insert_child(title)
         content.first_child.insert_before(heading)
     return content
+
+
+def _attach_introduction(body: LexborNode, content: LexborNode, counts: dict[int, _Letters]) -> None:
+    """Add the block before the content if it starts with the title and has prose, like a man page's NAME section."""
+    for block in body.css(":is(div, header):has(> h1:first-child):has(p)"):
+        letters, following = counts[block.mem_id], block.next
+        while following and not following.is_element_node:
+            following = following.next
+        if following and following.mem_id == content.mem_id and not letters.linked and content.first_child:
+            content.first_child.insert_before(block)
 
 
 def _letters(text: str) -> str:

@@ -118,7 +118,7 @@ def _normalize_tables(content: LexborNode) -> None:
         cells = [cell for row in rows for cell in row.iter() if cell.tag in ("td", "th")]
         if not cells or any(cell.tag == "th" for cell in cells):
             continue
-        if table.css_first("pre, h1, h2, h3") or len(table.css("table")) > 1:
+        if len(cells) == 1 or table.css_first("pre, h1, h2, h3") or len(table.css("table")) > 1:
             for part in [*(child for child in table.iter() if child.tag == "caption"), *cells]:
                 table.insert_before(_copy_as("div", part))
             table.decompose()

@@ -57,6 +57,7 @@ def convert(page: str, content_type: str = "text/html") -> str:
         ("<div class=highlight-default><div class=highlight><pre>a()</pre></div></div>", "```\na()\n```"),
         ("<figure><img src=a><figcaption>A pot</figcaption></figure>", "*A pot*"),
         ("<table><tr><td>a<td>b<tr><td>c<td>d</table>", "| a | b |\n| --- | --- |\n| c | d |"),
+        ("<table><tr><td><ul><li>Warm the pot<li>Pour</ul></table>", "- Warm the pot\n- Pour"),
         ("<ul><li><p>Pour\n     slowly</ul>", "- Pour slowly"),
         ("<ol start=3><li>Pour</ol>", "3. Pour"),
         ("<h2>Pots<a href=#pots>¶</a></h2>", "## Pots"),
@@ -132,3 +133,16 @@ def test_an_introduction_above_a_long_table_of_contents_is_kept():
     page = f'<html><body><div><div></div><p>{introduction}</p><div class="toc"><dl>{contents}</dl></div></div></body>'
 
     assert introduction.strip() in convert(page)
+
+
+@pytest.mark.parametrize(
+    ("below_title", "markdown"),
+    [
+        ("<h2>NAME</h2><div><p>brew - Make tea</p></div>", "## NAME\n\nbrew - Make tea\n\n"),
+        ("<p><a href=/>Home</a> or <a href=/shop>Shop</a></p>", ""),
+    ],
+)
+def test_prose_between_the_title_and_the_content_is_kept(below_title, markdown):
+    page = f"<div id=header><h1>brew(1)</h1>{below_title}</div>\n<div id=content><p>{BEFORE}<p>{AFTER}</div>"
+
+    assert convert(page) == f"# brew(1)\n\n{markdown}{BEFORE.strip()}\n\n{AFTER.strip()}"
