@@ -60,7 +60,7 @@ def fit(text: str, stream: TextIO, *, indent: int | None = None) -> str:
     if (width := measure_width(stream)) is None:
         return text
     lines = []
-    for line in text.split("\n"):
+    for line in text.expandtabs().split("\n"):
         margin = " " * (len(line) - len(line.lstrip()) + 2 if indent is None else indent)
         start = command.start(1) if len(line) > width and (command := _COMMAND.search(line)) else len(line)
         wrapper = textwrap.TextWrapper(width, subsequent_indent=margin, break_long_words=False, break_on_hyphens=False)

@@ -132,6 +132,15 @@ def test_notices_are_wrapped_on_a_terminal() -> None:
     assert read_screen([sys.executable, "-c", program]) == [" ".join(["word"] * 16), "  word word word word"]
 
 
+def test_a_command_after_a_tab_is_not_wrapped() -> None:
+    command = "swarm-root resume --host " + "a" * 45
+    text = f"\trun: {command}"
+    controller, terminal = os.openpty()
+    with open(controller), open(terminal, "w") as stream:
+        assert fit(text, stream).split("\n") == [" " * 8 + "run:", " " * 10 + command]
+    assert fit(text, io.StringIO()) == text
+
+
 def test_prose_is_wrapped_on_a_terminal_and_commands_are_not() -> None:
     command = "swarm results " + "--option " * 9 + "JOB"
     text = f"  {'word ' * 20}end\n\nto write them anyway: {command}\n  {command}"
