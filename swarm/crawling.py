@@ -18,7 +18,7 @@ from swarm.crawler.jobs.keywords import split_keywords
 from swarm.crawler.jobs.options import OPTIONS, Part, options_of
 from swarm.crawler.jobs.resume import ResumeFile, rules_key
 from swarm.errors import BadRun, IncompleteRun, MalformedInput, SwarmError
-from swarm.model import DISCARDED, Settle
+from swarm.model import DISCARDED, Reason, Settle
 from swarm.web.exposure import EXPOSURE_WARNING
 
 if TYPE_CHECKING:
@@ -308,7 +308,7 @@ def _iter_rows(
             if result.problem is not None:
                 unreadable.append(f"{result.urls[0]}: {result.problem}")
                 continue
-            if result.manifest is None:
+            if result.manifest is None or result.reason == Reason.OPTED_OUT:
                 if result.reason not in DISCARDED:
                     failure = failure or result
                     _log.warning("Page failed: %s: %s: %s", result.urls[0], result.reason, result.detail)
@@ -334,7 +334,7 @@ def _iter_rows(
         _log.info("Repeated rows removed: %d", repeated_rows)
     if unreadable:
         raise SwarmError(f"unreadable results: {len(unreadable)}, such as {unreadable[0]}")
-    if not pages and failure is not None:
+    if failure is not None and (not pages or evidence.is_blocked_by_opt_out):
         raise SwarmError(f"no page could be fetched: {failure.urls[0]}: {failure.reason}: {failure.detail}")
 
 

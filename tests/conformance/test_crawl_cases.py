@@ -1,9 +1,11 @@
 """Sites on which crawls lost rows, gave wrong ones or never ended, crawled by a real root and worker."""
 
+import contextlib
 import hashlib
 import itertools
 import random
 import re
+import sqlite3
 from collections import Counter
 from datetime import UTC, date, datetime, timedelta
 
@@ -15,8 +17,10 @@ from swarm.cli.crawling.crawl_summary import CrawlStats, check_strict, print_sum
 from swarm.cli.output import counts_text
 from swarm.client import Client
 from swarm.crawler.outputs.rows import rows_of
+from swarm.crawler.outputs.saving import save
 from swarm.crawling import crawl as crawl_from_python
 from swarm.crawling import normalize_start_urls, start_crawl
+from swarm.errors import SwarmError
 from swarm.wire import CrawlRules, RequestOptions
 from tests.acceptance.harness import Scene, command
 from tests.conformance.kind_sites import MISSING, WORDS, XML, Response, RunningSite, SiteModel, open_sites, urlset
@@ -159,6 +163,44 @@ def test_sitemaps_are_read_if_the_start_page_opts_out_unless_the_whole_site_does
         assert "Content-Signal: search=no" in run.why("/")
         assert "skipped, with any links: opted out of --purpose\n    such as /: " in run.summary
         assert "/" not in run.served.requests
+
+
+RESERVED = '<meta name="tdm-reservation" content="1">'
+
+
+def test_a_crawl_fails_if_the_start_page_and_all_pages_of_its_sitemap_opt_out(swarm, site):
+    root, client = swarm
+    site.page("/", head=RESERVED)
+    site.xml("/sitemap.xml", urlset([site.item("/a", head=RESERVED)]))
+    site.pages["/robots.txt"] = Response(b"Sitemap: /sitemap.xml", content_type="text/plain")
+    env = {"SWARM_URL": root.url, "SWARM_KEY": root.operator_key}
+
+    with open_sites({"site": site}) as served:
+        url = served["site"].origin
+        process = run_command("swarm", "crawl", url, "-e", "t=h1::text", "--purpose", "ai-input", env=env)
+        with pytest.raises(SwarmError, match=f"no page could be fetched: {url}/: opted_out"):
+            list(crawl_from_python(url, t="h1::text", options={"purpose": "ai-input"}, client=client))
+
+    assert process.returncode == 1
+    assert "no selector matched" not in process.stderr
+
+
+def test_a_skipped_start_page_neither_deletes_rows_nor_is_a_baseline(site, crawl, tmp_path):
+    site.item("/")
+    site.xml("/sitemap.xml", urlset([site.item("/a")]))
+    output = str(tmp_path / "pages.sqlite")
+    first = crawl()
+    save(first.client, first.job, output)
+    site.page("/", head=RESERVED)
+
+    skipped = crawl(spec={"purpose": "ai-input"})
+    save(skipped.client, skipped.job, output)
+    del site.pages["/"]
+    missing = crawl(spec={"purpose": "ai-input"}, since=skipped.job)
+
+    with contextlib.closing(sqlite3.connect(output)) as connection:
+        assert sorted(title for (title,) in connection.execute("SELECT t FROM pages")) == sorted(first.rows)
+    assert missing.why("/").startswith("it failed, http_4xx")
 
 
 def test_a_markdown_export_counts_changes_and_opt_outs(swarm, site, crawl, tmp_path):

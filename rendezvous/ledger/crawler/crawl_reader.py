@@ -150,7 +150,7 @@ class CrawlReader(RepairReader):
                 started_at=started_at,
             )
             for digest, row in by_digest.items()
-            if row.reason != GONE
+            if row.reason not in (GONE, Reason.OPTED_OUT)
         }
 
     def explain_url(self, url: str, owner: str | None, job: JobId | None = None) -> AddressView | None:

@@ -203,14 +203,15 @@ def crawl(definition: JobDefinition) -> int:
         if target and output_existed and stats.failed and not (stats.pages or stats.discarded):
             click.echo(f"{target.name} was left unchanged", err=True)
         has_nofollow = view.crawl is not None and "nofollow" in view.crawl.left_out  # the likelier cause
-        if extract and not written and stats.pages and not (stats.broken or is_bad or rejection or has_nofollow):
+        has_pages = stats.pages and not stats.evidence.is_blocked_by_opt_out  # sitemaps count as pages
+        if extract and not written and has_pages and not (stats.broken or is_bad or rejection or has_nofollow):
             _suggest_try(definition, crawl_rules.start[0])
         print_summary(client, view, stats, has_fields=bool(draft["extract"]), spec=definition.spec)
         if rejection and target:
             report_kept_output(rejection, job, target, output_format=output_format, chosen=chosen)
         if definition["reward"]:
             print_cost(client, job)
-    if stats.problems or (stats.failed and not stats.pages):
+    if stats.problems or (stats.failed and not has_pages):
         return EXIT_REFUSED
     if warnings or rejection:
         return EXIT_FIELD_DROPPED

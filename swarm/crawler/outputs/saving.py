@@ -28,7 +28,7 @@ from swarm.crawler.outputs.target import (
     read_target,
 )
 from swarm.crawler.outputs.verdict import Evidence
-from swarm.model import DISCARDED, Status
+from swarm.model import DISCARDED, Reason, Status
 from swarm.wire import RECHECK_KEY
 
 if TYPE_CHECKING:
@@ -178,7 +178,7 @@ def has_markdown(client: Client, job: str) -> bool:
 
 def _list_emptied_urls(result: Result) -> Sequence[str]:
     """Return the URLs that were read successfully and have no rows of their own."""
-    if result.role in ("detail", "file"):
+    if result.role in ("detail", "file") or result.reason == Reason.OPTED_OUT:
         return ()
     if result.repeated_rows and not result.records:
         return result.urls

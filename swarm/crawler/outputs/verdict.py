@@ -124,7 +124,12 @@ class Evidence:
         self._failures: dict[str, list[_Failure]] = {}  # by task
         #: A count and the first example, by a key of ``_RESULT_GAPS``.
         self._counts: dict[str, tuple[int, str]] = {}
-        self._has_pages = self._has_rows = self._is_limited = False
+        self._has_pages = self._has_rows = self._is_limited = self._is_start_skipped = False
+
+    @property
+    def is_blocked_by_opt_out(self) -> bool:
+        """True if a start page opted out of the job's purpose, and its sitemaps led to no row."""
+        return self._is_start_skipped and not self._has_rows
 
     def record(self, result: Result) -> bool:
         """Take one result into account. Return whether it has no gap."""
@@ -140,6 +145,7 @@ class Evidence:
         self._has_pages = self._has_pages or result.manifest is not None
         self._has_rows = self._has_rows or _has_rows(result)
         outcomes = result.manifest.outcomes if result.manifest else ()
+        self._is_start_skipped |= any(outcome.is_skipped for outcome in outcomes)
         self._is_limited |= any(outcome.rendering and outcome.rendering.is_limited for outcome in outcomes)
         return not (failures or gaps)
 
