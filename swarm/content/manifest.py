@@ -119,7 +119,7 @@ class UrlOutcome(Response, frozen=True):
     @property
     def is_skipped(self) -> bool:
         """True for a start page that opts out of the job's purpose. It has only the site's sitemaps."""
-        return bool(self.opt_outs) and self.status is None
+        return bool(self.opt_outs) and self.status is None and self.records is None
 
     def __post_init__(self) -> None:
         """Accept the first release's positional order, too: ``..., record_count, reason, detail, took_s``.
@@ -171,7 +171,9 @@ class Manifest(Response, frozen=True, kw_only=True):
 
     @property
     def is_payable(self) -> bool:
-        """False if the page is unchanged or gone and no new content was stored. Such results are not paid."""
+        """False if the page was skipped, or is unchanged or gone without new content. Such results are not paid."""
+        if self.outcomes and all(outcome.is_skipped for outcome in self.outcomes):
+            return False
         return bool(self.new_content_refs()) or self.change not in ("unchanged", "gone")
 
 

@@ -201,6 +201,7 @@ def test_a_skipped_start_page_neither_deletes_rows_nor_is_a_baseline(site, crawl
     with contextlib.closing(sqlite3.connect(output)) as connection:
         assert sorted(title for (title,) in connection.execute("SELECT t FROM pages")) == sorted(first.rows)
     assert missing.why("/").startswith("it failed, http_4xx")
+    assert [result.manifest.is_payable for result in skipped.client.results(skipped.job)] == [False, True]
 
 
 def test_a_markdown_export_counts_changes_and_opt_outs(swarm, site, crawl, tmp_path):
