@@ -34,6 +34,8 @@ MAX_AGE_S: Final = 5.0
 MAX_QUICK_UPDATE_S: Final = 0.05
 #: Older totals are never returned. This allows for one late background update.
 MAX_BACKGROUND_AGE_S: Final = 2 * MAX_AGE_S
+#: However slow an update was, the next one follows within this time, so that no request has much to catch up on.
+MAX_UPDATE_INTERVAL_S: Final = 30.0
 
 
 class MoneyReports:
@@ -67,8 +69,9 @@ class MoneyReports:
             with contextlib.suppress(LedgerUnavailable):  # the next request or round tries again
                 await self.read_totals()
             self._fell_behind.clear()
+            interval_s = min(max(MAX_AGE_S, self._update_s / CPU_SHARE), MAX_UPDATE_INTERVAL_S)
             with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(self._fell_behind.wait(), max(MAX_AGE_S, self._update_s / CPU_SHARE))
+                await asyncio.wait_for(self._fell_behind.wait(), interval_s)
 
     async def read_costs(
         self, jobs: Sequence[JobId], *, is_fresh: bool = False, wait: bool = True
