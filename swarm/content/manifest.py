@@ -121,6 +121,13 @@ class UrlOutcome(Response, frozen=True):
         """True for a start page that opts out of the job's purpose. It has only the site's sitemaps."""
         return bool(self.opt_outs) and self.status is None and self.records is None
 
+    @property
+    def is_sitemap_or_feed(self) -> bool:
+        """True for a crawled XML document that has links but no rows."""
+        content_type = self.headers.get("content-type", "").replace("xhtml+xml", "")
+        has_only_links = self.body is not None and self.links is not None and not self.record_count
+        return has_only_links and ("xml" in content_type or "gzip" in content_type)
+
     def __post_init__(self) -> None:
         """Accept the first release's positional order, too: ``..., record_count, reason, detail, took_s``.
 

@@ -160,6 +160,7 @@ def test_sitemaps_are_read_if_the_start_page_opts_out_unless_the_whole_site_does
 
         assert run.rows == site.titles[1 : 1 + rows]
         assert (run.passes_strict, run.client.job(run.job).total) == (bool(rows), tasks)
+        assert run.tally.pages == rows  # with a sitemap but no page, the command must fail
         assert "Content-Signal: search=no" in run.why("/")
         assert "skipped, with any links: opted out of --purpose\n    such as /: " in run.summary
         assert "/" not in run.served.requests
@@ -202,6 +203,15 @@ def test_a_skipped_start_page_neither_deletes_rows_nor_is_a_baseline(site, crawl
         assert sorted(title for (title,) in connection.execute("SELECT t FROM pages")) == sorted(first.rows)
     assert missing.why("/").startswith("it failed, http_4xx")
     assert [result.manifest.is_payable for result in skipped.client.results(skipped.job)] == [False, True]
+
+
+def test_a_sitemap_is_not_counted_as_a_page_that_opts_out(site, crawl):
+    site.page("/", site.item("/a"))
+    robots = b"User-agent: *\nContent-Signal: ai-train=no\nSitemap: /map.xml"
+    site.pages["/robots.txt"] = Response(robots, content_type="text/plain")
+    site.xml("/map.xml", urlset(["/a"]))
+
+    assert "2 pages opted out of ai-train" in crawl().summary
 
 
 def test_a_markdown_export_counts_changes_and_opt_outs(swarm, site, crawl, tmp_path):

@@ -106,11 +106,12 @@ class CrawlStats:
         elif result.cid is None or result.reason == Reason.OPTED_OUT:
             self.failed[result.task] = result
         else:
+            outcomes = result.manifest.outcomes if result.manifest else ()
             if result.reason in DISCARDED:
                 self._discard(result.reason, result.urls[0])
-            else:
+            elif not any(outcome.is_sitemap_or_feed for outcome in outcomes):
                 self.pages += 1
-            for outcome in result.manifest.outcomes if result.manifest else ():
+            for outcome in outcomes:
                 self.assumed += outcome.is_assumed
                 if outcome.body is None and outcome.change != "gone" and (outcome.status or 0) < 400:
                     self._discard(_NOT_DOWNLOADED, outcome.url)

@@ -189,7 +189,7 @@ def _parse_job(
         portal.wrap_async_context_manager(open_parser(max_processes=os.cpu_count() or 1)) as parser,
     ):
         for pages in prefetch(_list_readable(client, job, errors), client.pages_of, measure_result):
-            selected = [page for page in pages if not _is_sitemap_or_feed(page) and page.result.task not in known]
+            selected = [page for page in pages if not page.outcome.is_sitemap_or_feed and page.result.task not in known]
             if selected and globs is None:
                 globs = tuple(client.task(selected[0].result.task).spec.get("extract_from", ()))
             if globs:
@@ -258,9 +258,3 @@ async def _parse_batch(
         emptied = [pages[number].outcome.url for number in numbers if not rows[number]]
         task_rows.append((pages[numbers[0]].result, [row for number in numbers for row in rows[number]], emptied))
     return task_rows
-
-
-def _is_sitemap_or_feed(page: Page) -> bool:
-    """Return whether a crawled page is a sitemap or feed, which has links but no rows."""
-    content_type = page.outcome.headers.get("content-type", "")
-    return page.outcome.links is not None and ("xml" in content_type.replace("xhtml+xml", "") or "gzip" in content_type)

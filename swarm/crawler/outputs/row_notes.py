@@ -32,7 +32,8 @@ class RowNotes:
         if result.manifest is None or RECHECK_KEY in result.meta or result.reason == Reason.OPTED_OUT:
             return
         self._without_key += result.rows_without_key
-        self._opt_outs.update(purpose for page in result.manifest.outcomes for purpose in page.opt_outs)
+        pages = (page for page in result.manifest.outcomes if not page.is_sitemap_or_feed)
+        self._opt_outs.update(purpose for page in pages for purpose in page.opt_outs)
         for row in result.records:
             self._found.update(name for name in row.keys() - self._found if row[name] not in (None, "", []))
             if isinstance(guessed := row.get(GUESSED), list):
