@@ -160,7 +160,7 @@ def test_sitemaps_are_read_if_the_start_page_opts_out_unless_the_whole_site_does
 
         assert run.rows == site.titles[1 : 1 + rows]
         assert (run.passes_strict, run.client.job(run.job).total) == (bool(rows), tasks)
-        assert run.tally.pages == rows  # with a sitemap but no page, the command must fail
+        assert run.tally.pages == rows
         assert "Content-Signal: search=no" in run.why("/")
         assert "skipped, with any links: opted out of --purpose\n    such as /: " in run.summary
         assert "/" not in run.served.requests
@@ -212,6 +212,12 @@ def test_a_sitemap_is_not_counted_as_a_page_that_opts_out(site, crawl):
     site.xml("/map.xml", urlset(["/a"]))
 
     assert "2 pages opted out of ai-train" in crawl().summary
+
+
+def test_an_xml_document_without_rows_is_a_page_if_there_is_no_other(site, crawl):
+    site.xml("/", "<catalogue><tea>Assam</tea></catalogue>")
+
+    assert crawl().tally.pages == 1
 
 
 def test_a_markdown_export_counts_changes_and_opt_outs(swarm, site, crawl, tmp_path):

@@ -203,7 +203,7 @@ def crawl(definition: JobDefinition) -> int:
         if target and output_existed and stats.failed and not (stats.pages or stats.discarded):
             click.echo(f"{target.name} was left unchanged", err=True)
         has_nofollow = view.crawl is not None and "nofollow" in view.crawl.left_out  # the likelier cause
-        has_pages = stats.pages and not stats.evidence.is_blocked_by_opt_out  # text sitemaps count as pages
+        has_pages = stats.pages and not stats.evidence.is_blocked_by_opt_out  # sitemaps may count as pages
         if extract and not written and has_pages and not (stats.broken or is_bad or rejection or has_nofollow):
             _suggest_try(definition, crawl_rules.start[0])
         print_summary(client, view, stats, has_fields=bool(draft["extract"]), spec=definition.spec)

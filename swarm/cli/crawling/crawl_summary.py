@@ -62,7 +62,10 @@ class CrawlStats:
         self.link_graph = LinkGraph(client)
         self._no_ids = no_ids
         self.changes: Counter[str] = Counter()
+        #: XML documents without rows, such as sitemaps, count as pages only if no other page exists or has opted out.
         self.pages = 0
+        self._xml_documents = self._other_documents = 0
+        self._has_opt_outs = False
         self.assumed = 0
         self.joins = JoinStats()
         self.rendering = RenderStats()
@@ -105,18 +108,22 @@ class CrawlStats:
             return  # a recheck of a page that has been counted
         elif result.cid is None or result.reason == Reason.OPTED_OUT:
             self.failed[result.task] = result
+            self._has_opt_outs |= result.reason == Reason.OPTED_OUT
         else:
             outcomes = result.manifest.outcomes if result.manifest else ()
             if result.reason in DISCARDED:
                 self._discard(result.reason, result.urls[0])
-            elif not any(outcome.is_sitemap_or_feed for outcome in outcomes):
-                self.pages += 1
+            elif any(outcome.is_sitemap_or_feed for outcome in outcomes):
+                self._xml_documents += 1
+            else:
+                self._other_documents += 1
             for outcome in outcomes:
                 self.assumed += outcome.is_assumed
                 if outcome.body is None and outcome.change != "gone" and (outcome.status or 0) < 400:
                     self._discard(_NOT_DOWNLOADED, outcome.url)
             if not self.joins.is_joined:
                 self.link_graph.add(result)
+        self.pages = self._other_documents or (0 if self._has_opt_outs else self._xml_documents)
 
     def _discard(self, reason: str, url: str) -> None:
         self.discarded[reason] += 1
