@@ -9,6 +9,8 @@ from pathlib import Path
 from typing import Any, NamedTuple
 from unittest.mock import Mock
 
+import psycopg
+
 from rendezvous.ledger.db.writer import Sql, Writer
 from rendezvous.ledger.models.ops import DoneItem, FailedItem, Follow
 from rendezvous.ledger.tasks.cookies import SaveCookies
@@ -72,6 +74,13 @@ def explain_postgres(writer: Writer) -> Iterator[Read]:
                 yield Read(node["Relation Name"], node.get("Index Name", ""), columns, sql)
 
 
+def disable_autovacuum(url: str) -> None:
+    """Keep statistics from appearing at a random time. They would show tables so small that a scan is cheapest."""
+    with psycopg.connect(url) as connection:
+        for (table,) in connection.execute("SELECT tablename FROM pg_tables WHERE schemaname = current_schema()"):
+            connection.execute(f'ALTER TABLE "{table}" SET (autovacuum_enabled = off)')
+
+
 def run_crawl(world: World, **rules: Any) -> str:
     """Crawl a site with cookies, a trap, duplicates, skipped links and failures, and read its status."""
     crawl = Crawl(world, **rules)
@@ -117,6 +126,8 @@ def test_no_statement_of_a_crawl_scans_a_table_that_grows(database: str) -> None
     with closing(World(database)) as world:
         writer: Any = world.core._connection
         writer.connect()
+        if writer.has_server:
+            disable_autovacuum(database)
         writer._cursor = Mock(wraps=writer._cursor)
         queries = world.reader._database._run = Mock(wraps=world.reader._database._run)
         run_crawl(world, max_pages=60, since=run_crawl(world, max_pages=60))
