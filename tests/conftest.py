@@ -20,6 +20,7 @@ import structlog
 from hypothesis import HealthCheck, settings
 
 from tests.postgres import Postgres, postgres_cluster
+from tests.tiers import is_long
 
 # Fixed examples and no deadlines make runs reproducible. ``--hypothesis-profile=search`` tries new examples.
 settings.register_profile(
@@ -95,6 +96,13 @@ def pytest_pycollect_makeitem(
         if not marks & {"trio", "asyncio"}:
             getattr(pytest.mark, _event_loop_for(collector.path))(obj)  # a mark is kept on the function itself
     return (yield)
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """Apply the rules of ``tests/tiers.py`` before ``-m`` selects tests."""
+    parameters = item.callspec.params if hasattr(item, "callspec") else {}
+    if is_long(item.nodeid, parameters):
+        item.add_marker("long")
 
 
 @pytest.hookimpl(trylast=True)

@@ -1,0 +1,34 @@
+"""The rules that divide the tests into tiers."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from tests.tiers import LONG, NOT_LONG, is_long
+
+ROOT = Path(__file__).parents[2]
+
+
+def test_every_listed_test_exists() -> None:
+    """A renamed test would otherwise change its tier unnoticed."""
+    for entry in (*LONG, *NOT_LONG):
+        path, _, test = entry.partition("::")
+        assert (ROOT / path).exists(), entry
+        assert not test or f"def {test.partition('[')[0]}(" in (ROOT / path).read_text(), entry
+
+
+@pytest.mark.parametrize(
+    ("test_id", "parameters", "expected"),
+    [
+        ("tests/acceptance/test_new.py::test_new", {}, True),
+        ("tests/acceptance/test_demo.py::test_demo_prints_summary_and_cleans_up", {}, False),
+        ("tests/acceptance/test_demo.py::test_demo_prints_summary_and_cleans_up_twice", {}, True),
+        ("tests/rendezvous/test_new.py::test_new[sqlite]", {"database": "sqlite"}, False),
+        ("tests/rendezvous/test_new.py::test_new[postgresql]", {"database": "postgresql"}, True),
+        ("tests/rendezvous/ledger/db/test_new.py::test_new[postgresql]", {"database": "postgresql"}, False),
+    ],
+)
+def test_tier_follows_the_rules(test_id: str, parameters: dict[str, str], expected: bool) -> None:
+    assert is_long(test_id, parameters) is expected
