@@ -51,6 +51,7 @@ OTHER_VARIABLES: Final = frozenset(
         "SWARM_KEY",
         "SWARM_KUBO",
         "SWARM_PROFILE",
+        "SWARM_SEAWEEDFS",
         "SWARM_URL",
         "SWARM_VENV",
     }

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 import attrs
@@ -102,6 +103,13 @@ def test_other_programs_variables_are_ignored() -> None:
     environment = {"SWARM_ROOT_LISTEN": "x", "SWARM_KUBO": "y", "SWARM_URL": "z", "HOME": "/"}
 
     assert load(Section, {}, environment, other_prefixes=["SWARM_ROOT_"]) == Section()
+
+
+def test_variables_for_development_are_ignored() -> None:
+    variables = re.findall(r"SWARM_[A-Z_]+", (Path(__file__).parents[3] / "CONTRIBUTING.md").read_text())
+
+    assert "SWARM_SEAWEEDFS" in variables
+    assert load(Section, {}, dict.fromkeys(variables, "x")) == Section()
 
 
 def test_invalid_value_error_describes_valid_input() -> None:
