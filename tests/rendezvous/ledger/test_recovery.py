@@ -199,6 +199,17 @@ def test_ious_of_another_swarm_or_from_before_the_backup_pay_nothing(world: Rest
     assert (world.report().recovered, world.count_rewards()) == (Rewards(), {ALICE.address: 1})
 
 
+def test_ious_from_before_the_backup_do_not_delay_a_lost_reward(world: Restorable) -> None:
+    """The ledger examines 250 payments at a time, and a worker keeps a month of IOUs."""
+    submit(world, 251)
+    assert len(world.work(ALICE, want=250)) == 250
+    world.back_up()
+    world.work(ALICE)
+    world.restore()
+    world.send_statement(ALICE)
+    assert (world.report().recovered, world.report().unexamined) == (Rewards(1, REWARD), Rewards())
+
+
 def test_job_submitted_after_the_backup_is_paid_from_its_owners_allowance(world: Restorable) -> None:
     world.apply(SetAllowance(owner="owner", amount_wei=5 * REWARD))
     world.back_up()

@@ -189,6 +189,15 @@ async def test_unreadable_result_is_rejected_and_lease_is_kept(tmp_path: Path) -
         assert await refused_result(api, alice, grant, manifest=garbage, cid=raw_cid(garbage)) == "result_unreadable"
 
 
+async def test_task_with_rejected_result_is_not_granted_again(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api:
+        alice = await api.worker("alice")
+        (grant,) = await granted(api, alice)
+        response = await alice.poll(done=[{**alice.done(grant), "manifest": None}])
+        assert response["outcomes"][0]["error"]["code"] == "result_unreadable"
+        assert "grants" not in response
+
+
 async def test_a_manifest_of_another_task_or_worker_is_a_mismatch(tmp_path: Path) -> None:
     async with running_api(tmp_path) as api:
         alice, bob = await api.worker("alice"), await api.worker("bob")
