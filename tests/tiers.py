@@ -13,6 +13,26 @@ from typing import Final
 LONG: Final = (
     "tests/acceptance",
     "tests/openapi",
+    # Crawls with real processes.
+    "tests/conformance/test_archives.py",
+    "tests/conformance/test_crawl_cases.py",
+    "tests/conformance/test_generated_pagination.py",
+    "tests/conformance/test_kinds.py",
+    "tests/conformance/test_pagination.py",
+    "tests/conformance/test_rendering.py",
+    "tests/conformance/test_repair.py",
+    "tests/ports/test_packs.py",
+    "tests/upgrade/test_formats.py::test_crawls_survive_and_resume_on_postgresql",
+    # The dashboard in a browser.
+    "tests/rendezvous/dashboard/test_jobs.py",
+    "tests/rendezvous/dashboard/test_pages.py",
+    "tests/rendezvous/dashboard/test_schedules.py",
+    "tests/rendezvous/dashboard/test_workers.py",
+    # Other tests that need several seconds of CPU time.
+    "tests/project/test_in_venv.py::test_every_script_prints_its_help",
+    "tests/rendezvous/ledger/tasks/test_transition_table.py::test_random_operations_follow_the_transition_table_on_postgresql",
+    "tests/simulation/test_scenarios.py",
+    "tests/simulation/test_simulation.py::test_a_planted_bug_is_found_within_100_seeds",
 )
 
 #: Exceptions to those rules.
@@ -21,6 +41,23 @@ NOT_LONG: Final = (
     "tests/acceptance/test_demo.py::test_demo_prints_summary_and_cleans_up",
     "tests/acceptance/test_paid.py::test_completed_tasks_are_paid_and_failed_ones_refunded",
     "tests/acceptance/test_paid_crawl.py",
+    # A short end-to-end test of each main feature.
+    "tests/acceptance/test_away.py::test_killed_worker_resubmits_results_accepted_after_backup",
+    "tests/acceptance/test_bad_runs.py",
+    "tests/acceptance/test_channels.py::test_worker_redeems_vouchers_without_the_root",
+    "tests/acceptance/test_crawl.py::test_another_machine_joins_with_printed_command",
+    "tests/acceptance/test_crawl.py::test_interrupted_submit_with_output_resumes_the_same_job",
+    "tests/acceptance/test_discovery.py::test_offer_is_relayed_by_an_ineligible_worker",
+    "tests/acceptance/test_doctor.py::test_healthy_swarm_passes_for_every_role",
+    "tests/acceptance/test_first_steps.py",
+    "tests/acceptance/test_ipfs.py::test_no_result_is_lost_during_kubo_outage",
+    "tests/acceptance/test_kills.py::test_tasks_complete_once_when_workers_are_killed",
+    "tests/acceptance/test_lost_answer.py",
+    "tests/acceptance/test_mcp.py::test_every_tool_works_over_stdio_with_the_local_swarm",
+    "tests/acceptance/test_one_assignee.py",
+    "tests/acceptance/test_schedules.py",
+    "tests/acceptance/test_scraping.py",
+    "tests/acceptance/test_start_up.py",
     # PostgreSQL's dialect, locks and query plans.
     "tests/rendezvous/ledger/cluster",
     "tests/rendezvous/ledger/db",
