@@ -3,6 +3,9 @@
 These patches limit the records that untrusted peers can store, the cost of their messages, and their request rate. They
 also skip peers known not to be DHT servers. While its routing table is small, 0.8.1 queries every connected peer in
 every lookup.
+
+0.8.1 also replies to ``ADD_PROVIDER``, which has no response. Kubo reuses its stream, and takes that reply for the
+response to its next request. If that is ``PUT_VALUE``, the missing record crashes it, so the reply is dropped.
 """
 
 from __future__ import annotations
@@ -78,7 +81,8 @@ async def _read_request(stream: Any, _: int) -> bytes:
     """Read a request, enforcing the size limit, idle timeout and rate limit."""
     with trio.move_on_after(IDLE_S):
         request = await read_varint_prefixed_bytes_limited(stream, MAX_REQUEST_BYTES)
-        if isinstance(stream, _RateLimitedStream):
+        if isinstance(stream, _InboundStream):
+            stream.expects_response = Message.FromString(request).type != Message.MessageType.ADD_PROVIDER
             await trio.sleep(stream.limiter.take(stream.muxed_conn.peer_id, now=trio.current_time()))
         return request
     raise IncompleteReadError("the stream is idle", expected_bytes=1, received_bytes=0)
@@ -98,12 +102,17 @@ async def _read_response(stream: Any, _: int) -> bytes:
     return message.SerializeToString()
 
 
-class _RateLimitedStream:
-    """An inbound stream that carries the rate limiter for its requests."""
+class _InboundStream:
+    """An inbound stream that carries the rate limiter for its requests, and drops responses that are not expected."""
 
     def __init__(self, stream: INetStream, limiter: PeerRateLimiter) -> None:
         self._stream = stream
         self.limiter = limiter
+        self.expects_response = True
+
+    async def write(self, data: bytes) -> None:
+        if self.expects_response:
+            await self._stream.write(data)
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._stream, name)
@@ -258,7 +267,7 @@ class HardenedDht(KadDHT):
             return
         self._streams[peer] += 1
         try:
-            await super().handle_stream(_RateLimitedStream(stream, self._limiter))  # type: ignore[arg-type]
+            await super().handle_stream(_InboundStream(stream, self._limiter))  # type: ignore[arg-type]
         finally:
             self._streams[peer] -= 1
             if not self._streams[peer]:

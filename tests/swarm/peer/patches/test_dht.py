@@ -44,12 +44,13 @@ async def send_requests(client: IHost, victim: BasicHost, *requests: bytes) -> l
     responses = []
     for request in requests:
         await stream.write(encode_varint_prefixed(request))
-        responses.append(Message.FromString(await read_varint_prefixed_bytes_limited(stream, 1024 * 1024)))
+        if Message.FromString(request).type != Message.MessageType.ADD_PROVIDER:
+            responses.append(Message.FromString(await read_varint_prefixed_bytes_limited(stream, 1024 * 1024)))
     await stream.close()
     return responses
 
 
-async def test_addresses_per_provider_are_limited() -> None:
+async def test_provider_record_gets_no_reply_and_its_addresses_are_limited() -> None:
     async with open_host() as alice, open_untrusted_host() as mallory:
         dht = build_dht(alice)
         await connect(mallory, alice)
@@ -58,8 +59,9 @@ async def test_addresses_per_provider_are_limited() -> None:
         provider.addrs.append(Multiaddr("/dns4/" + ".".join(["a" * 60] * 3) + "/tcp/1").to_bytes())
         provider.addrs.extend(Multiaddr(f"/ip4/10.0.{n // 250}.{n % 250}/tcp/1").to_bytes() for n in range(1000))
         with trio.fail_after(TEST_TIMEOUT_S):
-            await send_requests(mallory, alice, record.SerializeToString())
+            (response,) = await send_requests(mallory, alice, record.SerializeToString(), PING)
 
+        assert response.type == Message.MessageType.PING  # a reply to the record would have arrived first
         (stored,) = dht.provider_store.get_providers(KEY)
         assert len(stored.addrs) == MAX_PROVIDER_ADDRESSES
         assert not any("dns4" in str(address) for address in stored.addrs)
