@@ -29,7 +29,7 @@ from rendezvous.cli import cli as root_cli
 from rendezvous.commands.base import ENV_PREFIX as ROOT_VARIABLES
 from rendezvous.settings import RootSettings
 from swarm.cli.swarm import cli as swarm_cli
-from swarm.cli.worker.money import redeem, release, wallet
+from swarm.cli.worker.money import redeem, release, wallet, withdraw
 from swarm.cli.worker.program import worker as worker_cli
 from swarm.cli.worker.status import status as worker_status
 from swarm.model import RETRYABLE_REASONS, TRANSITIONS, Reason, RefusalCode
@@ -76,6 +76,7 @@ PROGRAMS: tuple[tuple[str, click.Command], ...] = (
     ("swarm-worker wallet", wallet),
     ("swarm-worker redeem", redeem),
     ("swarm-worker release", release),
+    ("swarm-worker withdraw", withdraw),
     ("swarm-root", root_cli),
 )
 

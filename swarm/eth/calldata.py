@@ -11,11 +11,12 @@ from typing import Final
 
 from swarm.eth.abi import WORD_BYTES, address_word, checksummed, keccak, uint_word, word
 from swarm.eth.vouchers import SIGNATURE_BYTES, Voucher
-from swarm.model import Address
+from swarm.model import Address, Wei
 
 _REDEEM: Final = "redeem((address,address,uint96,bytes32,bytes32,bytes32))"
 _REDEEM_BATCH: Final = "redeemBatch((address,address,uint96,bytes32,bytes32,bytes32)[])"
 _RELEASE: Final = "release(address)"
+_WITHDRAW: Final = "withdraw(address,uint256)"
 
 
 def selector(signature: str) -> bytes:
@@ -47,6 +48,11 @@ def _voucher_words(voucher: Voucher, signature: bytes) -> bytes:
 def release_data(payer: Address) -> bytes:
     """Encode the call with which a payee returns a payer's collateral."""
     return selector(_RELEASE) + address_word(payer)
+
+
+def withdraw_data(to: Address, amount_wei: Wei) -> bytes:
+    """Encode the call with which an account sends its free balance to an address."""
+    return selector(_WITHDRAW) + address_word(to) + uint_word(amount_wei, bits=256)
 
 
 def task_call(requester: Address, task: bytes) -> bytes:

@@ -60,6 +60,7 @@ _REVERT_MESSAGES: Final = {
     "NothingDue(address,address)": "nothing is due: the voucher was already redeemed, or no collateral is locked",
     "WrongSigner(address,address)": "the voucher is not signed by its payer",
     "NothingLocked(address,address)": "nothing is locked on this channel",
+    "WithdrawFailed(address)": "the recipient rejects ether",
     "PushGasTooLow()": "the gas limit is too low",
 }
 
@@ -202,14 +203,16 @@ class ChainReader:
 
     # ── transactions ──────────────────────────────────────────────────────────────────────────────────────────────
 
-    def prepare(self, contract: Address, data: bytes, *, sender: Address, due_wei: Wei) -> Redemption:
+    def prepare(
+        self, contract: Address, data: bytes, *, sender: Address, due_wei: Wei, value_wei: Wei = 0
+    ) -> Redemption:
         """Simulate a call and estimate its cost.
 
         Raises:
             ConfigurationError: The call would revert. The message gives the reason.
             RpcError: The node could not simulate the call.
         """
-        request = {"from": sender, "to": contract, "data": "0x" + data.hex()}
+        request = {"from": sender, "to": contract, "data": "0x" + data.hex(), "value": hex(value_wei)}
         try:
             self.call("eth_call", request, "latest")
             estimate = self.number("eth_estimateGas", request)
@@ -243,7 +246,9 @@ class ChainReader:
                 raise
             return base_fee_wei, 0
 
-    def send(self, plan: Redemption, *, chain_id: int, contract: Address, data: bytes, key: bytes) -> str:
+    def send(
+        self, plan: Redemption, *, chain_id: int, contract: Address, data: bytes, key: bytes, value_wei: Wei = 0
+    ) -> str:
         """Sign and send a prepared call, wait until it is mined, and return its hash.
 
         Args:
@@ -252,6 +257,7 @@ class ChainReader:
             contract: The contract to call.
             data: The calldata.
             key: The sender's 32-byte private key.
+            value_wei: The ether to send with the call.
 
         Raises:
             ConfigurationError: The transaction reverted or was not confirmed in time.
@@ -267,7 +273,7 @@ class ChainReader:
                 "nonce": plan.nonce,
                 "to": contract,
                 "data": "0x" + data.hex(),
-                "value": 0,
+                "value": value_wei,
                 "gas": plan.gas,
                 "maxFeePerGas": plan.max_fee_wei,
                 "maxPriorityFeePerGas": plan.tip_wei,
@@ -278,7 +284,7 @@ class ChainReader:
         receipt = await_receipt(
             lambda: self.call("eth_getTransactionReceipt", tx_hash),
             f"the transaction {tx_hash}",
-            hint="it may still be mined; retrying later is safe because a voucher is never paid twice",
+            hint="it may still be mined; retrying later is safe because nothing is paid twice",
             sleep=self._sleep,
         )
         if not isinstance(receipt, dict):

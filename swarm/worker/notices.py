@@ -14,7 +14,7 @@ from swarm.crawler.browser.program import find_browser
 from swarm.eth.amounts import show_wei
 from swarm.formatting.sizes import format_bytes
 from swarm.net.proxy import list_proxy_variables
-from swarm.protocol.identity import Identity
+from swarm.protocol.identity import ETH_FILE, Identity
 from swarm.wire import Settings
 from swarm.worker.leasing.concurrency import resolve_concurrency
 from swarm.worker.leasing.state_machine import StateMachine
@@ -64,8 +64,22 @@ def start_lines(
         yield f"  proxy      names that only it can resolve are {action}"
     if settings.render:
         yield f"  render     at most {settings.render_tabs} pages at once, in {find_browser(settings.browser)}"
-    yield f"  payout     {settings.payout or identity.address}"
+    yield from _describe_payout(settings, identity, swarm)
     yield f"  stop       Ctrl-C waits up to {settings.grace_s:g} s for running tasks; press it again to stop now"
+
+
+def _describe_payout(settings: WorkerSettings, identity: Identity, swarm: Settings) -> Iterator[str]:
+    yield f"  payout     {settings.payout or identity.address}"
+    if swarm.ethereum is not None:
+        for sentence in advise_on_key(settings, identity):
+            yield f"             {sentence}"
+
+
+def advise_on_key(settings: WorkerSettings, identity: Identity) -> Iterator[str]:
+    """Yield advice for an owner whose rewards go to the worker's own key."""
+    if settings.payout in (None, identity.address):
+        yield f"Back up its key, which is not encrypted: {identity.directory / ETH_FILE}"
+        yield "To move the ether, run: swarm-worker withdraw ADDRESS"
 
 
 def _describe_limits(settings: WorkerSettings) -> Iterator[str]:

@@ -15,6 +15,7 @@ from swarm.wire.workers import Stall
 from swarm.worker.dispatch import Dispatch
 from swarm.worker.leasing.state_machine import StateMachine
 from swarm.worker.payments.channel_watch import watch_channel
+from swarm.worker.payments.credit_watch import watch_credit
 from swarm.worker.payments.earnings import Earnings, open_earnings
 from swarm.worker.payments.sign import prove
 from swarm.worker.payments.voucher_store import VOUCHERS_FILE
@@ -84,12 +85,16 @@ class Payee:
         return self._dispatch.earnings is not None and self._dispatch.earnings.awaits(done)
 
     async def watch_collateral(self) -> None:
-        """Wait until payments are enabled, and then watch the payer's channel if a node is known."""
+        """Wait until payments are enabled, and then watch the channel and the payout address if a node is known."""
         await self._enabled.wait()
         earnings = self._dispatch.earnings
         if earnings is not None and (node := self._settings.rpc or earnings.swarm_rpc) is not None:
             trust = partial(self._set_paying, why=HOLD_UNCOVERED, grace_s=0.0)
-            await watch_channel(node, earnings.account, lambda: earnings.last, key=self._identity.eth_key, trust=trust)
+            account = earnings.account
+            async with trio.open_nursery() as nursery:
+                if account.shared:  # the worker's own key accepts every payment
+                    nursery.start_soon(watch_credit, node, account)
+                await watch_channel(node, account, lambda: earnings.last, key=self._identity.eth_key, trust=trust)
 
     async def _get_earnings(self, stack: AsyncExitStack) -> Earnings | None:
         if self._dispatch.earnings is None and self._api.settings.ethereum is not None:

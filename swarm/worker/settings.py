@@ -89,7 +89,7 @@ class WorkerSettings:
         in_data_home=True,
     )
     payout: str | None = setting(
-        "Ethereum address that receives payments, fixed at enrolment",
+        "Ethereum address that receives payments; it is remembered until you pass another",
         default=None,
         parse=text,
         unit="the worker's address",

@@ -13,6 +13,7 @@ import attrs
 import structlog
 import trio
 
+from swarm.api.credentials import read_membership
 from swarm.crawler.browser.program import find_browser
 from swarm.crawler.parsing.parser_client import ParserProcess
 from swarm.errors import ConfigurationError, MalformedInput
@@ -61,6 +62,7 @@ def start(
         settings = attrs.evolve(settings, p2p=False)
     _validate_settings(settings)
     with open_identity(settings.data.expanduser()) as identity:
+        settings = _restore_payout(settings, identity)
         if settings.ca_file is not None:
             _trust_in_uploads(settings.ca_file, identity.directory / CA_BUNDLE_FILE)
         reporter = StatusReporter(identity.directory, show_status)
@@ -72,6 +74,14 @@ def start(
             )
         finally:
             reporter.close()
+
+
+def _restore_payout(settings: WorkerSettings, identity: Identity) -> WorkerSettings:
+    """Use the payout address of the last enrolment, in whichever swarm, unless the settings name one."""
+    member = read_membership(identity.directory)
+    if settings.payout is not None or member is None:
+        return settings
+    return attrs.evolve(settings, payout=member.payout)
 
 
 def _validate_settings(settings: WorkerSettings) -> None:

@@ -22,6 +22,7 @@ from swarm.wire.payments import EarningsView
 from swarm.worker.dispatch import Counters
 from swarm.worker.leasing.concurrency import resolve_concurrency
 from swarm.worker.leasing.state_machine import StateMachine
+from swarm.worker.notices import advise_on_key
 from swarm.worker.p2p import PeerHandle
 from swarm.worker.payee import HOLD_UNPAID
 from swarm.worker.resources import Resources
@@ -121,6 +122,7 @@ class StatusSource:
             yield f"It runs the JavaScript of up to {settings.render_tabs} pages at once in a browser."
         if api.settings.ethereum is not None:
             yield f"Rewards go to {settings.payout or address}."
+            yield from advise_on_key(settings, self._resources.identity)
         if not settings.p2p or api.settings.peer is None:
             yield "It connects only to the root, not to peers."
         else:

@@ -70,3 +70,9 @@ def test_worker_without_link_rejoins_last_swarm_with_same_payout_address(scene: 
     assert f" at {root.url} as {alice.address}" in banner[1]
     assert f"  payout     {payout}" in banner
     assert alice.process.stop() == 0
+
+    alice.process = scene.start(
+        "with-link", ["swarm-worker", root.join_link, "--data", str(alice.data), "--p2p", "off"]
+    )
+    assert f"  payout     {payout}" in until(partial(_banner, alice), "the banner", guard=[alice.process])
+    assert alice.process.stop() == 0

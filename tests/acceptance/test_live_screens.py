@@ -111,3 +111,4 @@ def test_the_worker_shows_its_earnings_in_both_settlement_modes(scene, hardhat, 
             wait_for(worker, f"5 pages · .* · {earnings}")
             until(lambda: earnings in run("swarm-worker", "status", *data).stdout, "the same earnings in the status")
             assert paid.ether(re.search(r"Rewards go to (\w+)", worker.output)[1]) == 2 * REWARD
+            assert "Back up its key" in worker.output

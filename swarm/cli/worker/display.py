@@ -45,6 +45,7 @@ SENTENCES: Final[Sentences] = {
     "outcome_refused": "The root rejected a result: {reason}",
     "own_network_suspected": "This machine's network seems to be down. Retrying in {wait_s} s.",
     "parser_died": "The parser exited while it read a page of {page_bytes} bytes.",
+    "payout_rejected": "The payout address {payout} rejects ether, so the contract is holding {credit} for it.",
     "root_found_elsewhere": "The root has moved to {url}",
     "root_restored_elsewhere": "The root was restored from a backup at {url}",
     "root_trusted_on_first_use": "The link has no key ID, so the root at {url} is trusted without verification.",

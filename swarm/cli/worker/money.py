@@ -1,4 +1,4 @@
-"""The ``swarm-worker wallet``, ``redeem`` and ``release`` commands.
+"""The ``swarm-worker wallet``, ``redeem``, ``release`` and ``withdraw`` commands.
 
 They work without the root, and while the worker is running. They read the data directory and query one Ethereum node,
 given by ``--rpc`` or by the swarm's settings. The output always says which node was used. Only the root knows
@@ -11,11 +11,12 @@ import os
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
 from swarm.cli.tables import print_pairs
+from swarm.cli.worker.confirmation import Confirm
 from swarm.cli.worker.wallet import fetch_earnings, list_lines
 from swarm.errors import ConfigurationError
 from swarm.eth.amounts import parse_wei, show_wei
@@ -56,13 +57,13 @@ REDEEM_EXAMPLES: Final = (
     ("include a remote worker", "ssh HOST swarm-worker redeem --show | swarm-worker redeem - ~/worker-1 --yes"),
 )
 RELEASE_EXAMPLES: Final = (("retire a worker", "swarm-worker redeem && swarm-worker release"),)
-
-
-class Confirm(Protocol):
-    """A confirmation step that raises if a transaction must not be sent."""
-
-    def __call__(self, question: str, *, cost_wei: Wei, worth_wei: Wei) -> None:
-        """Confirm a transaction, given its maximum gas cost and the amount that it transfers."""
+WITHDRAW_EXAMPLES: Final = (
+    ("send the worker's ether to your wallet", "swarm-worker withdraw 0x71C7656EC7ab88b098defB751B7401B5f6d8976F"),
+    (
+        "collect rewards that the payout address rejected",
+        "swarm-worker withdraw --credit ADDRESS --key-file payout.key",
+    ),
+)
 
 
 def _setting_options(*fields: str) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
@@ -328,6 +329,56 @@ def release(yes: bool, max_gas_cost: str | None, **options: Any) -> None:
             confirm_payment("Release the funds?", cost_wei=plan.cost_wei, worth_wei=channel.locked_wei)
             tx_hash = node.send(plan, chain_id=account.escrow.chain_id, contract=contract, data=data, key=key)
             click.echo(f"released {show_wei(channel.locked_wei)} to {account.payer}: {tx_hash}")
+
+
+# withdraw
+
+
+@click.command(cls=Command, examples=WITHDRAW_EXAMPLES, context_settings={"help_option_names": ["-h", "--help"]})
+@click.argument("address")
+@_setting_options("data", "rpc")
+@click.option("--credit", is_flag=True, help="Instead, send the rewards that the payout address rejected.")
+@click.option(
+    "--key-file", type=click.Path(path_type=Path), help="With --credit, a file with the payout address's private key."
+)
+@_confirmation_options
+def withdraw(
+    address: str, credit: bool, key_file: Path | None, yes: bool, max_gas_cost: str | None, **options: Any
+) -> None:
+    """Send the ether of the worker's own key to ADDRESS.
+
+    The worker can keep running. A small reserve for gas is left behind. Redeem any vouchers first.
+    """
+    from swarm.cli.worker.withdrawals import collect_credits, send_ether
+    from swarm.eth.chain_reader import open_chain_reader
+    from swarm.protocol.identity import read_eth_key
+    from swarm.protocol.signing import is_address
+
+    if key_file is not None and not credit:
+        raise click.UsageError("--key-file requires --credit")
+    if not is_address(address) or not int(address, 16):
+        raise ConfigurationError(
+            f"{address} is not a checksummed Ethereum address of a wallet",
+            hint="copy it from your wallet without changing its case",
+        )
+    confirm_payment = _make_confirmer(yes, max_gas_cost)
+    settings = _load_settings(options)
+    directory = settings.data.expanduser()
+    key = read_eth_key(directory) if key_file is None else _gas_key(key_file)
+    stored = _read_accounts(directory)
+    url, node_source = _choose_node(settings, stored)
+    if url is None:
+        raise ConfigurationError("no Ethereum node is configured", hint="pass --rpc, such as http://127.0.0.1:8545")
+    with open_chain_reader(url) as node:
+        chain_id = node.number("eth_chainId")
+        accounts = [account for account, _ in stored if account.escrow.chain_id == chain_id]
+        if stored and not accounts:
+            node.check_chain(stored[-1][0].escrow.chain_id)
+        click.echo(f"using {node.display_url} ({node_source}), on chain {chain_id}", err=True)
+        if credit:
+            collect_credits(node, address, accounts, key=key, confirm=confirm_payment)
+        else:
+            send_ether(node, address, chain_id=chain_id, key=key, confirm=confirm_payment)
 
 
 def _make_confirmer(yes: bool, max_gas_cost: str | None) -> Confirm:

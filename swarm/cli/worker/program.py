@@ -44,6 +44,7 @@ MONEY_COMMANDS: Final = {
     "wallet": "Show this worker's balance and unpaid earnings.",
     "redeem": "Redeem vouchers on chain, without the root.",
     "release": "Release the funds locked for this worker before it retires.",
+    "withdraw": "Send this worker's ether to your wallet.",
 }
 
 COMMANDS: Final = {"status": "Show what this machine's worker is doing.", **MONEY_COMMANDS}

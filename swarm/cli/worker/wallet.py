@@ -57,6 +57,8 @@ def list_lines(report: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
             yield from _list_channel(channel)
         if channel.get("credit_wei"):
             yield "credited", f"{format_eth(channel['credit_wei'])}, held for you by {channel['contract']}"
+            yield "  cause", "the payout address rejected these rewards, which count as paid"
+            yield "  collect", "swarm-worker withdraw --credit ADDRESS"
 
 
 def _list_channel(channel: Mapping[str, Any]) -> Iterator[tuple[str, str]]:

@@ -1,4 +1,4 @@
-"""Tests for ``swarm-worker wallet``, ``redeem`` and ``release`` on a real node, without a root."""
+"""Tests for ``swarm-worker wallet``, ``redeem``, ``release`` and ``withdraw`` on a real node, without a root."""
 
 from __future__ import annotations
 
@@ -12,16 +12,20 @@ import attrs
 import pytest
 import trio
 from eth_account import Account as EthAccount
+from structlog.testing import capture_logs
 
 from rendezvous.chain import escrow
 from rendezvous.chain.rpc import open_rpc
 from swarm.cli.worker.program import main
 from swarm.errors import ConfigurationError
+from swarm.eth.chain_reader import open_chain_reader
 from swarm.eth.vouchers import EMPTY_TASKS_ROOT, Escrow, Voucher, sign_voucher
 from swarm.protocol.identity import open_identity, read_eth_key
 from swarm.worker.payments.channel_watch import check_channel, pause_s
+from swarm.worker.payments.credit_watch import read_rejected, watch_credit
 from swarm.worker.payments.voucher_checks import Account, VerifiedVoucher
 from swarm.worker.payments.voucher_store import VOUCHERS_FILE, open_voucher_store, read_voucher_store
+from tests.patience import TEST_TIMEOUT_S
 from tests.rendezvous.chain.hardhat import ETHER, Chain, Hardhat, fresh_chain
 from tests.rendezvous.chain.test_channels import send
 
@@ -67,6 +71,11 @@ class PaidWorker:
                 return int(await rpc.call("eth_getBalance", address, "latest"), 16)
 
         return asyncio.run(query())
+
+    def reject_ether(self, address: str, *, rejects: bool = True) -> None:
+        """Give an address code that reverts, or remove it."""
+        with open_chain_reader(self.url) as node:
+            node.call("hardhat_setCode", address, "0x60006000fd" if rejects else "0x")
 
     def give(self, address: str, wei: int) -> None:
         async def call() -> None:
@@ -361,6 +370,63 @@ def test_voucher_above_collateral_is_not_covered(alice: PaidWorker) -> None:
     alice.store_voucher(LOCKED + 1)
     account, last = latest_voucher(alice)
     assert not check_channel(alice.url, account, last, read_eth_key(alice.data)).covers(last)
+
+
+def test_withdraw_sends_the_workers_ether(alice: PaidWorker, capsys: pytest.CaptureFixture[str]) -> None:
+    alice.store_voucher(1, rpc=alice.url)
+    wallet, rejecting = EthAccount.create().address, EthAccount.create().address
+    alice.reject_ether(rejecting)
+    assert alice.run("withdraw", wallet, "--yes") == 0
+    assert "has no ether" in capsys.readouterr().out
+    alice.give(alice.address, ETHER)
+    for address in (rejecting, wallet.lower(), alice.address, "0x" + "0" * 40):
+        assert alice.run("withdraw", address, "--yes") == 2
+    assert alice.run("withdraw", wallet) == 2  # not confirmed
+    assert alice.ether(alice.address) == ETHER
+
+    assert alice.run("withdraw", wallet, "--yes") == 0
+
+    assert 0.999 * ETHER < alice.ether(wallet) < ETHER
+    assert alice.run("withdraw", wallet, "--yes") == 2  # the reserve is not worth its gas
+
+
+def test_rejected_reward_is_reported_and_can_be_collected(
+    alice: PaidWorker, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """Bob's payout address is Alice's, which rejects ether for a while."""
+    bob = attrs.evolve(alice, data=tmp_path / "bob")
+    with open_identity(bob.data) as identity:
+        bob.give(identity.address, ETHER)
+    bob.store_voucher(6 * 10**15, rpc=alice.url)
+    deployment = Escrow(chain_id=31337, address=alice.chain.contract)
+    account = Account(escrow=deployment, payer=alice.chain.signer.address, payee=alice.address)
+    assert read_rejected(alice.url, account) is None
+    alice.reject_ether(alice.address)
+    assert read_rejected(alice.url, account) == 0
+    assert bob.run("redeem", "--yes") == 0
+
+    async def watch() -> None:
+        with trio.fail_after(TEST_TIMEOUT_S):
+            await watch_credit(alice.url, account)
+
+    with capture_logs() as logs:
+        trio.run(watch)
+    assert [(entry["event"], entry["credit"]) for entry in logs] == [("payout_rejected", "0.006 eth")]
+    assert bob.run("wallet") == 0
+    assert "swarm-worker withdraw --credit" in capsys.readouterr().out
+
+    wallet = EthAccount.create().address
+    assert bob.run("withdraw", wallet, "--credit", "--yes") == 2
+    assert escrow.call("withdraw", wallet, 6 * 10**15).hex() in capsys.readouterr().err
+    alice.reject_ether(alice.address, rejects=False)
+    alice.give(alice.address, ETHER)
+    key_file = tmp_path / "payout.key"
+    key_file.touch(mode=0o600)
+    key_file.write_text(read_eth_key(alice.data).hex())
+    assert bob.run("withdraw", wallet, "--credit", "--key-file", str(key_file), "--yes") == 0
+    assert alice.ether(wallet) == 6 * 10**15
+    assert bob.run("withdraw", wallet, "--credit", "--yes") == 0
+    assert "holds no credit" in capsys.readouterr().out
 
 
 def test_missing_worker_directory_is_reported(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
