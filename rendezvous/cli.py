@@ -385,16 +385,20 @@ def add_key(settings: RootSettings, role: str, name: str, allowance: str | None)
     examples=[
         ("show alice's allowance and spending", "swarm-root keys allowance alice"),
         ("raise it by 0.5 ETH", "swarm-root keys allowance alice +0.5eth"),
+        ("let her tasks use up to 0.02 ETH of gas a day", "swarm-root keys allowance alice --gas 0.02eth"),
     ],
 )
 @click.argument("name")
 @click.argument("amount", required=False)
+@click.option("--gas", metavar="AMOUNT", help="Gas that NAME's tasks may use in a day, however small the allowance.")
 @options("data", "ledger")
-def change_allowance(settings: RootSettings, name: str, amount: str | None) -> None:
+def change_allowance(settings: RootSettings, name: str, amount: str | None, gas: str | None = None) -> None:
     """Show or change a requester's spending limit.
 
     AMOUNT sets (0.5eth), raises (+0.5eth) or lowers (-0.5eth) the total that NAME may spend on rewards. Lowering it
     does not affect rewards that are already spent or reserved.
+
+    The daily gas for NAME's tasks is limited to the larger of the allowance and --gas, which starts at 0.005eth.
     """
     from rendezvous.ledger.models.admin_ops import SetAllowance
     from swarm.eth.amounts import parse_wei, show_wei
@@ -405,11 +409,15 @@ def change_allowance(settings: RootSettings, name: str, amount: str | None) -> N
     view = apply(
         settings,
         SetAllowance(
-            owner=name, amount_wei=-change_wei if sign == "-" else change_wei, relative=bool(sign) or amount is None
+            owner=name,
+            amount_wei=-change_wei if sign == "-" else change_wei,
+            relative=bool(sign) or amount is None,
+            gas_wei=None if gas is None else parse_wei(gas),
         ),
     )
     amounts = (show_wei(view.granted_wei), show_wei(view.spent_wei), show_wei(view.left_wei))
     print_text("{}\tallowance {}\tspent or reserved {}\tleft {}".format(name, *amounts))
+    print_text(f"the gas for {name}'s tasks is limited to {show_wei(view.daily_gas_wei)} a day", err=True)
 
 
 @keys.command(name="list", examples=[("list all keys", "swarm-root keys list")])

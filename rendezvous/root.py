@@ -366,10 +366,14 @@ def _chain_settings(settings: RootSettings, directory: RootDirectory) -> ChainSe
 def _chain_rules(settings: RootSettings) -> OutboxRules:
     from rendezvous.chain.view import OutboxRules
 
-    max_fee_wei = int(settings.max_fee * GWEI)
+    rules = OutboxRules(
+        max_fee_wei=int(settings.max_fee * GWEI),
+        max_transaction_gas_wei=settings.max_gas_per_transaction,
+        max_daily_gas_wei=settings.max_gas_per_day,
+    )
     if settings.finality == "finalized":
-        return OutboxRules(finalized_tag=True, max_fee_wei=max_fee_wei)
-    return OutboxRules(finality_blocks=settings.finality, max_fee_wei=max_fee_wei)
+        return attrs.evolve(rules, finalized_tag=True)
+    return attrs.evolve(rules, finality_blocks=settings.finality)
 
 
 def _ledger_settings(settings: RootSettings, signer: LocalSigner | None, directory: RootDirectory) -> LedgerSettings:

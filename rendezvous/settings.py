@@ -19,7 +19,18 @@ from rendezvous.policy.order import TIER_SHARES
 from rendezvous.policy.outputs import AllowedOutput, parse_allowed_output
 from swarm.errors import ConfigurationError
 from swarm.net.bind import Bind, find_lan_address, parse_bind
-from swarm.process.settings import bytes_size, choice, count, directory, duration_s, number, setting, switch, text
+from swarm.process.settings import (
+    amount_wei,
+    bytes_size,
+    choice,
+    count,
+    directory,
+    duration_s,
+    number,
+    setting,
+    switch,
+    text,
+)
 from swarm.urls.canonical import canonical, is_this_machine
 
 if TYPE_CHECKING:
@@ -308,6 +319,18 @@ class RootSettings:
     )
     max_fee: float = setting(
         "maximum fee per unit of gas", default=100.0, parse=number(0.000_000_001, 1e6), unit="gwei"
+    )
+    max_gas_per_transaction: int | None = setting(
+        "pause sending while one transaction's gas could cost more than this; the default, 0.05eth, applies only to "
+        "transactions whose gas costs more than their rewards",
+        default=None,
+        parse=amount_wei,
+    )
+    max_gas_per_day: int | None = setting(
+        "pause sending while gas could cost more than this in 24 hours; the default, 0.1eth, applies only to "
+        "transactions whose gas costs more than their rewards",
+        default=None,
+        parse=amount_wei,
     )
     rpc_interval: float = setting(
         "time between checks of the chain while no payment is pending; a check takes up to five RPC calls",

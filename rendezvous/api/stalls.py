@@ -51,7 +51,19 @@ async def find_job_stalls(server: ApiServer, job: JobView) -> tuple[Stall, ...]:
     stalls = (*find_stalls(server), *((_NO_RENDERER,) if await _lacks_renderer(server, job) else ()))
     if job.trusted_only and job.counts.get(Status.PENDING) and await lacks_trusted_worker(server, job.id):
         return (*stalls, describe_trust_stall("this job"))
-    return stalls
+    return (*stalls, *await _find_holds(server, job))
+
+
+async def _find_holds(server: ApiServer, job: JobView) -> tuple[Stall, ...]:
+    """Return the lack of gas or ether that keeps a job's paid tasks from workers."""
+    if server.publisher.charter.ethereum is None or not job.counts.get(Status.PENDING):
+        return ()
+    from rendezvous.money.gas import read_job_hold  # an unpaid root imports no payment code
+
+    hold = await server.ledger.read(lambda reader: read_job_hold(reader, job.id))
+    if hold is None:
+        return ()
+    return (Stall(code="awaiting_funding", message=to_line(hold.message), hint=to_line(hold.hint)),)
 
 
 async def _lacks_renderer(server: ApiServer, job: JobView) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
@@ -52,10 +53,11 @@ class Composed:
     draw_wei: Wei = attrs.field(default=0, kw_only=True)
 
 
-def batches(queued: Sequence[Intent], *, by: float) -> list[tuple[Intent, ...]]:
+def batches(queued: Sequence[Intent], *, by: float, tasks_by: float = math.inf) -> list[tuple[Intent, ...]]:
     """Group intents into batches, oldest first.
 
-    A batch is returned only if it is full or contains an intent created at or before ``by``.
+    A batch is returned only if it is full or contains an intent created at or before ``by``. For the fundings and
+    settlements of tasks, ``tasks_by`` applies too.
     """
     groups: dict[tuple[str, Wei, int], list[Intent]] = {}
     for intent in queued:
@@ -64,11 +66,12 @@ def batches(queued: Sequence[Intent], *, by: float) -> list[tuple[Intent, ...]]:
         batch = groups.setdefault((intent.kind.slot, reward_wei, limit), [])
         if len(batch) < limit:
             batch.append(intent)
-    return [
-        tuple(batch)
-        for (_slot, _reward_wei, limit), batch in groups.items()
-        if len(batch) >= limit or min(intent.created_at for intent in batch) <= by
-    ]
+    ready = []
+    for (_slot, _reward_wei, limit), batch in groups.items():
+        due_by = min(by, tasks_by) if batch[0].is_for_task else by
+        if len(batch) >= limit or min(intent.created_at for intent in batch) <= due_by:
+            ready.append(tuple(batch))
+    return ready
 
 
 def channels_of(intents: Iterable[Intent]) -> list[Address]:
@@ -118,11 +121,7 @@ def compose(
                 chosen, escrow.call("createBatch", tasks, first.amount_wei, timestamp + DEADLINE_S), **amounts
             )
         case IntentKind.FUND:
-            missing_wei = {intent.n: intent.amount_wei - channels[_payee(intent)].held_wei for intent in intents}
-            chosen, amounts = _affordable([(intent, missing_wei[intent.n]) for intent in intents], balances)
-            return Composed(
-                chosen, escrow.call("fund", [(_payee(intent), missing_wei[intent.n]) for intent in chosen]), **amounts
-            )
+            return _compose_top_ups(intents, balances, channels)
         case IntentKind.EXIT:
             return Composed(tuple(intents), escrow.call("startExit", channels_of(intents)))
         case IntentKind.CLOSE:
@@ -139,6 +138,35 @@ def compose(
             # Sort by payee: the contract merges consecutive items for one payee into a single payment.
             ordered = tuple(sorted(intents, key=lambda intent: (intent.payee or "", intent.n)))
             return Composed(ordered, escrow.call("completeBatch", list(map(_completion, ordered))))
+
+
+def _compose_top_ups(intents: Sequence[Intent], balances: Balances, channels: Mapping[Address, Channel]) -> Composed:
+    """Fund channels. If the funds are short, the channels that lack most get equal parts of what the others leave."""
+    missing_wei = {intent.n: intent.amount_wei - channels[_payee(intent)].held_wei for intent in intents}
+    rewards_wei = {intent.n: intent.reward_wei or 1 for intent in intents}
+    available_wei = max(0, balances.escrow_wei) + max(0, balances.wallet_wei)
+    for index, n in enumerate(sorted(missing_wei, key=missing_wei.__getitem__)):
+        share_wei = available_wei // (len(intents) - index)
+        if share_wei < missing_wei[n]:
+            missing_wei[n] = share_wei - share_wei % rewards_wei[n]  # part of a reward covers no voucher
+        available_wei -= missing_wei[n]
+    top_ups = [(intent, missing_wei[intent.n]) for intent in intents if missing_wei[intent.n] > 0]
+    chosen, amounts = _affordable(top_ups, balances)
+    data = escrow.call("fund", [(_payee(intent), amount_wei) for intent, amount_wei in top_ups])
+    return Composed(chosen, data, **amounts)
+
+
+def sum_moved_wei(call: Composed, channels: Mapping[Address, Channel]) -> Wei:
+    """Return the ether that a call locks, pays or releases."""
+    moved_wei = call.value_wei + call.draw_wei
+    for intent in call.intents:
+        if intent.kind.slot == "settle":
+            moved_wei += intent.amount_wei
+        elif intent.kind is IntentKind.PAYOUT:
+            moved_wei += channels[_payee(intent)].due_wei(intent.amount_wei)
+        elif intent.kind in (IntentKind.EXIT, IntentKind.CLOSE):
+            moved_wei += channels[_payee(intent)].locked_wei
+    return moved_wei
 
 
 def _affordable(priced: Iterable[tuple[Intent, Wei]], balances: Balances) -> tuple[tuple[Intent, ...], dict[str, Wei]]:

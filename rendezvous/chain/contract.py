@@ -16,6 +16,7 @@ from rendezvous.chain.finality import Finality
 from rendezvous.chain.rpc import AdaptiveLimit, Call, Rpc, check_results
 from swarm.errors import RpcError
 from swarm.eth import calldata
+from swarm.eth.json_rpc import is_execution_error
 from swarm.eth.vouchers import NO_CHANNEL, Channel
 from swarm.model import Address, Wei
 
@@ -29,6 +30,11 @@ MAX_GAS: Final = 16_777_216
 GAS_MARGIN_PERCENT: Final = 120
 GAS_RESERVE: Final = 80_000
 NO_TASK: Final = ChainTask(reward_wei=0, deadline=0, state=TaskState.NONE)
+
+
+def add_gas_margin(estimate: int) -> int:
+    """Return the gas limit for a call with this estimate."""
+    return min(MAX_GAS, estimate * GAS_MARGIN_PERCENT // 100 + GAS_RESERVE)
 
 
 class PayerOnChain:
@@ -62,9 +68,26 @@ class PayerOnChain:
 
     async def gas_of(self, data: bytes, *, value_wei: Wei) -> int:
         """Estimate the gas limit for a call by the payer."""
-        request = {"from": self.payer, "to": self.contract, "data": "0x" + data.hex(), "value": hex(value_wei)}
-        estimate = int(await self.rpc.call("eth_estimateGas", request), 16)
-        return min(MAX_GAS, estimate * GAS_MARGIN_PERCENT // 100 + GAS_RESERVE)
+        return add_gas_margin(await self.estimate_gas(data, value_wei=value_wei))
+
+    async def estimate_gas(self, data: bytes, *, value_wei: Wei) -> int:
+        """Estimate the gas that a call by the payer would use at the latest block."""
+        return int(await self.rpc.call("eth_estimateGas", self._build_call(data, value_wei), "latest"), 16)
+
+    async def dry_run(self, data: bytes, *, value_wei: Wei) -> RpcError | None:
+        """Simulate a call by the payer, and return its error. The node's own errors are raised."""
+        try:
+            await self.rpc.call("eth_call", self._build_call(data, value_wei), "latest")
+        except RpcError as exc:
+            if not is_execution_error(exc):
+                raise
+            return exc
+        return None
+
+    def _build_call(self, data: bytes, value_wei: Wei) -> dict[str, str]:
+        """Build the request for a call. With empty ``data`` it is a self-transfer."""
+        to = self.contract if data else self.payer
+        return {"from": self.payer, "to": to, "data": "0x" + data.hex(), "value": hex(value_wei)}
 
     async def balance_wei(self, block: int) -> Wei:
         """Return the payer's free escrow balance."""

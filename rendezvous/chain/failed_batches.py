@@ -15,8 +15,6 @@ from rendezvous.chain.contract import PayerOnChain
 from rendezvous.chain.escrow import ChainTask, ContractError, TaskState
 from rendezvous.chain.view import ChainView
 from rendezvous.money.ops import Intent, IntentKind, ItemOutcome, Transaction, Verdict
-from swarm.errors import RpcError
-from swarm.eth.json_rpc import is_execution_error
 from swarm.eth.vouchers import Channel
 from swarm.model import Address
 
@@ -77,14 +75,8 @@ class BatchDiagnoser:
         call = compose(intents, balances, sender=self._chain.payer, timestamp=view.timestamp, channels=channels)
         if len(call.intents) < len(intents):
             return "insufficient funds"
-        request = {"from": self._chain.payer, "to": self._chain.contract, "data": "0x" + call.data.hex()}
-        try:
-            await self._chain.rpc.call("eth_call", {**request, "value": hex(call.value_wei)}, "latest")
-        except RpcError as exc:
-            if not is_execution_error(exc):
-                raise
-            return escrow.decode_error(exc.data) or exc.message
-        return None
+        error = await self._chain.dry_run(call.data, value_wei=call.value_wei)
+        return None if error is None else escrow.decode_error(error.data) or error.message
 
 
 def is_empty_wallet(message: str) -> bool:

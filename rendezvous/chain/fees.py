@@ -42,29 +42,34 @@ def first_fees(*, base_fee_wei: Wei, tip_wei: Wei, cap_wei: Wei) -> Fees | None:
     return Fees(max_fee_wei=min(cap_wei, HEADROOM * base_fee_wei + tip_wei), tip_wei=tip_wei)
 
 
-def replacement_fees(last: Fees, *, base_fee_wei: Wei, tip_wei: Wei, cap_wei: Wei) -> Fees | None:
-    """Return the fees for a replacement, or None if the cap allows none that a node would accept.
+def replacement_fees(
+    last: Fees, *, base_fee_wei: Wei, tip_wei: Wei, cap_wei: Wei, max_tip_wei: Wei | None = None
+) -> Fees | None:
+    """Return the fees for a replacement, or None if the limits allow none that a node would accept.
 
     Args:
         last: The previous fees. Both components must increase.
         base_fee_wei: The latest block's base fee.
         tip_wei: The priority fee that the node suggests or requires.
         cap_wei: The operator's maximum fee per gas.
+        max_tip_wei: The maximum priority fee, if it is below the cap.
     """
-    target = Fees(
-        max_fee_wei=max(_bump(last.max_fee_wei), HEADROOM * base_fee_wei + tip_wei),
-        tip_wei=max(_bump(last.tip_wei), tip_wei),
-    )
-    fees = Fees(max_fee_wei=min(cap_wei, target.max_fee_wei), tip_wei=min(cap_wei, target.tip_wei))
-    minimum = (_min_replacement(last.max_fee_wei), _min_replacement(last.tip_wei))
+    tip_wei = min(cap_wei, max(bump(last.tip_wei), tip_wei))
+    if max_tip_wei is not None:
+        tip_wei = min(tip_wei, max_tip_wei)
+    max_fee_wei = min(cap_wei, max(bump(last.max_fee_wei), HEADROOM * base_fee_wei + tip_wei))
+    fees = Fees(max_fee_wei=max_fee_wei, tip_wei=tip_wei)
+    minimum = (min_replacement(last.max_fee_wei), min_replacement(last.tip_wei))
     if fees == last or fees.max_fee_wei < minimum[0] or fees.tip_wei < minimum[1] or fees.tip_wei > fees.max_fee_wei:
         return None
     return fees
 
 
-def _bump(wei: Wei) -> Wei:
+def bump(wei: Wei) -> Wei:
+    """Raise a fee by one step."""
     return -(-wei * RAISE_EIGHTHS // _EIGHTHS)
 
 
-def _min_replacement(wei: Wei) -> Wei:
+def min_replacement(wei: Wei) -> Wei:
+    """Return the least fee that can replace this one in a mempool."""
     return -(-wei * MIN_REPLACEMENT_PERCENT // 100)

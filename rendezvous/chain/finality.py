@@ -68,6 +68,11 @@ class Finality:
         self._is_dev_chain = is_dev_chain
 
     @property
+    def is_dev_chain(self) -> bool:
+        """True if the chain mines on demand."""
+        return self._is_dev_chain
+
+    @property
     def calls(self) -> list[Call]:
         """The calls whose results ``number`` needs."""
         return [("eth_getBlockByNumber", ["finalized", False])] if self._use_tag else []

@@ -4,47 +4,45 @@ Each round reads the backlog and the chain, advances every transaction (see ``Tx
 Signatures are written to the ledger before they are sent, and observations after they are made. Every write is guarded
 by the sender's epoch and the expected state, so a round can be interrupted anywhere and resumed by any process.
 
-The outbox never signs a different payload for a used nonce, and never infers a transaction's outcome from "nonce too
-low" or from a missing response.
+A transaction that the node rejects or does not mine is planned again for the same nonce (``replacement``,
+``planner``). The outbox never infers a transaction's outcome from "nonce too low" or from a missing response.
 """
 
 from __future__ import annotations
 
 import math
+from collections.abc import Sequence
 from typing import Final
 
 import attrs
 import msgspec
 import structlog
 
-from rendezvous.chain.compose import Balances, batches, compose, is_met
+from rendezvous.chain.compose import Balances, batches, is_met
 from rendezvous.chain.contract import PayerOnChain
 from rendezvous.chain.failed_batches import BatchDiagnoser, already_satisfied, is_empty_wallet
-from rendezvous.chain.fees import Fees, first_fees, replacement_fees
+from rendezvous.chain.gas_limits import GasBudget
 from rendezvous.chain.keys import LocalSigner
+from rendezvous.chain.planner import Draft, FailedCall, Planner, Shortage, describe_low_funds, halve
+from rendezvous.chain.replacement import Offer, Rejection, is_repetition, price_first, price_replacement, read_rejection
 from rendezvous.chain.view import AlertCondition, ChainAlertCode, ChainView, OutboxRules, Receipt, fetch_view
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.money import ops
-from rendezvous.money.ops import Intent, SenderHeld, Transaction, TxState, Verdict
+from rendezvous.money.ops import Intent, IntentKind, SenderHeld, Transaction, TxState, Verdict
 from rendezvous.money.reader import MoneyReader, read_money
 from swarm.errors import RpcError, RpcUnreachable, SwarmError
-from swarm.eth.json_rpc import is_execution_error, least_tip_wei
+from swarm.eth.amounts import show_wei
+from swarm.eth.json_rpc import is_rate_limited
 from swarm.model import Wei
 
 log = structlog.get_logger()
 
-#: The gas used by a plain ether transfer.
-TRANSFER_GAS: Final = 21_000
 #: Heartbeat interval for an idle sender: a third of the claim's lifetime.
 HEARTBEAT_S: Final = 20.0
-#: Errors meaning that the transaction may already be pending or mined. A lookup by hash decides.
-_ALREADY_KNOWN: Final = (
-    "known transaction",
-    "already known",
-    "nonce too low",
-    "already imported",
-    "replacement transaction",
-)
+#: The longest wait for a batch of channel operations to fill. Workers stop until their channels are funded.
+MAX_CHANNEL_LINGER_S: Final = 1.0
+#: A rejected transaction is replaced at once this many times. Each further group waits one ``stuck_s`` longer.
+PROMPT_REPLACEMENTS: Final = 4
 _UNMINED: Final = frozenset({TxState.SIGNED, TxState.SENT, TxState.FOREIGN})
 
 
@@ -91,8 +89,9 @@ class Outbox:
     _conditions: list[AlertCondition]
     _suspect_nonces: set[int]
     _has_unknown_outcome: bool
-    _has_bumped: bool
+    _is_next_rejected: bool
     _has_reorged: bool
+    _funding_hold: ops.Hold | None
 
     def __init__(
         self, ledger: Ledger, chain: PayerOnChain, signer: LocalSigner, *, chain_id: int, epoch: int, rules: OutboxRules
@@ -107,10 +106,6 @@ class Outbox:
         self._heartbeat_at = ledger.now()
         #: When each nonce first appeared to be used by another program. A freed nonce n has the key -1 - n.
         self._suspect_since: dict[int, float] = {}
-        #: The minimum tip that the node's mempool has reported.
-        self._min_tip_wei: Wei = 0
-        #: The last attempt that the mempool rejected because it has another transaction with the next nonce.
-        self._outbid_hash: str | None = None
         #: The chain state observed in the last round.
         self.seen: ChainView | None = None
         #: The batches that were signable when the last round began.
@@ -130,10 +125,12 @@ class Outbox:
             SenderLost: Another process took over the key.
         """
         backlog = await self.read_backlog()
+        backlog = await self.update_holds(backlog)  # the node may be unreachable
+        self.seen = view = await fetch_view(self._chain, backlog, previous=self.seen)
         self.offered = self.signable(backlog)
-        self.seen = view = await fetch_view(self._chain, backlog, least_tip_wei=self._min_tip_wei)
         await self.heartbeat()
         progressed = await self._advance(backlog, view)
+        await self._save_holds(backlog, self._funding_hold)
         return Round(
             progressed=progressed,
             pending=bool(backlog.queued) or any(tx.state is not TxState.FINAL for tx in backlog.transactions),
@@ -158,12 +155,43 @@ class Outbox:
         in_flight = sum(tx.state is not TxState.FINAL for tx in backlog.transactions)
         if backlog.sender.stopped is not None or in_flight >= self._rules.max_in_flight:
             return []
-        return batches(backlog.queued, by=self._ledger.now() - self._rules.linger_s if in_flight else math.inf)
+        queued = GasBudget(self._rules, backlog).select_queued(self._estimate_max_fee_wei())
+        now, linger_s = self._ledger.now(), self._rules.linger_s
+        is_busy = in_flight > 0
+        if not self._chain.finality.is_dev_chain:  # on a fast chain, transactions are in flight only briefly
+            is_busy = is_busy or any(self._age_s(tx) < linger_s for tx in backlog.transactions)
+        return batches(
+            queued,
+            by=now - min(linger_s, MAX_CHANNEL_LINGER_S) if in_flight else math.inf,
+            tasks_by=now - linger_s if is_busy else math.inf,
+        )
+
+    async def update_holds(self, backlog: ops.Backlog) -> ops.Backlog:
+        """Hold or release requesters' paid tasks at the last known gas price. Return the updated backlog."""
+        if self.seen is None:
+            return backlog
+        return await self._save_holds(backlog, backlog.holds.get(ops.EVERYONE))
+
+    async def _save_holds(self, backlog: ops.Backlog, funding_hold: ops.Hold | None) -> ops.Backlog:
+        holds = GasBudget(self._rules, backlog).find_holds(self._estimate_max_fee_wei())
+        if funding_hold is not None and any(intent.kind is IntentKind.CREATE for intent in backlog.queued):
+            holds[ops.EVERYONE] = funding_hold
+        if holds != backlog.holds:
+            await self._write(ops.Held(holds=holds))
+        return msgspec.structs.replace(backlog, holds=holds)
+
+    def _estimate_max_fee_wei(self) -> Wei:
+        """Return the fee per gas that a new transaction would offer at the last known prices."""
+        if self.seen is None:
+            return 0
+        offer = price_first(self.seen, self._rules)
+        return self._rules.max_fee_wei if offer is None else offer.max_fee_wei
 
     async def _advance(self, backlog: ops.Backlog, view: ChainView) -> bool:
         """Do all work that is due. Return True if there was progress."""
         self._backlog, self._view, self._conditions, self._suspect_nonces = backlog, view, [], set()
-        self._has_unknown_outcome = self._has_bumped = self._has_reorged = False
+        self._has_unknown_outcome = self._is_next_rejected = self._has_reorged = False
+        self._funding_hold = backlog.holds.get(ops.EVERYONE)
         mismatch = view.lost(backlog.sender)
         if mismatch is not None:
             self._conditions, self._suspect_since = [mismatch], {}
@@ -259,56 +287,90 @@ class Outbox:
             return await self._record_reorg(transaction)
         # The chain is shorter, or the node is lagging. Resending the same bytes is safe in both cases.
         is_gone = self._view.nonce <= transaction.nonce and not self._is_known(transaction)
-        return transaction.state is TxState.MINED and is_gone and await self._resend(transaction)
+        if transaction.state is TxState.MINED and is_gone:
+            await self._resend(transaction)
+        return False
 
     async def _follow_unmined(self, transaction: Transaction) -> bool:
-        view, last = self._view, transaction.attempts[-1]
+        view = self._view
         if view.nonce > transaction.nonce:
             return await self._follow_foreign(transaction)
-        if last.tip_wei < view.least_tip_wei and last.hash not in view.known:
-            return await self._raise_fees(transaction)  # the mempool rejected the tip as too low
-        waited_blocks = view.head - transaction.signed_block
-        is_stuck = (
-            transaction.nonce == view.nonce and waited_blocks >= self._rules.stuck_blocks and not self._has_bumped
-        )
-        if not self._is_known(transaction):
-            if is_stuck and self._outbid_hash == last.hash:  # by a stuck transaction that a restore has lost
-                self._has_bumped = True
-                return await self._raise_fees(transaction) or await self._resend(transaction)
-            return await self._resend(transaction)
-        progressed = transaction.state is TxState.SIGNED and await self._write(ops.Sent(nonce=transaction.nonce))
-        if last.hash not in view.known:
-            await self._resend(transaction)  # a reorg put an older, cheaper attempt back in the mempool
-        if self._age_s(transaction) >= self._rules.alert_after_s:
+        rejection = None
+        if transaction.attempts[-1].hash not in view.known:
+            rejection = await self._resend(transaction)
+        elif transaction.state is TxState.SIGNED:
+            await self._write(ops.Sent(nonce=transaction.nonce))
+        if rejection is None and self._age_s(transaction) >= self._rules.alert_after_s:
             self._add_condition(
                 ChainAlertCode.NOT_MINED,
-                f"a transaction (nonce {transaction.nonce}) was not mined within {waited_blocks} blocks",
-                "fees are bumped only up to --max-fee; raise it if gas is expensive, and check that the "
-                "chain is producing blocks",
+                f"a transaction (nonce {transaction.nonce}) has not been mined for {self._age_s(transaction):.0f} s",
+                "the root waits, and raises its fees only in line with the market; check the chain's status",
                 at_once=True,
             )
-        if is_stuck:
-            self._has_bumped = True
-            progressed = await self._raise_fees(transaction) or progressed
-        return progressed
+        if transaction.nonce == view.nonce:  # later ones cannot be estimated, because they depend on this one
+            self._is_next_rejected = rejection is not None
+            if self._is_due_for_replacement(transaction, rejection) and await self._replace(transaction, rejection):
+                return True
+        return transaction.state is TxState.SIGNED
 
     def _is_known(self, transaction: Transaction) -> bool:
         return any(attempt.hash in self._view.known for attempt in transaction.attempts)
 
-    async def _raise_fees(self, transaction: Transaction) -> bool:
-        """Replace a transaction with higher fees, within the operator's cap."""
-        view, last, cap_wei = self._view, transaction.attempts[-1], self._rules.max_fee_wei
-        previous_fees = Fees(max_fee_wei=last.max_fee_wei, tip_wei=last.tip_wei)
-        fees = replacement_fees(previous_fees, base_fee_wei=view.base_fee_wei, tip_wei=view.tip_wei, cap_wei=cap_wei)
-        if fees is not None:
-            return await self._bump(transaction, fees)
-        if view.least_tip_wei > last.tip_wei:
-            self._add_condition(
-                ChainAlertCode.CHAIN_DEAR,
-                f"the node requires a tip of at least {view.least_tip_wei} wei",
-                f"--max-fee is {cap_wei} wei per gas; raise it to resume payments",
-            )
-        return False
+    # ── replacements ──────────────────────────────────────────────────────────────────────────────────────────────
+
+    def _has_waited(self, transaction: Transaction, *, periods: int = 1) -> bool:
+        return self._ledger.now() - transaction.attempts[-1].signed_at >= periods * self._rules.stuck_s
+
+    def _is_due_for_replacement(self, transaction: Transaction, rejection: Rejection | None) -> bool:
+        if rejection is not None and not rejection.is_outbid:
+            return self._has_waited(transaction, periods=len(transaction.attempts) // PROMPT_REPLACEMENTS)
+        return self._has_waited(transaction) and self._view.head - transaction.signed_block >= self._rules.stuck_blocks
+
+    async def _replace(self, transaction: Transaction, rejection: Rejection | None) -> bool:
+        """Plan a transaction again from the current fees, gas and balance, and sign the result with the same nonce."""
+        view = self._view
+        offer = price_replacement(transaction, view, self._rules, rejection)
+        if offer is None:
+            self._report_high_price(required_tip_wei=rejection.required_tip_wei if rejection else 0)
+            return False
+        is_unminable = rejection is not None or transaction.attempts[-1].max_fee_wei < view.base_fee_wei
+        draft = await self._plan_again(transaction, offer, is_unminable=is_unminable)
+        if isinstance(draft, Shortage) and is_unminable:
+            self._report_shortage(draft, holds_tasks=True)
+        if not isinstance(draft, Draft):
+            return False
+        attempt = self._attempt(transaction.attempts[-1].number + 1, transaction.nonce, draft)
+        for earlier in transaction.attempts:
+            if earlier.hash == attempt.hash:  # the plan is an earlier one again
+                await self._send(transaction.nonce, earlier)
+                return False
+        entry = ops.Replaced(
+            nonce=transaction.nonce,
+            block=view.head,
+            attempt=attempt,
+            data=draft.call.data,
+            value_wei=draft.call.value_wei,
+            draw_wei=draft.call.draw_wei,
+            gas=draft.plan.gas,
+        )
+        return await self._store_and_send(entry)
+
+    async def _plan_again(
+        self, transaction: Transaction, offer: Offer, *, is_unminable: bool
+    ) -> Draft | Shortage | FailedCall | None:
+        """Plan the next attempt from the items of the last one. Return None if it would be no different."""
+        last = transaction.attempts[-1]
+        intents = transaction.intents_of(last)
+        planner = await self._open_planner(intents, offer, nonce=transaction.nonce)
+        draft = await planner.plan(intents)
+        if isinstance(draft, Draft) and is_repetition(transaction, draft.plan, draft.fees):
+            if len(intents) <= 1 or not self._has_waited(transaction):
+                return None
+            draft = await planner.plan(halve(intents))  # the node's limit may be on the size or the total fee
+        is_unaffordable = isinstance(draft, Shortage) and draft.condition.code is ChainAlertCode.WALLET_EMPTY
+        if intents and (isinstance(draft, FailedCall) or (is_unaffordable and is_unminable)):
+            return await planner.plan(())  # use up the nonce, so that later transactions can be mined
+        return draft
 
     # ── foreign nonces ────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -332,14 +394,10 @@ class Outbox:
         waiting = [tx.nonce for tx in self._backlog.transactions if tx.state in _UNMINED]
         if not waiting or nonce >= min(waiting) or nonce in watched or self._backlog.sender.stopped is not None:
             return False
-        fees = self._first_fees()
-        return self._is_confirmed(-1 - nonce) and fees is not None and await self._fill(nonce, fees)
+        offer = price_first(self._view, self._rules)
+        return self._is_confirmed(-1 - nonce) and offer is not None and await self._fill(nonce, offer)
 
     # ── signing ───────────────────────────────────────────────────────────────────────────────────────────────────
-
-    def _first_fees(self) -> Fees | None:
-        view = self._view
-        return first_fees(base_fee_wei=view.base_fee_wei, tip_wei=view.tip_wei, cap_wei=self._rules.max_fee_wei)
 
     async def _sign_next(self) -> bool:
         """Sign the first viable batch. An unaffordable batch does not block the others."""
@@ -353,153 +411,189 @@ class Outbox:
             return False
         if view.nonce > sender.next_nonce and self._is_confirmed(sender.next_nonce):
             return await self._write(ops.Stopped(reason=foreign_reason(sender.next_nonce)))
-        if self._suspect_nonces or self._has_unknown_outcome:
+        if self._suspect_nonces or self._has_unknown_outcome or self._is_next_rejected:
             return False
-        ready, fees = self.signable(self._backlog), self._first_fees()
-        if fees is not None:
+        ready, offer = self.signable(self._backlog), price_first(view, rules)
+        if offer is not None:
             for batch in ready:
-                if await self._sign(batch, fees):
+                if await self._sign(batch, offer):
                     return True
         elif ready:
-            self._add_condition(
-                ChainAlertCode.CHAIN_DEAR,
-                f"the gas price is {view.base_fee_wei + view.tip_wei} wei, more than --max-fee {rules.max_fee_wei}",
-                "funding and payments are waiting for lower gas prices; raise --max-fee to resume now",
-            )
+            self._report_high_price()
         return False
 
-    async def _sign(self, intents: tuple[Intent, ...], fees: Fees) -> bool:
+    async def _sign(self, intents: tuple[Intent, ...], offer: Offer) -> bool:
         """Sign and send intents with the next nonce, or record why that is not possible."""
-        view = self._view
-        pending = [tx for tx in self._backlog.transactions if tx.state in (TxState.SIGNED, TxState.SENT)]
-        pending = [tx for tx in pending if not any(attempt.hash in view.receipts for attempt in tx.attempts)]
-        gas_wei = sum(tx.gas * max(attempt.max_fee_wei for attempt in tx.attempts) for tx in pending)
-        balances = Balances(
-            wallet_wei=view.wallet_wei - gas_wei - sum(tx.value_wei for tx in pending),
-            escrow_wei=view.escrow_wei - sum(tx.draw_wei for tx in pending),
-        )
-        channels = await self._diagnoser.channels(intents, view)
-        satisfied = [intent for intent in intents if is_met(intent, balances, channels)]
-        if satisfied:
-            await self._write(ops.Deferred(outcomes=tuple(map(already_satisfied, satisfied))))
-        remaining = [intent for intent in intents if intent not in satisfied]
-        if not remaining:
-            return True
-        call = compose(remaining, balances, sender=self._signer.address, timestamp=view.timestamp, channels=channels)
-        if not call.intents:
-            return self._report_low_funds(f"{len(intents)} intents")
-        try:
-            gas = await self._chain.gas_of(call.data, value_wei=call.value_wei)
-        except RpcError as exc:
-            if not is_execution_error(exc):
-                raise
-            if is_empty_wallet(exc.message):
-                return self._report_low_funds(f"{len(intents)} intents")
-            outcomes = await self._diagnoser.diagnose(call.intents, view)
-            deferred = tuple(outcome for outcome in outcomes if outcome.verdict is not Verdict.AGAIN)
-            if deferred:
-                return await self._write(ops.Deferred(outcomes=deferred))
-            self._add_condition(
-                ChainAlertCode.BATCH_FAILS,
-                f"cannot sign a batch of {len(call.intents)} intents: {exc.message}",
-                "the batch is retried automatically; nothing is lost",
-            )
-            return False
-        if balances.wallet_wei < call.value_wei + gas * fees.max_fee_wei:
-            return self._report_low_funds(f"a batch of {len(call.intents)} intents")
         nonce = self._backlog.sender.next_nonce
+        planner = await self._open_planner(intents, offer, nonce=nonce)
+        satisfied = [intent for intent in intents if is_met(intent, planner.balances, planner.channels)]
+        if satisfied:
+            return await self._write(ops.Deferred(outcomes=tuple(map(already_satisfied, satisfied))))
+        is_funding = intents[0].kind is IntentKind.CREATE
+        unsettled = None
+        if intents[0].kind in (IntentKind.CREATE, IntentKind.FUND):
+            unsettled = await self._count_unsettled()
+        draft = await planner.plan(intents, unsettled=unsettled)
+        if isinstance(draft, FailedCall):
+            return await self._defer(draft)
+        if isinstance(draft, Shortage):
+            return self._report_shortage(draft, holds_tasks=is_funding)
+        if not draft.call.intents:
+            return False  # their requesters have no gas left
+        if is_funding:
+            self._update_funding_hold(draft)
         entry = ops.Signed(
             nonce=nonce,
-            data=call.data,
-            value_wei=call.value_wei,
-            draw_wei=call.draw_wei,
-            gas=gas,
-            block=view.head,
-            attempt=self._attempt(0, nonce, call.data, value_wei=call.value_wei, gas=gas, fees=fees),
-            items=tuple(ops.Item(n=intent.n, kind=intent.kind) for intent in call.intents),
+            data=draft.call.data,
+            value_wei=draft.call.value_wei,
+            draw_wei=draft.call.draw_wei,
+            gas=draft.plan.gas,
+            block=self._view.head,
+            attempt=self._attempt(0, nonce, draft),
+            items=tuple(ops.Item(n=intent.n, kind=intent.kind) for intent in draft.call.intents),
         )
         return await self._store_and_send(entry)
 
-    def _attempt(self, number: int, nonce: int, data: bytes, *, value_wei: Wei, gas: int, fees: Fees) -> ops.Attempt:
-        """Sign an attempt. With empty ``data`` it is a self-transfer that only consumes the nonce."""
+    def _update_funding_hold(self, draft: Draft) -> None:
+        """Hold the tasks that a funding leaves out, or end the hold if no older funding is blocked."""
+        fundings = (batch[0] for batch in self.signable(self._backlog) if batch[0].kind is IntentKind.CREATE)
+        if draft.is_short:
+            self._funding_hold = describe_low_funds(self._signer.address).hold
+        elif next(fundings, None) in draft.call.intents:
+            self._funding_hold = None
+
+    async def _open_planner(self, intents: Sequence[Intent], offer: Offer, *, nonce: int) -> Planner:
+        """Prepare to plan a nonce with the funds and the gas that other pending transactions leave."""
+        view = self._view
+        wallet_wei, escrow_wei = view.wallet_wei, view.escrow_wei
+        for tx in self._backlog.transactions:
+            if tx.nonce >= view.nonce and tx.nonce != nonce and tx.state is not TxState.FINAL:
+                escrow_wei -= tx.draw_wei
+                if tx.nonce < nonce:  # a later one can be planned again when its turn comes
+                    wallet_wei -= tx.value_wei + tx.gas * tx.attempts[-1].max_fee_wei
+        return Planner(
+            chain=self._chain,
+            view=view,
+            offer=offer,
+            balances=Balances(wallet_wei=wallet_wei, escrow_wei=escrow_wei),
+            channels=await self._diagnoser.channels(intents, view),
+            budget=GasBudget(self._rules, self._backlog, replaced_nonce=nonce),
+        )
+
+    async def _count_unsettled(self) -> int:
+        """Count the tasks that are funded or being funded, and whose settlement will need gas."""
+        in_flight = [intent for tx in self._backlog.transactions for intent in tx.intents]
+        in_escrow = await read_money(self._ledger, MoneyReader.count_unsettled, self._signer.address)
+        return in_escrow + sum(intent.kind is IntentKind.CREATE for intent in in_flight)
+
+    async def _defer(self, failure: FailedCall) -> bool:
+        """Set aside the intents that make a call fail."""
+        outcomes = await self._diagnoser.diagnose(failure.intents, self._view)
+        deferred = tuple(outcome for outcome in outcomes if outcome.verdict is not Verdict.AGAIN)
+        if deferred:
+            return await self._write(ops.Deferred(outcomes=deferred))
+        self._add_condition(
+            ChainAlertCode.BATCH_FAILS,
+            f"cannot sign a batch of {len(failure.intents)} intents: {failure.message}",
+            "the batch is retried automatically; nothing is lost",
+        )
+        return False
+
+    async def _fill(self, nonce: int, offer: Offer) -> bool:
+        """Consume a nonce with a no-op transaction."""
+        planner = await self._open_planner((), offer, nonce=nonce)
+        draft = await planner.plan(())
+        if isinstance(draft, Shortage):
+            self._report_shortage(draft, holds_tasks=True)
+        if not isinstance(draft, Draft):
+            return False
+        attempt = self._attempt(0, nonce, draft)
+        return await self._store_and_send(
+            ops.Filled(nonce=nonce, gas=draft.plan.gas, block=self._view.head, attempt=attempt)
+        )
+
+    def _attempt(self, number: int, nonce: int, draft: Draft) -> ops.Attempt:
+        """Sign an attempt. Without intents, it is a self-transfer that only consumes the nonce."""
+        call, fees = draft.call, draft.fees
         signed = self._signer.sign_transaction(
             {
                 "type": 2,
                 "chainId": self._chain_id,
                 "nonce": nonce,
-                "to": self._chain.contract if data else self._signer.address,
-                "data": "0x" + data.hex(),
-                "value": value_wei,
-                "gas": gas,
+                "to": self._chain.contract if call.data else self._signer.address,
+                "data": "0x" + call.data.hex(),
+                "value": call.value_wei,
+                "gas": draft.plan.gas,
                 "maxFeePerGas": fees.max_fee_wei,
                 "maxPriorityFeePerGas": fees.tip_wei,
             }
         )
         return ops.Attempt(
-            number=number, hash=signed.hash, raw=signed.raw, max_fee_wei=fees.max_fee_wei, tip_wei=fees.tip_wei
+            number=number,
+            hash=signed.hash,
+            raw=signed.raw,
+            max_fee_wei=fees.max_fee_wei,
+            tip_wei=fees.tip_wei,
+            plan=draft.plan,
         )
+
+    def _report_shortage(self, shortage: Shortage, *, holds_tasks: bool) -> bool:
+        """Report a lack of ether or gas and return False (no progress)."""
+        is_idle = all(tx.state is TxState.FINAL for tx in self._backlog.transactions)
+        self._conditions.append(attrs.evolve(shortage.condition, urgent=is_idle))  # else a reservation may be the cause
+        if holds_tasks:
+            self._funding_hold = shortage.hold
+        return False
+
+    def _report_high_price(self, *, required_tip_wei: Wei = 0) -> None:
+        """Report the gas price if it exceeds the operator's cap."""
+        price_wei = self._view.base_fee_wei + max(self._view.tip_wei, required_tip_wei)
+        if price_wei > self._rules.max_fee_wei:
+            self._add_condition(
+                ChainAlertCode.CHAIN_DEAR,
+                f"the gas price is {show_wei(price_wei)}, more than --max-fee {show_wei(self._rules.max_fee_wei)}",
+                "funding and payments are waiting for lower gas prices; raise --max-fee to resume now",
+            )
 
     # ── sending ───────────────────────────────────────────────────────────────────────────────────────────────────
 
-    async def _bump(self, transaction: Transaction, fees: Fees) -> bool:
-        """Send a replacement for the same nonce with these fees."""
-        number, nonce, gas = transaction.attempts[-1].number + 1, transaction.nonce, transaction.gas
-        attempt = self._attempt(number, nonce, transaction.data, value_wei=transaction.value_wei, gas=gas, fees=fees)
-        return await self._store_and_send(ops.Replaced(nonce=nonce, block=self._view.head, attempt=attempt))
-
-    async def _fill(self, nonce: int, fees: Fees) -> bool:
-        """Consume a nonce with a no-op transaction."""
-        attempt = self._attempt(0, nonce, b"", value_wei=0, gas=TRANSFER_GAS, fees=fees)
-        entry = ops.Filled(nonce=nonce, gas=TRANSFER_GAS, block=self._view.head, attempt=attempt)
-        return await self._store_and_send(entry)
-
     async def _store_and_send(self, entry: ops.Signed | ops.Replaced | ops.Filled) -> bool:
         """Persist an attempt before sending it, so that the same bytes are resent after a crash."""
-        return await self._write(entry) and await self._send(entry.nonce, entry.attempt)
+        if not await self._write(entry):
+            return False
+        await self._send(entry.nonce, entry.attempt)
+        return True
 
-    async def _resend(self, transaction: Transaction) -> bool:
-        """Send the latest stored attempt. Only a first send counts as progress, so resends wait for the next sweep."""
-        sent = await self._send(transaction.nonce, transaction.attempts[-1])
-        return sent and transaction.state is TxState.SIGNED
+    async def _resend(self, transaction: Transaction) -> Rejection | None:
+        return await self._send(transaction.nonce, transaction.attempts[-1])
 
-    async def _send(self, nonce: int, attempt: ops.Attempt) -> bool:
+    async def _send(self, nonce: int, attempt: ops.Attempt) -> Rejection | None:
         """Broadcast a stored attempt. Only a receipt determines its outcome, whatever the node responds."""
+        rejection = None
         try:
             await self._chain.rpc.call("eth_sendRawTransaction", "0x" + attempt.raw.hex())
         except RpcUnreachable:
             await self._write(ops.Sent(nonce=nonce))  # the node may have accepted it
             raise
         except RpcError as exc:
-            message = exc.message.lower()
-            if is_empty_wallet(message):
-                return self._report_low_funds(f"a signed transaction (nonce {nonce})")
-            if "replacement transaction" in message and nonce == self._view.nonce:
-                self._outbid_hash = attempt.hash
-            required_wei = least_tip_wei(exc) or (1 if "underpriced" in message and not attempt.tip_wei else 0)
-            self._min_tip_wei = max(self._min_tip_wei, required_wei)  # used by the next attempt
-            if not required_wei and not any(phrase in message for phrase in _ALREADY_KNOWN):
-                # An automining node returns an error for a mined transaction that reverted, so wait for the receipt.
+            rejection = read_rejection(exc, attempt)
+            if is_empty_wallet(exc.message):
+                self._conditions.append(describe_low_funds(self._signer.address).condition)
+            elif is_rate_limited(exc) or (rejection is not None and not rejection.is_outbid):
                 self._add_condition(
                     ChainAlertCode.CHAIN_REFUSES,
                     f"the node returned an error for a transaction (nonce {nonce}): {exc.message}",
-                    "the transaction is resent automatically; if this persists, check the node or use another --rpc",
+                    "the transaction is planned and sent again; if this persists, check the node or use another --rpc",
                 )
-        return await self._write(ops.Sent(nonce=nonce))
-
-    def _report_low_funds(self, purpose: str) -> bool:
-        """Report insufficient funds and return False (no progress)."""
-        address = self._signer.address
-        hint = f"send ether to {address}; payments resume automatically"
-        self._add_condition(
-            ChainAlertCode.WALLET_EMPTY, f"the wallet {address} has insufficient funds for {purpose}", hint
-        )
-        return False
+        await self._write(ops.Sent(nonce=nonce))
+        return rejection
 
     # ── ledger writes ─────────────────────────────────────────────────────────────────────────────────────────────
 
     async def _record_revert(self, transaction: Transaction) -> bool:
         """Record a final revert and the outcome of each intent."""
-        outcomes = await self._diagnoser.diagnose(transaction.intents, self._view)
+        (mined,) = (attempt for attempt in transaction.attempts if attempt.hash == transaction.mined_tx)
+        outcomes = await self._diagnoser.diagnose(transaction.intents_of(mined), self._view)
         return await self._write(ops.Finalized(nonce=transaction.nonce, ok=False, outcomes=tuple(outcomes)))
 
     async def _record_foreign(self, transaction: Transaction, *, final: bool) -> bool:
@@ -539,9 +633,11 @@ def _log(entry: ops.Entry) -> None:
     """Log an entry, and the reason for each intent that failed."""
     fields = {name: value for name, value in msgspec.structs.asdict(entry).items() if isinstance(value, int | str)}
     if isinstance(entry, ops.Signed | ops.Replaced | ops.Filled):
-        fields |= {"hash": entry.attempt.hash, "max_fee_wei": entry.attempt.max_fee_wei}
-    if isinstance(entry, ops.Signed):
-        fields["items"] = len(entry.items)
+        attempt = entry.attempt
+        fields |= {"hash": attempt.hash, "max_fee_wei": attempt.max_fee_wei, "tip_wei": attempt.tip_wei}
+        fields["items"] = len(attempt.plan.items) if attempt.plan else 0
+    if isinstance(entry, ops.Held):
+        fields["reasons"] = "; ".join(hold.message for hold in entry.holds.values())
     log.info(f"chain_{type(entry).__name__.lower()}", **fields)
     for outcome in getattr(entry, "outcomes", None) or ():
         if outcome.note is not None:

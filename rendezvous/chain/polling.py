@@ -90,6 +90,7 @@ class Poller:
 
     async def _is_due(self, last: Round) -> bool:
         backlog, previous = await self.outbox.read_backlog(), self.outbox.backlog
+        await self.outbox.update_holds(backlog)
         await self.outbox.heartbeat()
         if (backlog.sender, backlog.parked) != (previous.sender, previous.parked):
             return True

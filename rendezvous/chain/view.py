@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from enum import StrEnum
 from typing import Any, Final
 
 import attrs
 
 from rendezvous.chain import escrow
-from rendezvous.chain.contract import PayerOnChain
+from rendezvous.chain.contract import MAX_GAS, PayerOnChain
 from rendezvous.chain.rpc import Call, check_results
-from rendezvous.money.ops import Backlog, Sender, TxState
+from rendezvous.money.ops import Backlog, Sender, Transaction, TxState
 from swarm.errors import RpcError
 from swarm.eth import calldata
 from swarm.eth.json_rpc import is_unknown_method
@@ -21,6 +21,7 @@ from swarm.model import Wei
 BLOCK_S: Final = 15.0
 #: The lag of the finalized block: up to three epochs of 32 slots.
 FINALIZED_BLOCKS: Final = 96
+_GET_RECEIPT: Final = "eth_getTransactionReceipt"
 
 
 @attrs.frozen(kw_only=True)
@@ -31,12 +32,15 @@ class OutboxRules:
         finality_blocks: Confirmations required for finality. Also the fallback if the node has no finalized block.
         finalized_tag: Use the node's ``finalized`` block to determine finality.
         watch_blocks: Further final blocks during which a final transaction is watched for reorgs.
-        stuck_blocks: Blocks to wait before bumping a pending transaction's fees.
+        stuck_blocks: Blocks to wait before bumping a pending transaction's fees. See also ``stuck_s``.
         max_fee_wei: The maximum fee per gas.
         max_in_flight: The maximum number of transactions that are not yet final.
-        linger_s: The time an intent waits for its batch to fill while another transaction is in flight.
+        linger_s: The time that a task's funding or settlement waits for its batch to fill while the sender is busy.
         foreign_nonce_grace_s: The time a nonce must appear foreign before that is trusted. Load-balanced nodes may lag.
         alert_after_s: The time payments may be blocked before an alert is raised.
+        stuck_s: The time to wait before bumping a pending transaction's fees, however fast blocks arrive.
+        max_transaction_gas_wei: The most that one transaction's gas may cost. See ``gas_limits`` for the default.
+        max_daily_gas_wei: The most that gas may cost in a day. See ``gas_limits`` for the default.
     """
 
     finality_blocks: int = 12
@@ -45,9 +49,12 @@ class OutboxRules:
     stuck_blocks: int = 5
     max_fee_wei: Wei = 100 * 10**9
     max_in_flight: int = 8
-    linger_s: float = 1.0
+    linger_s: float = 30.0
     foreign_nonce_grace_s: float = 30.0
     alert_after_s: float = 120.0
+    stuck_s: float = 30.0
+    max_transaction_gas_wei: Wei | None = None
+    max_daily_gas_wei: Wei | None = None
 
     @property
     def final_after_s(self) -> float:
@@ -70,6 +77,7 @@ class ChainAlertCode(StrEnum):
     FUNDING_WAITS = "funding_waits"
     BATCH_FAILS = "batch_fails"
     AUDIT_DIFFERS = "audit_differs"
+    GAS_LIMIT = "gas_limit"
 
 
 @attrs.frozen
@@ -111,6 +119,7 @@ class ChainView:
         has_contract: True if there is code at the contract's address.
         unanswered: The error message for each attempt whose lookup failed, by hash.
         least_tip_wei: The minimum tip that the mempool has reported.
+        block_gas: The latest block's gas limit.
     """
 
     head: int
@@ -129,6 +138,7 @@ class ChainView:
     has_contract: bool = True
     unanswered: Mapping[str, str] = attrs.field(factory=dict)
     least_tip_wei: Wei = 0
+    block_gas: int = MAX_GAS
 
     def lost(self, sender: Sender) -> AlertCondition | None:
         """Return an alert condition if this is not the chain that the ledger recorded."""
@@ -152,70 +162,124 @@ class ChainView:
         return AlertCondition(ChainAlertCode.CHAIN_LOST, message, hint, urgent=True)
 
 
-async def fetch_view(chain: PayerOnChain, backlog: Backlog, *, least_tip_wei: Wei) -> ChainView:
+async def fetch_view(
+    chain: PayerOnChain, backlog: Backlog, *, least_tip_wei: Wei = 0, previous: ChainView | None = None
+) -> ChainView:
     """Fetch the sender's balances and nonces, and the status of its tracked transactions.
 
-    ``least_tip_wei`` is the minimum tip that the node's mempool has reported.
+    Args:
+        chain: Contract queries for the sender.
+        backlog: The sender's outstanding work.
+        least_tip_wei: The minimum tip that the node's mempool has reported.
+        previous: The last view. Its receipts are reused while the newest of their blocks is canonical, because a
+            block's hash covers all earlier blocks.
     """
+    reused = _find_confirmed_receipts(backlog, previous)
+    hashes = {receipt.number: receipt.block_hash for receipt in reused.values()}
+    newest = sorted(hashes)[-1:]
+    watched = [tx for tx in backlog.transactions if tx.mined_tx not in reused]
+    view = await _fetch_transactions(chain, backlog.sender, watched)
+    heights = {tx.mined_number for tx in watched if tx.mined_number is not None}
+    heights |= {receipt.number for receipt in view.receipts.values()}
+    view = await _add_blocks(view, chain, sorted({*heights, *newest}))
+    if any(view.hashes.get(height) != hashes[height] for height in newest):
+        return await fetch_view(chain, backlog, least_tip_wei=least_tip_wei)
+    return attrs.evolve(
+        view,
+        tip_wei=max(least_tip_wei, view.tip_wei),
+        least_tip_wei=least_tip_wei,
+        receipts={**reused, **view.receipts},
+        hashes={**hashes, **view.hashes},
+    )
+
+
+def _find_confirmed_receipts(backlog: Backlog, view: ChainView | None) -> dict[str, Receipt]:
+    """Return the receipts on which the ledger and a view agree, by transaction hash."""
+    if view is None:
+        return {}
+    confirmed = {}
+    for tx in backlog.transactions:
+        receipt = view.receipts.get(tx.mined_tx or "")
+        if tx.mined_tx and receipt and receipt.block_hash == tx.mined_hash == view.hashes.get(receipt.number):
+            confirmed[tx.mined_tx] = receipt
+    return confirmed
+
+
+async def _fetch_account(chain: PayerOnChain, sender: Sender, lookups: list[Call]) -> tuple[ChainView, list[Any]]:
+    """Fetch the sender's state at the latest block, and run further calls in the same batch."""
     balance_of = {"from": chain.payer, "to": chain.contract, "data": "0x" + calldata.balance_call(chain.payer).hex()}
-    sent = [attempt.hash for tx in backlog.transactions for attempt in tx.attempts]
-    pooled = [attempt.hash for tx in backlog.transactions if tx.state is not TxState.FINAL for attempt in tx.attempts]
     calls: list[Call] = [
         ("eth_getBlockByNumber", ["latest", False]),
         ("eth_maxPriorityFeePerGas", []),
         ("eth_getTransactionCount", [chain.payer, "latest"]),
         ("eth_getBalance", [chain.payer, "latest"]),
         ("eth_call", [balance_of, "latest"]),
-        ("eth_getBlockByNumber", [hex(backlog.sender.anchor_number), False]),
+        ("eth_getBlockByNumber", [hex(sender.anchor_number), False]),
         *chain.finality.calls,
     ]
-    first_lookup = len(calls)
-    calls += [("eth_getTransactionReceipt", [tx_hash]) for tx_hash in sent]
-    calls += [("eth_getTransactionByHash", [tx_hash]) for tx_hash in pooled]
-    results = await chain.rpc.batch(calls)
-    latest, tip, nonce, wallet, balance, anchor, *finalized = results[:first_lookup]
+    results = await chain.rpc.batch([*calls, *lookups])
+    latest, tip, nonce, wallet, balance, anchor, *finalized = results[: len(calls)]
     check_results([latest, nonce, wallet, balance, anchor])
     if isinstance(tip, RpcError) and not is_unknown_method(tip):
         raise tip
-    lookups = list(zip([*sent, *pooled], results[first_lookup:], strict=True))
-    receipts = {tx_hash: _receipt(result) for tx_hash, result in lookups[: len(sent)] if isinstance(result, dict)}
     head = int(latest["number"], 16)
-    final = chain.finality.number(head, finalized)
-    heights = sorted(
-        {tx.mined_number for tx in backlog.transactions if tx.mined_number is not None}
-        | {receipt.number for receipt in receipts.values()}
+    view = ChainView(
+        head=head,
+        final=chain.finality.number(head, finalized),
+        timestamp=int(latest["timestamp"], 16),
+        base_fee_wei=int(latest.get("baseFeePerGas") or "0x0", 16),
+        tip_wei=0 if isinstance(tip, RpcError) else int(tip, 16),
+        nonce=int(nonce, 16),
+        final_nonce=0,
+        wallet_wei=int(wallet, 16),
+        escrow_wei=escrow.decode_balance(balance),
+        receipts={},
+        known=frozenset(),
+        hashes={},
+        anchor_hash=anchor["hash"] if isinstance(anchor, dict) else None,
+        has_contract=balance != "0x",
+        block_gas=int(latest.get("gasLimit") or hex(MAX_GAS), 16),
     )
+    return view, results[len(calls) :]
+
+
+async def _fetch_transactions(chain: PayerOnChain, sender: Sender, transactions: Sequence[Transaction]) -> ChainView:
+    """Fetch the sender's state, and look up every attempt of these transactions."""
+    calls: list[Call] = []
+    for tx in transactions:
+        calls += [(_GET_RECEIPT, [attempt.hash]) for attempt in tx.attempts]
+        if tx.state is not TxState.FINAL:
+            calls += [("eth_getTransactionByHash", [attempt.hash]) for attempt in tx.attempts]
+    view, results = await _fetch_account(chain, sender, calls)
+    receipts: dict[str, Receipt] = {}
+    known: set[str] = set()
+    unanswered: dict[str, str] = {}
+    for (method, (tx_hash,)), result in zip(calls, results, strict=True):
+        if isinstance(result, RpcError) and tx_hash not in receipts:
+            unanswered[tx_hash] = result.message
+        elif isinstance(result, dict) and method == _GET_RECEIPT:
+            receipts[tx_hash] = _receipt(result)
+        elif isinstance(result, dict):
+            known.add(tx_hash)
+    return attrs.evolve(view, receipts=receipts, known=frozenset(known), unanswered=unanswered)
+
+
+async def _add_blocks(view: ChainView, chain: PayerOnChain, heights: list[int]) -> ChainView:
+    """Add the block hashes at these heights, and the nonce at the final block."""
     *blocks, final_nonce = await chain.rpc.batch(
         [
             *(("eth_getBlockByNumber", [hex(height), False]) for height in heights),
-            ("eth_getTransactionCount", [chain.payer, hex(max(0, final))]),
+            ("eth_getTransactionCount", [chain.payer, hex(max(0, view.final))]),
         ]
     )
-    return ChainView(
-        head=head,
-        final=final,
-        timestamp=int(latest["timestamp"], 16),
-        base_fee_wei=int(latest.get("baseFeePerGas") or "0x0", 16),
-        tip_wei=max(least_tip_wei, 0 if isinstance(tip, RpcError) else int(tip, 16)),
-        nonce=int(nonce, 16),
+    return attrs.evolve(
+        view,
         final_nonce=0 if isinstance(final_nonce, RpcError) else int(final_nonce, 16),
-        wallet_wei=int(wallet, 16),
-        escrow_wei=escrow.decode_balance(balance),
-        receipts=receipts,
-        known=frozenset(tx_hash for tx_hash, result in lookups[len(sent) :] if isinstance(result, dict)),
         hashes={
             height: block["hash"] if isinstance(block, dict) else None
             for height, block in zip(heights, blocks, strict=True)
             if not isinstance(block, RpcError)
         },
-        anchor_hash=anchor["hash"] if isinstance(anchor, dict) else None,
-        has_contract=balance != "0x",
-        unanswered={
-            tx_hash: result.message
-            for tx_hash, result in lookups
-            if isinstance(result, RpcError) and tx_hash not in receipts
-        },
-        least_tip_wei=least_tip_wei,
     )
 
 

@@ -57,6 +57,8 @@ OPTION_SECTIONS: Final[HelpSections] = {
         "passphrase_file",
         "finality",
         "max_fee",
+        "max_gas_per_transaction",
+        "max_gas_per_day",
         "rpc_interval",
     ),
     "Alerts and metrics": (

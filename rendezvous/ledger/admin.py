@@ -64,6 +64,13 @@ PUT_PAUSE: Final = Sql("""
 DROP_PAUSE: Final = Sql("DELETE FROM pauses WHERE scope = :scope AND name = :name")
 RESUME_JOB: Final = Sql("UPDATE pauses SET resumed_to = :resumed_to WHERE scope = 'job' AND name = :job")
 RESUMED_JOBS: Final = Sql("SELECT name, resumed_to FROM pauses WHERE scope = 'job' AND resumed_to IS NOT NULL")
+#: Marks the unfinished jobs as just resumed, which makes ``unpark`` requeue their tasks. Paused jobs stay paused.
+_UNPARK_JOBS: Final = Sql("""
+    INSERT INTO pauses (scope, name, who, why, since, resumed_to)
+    SELECT 'job', id, :who, '', :now, 0 FROM jobs
+    WHERE n IN (SELECT job FROM job_counts WHERE status IN ('waiting', 'pending', 'active') AND tasks > 0)
+    ON CONFLICT (scope, name) DO UPDATE SET resumed_to = 0 WHERE pauses.resumed_to IS NOT NULL
+""")
 ARCHIVED: Final = Sql("""
     SELECT archive.id, archive.status, jobs.owner FROM json_each(:ids) AS j
     JOIN archive ON archive.id = j.value JOIN jobs ON jobs.n = archive.job
@@ -135,6 +142,13 @@ def _name(op: Pause | Resume) -> str:
 
 def _subject(op: Pause | Resume) -> str:
     return "swarm" if op.scope is Scope.SWARM else f"{op.scope.value} {op.name}"
+
+
+def unpark_all(tx: Transaction, *, who: str, why: str) -> None:
+    """Start to requeue the paid tasks that were set aside. Those that must still wait are set aside again."""
+    log_action(tx, who=who, action="resumed", subject="paid work", why=why)
+    tx.db.run(_UNPARK_JOBS, who=who, now=tx.now)
+    unpark(tx)
 
 
 def unpark(tx: Transaction) -> bool:

@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from rendezvous.ledger.admin import unpark
+from rendezvous.ledger.admin import unpark, unpark_all
 from rendezvous.ledger.db.counters import RESTORED_FENCE
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.base import Operation, WorkerRef
@@ -73,13 +73,6 @@ _PUT_STATEMENT: Final = Sql("""
     ON CONFLICT (worker) DO UPDATE SET at = coalesce(statements.at, excluded.at), is_complete = excluded.is_complete
 """)
 _START_GRACE: Final = Sql("UPDATE recovery SET returned_at = :now WHERE returned_at IS NULL")
-#: Marks the unfinished jobs as just resumed, which makes ``unpark`` requeue their tasks. Paused jobs stay paused.
-_UNPARK_JOBS: Final = Sql("""
-    INSERT INTO pauses (scope, name, who, why, since, resumed_to)
-    SELECT 'job', id, :who, '', :now, 0 FROM jobs
-    WHERE n IN (SELECT job FROM job_counts WHERE status IN ('waiting', 'pending', 'active') AND tasks > 0)
-    ON CONFLICT (scope, name) DO UPDATE SET resumed_to = 0 WHERE pauses.resumed_to IS NOT NULL
-""")
 
 
 class RecoveryState(NamedTuple):
@@ -206,9 +199,7 @@ def advance(tx: Transaction, _op: AdvanceRecovery) -> bool:
 def resume_paid_work(tx: Transaction, *, who: str, why: str) -> None:
     """Offer tasks with rewards again."""
     tx.set_counter(PAID_WORK_WAITS, 0)
-    log_action(tx, who=who, action="resumed", subject="paid work", why=why)
-    tx.db.run(_UNPARK_JOBS, who=who, now=tx.now)
-    unpark(tx)
+    unpark_all(tx, who=who, why=why)
 
 
 def _has_payer(tx: Transaction) -> bool:

@@ -11,12 +11,12 @@ settles each task only once.
 A task starts a new generation for each verification fetch, so every paid fetch has its own funding and its own charge
 against the budget. The earlier generations wait in ``held_payments``, and are settled together with the last.
 
-*One payload per nonce.* An intent belongs to one transaction at a time. The nonce is allocated atomically with storing
-the signed bytes (``journal``), and only stored bytes are sent. A fee bump reuses the nonce, so at most one attempt is
-mined.
+*One nonce per intent.* An intent belongs to one transaction at a time. The nonce is allocated atomically with storing
+the signed bytes (``journal``), and only stored bytes are sent. A replacement reuses the nonce, so at most one attempt
+is mined. Each attempt is stored with its intents, because it can be any of them.
 
 *No retry before finality.* An intent gets a new nonce only after a final block shows that its previous nonce was used
-without effect (``rendezvous.chain.outbox``).
+without it (``rendezvous.chain.outbox``).
 
 *One signer.* Every write requires the sender's current epoch, so a paused process that has been replaced cannot write.
 """

@@ -30,7 +30,8 @@ if TYPE_CHECKING:
 #: Stands for a job that was submitted after the backup. Job numbers start at 1.
 _UNKNOWN_JOB: Final = 0
 
-ALLOWANCE: Final = Sql("SELECT granted_wei, spent_wei FROM allowances WHERE owner = :owner")
+ALLOWANCE: Final = Sql("SELECT granted_wei, spent_wei, gas_wei FROM allowances WHERE owner = :owner")
+_SET_GAS: Final = Sql("UPDATE allowances SET gas_wei = :gas_wei WHERE owner = :owner")
 PUT_ALLOWANCE: Final = Sql("""
     INSERT INTO allowances (owner, granted_wei, spent_wei) VALUES (:owner, :granted_wei, :spent_wei)
     ON CONFLICT (owner) DO UPDATE SET granted_wei = excluded.granted_wei, spent_wei = excluded.spent_wei
@@ -82,7 +83,10 @@ def set_allowance(tx: Transaction, op: SetAllowance) -> AllowanceView | Refusal:
         return Refusal(
             RefusalCode.BAD_REQUEST, f"cannot reduce {op.owner}'s allowance of {show_wei(view.granted_wei)} below zero"
         )
-    return _save_allowance(tx, AllowanceView(owner=op.owner, granted_wei=granted_wei, spent_wei=view.spent_wei))
+    _save_allowance(tx, msgspec.structs.replace(view, granted_wei=granted_wei))
+    if op.gas_wei is not None:
+        tx.db.run(_SET_GAS, owner=op.owner, gas_wei=str(op.gas_wei))
+    return _allowance(tx, op.owner)
 
 
 def check(tx: Transaction, job: JobId, total_wei: Wei, opened_by: Submit | None) -> Refusal | None:
@@ -237,10 +241,14 @@ def _spend_allowance(tx: Transaction, owner: str, amount_wei: Wei) -> None:
 def _allowance(tx: Transaction, owner: str) -> AllowanceView:
     """Return a requester's allowance, which is zero by default."""
     rows = tx.db.rows(ALLOWANCE, owner=owner)
-    granted, spent = rows[0] if rows else ("0", "0")
-    return AllowanceView(owner=owner, granted_wei=int(granted), spent_wei=int(spent))
+    return allowance_of(owner, *rows[0]) if rows else AllowanceView(owner=owner, granted_wei=0, spent_wei=0)
 
 
-def _save_allowance(tx: Transaction, view: AllowanceView) -> AllowanceView:
+def allowance_of(owner: str, granted_wei: str, spent_wei: str, gas_wei: str | None) -> AllowanceView:
+    """Convert a row of ``allowances``."""
+    view = AllowanceView(owner=owner, granted_wei=int(granted_wei), spent_wei=int(spent_wei))
+    return view if gas_wei is None else msgspec.structs.replace(view, gas_wei=int(gas_wei))
+
+
+def _save_allowance(tx: Transaction, view: AllowanceView) -> None:
     tx.db.run(PUT_ALLOWANCE, owner=view.owner, granted_wei=str(view.granted_wei), spent_wei=str(view.spent_wei))
-    return view

@@ -18,7 +18,7 @@ from rendezvous.ledger.models.rows import TaskRow
 from rendezvous.ledger.state.hooks import PaidTransition
 from rendezvous.ledger.state.rules import RECOVERIES
 from rendezvous.ledger.state.transaction import Transaction
-from rendezvous.money import ious, journal
+from rendezvous.money import gas, ious, journal
 from rendezvous.money.allowances import charge, check, find_excess, open_budget, set_allowance
 from rendezvous.money.channels import PAYEE, Channels
 from rendezvous.money.fundings import SETTLE, find_payer, find_payment, refund, task_key
@@ -143,6 +143,9 @@ class Hooks:
         if find_excess(tx, row.id, generation, job=row.job_id, owner="", amount_wei=int(row.reward_wei)):
             return False
         return row.on_channels or bool(tx.db.rows(OPEN_REFUND, key=task_key(row.id, generation)))
+
+    def check_hold(self, row: TaskRow) -> Refusal | None:
+        return gas.check_hold(self._tx, row)
 
     def issue_ious(self, results: Sequence[tuple[TaskRow, Cid]]) -> Mapping[tuple[TaskId, Cid], str]:
         return ious.issue(self._tx, results)

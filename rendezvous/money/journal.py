@@ -15,7 +15,7 @@ import msgspec
 from rendezvous.ledger.db.errors import StatementFailed
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.state.transaction import Transaction
-from rendezvous.money import ops
+from rendezvous.money import gas, ops
 from rendezvous.money.allowances import return_charge
 from rendezvous.money.mark_paid import mark_task
 from rendezvous.money.ops import IntentKind, IntentState, SenderHeld, TxState, Verdict
@@ -87,8 +87,16 @@ INSERT_TRANSACTION: Final = Sql("""
     VALUES (:sender, :nonce, :epoch, 'signed', :data, :value_wei, :draw_wei, :gas, :now, :block) ON CONFLICT DO NOTHING
 """)
 INSERT_ATTEMPT: Final = Sql("""
-    INSERT INTO attempts (sender, nonce, number, hash, raw, max_fee_wei, tip_wei, at)
-    VALUES (:sender, :nonce, :number, :hash, :raw, :max_fee_wei, :tip_wei, :now) ON CONFLICT DO NOTHING
+    INSERT INTO attempts (sender, nonce, number, hash, raw, max_fee_wei, tip_wei, at, plan)
+    VALUES (:sender, :nonce, :number, :hash, :raw, :max_fee_wei, :tip_wei, :now, :plan) ON CONFLICT DO NOTHING
+""")
+_MINED_PLAN: Final = Sql("""
+    SELECT plan, max_fee_wei, fee_wei FROM transactions JOIN attempts ON attempts.hash = transactions.mined_tx
+    WHERE transactions.sender = :sender AND transactions.nonce = :nonce AND plan IS NOT NULL
+""")
+_REPLACE_CALL: Final = Sql("""
+    UPDATE transactions SET data = :data, value_wei = :value_wei, draw_wei = :draw_wei, gas = :gas
+    WHERE sender = :sender AND nonce = :nonce
 """)
 LAST_ATTEMPT: Final = Sql("SELECT max(number) FROM attempts WHERE sender = :sender AND nonce = :nonce")
 MARK_SENT: Final = Sql("""
@@ -152,6 +160,7 @@ SIGNABLE: Final = Sql("""
 INTENTS_OF: Final = Sql("""
     SELECT kind, state, task, generation, payee FROM intents WHERE sender = :sender AND nonce = :nonce ORDER BY n
 """)
+_ITEMS: Final = Sql("SELECT n FROM intents WHERE sender = :sender AND nonce = :nonce AND state = 'signed'")
 INTENT: Final = Sql("""
     SELECT kind, state, key, task, generation, tries, payee FROM intents WHERE n = :n AND sender = :sender
 """)
@@ -283,8 +292,7 @@ class _EntryWriter:
             case ops.Signed():
                 return self._sign(entry)
             case ops.Replaced():
-                updated = self._mark(MARK_SIGNED_AGAIN, entry.nonce, block=entry.block)
-                return updated and self._save_attempt(entry.nonce, entry.attempt)
+                return self._replace(entry)
             case ops.Filled():
                 return self._fill(entry)
             case ops.Sent():
@@ -295,12 +303,8 @@ class _EntryWriter:
                 return self._mark(MARK_MINED, entry.nonce, fee_wei=fee_wei, **location)
             case ops.Reorged():
                 return self._mark(MARK_REORGED, entry.nonce) and self._undo_intents(entry.nonce)
-            case ops.Finalized(ok=True):
-                return self._finalize(entry.nonce, TxState.MINED, TxState.FINAL) and self._complete_intents(entry.nonce)
             case ops.Finalized():
-                return self._finalize(entry.nonce, TxState.MINED, TxState.REVERTED) and self._apply_outcomes(
-                    entry.outcomes
-                )
+                return self._record_final(entry)
             case ops.Deferred():
                 return self._apply_outcomes(entry.outcomes)
             case ops.Foreign():
@@ -312,6 +316,9 @@ class _EntryWriter:
                 if buried:
                     self._run(MOVE_ANCHOR, number=entry.number, hash=entry.block_hash)
                 return buried
+            case ops.Held():
+                gas.set_holds(self._tx, entry.holds)
+                return True
             case _:
                 assert_never(entry)
 
@@ -346,11 +353,21 @@ class _EntryWriter:
         signed = sum(self._run(SIGN_INTENT, nonce=entry.nonce, n=n, kind=kind) for n, kind in expected.items())
         if not inserted or signed != len(expected):
             raise StatementFailed(f"nonce {entry.nonce} is already in use, or an intent was signed concurrently")
+        gas.release_funded(self._tx, self._sender, entry.nonce)
+        return self._save_attempt(entry.nonce, entry.attempt)
+
+    def _replace(self, entry: ops.Replaced) -> bool:
+        if not self._mark(MARK_SIGNED_AGAIN, entry.nonce, block=entry.block):
+            return False
+        if entry.data is not None:
+            amounts = {"value_wei": str(entry.value_wei), "draw_wei": str(entry.draw_wei)}
+            self._mark(_REPLACE_CALL, entry.nonce, data=entry.data, gas=entry.gas, **amounts)
         return self._save_attempt(entry.nonce, entry.attempt)
 
     def _save_attempt(self, nonce: int, attempt: ops.Attempt) -> bool:
         fees = {"max_fee_wei": str(attempt.max_fee_wei), "tip_wei": str(attempt.tip_wei)}
-        values = {"number": attempt.number, "hash": attempt.hash, "raw": attempt.raw, **fees}
+        plan = None if attempt.plan is None else msgspec.json.encode(attempt.plan).decode()
+        values = {"number": attempt.number, "hash": attempt.hash, "raw": attempt.raw, "plan": plan, **fees}
         if not self._mark(INSERT_ATTEMPT, nonce, **values):
             raise StatementFailed(f"attempt {attempt.number} of nonce {nonce} already exists")
         return True
@@ -368,6 +385,22 @@ class _EntryWriter:
 
     # ── outcomes ──────────────────────────────────────────────────────────────────────────────────────────────────
 
+    def _record_final(self, entry: ops.Finalized) -> bool:
+        nonce = entry.nonce
+        if not self._finalize(nonce, TxState.MINED, TxState.FINAL if entry.ok else TxState.REVERTED):
+            return False
+        for stored_plan, max_fee_wei, fee_wei in self._tx.db.rows(_MINED_PLAN, sender=self._sender, nonce=nonce):
+            plan = msgspec.json.decode(stored_plan, type=ops.Plan)
+            cost_wei = plan.gas * int(max_fee_wei) if fee_wei is None else int(fee_wei)
+            gas.record_gas(self._tx, self._sender, nonce, fee_wei=cost_wei, plan=plan)
+            self._requeue_left_out(nonce, plan)
+        return self._complete_intents(nonce) if entry.ok else self._apply_outcomes(entry.outcomes)
+
+    def _requeue_left_out(self, nonce: int, mined: ops.Plan) -> None:
+        signed = {n for (n,) in self._tx.db.rows(_ITEMS, sender=self._sender, nonce=nonce)}
+        for n in sorted(signed.difference(mined.items)):
+            self._apply_outcome(ops.ItemOutcome(n=n, verdict=Verdict.AGAIN))
+
     def _complete_intents(self, nonce: int) -> bool:
         """Mark all intents of a final transaction as done."""
         intents = self._tx.db.rows(INTENTS_OF, sender=self._sender, nonce=nonce)
@@ -380,6 +413,7 @@ class _EntryWriter:
         """Return a transaction's intents to the signed state after a reorg."""
         intents = self._tx.db.rows(INTENTS_OF, sender=self._sender, nonce=nonce)
         self._run(UNFINISH_INTENTS, nonce=nonce)
+        gas.delete_gas(self._tx, self._sender, nonce)
         for kind, state, task, generation, _payee in intents:
             if state == IntentState.DONE:
                 self._update_task(kind, task, generation, None)

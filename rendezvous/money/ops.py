@@ -1,8 +1,8 @@
 """The operations and value types exchanged between the reconciler and the ledger.
 
-An *intent* is a desired on-chain effect, such as funding a task or paying its reward. A *transaction* carries a fixed
-batch of intents under one nonce. An *attempt* is one signed version of a transaction. All its attempts share the nonce,
-so at most one is mined. Transient conditions (dropped, stuck, replaced) are handled immediately and are not stored.
+An *intent* is a desired on-chain effect, such as funding a task or paying its reward. A *transaction* reserves one
+nonce for a batch of intents. An *attempt* is one signed version of a transaction, and may leave some of them out. All
+attempts share the nonce, so at most one is mined, but it can be any of them.
 
 Wei are integers here and decimal text in the database, because they overflow SQL integers.
 """
@@ -12,11 +12,18 @@ from __future__ import annotations
 from enum import StrEnum
 from typing import Final
 
+import msgspec
+
+from rendezvous.ledger.models.admin_ops import AllowanceView
 from rendezvous.ledger.models.base import Operation, Value
 from swarm.model import Address, TaskId, Wei
 
 #: The reason for which a restore stops a sender. Unlike other reasons, it ends with the recovery.
 RESTORED: Final = "the ledger was restored from a backup"
+#: The name under which gas that no requester caused is charged.
+OPERATOR: Final = ""
+#: The name under which a hold on all requesters and operators is stored.
+EVERYONE: Final = ""
 
 
 class IntentKind(StrEnum):
@@ -115,11 +122,36 @@ class Intent(Value, frozen=True, kw_only=True):
     note: str | None = None
     #: Loaded only for the audit.
     done_at: float | None = None
+    #: The requester who is charged for its gas, if any. Loaded only for the outbox.
+    owner: str | None = None
+    #: True if no worker's reward depends on it. Loaded only for the outbox.
+    can_wait: bool = False
+    #: For a channel's funding, the reward of its latest task. Loaded only for the outbox.
+    reward_wei: Wei = 0
 
     @property
     def is_for_task(self) -> bool:
         """True if it funds or settles a task. ``task`` is None if the ledger knows only the contract's ID of it."""
         return self.kind in (IntentKind.CREATE, IntentKind.COMPLETE, IntentKind.FAIL)
+
+
+class Plan(Value, frozen=True, kw_only=True):
+    """The contents of an attempt, and the basis of its price."""
+
+    #: The numbers of its intents.
+    items: tuple[int, ...]
+    gas: int
+    #: The highest tip that the node has suggested or required for this attempt or an earlier one.
+    market_tip_wei: Wei = 0
+    #: True if its gas costs no more than the ether that it moves.
+    is_economic: bool = False
+    #: The number of items of each requester.
+    owners: dict[str, int] = msgspec.field(default_factory=dict)
+
+    def divide(self, cost_wei: Wei) -> dict[str, Wei]:
+        """Divide a cost among the requesters of the items. The remainder is the operator's."""
+        shares = {owner: cost_wei * count // len(self.items) for owner, count in self.owners.items()}
+        return shares | {OPERATOR: cost_wei - sum(shares.values())}
 
 
 class Attempt(Value, frozen=True, kw_only=True):
@@ -130,10 +162,16 @@ class Attempt(Value, frozen=True, kw_only=True):
     raw: bytes
     max_fee_wei: Wei
     tip_wei: Wei
+    #: None if an older release signed it. See ``Transaction.plan_of``.
+    plan: Plan | None = None
+    signed_at: float = 0.0
 
 
 class Transaction(Value, frozen=True, kw_only=True):
-    """One row of ``transactions`` with its attempts, first to last, and its intents."""
+    """One row of ``transactions`` with its attempts, first to last, and the intents of all of them.
+
+    The call and its gas are those of the latest attempt.
+    """
 
     nonce: int
     state: TxState
@@ -152,6 +190,18 @@ class Transaction(Value, frozen=True, kw_only=True):
     mined_tx: str | None = None
     attempts: tuple[Attempt, ...] = ()
     intents: tuple[Intent, ...] = ()
+
+    def plan_of(self, attempt: Attempt) -> Plan:
+        """Return an attempt's plan. Older releases stored none, because only the fees changed between attempts."""
+        if attempt.plan is not None:
+            return attempt.plan
+        items = tuple(intent.n for intent in self.intents)
+        return Plan(items=items, gas=self.gas, market_tip_wei=self.attempts[0].tip_wei)
+
+    def intents_of(self, attempt: Attempt) -> tuple[Intent, ...]:
+        """Return the intents that an attempt carries."""
+        items = set(self.plan_of(attempt).items)
+        return tuple(intent for intent in self.intents if intent.n in items)
 
 
 class Sender(Value, frozen=True, kw_only=True):
@@ -176,6 +226,23 @@ class Sender(Value, frozen=True, kw_only=True):
     stopped: str | None = None
 
 
+class GasUse(Value, frozen=True, kw_only=True):
+    """The cost of gas over a day."""
+
+    by_owner: dict[str, Wei] = msgspec.field(default_factory=dict)
+    #: The part that was spent on transactions whose gas cost more than the ether that they moved.
+    uneconomic_wei: Wei = 0
+
+
+class Hold(Value, frozen=True, kw_only=True):
+    """A reason to keep paid tasks from workers until their funding is signed, and its remedy."""
+
+    message: str
+    hint: str
+    #: True if it applies to funded tasks and to channel jobs too.
+    includes_funded: bool = False
+
+
 class Backlog(Value, frozen=True, kw_only=True):
     """A sender's outstanding work: tracked transactions in nonce order, and signable intents from oldest to newest."""
 
@@ -183,6 +250,11 @@ class Backlog(Value, frozen=True, kw_only=True):
     transactions: tuple[Transaction, ...]
     queued: tuple[Intent, ...]
     parked: int = 0
+    #: The fees of the transactions that became final in the last day.
+    gas_use: GasUse = GasUse()
+    allowances: dict[str, AllowanceView] = msgspec.field(default_factory=dict)
+    #: By requester, or for ``EVERYONE``.
+    holds: dict[str, Hold] = msgspec.field(default_factory=dict)
 
 
 # ── operations ────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -235,11 +307,15 @@ class Signed(Value, frozen=True, kw_only=True):
 
 
 class Replaced(Value, frozen=True, kw_only=True):
-    """A replacement with higher fees was signed for the same nonce."""
+    """Another attempt was signed for the same nonce. Without ``data``, only its fees differ from the previous one."""
 
     nonce: int
     block: int
     attempt: Attempt
+    data: bytes | None = None
+    value_wei: Wei = 0
+    draw_wei: Wei = 0
+    gas: int = 0
 
 
 class Filled(Value, frozen=True, kw_only=True):
@@ -297,7 +373,10 @@ class ItemOutcome(Value, frozen=True, kw_only=True):
 
 
 class Finalized(Value, frozen=True, kw_only=True):
-    """The transaction is final. If ``ok``, all its intents are done. Otherwise ``outcomes`` covers each of them."""
+    """The transaction is final, and the intents that its mined attempt left out are queued again.
+
+    If ``ok``, the others are done. Otherwise ``outcomes`` covers each of them.
+    """
 
     nonce: int
     ok: bool
@@ -332,7 +411,13 @@ class Buried(Value, frozen=True, kw_only=True):
     block_hash: str
 
 
-Entry = Signed | Replaced | Filled | Sent | Mined | Reorged | Finalized | Deferred | Foreign | Stopped | Buried
+class Held(Value, frozen=True, kw_only=True):
+    """The holds on paid tasks have changed to these."""
+
+    holds: dict[str, Hold]
+
+
+Entry = Signed | Replaced | Filled | Sent | Mined | Reorged | Finalized | Deferred | Foreign | Stopped | Buried | Held
 
 
 class WriteJournal(Operation[tuple[bool, ...] | SenderHeld], frozen=True, kw_only=True):

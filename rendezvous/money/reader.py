@@ -8,6 +8,7 @@ from itertools import takewhile
 from typing import Any, Concatenate, Final, ParamSpec, Protocol, TypeVar
 
 import attrs
+import msgspec
 import sqlalchemy as sa
 
 from rendezvous.ledger.db.counters import RESTORED_FENCE
@@ -17,7 +18,9 @@ from rendezvous.ledger.recovery import RecoveryState, load_state
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.ledger.state.transaction import Transaction as LedgerTransaction
 from rendezvous.ledger.tasks.explain import read_only_transaction
+from rendezvous.money.allowances import allowance_of
 from rendezvous.money.channels import ADOPTED, ChannelRow, padded
+from rendezvous.money.gas import CAN_WAIT, OUTBOX_COLUMNS, OWNER_OF_INTENT, read_gas_use, read_holds
 from rendezvous.money.journal import SENDER_BY_ADDRESS, sender_of
 from rendezvous.money.ops import (
     Attempt,
@@ -25,6 +28,7 @@ from rendezvous.money.ops import (
     Intent,
     IntentKind,
     IntentState,
+    Plan,
     SaveAudit,
     Sender,
     Transaction,
@@ -45,6 +49,23 @@ MAX_NONCES: Final = 10
 #: Channels per page.
 MAX_CHANNELS: Final = 1_000
 
+_SIGNABLE: Final = f"""
+    SELECT n, kind, key, sender, amount_wei, state, created_at, task, generation, payee, output, nonce, tries, delays,
+        not_before, note, {OUTBOX_COLUMNS}
+    FROM intents
+    WHERE state = 'queued' AND sender = :sender AND n > :after AND (not_before IS NULL OR not_before <= :now)
+        AND (slot <> 'settle' OR EXISTS (
+            SELECT 1 FROM intents funding
+            WHERE funding.slot = 'create' AND funding.key = intents.key AND funding.state = 'done'))
+        AND NOT EXISTS (SELECT 1 FROM recovery WHERE is_read = 0)
+"""  # noqa: S608 -- only constants are interpolated
+_QUEUED: Final = f"{_SIGNABLE} ORDER BY n LIMIT :limit"
+_NOT_HELD: Final = f"""
+    {_SIGNABLE} AND NOT (kind = 'create' AND {CAN_WAIT} AND EXISTS (
+        SELECT 1 FROM funding_holds WHERE funding_holds.owner IN ('', {OWNER_OF_INTENT})))
+    ORDER BY n LIMIT :limit
+"""  # noqa: S608 -- only constants are interpolated
+_ALLOWANCES: Final = "SELECT owner, granted_wei, spent_wei, gas_wei FROM allowances"
 _CHANNELS: Final = """
     SELECT payer, payee, accepted, owed_wei, tasks_root, target_wei, fundings, locked_wei, settled_wei, exit_at,
         covered, paid, seen_number
@@ -134,18 +155,11 @@ class MoneyReader:
         sender_row = self.sender(sender)
         if sender_row is None:
             return None
-        sql = """
-            SELECT n, kind, key, sender, amount_wei, state, created_at, task, generation, payee, output, nonce, tries,
-                delays, not_before, note
-            FROM intents
-            WHERE state = 'queued' AND sender = :sender AND (not_before IS NULL OR not_before <= :now)
-                AND (slot <> 'settle' OR EXISTS (
-                    SELECT 1 FROM intents funding
-                    WHERE funding.slot = 'create' AND funding.key = intents.key AND funding.state = 'done'))
-                AND NOT EXISTS (SELECT 1 FROM recovery WHERE is_read = 0)
-            ORDER BY n LIMIT :limit
-        """
-        queued = self._database.rows(sql, sender=sender, now=now, limit=MAX_INTENTS)
+        holds = read_holds(self._database)
+        queued = self._database.rows(_QUEUED, sender=sender, now=now, after=0, limit=MAX_INTENTS)
+        if holds and len(queued) == MAX_INTENTS:  # intents that wait must not hide the others
+            after = queued[-1].n
+            queued = [*queued, *self._database.rows(_NOT_HELD, sender=sender, now=now, after=after, limit=MAX_INTENTS)]
         parked = self._database.row(
             "SELECT count(*) AS intents FROM intents WHERE state = 'parked' AND sender = :sender", sender=sender
         )
@@ -154,7 +168,20 @@ class MoneyReader:
             transactions=self._watched_transactions(sender),
             queued=tuple(map(_intent, queued)),
             parked=parked.intents,
+            gas_use=read_gas_use(self._database, sender, now=now),
+            allowances={row.owner: allowance_of(*row) for row in self._database.rows(_ALLOWANCES)},
+            holds=holds,
         )
+
+    def count_unsettled(self, sender: Address) -> int:
+        """Count the tasks in escrow whose payment or refund has not been signed."""
+        sql = """
+            SELECT (SELECT count(*) FROM tasks WHERE status IN ('pending', 'waiting') AND on_chain IS NOT NULL)
+                + (SELECT count(*) FROM tasks WHERE status = 'active' AND on_chain IS NOT NULL)
+                + (SELECT count(*) FROM intents WHERE state = 'queued' AND sender = :sender AND slot = 'settle')
+                AS tasks
+        """
+        return int(self._database.row(sql, sender=sender).tasks)
 
     def _watched_transactions(self, sender: Address) -> tuple[Transaction, ...]:
         """Return the tracked transactions in nonce order, with their attempts and intents.
@@ -173,7 +200,8 @@ class MoneyReader:
             return ()
         attempts: defaultdict[int, list[Attempt]] = defaultdict(list)
         sql = """
-            SELECT attempts.nonce, number, hash, CASE WHEN state <> 'final' THEN raw END AS raw, max_fee_wei, tip_wei
+            SELECT attempts.nonce, number, hash, CASE WHEN state <> 'final' THEN raw END AS raw, max_fee_wei, tip_wei,
+                CASE WHEN state <> 'final' THEN plan END AS plan, at
             FROM transactions
             JOIN attempts ON attempts.sender = transactions.sender AND attempts.nonce = transactions.nonce
             WHERE transactions.sender = :sender AND state IN ('signed', 'sent', 'mined', 'foreign', 'final')
@@ -187,18 +215,20 @@ class MoneyReader:
                     raw=row.raw or b"",
                     max_fee_wei=int(row.max_fee_wei),
                     tip_wei=int(row.tip_wei),
+                    plan=None if row.plan is None else msgspec.json.decode(row.plan, type=Plan),
+                    signed_at=row.at,
                 )
             )
         intents: defaultdict[int, list[Intent]] = defaultdict(list)
-        sql = """
+        sql = f"""
             SELECT n, kind, key, intents.sender, amount_wei, intents.state, created_at, task, generation, payee, output,
-                intents.nonce, tries, delays, not_before, note
+                intents.nonce, tries, delays, not_before, note, {OUTBOX_COLUMNS}
             FROM transactions
             JOIN intents ON intents.sender = transactions.sender AND intents.nonce = transactions.nonce
             WHERE transactions.sender = :sender AND transactions.state <> 'final'
                 AND transactions.state IN ('signed', 'sent', 'mined', 'foreign', 'final')
             ORDER BY intents.nonce, n
-        """
+        """  # noqa: S608 -- only constants are interpolated
         for row in self._database.rows(sql, sender=sender):
             intents[row.nonce].append(_intent(row))
         return tuple(
@@ -408,10 +438,10 @@ class MoneyReader:
 
     def allowance(self, owner: str) -> AllowanceView:
         """Return a requester's allowance, which is zero by default."""
-        row = self._database.row("SELECT granted_wei, spent_wei FROM allowances WHERE owner = :owner", owner=owner)
+        row = self._database.row(f"{_ALLOWANCES} WHERE owner = :owner", owner=owner)
         if row is None:
             return AllowanceView(owner=owner, granted_wei=0, spent_wei=0)
-        return AllowanceView(owner=owner, **_columns(row))
+        return allowance_of(*row)
 
 
 class _Ledger(Protocol):

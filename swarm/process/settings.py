@@ -380,6 +380,16 @@ def bytes_size(given: str) -> int:
     return int(_parse_with_unit(given, _BYTE_UNITS, "a size such as 500MB or 10GiB"))
 
 
+def amount_wei(given: str) -> int:
+    """Parse an amount of ether with a unit."""
+    from swarm.eth.amounts import parse_wei
+
+    try:
+        return parse_wei(given)
+    except ConfigurationError:
+        raise ValueError("an amount with a unit, such as 0.001eth or 20gwei") from None
+
+
 def _parse_with_unit(raw: str, units: Mapping[str, float], expected: str) -> float:
     match = re.fullmatch(r"\s*([0-9]+(?:\.[0-9]+)?)\s*([A-Za-z]*)\s*", raw)
     if match is None or match[2].lower() not in units:

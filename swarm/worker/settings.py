@@ -12,7 +12,7 @@ import attrs
 from swarm.errors import ConfigurationError, MalformedInput
 from swarm.formatting.hours import Hours, parse_window
 from swarm.net.bind import Bind, parse_bind
-from swarm.process.settings import bytes_size, choice, count, directory, duration_s, setting, switch, text
+from swarm.process.settings import amount_wei, bytes_size, choice, count, directory, duration_s, setting, switch, text
 
 if TYPE_CHECKING:
     from swarm.wire.workers import TaskFilter
@@ -61,15 +61,6 @@ def _host(value: str) -> str:
         if not re.search(r"[/@?#]|:\d*$", name):
             return host_of(f"http://{name}")
     raise ValueError("a host name or IP address without a port, such as example.com (subdomains are included)")
-
-
-def _amount(value: str) -> int:
-    from swarm.eth.amounts import parse_wei
-
-    try:
-        return parse_wei(value)
-    except ConfigurationError:
-        raise ValueError("an amount with a unit, such as 0.001eth or 20gwei") from None
 
 
 @attrs.frozen(kw_only=True)
@@ -216,7 +207,10 @@ class WorkerSettings:
         "never contact this host or its subdomains", option="deny-host", parse=_host, many=True
     )
     min_reward_wei: int | None = setting(
-        "take only tasks that pay at least this much, such as 20gwei", option="min-reward", default=None, parse=_amount
+        "take only tasks that pay at least this much, such as 20gwei",
+        option="min-reward",
+        default=None,
+        parse=amount_wei,
     )
     render: bool = setting(
         "accept jobs that need a browser, which runs the sites' JavaScript on this machine", default=False, parse=switch

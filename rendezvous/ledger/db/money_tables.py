@@ -84,6 +84,8 @@ attempts = Table(
     Column("max_fee_wei", String, nullable=False),
     Column("tip_wei", String, nullable=False),
     Column("at", Double, nullable=False),
+    #: JSON: a ``money.ops.Plan``. NULL if an older release signed it, with all of its transaction's intents.
+    Column("plan", Text),
 )
 
 senders = Table(
@@ -169,6 +171,8 @@ allowances = Table(
     Column("owner", String, primary_key=True),
     Column("granted_wei", String, nullable=False),
     Column("spent_wei", String, nullable=False),
+    #: The daily gas that the operator has granted regardless of the allowance, or NULL for the default.
+    Column("gas_wei", String),
     sqlite_with_rowid=False,
 )
 
@@ -195,6 +199,28 @@ charges = Table(
     Column("at", Double, nullable=False),
     Column("returned_at", Double),
     sqlite_with_rowid=False,
+)
+
+#: Each requester's share of the fees of the last day's transactions. The empty name stands for the operator.
+gas_charges = Table(
+    "gas_charges",
+    metadata,
+    Column("sender", String, primary_key=True),
+    Column("nonce", Number, primary_key=True, autoincrement=False),
+    Column("owner", String, primary_key=True),
+    Column("cost_gwei", Number, nullable=False),
+    Column("is_economic", Integer, nullable=False),
+    Column("at", Double, nullable=False),
+)
+
+#: The requesters whose paid tasks wait for gas or ether. The empty name stands for everyone.
+funding_holds = Table(
+    "funding_holds",
+    metadata,
+    Column("owner", String, primary_key=True),
+    Column("includes_funded", Integer, nullable=False),
+    Column("message", Text, nullable=False),
+    Column("hint", Text, nullable=False),
 )
 
 # ── verification fetches ──────────────────────────────────────────────────────────────────────────────────────────

@@ -16,6 +16,7 @@ CREATE TABLE allowances (
 	owner VARCHAR NOT NULL,
 	granted_wei VARCHAR NOT NULL,
 	spent_wei VARCHAR NOT NULL,
+	gas_wei VARCHAR,
 	PRIMARY KEY (owner)
 )
  WITHOUT ROWID;
@@ -57,6 +58,7 @@ CREATE TABLE attempts (
 	max_fee_wei VARCHAR NOT NULL,
 	tip_wei VARCHAR NOT NULL,
 	at DOUBLE NOT NULL,
+	"plan" TEXT,
 	PRIMARY KEY (sender, nonce, number),
 	UNIQUE (hash)
 );
@@ -276,6 +278,22 @@ CREATE TABLE founding (
 	key_id VARCHAR NOT NULL,
 	network_id VARCHAR NOT NULL,
 	PRIMARY KEY (n)
+);
+CREATE TABLE funding_holds (
+	owner VARCHAR NOT NULL,
+	includes_funded INTEGER NOT NULL,
+	message TEXT NOT NULL,
+	hint TEXT NOT NULL,
+	PRIMARY KEY (owner)
+);
+CREATE TABLE gas_charges (
+	sender VARCHAR NOT NULL,
+	nonce INTEGER NOT NULL,
+	owner VARCHAR NOT NULL,
+	cost_gwei INTEGER NOT NULL,
+	is_economic INTEGER NOT NULL,
+	at DOUBLE NOT NULL,
+	PRIMARY KEY (sender, nonce, owner)
 );
 CREATE TABLE held_payments (
 	task VARCHAR NOT NULL,

@@ -241,6 +241,8 @@ class SetAllowance(Operation["AllowanceView | Refusal"], frozen=True, kw_only=Tr
     owner: str
     amount_wei: Wei
     relative: bool = False
+    #: A new value for ``AllowanceView.gas_wei``.
+    gas_wei: Wei | None = None
 
 
 class AllowanceView(Value, frozen=True, kw_only=True):
@@ -249,6 +251,14 @@ class AllowanceView(Value, frozen=True, kw_only=True):
     owner: str
     granted_wei: Wei
     spent_wei: Wei
+    #: The gas that the requester may use in a day, however small the allowance. The default of 0.005 eth pays for about
+    #: 100 tasks at 1 gwei per gas, and for many thousands on a rollup.
+    gas_wei: Wei = 5 * 10**15
+
+    @property
+    def daily_gas_wei(self) -> Wei:
+        """The most that the gas for the requester's tasks may cost in a day."""
+        return max(self.granted_wei, self.gas_wei)
 
     @property
     def left_wei(self) -> Wei:

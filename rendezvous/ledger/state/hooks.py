@@ -66,6 +66,9 @@ class Money(Protocol):
     def may_still_complete(self, row: TaskRow) -> bool:
         """Return True if a result that raced with its task's cancellation is still paid."""
 
+    def check_hold(self, row: TaskRow) -> Refusal | None:
+        """Reject a task with a reward that must wait for gas or ether."""
+
     def issue_ious(self, results: Sequence[tuple[TaskRow, Cid]]) -> Mapping[tuple[TaskId, Cid], str]:
         """Return an IOU for each of these results that has earned a reward. Their transitions have been written."""
 

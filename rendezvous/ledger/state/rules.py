@@ -46,6 +46,7 @@ SECOND_ORDER: Final = "second_order"  # quarantines of workers that held tasks r
 RECOVERIES: Final = "recovery"  # recoveries after a restore
 IN_GRACE: Final = "grace"  # 1 until a recovery's grace period ends
 PAID_WORK_WAITS: Final = "paid_work_waits"  # 1 while a recovery holds back tasks with rewards
+FUNDING_HOLDS: Final = "funding_holds"  # holds on paid tasks, for lack of gas or ether
 
 PAUSES: Final = Sql("SELECT scope, name, who, why, since FROM pauses WHERE resumed_to IS NULL")
 APPROVALS: Final = Sql("SELECT name, version FROM approvals")

@@ -13,7 +13,7 @@ from typing import Final
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.rows import TaskRow, decode_requirements
 from rendezvous.ledger.state.hosts import HostState
-from rendezvous.ledger.state.rules import PAID_WORK_WAITS
+from rendezvous.ledger.state.rules import FUNDING_HOLDS, PAID_WORK_WAITS
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.claimants import Claimant, Claimants
 from rendezvous.ledger.tasks.host_queues import Heap, HeapEntry, HostQueues, QueueCursor
@@ -65,7 +65,9 @@ class ReadyTasks:
         self._fetch_requirements: Final = tx.db.send_query(READY_REQUIREMENTS)
         self._requirements: list[tuple[int, Requirements]] | None = None
         self._claimants: Final = Claimants(tx, polls, swarm=self._swarm)
-        self._may_park: Final = bool(tx.rule_cache.rules.pauses.jobs or tx.counter(PAID_WORK_WAITS))
+        self._may_park: Final = bool(
+            tx.rule_cache.rules.pauses.jobs or tx.counter(PAID_WORK_WAITS) or tx.counter(FUNDING_HOLDS)
+        )
         self._queues: Final = HostQueues(tx, self._claimants, wanted=wanted, needs_rows=self._may_park)
         self._parked = 0
         self._has_underpaid = False
@@ -77,8 +79,8 @@ class ReadyTasks:
 
     def refusal(self, poll: PollState, row: TaskRow) -> Refusal | None:
         """Return the reason why a worker may not have this task now, or None if it may."""
-        if self._awaits_recovery(row):
-            return _AWAITS_RECOVERY
+        if refusal := self._check_payable(row):
+            return refusal
         state = self._tx.hosts.host(row.host)
         refusal = check_reward(int(row.reward_wei), poll.op.facts) or self._claimants.check(
             poll, row.requirements, state, job=row.job_id
@@ -179,19 +181,25 @@ class ReadyTasks:
     # Setting tasks aside
 
     def _park(self, seq: int) -> bool:
-        """Set a task aside if its job is paused or awaits a recovery, and return whether it was."""
+        """Set a task aside if its job is paused or it cannot be paid now, and return whether it was."""
         if not self._may_park:
             return False
         (row,) = self._tx.tasks([seq])
-        if row.job_id not in self._tx.rule_cache.rules.pauses.jobs and not self._awaits_recovery(row):
+        if row.job_id not in self._tx.rule_cache.rules.pauses.jobs and self._check_payable(row) is None:
             return False
         self._parked += 1
         self.taken.add(seq)
         self._tx.hosts.place_now(row, parked=True)
         return True
 
-    def _awaits_recovery(self, row: TaskRow) -> bool:
-        return row.reward_wei != "0" and self._tx.counter(PAID_WORK_WAITS) > 0
+    def _check_payable(self, row: TaskRow) -> Refusal | None:
+        if row.reward_wei == "0":
+            return None
+        if self._tx.counter(PAID_WORK_WAITS):
+            return _AWAITS_RECOVERY
+        if self._tx.counter(FUNDING_HOLDS):
+            return self._tx.money.check_hold(row)
+        return None
 
     def _set_aside_underpaid(self, poll: PollState, seq: int) -> bool:
         """Move a task that pays less than this worker's minimum to a queue that it skips, and return whether it did."""

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from rendezvous.ledger.reader import LedgerReader
-from rendezvous.money.ops import Finalized, Reorged, SenderHeld, Signed, WriteJournal
+from rendezvous.money.ops import Filled, Finalized, Reorged, Replaced, SenderHeld, Signed, WriteJournal
 from tests.rendezvous.chain.failures import Killed
 
 if TYPE_CHECKING:
@@ -43,6 +43,12 @@ class CrashingLedger:
                 signed = entry
             elif isinstance(entry, Finalized):
                 sim.check_finalized(entry)
+                sim.market.final_nonce = max(sim.market.final_nonce, entry.nonce)
+            if isinstance(entry, Signed | Replaced | Filled):
+                sim.market.check_attempt(entry.nonce, entry.attempt)
+            if isinstance(entry, Replaced):
+                sim.counts["→ replaced with no items"] += not entry.data
+            sim.trace(f"    {type(entry).__name__} {getattr(entry, 'nonce', '')}")
         result = sim.world.apply(op)
         if signed is not None and result == (True,):
             sim.check_signed(signed)

@@ -112,6 +112,16 @@ class FakeChain:
         #: The mempool's minimum tip, and its rejection message.
         self.min_tip = 0
         self.min_tip_message = ""
+        self.tip = TIP
+        self.block_gas = 60_000_000
+        #: The most that a transaction may cost, like geth's ``--rpc.txfeecap``.
+        self.fee_cap = 10**24
+        #: Gas that every transaction needs for its data, as on Arbitrum.
+        self.data_gas = 0
+        #: False for a sequencer that rejects a transaction instead of holding it until the base fee falls.
+        self.has_pool = True
+        #: If set, every transaction is rejected with this message.
+        self.refusal: str | None = None
 
     def _hash(self) -> str:
         return f"0x{self.rng.getrandbits(256):064x}"
@@ -164,10 +174,13 @@ class FakeChain:
         while ready:
             ready = False
             for hash_, tx in sorted(self.pool.items(), key=lambda item: item[1].nonce):
-                if tx.nonce < state.nonce(tx.sender):
+                if tx.nonce < state.nonce(tx.sender) or not self._fits(tx, state):
                     del self.pool[hash_]
                 elif hash_ not in skip and state.can_include(tx):
-                    self._include(block, tx, state.run(tx))
+                    ether = state.ether(tx.sender)
+                    result = state.run(tx)
+                    fee = ether - state.ether(tx.sender) - (tx.value if result.ok else 0)
+                    self._include(block, tx, result, fee=fee)
                     del self.pool[hash_]
                     ready = True
                     break
@@ -178,6 +191,10 @@ class FakeChain:
         if self.finality_blocks is not None:
             self.finalized = max(self.finalized, block.number - self.finality_blocks)
         return block
+
+    def _fits(self, tx: Transaction, state: State) -> bool:
+        """Return False for a transaction that geth would evict from its mempool."""
+        return tx.gas <= self.block_gas and state.ether(tx.sender) >= tx.value + tx.gas * tx.max_fee
 
     def reorg(self, depth: int, *, drop_rate: float = 0.0) -> None:
         """Discard recent unfinalized blocks. Their transactions return to the mempool or are randomly lost."""
@@ -261,12 +278,15 @@ class FakeChain:
             self._states[block.root] = self._state_after(block)
         return self._states[block.root]
 
-    def _include(self, block: Block, tx: Transaction, result: ExecutionResult) -> None:
+    def _include(self, block: Block, tx: Transaction, result: ExecutionResult, *, fee: int) -> None:
+        price = min(tx.max_fee, block.base_fee + tx.tip)
         block.transactions.append(tx.hash)
         block.receipts[tx.hash] = {
             "blockNumber": hex(block.number),
             "blockHash": block.hash,
             "status": hex(result.ok),
+            "gasUsed": hex(fee // price if price and fee > 0 else result.gas_used),
+            "effectiveGasPrice": hex(price),
         }
         for evm_log in result.logs:
             if evm_log.address == CONTRACT:
@@ -316,7 +336,7 @@ class FakeChain:
         return hex(self._visible_blocks[-1].number)
 
     def _on_eth_maxPriorityFeePerGas(self) -> str:
-        return hex(TIP)
+        return hex(self.tip)
 
     def _on_eth_getBlockByNumber(self, at: str, _full: bool) -> dict[str, Any] | None:
         block = self._at(at)
@@ -327,6 +347,7 @@ class FakeChain:
             "hash": block.hash,
             "timestamp": hex(block.timestamp),
             "baseFeePerGas": hex(self.base_fee if block is self.head else block.base_fee),
+            "gasLimit": hex(self.block_gas),
         }
 
     def _on_eth_getTransactionCount(self, address: str, at: str) -> str:
@@ -361,8 +382,11 @@ class FakeChain:
             return "0x" + self._view_at(self._block(at), data).hex()
         return "0x" + self._simulate(request, at).output.hex()
 
-    def _on_eth_estimateGas(self, request: Mapping[str, Any]) -> str:
-        return hex(self._simulate(request, "latest").gas_used)
+    def _on_eth_estimateGas(self, request: Mapping[str, Any], at: str = "latest") -> str:
+        gas = self._simulate(request, at).gas_used + self.data_gas
+        if gas > self.block_gas:
+            raise RpcError(-32000, f"gas required exceeds allowance ({self.block_gas})")
+        return hex(gas)
 
     def _simulate(self, request: Mapping[str, Any], at: str) -> ExecutionResult:
         state, value = self._state_after(self._block(at), seconds=BLOCK_S), int(request.get("value", "0x0"), 16)
@@ -385,14 +409,27 @@ class FakeChain:
             raise RpcError(-32000, "Transaction nonce too low")
         if state.ether(tx.sender) < tx.value + tx.gas * tx.max_fee:
             raise RpcError(-32000, "Sender doesn't have enough funds to send tx")
-        if tx.tip < self.min_tip:
-            raise RpcError(-32000, self.min_tip_message)
+        if message := self._find_refusal(tx):
+            raise RpcError(-32000, message)
         for other in [each for each in self.pool.values() if (each.sender, each.nonce) == (tx.sender, tx.nonce)]:
-            if tx.max_fee * 100 < other.max_fee * 110 or tx.tip * 100 < other.tip * 110:
+            if tx.max_fee * 100 < other.max_fee * 110 or tx.tip * 100 < other.tip * 110 or tx.tip == other.tip:
                 raise RpcError(-32000, "Replacement transaction underpriced")
             del self.pool[other.hash]
         self.pool[tx.hash] = self.known[tx.hash] = tx
         return tx.hash
+
+    def _find_refusal(self, tx: Transaction) -> str | None:
+        if tx.tip < self.min_tip:
+            return self.min_tip_message
+        if tx.gas * tx.max_fee > self.fee_cap:
+            return "tx fee exceeds the configured cap"
+        if tx.gas > self.block_gas:
+            return "exceeds block gas limit"
+        if tx.gas < self.data_gas:
+            return "intrinsic gas too low"
+        if tx.max_fee < self.base_fee and not self.has_pool:
+            return "max fee per gas less than block base fee"
+        return self.refusal
 
     def _on_eth_getLogs(self, log_filter: Mapping[str, Any]) -> list[dict[str, Any]]:
         first, last = int(log_filter["fromBlock"], 16), int(log_filter["toBlock"], 16)

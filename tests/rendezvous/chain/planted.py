@@ -5,8 +5,11 @@ from __future__ import annotations
 import copy
 from enum import StrEnum
 
+from rendezvous.chain.compose import Composed
 from rendezvous.chain.fees import Fees
 from rendezvous.chain.outbox import Outbox
+from rendezvous.chain.planner import Draft
+from rendezvous.chain.replacement import Rejection
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.money import journal
 from rendezvous.money.ops import Signed, Transaction, TxState
@@ -40,11 +43,15 @@ def _without_epoch(statement: Sql) -> Sql:
 
 
 class _NewNonceOutbox(Outbox):
-    async def _resend(self, transaction: Transaction) -> bool:
+    async def _resend(self, transaction: Transaction) -> Rejection | None:
         if transaction.state is TxState.SIGNED:  # first send
             return await super()._resend(transaction)
         nonce, last = self._backlog.sender.next_nonce, transaction.attempts[-1]
-        fees = Fees(max_fee_wei=last.max_fee_wei, tip_wei=last.tip_wei)
+        draft = Draft(
+            call=Composed((), transaction.data, value_wei=transaction.value_wei),
+            fees=Fees(max_fee_wei=last.max_fee_wei, tip_wei=last.tip_wei),
+            plan=transaction.plan_of(last),
+        )
         entry = Signed(
             nonce=nonce,
             data=transaction.data,
@@ -52,9 +59,8 @@ class _NewNonceOutbox(Outbox):
             draw_wei=transaction.draw_wei,
             gas=transaction.gas,
             block=self._view.head,
-            attempt=self._attempt(
-                0, nonce, transaction.data, value_wei=transaction.value_wei, gas=transaction.gas, fees=fees
-            ),
+            attempt=self._attempt(0, nonce, draft),
             items=(),
         )
-        return await self._store_and_send(entry)
+        await self._store_and_send(entry)
+        return None

@@ -21,11 +21,13 @@ from sqlalchemy import text
 from rendezvous.chain import escrow
 from rendezvous.chain.audit import Auditor
 from rendezvous.chain.channels import ChannelFollower
+from rendezvous.chain.compose import chain_task
 from rendezvous.chain.contract import PayerOnChain
 from rendezvous.chain.escrow import TaskState
 from rendezvous.chain.finality import Finality
 from rendezvous.chain.outbox import Outbox, SenderLost
 from rendezvous.chain.view import OutboxRules
+from rendezvous.ledger.models.admin_ops import SetAllowance
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import LeaseRef
 from rendezvous.ledger.settings import LedgerSettings
@@ -51,6 +53,7 @@ from tests.rendezvous.chain.crashing_ledger import CrashingLedger
 from tests.rendezvous.chain.failures import FlakyRpc, Killed
 from tests.rendezvous.chain.fake_chain import CHAIN_ID, CONTRACT, FakeChain, address_of, signer_of
 from tests.rendezvous.chain.holders import Holders
+from tests.rendezvous.chain.market import FAULTS, MISER, MISER_GAS_WEI, Market
 from tests.rendezvous.chain.pay_world import WorldLedger
 from tests.rendezvous.chain.planted import Bug, plant
 from tests.rendezvous.ledger_harness import World, new_task
@@ -122,6 +125,9 @@ class Simulation:
             linger_s=rng.choice((0.0, 1.0, 20.0)),
             foreign_nonce_grace_s=rng.choice((0.0, 30.0)),
             finalized_tag=rng.random() < 0.3,
+            stuck_s=rng.choice((0.0, 30.0)),
+            max_transaction_gas_wei=rng.choice((None, None, 2 * 10**16)),
+            max_daily_gas_wei=rng.choice((None, None, 2 * 10**16)),
         )
         if self.rules.finalized_tag and rng.random() < 0.7:  # otherwise the node has no finalized tag
             self.chain.finality_blocks = rng.randint(2, 12)
@@ -146,6 +152,9 @@ class Simulation:
             PayerOnChain(self.chain, CONTRACT, ROOT, Finality(self.rules), max_blocks=window),
         )
         self.deposits = 0
+        self.market = Market(self)
+        self.miser_tasks: list[TaskId] = []
+        self.world.apply(SetAllowance(owner=MISER, amount_wei=10**6, gas_wei=MISER_GAS_WEI))
         self.tally = Tally(range_size=7, batch_size=10)
 
     def run(self) -> None:
@@ -179,6 +188,7 @@ class Simulation:
             (3 if self.foreign else 0, "foreign"),
             (12 if self.uses_channels else 0, "follow"),
             (8 if self.uses_channels else 0, "redeem"),
+            (sum(weight for weight, _ in FAULTS), "market"),
         ]
 
     async def _run(self) -> None:
@@ -193,6 +203,8 @@ class Simulation:
             self.check_flags_now()
             if step % 8 == 0:
                 self.check_totals()
+        self.check_gas()
+        self.market.calm()
         await self.heal()
         await self.check()
 
@@ -202,18 +214,22 @@ class Simulation:
         amount = min(self.rng.randint(1, 12), self.max_tasks - len(self.tasks))
         if amount > 0:
             ids = [str(UUID(int=self.rng.getrandbits(128))) for _ in range(amount + 1)]
+            is_miser = self.rng.random() < 0.3
+            self.miser_tasks += ids[1:] if is_miser else []
             self.tasks += self.world.submit(
                 *(
                     new_task(
                         id=task,
                         dedupe_key=task,
-                        reward_wei=self.rng.choice(REWARDS),
+                        reward_wei=7 if is_miser else self.rng.choice(REWARDS),
                         expires_in_s=self.rng.choice((600.0, 604_800.0)),
                         max_attempts=2,
                     )
                     for task in ids[1:]
                 ),
                 job=ids[0],
+                owner=MISER if is_miser else "owner",
+                charged=is_miser,
                 settle=Settle.CHANNEL if self.uses_channels and self.rng.random() < 0.6 else Settle.TASK,
             )
 
@@ -240,14 +256,15 @@ class Simulation:
 
     async def do_replay(self) -> None:
         if self.tasks:
-            self.world.replay(*self.rng.sample(self.tasks, min(6, len(self.tasks))))
+            self.world.replay(*self.rng.sample(self.tasks, min(6, len(self.tasks))), owner=None)
 
     async def do_wait(self) -> None:
         self.world.advance(self.rng.choice((1.0, 5.0, 30.0, 100.0)))
 
     async def do_mine(self) -> None:
         for _ in range(self.rng.randint(1, 3)):
-            skip = frozenset(tx_hash for tx_hash in self.chain.pool if self.rng.random() < 0.2)
+            share = 1.0 if self.market.is_congested else 0.2
+            skip = frozenset(tx_hash for tx_hash in self.chain.pool if self.rng.random() < share)
             self.chain.mine(skip=skip)
 
     async def do_reorg(self) -> None:
@@ -270,6 +287,12 @@ class Simulation:
 
     async def do_fees(self) -> None:
         self.chain.base_fee = self.rng.choice((1, 10**9, 5 * 10**9, 30 * 10**9, 200 * 10**9))
+
+    async def do_market(self) -> None:
+        weights, names = zip(*FAULTS, strict=True)
+        (name,) = self.rng.choices(names, weights)
+        self.trace(f"  {name}")
+        getattr(self.market, name)()
 
     async def do_outage(self) -> None:
         self.chain.down = not self.chain.down and self.rng.random() < 0.3
@@ -370,7 +393,10 @@ class Simulation:
             if self.chain.down:
                 raise RpcUnreachable("fake", "gone")
             self.sender = self.new_sender()
-        return (await self.sender.round()).progressed
+        result = await self.sender.round()
+        self.trace(f"  {[condition.message for condition in result.conditions]}")
+        self.market.wait_for_limits(result)
+        return result.progressed
 
     def new_sender(self) -> Outbox:
         """Create the outbox of a new process."""
@@ -415,7 +441,7 @@ class Simulation:
         self.leases.clear()
         unfinished = [task for task in self.tasks if self.world.task(task).status not in TERMINAL]
         if unfinished:
-            self.world.cancel(*unfinished)
+            self.world.cancel(*unfinished, owner=None)
         for _ in range(MAX_RECOVERY_STEPS):
             self.world.advance(60.0)
             await self.rounds()
@@ -468,6 +494,14 @@ class Simulation:
         for item in entry.items:
             if item.kind in (IntentKind.COMPLETE, IntentKind.FAIL):
                 assert state["create", by_number[item.n].key] is IntentState.DONE
+
+    def check_gas(self) -> None:
+        """Assert that gas stayed within its limits, unless the chain or the ledger lost a final transaction."""
+        if self.counts["→ reorged though final"] or self.counts["→ restored"]:
+            return
+        earned = {intent.key for intent in self.intents() if intent.kind is IntentKind.COMPLETE}
+        unearned = [each for each in self.intents() if each.task in self.miser_tasks and each.key not in earned]
+        self.market.check_spending({chain_task(intent) for intent in unearned})
 
     def is_final(self, nonce: int) -> bool:
         return self.world.value(f"SELECT state FROM transactions WHERE nonce = {int(nonce)}") == "final"  # noqa: S608

@@ -225,7 +225,7 @@ async def test_latest_attempt_replaces_cheaper_one_after_reorg(
     await world.rounds()
     (cheap,) = flaky_rpc.sent
     for _ in range(3):
-        await chain.rpc.call("hardhat_setNextBlockBaseFeePerGas", hex(200 * 10**9))
+        await chain.rpc.call("hardhat_setNextBlockBaseFeePerGas", hex(50 * 10**9))
         await chain.mine()
     await world.rounds()
     *_, expensive = flaky_rpc.sent

@@ -16,6 +16,7 @@ from rendezvous.chain.contract import PayerOnChain
 from rendezvous.chain.fees import Fees, first_fees, replacement_fees
 from rendezvous.chain.finality import Finality
 from rendezvous.chain.outbox import Outbox
+from rendezvous.chain.replacement import Offer
 from rendezvous.chain.view import AlertCondition, ChainAlertCode, ChainView, OutboxRules, Receipt
 from rendezvous.money.ops import (
     Attempt,
@@ -132,13 +133,13 @@ class RecordingOutbox(Outbox):
     async def _write(self, *entries: Any) -> bool:
         return self.record(entries[0])
 
-    async def _send(self, nonce: int, attempt: Attempt) -> bool:
-        return self.record(Send(nonce, attempt))
+    async def _send(self, nonce: int, attempt: Attempt) -> None:
+        self.record(Send(nonce, attempt))
 
-    async def _bump(self, transaction: Transaction, fees: Fees) -> bool:
-        return self.record(Bump(transaction, fees))
+    async def _plan_again(self, transaction: Transaction, offer: Offer, *, is_unminable: bool) -> None:
+        self.record(Bump(transaction, Fees(max_fee_wei=offer.max_fee_wei, tip_wei=offer.tip_wei)))
 
-    async def _fill(self, nonce: int, fees: Fees) -> bool:
+    async def _fill(self, nonce: int, offer: Offer) -> bool:
         return self.record(Fill(nonce))
 
     async def _record_revert(self, transaction: Transaction) -> bool:
@@ -147,7 +148,7 @@ class RecordingOutbox(Outbox):
     async def _record_foreign(self, transaction: Transaction, *, final: bool) -> bool:
         return self.record(RecordForeign(transaction, final))
 
-    async def _sign(self, intents: tuple[Intent, ...], fees: Fees) -> bool:
+    async def _sign(self, intents: tuple[Intent, ...], offer: Offer) -> bool:
         return self.record(Sign(intents))
 
     @property

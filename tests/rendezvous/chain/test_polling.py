@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import AsyncIterator
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import attrs
@@ -18,7 +19,9 @@ from rendezvous.ledger.settings import LedgerSettings
 from swarm.errors import ConfigurationError, RpcError
 from swarm.model import Settle
 from tests.rendezvous.chain.fake_chain import BLOCK_S, CHAIN_ID, CONTRACT, Block, FakeChain, signer_of
+from tests.rendezvous.chain.pay_world import ALICE, REWARD, WorldLedger
 from tests.rendezvous.chain.test_reconciler import ROOT, run_one, submit_one
+from tests.rendezvous.ledger_harness import World
 
 FINALITY_BLOCKS = 3
 
@@ -102,6 +105,30 @@ async def test_new_work_is_sent_at_once_and_polled_sparingly(root: Root) -> None
 
     await root.run((FINALITY_BLOCKS + 2) * BLOCK_S)
     assert await root.is_on_chain(task)
+
+
+@pytest.mark.long
+async def test_paying_one_task_a_second_takes_at_most_300_calls_a_minute(tmp_path: Path) -> None:
+    world = World(tmp_path / "l.sqlite", LedgerSettings(host_rate_per_s=0, payer=ROOT))
+    chain = MeteredChain(random.Random(1))
+    chain.give(ROOT, 10**21)
+    ledger = WorldLedger(world)
+    ledger.cluster = SimpleNamespace(holds=lambda _role: True, exclusive=True)
+    settings = ChainSettings(url="http://127.0.0.1:1", contract=CONTRACT, holder="root")
+    reconciler = Reconciler(ledger, chain, signer_of("root"), settings, chain_id=CHAIN_ID, clock=ledger.now)
+    calls = []
+    for second in range(240):
+        world.submit_one(reward_wei=REWARD)
+        await reconciler.sweep(force=False)
+        world.complete(ALICE, *world.claim(ALICE))
+        await reconciler.sweep(force=False)
+        if second % 2:
+            chain.mine(seconds=2)
+        world.now += 1
+        calls.append(chain.calls)
+    world.close()
+    assert calls[-1] - calls[-121] <= 2 * 300
+    assert chain.ether(ALICE.address) >= 150 * REWARD
 
 
 async def test_idle_root_notices_a_reorg_of_a_final_transaction(root: Root) -> None:

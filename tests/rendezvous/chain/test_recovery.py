@@ -12,7 +12,7 @@ from eth_account import Account
 from rendezvous.chain.view import ChainAlertCode
 from rendezvous.cli import run
 from tests.rendezvous.chain.hardhat import Chain, Hardhat
-from tests.rendezvous.chain.pay_world import REWARD, PayWorld, assert_reconciled
+from tests.rendezvous.chain.pay_world import ALICE, REWARD, PayWorld, assert_reconciled
 from tests.rendezvous.chain.test_edges import send_foreign
 from tests.rendezvous.ledger_harness import new_task
 
@@ -62,7 +62,7 @@ async def test_unaffordable_funding_does_not_block_payments(chain: Chain, world:
     await chain.rpc.call("hardhat_setBalance", chain.signer.address, hex(10**17))
     unaffordable = world.submit_one(reward_wei=10**20)  # queued ahead of the payment
     await world.rounds()
-    (first, _second) = (world.claim_one(), world.claim_one())
+    (first,) = world.claim(ALICE, want=2)  # the unfunded task is not offered
     assert first.task == paid
     world.complete_one(first)
     await world.run_until_final()

@@ -1,0 +1,370 @@
+"""Tips, gas limits, rejected transactions and short wallets, with the default rules."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Iterator
+from pathlib import Path
+
+import attrs
+import pytest
+
+from rendezvous.chain.view import ChainAlertCode, OutboxRules
+from rendezvous.ledger.models.admin_ops import SetAllowance
+from rendezvous.money import reader
+from rendezvous.money.gas import DAY_S, read_job_hold
+from rendezvous.money.ops import IntentKind, IntentState
+from swarm.content.cid import raw_cid
+from swarm.model import Settle, Status
+from tests.rendezvous.chain.evm import Transaction
+from tests.rendezvous.chain.failures import FlakyRpc
+from tests.rendezvous.chain.fake_chain import CHAIN_ID, CONTRACT, TIP, FakeChain, address_of, signer_of
+from tests.rendezvous.chain.pay_world import ALICE, REWARD, PayWorld, assert_reconciled
+from tests.rendezvous.ledger_harness import NOOP, new_task
+
+ROOT = address_of("root")
+GWEI = 10**9
+ETHER = 10**18
+
+
+class Root:
+    """A root on an in-memory chain, with a manual clock."""
+
+    def __init__(self, directory: Path) -> None:
+        self.chain = FakeChain(random.Random(1))
+        self.chain.give(ROOT, 100 * ETHER)
+        self.node = FlakyRpc(self.chain)
+        rules = OutboxRules(finality_blocks=1)
+        self.world = PayWorld(
+            directory / "l.sqlite", self.node, signer_of("root"), CONTRACT, chain_id=CHAIN_ID, rules=rules
+        )
+
+    def configure(self, **rules) -> None:
+        """Restart with other rules."""
+        self.world.rules = attrs.evolve(self.world.rules, **rules)
+        self.world.sender = None
+
+    def submit(self, count: int, reward_wei: int = REWARD, **op) -> list[str]:
+        return self.world.submit(*(new_task(reward_wei=reward_wei) for _ in range(count)), **op)
+
+    def work(self) -> int:
+        """Complete every task that is offered, and return their number."""
+        done = 0
+        while leases := self.world.claim(ALICE, want=8):
+            for lease in leases:
+                assert self.world.complete(ALICE, lease, cid=raw_cid(lease.task.encode())) is Status.COMPLETED
+            done += len(leases)
+        return done
+
+    async def run(self, blocks: int, *, block_s: float = 12.0, includes: bool = True) -> None:
+        for _ in range(blocks):
+            await self.world.rounds()
+            self.chain.mine(skip=frozenset(() if includes else self.chain.pool))
+            self.world.advance(block_s)
+        await self.world.rounds()
+
+    def set_wallet(self, wei: int) -> None:
+        self.chain.give(ROOT, wei - self.chain.ether(ROOT))
+
+    @property
+    def versions(self) -> list[Transaction]:
+        return [Transaction.read(bytes.fromhex(raw[2:])) for raw in dict.fromkeys(self.node.sent)]
+
+    @property
+    def gas_wei(self) -> int:
+        receipts = [receipt for block in self.chain.blocks for receipt in block.receipts.values()]
+        return sum(int(each["gasUsed"], 16) * int(each["effectiveGasPrice"], 16) for each in receipts)
+
+    def count_done(self, kind: IntentKind) -> int:
+        return sum((intent.kind, intent.state) == (kind, IntentState.DONE) for intent in self.world.intents())
+
+    def explain(self, task: str) -> str:
+        """Return the reason that ``swarm why`` gives, which the job's status must show too."""
+        world = self.world
+        ((_, refusal),) = world.reader.refusals(task, [(ALICE, NOOP)], now=world.now)
+        hold = read_job_hold(world.reader, world.task(task).job)
+        assert refusal.message == f"{hold.message}; {hold.hint}"
+        return refusal.message
+
+
+@pytest.fixture
+def root(tmp_path: Path) -> Iterator[Root]:
+    instance = Root(tmp_path)
+    yield instance
+    instance.world.close()
+
+
+# ── tips ──────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+async def test_waiting_is_measured_in_seconds(root: Root) -> None:
+    root.submit(1)
+    await root.run(40, block_s=0.2, includes=False)
+    assert len(root.versions) == 1
+
+
+async def test_long_delay_at_most_doubles_the_tip_and_leaves_room_for_a_higher_base_fee(root: Root) -> None:
+    root.submit(2)
+    await root.run(60, includes=False)
+    assert 1.7 * TIP < root.versions[-1].tip <= 2 * TIP
+    (condition,) = root.world.conditions
+    assert "has not been mined for 720 s" in condition.message
+    assert "--max-fee" not in condition.hint
+
+    root.chain.base_fee = 20 * GWEI
+    await root.run(3)
+    assert root.count_done(IntentKind.CREATE) == 2
+    assert root.versions[-1].tip <= 3 * TIP
+
+
+async def test_tip_that_the_node_once_required_is_not_offered_for_later_transactions(root: Root) -> None:
+    root.chain.min_tip, root.chain.min_tip_message = 20 * GWEI, f"underpriced: minimum needed {20 * GWEI}"
+    root.submit(1)
+    await root.run(2)
+    root.chain.min_tip = 0
+    root.work()
+    await root.run(4)
+    assert [version.tip for version in root.versions] == [TIP, 20 * GWEI, TIP]
+
+
+async def test_lost_transaction_is_outbid_by_at_most_one_step(root: Root) -> None:
+    await root.world.claim_key()
+    lost = {"type": 2, "chainId": CHAIN_ID, "nonce": 0, "to": ROOT, "data": "0x", "value": 0, "gas": 21_000}
+    signed = signer_of("root").sign_transaction(lost | {"maxFeePerGas": 7 * GWEI, "maxPriorityFeePerGas": 3 * TIP})
+    root.chain.send("0x" + signed.raw.hex())
+    root.submit(1)
+    await root.run(20, includes=False)
+    (pooled,) = root.chain.pool.values()
+    assert 3 * TIP < pooled.tip <= 3 * TIP * 9 // 8
+
+
+# ── rejections ────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+async def test_transaction_above_the_fee_cap_is_signed_again_when_fees_fall(root: Root) -> None:
+    root.chain.base_fee, root.chain.fee_cap = 20 * GWEI, 10**15
+    root.submit(4)
+    await root.world.rounds()
+    assert root.world.condition_codes == {ChainAlertCode.CHAIN_REFUSES}
+    root.chain.base_fee = GWEI // 200
+    await root.run(2)
+    first, second = root.versions
+    assert (first.nonce, second.nonce) == (0, 0)
+    assert second.max_fee < first.max_fee
+    assert root.count_done(IntentKind.CREATE) == 4
+
+
+@pytest.mark.parametrize("change", [{"base_fee": 3 * GWEI}, {"data_gas": 500_000}, {"block_gas": 200_000}])
+async def test_transaction_is_planned_again_if_the_chain_changes_after_signing(root: Root, change) -> None:
+    root.chain.has_pool, root.chain.refusal = False, "too many requests"
+    root.submit(6)
+    await root.world.rounds()
+    root.chain.refusal = None
+    for name, value in change.items():
+        setattr(root.chain, name, value)
+    root.work()
+    await root.run(20)
+    assert [version.nonce for version in root.versions[:2]] == [0, 0]
+    assert root.chain.ether(ALICE.address) == 6 * REWARD
+    await assert_reconciled(root.world)
+
+
+@pytest.mark.parametrize(("mined", "funded"), [(0, 8), (1, 4)])
+async def test_either_version_may_be_mined_and_left_out_items_wait_for_finality(root: Root, mined, funded) -> None:
+    root.configure(finality_blocks=4)
+    root.chain.refusal = "oversized data"
+    root.submit(8)
+    await root.run(3)
+    assert len(root.versions) == 2
+    root.chain.refusal = None
+    root.chain.send("0x" + root.versions[mined].raw.hex())
+    root.chain.mine()
+
+    await root.run(3)
+    assert {version.nonce for version in root.versions} == {0}
+    await root.run(1)
+    assert root.count_done(IntentKind.CREATE) == funded
+
+    root.work()
+    await root.run(20)
+    assert root.chain.ether(ALICE.address) == 8 * REWARD
+    await assert_reconciled(root.world)
+
+
+async def test_batch_that_does_not_fit_a_block_is_halved(root: Root) -> None:
+    root.chain.block_gas = 400_000
+    root.submit(20)
+    await root.run(6)
+    assert root.count_done(IntentKind.CREATE) == 20
+    assert root.world.condition_codes == set()
+
+
+async def test_unaffordable_transaction_gives_up_its_nonce_so_that_rewards_are_paid(root: Root) -> None:
+    root.submit(1, ETHER)
+    await root.world.rounds()
+    root.set_wallet(ETHER // 2)
+    root.submit(1)
+    root.work()
+    await root.run(15)
+    assert root.chain.ether(ALICE.address) == REWARD
+    assert root.world.condition_codes == {ChainAlertCode.WALLET_EMPTY}
+
+
+# ── short wallets ─────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+async def test_short_wallet_funds_and_pays_what_fits_and_holds_the_rest(root: Root) -> None:
+    root.set_wallet(24 * REWARD)
+    tasks = root.submit(40)
+    await root.world.rounds()
+    funded = root.work()
+    assert 20 <= funded < 24
+    await root.run(12)
+    funded += root.work()  # with the gas that the payments left
+    await root.run(6)
+    assert root.work() == 0
+    assert root.chain.ether(ALICE.address) == funded * REWARD
+    assert "the root's wallet has too little ether" in root.explain(tasks[-1])
+    assert [(each.code, each.urgent) for each in root.world.conditions] == [(ChainAlertCode.WALLET_EMPTY, True)]
+    root.submit(1, 0)
+    assert root.work() == 1
+
+    root.set_wallet(ETHER)
+    await root.run(1)
+    assert root.work() == 40 - funded
+    await root.run(8)
+    assert root.chain.ether(ALICE.address) == 40 * REWARD
+    await assert_reconciled(root.world)
+
+
+async def test_short_wallet_funds_part_of_a_channel(root: Root) -> None:
+    root.set_wallet(6 * REWARD)
+    root.submit(10, settle=Settle.CHANNEL)
+    root.work()
+    await root.run(3)
+    assert root.chain.channel(ROOT, ALICE.address).locked_wei == 5 * REWARD
+
+
+async def test_held_fundings_do_not_hide_payments(root: Root, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(reader, "MAX_INTENTS", 5)
+    root.set_wallet(4 * REWARD)
+    root.submit(20)
+    await root.run(3)
+    done = root.work()
+    await root.run(6)
+    assert root.chain.ether(ALICE.address) == done * REWARD > 0
+
+
+# ── the operator's limits ─────────────────────────────────────────────────────────────────────────────────────────
+
+
+async def test_expensive_moment_pauses_small_rewards_but_not_large_ones(root: Root) -> None:
+    root.chain.base_fee = 90 * GWEI
+    *_, small = root.submit(20, 250 * GWEI)
+    await root.run(1)
+    (condition,) = root.world.conditions
+    assert (condition.code, condition.urgent) == (ChainAlertCode.GAS_LIMIT, True)
+    assert "--max-gas-per-transaction" in condition.hint
+    assert "limit of 0.05eth per transaction" in root.explain(small)
+    assert root.versions == []
+
+    root.submit(60, 10 * REWARD)
+    await root.run(3)
+    assert root.gas_wei > ETHER // 10
+    assert root.work() == 60
+
+    root.chain.base_fee = GWEI
+    await root.run(4)
+    assert root.work() == 20
+    await root.run(8)
+    await assert_reconciled(root.world)
+
+
+async def test_batches_are_split_to_fit_a_limit_that_the_operator_sets(root: Root) -> None:
+    limit_wei = 4 * 10**14
+    root.configure(max_transaction_gas_wei=limit_wei)
+    root.submit(20)
+    await root.run(6)
+    assert root.count_done(IntentKind.CREATE) == 20
+    assert max(version.gas * version.max_fee for version in root.versions) <= limit_wei
+
+
+async def test_daily_limit_applies_to_all_gas_and_survives_a_restart(root: Root) -> None:
+    limit_wei = 6 * 10**14
+    root.configure(max_daily_gas_wei=limit_wei)
+    for _ in range(10):
+        root.submit(2)
+        await root.run(3)
+        root.configure()
+    await root.world.rounds()
+    assert limit_wei // 2 < root.gas_wei <= limit_wei
+    assert "limit of 0.0006eth per day" in root.world.conditions[0].message
+
+    root.world.advance(DAY_S)
+    await root.run(3)
+    assert root.count_done(IntentKind.CREATE) == 20
+
+
+# ── requesters' limits ────────────────────────────────────────────────────────────────────────────────────────────
+
+GAS_WEI = 2 * 10**15
+
+
+@pytest.fixture
+def alice(root: Root) -> dict:
+    """Return the arguments for submitting as a requester with a tiny allowance."""
+    root.world.apply(SetAllowance(owner="alice", amount_wei=1000, gas_wei=GAS_WEI))
+    return {"owner": "alice", "charged": True}
+
+
+async def test_submitting_and_cancelling_cannot_exceed_the_requesters_gas(root: Root, alice) -> None:
+    for _ in range(5):
+        tasks = root.submit(20, 1, **alice)
+        await root.run(4)
+        root.world.cancel(*tasks, owner="alice")
+        await root.run(4)
+    assert GAS_WEI // 2 < root.gas_wei <= GAS_WEI
+
+    (task,) = root.submit(1, 1, **alice)
+    await root.run(1)
+    assert "alice's limit of 0.002eth a day" in root.explain(task)
+    assert root.world.condition_codes == set()
+    root.submit(3, 1, owner="operator")
+    assert root.work() == 3
+
+    root.world.apply(SetAllowance(owner="alice", amount_wei=0, relative=True, gas_wei=2 * GAS_WEI))
+    await root.run(1)
+    assert root.work() == 1
+
+
+@pytest.mark.parametrize("settle", list(Settle))
+async def test_earned_rewards_are_paid_beyond_the_requesters_gas(root: Root, alice, settle) -> None:
+    root.world.apply(SetAllowance(owner="alice", amount_wei=1000, gas_wei=1))
+    root.submit(3, 7, settle=settle, **alice)
+    assert root.work() == 3
+    await root.run(8)
+    assert root.chain.ether(ALICE.address) + root.chain.channel(ROOT, ALICE.address).locked_wei == 21
+
+    (task,) = root.submit(1, 7, settle=settle, **alice)
+    assert root.work() == 0
+    assert "swarm-root keys allowance alice --gas" in root.explain(task)
+
+
+async def test_requesters_job_continues_the_next_day(root: Root, alice) -> None:
+    root.submit(50, 1, **alice)
+    done = []
+    for _day in range(2):
+        await root.run(12)
+        done.append(root.work())
+        await root.run(8)
+        assert root.gas_wei <= len(done) * GAS_WEI
+        root.world.advance(DAY_S)
+    assert done[0] > 25
+    assert sum(done) == root.chain.ether(ALICE.address) == 50
+
+
+async def test_allowance_above_the_fixed_amount_is_the_limit(root: Root, alice) -> None:
+    root.world.apply(SetAllowance(owner="alice", amount_wei=ETHER, gas_wei=1))
+    root.submit(5, 1, **alice)
+    await root.run(2)
+    assert root.count_done(IntentKind.CREATE) == 5
