@@ -102,6 +102,9 @@ def _check_sections(snapshot: Snapshot, reader: LedgerReader) -> None:
         "intents": reader.intents(payer),
         "channels": reader.channels(payer),
     }
+    if "transactions" in snapshot.sections:  # recorded since format 4
+        backlog = reader.book(payer, now=at)
+        now["transactions"] = backlog and backlog.transactions
     for name, actual in now.items():
         assert without_new_fields(to_json(actual), snapshot.sections[name]) == snapshot.sections[name], name
     jobs = {job.id: job for job in reader.jobs(limit=1_000).items}

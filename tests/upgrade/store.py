@@ -44,6 +44,7 @@ from rendezvous.ledger.money_ops import (
     Item,
     Mined,
     Record,
+    Replaced,
     SeeChannels,
     Sender,
     Sent,
@@ -99,6 +100,7 @@ SHARES: Final = {
     "paid": 0.02,
     "owed": 0.02,
     "refunded": 0.01,
+    "unmined": 0.01,
     "unfunded": 0.01,
     "vouchers": 0.04,
 }
@@ -280,8 +282,8 @@ class Store:
             )
             await self._poll(worker, failed=failed)
 
-    async def settle(self, *, buried: bool = False) -> None:
-        """Record the queued intents as mined and final, without a chain."""
+    async def settle(self, *, buried: bool = False, unmined: bool = False) -> None:
+        """Record the queued intents as mined and final, without a chain. ``unmined`` leaves two attempts pending."""
         claim = ClaimSender(
             address=PAYER,
             holder="root",
@@ -314,6 +316,9 @@ class Store:
             entries: list[Any] = [signed, Sent(nonce=nonce), mined, Finalized(nonce=nonce, ok=True)]
             if buried:
                 entries.append(Buried(nonce=nonce, number=nonce + 2, block_hash=digest))
+            if unmined:
+                replacement = Attempt(number=1, hash=f"0xf{nonce:063x}", raw=b"replacement", max_fee_wei=4, tip_wei=2)
+                entries = [signed, Sent(nonce=nonce), Replaced(nonce=nonce, block=nonce + 1, attempt=replacement)]
             written = await self._ledger.call(Record(address=PAYER, epoch=sender.epoch, entries=tuple(entries)))
             assert isinstance(written, tuple), written
             assert all(written), written
@@ -362,6 +367,7 @@ class Store:
         yield {"allowances": [await read(lambda reader, of=owner: reader.allowance(of)) for owner in ("alice", "bob")]}
         yield {"sender": await read(lambda reader: reader.sender(PAYER))}
         yield {"intents": await read(lambda reader: reader.intents(PAYER))}
+        yield {"transactions": (await read(lambda reader: reader.book(PAYER, now=self._clock()))).transactions}
         yield {"channels": await read(lambda reader: reader.channels(PAYER))}
         moves: dict[str, list[str]] = {}
         after = 0
@@ -445,6 +451,8 @@ def _steps(builder: Store, counts: dict[str, int]) -> Iterator[Any]:
     yield builder.submit(announce("delayed"), name="delayed", not_before_s=LONG_S / 2)
     yield builder.submit(announce("funded"), name="funded", paid=Settle.TASK)
     yield builder.settle()
+    yield builder.submit(announce("unmined"), name="unmined", paid=Settle.TASK)
+    yield builder.settle(unmined=True)
     yield builder.submit(announce("unfunded"), name="unfunded", paid=Settle.TASK)
     yield builder.submit(announce("pending"), name="pending")
     yield _paused(builder, announce("paused"))

@@ -1,9 +1,10 @@
 """Record a user's home directory with a finished crawl, a paused crawl and a schedule.
 
-    PYTHONPATH=CHECKOUT python store_crawls.py HOME [--ledger URL] [--rpc URL]
+    PYTHONPATH=CHECKOUT python store_crawls.py HOME [--ledger URL] [--rpc URL] [--exports]
 
 ``scripts/dev/old_data`` runs this with an older release's code. Without --ledger, the crawls run in the local swarm.
 --rpc names a Hardhat node and needs format 3: it adds a rendered job and paid jobs, and the paused crawl logs in.
+--exports needs format 4 and --rpc: it adds a job archive, a Markdown folder and a transaction that is not mined.
 ``HOME/responses.json`` holds that release's API responses. The tests import the site and the commands from here.
 """
 
@@ -22,7 +23,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 from urllib.parse import parse_qsl
 
 import httpx
@@ -39,6 +40,7 @@ LOGIN_CRAWL: Final = (
     *(*_CRAWL, "--login", f"{SITE}/login"),
     *(f"--login-field={name}={value}" for name, value in CREDENTIALS.items()),
 )
+MARKDOWN_CRAWL: Final = ("crawl", f"{SITE}/", "--markdown", "--cookie", COOKIE, "--exclude", "/more")
 LOGIN_FORM: Final = "<title>Log in</title><form method=post><input name=user><input type=password name=password></form>"
 APP: Final = "<h1>Loading</h1><script>document.querySelector('h1').textContent = 'Rooibos'</script>"
 REWARD_WEI: Final = 10**15
@@ -160,7 +162,31 @@ def _start_root(home: Path, *options: str) -> Iterator[httpx.Client]:
             yield api
 
 
-def _run_rendered_and_paid_jobs(home: Path, rpc: str, *ledger_options: str) -> None:
+def _call_node(rpc: str, method: str, *params: object) -> Any:
+    return httpx.post(rpc, json={"jsonrpc": "2.0", "id": 1, "method": method, "params": params}).json()["result"]
+
+
+def _export_jobs(home: Path, api: httpx.Client) -> None:
+    """Write ``job.car`` and ``docs/``."""
+    [job] = [job for job in api.get("/v1/jobs").json()["data"]["items"] if job["name"] == "paid-by-task"]
+    subprocess.run(["swarm", "results", job["id"], "-o", str(home / "job.car")], check=True)
+    subprocess.run(["swarm", *MARKDOWN_CRAWL, "-o", f"{home}/docs/"], check=True)
+
+
+def _leave_funding_unmined(home: Path, rpc: str) -> None:
+    """Submit a paid job while mining is stopped, and save the node's copy of the transaction in ``unmined.json``."""
+
+    def list_pending() -> list[dict[str, str]]:
+        return _call_node(rpc, "eth_getBlockByNumber", "pending", True)["transactions"]
+
+    _call_node(rpc, "evm_setAutomine", False)
+    submit = ["swarm", "submit", f"{SITE}/tea/assam", *FIELDS, "--reward", f"{REWARD_WEI}wei", "--name", "unmined"]
+    subprocess.run(submit, check=True)
+    _wait_for(lambda: bool(list_pending()))
+    (home / "unmined.json").write_text(json.dumps(list_pending()))
+
+
+def _run_rendered_and_paid_jobs(home: Path, rpc: str, *ledger_options: str, exports: bool) -> None:
     """Run a rendered job, a job that is paid per task, and one whose voucher is not redeemed."""
 
     def list_paid_tasks() -> list[dict[str, object]]:
@@ -177,8 +203,7 @@ def _run_rendered_and_paid_jobs(home: Path, rpc: str, *ledger_options: str) -> N
     wallet = ("--passphrase-file", str(passphrase))
     subprocess.run(["swarm-root", "wallet", "new", *wallet], check=True)
     payer = "0x" + json.loads((home / ROOT_DATA / "wallet.json").read_text())["address"]
-    funding = {"jsonrpc": "2.0", "id": 1, "method": "hardhat_setBalance", "params": [payer, hex(10**20)]}
-    httpx.post(rpc, json=funding).raise_for_status()
+    _call_node(rpc, "hardhat_setBalance", payer, hex(10**20))
     subprocess.run(["swarm-root", "contract", "deploy", "--rpc", rpc, "--yes", *wallet, *ledger_options], check=True)
     with (
         _start_root(home, "--rpc", rpc, "--rpc-interval", "1s", *wallet, *ledger_options) as api,
@@ -195,6 +220,9 @@ def _run_rendered_and_paid_jobs(home: Path, rpc: str, *ledger_options: str) -> N
         _wait_for(is_settled)
         for task in list_paid_tasks():  # the payer signs a receipt when it is first requested
             api.get(f"/v1/tasks/{task['id']}/receipt").raise_for_status()
+        if exports:
+            _export_jobs(home, api)
+            _leave_funding_unmined(home, rpc)
     _delete_machine_files(home)
 
 
@@ -223,7 +251,7 @@ def _delete_machine_files(home: Path) -> None:
             file.unlink()
 
 
-def record(home: Path, ledger: str | None, rpc: str | None) -> None:
+def record(home: Path, ledger: str | None, rpc: str | None, exports: bool) -> None:
     """Run the commands, then delete the files that describe this machine."""
     paused = LOGIN_CRAWL if rpc else PAUSED_CRAWL
     ledger_options = ("--ledger", ledger) if ledger else ()
@@ -234,7 +262,7 @@ def record(home: Path, ledger: str | None, rpc: str | None) -> None:
         os.environ.update(home_environment(home), SWARM_ROOT_DATA=str(home / ROOT_DATA), SWARM_NAME="alice")
         home.mkdir()
         if rpc is not None:
-            _run_rendered_and_paid_jobs(home, rpc, *ledger_options)
+            _run_rendered_and_paid_jobs(home, rpc, *ledger_options, exports=exports)
         if ledger is None:
             _run_crawls(home, paused, *LOCAL_OPTIONS)
         with _start_root(home, *ledger_options) as api:
@@ -251,4 +279,5 @@ if __name__ == "__main__":
     parser.add_argument("home", type=Path)
     parser.add_argument("--ledger")
     parser.add_argument("--rpc")
+    parser.add_argument("--exports", action="store_true")
     record(**vars(parser.parse_args()))

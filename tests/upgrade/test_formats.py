@@ -1,4 +1,4 @@
-"""Data stored in formats 2 and 3 opens whole, and its paused crawls resume."""
+"""Data stored in formats 2 to 4 opens whole, and its paused crawls resume."""
 
 from __future__ import annotations
 
@@ -15,17 +15,20 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from eth_hash.auto import keccak
 
 from rendezvous.ledger.backup import restore
 from rendezvous.ledger.db.engine import open_engine
 from rendezvous.ledger.db.migrate import migrate
+from rendezvous.ledger.reader import LedgerReader
+from rendezvous.money.ops import IntentKind, TxState
 from tests.acceptance.harness import Root, Scene, until
 from tests.preloaded import run
 from tests.upgrade import store_crawls as recorded
 from tests.upgrade.snapshot import Snapshot, check, without_new_fields
 
 HERE = Path(__file__).parent
-PAUSED_CRAWLS = {"format_2": recorded.PAUSED_CRAWL, "format_3": recorded.LOGIN_CRAWL}
+PAUSED_CRAWLS = {"format_2": recorded.PAUSED_CRAWL, "format_3": recorded.LOGIN_CRAWL, "format_4": recorded.LOGIN_CRAWL}
 
 
 @pytest.fixture(params=PAUSED_CRAWLS)
@@ -83,7 +86,10 @@ def _check_resume(scene: Scene, home: Path, shop: recorded.Shop, release: str, *
     titles = [row["title"] for row in csv.DictReader(output.read_text().splitlines())]
     assert sorted(titles) == [*recorded.BEFORE_PAUSE, *recorded.AFTER_PAUSE]
     requests = [path for path in shop.requests if path != "/robots.txt"]
-    assert set(requests) - {"/login"} == {"/more", *(f"/tea/{name}" for name in recorded.AFTER_PAUSE)}
+    expected = {"/more", *(f"/tea/{name}" for name in recorded.AFTER_PAUSE)}
+    if release == "format_4":  # its jobs verify each new login on the start page
+        expected.add("/")
+    assert set(requests) - {"/login"} == expected
     # The stored session opens the first page. If it then expires, the stored password renews it.
     assert (requests[0], requests.count("/more"), shop.logins) == ("/more", 1, 1 if shop.expire else 0)
     assert not resume_file.exists()
@@ -144,17 +150,17 @@ def test_crawls_survive_and_resume_on_postgresql(
 
 
 @pytest.fixture(params=["sqlite", "postgresql"])
-def format_3_home(request: pytest.FixtureRequest, scene: Scene) -> Path:
-    return _unpack("format_3.crawls.tar.xz", scene.directory) / request.param
+def home(request: pytest.FixtureRequest, release: str, scene: Scene) -> Path:
+    return _unpack(f"{release}.crawls.tar.xz", scene.directory) / request.param
 
 
 @pytest.fixture
-def root(request: pytest.FixtureRequest, scene: Scene, format_3_home: Path, monkeypatch: pytest.MonkeyPatch) -> Root:
-    if format_3_home.name == "postgresql":
+def root(request: pytest.FixtureRequest, scene: Scene, home: Path, monkeypatch: pytest.MonkeyPatch) -> Root:
+    if home.name == "postgresql":
         database = request.getfixturevalue("postgres_database")
-        _restore(format_3_home / "ledger.pgdump", database)
+        _restore(home / "ledger.pgdump", database)
         monkeypatch.setenv("SWARM_ROOT_LEDGER", database)
-    return _start_root(scene, format_3_home)
+    return _start_root(scene, home)
 
 
 def _read_json_lines(scene: Scene, *arguments: str) -> list[dict[str, Any]]:
@@ -166,6 +172,7 @@ def _find_job(scene: Scene, name: str) -> dict[str, Any]:
     return job
 
 
+@pytest.mark.parametrize("release", ["format_3", pytest.param("format_4", marks=pytest.mark.long)])
 @pytest.mark.usefixtures("root")
 def test_a_rendered_job_keeps_its_rows_dom_and_response(scene: Scene) -> None:
     job, archive = _find_job(scene, "rendered")["id"], scene.directory / "app.warc"
@@ -178,8 +185,9 @@ def test_a_rendered_job_keeps_its_rows_dom_and_response(scene: Scene) -> None:
     assert "<h1>Rooibos</h1>" in dom
 
 
-def test_paid_jobs_keep_their_payments_receipts_and_vouchers(scene: Scene, root: Root, format_3_home: Path) -> None:
-    worker_data, receipts = format_3_home / "data/task-swarm/worker", scene.directory / "receipts.jsonl"
+@pytest.mark.parametrize("release", ["format_3", "format_4"])
+def test_paid_jobs_keep_their_payments_receipts_and_vouchers(scene: Scene, root: Root, home: Path) -> None:
+    worker_data, receipts = home / "data/task-swarm/worker", scene.directory / "receipts.jsonl"
     worker = json.loads((worker_data / "eth.key").read_text())["address"]
     payer = json.loads((root.data / "contract.json").read_text())["payer"]
     for name, titles, is_paid in (
@@ -206,3 +214,61 @@ def test_paid_jobs_keep_their_payments_receipts_and_vouchers(scene: Scene, root:
     )
     [voucher] = json.loads(run("swarm-worker", "redeem", "--show", "--data", str(worker_data)).stdout)
     assert (voucher["requester"], voucher["worker"], voucher["cumulative_wei"]) == (payer, worker, earned)
+
+
+@pytest.mark.parametrize("release", ["format_4"])
+def test_a_transaction_that_is_not_mined_keeps_its_nonce_signature_and_items(
+    home: Path, request: pytest.FixtureRequest
+) -> None:
+    ledger = str(home / recorded.ROOT_DATA / "ledger.sqlite")
+    if home.name == "postgresql":
+        ledger = request.getfixturevalue("postgres_database")
+        _restore(home / "ledger.pgdump", ledger)
+    [pending] = json.loads((home / "unmined.json").read_text())
+    payer = json.loads((home / recorded.ROOT_DATA / "contract.json").read_text())["payer"]
+    engine = open_engine(ledger)
+    migrate(engine)
+
+    backlog = LedgerReader(engine).book(payer, now=0)
+
+    engine.dispose()
+    assert backlog is not None
+    [transaction] = [one for one in backlog.transactions if one.state in (TxState.SIGNED, TxState.SENT)]
+    assert transaction.nonce == int(pending["nonce"], 16) == backlog.sender.next_nonce - 1
+    assert f"0x{transaction.data.hex()}" == pending["input"]
+    assert [f"0x{keccak(attempt.raw).hex()}" for attempt in transaction.attempts] == [pending["hash"]]
+    assert [(item.kind, item.amount_wei) for item in transaction.intents] == [(IntentKind.CREATE, recorded.REWARD_WEI)]
+
+
+def test_a_job_archive_keeps_its_rows_pages_and_signature(scene: Scene) -> None:
+    home = _unpack("format_4.crawls.tar.xz", scene.directory) / "sqlite"
+    archive = str(home / "job.car")
+    signer = _start_root(scene, home).join_link.rpartition(".")[2]
+
+    assert [row["title"] for row in _read_json_lines(scene, "results", archive)] == list(recorded.BEFORE_PAUSE)
+    names = [row["name"] for row in _read_json_lines(scene, "parse", archive, "-e", "name=h1::text")]
+    assert names == list(recorded.BEFORE_PAUSE)
+    worker = json.loads((home / "data/task-swarm/worker/eth.key").read_text())["address"]
+    assert worker in scene.swarm("verify", archive, "--signer", signer)
+
+
+@pytest.mark.long
+@pytest.mark.xdist_group("recorded-shop")
+@pytest.mark.parametrize("release", ["format_4"])
+@pytest.mark.usefixtures("shop")
+def test_a_repeated_crawl_updates_a_markdown_folder(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
+    home = _unpack("format_4.crawls.tar.xz", scene.directory) / "sqlite"
+    folder = home / "docs"
+    before = {file.name: file.read_text() for file in folder.glob("tea/*")}
+    assert before.keys() == {f"{name}.md" for name in recorded.BEFORE_PAUSE}
+    monkeypatch.setitem(recorded.LINKS, "/", ["/tea/assam", "/tea/ceylon", "/tea/matcha"])
+    env = {**recorded.home_environment(scene.directory), "SWARM_PROFILE": str(scene.directory / "profile.json")}
+
+    result = run("swarm", *recorded.MARKDOWN_CRAWL, *recorded.LOCAL_OPTIONS, "-o", f"{folder}/", env=env)
+
+    assert result.returncode == 0, result.stderr
+    assert {file.name: file.read_text() for file in folder.glob("tea/*")} == {
+        "assam.md": before["assam.md"],
+        "ceylon.md": before["ceylon.md"],
+        "matcha.md": before["assam.md"].replace("assam", "matcha"),
+    }
