@@ -23,6 +23,7 @@ from swarm.formatting.counts import number_of
 if TYPE_CHECKING:
     from swarm.crawler.outputs.target import Target
     from swarm.crawler.outputs.verdict import Verdict
+    from swarm.model import TaskId
 
 __all__: list[str] = []
 
@@ -45,6 +46,23 @@ def is_marked_incomplete(target: Target, identify: Identify) -> bool:
         return _locate_marker(target).read_text() == identify()
     except OSError:
         return False
+
+
+def list_skippable_tasks(target: Target, run: str, known: frozenset[TaskId], identify: Identify) -> frozenset[TaskId]:
+    """Return those of an output's ``known`` tasks that have no gap, so that the verdict need not see their results.
+
+    A table can have the rows of results with gaps: if the run has finished, or if an earlier release wrote them. Rows
+    do not name their release, so this one keeps a marker for each run that it starts in a table.
+    """
+    if target.format not in DATABASES:
+        return known
+    started = _locate_marker(target).with_suffix(f".{hashlib.sha256(run.encode()).hexdigest()[:16]}.started")
+    if not known:
+        with contextlib.suppress(OSError):  # without the marker, every result is read again
+            started.touch()
+    if started.exists() and not is_marked_incomplete(target, identify):
+        return known
+    return frozenset()
 
 
 def check_rows(target: Target, before: int, rows: Iterable[Mapping[str, Any]]) -> None:

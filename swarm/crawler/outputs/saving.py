@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from swarm.crawler.outputs.downloads import save_files
 from swarm.crawler.outputs.formats import write_rows
 from swarm.crawler.outputs.guard import check_empty_run, check_verdict, has_values
-from swarm.crawler.outputs.incomplete import is_marked_incomplete, may_shrink, record_verdict
+from swarm.crawler.outputs.incomplete import list_skippable_tasks, may_shrink, record_verdict
 from swarm.crawler.outputs.markdown.documents import TEXT, build_entries, needs_page
 from swarm.crawler.outputs.output import open_output
 from swarm.crawler.outputs.rows import rows_of
@@ -124,11 +124,11 @@ def save(
     if is_markdown := target.format in MARKDOWN_FORMATS:
         load = partial(_with_documents, client, rows)
     selection = describe_selection(client, job, chosen) if target.format == MARKDOWN_FOLDER else ""
-    with open_output(target, f"{job}+{chosen}" if chosen else job, selection=selection, force=force) as writer:
+    run = f"{job}+{chosen}" if chosen else job
+    with open_output(target, run, selection=selection, force=force) as writer:
         has_data, pages = bool(writer.known), 0
-        # A finished table also has the rows of results with gaps, which the verdict needs to see again.
-        has_gaps = target.format in DATABASES and is_marked_incomplete(target, writer.identify)
-        for batch in client.results_together(job, known=() if has_gaps else writer.known):
+        skipped = list_skippable_tasks(target, run, writer.known, writer.identify)
+        for batch in client.results_together(job, known=skipped):
             for result, items in load(batch):
                 is_whole = on_result(result)
                 pages += result.status != Status.FAILED

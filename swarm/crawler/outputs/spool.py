@@ -2,6 +2,9 @@
 
 A crash can damage only the last entry, which the next command truncates. Entries are read back in the order in which
 their tasks were queued, regardless of when they were added.
+
+Releases before format 4 wrote no positions, and marked results with gaps as final. Their entries are ignored, so those
+tasks are downloaded again.
 """
 
 from __future__ import annotations
@@ -25,7 +28,7 @@ __all__ = ["Spool", "spool_directory"]
 #: Spools older than this are considered abandoned.
 MAX_AGE_S: Final = 30 * 86_400.0
 _TASK_CHARS: Final = 36
-_OFFSET_BYTES: Final = 8
+_NUMBER_BYTES: Final = 8
 
 
 def spool_directory(environment: Mapping[str, str]) -> Path:
@@ -55,7 +58,7 @@ class Spool:
         except BlockingIOError:
             self._file.close()
             self._path, self._file = None, tempfile.TemporaryFile(dir=directory)  # noqa: SIM115
-        #: The position, task ID and file offset of each entry, packed so that they sort in that order.
+        #: The task ID, file offset and position of each entry, packed so that they sort in that order.
         self._index: list[bytes] = []
         self._known: set[TaskId] = set()
         self._end = self._recover()
@@ -73,13 +76,15 @@ class Spool:
         self._end += len(header) + len(piece)
 
     def __iter__(self) -> Iterator[bytes]:
-        """Yield the latest entry of each task, in task order."""
+        """Yield the latest entry of each task, ordered by position and then by task ID."""
         self._file.flush()
         self._index.sort()
-        for key, following in pairwise(chain(self._index, [b""])):
-            if following.startswith(key[:-_OFFSET_BYTES]):
-                continue
-            self._file.seek(int.from_bytes(key[-_OFFSET_BYTES:], "big"))
+        # Only the ID identifies a task: its position changes from 0 when an older root is upgraded.
+        pairs = pairwise(chain(self._index, [b""]))
+        latest = [key for key, following in pairs if not following.startswith(key[:_TASK_CHARS])]
+        latest.sort(key=lambda key: key[-_NUMBER_BYTES:])
+        for key in latest:
+            self._file.seek(int.from_bytes(key[_TASK_CHARS:-_NUMBER_BYTES], "big"))
             yield self._file.read(int(self._file.readline().split()[2]))
 
     def flush(self) -> None:
@@ -100,7 +105,7 @@ class Spool:
         self.close()
 
     def _add_to_index(self, position: int, task: bytes, offset: int) -> None:
-        self._index.append(position.to_bytes(8, "big") + task + offset.to_bytes(_OFFSET_BYTES, "big"))
+        self._index.append(task + offset.to_bytes(_NUMBER_BYTES, "big") + position.to_bytes(_NUMBER_BYTES, "big"))
 
     def _recover(self) -> int:
         """Index the existing entries, truncate any incomplete one, and return the new file size."""
@@ -111,12 +116,12 @@ class Spool:
             try:
                 task, is_final, length, *rest = header.split()
                 following = end + len(header) + int(length)
-                position = int(rest[0]) if rest else 0  # earlier releases wrote none
+                position = int(rest[0]) if rest else None
             except ValueError:
                 break
             if following > size or not header.endswith(b"\n") or len(task) != _TASK_CHARS:
                 break
-            if int(is_final):
+            if int(is_final) and position is not None:
                 self._add_to_index(position, task, end)
                 self._known.add(task.decode("ascii"))
             end = following

@@ -1,0 +1,34 @@
+"""The order and identity of a spool's entries across commands."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from pathlib import Path
+
+from swarm.crawler.outputs.spool import Spool
+
+FIRST = "1" * 36
+SECOND = "2" * 36
+
+
+def test_an_entry_replaces_that_of_its_task_at_any_position(tmp_path: Path) -> None:
+    with closing(Spool(tmp_path, ["run"])) as spool:  # an older root reports no positions
+        spool.add(FIRST, b"stale")
+        spool.add(SECOND, b"stale")
+
+    with closing(Spool(tmp_path, ["run"])) as spool:
+        spool.add(FIRST, b"queued last", position=256)
+        spool.add(SECOND, b"queued first", position=1)
+        assert list(spool) == [b"queued first", b"queued last"]
+
+
+def test_entries_of_earlier_releases_are_downloaded_again(tmp_path: Path) -> None:
+    with closing(Spool(tmp_path, ["run"])) as spool:
+        spool.add(SECOND, b"current", position=2)
+    [file] = tmp_path.iterdir()
+    file.write_bytes(f"{FIRST} 1 3\nold".encode() + file.read_bytes())
+
+    with closing(Spool(tmp_path, ["run"])) as spool:
+        assert spool.known == {SECOND}
+        spool.add(FIRST, b"new", position=1)
+        assert list(spool) == [b"new", b"current"]
