@@ -265,7 +265,7 @@ def policy(api: ApiHttp) -> None:
 
 
 @_command(
-    ("allow only one worker version", 'swarm-root approve-version worker 0.1.0 --why "memory leak in 0.2.0"'),
+    ("allow only one worker version", 'swarm-root approve-version worker 0.2.0 --why "tested on two machines"'),
     ("allow only one executor version", 'swarm-root approve-version scrape 2 --why "audited"'),
     (
         "withdraw an approval",

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import tomllib
+from pathlib import Path
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from rendezvous.policy.versions import WORKER, check_approved, check_release
+from swarm import __version__
 from swarm.model import RefusalCode
 
 
@@ -25,6 +29,16 @@ def test_incompatible_version_names_side_to_upgrade(theirs: str, who: str) -> No
     assert refusal.code is RefusalCode.VERSION_UNSUPPORTED
     assert who in refusal.message
     assert refusal.details == {"root": "1.4.2", "worker": theirs}
+
+
+def test_this_version_is_compatible_with_the_first_in_both_directions() -> None:
+    assert check_release("0.1.0", __version__) is None
+    assert check_release(__version__, "0.1.0") is None, "raise only the last number; see docs/upgrading.md"
+
+
+def test_the_package_has_the_version_that_its_programs_report() -> None:
+    project = tomllib.loads((Path(__file__).parents[3] / "pyproject.toml").read_text())["project"]
+    assert project["version"] == __version__
 
 
 def test_invalid_version_names_version_to_install() -> None:

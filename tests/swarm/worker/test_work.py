@@ -17,6 +17,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from swarm import __version__
 from swarm.content.bundle import read_bundle
 from swarm.content.frames import decompress
 from swarm.content.manifest import UrlOutcome
@@ -206,7 +207,7 @@ async def test_task_is_executed_and_reported(tmp_path: Path, api: MemoryApi, ipf
 
     assert task.result is not None
     assert (task.result.task, task.result.worker) == (task.body.id, ALICE.address)
-    assert task.result.versions == {"swarm": "0.1.0", "noop": "1"}
+    assert task.result.versions == {"swarm": __version__, "noop": "1"}
 
 
 async def test_completed_task_appears_in_metrics(tmp_path: Path, api: MemoryApi, ipfs: MemoryIpfs) -> None:
