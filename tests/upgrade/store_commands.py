@@ -52,8 +52,6 @@ OUTPUTS: Final = (
 _FIELDS: Final = ("--each", "li", "-e", "name=a::text")
 _CRAWL: Final = ("crawl", f"{SITE}/list/1", *_FIELDS)
 _LISTS_ONLY: Final = ("--exclude", "/item/*")
-#: Interrupted after the root accepted it, but before the command deleted its token.
-SUBMISSION: Final = ("submit", *(SITE + page for page in PAGES), "-e", "title=h1::text")
 PYTHON_CRAWL: Final[dict[str, Any]] = {
     "each": "li",
     "name": "a::text",
@@ -170,6 +168,14 @@ def render(path: str) -> str:
     return body
 
 
+def build_submission(data_format: int) -> list[str]:
+    """Return the command that is interrupted after the root has accepted it, but before it deletes its token."""
+    arguments = ["submit", *(SITE + page for page in PAGES), "-e", "title=h1::text"]
+    if data_format == 1:  # it had no default name for these URLs; see docs/upgrading.md
+        arguments += ["--name", "titles"]
+    return arguments
+
+
 def locate_spool(home: Path, job: str, output: str) -> Path:
     """Return the path that every release gives to the spool of an output in ``home``."""
     path = os.path.realpath(home / output)
@@ -279,4 +285,4 @@ def record(code: Path, data_format: int, directory: Path, cluster: Postgres) -> 
                     for output in command.outputs[1:]:
                         recorder.interrupt(command, output, api)
             script = f"{_CRASH_BEFORE_DELETING}\nfrom swarm.cli.swarm import main; main()"
-            recorder.crash(script, *SUBMISSION, name="submission")
+            recorder.crash(script, *build_submission(data_format), name="submission")

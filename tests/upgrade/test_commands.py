@@ -184,12 +184,12 @@ def test_an_interrupted_command_writes_each_result_once(
 
 @pytest.mark.parametrize("root", RELEASES, indirect=True)
 def test_an_interrupted_submission_creates_no_second_job(
-    root: Root, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    root: Root, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     enter(root.scene.directory / "submission", root, monkeypatch)
     jobs = list_jobs(root)
 
-    code = run(cli, recorded.SUBMISSION, program="swarm")
+    code = run(cli, recorded.build_submission(request.node.callspec.params["root"]), program="swarm")
 
     printed = capsys.readouterr()
     assert code == 0, printed.err
