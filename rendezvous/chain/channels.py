@@ -22,6 +22,8 @@ log = structlog.get_logger()
 EVENTS: Final = ("ChannelFunded", "ChannelSettled", "ExitStarted", "ChannelClosed")
 #: Interval between full refreshes (an hour on mainnet), in case a reorg hid an event.
 FULL_REFRESH_BLOCKS: Final = 300
+#: A node may serve a block before it has indexed its logs, so the logs of this many blocks are read again.
+LOG_LAG_BLOCKS: Final = 256
 #: Channels per ledger write, so that other writes can run in between.
 MAX_CHANNELS_PER_WRITE: Final = 200
 
@@ -35,6 +37,8 @@ class ChannelFollower:
         #: The last final block whose events were read, or None before the first refresh.
         self._read_up_to: int | None = None
         self._last_full_refresh = 0
+        #: The transaction and payee of each event that the last query returned.
+        self._known_events: set[tuple[str, Address]] = set()
         #: Payees whose update was ignored because the ledger holds state from a later block, since lost to a reorg.
         self._retry_payees: set[Address] = set()
 
@@ -49,6 +53,7 @@ class ChannelFollower:
             final = await self._chain.final()
         if self._read_up_to is not None and final < self._read_up_to:
             return 0
+        events = self._known_events
         if self._read_up_to is None or (refresh_all and final - self._last_full_refresh >= FULL_REFRESH_BLOCKS):
             payees = {
                 channel.payee for channel in await read_money(self._ledger, MoneyReader.all_channels, self._chain.payer)
@@ -58,13 +63,19 @@ class ChannelFollower:
             new_channels = await read_money(self._ledger, MoneyReader.channels, self._chain.payer, unseen=True)
             payees = {channel.payee for channel in new_channels}
             has_channels = bool(payees) or await read_money(self._ledger, MoneyReader.has_channels, self._chain.payer)
-            if has_channels:
-                events = await self._chain.events(self._read_up_to + 1, final, EVENTS)
-                payees |= {event.args["worker"] for event in events}
+            if has_channels and final > self._read_up_to:
+                events = await self._fetch_events(self._read_up_to, final)
+                payees |= {payee for _, payee in events - self._known_events}
             payees |= self._retry_payees
         self._retry_payees = set(await self.refresh(sorted(payees), final))
         self._read_up_to = final
+        self._known_events = events
         return len(payees)
+
+    async def _fetch_events(self, read_up_to: int, final: int) -> set[tuple[str, Address]]:
+        """Return the transaction and payee of new and recent events. The recent ones cost at most one more call."""
+        first = max(0, read_up_to + 1 - min(LOG_LAG_BLOCKS, self._chain.window_blocks))
+        return {(event.transaction, event.args["worker"]) for event in await self._chain.events(first, final, EVENTS)}
 
     async def refresh(self, payees: list[Address], block: int) -> list[Address]:
         """Write these channels to the ledger. Return the payees of every batch that was not fully applied."""
