@@ -11,6 +11,7 @@ A channel has at most one open funding. It specifies a target rather than an inc
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 import attrs
@@ -18,11 +19,12 @@ import attrs
 from rendezvous.ledger.db.errors import StatementFailed
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.state.rules import RECOVERIES
-from rendezvous.money.allowances import count_live_tasks, return_charge
+from rendezvous.money.allowances import return_charge
+from rendezvous.money.forecast import forecast_rewards
 from rendezvous.money.journal import add_intent
 from rendezvous.money.mark_paid import mark_vouchers_on_chain, mark_vouchers_paid
 from rendezvous.money.ops import AddIntent, AdoptVoucher, ChannelSeen, IntentKind, IntentState
-from rendezvous.policy.collateral import DEFAULT_PREFUNDED_TASKS, collateral_target_wei
+from rendezvous.policy.collateral import DEFAULT_PREFUNDED_TASKS, collateral_target_wei, estimate_share
 from swarm.content.cid import parse_cid
 from swarm.eth.vouchers import EMPTY_TASKS_ROOT, chain_task_id, next_tasks_root
 from swarm.model import Address, Cid, TaskId, Wei
@@ -83,10 +85,17 @@ _SET_ADOPTED_ROOT: Final = Sql("""
 """)
 INTENT_BY_KEY: Final = Sql("SELECT n, state FROM intents WHERE slot = :slot AND key = :key")
 RAISE_AMOUNT: Final = Sql("UPDATE intents SET amount_wei = :amount WHERE n = :n AND state = 'queued'")
-#: The job and reward of a voucher's task. There is no row if the task is archived or unknown.
-TASK_OF_VOUCHER: Final = Sql("""
-    SELECT tasks.job, vouchers.reward_wei FROM vouchers JOIN tasks ON tasks.id = vouchers.task
-    WHERE payer = :payer AND payee = :payee AND n = :n
+TASK_OF_VOUCHER: Final = Sql("SELECT task FROM vouchers WHERE payer = :payer AND payee = :payee AND n = :n")
+#: The other channels whose latest task is in this job, and that were funded since the job began.
+_FUNDED_FOR_JOB: Final = Sql("""
+    SELECT channels.target_wei, channels.owed_wei FROM channels
+    CROSS JOIN vouchers CROSS JOIN tasks CROSS JOIN intents
+    WHERE channels.payer = :payer AND channels.payee != :payee
+        AND vouchers.payer = channels.payer AND vouchers.payee = channels.payee AND vouchers.n = channels.accepted
+        AND tasks.id = vouchers.task AND tasks.job = :job
+        AND intents.slot = 'fund'
+        AND intents.key = channels.payer || ':' || channels.payee || ':' || CAST(channels.fundings AS TEXT)
+        AND intents.created_at >= (SELECT created_at FROM jobs WHERE n = :job)
 """)
 
 
@@ -169,8 +178,10 @@ class Channels:
         self._add_task(channel, row.id, generation, result, reward_wei)
         pending_funding = self._pending_funding(channel)
         budget = tx.worker_by_number(worker).budget or tx.settings.newcomer_budget or DEFAULT_PREFUNDED_TASKS
-        held_wei = max(channel.held_wei, channel.target_wei if pending_funding else 0)
-        target_wei = self._target_wei(channel, row.job, reward_wei, budget=budget, held_wei=held_wei)
+        # A funding that has just completed is not in ``held_wei`` until the channel is read from the chain again.
+        is_on_its_way = pending_funding is not None or channel.seen_number is None
+        held_wei = max(channel.held_wei, channel.target_wei if is_on_its_way else 0)
+        target_wei = self._target_wei(channel, row, budget=budget, held_wei=held_wei)
         if target_wei is not None:
             self._request_funding(channel, target_wei, pending_funding)
         self._save(channel)
@@ -292,12 +303,30 @@ class Channels:
         ((n, state),) = self._tx.db.rows(INTENT_BY_KEY, slot=IntentKind.FUND.slot, key=key)
         return None if state in (IntentState.DONE, IntentState.VOID) else n
 
-    def _target_wei(self, channel: ChannelRow, job: int, reward_wei: Wei, *, budget: int, held_wei: Wei) -> Wei | None:
-        """Return the total a channel should cover while its worker runs this job, or None if it has enough."""
-        live = count_live_tasks(self._tx, job)
-        return collateral_target_wei(
-            owed_wei=channel.owed_wei, held_wei=held_wei, budget=budget, reward_wei=reward_wei, live=live
+    def _target_wei(self, channel: ChannelRow, row: TaskRow, *, budget: int, held_wei: Wei) -> Wei | None:
+        """Return the total a channel should cover while its worker runs this task's job, or None if it has enough.
+
+        A debt is always covered. Collateral beyond it is limited to what the job can still pay, less the collateral
+        that its other workers have yet to earn. Most calls return before the costlier queries.
+        """
+        tx, reward_wei = self._tx, int(row.reward_wei)
+        target_for = partial(
+            collateral_target_wei, owed_wei=channel.owed_wei, held_wei=held_wei, budget=budget, reward_wei=reward_wei
         )
+        if not reward_wei or target_for(live=budget) is None:
+            return None
+        forecast = forecast_rewards(tx, row)
+        workers = len(tx.fleet.eligible(row.requirements, now=tx.now))
+        share = min(
+            estimate_share(forecast.expected, workers=workers, least=budget),
+            estimate_share(forecast.limit, workers=workers, least=DEFAULT_PREFUNDED_TASKS),
+        )
+        if target_for(live=share) is None:
+            return None
+        others = tx.db.rows(_FUNDED_FOR_JOB, payer=self._payer, payee=channel.payee, job=row.job)
+        unearned_wei = sum(max(0, int(target_wei) - int(owed_wei)) for target_wei, owed_wei in others)
+        available = max(0, (forecast.limit * reward_wei - unearned_wei) // reward_wei)
+        return target_for(live=min(share, available))
 
     def _cover_debt(self, channel: ChannelRow) -> None:
         """Request collateral for uncovered earnings, which accrue during a pending funding or after an exit.
@@ -310,10 +339,9 @@ class Channels:
         target_wei: Wei | None = None
         if channel.held_wei >= channel.target_wei:
             last = {"payer": self._payer, "payee": channel.payee, "n": channel.accepted}
-            for job, reward_wei in self._tx.db.rows(TASK_OF_VOUCHER, **last):
-                target_wei = self._target_wei(
-                    channel, job, int(reward_wei), budget=DEFAULT_PREFUNDED_TASKS, held_wei=channel.held_wei
-                )
+            tasks = [task for (task,) in self._tx.db.rows(TASK_OF_VOUCHER, **last)]
+            for row in self._tx.tasks_by_id(tasks).values():  # none if the task is archived or unknown
+                target_wei = self._target_wei(channel, row, budget=DEFAULT_PREFUNDED_TASKS, held_wei=channel.held_wei)
         self._request_funding(channel, target_wei or channel.owed_wei, None)
 
     def _request_funding(self, channel: ChannelRow, target_wei: Wei, pending_funding: int | None) -> None:

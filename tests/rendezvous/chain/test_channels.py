@@ -18,6 +18,7 @@ from swarm.errors import RpcError
 from swarm.eth.calldata import redeem_data, release_data
 from swarm.eth.vouchers import Escrow, Voucher, compact_signature, sign_voucher, voucher_digest, voucher_signer
 from swarm.model import Settle, TaskId
+from tests.rendezvous.chain.failures import FlakyRpc
 from tests.rendezvous.chain.hardhat import ETHER, Chain
 from tests.rendezvous.chain.pay_world import ALICE, BOB, REWARD, PayWorld, assert_reconciled
 from tests.rendezvous.ledger_harness import new_task
@@ -96,7 +97,7 @@ async def test_channel_is_funded_after_first_accepted_task(world: PayWorld, chai
     (task,) = work(world)
     await covered(world)
     channel = await world.channel(ALICE.address)
-    assert (channel.locked_wei, channel.settled_wei) == (21 * REWARD, 0)
+    assert (channel.locked_wei, channel.settled_wei) == (30 * REWARD, 0)
     assert world.view(task).on_chain
     assert world.view(task).paid is None
     await assert_reconciled(world)
@@ -299,15 +300,37 @@ async def test_unredeemed_earnings_are_funded_again_after_exit(world: PayWorld) 
     await assert_reconciled(world)
 
 
+async def test_redemption_is_noticed_although_its_log_appears_late(
+    world: PayWorld, chain: Chain, flaky_rpc: FlakyRpc
+) -> None:
+    submit(world)
+    await world.claim_key()
+    (task,) = work(world)
+    await covered(world)
+    await send(world.rpc, key_of("alice"), world.contract, redeem_data(*voucher_of(world)))
+    flaky_rpc.tamper = lambda method, _, result: [] if method == "eth_getLogs" else result
+    await chain.mine(20)
+    await world.follow()
+    assert not world.view(task).paid
+
+    flaky_rpc.tamper = None
+    await chain.mine()
+    assert await world.follow() == 1
+    assert world.view(task).paid
+    await chain.mine()
+    assert await world.follow() == 0  # each event causes one refresh
+
+
 async def test_funding_cancels_pending_exit(world: PayWorld) -> None:
-    submit(world, 40)
+    submit(world, 20)
     await world.claim_key()
     work(world, 1)
     await covered(world)
     request_exit(world)
     await covered(world)
+    submit(world, 20)
     world.run_task(content=b"more")
-    for number in range(12):  # enough work to trigger a top-up
+    for number in range(16):  # enough work to trigger a top-up
         world.run_task(content=bytes([number]))
     await covered(world)
     row = world.reader.channel(world.signer.address, ALICE.address)

@@ -78,7 +78,7 @@ def test_accepted_task_creates_voucher_and_funding_atomically(world: World) -> N
     )
     assert (row.accepted, row.owed_wei, row.tasks_root, row.covered) == (1, REWARD, root, 0)
     (fund,) = intents(world)
-    assert (fund.kind, fund.payee, fund.amount_wei) == (IntentKind.FUND, ALICE.address, 21 * REWARD)
+    assert (fund.kind, fund.payee, fund.amount_wei) == (IntentKind.FUND, ALICE.address, 40 * REWARD)
     assert world.task(task).accepted
     assert world.task(task).on_chain is None
     # Vouchers are never signed above the collateral.
@@ -118,11 +118,13 @@ def test_redemption_marks_tasks_paid(world: World) -> None:
 
 
 def test_channel_has_one_open_funding_with_highest_target(world: World) -> None:
-    submit(world, 40)
-    for number in range(16):
+    submit(world, 10)
+    do_task(world)
+    submit(world, 30)
+    for number in range(1, 16):
         do_task(world, content=bytes([number]))
     (fund,) = intents(world)
-    assert fund.amount_wei == 40 * REWARD  # raised from 21 while queued
+    assert fund.amount_wei == 40 * REWARD  # raised from 10 while queued
     set_funding_state(world, IntentState.SIGNED)
     submit(world, 10)
     for number in range(16, 45):

@@ -6,14 +6,21 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from rendezvous.policy.budget import grow_budget
-from rendezvous.policy.collateral import collateral_target_wei
+from rendezvous.policy.collateral import collateral_target_wei, estimate_share
 
 REWARD = 10**15
 
 
-def test_newcomer_is_funded_for_its_claim_budget() -> None:
-    target = collateral_target_wei(owed_wei=REWARD, held_wei=0, budget=32, reward_wei=REWARD, live=100)
-    assert target == 33 * REWARD
+def test_newcomer_is_funded_for_a_few_hundred_tasks() -> None:
+    target = collateral_target_wei(owed_wei=REWARD, held_wei=0, budget=16, reward_wei=REWARD, live=10_000)
+    assert target == 257 * REWARD
+
+
+def test_share_is_an_equal_part_of_the_remaining_tasks() -> None:
+    assert estimate_share(149, workers=2, least=16) == 75
+    assert estimate_share(149, workers=0, least=16) == 149
+    assert estimate_share(149, workers=50, least=16) == 16
+    assert estimate_share(3, workers=50, least=16) == 3
 
 
 def test_collateral_is_capped_by_remaining_tasks() -> None:
@@ -38,24 +45,24 @@ def test_collateral_grows_with_earnings_up_to_max_budget() -> None:
             owed_wei=owed * REWARD, held_wei=owed * REWARD, budget=budget, reward_wei=REWARD, live=live
         )
 
-    assert target_for(2, budget=40) == 42 * REWARD
-    assert target_for(2, budget=41) == 43 * REWARD
-    assert target_for(3) == 63 * REWARD
+    assert target_for(2, budget=256) == (2 + 256) * REWARD
+    assert target_for(2, budget=257) == (2 + 257) * REWARD
+    assert target_for(13) == (13 + 260) * REWARD
     assert target_for(25) == (25 + 500) * REWARD
     assert target_for(26) == (26 + 512) * REWARD
     assert target_for(64, live=100) == 164 * REWARD
 
 
-def test_two_hundred_tasks_need_two_deposits() -> None:
+def test_small_job_needs_one_deposit() -> None:
     held, deposits, budget, accepted = 0, 0, 16, 0
-    for done in range(1, 201):
+    for done in range(1, 191):
         accepted += 1
         if grow_budget(budget, accepted) != budget:
             budget, accepted = grow_budget(budget, accepted), 0
         target = collateral_target_wei(owed_wei=done, held_wei=held, budget=budget, reward_wei=1, live=10_000)
         if target is not None:
             held, deposits = target, deposits + 1
-    assert deposits == 2
+    assert deposits == 1
 
 
 @given(
@@ -67,5 +74,5 @@ def test_target_covers_debt_and_stays_within_limits(owed: int, held: int, budget
         assert held >= owed
     else:
         assert held < target
-        assert owed <= target <= owed + max(budget * reward, min(20 * owed, 512 * reward))
+        assert owed <= target <= owed + max(budget * reward, 256 * reward, min(20 * owed, 512 * reward))
         assert target <= owed + live * reward
