@@ -43,6 +43,7 @@ from rendezvous.robots.cache import RobotsCache
 from rendezvous.store import RootStore
 from rendezvous.store.cleanup import Cleanup
 from swarm.crawler.outputs.verdict import Evidence
+from swarm.eth.gas import GasPrice
 from swarm.model import Refusal, Wei
 
 log = structlog.get_logger()
@@ -76,6 +77,10 @@ class ChainSeen(Protocol):
         """The payer's balance in the escrow contract."""
 
 
+async def get_no_price() -> None:
+    """Return None, because an unpaid swarm has no gas price."""
+
+
 #: Alias for backward compatibility.
 Robots = RobotsCache
 
@@ -91,6 +96,7 @@ class ApiServer:
         stop: starts the shutdown.
         started_at: the value of ``clock`` at startup.
         base_fee_wei: returns the current base fee, or None if there is no chain or it is unreachable.
+        gas_price: returns the whole price of a transaction, or None in the same cases.
         accept: signs the acceptance of a completion.
         alerts: the active alerts.
         watch: raises alerts.
@@ -141,6 +147,7 @@ class ApiServer:
     previews: Previews
     checks: SpotChecks
     chain_seen: Callable[[], ChainSeen | None]
+    gas_price: Callable[[], Awaitable[GasPrice | None]] = get_no_price
     key_directory: KeyDirectory | None = None
     enrolling: asyncio.Lock = attrs.field(factory=asyncio.Lock)
     shared_gauges: AsyncCache[Values] = attrs.field(factory=lambda: AsyncCache(ttl_s=GAUGE_TTL_S, clock=time.monotonic))

@@ -1,12 +1,16 @@
-"""Gas estimates for funding and paying tasks. A test compares them with the table in ``docs/contract.md``.
+"""Estimates of the gas and fees for funding and paying tasks.
 
-The estimates assume full batches and workers that have been paid before. The first payment to an empty account costs
-25,000 more.
+A test compares the constants with the table in ``docs/contract.md``, and ``scripts/checks/geth`` compares the estimates
+with real jobs.
 """
 
 from __future__ import annotations
 
 from typing import Final
+
+import attrs
+
+from swarm.model import Settle, Wei
 
 __all__ = ["path_a_gas", "path_b_gas"]
 
@@ -23,21 +27,88 @@ OPEN_GAS: Final = 27_200
 TOP_UP_GAS: Final = 10_100
 PAYOUT_GAS: Final = 20_600
 CHANNEL_BASE_GAS: Final = 24_000
-#: The most tasks that one top-up covers.
-TOP_UP_TASKS: Final = 512
+#: The most tasks that a channel's first funding covers, and the number between later top-ups.
+OPEN_TASKS: Final = 192
+TOP_UP_TASKS: Final = 256
+#: The extra gas for the first payment to an empty account, such as a new worker's.
+NEW_ACCOUNT_GAS: Final = 25_000
+#: Tasks per transaction while a job runs. At one page a second, batches are sent long before they are full.
+PACED_BATCH: Final = 15
+#: The incompressible calldata per item: a task ID; an ID and a digest; or an address, an amount and a digest.
+CREATE_BYTES: Final = 32
+COMPLETE_BYTES: Final = 72
+CHANNEL_BYTES: Final = 64
+
+
+@attrs.frozen(kw_only=True)
+class Usage:
+    """The resources that a job's payments use on the chain."""
+
+    gas: int = 0
+    transactions: int = 0
+    data_bytes: int = 0
+
+
+@attrs.frozen(kw_only=True)
+class GasPrice:
+    """The price of transactions.
+
+    Args:
+        base_fee_wei: The base fee per gas.
+        tip_wei: The priority fee per gas that the root offers.
+        l1_fee_wei: A rollup's fee for posting a transaction to Ethereum.
+        l1_byte_fee_wei: Its further fee per byte of calldata.
+    """
+
+    base_fee_wei: Wei
+    tip_wei: Wei = 0
+    l1_fee_wei: Wei = 0
+    l1_byte_fee_wei: Wei = 0
+
+    def compute_l1_fees(self, usage: Usage) -> Wei:
+        return usage.transactions * self.l1_fee_wei + usage.data_bytes * self.l1_byte_fee_wei
+
+    def compute_fees(self, usage: Usage) -> Wei:
+        """Return the total fees, including those for L1."""
+        return usage.gas * (self.base_fee_wei + self.tip_wei) + self.compute_l1_fees(usage)
+
+
+def estimate_usage(tasks: int, *, settle: str | None, workers: int, is_crawl: bool = False) -> Usage:
+    """Estimate what the payments of a job use. A crawl funds its pages as it finds them, and a list all at once."""
+    if settle == Settle.CHANNEL:
+        usage = _estimate_channels(tasks, workers)
+        return attrs.evolve(usage, gas=usage.gas + min(tasks, workers) * NEW_ACCOUNT_GAS)
+    return _estimate_escrow(tasks, create_batch=PACED_BATCH if is_crawl else CREATE_BATCH, complete_batch=PACED_BATCH)
 
 
 def path_a_gas(tasks: int) -> int:
-    """Estimate the gas to fund and settle this many tasks with per-task escrow."""
-    create_gas = -(-tasks // CREATE_BATCH) * CREATE_BASE_GAS + tasks * CREATE_GAS
-    complete_gas = -(-tasks // COMPLETE_BATCH) * COMPLETE_BASE_GAS + tasks * COMPLETE_GAS
-    return create_gas + complete_gas
+    """Estimate the gas to fund and settle this many tasks with per-task escrow, in full batches."""
+    return _estimate_escrow(tasks, create_batch=CREATE_BATCH, complete_batch=COMPLETE_BATCH).gas
 
 
 def path_b_gas(tasks: int, *, workers: int) -> int:
-    """Estimate the gas to open, top up and pay out the channels of new workers that share this many tasks."""
+    """Estimate the gas to open, top up and pay out the channels of workers that share this many tasks."""
+    return _estimate_channels(tasks, workers).gas
+
+
+def _estimate_escrow(tasks: int, *, create_batch: int, complete_batch: int) -> Usage:
+    fundings = -(-tasks // create_batch)
+    payments = -(-tasks // complete_batch)
+    return Usage(
+        gas=fundings * CREATE_BASE_GAS + payments * COMPLETE_BASE_GAS + tasks * (CREATE_GAS + COMPLETE_GAS),
+        transactions=fundings + payments,
+        data_bytes=tasks * (CREATE_BYTES + COMPLETE_BYTES),
+    )
+
+
+def _estimate_channels(tasks: int, workers: int) -> Usage:
     channels = min(tasks, workers)
     if not channels:
-        return 0
-    top_ups = 1 + tasks // channels // TOP_UP_TASKS
-    return channels * (OPEN_GAS + top_ups * TOP_UP_GAS + PAYOUT_GAS) + (top_ups + 2) * CHANNEL_BASE_GAS
+        return Usage()
+    top_ups = max(0, -(-(tasks // channels - OPEN_TASKS) // TOP_UP_TASKS))
+    transactions = (1 + top_ups) * min(channels, 2) + 1  # workers need their fundings at different times
+    return Usage(
+        gas=channels * (OPEN_GAS + top_ups * TOP_UP_GAS + PAYOUT_GAS) + transactions * CHANNEL_BASE_GAS,
+        transactions=transactions,
+        data_bytes=channels * (top_ups + 2) * CHANNEL_BYTES,
+    )

@@ -36,7 +36,7 @@ class EthereumSettings(Response, frozen=True):
 
 
 class AccountView(Response, frozen=True):
-    """The caller's reward allowance and the current base fee. ``ethereum`` is absent in an unpaid swarm."""
+    """The caller's reward allowance and the current gas price. ``ethereum`` is absent in an unpaid swarm."""
 
     owner: str
     role: str
@@ -46,6 +46,13 @@ class AccountView(Response, frozen=True):
     spent_wei: WeiText | None = None
     #: The base fee of the latest block, or None if the chain is unreachable.
     base_fee_wei: WeiText | None = None
+    #: The priority fee per gas that the root offers.
+    tip_wei: WeiText | None = None
+    #: A rollup's fee for posting a transaction to Ethereum, and its further fee per byte of calldata.
+    l1_fee_wei: WeiText | None = None
+    l1_byte_fee_wei: WeiText | None = None
+    #: The number of workers online in a paid swarm, which determines the gas for payment channels.
+    workers: int | None = None
 
 
 class JobCost(Response, frozen=True, kw_only=True):

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import attrs
+
 from rendezvous.api.http.request import Call
 from rendezvous.api.resources import ApiServer
 from swarm.model import Role
@@ -9,14 +11,15 @@ from swarm.wire import AccountView
 
 
 async def account(server: ApiServer, call: Call) -> AccountView:
-    """Get your reward allowance, your spending and the chain's current base fee."""
+    """Get your reward allowance, your spending and the current gas price."""
     caller, ethereum = call.identity, server.publisher.charter.ethereum
     amounts: dict[str, str] = {}
-    if (base_fee_wei := await server.base_fee_wei()) is not None:
-        amounts["base_fee_wei"] = str(base_fee_wei)
+    if (price := await server.gas_price()) is not None:
+        amounts = {name: str(wei) for name, wei in attrs.asdict(price).items()}
     if ethereum is not None and caller.role is not Role.OPERATOR:
         from rendezvous.money.reader import MoneyReader, read_money
 
         allowance = await read_money(server.ledger, MoneyReader.allowance, caller.owner)
         amounts |= {"allowance_wei": str(allowance.granted_wei), "spent_wei": str(allowance.spent_wei)}
-    return AccountView(owner=caller.owner, role=caller.role.value, ethereum=ethereum, **amounts)
+    workers = None if ethereum is None else server.fleet.live_count()
+    return AccountView(owner=caller.owner, role=caller.role.value, ethereum=ethereum, workers=workers, **amounts)

@@ -149,7 +149,7 @@ def crawl(definition: JobDefinition) -> int:
             return 0
         if job is None:
             if definition["reward"]:
-                check_account(definition, client.account(), len(crawl_rules.start))
+                check_account(definition, client.account(), len(crawl_rules.start), max_pages=crawl_rules.max_pages)
             job = submit_crawl(client, submission, warn=print_warning)
             resume_file.save(job)
         else:

@@ -103,7 +103,7 @@ def runspider(
     resume_file = ResumeFile.of(key, os.environ)
     with open_swarm(local_settings) as client, start_spider(python, arguments) as (process, connection):
         if reward:
-            check_paid(client.account())
+            _check_account(client, parse_wei(reward), budget_wei=job_fields["budget_wei"], settle=settle)
         messages = read_messages(connection)
         start, _ = next(messages, (None, b""))
         if start is None:  # Scrapy has printed the error
@@ -144,6 +144,14 @@ def _build_arguments(spider: str, values: Mapping[str, Sequence[str]], others: S
         )
     options = [part for name, flag in _SCRAPY_FLAGS.items() for value in values[name] for part in (flag, value)]
     return ["runspider" if is_file else "crawl", spider, *options, *others]
+
+
+def _check_account(client: Client, reward_wei: int, *, budget_wei: int | None, settle: str | None) -> None:
+    from swarm.cli.options.gas_costs import warn_of_crawl_gas
+
+    account = client.account()
+    check_paid(account)
+    warn_of_crawl_gas(account, reward_wei=reward_wei, budget_wei=budget_wei, settle=settle)
 
 
 def _open_run(

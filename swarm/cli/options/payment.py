@@ -23,11 +23,26 @@ def check_budget(job: JobDefinition, tasks: int) -> None:
         )
 
 
-def check_account(job: JobDefinition, account: AccountView, tasks: int) -> None:
+def check_account(job: JobDefinition, account: AccountView, tasks: int, *, max_pages: int | None = None) -> None:
+    """Check that the swarm can pay for a job, and warn if gas exceeds its rewards. A crawl has ``max_pages``."""
+    from swarm.cli.options.gas_costs import PaidJob, warn_of_crawl_gas, warn_of_gas
+
+    check_paid(account)
+    _check_allowance(job, account, tasks)
+    reward_wei = job["reward"] or 0
+    if max_pages is not None:
+        warn_of_crawl_gas(
+            account, reward_wei=reward_wei, budget_wei=job["budget"], settle=job["settle"], max_pages=max_pages
+        )
+    elif reward_wei:
+        payments = tasks + _estimate_checks(job, tasks)
+        warn_of_gas(PaidJob(payments=payments, reward_wei=reward_wei, settle=job["settle"]), account)
+
+
+def _check_allowance(job: JobDefinition, account: AccountView, tasks: int) -> None:
     """Check the allowance up front, so that a large job is not rejected after part of it was submitted."""
     from swarm.eth.amounts import show_wei
 
-    check_paid(account)
     if account.allowance_wei is None:
         return
     total_wei, cost = _estimate_cost(job, tasks)
@@ -51,9 +66,14 @@ def _estimate_cost(job: JobDefinition, tasks: int) -> tuple[int, str]:
     """Return the total reward in wei, and a clause that states it."""
     from swarm.cli.output import number_of
     from swarm.eth.amounts import show_wei
-    from swarm.protocol.refetches import estimate_refetches
 
-    checks = estimate_refetches(tasks) if job["acceptance"] == "spot-check" else 0
+    checks = _estimate_checks(job, tasks)
     work = number_of(tasks, "task") + (f" and {number_of(checks, 'spot check')}" if checks else "")
     total_wei = (tasks + checks) * (job["reward"] or 0)
     return total_wei, f"the rewards for {work} total {show_wei(total_wei)}"
+
+
+def _estimate_checks(job: JobDefinition, tasks: int) -> int:
+    from swarm.protocol.refetches import estimate_refetches
+
+    return estimate_refetches(tasks) if job["acceptance"] == "spot-check" else 0

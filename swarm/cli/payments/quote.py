@@ -2,12 +2,18 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 import click
 
 from swarm.cli.base import Command, acceptance_option, as_json, connect, print_notice
 from swarm.cli.flags import add_flags
 from swarm.cli.options.payment import check_paid
 from swarm.cli.options.sources import InputOptions, encoding_option, open_urls, url_column_option
+
+if TYPE_CHECKING:
+    from swarm.cli.options.gas_costs import PaidJob
+    from swarm.wire import AccountView
 
 
 @click.command(
@@ -32,10 +38,8 @@ from swarm.cli.options.sources import InputOptions, encoding_option, open_urls, 
 @click.option(
     "--workers",
     type=click.IntRange(min=1),
-    default=10,
-    show_default=True,
     metavar="N",
-    help="Expected number of workers, which determines the gas for payment channels.",
+    help="Expected number of workers, which determines the gas for payment channels.  [default: those online]",
 )
 @url_column_option
 @add_flags(["sheet"])
@@ -51,16 +55,16 @@ def quote(
     as_json: bool,
     acceptance: str | None = None,
     settle: str | None = None,
-    workers: int = 10,
+    workers: int | None = None,
 ) -> int:
     """Estimate the rewards, spot checks and current gas cost for one task per URL.
 
     Nothing is submitted or reserved. Exits with code 1 if the rewards exceed your remaining allowance.
     """
+    from swarm.cli.options.gas_costs import PaidJob, warn_of_gas
     from swarm.cli.output import print_json
     from swarm.cli.tables import print_pairs
     from swarm.eth.amounts import parse_wei, show_wei
-    from swarm.eth.gas import path_a_gas, path_b_gas
     from swarm.protocol.refetches import estimate_refetches
 
     reward_wei = parse_wei(reward)
@@ -74,10 +78,8 @@ def quote(
     refetches = estimate_refetches(tasks) if acceptance == "spot-check" else 0
     rewards_wei, refetches_wei = tasks * reward_wei, refetches * reward_wei
     total_wei, payments = rewards_wei + refetches_wei, tasks + refetches if reward_wei else 0
-    task_gas, channel_gas = path_a_gas(payments), path_b_gas(payments, workers=workers)
-    gas = channel_gas if settle == "channel" else task_gas
-    base_fee_wei = None if account.base_fee_wei is None else int(account.base_fee_wei)
-    gas_wei = None if base_fee_wei is None else gas * base_fee_wei
+    job = PaidJob(payments=payments, reward_wei=reward_wei, settle=settle, workers=workers)
+    warn_of_gas(job, account)
     left_wei = None
     if account.allowance_wei is not None:
         left_wei = max(0, int(account.allowance_wei) - int(account.spent_wei or 0))
@@ -85,23 +87,55 @@ def quote(
     if as_json:
         amounts: dict[str, int | None] = {"reward_wei": reward_wei, "rewards_wei": rewards_wei}
         amounts |= {"refetches_wei": refetches_wei, "total_wei": total_wei}
-        amounts |= {"base_fee_wei": base_fee_wei, "gas_wei": gas_wei, "allowance_left_wei": left_wei}
+        amounts |= {**_list_fees(job, account), "allowance_left_wei": left_wei}
         formatted = {name: None if wei is None else str(wei) for name, wei in amounts.items()}
+        gas = job.estimate_usage(account).gas
         print_json({"tasks": tasks, "refetches": refetches, **formatted, "gas": gas, "fits": fits})
         return 0 if fits else 1
     pairs: list[tuple[str, object]] = [("tasks", tasks), ("rewards", f"{show_wei(rewards_wei)} ({tasks} x {reward})")]
     if refetches:
         checks = f"about {show_wei(refetches_wei)} ({refetches} repeat fetches; more if pages change between requests)"
         pairs += [("spot checks", checks), ("total", f"about {show_wei(total_wei)}, the smallest possible --budget")]
-    if settle == "channel":
-        pairs.append(("gas", f"about {gas:,} for the channels of {min(workers, tasks + refetches)} workers"))
-    else:
-        pairs.append(("gas", f"about {gas:,}, or {channel_gas:,} with --settle channel"))
-    if gas_wei is not None and base_fee_wei is not None:
-        pairs.append(("gas cost", f"about {show_wei(gas_wei)} at a base fee of {show_wei(base_fee_wei)}"))
+    pairs += _describe_gas(job, account)
     pairs.append(("gas payer", "the operator"))
     pairs.append(("allowance", None if left_wei is None else f"{show_wei(left_wei)} left"))
     print_pairs(pairs)
     if not fits:
         print_notice("the rewards exceed your remaining allowance, so the root would reject this job")
     return 0 if fits else 1
+
+
+def _list_fees(job: PaidJob, account: AccountView) -> dict[str, int | None]:
+    from swarm.cli.options.gas_costs import read_gas_price
+
+    price, usage = read_gas_price(account), job.estimate_usage(account)
+    if price is None:
+        return dict.fromkeys(["base_fee_wei", "tip_wei", "l1_fees_wei", "gas_wei"])
+    return {
+        "base_fee_wei": price.base_fee_wei,
+        "tip_wei": price.tip_wei,
+        "l1_fees_wei": price.compute_l1_fees(usage),
+        "gas_wei": price.compute_fees(usage),
+    }
+
+
+def _describe_gas(job: PaidJob, account: AccountView) -> list[tuple[str, str]]:
+    from swarm.cli.options.gas_costs import read_gas_price
+    from swarm.eth.amounts import format_eth, show_wei
+    from swarm.formatting.counts import number_of
+    from swarm.model import Settle
+
+    price, usage = read_gas_price(account), job.estimate_usage(account)
+    if job.settle == Settle.CHANNEL:
+        gas = f"about {usage.gas:,} for the channels of {number_of(job.count_workers(account), 'worker')}"
+    else:
+        gas = f"about {usage.gas:,}, or {job.estimate_usage(account, Settle.CHANNEL).gas:,} with --settle channel"
+    if price is None:
+        return [("gas", gas)]
+    tip = (
+        "; this root does not report its tip" if account.tip_wei is None else f" and a tip of {show_wei(price.tip_wei)}"
+    )
+    cost = f"about {format_eth(price.compute_fees(usage))}"
+    if l1_fees_wei := price.compute_l1_fees(usage):
+        cost += f", including {format_eth(l1_fees_wei)} of L1 fees"
+    return [("gas", gas), ("gas price", f"a base fee of {show_wei(price.base_fee_wei)}{tip}"), ("gas cost", cost)]

@@ -1,0 +1,50 @@
+"""The gas price on Ethereum and on rollups."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+import pytest
+from eth_abi.abi import decode, encode
+
+from rendezvous.chain.prices import ARBITRUM_ORACLE, OP_ORACLE, fetch_gas_price
+from swarm.errors import RpcError
+from swarm.eth.gas import GasPrice
+from tests.rendezvous.chain.failures import FlakyRpc
+from tests.rendezvous.chain.hardhat import Chain
+
+GWEI = 10**9
+
+
+async def test_price_includes_the_suggested_or_required_tip(chain: Chain) -> None:
+    base_fee_wei = int((await chain.rpc.call("eth_getBlockByNumber", "latest", False))["baseFeePerGas"], 16)
+    assert await fetch_gas_price(chain.rpc) == GasPrice(base_fee_wei=base_fee_wei, tip_wei=GWEI)
+    assert (await fetch_gas_price(chain.rpc, least_tip_wei=25 * GWEI)).tip_wei == 25 * GWEI
+
+
+@pytest.mark.parametrize("oracle", [OP_ORACLE, ARBITRUM_ORACLE])
+async def test_rollup_fee_is_split_into_a_fixed_part_and_one_per_byte(chain: Chain, oracle: str) -> None:
+    def answer(method: str, params: Sequence[Any], result: Any) -> Any:
+        if method != "eth_call" or params[0]["to"] != oracle:
+            return result
+        data = bytes.fromhex(params[0]["data"][2:])
+        if data[:4].hex() == "49948e0e":
+            (sample,) = decode(["bytes"], data[4:])
+            return "0x" + encode(["uint256"], [(68 + len(sample)) * 600]).hex()
+        assert data[:4].hex() == "77d488a2"
+        sample = decode(["address", "bool", "bytes"], data[4:])[2]
+        return "0x" + encode(["uint64", "uint256", "uint256"], [(68 + len(sample)) * 30, 20, 7]).hex()
+
+    rpc = FlakyRpc(chain.rpc)
+    rpc.tamper = answer
+    price = await fetch_gas_price(rpc)
+    assert (price.l1_fee_wei, price.l1_byte_fee_wei) == ((68 + 64) * 600, 600)
+
+
+@pytest.mark.parametrize("failing", ["eth_maxPriorityFeePerGas", "eth_call"])
+async def test_failed_query_is_not_taken_for_a_price_of_zero(chain: Chain, failing: str) -> None:
+    rpc = FlakyRpc(chain.rpc)
+    rpc.tamper = lambda method, _, result: RpcError(429, "too many requests") if method == failing else result
+    with pytest.raises(RpcError):
+        await fetch_gas_price(rpc)
