@@ -33,7 +33,7 @@ from rendezvous.api.key_directory import KeyDirectory
 from rendezvous.api.metrics import Metrics
 from rendezvous.api.operator.workers import sync_remote_workers, sync_trusted_workers
 from rendezvous.api.readiness import Readiness
-from rendezvous.api.resources import ApiServer
+from rendezvous.api.resources import ApiServer, get_no_price
 from rendezvous.api.stalls import update_stall_alerts
 from rendezvous.crawler.preview import Previews
 from rendezvous.crawler.quality.baselines import Baselines
@@ -225,7 +225,8 @@ async def build_server(
         is_stopping=stop.is_set,
         stop=stop.set,
         started_at=time.monotonic(),
-        base_fee_wei=_no_base_fee if reconciler is None else reconciler.base_fee_wei,
+        base_fee_wei=get_no_price if reconciler is None else reconciler.base_fee_wei,
+        gas_price=get_no_price if reconciler is None else reconciler.fetch_gas_price,
         chain_seen=(lambda: None) if reconciler is None else reconciler.seen,
         accept=acceptor(charter.seed, signer, charter.ethereum),
         alerts=alerts,
@@ -262,10 +263,6 @@ async def _create_vouchers(
     payees = [channel.payee for channel in await read_money(ledger, MoneyReader.all_channels, signer.address)]
     was_restored = await ledger.read(lambda reader: reader.term()) > 0
     return Vouchers(ledger, signer, ethereum, payees=payees, was_restored=was_restored)
-
-
-async def _no_base_fee() -> None:
-    """Return None, because an unpaid swarm has no gas price."""
 
 
 def fits(facts: WorkerFacts, kind: str, requires: Requires) -> bool:

@@ -26,6 +26,7 @@ from rendezvous.chain.finality import Finality
 from rendezvous.chain.keys import LocalSigner
 from rendezvous.chain.outbox import Outbox, SenderLost
 from rendezvous.chain.polling import Intervals, Poller
+from rendezvous.chain.prices import fetch_gas_price
 from rendezvous.chain.recovery import EventImporter
 from rendezvous.chain.rpc import Rpc, check_results, open_rpc
 from rendezvous.chain.view import AlertCondition, ChainAlertCode, ChainView, OutboxRules
@@ -35,6 +36,7 @@ from rendezvous.ledger.models.ops import LedgerEvent
 from rendezvous.money.ops import ClaimSender, Sender, SenderHeld
 from rendezvous.money.reader import MoneyReader, read_money
 from swarm.errors import ConfigurationError, LedgerUnavailable, RpcError, RpcUnreachable
+from swarm.eth.gas import GasPrice
 from swarm.eth.json_rpc import is_rate_limited, redact_url
 from swarm.model import TERMINAL, Address, Transition, Wei
 from swarm.net.backoff import backoff_delay
@@ -143,11 +145,16 @@ class Reconciler:
 
     async def base_fee_wei(self) -> Wei | None:
         """Return the latest block's base fee, or None if it is unavailable."""
+        price = await self.fetch_gas_price()
+        return None if price is None else price.base_fee_wei
+
+    async def fetch_gas_price(self) -> GasPrice | None:
+        """Return the price that a transaction would pay now, or None if it is unavailable."""
+        seen = self.seen()
         try:
-            block = await self._chain.rpc.call("eth_getBlockByNumber", "latest", False)
+            return await fetch_gas_price(self._chain.rpc, least_tip_wei=0 if seen is None else seen.least_tip_wei)
         except (RpcUnreachable, RpcError):
             return None
-        return int(block["baseFeePerGas"], 16) if block and "baseFeePerGas" in block else None
 
     async def check_node(self) -> None:
         """Raise ``ConfigurationError`` if the node has pruned the state of the final block, which payments read."""
