@@ -1,0 +1,1 @@
+"""The nodes, swarms and scenarios of ``scripts/checks/geth``."""
