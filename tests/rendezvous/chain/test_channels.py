@@ -322,7 +322,7 @@ async def test_redemption_is_noticed_although_its_log_appears_late(
 
 
 async def test_funding_cancels_pending_exit(world: PayWorld) -> None:
-    submit(world, 20)
+    submit(world, 10)
     await world.claim_key()
     work(world, 1)
     await covered(world)
@@ -330,7 +330,7 @@ async def test_funding_cancels_pending_exit(world: PayWorld) -> None:
     await covered(world)
     submit(world, 20)
     world.run_task(content=b"more")
-    for number in range(16):  # enough work to trigger a top-up
+    for number in range(12):  # enough work to trigger a top-up
         world.run_task(content=bytes([number]))
     await covered(world)
     row = world.reader.channel(world.signer.address, ALICE.address)

@@ -13,11 +13,11 @@ from rendezvous.ledger.crawler.operations import KIND, key_of
 from rendezvous.ledger.db import money_tables as m
 from rendezvous.ledger.models.admin_ops import SetAllowance
 from rendezvous.ledger.models.base import WorkerRef
-from rendezvous.ledger.models.ops import Follow, Submit
+from rendezvous.ledger.models.ops import DoneItem, Follow, Submit
 from swarm.model import Settle
 from swarm.wire import CrawlRules
 from tests.rendezvous.ledger.crawler.test_crawl import CRAWLER, SITE
-from tests.rendezvous.ledger_harness import ALICE, BOB, CAROL, World, new_task
+from tests.rendezvous.ledger_harness import ALICE, BOB, CAROL, CID, World, new_task
 from tests.rendezvous.money.test_channels import REWARD, channel, do_task, intents, observe, submit, world
 
 __all__ = ["world"]
@@ -39,7 +39,8 @@ def fetch(world: World, worker: WorkerRef, *, links: int = 1) -> None:
     (lease,) = world.claim(worker, facts=CRAWLER)
     urls = tuple(f"{SITE}/item/{next(_pages)}" for _ in range(links))
     world.apply(Follow(worker=worker, task=lease.task, fence=lease.fence, links=urls))
-    world.complete(worker, lease)
+    done = DoneItem(task=lease.task, fence=lease.fence, cid=CID, size_bytes=10)
+    world.poll(worker, facts=CRAWLER, done=(done,), partial=True)
     if finish_fundings(world):
         observe(world, locked=channel(world, worker).target_wei, who=worker)
 

@@ -7,7 +7,7 @@ import json
 import pytest
 
 from swarm.cli.options.gas_costs import warn_of_crawl_gas
-from swarm.eth.gas import estimate_usage, path_a_gas, path_b_gas
+from swarm.eth.gas import path_a_gas, path_b_gas
 from swarm.protocol.refetches import estimate_refetches
 from swarm.wire import AccountView
 from tests.fake_api import FakeApi
