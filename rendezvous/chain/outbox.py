@@ -32,7 +32,7 @@ from rendezvous.money.ops import Intent, IntentKind, SenderHeld, Transaction, Tx
 from rendezvous.money.reader import MoneyReader, read_money
 from swarm.errors import RpcError, RpcUnreachable, SwarmError
 from swarm.eth.amounts import show_wei
-from swarm.eth.json_rpc import is_rate_limited
+from swarm.eth.json_rpc import is_rate_limited, least_tip_wei
 from swarm.model import Wei
 
 log = structlog.get_logger()
@@ -106,6 +106,8 @@ class Outbox:
         self._heartbeat_at = ledger.now()
         #: When each nonce first appeared to be used by another program. A freed nonce n has the key -1 - n.
         self._suspect_since: dict[int, float] = {}
+        #: The minimum tip that the node has stated, until it accepts a lower one. Only quotes use it.
+        self.required_tip_wei: Wei = 0
         #: The chain state observed in the last round.
         self.seen: ChainView | None = None
         #: The batches that were signable when the last round began.
@@ -572,11 +574,14 @@ class Outbox:
         rejection = None
         try:
             await self._chain.rpc.call("eth_sendRawTransaction", "0x" + attempt.raw.hex())
+            if attempt.tip_wei < self.required_tip_wei:
+                self.required_tip_wei = 0
         except RpcUnreachable:
             await self._write(ops.Sent(nonce=nonce))  # the node may have accepted it
             raise
         except RpcError as exc:
             rejection = read_rejection(exc, attempt)
+            self.required_tip_wei = least_tip_wei(exc) or self.required_tip_wei
             if is_empty_wallet(exc.message):
                 self._conditions.append(describe_low_funds(self._signer.address).condition)
             elif is_rate_limited(exc) or (rejection is not None and not rejection.is_outbid):

@@ -150,9 +150,9 @@ class Reconciler:
 
     async def fetch_gas_price(self) -> GasPrice | None:
         """Return the price that a transaction would pay now, or None if it is unavailable."""
-        seen = self.seen()
+        least_tip_wei = 0 if self._poller is None else self._poller.outbox.required_tip_wei
         try:
-            return await fetch_gas_price(self._chain.rpc, least_tip_wei=0 if seen is None else seen.least_tip_wei)
+            return await fetch_gas_price(self._chain.rpc, least_tip_wei=least_tip_wei)
         except (RpcUnreachable, RpcError):
             return None
 

@@ -186,7 +186,7 @@ VOID_REFUND: Final = Sql("""
     UPDATE intents SET state = 'void', done_at = :now
     WHERE slot = 'settle' AND key = :key AND kind = 'fail' AND state = 'queued'
 """)
-#: Refresh a channel after a funding completes, because new earnings may require another.
+#: Refresh a channel after a funding or a payout, without waiting for the node to index its event.
 INVALIDATE_CHANNEL: Final = Sql("UPDATE channels SET seen_number = NULL WHERE payer = :sender AND payee = :payee")
 
 
@@ -433,7 +433,7 @@ class _EntryWriter:
 
     def _on_intent_done(self, kind: str, task: TaskId | None, generation: int | None, payee: Address | None) -> None:
         self._update_task(kind, task, generation, self._tx.now)
-        if kind == IntentKind.FUND:
+        if kind in (IntentKind.FUND, IntentKind.PAYOUT):
             self._run(INVALIDATE_CHANNEL, payee=payee)
 
     def _update_task(self, kind: str, task: TaskId | None, generation: int | None, at: float | None) -> None:
