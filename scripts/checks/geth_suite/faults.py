@@ -139,13 +139,15 @@ def check_rollback(swarm: PaidSwarm, *, settle: str) -> None:
     tasks = 30
     swarm.start(*UNLIMITED_RATE, workers=0)
     root, copy = swarm.root, swarm.scene.directory / "copy"
+    first = swarm.add_worker()
+    first.process.stop()
     job = swarm.submit(tasks, LARGE_REWARD_WEI, settle=settle, budget_wei=str(tasks * LARGE_REWARD_WEI))
     if settle == "task":
         swarm.wait_for(lambda: swarm.count(job, "on_chain") == tasks, "the funding")
     root.process.stop()
     shutil.copytree(root.data, copy)
     root.start()
-    first = swarm.add_worker()
+    first.start()
     flag = "paid" if settle == "task" else "on_chain"
     swarm.wait_for(lambda: swarm.count(job, flag) == tasks, "the first worker's rewards")
     swarm.wait_for(lambda: settle == "task" or _count_vouchered(swarm) == tasks, "its vouchers")
