@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+import threading
 import time
 from collections.abc import Callable
 from typing import Final
@@ -14,9 +16,9 @@ __all__ = ["LedgerClock"]
 class LedgerClock:
     """Ledger time: Unix seconds, initialised from the wall clock and advanced by a monotonic clock.
 
-    Changing the wall clock while the root runs does not affect leases. Roots that share a database start from the
-    database's clock and ``follow`` each other. Otherwise, a root started after that clock was set back would lag
-    behind, and the others would see its new leases as already expired.
+    A change of the wall clock takes effect only through ``step``, once the ``Timekeeper`` has moved the leases with it.
+    Roots that share a database start from the database's clock and ``follow`` each other, so that none sees another's
+    new leases as already expired.
 
     Args:
         not_before: the latest timestamp in the ledger, so that history never goes backwards.
@@ -30,11 +32,24 @@ class LedgerClock:
         # Boot time advances during suspend, so the ledger detects the gap as a stall and extends the leases.
         self._monotonic: Final = steady_s or boottime
         self._offset_s = max(time.time() if wall is None else wall, not_before) - self._monotonic()
+        self._steady_offset_s: Final = self._offset_s
+        self._lock: Final = threading.Lock()
 
     def __call__(self) -> float:
         return self._offset_s + self._monotonic()
 
-    def follow(self, at: float) -> None:
-        """Advance the clock to at least ``at``, a timestamp written by another root. May be called from any thread."""
-        offset_s = at - self._monotonic()
-        self._offset_s = max(self._offset_s, offset_s)
+    def steady(self) -> float:
+        """Return a time that never jumps, for durations that are kept in memory."""
+        return self._steady_offset_s + self._monotonic()
+
+    def step(self, by_s: float) -> None:
+        """Move the clock in either direction."""
+        with self._lock:
+            self._offset_s += by_s
+
+    def follow(self, at: float, *, within_s: float = math.inf) -> None:
+        """Advance the clock to ``at``, another root's timestamp, if it is ahead by at most ``within_s``."""
+        with self._lock:
+            offset_s = at - self._monotonic()
+            if 0 < offset_s - self._offset_s <= within_s:
+                self._offset_s = offset_s

@@ -1,0 +1,8 @@
+"""The header with which a root's readiness check reports ledger time."""
+
+from typing import Final
+
+__all__: list[str] = []
+
+#: Whole Unix seconds. ``Date`` comes from the system clock of the root or of a proxy, which can differ from this.
+LEDGER_TIME_HEADER: Final = "Swarm-Ledger-Time"
