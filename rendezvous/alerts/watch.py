@@ -16,6 +16,7 @@ from typing import Final
 import structlog
 
 from rendezvous.alerts import Alerts
+from rendezvous.alerts.clock import check_clock
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.ops import LedgerEvent
 from rendezvous.policy.alarms import (
@@ -135,11 +136,12 @@ class Tally:
         steps[int(at // STEP_S)] += by
 
     def counts(self, *, now: float) -> dict[str, int]:
-        """Return the count per key within the window, discarding older entries."""
+        """Return the count per key within the window, discarding the other entries."""
         first_step = int((now - WINDOW_S) // STEP_S) + 1
+        window = range(first_step, int(now // STEP_S) + 2)  # later entries predate a clock that was set back
         totals = {}
         for key, steps in list(self._steps.items()):
-            for step in [step for step in steps if step < first_step]:
+            for step in [step for step in steps if step not in window]:
                 del steps[step]
             if steps:
                 totals[key] = sum(steps.values())
@@ -224,6 +226,7 @@ class AlertMonitor:
             else:
                 self.check_queue(ready_since)
             self.check_counts()
+            check_clock(self._alerts, self._ledger.last_jump, now=self._ledger.now())
             await self._check_outages()
             await asyncio.sleep(CHECK_INTERVAL_S)
 

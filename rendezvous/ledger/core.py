@@ -19,6 +19,7 @@ import structlog
 from msgspec.structs import replace
 
 from rendezvous.ledger import accounts, admin, progress, recovery, sweep, trust
+from rendezvous.ledger.cluster.timekeeper import ReadConfirmedTime, Timekeeper, confirmed_time
 from rendezvous.ledger.crawler import field_stats, logins, repairs, reviews
 from rendezvous.ledger.crawler import operations as crawl
 from rendezvous.ledger.crawler.frontier.pages import Page, prepare_pages
@@ -106,6 +107,7 @@ HANDLERS: Final[Mapping[type, Callable[[Transaction, Any], Any]]] = {
     admin_ops.ApproveVersion: admin.approve,
     ops.NoteElsewhere: lambda tx, op: tx.fleet.merge_remote(op.workers),
     ops.Probe: _probe,
+    ReadConfirmedTime: lambda tx, _: confirmed_time(tx),
     ops.Rearm: lambda tx, _: sweep.rearm(tx),
     ops.Sweep: lambda tx, op: sweep.sweep(tx, reaps=op.reaps),
     ops.Submit: submit,
@@ -160,7 +162,9 @@ class LedgerCore:
         rng: random.Random | None = None,
         settings: LedgerSettings | None = None,
         shared_limiter: SharedRateLimiter | None = None,
+        timekeeper: Timekeeper | None = None,
     ) -> None:
+        self.timekeeper: Final = timekeeper
         self._connection: Final = open_writer(engine)
         self._settings: Final = settings or LedgerSettings()
         self._rng: Final = rng or random.Random()  # noqa: S311 -- used only for jitter
@@ -202,7 +206,7 @@ class LedgerCore:
 
         Args:
             ops: the operations, in arrival order.
-            now: the current ledger time.
+            now: the current ledger time, unless the core has a timekeeper.
 
         Returns:
             One result per operation, and the events of those that succeeded.
@@ -241,6 +245,9 @@ class LedgerCore:
     def _attempt(self, ops: Sequence[Op], *, now: float, tokens: Tokens | None) -> Group:
         open_counters, self._open_counters = self._open_counters, None
         counters = self._connection.begin() if open_counters is None else open_counters
+        if self.timekeeper is not None:
+            counters = self.timekeeper.synchronise(self._connection, counters, on_step=self._fleet.shift)
+            now = self.timekeeper.clock()
         tx = Transaction(
             self._connection, counters, self._fleet, settings=self._settings, rng=self._rng, now=now, tokens=tokens
         )

@@ -28,6 +28,7 @@ from rendezvous.ledger.admin import BATCH
 from rendezvous.ledger.cluster.clock import LedgerClock
 from rendezvous.ledger.cluster.event_delivery import EventDelivery
 from rendezvous.ledger.cluster.roles import LeaderRole, SingleRoot
+from rendezvous.ledger.cluster.timekeeper import Jump, ReadConfirmedTime, Timekeeper
 from rendezvous.ledger.core import Group, LedgerCore, list_follows, weight_of
 from rendezvous.ledger.db.engine import open_plain_engine
 from rendezvous.ledger.db.errors import name_of
@@ -136,8 +137,17 @@ class Ledger:
         self._closed = False
 
     def now(self) -> float:
-        """Return the ledger time in Unix seconds."""
+        """Return the ledger time in Unix seconds. It jumps when the wall clock does, and the stored timers with it."""
         return self._clock()
+
+    def steady(self) -> float:
+        """Return a time in seconds that never jumps. Use it for durations that are kept in memory."""
+        return self._clock.steady() if isinstance(self._clock, LedgerClock) else self._clock()
+
+    @property
+    def last_jump(self) -> Jump | None:
+        """The last jump of ledger time that this root applied."""
+        return None if self._core.timekeeper is None else self._core.timekeeper.last_jump
 
     @property
     def has_spot_checks(self) -> bool:
@@ -293,7 +303,7 @@ class Ledger:
     ) -> None:
         """Pass events, and the results of their group, to the event loop."""
         if events and not futures and isinstance(self._clock, LedgerClock):
-            self._clock.follow(events[-1].at)
+            (self._core.timekeeper or self._clock).follow(events[-1].at)
         with contextlib.suppress(RuntimeError):  # the loop is closed, so no caller is waiting
             self._loop.call_soon_threadsafe(self._resolve, futures, results, events)
 
@@ -308,13 +318,13 @@ class Ledger:
     def _apply(self, ops: list[Op]) -> Group:
         if self._aborted:
             return Group(results=[self._aborted_error()] * len(ops), events=[])
-        now = self._clock()
+        now = self.steady()
         reaps = [op.reaps for op in ops if isinstance(op, Sweep)]
         # The first poll after an outage may report results on leases that have expired in the meantime.
         reconnected = self._reaping_suspended and any(isinstance(op, ProcessPoll) for op in ops)
         stalled = reconnected or (any(reaps) and (self._swept_at is None or now - self._swept_at > STALL_S))
         try:
-            group = self._core.apply([Rearm(), *ops] if stalled else ops, now=now)
+            group = self._core.apply([Rearm(), *ops] if stalled else ops, now=self._clock())
         except Exception as exc:
             # Supervision boundary: callers must always get a result, and the writer must keep running.
             log.exception("ledger_group_failed", operations=len(ops))
@@ -398,7 +408,7 @@ class Ledger:
             await asyncio.sleep(ARCHIVE_EVERY_S)
 
     async def _archive_tasks(self, after_s: float) -> None:
-        now = self.now()
+        now = await self.call(ReadConfirmedTime())
         before = now - after_s
         cursor: int | None = 0
         while cursor is not None:
@@ -483,7 +493,7 @@ async def open_ledger(
     Args:
         location: a SQLAlchemy URL, or the path of a SQLite file.
         settings: the ledger's settings.
-        clock: returns the ledger time in Unix seconds. Defaults to a ``LedgerClock``.
+        clock: returns the ledger time in Unix seconds. Defaults to a ``LedgerClock`` that follows the wall clock.
         rng: the source of jitter.
         busy_timeout_ms: how long a statement waits for another process's lock on the database.
         shared_limiter: the shared rate limiter, if any.
@@ -506,11 +516,13 @@ async def open_ledger(
             await asyncio.to_thread(migrate, engine)
             await asyncio.to_thread(apply_default_rate_limit, engine, settings)
         reader = LedgerReader(reading, settings=settings)
+        timekeeper = None
         if clock is None:
             wall = await asyncio.to_thread(database_time, shared) if shared else None
-            clock = LedgerClock(not_before=await asyncio.to_thread(reader.last_timestamp), wall=wall)
+            timekeeper = Timekeeper.start(last_timestamp=await asyncio.to_thread(reader.last_timestamp), wall=wall)
+            clock = timekeeper.clock
         ledger = Ledger(
-            LedgerCore(engine, rng=rng, settings=settings, shared_limiter=shared_limiter),
+            LedgerCore(engine, rng=rng, settings=settings, shared_limiter=shared_limiter, timekeeper=timekeeper),
             reader,
             clock=clock,
             last_event=await asyncio.to_thread(reader.last_event_id),

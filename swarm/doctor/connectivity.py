@@ -28,6 +28,7 @@ from swarm.formatting.durations import age
 from swarm.model import RefusalCode
 from swarm.net.error_text import is_untrusted, reason_of
 from swarm.net.proxy import find_proxy
+from swarm.protocol.readiness import LEDGER_TIME_HEADER
 from swarm.protocol.signing import verify_settings
 from swarm.storage.ipfs import rpc_url
 from swarm.urls.canonical import is_same, is_this_machine
@@ -157,6 +158,7 @@ def _check_ready(api: ApiHttp) -> Iterator[Finding]:
     try:
         with api.stream("GET", "/readyz") as response:
             date = response.headers.get("Date")
+            ledger_time = response.headers.get(LEDGER_TIME_HEADER, "")
         yield ok("ledger", "the root is ready")
     except ApiError as exc:
         if exc.code == RefusalCode.SHUTTING_DOWN:
@@ -168,19 +170,31 @@ def _check_ready(api: ApiHttp) -> Iterator[Finding]:
         yield from_error("ledger", exc)
         return
     if date is not None:
-        yield _check_clock(date)
+        yield _check_clock(date, ledger_time)
 
 
-def _check_clock(date: str) -> Finding:
+def _check_clock(date: str, ledger_time: str) -> Finding:
     try:
         ahead_s = time.time() - parsedate_to_datetime(date).timestamp()
     except ValueError:
         return warning("clock", "the root's Date header is invalid", "compare the clocks manually with: date")
     if abs(ahead_s) <= MAX_CLOCK_SKEW_S:
-        return ok("clock", "in sync with the root")
+        return _check_ledger_time(ledger_time)
     direction = "ahead of" if ahead_s > 0 else "behind"
     message = f"this machine's clock is {age(abs(ahead_s))} {direction} the root's"
     return wrong("clock", message, "enable NTP on the machine with the wrong time: timedatectl set-ntp true")
+
+
+def _check_ledger_time(header: str) -> Finding:
+    """Compare ledger time with this machine's clock. Older roots do not send it."""
+    if not header.isdecimal():
+        return ok("clock", "in sync with the root")
+    ahead_s = float(header) - time.time()
+    if abs(ahead_s) <= MAX_CLOCK_SKEW_S:
+        return ok("clock", "in sync with the root and its ledger")
+    direction = "ahead of" if ahead_s > 0 else "behind"
+    message = f"the ledger's time is {age(abs(ahead_s))} {direction} this machine's clock"
+    return wrong("clock", message, "enable NTP on the machine that stores the ledger: timedatectl set-ntp true")
 
 
 def _check_public_url(url: str, settings: Settings, ca_file: Path | None) -> Finding:

@@ -58,6 +58,12 @@ class LiveWorkers:
             if known is None or known[1] < at:
                 self._last_polls[worker] = (facts, at)
 
+    def shift(self, by_s: float) -> None:
+        """Adjust to a jump of ledger time."""
+        self._last_polls = {ref: (facts, at + by_s) for ref, (facts, at) in self._last_polls.items()}
+        self.leases_s.clear()
+        self.other_work = None
+
     def remove(self, worker: WorkerRef) -> None:
         """Drop a worker that was removed."""
         self._last_polls.pop(worker, None)
