@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from rendezvous.ledger.reader import LedgerReader
+from swarm.crawler.jobs.limits import field_constraints
 from swarm.model import JobId
 from swarm.wire import LAST, NewTask, Submission
 
@@ -19,7 +20,10 @@ def read_submission(reader: LedgerReader, job: JobId) -> Submission | None:
         kind=first.kind, urls=first.urls, spec=first.spec, requires=first.requires, reward_wei=first.reward_wei
     )
     if first.expires_at is not None:
-        task = msgspec.structs.replace(task, expires_in_s=first.expires_at - first.created_at)
+        lifetime_s = first.expires_at - first.created_at  # downtime may have extended it beyond the limit
+        task = msgspec.structs.replace(
+            task, expires_in_s=min(lifetime_s, field_constraints(NewTask, "expires_in_s").le)
+        )
     return Submission(
         tasks=(task,),
         name=view.name,

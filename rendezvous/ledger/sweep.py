@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 from rendezvous.ledger.admin import unpark
+from rendezvous.ledger.cluster.timekeeper import confirmed_time
 from rendezvous.ledger.crawler.operations import revisit_previous_pages
 from rendezvous.ledger.db.counters import TERM
 from rendezvous.ledger.db.writer import Sql
@@ -105,6 +106,7 @@ def sweep(tx: Transaction, *, reaps: bool = True) -> float:
     tx.write()
     delete_finished_secrets(tx)  # before the next step adds tasks that the job counts don't include yet
     has_more = revisit_previous_pages(tx) or has_more
+    confirmed = confirmed_time(tx)
     for statement, retention_s in (
         (PURGE_IDEMPOTENCY, tx.settings.idempotency_keep_s),
         (PURGE_CHALLENGES, CHALLENGE_RETENTION_S),
@@ -116,7 +118,7 @@ def sweep(tx: Transaction, *, reaps: bool = True) -> float:
         (PURGE_FAILED_SPOT_CHECKS, WINDOW_S),
         (PURGE_COMPARISONS, WINDOW_S),
     ):
-        tx.db.write(statement, [{"before": tx.now - retention_s, "now": tx.now}])
+        tx.db.write(statement, [{"before": confirmed - retention_s, "now": confirmed}])
     tx.db.write(HALVE_DURATIONS, [{"max_samples": MAX_SAMPLES}])
     tx.fleet.evict_silent(now=tx.now)
     _save_version_counts(tx)

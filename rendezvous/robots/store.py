@@ -25,7 +25,7 @@ class RobotsStore:
 
     def __init__(self, ledger: Ledger) -> None:
         self._ledger = ledger
-        self._started_at = ledger.now()
+        self._started_at = ledger.steady()
         self._wanted: list[str] = []
         self._unsaved: dict[str, StoredRobots] = {}
         self._next_read: asyncio.Task[dict[str, StoredRobots]] | None = None
@@ -58,7 +58,8 @@ class RobotsStore:
 
     async def _read(self) -> dict[str, StoredRobots]:
         origins, self._wanted, self._next_read = self._wanted, [], None
+        since = self._ledger.now() - (self._ledger.steady() - self._started_at)
         try:
-            return await self._ledger.read(lambda reader: reader.robots(origins, since=self._started_at), brief=True)
+            return await self._ledger.read(lambda reader: reader.robots(origins, since=since), brief=True)
         except (LedgerUnavailable, ClosedError):
             return {}

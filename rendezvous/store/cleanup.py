@@ -16,6 +16,7 @@ import msgspec
 import structlog
 
 from rendezvous.ledger.cluster.roles import LeaderRole, SingleRoot
+from rendezvous.ledger.cluster.timekeeper import ReadConfirmedTime
 from rendezvous.ledger.db.engine import checkpoint
 from rendezvous.ledger.jobs.deletion import DeletedJob, FinishDeletion, PurgeJob
 from rendezvous.ledger.ledger import Ledger
@@ -95,7 +96,8 @@ class Cleanup:
     async def _apply_retention(self, retention_s: float) -> None:
         if not retention_s or time.monotonic() < self._retention_due_at:
             return
-        before, after = self._ledger.now() - retention_s, 0
+        before = await self._ledger.call(ReadConfirmedTime()) - retention_s
+        after = 0
         while jobs := await self._ledger.read(partial(LedgerReader.list_idle_jobs, before=before, after=after)):
             for job in jobs.values():
                 if refusal := await self.delete(job, None, who="the root", why="retention", before=before):

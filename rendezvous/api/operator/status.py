@@ -20,6 +20,7 @@ from rendezvous.api.resources import ApiServer
 from swarm import __version__
 from swarm.model import Refusal, RefusalCode, Status
 from swarm.protocol.poll import Stats
+from swarm.protocol.readiness import LEDGER_TIME_HEADER
 from swarm.wire import Page, Response
 from swarm.wire.workers import Stall
 
@@ -187,7 +188,9 @@ async def readyz(server: ApiServer, call: Call) -> CustomResponse[Health] | Refu
     del call
     if server.is_stopping():
         return Refusal(RefusalCode.SHUTTING_DOWN, "the root is shutting down")
-    return await server.readiness.check() or CustomResponse(value=Health(status="ready"))
+    if refusal := await server.readiness.check():
+        return refusal
+    return CustomResponse(value=Health(status="ready"), headers={LEDGER_TIME_HEADER: f"{server.wall():.0f}"})
 
 
 async def metrics(server: ApiServer, call: Call) -> web.Response:

@@ -14,6 +14,7 @@ import attrs
 import msgspec
 import orjson
 
+from rendezvous.ledger.cluster.timekeeper import confirmed_time
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.jobs import deliveries
 from rendezvous.ledger.models.base import Operation, Value
@@ -294,7 +295,7 @@ def remove(tx: Transaction, op: RemoveSchedule) -> None:
     for statement in (REMOVE_PARTS, REMOVE_RUNS, REMOVE):
         tx.db.write(statement, [{"n": op.schedule}])
     tx.db.run(deliveries.DELETE_OPEN, schedule=op.schedule)
-    tx.db.run(deliveries.DELETE_ORPHANS, before=tx.now - RUN_RETENTION_S)
+    tx.db.run(deliveries.DELETE_ORPHANS, before=confirmed_time(tx) - RUN_RETENTION_S)
 
 
 def _load_schedules(tx: Transaction, numbers: Sequence[int]) -> dict[int, _Schedule]:
@@ -375,7 +376,7 @@ def start(tx: Transaction, ops: Sequence[StartRun]) -> list[JobId | NotStarted |
     if runs:
         tx.db.run(MARK_SCHEDULED, jobs=scheduled_jobs)
         for statement in (DELETE_OLD_RUNS, deliveries.DELETE_OLD):
-            tx.db.run(statement, before=tx.now - RUN_RETENTION_S, ns=list(changed))
+            tx.db.run(statement, before=confirmed_time(tx) - RUN_RETENTION_S, ns=list(changed))
     return [results[index] for index in range(len(ops))]
 
 

@@ -7,6 +7,7 @@ import json
 import secrets
 import sqlite3
 import ssl
+import time
 from collections.abc import Callable, Iterator, Mapping
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
@@ -19,6 +20,7 @@ import pytest
 from swarm import __version__
 from swarm.cli.base import run
 from swarm.cli.swarm import cli
+from swarm.protocol.readiness import LEDGER_TIME_HEADER
 from swarm.protocol.signing import sign_settings
 from swarm.wire import EthereumSettings, PeerSettings, Settings, SwarmSettings, encode
 from tests.empty_ledger import write_empty_ledger
@@ -43,6 +45,7 @@ def _serve(
     balance: str = "0x0",
     responses: Mapping[str, object] | None = None,
     tls: ssl.SSLContext | None = None,
+    ledger_ahead_s: float | None = None,
 ) -> Iterator[str]:
     """Serve a stub root with these settings and per-path responses. It also acts as an Ethereum node."""
     body = encode(sign_settings(secrets.token_bytes(32), encode(settings)))
@@ -64,6 +67,8 @@ def _serve(
         def _respond(self, content: bytes) -> None:
             self.send_response(200)
             self.send_header("content-length", str(len(content)))
+            if ledger_ahead_s is not None:
+                self.send_header(LEDGER_TIME_HEADER, f"{time.time() + ledger_ahead_s:.0f}")
             self.end_headers()
             self.wfile.write(content)
 
@@ -119,6 +124,21 @@ def test_clock_skew_is_detected(doctor: Doctor) -> None:
     assert code == 1
     assert _line(lines, "clock").startswith("✗ wrong")
     assert "ahead of the root's → enable NTP" in _line(lines, "clock")
+
+
+@pytest.mark.parametrize(
+    ("ahead_s", "expected_code", "finding"),
+    [
+        (0, 0, "in sync with the root and its ledger"),
+        (30 * 86_400, 1, "the ledger's time is 30 d ahead of"),
+        (-3 * 3600, 1, "the ledger's time is 3 h behind"),
+    ],
+)
+def test_ledger_time_is_compared(doctor: Doctor, ahead_s: float, expected_code: int, finding: str) -> None:
+    with _serve(_settings(), ledger_ahead_s=ahead_s) as url:
+        code, lines = doctor(url)
+    assert code == expected_code
+    assert finding in _line(lines, "clock")
 
 
 def test_older_root_is_warning(doctor: Doctor) -> None:
