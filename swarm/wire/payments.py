@@ -53,6 +53,8 @@ class AccountView(Response, frozen=True):
     l1_byte_fee_wei: WeiText | None = None
     #: The number of workers online in a paid swarm, which determines the gas for payment channels.
     workers: int | None = None
+    #: The ether in the root's wallet and its free balance in the contract, when the root last read them.
+    funds_wei: WeiText | None = None
 
 
 class JobCost(Response, frozen=True, kw_only=True):

@@ -16,6 +16,8 @@ async def account(server: ApiServer, call: Call) -> AccountView:
     amounts: dict[str, str] = {}
     if (price := await server.gas_price()) is not None:
         amounts = {name: str(wei) for name, wei in attrs.asdict(price).items()}
+    if (seen := server.chain_seen()) is not None:
+        amounts["funds_wei"] = str(seen.wallet_wei + seen.escrow_wei)
     if ethereum is not None and caller.role is not Role.OPERATOR:
         from rendezvous.money.reader import MoneyReader, read_money
 

@@ -1,4 +1,4 @@
-"""The gas that a paid job will cost the operator, and a warning if that exceeds its rewards."""
+"""The gas that a paid job will cost the operator, and warnings about its cost."""
 
 from __future__ import annotations
 
@@ -72,6 +72,16 @@ def warn_of_gas(job: PaidJob, account: AccountView) -> None:
         f"gas exceeds the rewards: {subject} pays workers {show(rewards_wei)}, "
         f"and costs the operator about {show(fees_wei)} in gas{advice}"
     )
+
+
+def warn_of_funds(job: PaidJob, account: AccountView) -> None:
+    """Print a warning if the root cannot fund all of a job's rewards."""
+    rewards_wei = job.payments * job.reward_wei
+    if account.funds_wei is not None and int(account.funds_wei) < rewards_wei:
+        print_warning(
+            f"the rewards total {format_eth(rewards_wei)}, but the root had {format_eth(account.funds_wei)} at its "
+            "last check; tasks that it cannot fund wait until the operator adds ether"
+        )
 
 
 def warn_of_crawl_gas(

@@ -25,7 +25,7 @@ def check_budget(job: JobDefinition, tasks: int) -> None:
 
 def check_account(job: JobDefinition, account: AccountView, tasks: int, *, max_pages: int | None = None) -> None:
     """Check that the swarm can pay for a job, and warn if gas exceeds its rewards. A crawl has ``max_pages``."""
-    from swarm.cli.options.gas_costs import PaidJob, warn_of_crawl_gas, warn_of_gas
+    from swarm.cli.options.gas_costs import PaidJob, warn_of_crawl_gas, warn_of_funds, warn_of_gas
 
     check_paid(account)
     _check_allowance(job, account, tasks)
@@ -36,7 +36,9 @@ def check_account(job: JobDefinition, account: AccountView, tasks: int, *, max_p
         )
     elif reward_wei:
         payments = tasks + _estimate_checks(job, tasks)
-        warn_of_gas(PaidJob(payments=payments, reward_wei=reward_wei, settle=job["settle"]), account)
+        paid_job = PaidJob(payments=payments, reward_wei=reward_wei, settle=job["settle"])
+        warn_of_gas(paid_job, account)
+        warn_of_funds(paid_job, account)
 
 
 def _check_allowance(job: JobDefinition, account: AccountView, tasks: int) -> None:
