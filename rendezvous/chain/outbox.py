@@ -103,7 +103,7 @@ class Outbox:
         self._epoch: Final = epoch
         self._rules: Final = rules
         self._diagnoser: Final = BatchDiagnoser(chain)
-        self._heartbeat_at = ledger.now()
+        self._heartbeat_at = ledger.steady()
         #: When each nonce first appeared to be used by another program. A freed nonce n has the key -1 - n.
         self._suspect_since: dict[int, float] = {}
         #: The minimum tip that the node has stated, until it accepts a lower one. Only quotes use it.
@@ -149,7 +149,7 @@ class Outbox:
 
     async def heartbeat(self) -> None:
         """Renew the claim on the key if no recent write has done so."""
-        if self._ledger.now() - self._heartbeat_at >= HEARTBEAT_S:
+        if self._ledger.steady() - self._heartbeat_at >= HEARTBEAT_S:
             await self._write()
 
     def signable(self, backlog: ops.Backlog) -> list[tuple[Intent, ...]]:
@@ -379,7 +379,7 @@ class Outbox:
     def _is_confirmed(self, nonce: int) -> bool:
         """Return True once a nonce anomaly has persisted long enough to rule out a lagging load-balanced node."""
         self._suspect_nonces.add(nonce)
-        now = self._ledger.now()
+        now = self._ledger.steady()
         return now - self._suspect_since.setdefault(nonce, now) >= self._rules.foreign_nonce_grace_s
 
     async def _follow_foreign(self, transaction: Transaction) -> bool:
@@ -617,7 +617,7 @@ class Outbox:
 
     async def _write(self, *entries: ops.Entry) -> bool:
         """Write entries under this sender's epoch. With no entries, this is a heartbeat."""
-        self._heartbeat_at = self._ledger.now()
+        self._heartbeat_at = self._ledger.steady()
         result = await self._ledger.call(
             ops.WriteJournal(address=self._signer.address, epoch=self._epoch, entries=entries)
         )

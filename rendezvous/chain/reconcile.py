@@ -121,9 +121,9 @@ class Reconciler:
         self._auditor: Final = Auditor(ledger, self._chain)
         self._channels: Final = ChannelFollower(ledger, self._chain)
         self._importer: Final = EventImporter(ledger, self._chain)
-        #: When each condition began, in ledger time.
+        #: When each condition began, in steady time.
         self._condition_since: dict[ChainAlertCode, float] = {}
-        #: When each payee began waiting for final collateral, in ledger time.
+        #: When each payee began waiting for final collateral, in steady time.
         self._waiting_since: dict[Address, float] = {}
         self._funding_checked_at: float | None = None
         self.alerts: Final = Alerts(wall=ledger.now)
@@ -271,7 +271,7 @@ class Reconciler:
 
     async def _check_funding(self) -> tuple[AlertCondition, ...]:
         """Report payees whose collateral is overdue. Their workers stop requesting tasks."""
-        now = self._ledger.now()
+        now = self._ledger.steady()
         if self._funding_checked_at is None or now - self._funding_checked_at >= FUNDING_CHECK_INTERVAL_S:
             self._funding_checked_at = now
             waiting = await self._ledger.read(lambda reader: uncovered_tasks(reader, self._signer.address))
@@ -288,15 +288,16 @@ class Reconciler:
 
     def _update_alerts(self, conditions: tuple[AlertCondition, ...]) -> None:
         """Raise alerts for urgent or persistent conditions, and clear the resolved ones."""
-        now = self._ledger.now()
+        now = self._ledger.steady()
         self._condition_since = {
             condition.code: self._condition_since.get(condition.code, now) for condition in conditions
         }
         for condition in conditions:
-            since = self._condition_since[condition.code]
-            if condition.urgent or now - since >= self._settings.alert_after_s:
+            age_s = now - self._condition_since[condition.code]
+            if condition.urgent or age_s >= self._settings.alert_after_s:
                 if not self.alerts.is_active(condition.code):
                     log.error("chain_alert", code=condition.code.value, message=condition.message, hint=condition.hint)
+                since = self._ledger.now() - age_s
                 self.alerts.begin(condition.code, condition.message, hint=condition.hint, since=since)
         for code in set(ChainAlertCode) - {ChainAlertCode.AUDIT_DIFFERS} - self._condition_since.keys():
             self.alerts.end(code)

@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
 from rendezvous.ledger.admin import unpark_all
+from rendezvous.ledger.cluster.timekeeper import confirmed_time
 from rendezvous.ledger.db.reading import Reader, ReadingDatabase
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.rows import TaskRow
@@ -90,7 +91,7 @@ def record_gas(tx: Transaction, sender: Address, nonce: int, *, fee_wei: Wei, pl
 
 def delete_gas(tx: Transaction, sender: Address, nonce: int) -> None:
     """Delete the charges of a transaction, and those that are too old to count."""
-    tx.db.run(_DELETE_CHARGES, sender=sender, nonce=nonce, before=tx.now - DAY_S)
+    tx.db.run(_DELETE_CHARGES, sender=sender, nonce=nonce, before=confirmed_time(tx) - DAY_S)
 
 
 def read_gas_use(database: ReadingDatabase, sender: Address, *, now: float) -> GasUse:

@@ -30,6 +30,7 @@ TIMERS: Final[Columns] = {
     "egress": ["until"],
     "field_warnings": ["since"],
     "first_results": ["at"],
+    "gas_charges": ["at"],
     "hosts": ["refilled_at", "held_until", "share_until", "slow_until"],
     "intents": ["not_before"],
     "invites": ["expires_at"],

@@ -61,3 +61,5 @@ class CrashingLedger:
 
     def now(self) -> float:
         return self._sim.world.now
+
+    steady = now

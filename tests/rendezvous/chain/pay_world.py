@@ -64,6 +64,8 @@ class WorldLedger:
     def now(self) -> float:
         return self._world.now
 
+    steady = now
+
 
 class PayWorld(World):
     """One root's ledger and outbox."""

@@ -120,7 +120,7 @@ class RecordingOutbox(Outbox):
     """An outbox that records its steps instead of executing them."""
 
     def __init__(self, suspect_since: dict[int, float], now: float) -> None:
-        clock: Any = SimpleNamespace(now=lambda: now)
+        clock: Any = SimpleNamespace(now=lambda: now, steady=lambda: now)
         chain = PayerOnChain(clock, "0xEscrow", "0xRoot", Finality(RULES))
         super().__init__(clock, chain, clock, chain_id=1, epoch=1, rules=RULES)
         self._suspect_since = dict(suspect_since)
