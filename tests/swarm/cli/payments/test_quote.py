@@ -69,6 +69,17 @@ def test_gas_above_the_rewards_causes_a_warning(
     assert (warning or "") in err
 
 
+@pytest.mark.parametrize(("funds_wei", "is_warned"), [(4 * 10**15 - 1, True), (4 * 10**15, False)])
+def test_rewards_above_the_roots_funds_cause_a_warning(
+    api: FakeApi, capsys: pytest.CaptureFixture[str], funds_wei: int, is_warned: bool
+) -> None:
+    api.account["funds_wei"] = str(funds_wei)
+    code, _, err = swarm(capsys, "submit", "--detach", "urls.txt", "--reward", "0.001eth")
+
+    assert code == 0
+    assert ("tasks that it cannot fund wait" in err) == is_warned
+
+
 @pytest.mark.parametrize(
     ("settle", "budget", "is_warned"), [("task", 10_000, True), ("channel", 100, True), ("channel", 150, False)]
 )
