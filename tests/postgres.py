@@ -152,13 +152,14 @@ class Postgres:
                     os.kill(pid, signal.SIGCONT)
 
     @contextlib.contextmanager
-    def pooled(self, url: str) -> Iterator[str]:
-        """Yield a database's URL behind PgBouncer in transaction mode, where all clients share one session."""
+    def pooled(self, url: str, *, mode: str = "transaction") -> Iterator[str]:
+        """Yield a database's URL behind PgBouncer. In transaction mode, all clients share one session."""
+        pool_size = 1 if mode == "transaction" else 20
         port, config = free_port(), self.directory / "pgbouncer.ini"
         config.write_text(
             f"[databases]\n* = host=127.0.0.1 port={self.port} user=root\n"
             f"[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\n"
-            "auth_type = any\npool_mode = transaction\ndefault_pool_size = 1\n"
+            f"auth_type = any\npool_mode = {mode}\ndefault_pool_size = {pool_size}\n"
         )
         pooled_url = url.replace(f":{self.port}/", f":{port}/")
         with subprocess.Popen(tied(["pgbouncer", config]), cwd="/", **_server_user()) as process:
@@ -206,22 +207,29 @@ def postgres_cluster(*, durable: bool) -> Iterator[Postgres]:
 
 
 @contextlib.contextmanager
-def delayed_standby(primary: Postgres, *, delay_ms: int) -> Iterator[None]:
-    """Run a synchronous standby that confirms each commit after a delay."""
+def running_standby(primary: Postgres, *settings: str) -> Iterator[Postgres]:
+    """Run a standby with additional configuration lines. The primary's settings are reset afterwards."""
     directory = primary.directory / "standby"
-    command = [find_binary("pg_basebackup"), "-d", primary.url(), "-D", directory / "data", "-R", "-c", "fast"]
+    command = [find_binary("pg_basebackup"), "-d", primary.url(), "-D", directory / "data", "-R", "-N", "-c", "fast"]
     subprocess.run(command, check=True, capture_output=True, cwd="/", **_server_user())
     with open(directory / "data/postgresql.conf", "a") as config:
-        config.write(f"recovery_min_apply_delay = {delay_ms}\n")
+        config.writelines(f"{line}\n" for line in settings)
     standby = Postgres(directory, primary.durable)
     standby.start()
     try:
-        primary.execute("ALTER SYSTEM SET synchronous_standby_names = '*'")
-        primary.execute("ALTER SYSTEM SET synchronous_commit = remote_apply")
-        primary.execute("SELECT pg_reload_conf()")
-        yield
+        yield standby
     finally:
         primary.execute("ALTER SYSTEM RESET ALL")
         primary.execute("SELECT pg_reload_conf()")
         standby.stop()
         shutil.rmtree(directory)
+
+
+@contextlib.contextmanager
+def delayed_standby(primary: Postgres, *, delay_ms: int) -> Iterator[None]:
+    """Run a synchronous standby that confirms each commit after a delay."""
+    with running_standby(primary, f"recovery_min_apply_delay = {delay_ms}"):
+        primary.execute("ALTER SYSTEM SET synchronous_standby_names = '*'")
+        primary.execute("ALTER SYSTEM SET synchronous_commit = remote_apply")
+        primary.execute("SELECT pg_reload_conf()")
+        yield

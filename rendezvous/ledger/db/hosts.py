@@ -5,8 +5,11 @@ SQLAlchemy accepts several ports only in the query string, so such a list is kep
 
 from __future__ import annotations
 
+import contextlib
+import os
 import re
-from typing import Any, Final
+import select
+from typing import Any, Final, NamedTuple
 from urllib.parse import quote, unquote
 
 import sqlalchemy as sa
@@ -17,10 +20,22 @@ __all__: list[str] = []
 
 _HOST_LIST: Final = re.compile(r"(postgres[\w+]*://(?:[^:/]*(?::[^@]*)?@)?+)([^/?@]*,[^/?@]*)([/?].*)?")
 _ADDRESS: Final = re.compile(r"(?:\[([^\]]+)\]|([^:\[\]]+))(?::([0-9]+))?")
-#: The libpq options that have one value per host.
-_PER_HOST: Final = ("host", "hostaddr", "port")
-#: For each list of hosts, the index of the one that last accepted a connection. All of a root's engines share it.
-_last_working: Final[dict[tuple[str, ...], int]] = {}
+_IS_READ_ONLY: Final = b"SELECT pg_is_in_recovery() OR current_setting('transaction_read_only')::boolean"
+
+
+class _Address(NamedTuple):
+    """The libpq options that have one value per host. They are empty if unset."""
+
+    host: str
+    hostaddr: str
+    port: str
+
+    def __str__(self) -> str:
+        return f"{self.host}:{self.port}" if self.port else self.host
+
+
+#: For each list of hosts, the one that last accepted writes. All of a root's engines share it.
+_last_working: Final[dict[tuple[_Address, ...], _Address]] = {}
 
 
 def parse_url(location: str) -> sa.URL:
@@ -62,34 +77,76 @@ def format_url(url: sa.URL) -> str:
 
 
 def build_connect_options(engine: Engine) -> dict[str, str]:
-    """Return the libpq options of an engine's URL."""
+    """Return the libpq options for a client program. Once an engine has found the primary, they name only that host."""
     options = {name: str(value) for name, value in engine.dialect.create_connect_args(engine.url)[1].items()}
     options.pop("context", None)  # psycopg's adapters
-    return _require_primary(options)
-
-
-def _require_primary(options: dict[str, Any]) -> dict[str, Any]:
-    return {"target_session_attrs": "read-write", **options} if "," in options.get("host", "") else options
+    if "," not in options.get("host", ""):
+        return options
+    addresses = _split_addresses(options)
+    if addresses in _last_working:
+        return _select_address(options, _last_working[addresses])
+    return {"target_session_attrs": "read-write", **options}
 
 
 def follow_primary(engine: Engine) -> None:
     """Connect to the host that accepts writes, trying the last working one first.
 
-    libpq always starts with the first host. Once that machine is lost, every connection would wait for its timeout.
+    libpq always starts with the first host. Once that machine is lost, every connection would wait for its timeout. It
+    also trusts the state that a host reports at login, which PgBouncer does not update after a promotion.
     """
 
     @event.listens_for(engine, "do_connect")
-    def connect(dialect: Any, _record: Any, args: Any, options: dict[str, Any]) -> Any:
-        hosts = options.get("host", "").split(",")
-        if len(hosts) == 1:
+    def connect(dialect: Any, _record: Any, _args: Any, options: dict[str, Any]) -> Any:
+        if "," not in options.get("host", ""):
             return None
-        key = tuple(str(options.get(name, "")) for name in _PER_HOST)
-        first = _last_working.get(key, 0)
-        lists = {name: value.split(",") for name, value in zip(_PER_HOST, key, strict=True) if "," in value}
-        rotated = {name: ",".join(values[first:] + values[:first]) for name, values in lists.items()}
-        connection = dialect.connect(*args, **_require_primary(options | rotated))
-        ports = lists.get("port", [""] * len(hosts))
-        for index, (host, port) in enumerate(zip(hosts, ports, strict=True)):
-            if host == connection.info.host and port in ("", str(connection.info.port)):
-                _last_working[key] = index
-        return connection
+        driver = dialect.loaded_dbapi
+        addresses = _split_addresses(options)
+        errors = []
+        for address in sorted(addresses, key=lambda address: address != _last_working.get(addresses)):
+            try:
+                connection = _connect_writable(driver, _select_address(options, address))
+            except driver.OperationalError as exc:
+                errors.append(f"{address}: {exc}")
+            else:
+                _last_working[addresses] = address
+                return connection
+        raise driver.OperationalError("\n".join(errors))
+
+
+def _split_addresses(options: dict[str, Any]) -> tuple[_Address, ...]:
+    """Return the address of each host. An option with a single value applies to all of them."""
+    count = options["host"].count(",") + 1
+    columns = [str(options.get(name) or os.getenv(f"PG{name.upper()}", "")).split(",") for name in _Address._fields]
+    return tuple(_Address(*(values[index % len(values)] for values in columns)) for index in range(count))
+
+
+def _select_address(options: dict[str, Any], address: _Address) -> dict[str, Any]:
+    """Return the options for one host, without libpq's own test for a primary."""
+    selected = {
+        name: value for name, value in options.items() if name not in (*address._fields, "target_session_attrs")
+    }
+    return selected | {name: value for name, value in address._asdict().items() if value}
+
+
+def _connect_writable(driver: Any, options: dict[str, Any]) -> Any:
+    """Connect to one host, or raise the driver's ``OperationalError`` unless it accepts writes."""
+    connection = driver.connect(**options)
+    with contextlib.ExitStack() as cleanup:
+        cleanup.callback(connection.close)
+        # PgBouncer accepts a login without its server, and then holds the first query for two minutes.
+        timeout_s = float(options["connect_timeout"])
+        pgconn = connection.pgconn
+        poller = select.poll()
+        poller.register(pgconn.socket, select.POLLIN)
+        pgconn.send_query(_IS_READ_ONLY)
+        while pgconn.is_busy():
+            if not poller.poll(timeout_s * 1000 if timeout_s > 0 else None):
+                raise driver.OperationalError(f"no response for {timeout_s:g} s")
+            pgconn.consume_input()
+        result, *_ = iter(pgconn.get_result, None)
+        if not result.ntuples:
+            raise driver.OperationalError(result.get_error_message())
+        if result.get_value(0, 0) != b"f":
+            raise driver.OperationalError("the server is read-only")
+        cleanup.pop_all()
+    return connection

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import psycopg
 import pytest
+from sqlalchemy.exc import OperationalError
 
 from rendezvous.api.dispatch.vouchers import Vouchers
 from rendezvous.cli import run
@@ -30,7 +31,7 @@ from swarm.wire import EthereumSettings
 from tests.acceptance.harness import until
 from tests.latency_relay import open_relay
 from tests.patience import TEST_TIMEOUT_S
-from tests.postgres import Postgres, postgres_cluster
+from tests.postgres import Postgres, postgres_cluster, running_standby
 from tests.rendezvous.chain.fake_chain import CHAIN_ID, CONTRACT, address_of, signer_of
 from tests.rendezvous.ledger_harness import ALICE, World, new_task
 
@@ -184,3 +185,28 @@ async def test_voucher_is_not_signed_for_an_unreplicated_result(server: Postgres
                 assert not signing.done()
             await asyncio.gather(report, blocked)
             assert [voucher.cumulative_wei for voucher in await signing] == ["10"]
+
+
+def test_promotion_is_followed_behind_pgbouncer(server: Postgres, tmp_path: Path) -> None:
+    url = server.new_database()
+    with running_standby(server) as standby, socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        with standby.pooled(url.replace(f":{server.port}/", f":{standby.port}/"), mode="session") as pooled:
+            both = pooled.replace("@", f"@127.0.0.1:{closed.getsockname()[1]},")
+            with pytest.raises(OperationalError, match=r"(?s)refused.*read-only"):
+                open_engine(both).connect()
+
+            standby.execute("SELECT pg_promote()")
+
+            with contextlib.closing(World(both)) as world:
+                assert world.task(world.submit_one()).status == Status.PENDING
+            assert run(["migrate", "--data", str(tmp_path), "--ledger", both, "backup", str(tmp_path / "copy")]) == 0
+
+
+def test_pgbouncer_that_has_no_server_for_a_query_is_skipped(server: Postgres) -> None:
+    with server.pooled(server.url()) as pooled, psycopg.connect(pooled) as holder:
+        holder.execute("SELECT 1")  # its transaction takes the pool's only session
+        engine = open_engine(f"{pooled.removesuffix('/postgres')},127.0.0.1:{server.port}/postgres?connect_timeout=2")
+        with engine.connect() as connection:
+            assert connection.connection.driver_connection.info.port == server.port  # type: ignore[union-attr]
+        engine.dispose()
