@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from psycopg import DataError, OperationalError
 from psycopg.adapt import Transformer
-from psycopg.errors import error_from_result
+from psycopg.errors import Diagnostic, error_from_result
 from psycopg.pq import ExecStatus, Format
 
 __all__ = ["Pipeline", "Reply"]
@@ -64,6 +64,9 @@ class Pipeline:
         #: True if the server has been asked to flush the results of all statements sent so far.
         self._flush_requested = True
         self._unsent_bytes = 0
+        #: The server's warnings that it stopped waiting for the standby. It reports such a commit as successful.
+        self._cancelled_waits: Final[list[str]] = []
+        connection.add_notice_handler(functools.partial(_record_cancelled_wait, self._cancelled_waits))
 
     @property
     def is_active(self) -> bool:
@@ -124,12 +127,14 @@ class Pipeline:
         """Wait for all results and leave pipeline mode. Statements outside a transaction are committed.
 
         Raises:
-            psycopg.Error: a statement or the connection failed.
+            psycopg.Error: a statement or the connection failed, or the standby may lack a commit.
         """
         self.sync()
         while self._pending:
             self._receive()
         self._pgconn.exit_pipeline_mode()
+        if self._cancelled_waits:
+            raise OperationalError(self._cancelled_waits[0])
 
     def sync(self) -> None:
         """Send a sync point. The server only starts its idle timeout after processing one."""
@@ -162,6 +167,12 @@ class Pipeline:
             return bool(self._pgconn.flush())
         except OperationalError:
             return False  # the connection is closed; the server's last message has the reason
+
+
+def _record_cancelled_wait(messages: list[str], notice: Diagnostic) -> None:
+    # The warning has no SQLSTATE of its own, and its text is translated.
+    if notice.severity_nonlocalized == "WARNING" and notice.source_file == "syncrep.c":
+        messages.append(str(notice.message_primary))
 
 
 @functools.cache

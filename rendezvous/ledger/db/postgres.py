@@ -93,6 +93,7 @@ WRITING_SESSION: Final = (
     "SET enable_hashjoin = off",
     "SET enable_mergejoin = off",
     "SET plan_cache_mode = force_generic_plan",
+    "SET client_min_messages = warning",  # only a warning reveals that the wait for the standby was cancelled
 )
 #: Begins a transaction and acquires the write lock. The counters are read in a separate statement, so that its snapshot
 #: includes everything committed while waiting for the lock.

@@ -428,6 +428,7 @@ class _PostgresWriter(Writer):
 
     def close(self) -> None:
         """Discard the connection along with any pending statements."""
+        self._durable_counters = {}  # a failed commit may be visible, although the standby lacks it
         pooled, self._pooled, self._cursor, self._pipeline = self._pooled, None, None, None
         if pooled is not None:
             with contextlib.suppress(*self._errors):

@@ -25,7 +25,7 @@ from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import Probe
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.money.ops import ChannelSeen, SeeChannels
-from swarm.errors import ConfigurationError
+from swarm.errors import ConfigurationError, LedgerUnavailable
 from swarm.model import Settle, Status
 from swarm.wire import EthereumSettings
 from tests.acceptance.harness import until
@@ -159,6 +159,23 @@ def test_unreplicated_commit_is_not_acknowledged_and_blocks_no_other_database(se
             first.result(TEST_TIMEOUT_S)
             repeated.result(TEST_TIMEOUT_S)
             assert list(listener.notifies(timeout=TEST_TIMEOUT_S, stop_after=1))
+
+
+def test_cancelled_wait_for_the_standby_fails_and_so_does_its_retry(server: Postgres) -> None:
+    url = server.new_database()
+    server.execute(f"ALTER DATABASE {url.rsplit('/', 1)[1]} SET client_min_messages = error")
+    with ThreadPoolExecutor() as pool, contextlib.closing(World(url)) as world:
+        world.submit_one()
+        (lease,) = world.claim(ALICE)
+        with missing_standby(server):
+            for _ in range(2):
+                report = pool.submit(world.complete, ALICE, lease)
+                ((pid,),) = until(lambda: server.execute(WAITING), "the commit to wait")
+                server.execute(f"SELECT pg_cancel_backend({pid})")
+                with pytest.raises(LedgerUnavailable, match="synchronous replication"):
+                    report.result(TEST_TIMEOUT_S)
+        world.complete(ALICE, lease)
+        assert world.reader.counts()[Status.COMPLETED] == 1
 
 
 async def test_voucher_is_not_signed_for_an_unreplicated_result(server: Postgres) -> None:
