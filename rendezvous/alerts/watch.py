@@ -28,8 +28,10 @@ from rendezvous.policy.alarms import (
     check_queue_age,
     check_success,
 )
+from rendezvous.policy.replication import find_failover_risk
 from swarm.errors import SwarmError
 from swarm.model import Reason, RefusalCode, Transition
+from swarm.protocol.alerts import UNSAFE_REPLICATION
 
 log = structlog.get_logger()
 
@@ -73,6 +75,7 @@ CLUSTER_WIDE_ALERTS: Final = frozenset(
         EXPIRED,
         BLOCKED,
         DROPPED,
+        UNSAFE_REPLICATION,
         RefusalCode.WORKER_STALLED.value,
     }
     | {SCHEDULE_FAILED, DELIVERY_FAILED, DELIVERY_INCOMPLETE, RECOVERY_WAITS, RECOVERY_EXCESS, RECOVERY_UNKNOWN}
@@ -155,7 +158,7 @@ class AlertMonitor:
 
     Args:
         alerts: the registry to update.
-        ledger: provides the age of the oldest ready task.
+        ledger: provides the age of the oldest ready task, and the state of its replication.
         rules: the thresholds.
         outages: a probe per alert code, which returns the cause of an outage or None.
     """
@@ -228,6 +231,7 @@ class AlertMonitor:
             self.check_counts()
             check_clock(self._alerts, self._ledger.last_jump, now=self._ledger.now())
             await self._check_outages()
+            await self._check_replication()
             await asyncio.sleep(CHECK_INTERVAL_S)
 
     async def _check_outages(self) -> None:
@@ -237,6 +241,22 @@ class AlertMonitor:
             else:
                 message, hint = _OUTAGES[code]
                 self._alerts.begin(code, message.format(reason), hint=hint)
+
+    async def _check_replication(self) -> None:
+        try:
+            replication = await self._ledger.read(lambda reader: reader.replication())
+        except SwarmError as exc:
+            log.debug("replication_unknown", error=str(exc))
+            return
+        if replication is not None and (risk := find_failover_risk(replication)):
+            self._alerts.begin(
+                UNSAFE_REPLICATION,
+                f"a failover of the ledger could lose jobs and payment records: {risk}",
+                hint="list only the standbys in synchronous_standby_names, and set synchronous_commit = on; "
+                "with Patroni, set synchronous_mode; see docs/cluster.md",
+            )
+        else:
+            self._alerts.end(UNSAFE_REPLICATION)
 
     def check_counts(self) -> None:
         """Raise or resolve the alerts that depend on counts and intake errors."""

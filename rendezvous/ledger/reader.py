@@ -15,6 +15,7 @@ from rendezvous.ledger.readers.activity import ActivityReader
 from rendezvous.ledger.readers.completions import CompletionReader
 from rendezvous.ledger.readers.deletion import DeletionReader
 from rendezvous.ledger.readers.hosts import SiteReader
+from rendezvous.ledger.readers.replication import ReplicationReader
 from rendezvous.ledger.readers.results import ResultReader
 from rendezvous.ledger.readers.rules import RuleReader
 from rendezvous.ledger.readers.tasks import TaskReader
@@ -40,6 +41,7 @@ class LedgerReader(
     DeletionReader,
     WorkerReader,
     RuleReader,
+    ReplicationReader,
     ResultReader,
     RobotsReader,
     SiteReader,

@@ -11,6 +11,7 @@ from swarm.doctor.connectivity import REQUEST_TIMEOUT_S
 from swarm.doctor.finding import LOW_DISK_BYTES, Finding, from_error, ok, warning, wrong
 from swarm.errors import ApiError, ApiUnreachable
 from swarm.model import Role, Status
+from swarm.protocol.alerts import UNSAFE_REPLICATION
 from swarm.protocol.schedules import SKIP_DESCRIPTIONS
 
 if TYPE_CHECKING:
@@ -57,7 +58,8 @@ def _check_funds(account: AccountView) -> Iterator[Finding]:
 def _check_swarm(status: Mapping[str, Any]) -> Iterator[Finding]:
     """Report alerts, pauses, funding, storage and workers to an operator."""
     for alert in status.get("alerts", ()):
-        yield wrong("alert", alert["message"], alert["hint"])
+        report = warning if alert["code"] == UNSAFE_REPLICATION else wrong
+        yield report("alert", alert["message"], alert["hint"])
     for pause in status.get("paused", ()):
         scope = " ".join(part for part in (pause["scope"], pause.get("name")) if part)
         option = "" if pause["scope"] == "swarm" else f" --{scope}"

@@ -45,7 +45,7 @@ class ReadingDatabase:
     def __init__(self, engine: LedgerEngine) -> None:
         self._engine: Final = engine
         self._errors: Final = list_error_types(engine)
-        self._is_postgres: Final = engine.dialect.name == "postgresql"
+        self.is_postgres: Final = engine.dialect.name == "postgresql"
         #: The row constructor for each query.
         self._row_factory: Final[dict[str, Callable[[Iterable[Any]], Any]]] = {}
 
@@ -64,7 +64,7 @@ class ReadingDatabase:
 
     def select(self, statement: Sql, **values: Any) -> Sequence[Any]:
         """Run one of the writer's queries and return its rows as plain tuples."""
-        return self._run(statement, values, typed_strings=self._is_postgres)[1]
+        return self._run(statement, values, typed_strings=self.is_postgres)[1]
 
     def _run(self, statement: Sql, values: Any, *, typed_strings: bool = False) -> tuple[Any, Sequence[Any]]:
         try:
@@ -75,7 +75,7 @@ class ReadingDatabase:
 
                     # By default strings are sent untyped, and the server can't infer the type of unnest()'s argument.
                     cursor.adapters.register_dumper(str, StrDumper)
-                if self._is_postgres:
+                if self.is_postgres:
                     cursor.execute(statement.postgres, values)
                 else:
                     cursor.execute(statement.sqlite, statement.bound(values))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import socket
+import subprocess
 import traceback
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -14,6 +15,7 @@ import psycopg
 import pytest
 from sqlalchemy.exc import OperationalError
 
+from rendezvous.alerts import watch
 from rendezvous.api.dispatch.vouchers import Vouchers
 from rendezvous.cli import run
 from rendezvous.ledger.db.engine import open_engine, open_reading_engine
@@ -23,17 +25,22 @@ from rendezvous.ledger.db.postgres import CHANNEL
 from rendezvous.ledger.ledger import open_ledger
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import Probe
+from rendezvous.ledger.reader import LedgerReader
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.money.ops import ChannelSeen, SeeChannels
+from swarm.doctor.account import check_account
+from swarm.doctor.finding import Verdict
 from swarm.errors import ConfigurationError, LedgerUnavailable
 from swarm.model import Settle, Status
 from swarm.wire import EthereumSettings
 from tests.acceptance.harness import until
 from tests.latency_relay import open_relay
 from tests.patience import TEST_TIMEOUT_S
-from tests.postgres import Postgres, postgres_cluster, running_standby
+from tests.postgres import Postgres, find_binary, postgres_cluster, running_standby
+from tests.rendezvous.api_harness import running_api
 from tests.rendezvous.chain.fake_chain import CHAIN_ID, CONTRACT, address_of, signer_of
 from tests.rendezvous.ledger_harness import ALICE, World, new_task
+from tests.tied import tied
 
 #: The writers that are waiting for the standby.
 WAITING = "SELECT pid FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND query = 'COMMIT'"
@@ -227,3 +234,37 @@ def test_pgbouncer_that_has_no_server_for_a_query_is_skipped(server: Postgres) -
         with engine.connect() as connection:
             assert connection.connection.driver_connection.info.port == server.port  # type: ignore[union-attr]
         engine.dispose()
+
+
+def test_standbys_are_told_from_archivers_with_or_without_privileges(server: Postgres, tmp_path: Path) -> None:
+    server.execute("CREATE ROLE plain LOGIN")
+    archive = [find_binary("pg_receivewal"), "-d", server.url(), "-D", tmp_path, "--synchronous"]
+    with running_standby(server, "cluster_name = db2"), subprocess.Popen(tied(archive)) as archiver:
+        try:
+            until(lambda: server.execute("SELECT count(write_lsn) FROM pg_stat_replication") == [(2,)], "both clients")
+            for user in ("root", "plain"):
+                engine = open_reading_engine(server.url().replace("root@", f"{user}@"))
+                replication = LedgerReader(engine).replication()
+                engine.dispose()
+                assert replication is not None
+                assert (replication.standbys, replication.other_clients) == (("db2",), ("pg_receivewal",))
+        finally:
+            archiver.kill()
+
+
+async def test_asynchronous_standby_raises_an_alert_until_it_is_synchronous(
+    server: Postgres, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(watch, "CHECK_INTERVAL_S", 0.05)
+    url = server.new_database()
+    with running_standby(server, "cluster_name = db2"):
+        async with running_api(tmp_path, ledger=url) as api:
+            await asyncio.to_thread(until, lambda: api.server.alerts.is_active("ledger_replication"), "the alert")
+            findings = await asyncio.to_thread(list, check_account(api.url, str(api.operator.key)))
+            (finding,) = (finding for finding in findings if finding.check == "alert")
+            assert finding.verdict == Verdict.WARNING
+            assert "no standby is synchronous" in finding.says
+
+            server.execute("ALTER SYSTEM SET synchronous_standby_names = 'ANY 1 (db1, db2)'")
+            server.execute("SELECT pg_reload_conf()")
+            await asyncio.to_thread(until, lambda: not api.server.alerts.active, "the alert to end")

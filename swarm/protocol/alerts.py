@@ -1,0 +1,10 @@
+"""The codes of a root's alerts that clients treat specially."""
+
+from __future__ import annotations
+
+from typing import Final
+
+__all__: list[str] = []
+
+#: A failover of the ledger could lose commits. The swarm still works, so ``swarm doctor`` only warns.
+UNSAFE_REPLICATION: Final = "ledger_replication"
