@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import socket
 import subprocess
 import traceback
@@ -28,6 +29,7 @@ from rendezvous.ledger.models.ops import Probe
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.money.ops import ChannelSeen, SeeChannels
+from scripts.checks.cluster_machines import read_commands
 from swarm.doctor.account import check_account
 from swarm.doctor.finding import Verdict
 from swarm.errors import ConfigurationError, LedgerUnavailable
@@ -268,3 +270,19 @@ async def test_asynchronous_standby_raises_an_alert_until_it_is_synchronous(
             server.execute("ALTER SYSTEM SET synchronous_standby_names = 'ANY 1 (db1, db2)'")
             server.execute("SELECT pg_reload_conf()")
             await asyncio.to_thread(until, lambda: not api.server.alerts.active, "the alert to end")
+
+
+def test_guide_drops_the_slot_of_a_lost_standby_that_is_still_connected(server: Postgres, tmp_path: Path) -> None:
+    server.execute("SELECT pg_create_physical_replication_slot(name, true) FROM unnest('{db2,backups}'::name[]) name")
+    environment = {"PATH": f"{find_binary('psql').parent}:{os.environ['PATH']}"}
+    environment |= {"PGHOST": "127.0.0.1", "PGPORT": str(server.port)}
+    environment |= {"PGUSER": "root", "PGDATABASE": "postgres"}
+    stream = [find_binary("pg_receivewal"), "-D", tmp_path, "--slot", "db2", "--no-loop"]
+    with subprocess.Popen(tied(stream), env=environment) as client:
+        try:
+            until(lambda: server.execute("SELECT 1 FROM pg_replication_slots WHERE active"), "the slot to be used")
+            commands = read_commands("the remaining database machine, as postgres")
+            subprocess.run(["/bin/sh", "-c", commands], env=environment, check=True, timeout=TEST_TIMEOUT_S)
+        finally:
+            client.kill()
+    assert server.execute("SELECT slot_name FROM pg_replication_slots") == [("backups",)]
