@@ -8,13 +8,16 @@ import tempfile
 from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
-from typing import IO, Any
+from typing import IO, Any, Final
 
 from swarm.crawler.outputs.incomplete import describe_kept_output
 from swarm.crawler.outputs.target import Target
 from swarm.errors import ConfigurationError, SwarmError
 
 __all__ = ["Bucket"]
+
+#: An empty object beside the output, which stays if it cannot be deleted. Athena and Spark skip names with this prefix.
+_PROBE_NAME: Final = "_swarm-probe"
 
 
 class Bucket:
@@ -54,7 +57,8 @@ class Bucket:
                     f"cannot write {self._name}: the S3 endpoint is not a valid URL",
                     hint="set AWS_ENDPOINT_URL to a URL such as https://storage.example",
                 ) from exc
-            if ".amazonaws.com" not in self._client.meta.endpoint_url:  # some providers reject the default checksums
+            self._is_aws = ".amazonaws.com" in self._client.meta.endpoint_url
+            if not self._is_aws:  # some providers reject the default checksums
                 self._client = connect(config=Config(request_checksum_calculation="when_required"))
             try:
                 self._client.head_bucket(Bucket=self._bucket)
@@ -90,7 +94,7 @@ class Bucket:
         """Open a temporary file in ``directory``, and upload it if the block succeeds.
 
         Raises:
-            BadRun: ``may_replace`` is false, and the object exists.
+            BadRun: ``may_replace`` is false, and the object exists or the service cannot be trusted to keep it.
         """
         with tempfile.TemporaryFile(dir=directory) as buffer:
             if "b" in mode:
@@ -107,14 +111,38 @@ class Bucket:
                     self._create(buffer)
 
     def _create(self, file: IO[bytes]) -> None:
+        reason = "the credentials do not allow comparing it with the object"
+        if not (self._is_aws or self._enforces_conditions()):
+            raise describe_kept_output(self._name, f"{reason}; the service may ignore If-None-Match")
+        if not self._put_if_absent(self._key, file):
+            raise describe_kept_output(self._name, reason)
+
+    def _enforces_conditions(self) -> bool:
+        """Return whether the service refuses to create an object twice. Some ignore the condition."""
+        from botocore.exceptions import ClientError
+
+        directory, slash, _ = self._key.rpartition("/")
+        key = f"{directory}{slash}{_PROBE_NAME}"
+        try:
+            self._put_if_absent(key, b"")
+            return not self._put_if_absent(key, b"")
+        except ClientError:  # the credentials may be limited to one key
+            return False
+        finally:
+            with contextlib.suppress(ClientError):
+                self._client.delete_object(Bucket=self._bucket, Key=key)
+
+    def _put_if_absent(self, key: str, body: IO[bytes] | bytes) -> bool:
+        """Create an object, or return False if the service says that it exists."""
         from botocore.exceptions import ClientError
 
         try:
-            self._client.put_object(Bucket=self._bucket, Key=self._key, Body=file, IfNoneMatch="*")
+            self._client.put_object(Bucket=self._bucket, Key=key, Body=body, IfNoneMatch="*")
         except ClientError as exc:
             if exc.response["Error"]["Code"] != "PreconditionFailed":
                 raise
-            raise describe_kept_output(self._name, "the credentials do not allow comparing it with the object") from exc
+            return False
+        return True
 
     @contextlib.contextmanager
     def _translate_errors(self) -> Iterator[None]:

@@ -1,6 +1,7 @@
 """The protection of complete outputs from incomplete runs."""
 
 import pytest
+from moto.server import DomainDispatcherApplication
 
 from swarm.crawler.outputs.incomplete import may_shrink, record_verdict
 from swarm.crawler.outputs.output import open_output
@@ -60,3 +61,22 @@ def test_an_incomplete_run_may_create_but_not_replace_an_unreadable_object(bucke
     with pytest.raises(BadRun, match="the credentials do not allow comparing"):
         write("s3://tea/trees.csv", "2", [OAK], INCOMPLETE)
     assert b"Elm" in bucket.get_object(Bucket="tea", Key="trees.csv")["Body"].read()
+    assert "_swarm-probe" not in [item["Key"] for item in bucket.list_objects_v2(Bucket="tea")["Contents"]]
+
+
+def test_unreadable_object_is_kept_if_the_service_ignores_conditions(bucket, monkeypatch):
+    write("s3://tea/locked/trees.csv", "1", [OAK, ELM, FIR], COMPLETE)
+    serve = DomainDispatcherApplication.__call__
+
+    def serve_write_only(application, environ, start_response):
+        environ.pop("HTTP_IF_NONE_MATCH", None)
+        if environ["REQUEST_METHOD"] in ("HEAD", "GET", "DELETE"):
+            start_response("403 Forbidden", [("Content-Length", "0")])
+            return []
+        return serve(application, environ, start_response)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(DomainDispatcherApplication, "__call__", serve_write_only)
+        with pytest.raises(BadRun, match="the service may ignore If-None-Match"):
+            write("s3://tea/locked/trees.csv", "2", [OAK], INCOMPLETE)
+    assert b"Fir" in bucket.get_object(Bucket="tea", Key="locked/trees.csv")["Body"].read()
