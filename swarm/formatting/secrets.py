@@ -9,7 +9,7 @@ __all__: list[str] = []
 
 _SENSITIVE_NAME: Final = (
     r"(?P<name>(?<![\w.-])[\w.-]{0,40}?(?:key|token|secrets?|password\d?|passwd|passphrase|pwd|signature"
-    r"|credentials?|session|sess(?:ion)?_?id|authorization|cookies?|(?<![a-z])(?:pass|auth|sig|sid)))"
+    r"|credentials?|session|sess(?:ion)?_?id|authorization|cookies?|jwt|(?<![a-z])(?:pass|auth|sig|sid|[ht]?otp)))"
 )
 #: Secrets within other text: a URL's credentials, a query or form parameter, and a JSON string.
 EMBEDDED_SECRETS: Final = (

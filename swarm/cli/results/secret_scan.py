@@ -24,6 +24,10 @@ __all__: list[str] = []
 MAX_FINDINGS: Final = 10
 #: Fragments, path parameters and nested names such as ``user[password]`` are searched like a plain query.
 _AS_QUERY: Final = str.maketrans("#;[", "&&&", "]")
+#: An OAuth or one-time code. Country, currency and status codes are shorter. Elsewhere, ``code`` is an ordinary name.
+_CODE_PARAMETER: Final = re.compile(
+    r"[?&](?P<name>(?:(?:o?auth|authorization|access|login|reset|verification|oob)[_-]?)?code)=[^&\s]{6}", re.IGNORECASE
+)
 #: Content delivery networks use these headers to name cache entries.
 _CACHE_HEADER: Final = re.compile("(?:surrogate|cache)-?key", re.IGNORECASE)
 
@@ -85,8 +89,11 @@ def _inspect_outcome(outcome: UrlOutcome) -> Iterator[str]:
 def _search(value: object) -> Iterator[str]:
     """Yield a description of each possible secret in a JSON value."""
     if isinstance(value, str):
-        if name := find_secret(value) or find_secret(unquote(value).translate(_AS_QUERY)):
+        query = unquote(value).translate(_AS_QUERY)
+        if name := find_secret(value) or find_secret(query):
             yield f"'{name}'"
+        elif code := _CODE_PARAMETER.search(query):
+            yield f"'{code['name']}'"
         elif ACCESS_TOKEN.search(value):
             yield "an access token"
     elif isinstance(value, dict):

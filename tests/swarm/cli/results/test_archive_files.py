@@ -491,6 +491,10 @@ def test_result_with_cookies_is_never_archived(swarm: Swarm, api: FakeApi, outco
         ({"urls": ["http://site/?next=%2F%3Ftoken%3Dhunter2"]}, {}, "a URL contains 'token'"),
         ({"urls": ["http://site/?PHPSESSID=hunter2"]}, {}, "a URL contains 'PHPSESSID'"),
         ({"urls": ["http://site/?user%5Bpassword%5D=hunter2"]}, {}, "a URL contains 'password'"),
+        ({"urls": ["http://site/cb?code=hunter2"]}, {}, "a URL contains 'code'"),
+        ({"urls": ["http://site/cb?a=1#auth_code=hunter2"]}, {}, "a URL contains 'auth_code'"),
+        ({"urls": ["http://site/cb?jwt=hunter2"]}, {}, "a URL contains 'jwt'"),
+        ({"urls": ["http://site/cb?login_otp=hunter2"]}, {}, "a URL contains 'login_otp'"),
         ({"meta": {"cookies": {"id": "hunter2"}}}, {}, "meta or an input column contains 'cookies'"),
         ({"meta": {"credentials": "hunter2"}}, {}, "meta or an input column contains 'credentials'"),
         ({"meta": {"note": "Authorization: Basic hunter2hunter2"}}, {}, "contains an access token"),
@@ -517,6 +521,13 @@ def test_possible_secret_stops_publishing(
     assert (result.code, result.out) == (2, "")
     assert finding in result.err
     assert "hunter2" not in result.err
+
+
+def test_ordinary_codes_do_not_stop_publishing(swarm: Swarm, api: FakeApi, kubo: Kubo) -> None:
+    url = "http://site/?code=DE&zip_code=1234567&barcode=4006381333931&hotpot=1&notp=1"
+    job = finish_with(swarm, api, {"urls": [url], "meta": {"code": "TEA-00017"}})
+
+    assert swarm("publish", job, "--yes", "--ipfs", kubo.multiaddr).code == 0
 
 
 def test_publishing_needs_a_finished_job_and_confirmation(
