@@ -27,7 +27,9 @@ _STRING_OR_COMMENT: Final = re.compile(
 )
 _DEEP_KEY: Final = re.compile(rf"(?:\.[\w \t-]*+){{{MAX_DEPTH}}}")
 _TOO_DEEP: Final = f"is nested more than {MAX_DEPTH} levels deep"
-_TOO_LONG: Final = "has an integer of more than 64 bits"
+#: ``tomllib`` needs 100 bytes per digit of a number.
+_LONG_WORD: Final = re.compile(rf"\b\w{{{MAX_KEY_CHARS + 1}}}")
+_TOO_LONG: Final = f"has a key or number of more than {MAX_KEY_CHARS:,} characters"
 _LONG_LIST: Final = 'put a long list of URLs in its own file: urls = ["urls.txt"]'
 
 
@@ -46,8 +48,6 @@ def read_toml(path: Path) -> tuple[str, dict[str, Any]]:
         raise ConfigurationError(f"{path} is not valid TOML: {exc}", hint=hint) from exc
     except RecursionError as exc:
         raise ConfigurationError(f"{path} {_TOO_DEEP}") from exc
-    except ValueError as exc:  # Python's limit on the digits of an integer
-        raise ConfigurationError(f"{path} {_TOO_LONG}") from exc
     _check_value(table, path, depth=0)
     return text, table
 
@@ -72,6 +72,8 @@ def _check_structure(structure: str, path: Path) -> None:
         raise ConfigurationError(f"{path} has more than {MAX_KEYS:,} keys")
     if structure.count(",") > MAX_ENTRIES:
         raise ConfigurationError(f"{path} has more than {MAX_ENTRIES:,} list entries", hint=_LONG_LIST)
+    if _LONG_WORD.search(structure):
+        raise ConfigurationError(f"{path} {_TOO_LONG}")
     if _DEEP_KEY.search(structure):
         raise ConfigurationError(f"{path} {_TOO_DEEP}")
 
@@ -80,9 +82,9 @@ def _check_value(value: object, path: Path, *, depth: int) -> None:
     if depth > MAX_DEPTH:
         raise ConfigurationError(f"{path} {_TOO_DEEP}")
     if isinstance(value, int) and value.bit_length() > 64:
-        raise ConfigurationError(f"{path} {_TOO_LONG}")
+        raise ConfigurationError(f"{path} has an integer of more than 64 bits")
     if isinstance(value, dict) and any(len(key) > MAX_KEY_CHARS for key in value):
-        raise ConfigurationError(f"{path} has a key of more than {MAX_KEY_CHARS:,} characters")
+        raise ConfigurationError(f"{path} {_TOO_LONG}")
     if isinstance(value, dict | list):
         for entry in value.values() if isinstance(value, dict) else value:
             _check_value(entry, path, depth=depth + 1)
