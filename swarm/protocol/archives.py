@@ -91,7 +91,6 @@ class ArchivePage(Response, frozen=True):
 
 def describe_task(view: TaskView) -> ArchivedTask:
     """Return the fields of a finished task that belong in an archive."""
-    digest = view.spec.get(REQUEST_DIGEST_KEY, ANONYMOUS)
     fields: dict[str, Any] = {name: getattr(view, name, None) for name in ResultView.__struct_fields__}
     fields["task"] = view.id
     if PROXY_FAILURE in (view.detail or ""):
@@ -101,8 +100,14 @@ def describe_task(view: TaskView) -> ArchivedTask:
         kind=view.kind,
         worker=view.assignee,
         spec=_select_spec(view.spec),
-        has_credentials=not str(digest).endswith(ANONYMOUS) or view.requires.profile is not None,
+        has_credentials=uses_credentials(view),
     )
+
+
+def uses_credentials(view: TaskView) -> bool:
+    """Return whether a task sends cookies, a login or a header that may authenticate it, or requires a profile."""
+    digest = view.spec.get(REQUEST_DIGEST_KEY, ANONYMOUS)
+    return not str(digest).endswith(ANONYMOUS) or view.requires.profile is not None
 
 
 def _select_spec(spec: dict[str, Any]) -> ArchivedSpec:

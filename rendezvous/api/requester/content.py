@@ -1,11 +1,13 @@
 """Endpoints for downloading result blocks.
 
 CIDs cannot be guessed, so knowing one is enough for a requester to read its block. The client verifies the bytes.
+A manifest's CID is in every exported row, however, so only its owner may read one that was fetched with credentials.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import contextlib
+from collections.abc import Mapping, Sequence
 from typing import Annotated, Final
 
 from aiohttp import web
@@ -15,8 +17,10 @@ from rendezvous.api.http.request import Call, Posted
 from rendezvous.api.resources import ApiServer
 from swarm.content.car import CAR_TYPE, encode_car
 from swarm.content.cid import parse_cid
+from swarm.content.manifest import decode_manifest
 from swarm.errors import MalformedInput
-from swarm.model import Cid, Refusal, RefusalCode
+from swarm.model import Cid, Refusal, RefusalCode, TaskId
+from swarm.protocol.archives import uses_credentials
 from swarm.wire import MAX_CONTENTS_PER_CALL, RECOVERED_HEADER, CidText, Request
 
 #: Headers that stop browsers from running crawled content in the root's origin.
@@ -41,7 +45,7 @@ async def content(server: ApiServer, call: Call) -> web.Response | Refusal:
         parse_cid(call.path("cid"))
     except MalformedInput as exc:
         return Refusal(RefusalCode.BAD_REQUEST, str(exc))
-    available, headers = await _read_blocks(server, [call.path("cid")])
+    available, headers = await _read_blocks(server, call.identity.owner_filter, [call.path("cid")])
     block = available.get(call.path("cid"))
     if block is None:
         message = f"block {call.path('cid')} was not found on the root or on any connected worker"
@@ -69,7 +73,8 @@ async def contents(server: ApiServer, call: Posted[Wanted]) -> web.Response | Re
     headers: dict[str, str] = {}
     size_bytes, started_at = 0, server.clock()
     for start in range(0, len(body.cids), READ_BATCH_SIZE):
-        batch, batch_headers = await _read_blocks(server, body.cids[start : start + READ_BATCH_SIZE])
+        cids = body.cids[start : start + READ_BATCH_SIZE]
+        batch, batch_headers = await _read_blocks(server, call.identity.owner_filter, cids)
         available |= batch
         headers |= batch_headers
         size_bytes += sum(map(len, batch.values()))
@@ -81,9 +86,28 @@ async def contents(server: ApiServer, call: Posted[Wanted]) -> web.Response | Re
     )
 
 
-async def _read_blocks(server: ApiServer, cids: Sequence[Cid]) -> tuple[dict[Cid, bytes], dict[str, str]]:
-    """Read blocks, recovering missing ones from workers. Also return a header that flags any recovery."""
+async def _read_blocks(
+    server: ApiServer, owner: str | None, cids: Sequence[Cid]
+) -> tuple[dict[Cid, bytes], dict[str, str]]:
+    """Read the blocks that a caller may see, recovering missing ones from workers. A header flags any recovery."""
     available = await server.store.get_many(cids)
     missing = [cid for cid in cids if cid not in available]
     recovered = await server.store.recover(missing) if missing else {}
-    return {**available, **recovered}, {RECOVERED_HEADER: "yes"} if recovered else {}
+    blocks = {**available, **recovered}
+    if owner is not None:
+        for cid in await _find_private_manifests(server, owner, blocks):
+            del blocks[cid]
+    return blocks, {RECOVERED_HEADER: "yes"} if recovered else {}
+
+
+async def _find_private_manifests(server: ApiServer, owner: str, blocks: Mapping[Cid, bytes]) -> list[Cid]:
+    """Return the blocks that are manifests of other owners' tasks with credentials."""
+    tasks: dict[Cid, TaskId] = {}
+    for cid, block in blocks.items():
+        with contextlib.suppress(MalformedInput):  # a page or its rows
+            tasks[cid] = decode_manifest(block).task
+    if not tasks:
+        return []
+    foreign = await server.ledger.read(lambda reader: reader.foreign_tasks(list(tasks.values()), owner))
+    private = {view.id for view in foreign if uses_credentials(view)}
+    return [cid for cid, task in tasks.items() if task in private]

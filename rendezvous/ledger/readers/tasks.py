@@ -85,6 +85,17 @@ class TaskReader(RepairReader):
         ids = sorted({row.id for row in self._database.rows(sql, pattern=f"%{id_suffix}")})
         return [view for view in self._task_views(ids, now=now) if owner in (None, view.owner)]
 
+    def foreign_tasks(self, tasks: Sequence[TaskId], owner: str) -> list[TaskView]:
+        """Return those of the tasks that belong to another owner."""
+        sql = """
+            SELECT id FROM tasks WHERE id IN (SELECT value FROM json_each(:tasks))
+                AND (SELECT owner FROM jobs WHERE n = tasks.job) <> :owner
+            UNION ALL SELECT id FROM archive WHERE id IN (SELECT value FROM json_each(:tasks))
+                AND (SELECT owner FROM jobs WHERE n = archive.job) <> :owner
+        """
+        ids = [row.id for row in self._database.rows(sql, tasks=list(tasks), owner=owner)]
+        return self._task_views(ids, now=None) if ids else []
+
     def finished_tasks(self, job: JobId, cursor: str | None, limit: int) -> Page:
         """Return the finished tasks among the next ``limit`` tasks of a job, with the same cursor as ``tasks``.
 

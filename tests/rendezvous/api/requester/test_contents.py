@@ -5,13 +5,15 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from pathlib import Path
 
+import msgspec
 import pytest
 
 from rendezvous.api.requester import content
 from swarm.content.car import CarReader
 from swarm.content.cid import raw_cid
+from swarm.wire import REQUESTS_LABEL
 from tests.rendezvous.api.dispatch.test_poll import granted
-from tests.rendezvous.api_harness import ApiHarness, Reply, running_api
+from tests.rendezvous.api_harness import HELLO, ApiHarness, Reply, running_api
 
 
 def blocks_of(reply: Reply) -> dict[str, bytes]:
@@ -73,3 +75,36 @@ async def test_invalid_cid_and_worker_role_are_rejected(tmp_path: Path) -> None:
         assert (await api.operator.post("/v1/contents", wanted)).code == "bad_request"
         alice = await api.worker("alice")
         assert (await alice.post("/v1/contents", {"cids": [raw_cid(b"page")]})).code == "forbidden"
+
+
+@pytest.mark.parametrize(
+    ("options", "is_shared"),
+    [
+        ({}, True),
+        ({"request": {"headers": {"Accept-Language": "de"}}}, True),
+        ({"request": {"headers": {"Authorization": "Bearer tea"}}}, False),
+        ({"request": {"cookies": {"session": "tea"}}}, False),
+    ],
+)
+async def test_result_fetched_with_credentials_is_hidden_from_other_requesters(
+    tmp_path: Path, options: dict[str, object], is_shared: bool
+) -> None:
+    async with running_api(tmp_path) as api:
+        alice = await api.worker("alice")
+        carol = await api.requester("carol")
+        dave = await api.requester("dave")
+        submitted = await carol.post(
+            "/v1/tasks", {"tasks": [{"kind": "noop", "urls": ["http://tea.example/"]}], **options}
+        )
+        assert submitted.status < 300, submitted.body
+        hello = msgspec.structs.replace(HELLO, labels=(REQUESTS_LABEL,))
+        (grant,) = (await alice.poll(want=1, hello=hello))["grants"]
+        report = alice.done(grant)
+        await alice.poll(done=[report])
+        cid, page = report["cid"], raw_cid(b"{}")
+        await api.server.store.put(page, b"{}")
+
+        for caller, may_read in ((carol, True), (api.operator, True), (dave, is_shared)):
+            assert (await caller.get(f"/v1/content/{cid}")).status == (200 if may_read else 404)
+            blocks = blocks_of(await caller.post("/v1/contents", {"cids": [cid, page]}))
+            assert list(blocks) == ([cid, page] if may_read else [page])
