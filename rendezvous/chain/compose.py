@@ -26,6 +26,8 @@ MAX_BATCH_ITEMS: Final[Mapping[str, int]] = {
 }
 #: A long deadline assures the worker that a reward leaves escrow by an explicit settlement, not by a timeout.
 DEADLINE_S: Final = 90 * 86_400
+#: One funding locks at most 1/n of the free ether for future tasks, so that other workers can still be funded.
+ADVANCE_DIVISOR: Final = 4
 #: Kinds of intent that are checked against their channel's state before signing.
 CHANNEL_KINDS: Final = frozenset({IntentKind.FUND, IntentKind.EXIT, IntentKind.CLOSE, IntentKind.PAYOUT})
 
@@ -141,16 +143,19 @@ def compose(
 
 
 def _compose_top_ups(intents: Sequence[Intent], balances: Balances, channels: Mapping[Address, Channel]) -> Composed:
-    """Fund channels. If the funds are short, the channels that lack most get equal parts of what the others leave."""
+    """Fund channels. Their debts come first, smallest first, and future tasks get only a part of what is left."""
     missing_wei = {intent.n: intent.amount_wei - channels[_payee(intent)].held_wei for intent in intents}
-    rewards_wei = {intent.n: intent.reward_wei or 1 for intent in intents}
+    debts_wei = {intent.n: max(0, intent.owed_wei - channels[_payee(intent)].held_wei) for intent in intents}
     available_wei = max(0, balances.escrow_wei) + max(0, balances.wallet_wei)
-    for index, n in enumerate(sorted(missing_wei, key=missing_wei.__getitem__)):
-        share_wei = available_wei // (len(intents) - index)
-        if share_wei < missing_wei[n]:
-            missing_wei[n] = share_wei - share_wei % rewards_wei[n]  # part of a reward covers no voucher
-        available_wei -= missing_wei[n]
-    top_ups = [(intent, missing_wei[intent.n]) for intent in intents if missing_wei[intent.n] > 0]
+    advance_wei = max(0, available_wei - sum(debts_wei.values())) // (ADVANCE_DIVISOR * len(intents))
+    top_ups = []
+    for intent in sorted(intents, key=lambda intent: debts_wei[intent.n]):
+        amount_wei = min(missing_wei[intent.n], debts_wei[intent.n] + advance_wei, available_wei)
+        if amount_wei < missing_wei[intent.n]:
+            amount_wei -= amount_wei % (intent.reward_wei or 1)  # part of a reward covers no voucher
+        if amount_wei > 0:
+            top_ups.append((intent, amount_wei))
+            available_wei -= amount_wei
     chosen, amounts = _affordable(top_ups, balances)
     data = escrow.call("fund", [(_payee(intent), amount_wei) for intent, amount_wei in top_ups])
     return Composed(chosen, data, **amounts)

@@ -52,10 +52,15 @@ _LATEST_REWARD: Final = """
         AND vouchers.payer = channels.payer AND vouchers.payee = channels.payee AND vouchers.n = channels.accepted
         AND vouchers.generation > 0
 """
+_OWED: Final = """
+    SELECT owed_wei FROM channels
+    WHERE kind = 'fund' AND channels.payer = intents.sender AND channels.payee = intents.payee
+"""
 #: The fields of ``Intent`` that only the outbox needs.
-OUTBOX_COLUMNS: Final = (
-    f"{OWNER_OF_INTENT} AS owner, {CAN_WAIT} AS can_wait, coalesce(({_LATEST_REWARD}), '0') AS reward_wei"
-)
+OUTBOX_COLUMNS: Final = f"""
+    {OWNER_OF_INTENT} AS owner, {CAN_WAIT} AS can_wait, coalesce(({_LATEST_REWARD}), '0') AS reward_wei,
+    coalesce(({_OWED}), '0') AS owed_wei
+"""
 
 _CHARGE: Final = Sql("""
     INSERT INTO gas_charges (sender, nonce, owner, cost_gwei, is_economic, at)

@@ -126,7 +126,8 @@ class Intent(Value, frozen=True, kw_only=True):
     owner: str | None = None
     #: True if no worker's reward depends on it. Loaded only for the outbox.
     can_wait: bool = False
-    #: For a channel's funding, the reward of its latest task. Loaded only for the outbox.
+    #: For a channel's funding, its earnings and the reward of its latest task. Loaded only for the outbox.
+    owed_wei: Wei = 0
     reward_wei: Wei = 0
 
     @property

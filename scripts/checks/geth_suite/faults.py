@@ -67,12 +67,13 @@ def check_fee_spike(swarm: PaidSwarm) -> None:
     """The base fee is briefly so high that geth refuses a full batch, which could cost over 1 eth."""
     swarm.proxy.base_fee_wei = 56 * GWEI
     swarm.start(*UNLIMITED_RATE, workers=1)
-    swarm.submit(BATCH_TASKS, LARGE_REWARD_WEI)
+    reward_wei = 2 * LARGE_REWARD_WEI  # more than its gas, so that the root's own limits do not apply
+    swarm.submit(BATCH_TASKS, reward_wei)
     time.sleep(SPIKE_S)
     most_wei = max((sent.gas * sent.max_fee_wei for sent in list(swarm.proxy.sent.values())), default=0)
     swarm.figures.append(f"during the spike, the root offered up to {format_eth(most_wei)} for a transaction")
     swarm.proxy.base_fee_wei = None
-    swarm.check_accounts(BATCH_TASKS * LARGE_REWARD_WEI)
+    swarm.check_accounts(BATCH_TASKS * reward_wei)
 
 
 def check_rising_base_fee(swarm: PaidSwarm) -> None:

@@ -19,7 +19,7 @@ from swarm.model import Settle, Status
 from tests.rendezvous.chain.evm import Transaction
 from tests.rendezvous.chain.failures import FlakyRpc
 from tests.rendezvous.chain.fake_chain import CHAIN_ID, CONTRACT, TIP, FakeChain, address_of, signer_of
-from tests.rendezvous.chain.pay_world import ALICE, REWARD, PayWorld, assert_reconciled
+from tests.rendezvous.chain.pay_world import ALICE, BOB, REWARD, PayWorld, assert_reconciled
 from tests.rendezvous.ledger_harness import NOOP, new_task
 
 ROOT = address_of("root")
@@ -243,6 +243,16 @@ async def test_short_wallet_funds_part_of_a_channel(root: Root) -> None:
     root.work()
     await root.run(3)
     assert root.chain.channel(ROOT, ALICE.address).locked_wei == 5 * REWARD
+
+
+async def test_first_channel_leaves_ether_for_other_workers(root: Root) -> None:
+    root.set_wallet(40 * REWARD)
+    root.submit(100, settle=Settle.CHANNEL)
+    for worker in (ALICE, BOB):
+        for lease in root.world.claim(worker, want=4):
+            root.world.complete_one(lease, worker)
+        await root.run(3)
+        assert 8 * REWARD < root.chain.channel(ROOT, worker.address).locked_wei < 20 * REWARD
 
 
 async def test_held_fundings_do_not_hide_payments(root: Root, monkeypatch: pytest.MonkeyPatch) -> None:
