@@ -405,7 +405,7 @@ class RootSettings:
     def local_urls(self) -> frozenset[str]:
         """The URLs that lead to this root from its own machine."""
         binds = [self.bind]
-        if self.bind.is_loopback or self.bind.is_wildcard:
+        if self.bind.is_loopback or self.bind.is_wildcard:  # for HTTPS, and for workers that do not resolve the name
             binds.append(attrs.evolve(self.bind, host="localhost"))
         if self.bind.host in {"::", "localhost"}:
             binds += [attrs.evolve(self.bind, host=host) for host in ("127.0.0.1", "::1")]

@@ -25,7 +25,7 @@ import msgspec
 import structlog
 import trio
 
-from swarm.api.calls import call
+from swarm.api.calls import call, pin_address
 from swarm.api.credentials import Membership, read_membership, read_settings, save_membership, save_settings
 from swarm.api.http import decode_data
 from swarm.api.root_urls import RootUrls, check_term
@@ -34,7 +34,7 @@ from swarm.model import FATAL_REFUSALS, Address, RefusalCode
 from swarm.protocol.identity import Identity
 from swarm.protocol.local_proof import create_proof, list_secret_directories
 from swarm.protocol.signing import TRUSTED_INVITE_PREFIX, JoinLink, enrolment_digest, sign_enrolment, verify_settings
-from swarm.urls.canonical import is_this_machine
+from swarm.urls.canonical import is_same, is_this_machine
 from swarm.wire import Enrolled, Enrolment, Hello, Settings, encode
 
 __all__ = ["ApiMember", "FindRootUrls", "find_nowhere"]
@@ -323,6 +323,7 @@ class ApiMember:
             log.warning(
                 "door_not_named", url=url, instead="enrolling there, because the saved key belongs to other URLs"
             )
+        url = await self._choose_enrolment_url(url)
         for attempt in range(MAX_ENROL_ATTEMPTS):
             try:
                 enrolled = await self._enrol(url)
@@ -374,11 +375,24 @@ class ApiMember:
         body = await call(self._http, "POST", f"{url}/v1/enrolments", api_key=None, body=encode(enrolment))
         return self._decode(body, Enrolled)
 
+    def _needs_local_proof(self, url: str) -> bool:
+        is_invite_missing = self.settings.swarm.admission == "invite" and not self._link.invite
+        return is_invite_missing and is_this_machine(urlsplit(url).hostname or "")
+
+    async def _choose_enrolment_url(self, url: str) -> str:
+        """Return the URL that the local proof covers, and that receives the API key from then on.
+
+        ``localhost`` has several addresses, and another user may listen on one that the root does not use. The name is
+        kept only if a certificate identifies the root, or if the root publishes it and may accept no other.
+        """
+        is_published = any(is_same(url, signed) for signed in self._roots.signed)
+        if self._needs_local_proof(url) and urlsplit(url).scheme == "http" and not is_published:
+            return await pin_address(url)
+        return url
+
     def _prove_local(self, url: str, digest: bytes) -> str | None:
         """Return the proof that replaces an invite on the root's own machine, if it could be of use."""
-        if self.settings.swarm.admission != "invite" or not is_this_machine(urlsplit(url).hostname or ""):
-            return None
-        return create_proof(digest, url, list_secret_directories())
+        return create_proof(digest, url, list_secret_directories()) if self._needs_local_proof(url) else None
 
     def _digest(self) -> bytes:
         return enrolment_digest(
