@@ -57,6 +57,8 @@ class SwarmFile(msgspec.Struct, frozen=True, omit_defaults=True):
     former: str | None = None
     #: The display name of the root's last ledger, unless that was this directory's SQLite ledger.
     ledger: str | None = None
+    #: True if this directory was restored with ``--inspect``, and so must not act for the swarm.
+    is_inspection: bool = False
 
 
 class ContractFile(msgspec.Struct, frozen=True, kw_only=True):
@@ -194,7 +196,11 @@ class RootDirectory:
 
     def mark_restored(self) -> None:
         """Record the saved URL as that of the original root, after a restore."""
-        self._save(msgspec.structs.replace(self.swarm, former=self.swarm.url))
+        self._save(msgspec.structs.replace(self.swarm, former=self.swarm.url, is_inspection=False))
+
+    def mark_inspection(self) -> None:
+        """Record that this directory is a copy for inspection."""
+        self._save(msgspec.structs.replace(self.swarm, former=None, is_inspection=True))
 
     def _save(self, swarm: SwarmFile) -> RootDirectory:
         if swarm != self.swarm:

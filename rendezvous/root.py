@@ -43,6 +43,7 @@ from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.ledger.state.shared_rate_limit import open_shared_rate_limiter
 from rendezvous.policy.rate_limit import HOST_BURST
 from rendezvous.recovery.failover import notify_former_root, publish_root_record
+from rendezvous.recovery.watch import follow_recoveries
 from rendezvous.schedules.deliveries import Deliverer
 from rendezvous.schedules.runner import Scheduler
 from rendezvous.settings import RootSettings
@@ -195,6 +196,7 @@ async def open_root(settings: RootSettings, *, stop: asyncio.Event) -> AsyncIter
     check_allowed_outputs(settings.allow_output, data=settings.data)
     async with contextlib.AsyncExitStack() as stack:
         directory = stack.enter_context(open_directory(settings.data, name=settings.name))
+        settings = _restrict_inspection(settings, directory)
         location = directory.ledger_location(settings.ledger)
         directory = directory.save(url=settings.url, name=settings.name, p2p_port=_peer_port(settings, directory))
         charter = charter_of(settings, directory, shared=is_shared(location))
@@ -211,7 +213,12 @@ async def open_root(settings: RootSettings, *, stop: asyncio.Event) -> AsyncIter
             stack.push_async_callback(peer.stop)
         rate_limiter = await stack.enter_async_context(open_shared_rate_limiter(settings.pacing))
         ledger = await stack.enter_async_context(
-            open_ledger(location, _ledger_settings(settings, signer, directory), shared_limiter=rate_limiter)
+            open_ledger(
+                location,
+                _ledger_settings(settings, signer, directory),
+                shared_limiter=rate_limiter,
+                checks_nonce=signer is not None,
+            )
         )
         charter = attrs.evolve(charter, term=await ledger.read(lambda reader: reader.term()))
         reconciler = None
@@ -283,25 +290,12 @@ async def open_root(settings: RootSettings, *, stop: asyncio.Event) -> AsyncIter
             server.waker.run(),
             follow_cluster(server, peer),
             sample_progress(ledger),
-            server.cleanup.run(location, retention_s=settings.retention),
+            server.watch.run(),
         ]
-        services += [server.watch.run(), server.fields.run()]
-        scheduler = Scheduler(
-            ledger,
-            server.alerts,
-            server.schedules_changed,
-            paid=charter.ethereum is not None,
-            review=server.fields.review,
-        )
-        services += [scheduler.run(), Deliverer(server, directory.path / "exports.tmp").run()]
-        if server.webhook is not None:
-            services.append(server.webhook.run())
+        if not directory.swarm.is_inspection:
+            services += _list_acting_services(settings, server, directory, location=location)
         if reconciler is not None:
-            services += [reconciler.run(), reconciler.audit_daily()]
-        if charter.term:
-            from rendezvous.recovery.service import run_recovery
-
-            services.append(run_recovery(server, has_chain=reconciler is not None))
+            services += [reconciler.run(), reconciler.audit_daily(), _check_nonces(settings, server)]
         services += [intake.run() for intake in intakes]
         if settings.ipfs is not None:
             completed = asyncio.Event()
@@ -313,8 +307,7 @@ async def open_root(settings: RootSettings, *, stop: asyncio.Event) -> AsyncIter
         if peer is not None:
             from rendezvous.peer.announce import Announcer, announce
 
-            former = directory.swarm.former
-            services += [notify_former_root(former, server.publisher), publish_root_record(former, peer, server)]
+            services.append(publish_root_record(directory.swarm.former, peer, server))
             announcer = Announcer(
                 server.fleet,
                 root=charter.peer_id,
@@ -339,6 +332,44 @@ async def open_root(settings: RootSettings, *, stop: asyncio.Event) -> AsyncIter
             peer=peer,
             reconciler=reconciler,
         )
+
+
+def _restrict_inspection(settings: RootSettings, directory: RootDirectory) -> RootSettings:
+    """Keep a copy that was restored with ``--inspect`` away from the swarm's peers, wallet and queues."""
+    if not directory.swarm.is_inspection:
+        return settings
+    log.warning("inspecting_backup", without="peers, payments, intakes, schedules, deletions and the alert webhook")
+    return attrs.evolve(settings, p2p=False, rpc=None, intake=())
+
+
+def _list_acting_services(
+    settings: RootSettings, server: ApiServer, directory: RootDirectory, *, location: str
+) -> list[Coroutine[Any, Any, None]]:
+    """Return the services that change jobs or contact others by themselves, which a copy for inspection omits."""
+    is_paid = server.publisher.charter.ethereum is not None
+    scheduler = Scheduler(
+        server.ledger, server.alerts, server.schedules_changed, paid=is_paid, review=server.fields.review
+    )
+    services = [
+        server.cleanup.run(location, retention_s=settings.retention),
+        server.fields.run(),
+        scheduler.run(),
+        Deliverer(server, directory.path / "exports.tmp").run(),
+        follow_recoveries(server, has_chain=is_paid),
+        notify_former_root(directory.swarm.former, server.publisher),
+    ]
+    if server.webhook is not None:
+        services.append(server.webhook.run())
+    return services
+
+
+async def _check_nonces(settings: RootSettings, server: ApiServer) -> None:
+    from rendezvous.chain.recovery import NonceChecker
+    from rendezvous.chain.rpc import open_rpc
+
+    async with open_rpc(settings.rpc or "") as rpc:
+        checker = NonceChecker(server.ledger, rpc, server.publisher.payer or "")
+        await checker.run(server.alerts, on_checked=server.waker.wake_all)
 
 
 def _with_contract(settings: RootSettings, directory: RootDirectory) -> RootSettings:

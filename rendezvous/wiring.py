@@ -21,6 +21,7 @@ from rendezvous.api.bootstrap import RootIdentity, SettingsPublisher
 from rendezvous.api.dispatch.acceptance import DigestSigner, acceptor
 from rendezvous.api.dispatch.crawl_delay import CrawlDelays
 from rendezvous.api.dispatch.event_buffer import EventStream
+from rendezvous.api.dispatch.marks import Marks
 from rendezvous.api.dispatch.notify import Notifier
 from rendezvous.api.dispatch.poll import PollHandler
 from rendezvous.api.dispatch.sessions import Sessions
@@ -213,6 +214,7 @@ async def build_server(
             network_id=charter.network_id,
             checks=checks,
             vouchers=await _create_vouchers(ledger, signer, charter.ethereum),
+            marks=None if directory.swarm.is_inspection else Marks(ledger, charter.seed),
         ),
         stream=EventStream(await ledger.read(lambda reader: reader.last_event_id())),
         sessions=Sessions(),
@@ -261,7 +263,7 @@ async def _create_vouchers(
     from rendezvous.money.reader import MoneyReader, read_money
 
     payees = [channel.payee for channel in await read_money(ledger, MoneyReader.all_channels, signer.address)]
-    was_restored = await ledger.read(lambda reader: reader.term()) > 0
+    was_restored = ledger.era > 0
     return Vouchers(ledger, signer, ethereum, payees=payees, was_restored=was_restored)
 
 

@@ -1,4 +1,4 @@
-"""Reading of the contract's events after a restore, so that the ledger learns what the backup lacks.
+"""The chain's part in a recovery: its nonce shows that the ledger went back, and its events show what was lost.
 
 The original root's transactions are those that this ledger has not signed. They are read once all of them are final.
 Progress is saved after each range of blocks.
@@ -7,23 +7,30 @@ Progress is saved after each range of blocks.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Final
 
 import structlog
 
+from rendezvous.alerts import Alerts
 from rendezvous.chain.channels import ChannelFollower
 from rendezvous.chain.contract import PayerOnChain
 from rendezvous.chain.escrow import ContractEvent
+from rendezvous.chain.rpc import Rpc, check_results
 from rendezvous.chain.view import ChainView
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.recovery import RecoveryState
+from rendezvous.ledger.rollback import CheckNonce
 from rendezvous.money.ops import Backlog, IntentKind, TxState
 from rendezvous.money.reader import MoneyReader, read_money
 from rendezvous.money.recovery.escrow import Funding
 from rendezvous.money.recovery.events import ChainEvent, ImportEvents
+from rendezvous.money.recovery.report import has_unexamined_stop
 from swarm.content.cid import Codec, format_cid
+from swarm.errors import LedgerUnavailable, RpcError, RpcUnreachable
+from swarm.model import Address
+from swarm.net.backoff import backoff_delay
 
 __all__: list[str] = []
 
@@ -33,6 +40,12 @@ log = structlog.get_logger()
 MEMPOOL_WAIT_S: Final = 120.0
 #: A key that a ledger first uses this long after its restore is assumed not to have been used before it.
 NEW_KEY_AFTER_S: Final = 7 * 86_400.0
+#: The interval between looks at the ledger for a nonce check that is due, and the longest while the node fails.
+CHECK_INTERVAL_S: Final = 0.5
+MAX_CHECK_INTERVAL_S: Final = 8.0
+#: The alert for paid tasks that wait for the node, and the number of failed checks that raises it.
+NONCE_UNCHECKED: Final = "nonce_unchecked"
+ALERT_AFTER_FAILURES: Final = 5
 #: Events per ledger write, so that other writes can run in between.
 _EVENTS_PER_WRITE: Final = 250
 #: The intent that causes each event, and the argument that has its amount.
@@ -45,6 +58,56 @@ _CAUSES: Final = {
     "ChannelFunded": (IntentKind.FUND, "amount"),
     "ChannelClosed": (IntentKind.CLOSE, "returned"),
 }
+
+
+class NonceChecker:
+    """The service that compares the payer's nonce with the ledger after each new connection to the database.
+
+    Any root with a node may do so, whether or not it is the one that signs.
+    """
+
+    def __init__(self, ledger: Ledger, rpc: Rpc, payer: Address) -> None:
+        self._ledger: Final = ledger
+        self._rpc: Final = rpc
+        self._payer: Final = payer
+
+    async def check(self, *, force: bool = False) -> bool:
+        """Check the nonce if paid tasks wait for that, or the outbox has met an unknown one. Return whether it did.
+
+        Raises:
+            RpcUnreachable: The node did not respond.
+            RpcError: The query failed.
+        """
+        sender = await read_money(self._ledger, MoneyReader.sender, self._payer)
+        has_conflict = sender is not None and has_unexamined_stop(sender)
+        if not (force or has_conflict):
+            return False
+        latest, pending = await self._rpc.batch(
+            [("eth_getTransactionCount", [self._payer, block]) for block in ("latest", "pending")]
+        )
+        check_results([latest])
+        nonce = max(int(count, 16) for count in (latest, pending) if isinstance(count, str))
+        await self._ledger.call(CheckNonce(payer=self._payer, nonce=nonce, has_conflict=has_conflict))
+        return True
+
+    async def run(self, alerts: Alerts, *, on_checked: Callable[[], None]) -> None:
+        """Do the checks that are due, until cancelled."""
+        failures = 0
+        while True:
+            try:
+                if await self.check(force=self._ledger.awaits_nonce_check):
+                    on_checked()
+                failures = 0
+                alerts.end(NONCE_UNCHECKED)
+            except LedgerUnavailable as exc:
+                log.debug("nonce_not_checked", reason=str(exc))
+            except (RpcUnreachable, RpcError, ValueError) as exc:
+                failures += 1
+                if failures >= ALERT_AFTER_FAILURES:
+                    message = f"paid tasks wait until the node confirms that the ledger is up to date: {exc}"
+                    alerts.begin(NONCE_UNCHECKED, message, hint="start the node, or use another --rpc")
+            retries = min(failures, ALERT_AFTER_FAILURES)
+            await asyncio.sleep(backoff_delay(CHECK_INTERVAL_S, MAX_CHECK_INTERVAL_S, retries=retries))
 
 
 class EventImporter:

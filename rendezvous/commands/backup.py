@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from rendezvous.commands.base import find_data_directory, options, print_text
+from rendezvous.commands.base import apply, find_data_directory, options, print_text
 from rendezvous.commands.help import Command
 from rendezvous.commands.ledger import existing_ledger
 from swarm.errors import LedgerUnavailable
@@ -72,6 +72,7 @@ def _back_up(settings: RootSettings, engine: Engine, ledger_name: str, directory
     cls=Command,
     examples=[
         ("restore on a new machine", "swarm-root restore /backups/swarm --data /srv/root"),
+        ("look at a backup while the root keeps running", "swarm-root restore /backups/swarm --data copy --inspect"),
         (
             "restore a PostgreSQL root's backup into an empty database",
             "swarm-root restore /backups/swarm --data /srv/root --ledger postgresql://db.example/swarm",
@@ -79,8 +80,9 @@ def _back_up(settings: RootSettings, engine: Engine, ledger_name: str, directory
     ],
 )
 @click.argument("backup", type=click.Path(path_type=Path, file_okay=False, exists=True))
+@click.option("--inspect", is_flag=True, help="Make a copy that only serves its jobs, and never replaces the original.")
 @options("data", "ledger")
-def restore(settings: RootSettings, backup: Path) -> None:
+def restore(settings: RootSettings, backup: Path, inspect: bool = False) -> None:
     """Restore a backup into a new data directory.
 
     Existing data is never overwritten. Once started, the restored root replaces the original. Workers find it
@@ -89,22 +91,28 @@ def restore(settings: RootSettings, backup: Path) -> None:
 
     The ledger must be the same type of database, SQLite or PostgreSQL, as the one that was backed up.
 
-    To test a backup without replacing the original, start the restored root with --p2p off.
+    To test a backup without replacing the original, pass --inspect.
     """
     from rendezvous.directory import ledger_url_in
     from rendezvous.ledger.db.engine import open_engine
+    from rendezvous.ledger.models.admin_ops import Pause
+    from rendezvous.policy.pauses import Scope
     from rendezvous.recovery.backup import restore_all
 
     engine = open_engine(settings.ledger or ledger_url_in(settings.data))
     try:
-        restore_all(backup, settings.data, engine, progress=_progress)
+        restore_all(backup, settings.data, engine, progress=_progress, inspect=inspect)
     finally:
         engine.dispose()
     root = find_data_directory(settings)
     start = shlex.join(["swarm-root", "run", "--data", str(root.path)])
+    if inspect:
+        apply(settings, Pause(scope=Scope.SWARM, who="restore", why="this is a copy for inspection"))
+        print_text(f"copied swarm {root.swarm.name} to {root.path} for inspection; start it with: {start}")
+        return
     print_text(f"restored swarm {root.swarm.name} to {root.path}; start it with your usual options: {start} …")
     if root.swarm.url is not None:
-        print_text(f"it will replace the root at {root.swarm.url}; to inspect it only, add --p2p off")
+        print_text(f"it will replace the root at {root.swarm.url}")
     print_text(
         "if the swarm pays workers, paid work waits until all payments are accounted for; see swarm-root recovery"
     )

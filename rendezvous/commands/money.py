@@ -119,8 +119,13 @@ def resume(settings: RootSettings) -> None:
     """Resume payments after a nonce conflict.
 
     The root stops signing if another program uses its key. Stop that program first, or the conflict will recur.
+
+    The ledger may instead have lost its own transactions, so this command is refused until the recovery has accounted
+    for them. See swarm-root recovery.
     """
+    from rendezvous.ledger.rollback import CheckNonce
     from rendezvous.money.ops import ResumeSender
+    from rendezvous.money.recovery.report import KEY_SHARED, has_unexamined_stop
 
     with open_payer(settings) as (node, _contract, address):
         nonce = node.number("eth_getTransactionCount", address, "latest")
@@ -130,6 +135,13 @@ def resume(settings: RootSettings) -> None:
         return
     if sender is None or sender.stopped is None:
         raise ConfigurationError(f"payments from {address} are not stopped", hint="nothing was changed")
+    apply(settings, CheckNonce(payer=address, nonce=nonce, has_conflict=has_unexamined_stop(sender)))
+    sender = read_money(settings, lambda money: money.sender(address))
+    if sender is None or sender.stopped != KEY_SHARED:
+        raise ConfigurationError(
+            "a recovery must first account for the transactions that the ledger does not know",
+            hint="run swarm-root recovery for the next step; signing is still stopped",
+        )
     apply(settings, ResumeSender(address=address, next_nonce=nonce))
     print_text(f"the root will resume signing from nonce {max(nonce, sender.next_nonce)}")
 

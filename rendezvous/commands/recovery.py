@@ -1,4 +1,4 @@
-"""The ``recovery`` commands, which report on a restore and make the decisions that are left to the operator."""
+"""The ``recovery`` commands, which report on a restore or a rollback, and make the operator's decisions."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ Examples:
 @options("data", "ledger")
 @click.pass_context
 def recovery(context: click.Context, settings: RootSettings, as_json: bool) -> None:
-    """Show what the root has recovered since a restore.
+    """Show what the root has recovered since its ledger was restored or went back.
 
     The report lists the recovered rewards, what is still unknown, the most that resuming paid work can cost, and the
     next command to run.
@@ -128,14 +128,16 @@ def _read_report(settings: RootSettings) -> Report:
         apply(settings, Probe())  # the first write begins the recovery
     report = read_money(settings, lambda money: money.recovery_report(now=time.time()))
     if report is None:
-        raise ConfigurationError("this ledger has not been restored from a backup", hint="there is nothing to recover")
+        raise ConfigurationError(
+            "this ledger has not been restored from a backup, and no root has seen it go back",
+            hint="there is nothing to recover",
+        )
     return report
 
 
 def _print_report(report: Report) -> None:
-    backup_at = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(report.backup_at))
     click.echo(_describe_state(report))
-    print_text(f"Restored {age(time.time() - report.begun_at)} ago. The backup's last activity was at {backup_at}.")
+    click.echo(textwrap.fill(_describe_cause(report), _WIDTH))
     sections = {
         "Recovered": _describe_recovered(report),
         "Still unknown": _describe_unknown(report),
@@ -149,6 +151,24 @@ def _print_report(report: Report) -> None:
                 click.echo(textwrap.fill(line, _WIDTH, initial_indent="  ", subsequent_indent="  "))
     if report.needs_decision:
         click.echo(f"\n{textwrap.fill(_describe_cost(report), _WIDTH)}")
+
+
+def _describe_cause(report: Report) -> str:
+    from rendezvous.ledger.recovery import Cause
+
+    backup_at = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(report.backup_at))
+    ago = age(time.time() - report.begun_at)
+    if report.cause == Cause.RESTORE:
+        return f"Restored {ago} ago. The backup's last activity was at {backup_at}."
+    if report.cause == Cause.NONCE:
+        return (
+            f"The root found an unknown transaction from its key {ago} ago. Either the ledger went back, or another "
+            "program has the key. Unless a worker confirms the former, the sender_stopped alert will ask you to resume "
+            "signing after the recovery."
+        )
+    return (
+        f"The root noticed {ago} ago that its ledger went back to about {backup_at}. Later jobs and changes are lost."
+    )
 
 
 def _describe_state(report: Report) -> str:

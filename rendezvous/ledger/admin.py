@@ -23,7 +23,7 @@ from rendezvous.ledger.models.admin_ops import (
 )
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import Cancel, Replay, TaskOutcome
-from rendezvous.ledger.models.rows import TaskRow
+from rendezvous.ledger.models.rows import TaskRow, decode_requirements
 from rendezvous.ledger.state.audit_log import log_action
 from rendezvous.ledger.state.rules import ANTI_AFFINITY, OPERATION
 from rendezvous.ledger.state.transaction import Transaction
@@ -70,6 +70,9 @@ _UNPARK_JOBS: Final = Sql("""
     SELECT 'job', id, :who, '', :now, 0 FROM jobs
     WHERE n IN (SELECT job FROM job_counts WHERE status IN ('waiting', 'pending', 'active') AND tasks > 0)
     ON CONFLICT (scope, name) DO UPDATE SET resumed_to = 0 WHERE pauses.resumed_to IS NOT NULL
+""")
+_REQUIREMENTS_IN_USE: Final = Sql("""
+    SELECT key FROM demands WHERE n IN (SELECT demand FROM lanes WHERE task_count > 0)
 """)
 ARCHIVED: Final = Sql("""
     SELECT archive.id, archive.status, jobs.owner FROM json_each(:ids) AS j
@@ -144,9 +147,12 @@ def _subject(op: Pause | Resume) -> str:
     return "swarm" if op.scope is Scope.SWARM else f"{op.scope.value} {op.name}"
 
 
-def unpark_all(tx: Transaction, *, who: str, why: str) -> None:
+def unpark_all(tx: Transaction, *, who: str) -> None:
     """Start to requeue the paid tasks that were set aside. Those that must still wait are set aside again."""
-    log_action(tx, who=who, action="resumed", subject="paid work", why=why)
+    if not any(decode_requirements(key).parked for (key,) in tx.db.rows(_REQUIREMENTS_IN_USE)):
+        return
+    if not tx.counter(OPERATION):  # ``unpark`` takes an empty audit log to mean that nothing was ever paused
+        log_action(tx, who=who, action="resumed", subject="paid work", why="")
     tx.db.run(_UNPARK_JOBS, who=who, now=tx.now)
     unpark(tx)
 

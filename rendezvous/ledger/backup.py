@@ -22,7 +22,7 @@ from sqlalchemy.engine import Engine
 from sqlalchemy.exc import SQLAlchemyError
 
 from rendezvous.ledger.cluster.registry import live_roots
-from rendezvous.ledger.db.counters import RESTORED_FENCE, TERM
+from rendezvous.ledger.db.counters import COUNTER_GAP, ERA, MAX_FENCES_PER_S, RESTORED_FENCE, TERM
 from rendezvous.ledger.db.engine import open_engine
 from rendezvous.ledger.db.errors import driver_message, name_of, unavailable
 from rendezvous.ledger.db.hosts import build_connect_options
@@ -33,10 +33,6 @@ from swarm.errors import ConfigurationError, LedgerUnavailable
 
 __all__ = ["back_up", "check_no_roots_running", "restore"]
 
-#: Exceeds the number of grants or events that can occur between two backups.
-COUNTER_GAP: Final = 1_000_000_000
-#: Fences also follow the clock, so that they keep rising if a backup is restored twice, or an older one after a newer.
-_MAX_FENCES_PER_S: Final = 100_000
 _SQLITE_MAGIC: Final = b"SQLite format 3\0"
 _POSTGRES_MAGIC: Final = b"PGDMP"
 #: Expires the claim on the payer key, so that the next root need not wait for it. Subtracting preserves the order of
@@ -53,8 +49,9 @@ def _build_restore_sql(now: float) -> list[str]:
         ON CONFLICT (name) DO UPDATE SET value = excluded.value WHERE counters.value = 0
         """,  # noqa: S608 -- only constants are interpolated
         _raise_counter("event", by=COUNTER_GAP, at_least=COUNTER_GAP),
-        _raise_counter("fence", by=COUNTER_GAP, at_least=int(now) * _MAX_FENCES_PER_S),
+        _raise_counter("fence", by=COUNTER_GAP, at_least=int(now) * MAX_FENCES_PER_S),
         _raise_counter(TERM, by=1, at_least=int(now)),
+        _raise_counter(ERA, by=1, at_least=int(now)),
         _RELEASE_KEY,
     ]
 
@@ -95,17 +92,21 @@ def back_up(engine: Engine, file: Path) -> int:
     return file.stat().st_size
 
 
-def restore(engine: Engine, file: Path, *, now: float | None = None) -> None:
+def restore(engine: Engine, file: Path, *, now: float | None = None, takes_over: bool = True) -> None:
     """Replace the ledger with a backup and migrate it to this version. No root may be using the ledger.
 
-    ``now`` is the Unix time, which becomes the new term.
+    ``now`` is the Unix time, which becomes the new term. Without ``takes_over``, the copy is left as it was backed
+    up, and does not supersede the original.
 
     Raises:
         LedgerUnavailable: the database can't be written.
         ConfigurationError: the file is not a backup of this database type, a root is running, or a newer version wrote
             the backup.
     """
-    dialect, statements = engine.dialect.name, _build_restore_sql(time.time() if now is None else now)
+    dialect = engine.dialect.name
+    statements = []
+    if takes_over:
+        statements = _build_restore_sql(time.time() if now is None else now)
     backup_dialect = _backup_dialect(file)
     if backup_dialect != dialect:
         raise ConfigurationError(

@@ -18,7 +18,7 @@ import attrs
 import structlog
 from msgspec.structs import replace
 
-from rendezvous.ledger import accounts, admin, progress, recovery, sweep, trust
+from rendezvous.ledger import accounts, admin, progress, recovery, rollback, sweep, timeline, trust
 from rendezvous.ledger.cluster.timekeeper import ReadConfirmedTime, Timekeeper, confirmed_time
 from rendezvous.ledger.crawler import field_stats, logins, repairs, reviews
 from rendezvous.ledger.crawler import operations as crawl
@@ -31,6 +31,7 @@ from rendezvous.ledger.models.ops import LedgerEvent, Op
 from rendezvous.ledger.robots import SaveRobots, save_robots
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.ledger.state.live_workers import LiveWorkers
+from rendezvous.ledger.state.rules import PAID_WORK_WAITS, WAITS_FOR_NONCE
 from rendezvous.ledger.state.shared_rate_limit import SharedRateLimiter, Tokens, TokensWanted
 from rendezvous.ledger.state.transaction import Transaction, load_money
 from rendezvous.ledger.tasks import archive
@@ -83,6 +84,9 @@ def _probe(tx: Transaction, _op: ops.Probe) -> None:
 #: The handler for each operation type, in execution order. Handlers of ``_BATCHED`` types take a list of operations.
 #: They run after all links have been queued, and after payment operations, which are not listed here.
 HANDLERS: Final[Mapping[type, Callable[[Transaction, Any], Any]]] = {
+    rollback.CheckMark: lambda tx, op: rollback.check_mark(tx, op.mark),
+    rollback.CheckNonce: rollback.check_nonce,
+    rollback.CheckVoucher: rollback.check_voucher,
     deletion.DeleteJob: deletion.delete_job,
     deletion.PurgeJob: deletion.purge_job,
     deletion.FinishDeletion: deletion.finish_deletion,
@@ -153,7 +157,16 @@ _ORDER: Final = {kind: index for index, kind in enumerate(HANDLERS)}
 
 
 class LedgerCore:
-    """A ledger's writer. It holds one connection until ``close``, and is not thread-safe."""
+    """A ledger's writer. It holds one connection until ``close``, and is not thread-safe.
+
+    Args:
+        checks_nonce: hold back paid tasks after each new connection, until ``rollback.CheckNonce`` is applied.
+
+    Attributes:
+        mark: the mark of the latest commit. Any thread may read it.
+        awaits_nonce_check: whether paid tasks waited for ``rollback.CheckNonce`` at that commit.
+        announced_event: the latest event that another root has made durable. Any thread may raise it.
+    """
 
     def __init__(
         self,
@@ -163,13 +176,21 @@ class LedgerCore:
         settings: LedgerSettings | None = None,
         shared_limiter: SharedRateLimiter | None = None,
         timekeeper: Timekeeper | None = None,
+        checks_nonce: bool = False,
     ) -> None:
         self.timekeeper: Final = timekeeper
+        self.mark: timeline.Mark | None = None
+        self.awaits_nonce_check = False
+        self.announced_event = 0
+        self._checks_nonce: Final = checks_nonce
+        #: True until this connection has committed, and the time at which it last started a segment.
+        self._is_new_connection = True
+        self._segment_at: float | None = None
         self._connection: Final = open_writer(engine)
         self._settings: Final = settings or LedgerSettings()
         self._rng: Final = rng or random.Random()  # noqa: S311 -- used only for jitter
         self._shared_limiter: Final = shared_limiter
-        self._fleet: Final = LiveWorkers(self._settings.tier_shares)
+        self._fleet = LiveWorkers(self._settings.tier_shares)
         #: The counters read by ``acquire_write_lock``, or None if it has not opened a transaction.
         self._open_counters: dict[str, int] | None = None
         #: The pages that it prepared before taking the lock.
@@ -232,6 +253,8 @@ class LedgerCore:
         """Roll back by closing the connection, which works in any state."""
         self._connection.close()
         self._open_counters, self._prepared = None, []
+        self._is_new_connection = True
+        self._segment_at = None
 
     def _transact(self, ops: Sequence[Op], *, now: float) -> Group:
         if self._shared_limiter is None:
@@ -251,18 +274,49 @@ class LedgerCore:
         tx = Transaction(
             self._connection, counters, self._fleet, settings=self._settings, rng=self._rng, now=now, tokens=tokens
         )
-        recovery.begin_if_restored(tx)
+        before = self._check_history(tx)
         pages, self._prepared = self._prepared, []
         pages += prepare_pages(tx.db, list_follows(ops)[len(pages) :])
         results = _dispatch(tx, ops, iter(crawl.visit_pages(tx, pages)))
         crawl.release_waiting_links(tx)
         tx.write()
         tx.hosts.finish()
+        starts_segment = self._is_segment_due(tx, before)
+        if starts_segment:
+            timeline.start_segment(tx, after=before)
         tx.finish()
         self._connection.commit(tx.events[-1].id if tx.events else None)
+        if starts_segment:
+            self._segment_at = now
+        self._record_commit(tx)
         self._fleet.count(tx.outcomes)
         self.has_spot_checks = tx.counter(SPOT_CHECKED) > 0
         return Group(results=results, events=tx.events)
+
+    def _check_history(self, tx: Transaction) -> timeline.Mark:
+        """Start a recovery if the ledger was restored or went back. Return the mark that it had before."""
+        timeline.initialize(tx)
+        before = timeline.get_mark(tx)
+        recovery.begin_if_restored(tx)
+        if self.mark is not None and self.mark != before:
+            rollback.check_mark(tx, self.mark)
+        rollback.check_event(tx, self.announced_event)
+        if self._is_new_connection and self._checks_nonce:
+            rollback.require_nonce_check(tx)
+        return before
+
+    def _is_segment_due(self, tx: Transaction, before: timeline.Mark) -> bool:
+        if self._segment_at is not None and abs(tx.now - self._segment_at) < timeline.SEGMENT_S:
+            return False
+        return timeline.get_mark(tx).position != before.position
+
+    def _record_commit(self, tx: Transaction) -> None:
+        mark = timeline.get_mark(tx)
+        if self.mark is not None and mark.era != self.mark.era:
+            self._fleet = LiveWorkers(self._settings.tier_shares)  # it refers to rows by numbers that may be reused
+        self.mark = mark
+        self.awaits_nonce_check = bool(tx.counter(PAID_WORK_WAITS) & WAITS_FOR_NONCE)
+        self._is_new_connection = False
 
 
 def list_follows(group: Sequence[Op]) -> list[ops.Follow]:

@@ -53,6 +53,7 @@ from rendezvous.ledger.reader import LedgerReader
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.ledger.state.hosts import apply_default_rate_limit
 from rendezvous.ledger.state.shared_rate_limit import SharedRateLimiter
+from rendezvous.ledger.timeline import Mark
 from swarm.errors import ClosedError, LedgerUnavailable
 from swarm.model import Status
 
@@ -153,6 +154,21 @@ class Ledger:
     def has_spot_checks(self) -> bool:
         """True if any job uses spot checks."""
         return self._core.has_spot_checks
+
+    @property
+    def mark(self) -> Mark | None:
+        """The mark of this root's latest commit, which is at most ``TICK_S`` old while the database is available."""
+        return self._core.mark
+
+    @property
+    def era(self) -> int:
+        """A number that each recovery raises, as of that commit. It is 0 if there has been none."""
+        return 0 if self.mark is None else self.mark.era
+
+    @property
+    def awaits_nonce_check(self) -> bool:
+        """True if paid tasks wait for ``rollback.CheckNonce``."""
+        return self._core.awaits_nonce_check
 
     @property
     def waiting(self) -> int:
@@ -313,6 +329,7 @@ class Ledger:
             with contextlib.suppress(LedgerUnavailable):  # the next notification catches up
                 self._delivery.deliver_remote(self.reader.last_event_id())
         elif notification[1] != self._core.session_id:
+            self._core.announced_event = max(self._core.announced_event, notification[0])
             self._delivery.deliver_remote(notification[0])
 
     def _apply(self, ops: list[Op]) -> Group:
@@ -484,6 +501,7 @@ async def open_ledger(
     rng: random.Random | None = None,
     busy_timeout_ms: int = BUSY_TIMEOUT_MS,
     shared_limiter: SharedRateLimiter | None = None,
+    checks_nonce: bool = False,
 ) -> AsyncIterator[Ledger]:
     """Open a ledger and migrate it to this version.
 
@@ -497,6 +515,7 @@ async def open_ledger(
         rng: the source of jitter.
         busy_timeout_ms: how long a statement waits for another process's lock on the database.
         shared_limiter: the shared rate limiter, if any.
+        checks_nonce: hold back paid tasks whenever ``Ledger.awaits_nonce_check``. The caller must then check it.
 
     Raises:
         LedgerUnavailable: the database can't be opened or written. There is no fallback.
@@ -522,7 +541,14 @@ async def open_ledger(
             timekeeper = Timekeeper.start(last_timestamp=await asyncio.to_thread(reader.last_timestamp), wall=wall)
             clock = timekeeper.clock
         ledger = Ledger(
-            LedgerCore(engine, rng=rng, settings=settings, shared_limiter=shared_limiter, timekeeper=timekeeper),
+            LedgerCore(
+                engine,
+                rng=rng,
+                settings=settings,
+                shared_limiter=shared_limiter,
+                timekeeper=timekeeper,
+                checks_nonce=checks_nonce,
+            ),
             reader,
             clock=clock,
             last_event=await asyncio.to_thread(reader.last_event_id),

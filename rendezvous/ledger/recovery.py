@@ -1,4 +1,4 @@
-"""The recovery phase that follows a restore.
+"""The recovery phase that follows a restore, or a ``rollback`` to an earlier state, which counts as a backup here.
 
 A backup lacks everything that happened after it. Workers and the chain still know, so the ledger asks them before it
 hands out work again:
@@ -12,6 +12,7 @@ hands out work again:
 from __future__ import annotations
 
 from collections.abc import Sequence
+from enum import StrEnum
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
@@ -22,7 +23,7 @@ from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.base import Operation, WorkerRef
 from rendezvous.ledger.models.ops import LeaseRef
 from rendezvous.ledger.state.audit_log import log_action
-from rendezvous.ledger.state.rules import IN_GRACE, PAID_WORK_WAITS, RECOVERIES
+from rendezvous.ledger.state.rules import IN_GRACE, PAID_WORK_WAITS, RECOVERIES, WAITS_FOR_RECOVERY
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.failures import release_task
 from rendezvous.ledger.tasks.report import PollState
@@ -44,15 +45,18 @@ RESERVING_S: Final = 86_400.0
 RECOVERY: Final = "recovery"
 
 _STATE: Final = Sql("""
-    SELECT backup_at, begun_at, returned_at, after_fence, before_fence, read_to, is_read, excess_wei, approved_wei
+    SELECT backup_at, begun_at, returned_at, after_fence, before_fence, read_to, is_read, excess_wei, approved_wei,
+        coalesce(cause, 'restore'), collateral
     FROM recovery
 """)
 _BEGIN: Final = Sql("""
-    INSERT INTO recovery (n, backup_at, begun_at, after_fence, before_fence, is_read, excess_wei, approved_wei)
-    VALUES (1, :backup_at, :now, :after_fence, :before_fence, 0, '0', '0')
+    INSERT INTO recovery (n, backup_at, begun_at, after_fence, before_fence, is_read, excess_wei, approved_wei, cause)
+    VALUES (1, :backup_at, :now, :after_fence, :before_fence, 0, '0', '0', :cause)
     ON CONFLICT (n) DO UPDATE SET backup_at = excluded.backup_at, begun_at = excluded.begun_at, returned_at = NULL,
-        after_fence = excluded.after_fence, before_fence = excluded.before_fence
+        after_fence = excluded.after_fence, before_fence = excluded.before_fence, cause = excluded.cause,
+        collateral = NULL
 """)
+_CONFIRM: Final = Sql("UPDATE recovery SET cause = :cause WHERE cause = 'nonce'")
 _LAST_ACTIVITY: Final = Sql("""
     SELECT (SELECT at FROM events ORDER BY id DESC LIMIT 1), (SELECT max(seen_at) FROM workers),
         (SELECT max(created_at) FROM api_keys)
@@ -75,6 +79,19 @@ _PUT_STATEMENT: Final = Sql("""
 _START_GRACE: Final = Sql("UPDATE recovery SET returned_at = :now WHERE returned_at IS NULL")
 
 
+class Cause(StrEnum):
+    """The reason for a recovery."""
+
+    #: ``swarm-root restore``.
+    RESTORE = "restore"
+    #: The ledger lacks a commit that a root or a worker has seen.
+    MARK = "mark"
+    #: A worker holds a voucher that exceeds the ledger's debt.
+    VOUCHER = "voucher"
+    #: The key has signed an unknown transaction. Until other evidence arrives, another program may have done that.
+    NONCE = "nonce"
+
+
 class RecoveryState(NamedTuple):
     """The row of the ``recovery`` table."""
 
@@ -87,6 +104,8 @@ class RecoveryState(NamedTuple):
     is_read: int
     excess_wei: str
     approved_wei: str
+    cause: str
+    collateral: str | None
 
 
 class SubmitStatement(Operation[int | None], frozen=True, kw_only=True):
@@ -114,33 +133,45 @@ def begin_if_restored(tx: Transaction) -> None:
     """Start a recovery if this is the first transaction after a restore."""
     if not tx.counter(RESTORED_FENCE):
         return
-    previous = load_state(tx)
     backup_at = max((at for at in tx.db.rows(_LAST_ACTIVITY)[0] if at is not None), default=tx.now)
+    begin(tx, Cause.RESTORE, backup_at=backup_at, first_lost_fence=tx.counter(RESTORED_FENCE))
+    tx.set_counter(RESTORED_FENCE, 0)
+
+
+def begin(tx: Transaction, cause: Cause, *, backup_at: float, first_lost_fence: int) -> None:
+    """Start a recovery. The fence counter must already exceed every fence that the ledger has lost."""
+    previous = load_state(tx)
     leased = tx.select(_LEASED, since=backup_at)
     ((first_held,),) = tx.db.rows(_FIRST_HELD_FENCE)
-    first_open = min([tx.counter(RESTORED_FENCE), *(row.fence for row in leased)])
+    first_open = min([first_lost_fence, *(row.fence for row in leased)])
     after_fence = max(0, min(first_open, first_held or first_open) - 1)
     if previous is not None and tx.now - previous.begun_at < IOU_TTL_S:  # some workers may not have returned since
         after_fence = min(after_fence, previous.after_fence)
-    tx.db.run(_BEGIN, backup_at=backup_at, now=tx.now, after_fence=after_fence, before_fence=tx.counter("fence") + 1)
+    fences = {"after_fence": after_fence, "before_fence": tx.counter("fence") + 1}
+    tx.db.run(_BEGIN, backup_at=backup_at, now=tx.now, cause=cause.value, **fences)
     tx.db.run(_DROP_STATEMENTS)
     tx.db.run(_AWAIT_STATEMENTS, since=backup_at - ACTIVE_S)
-    tx.set_counter(RESTORED_FENCE, 0)
     tx.next(RECOVERIES)
     tx.set_counter(IN_GRACE, 1)
-    log_action(tx, who=RECOVERY, action="restored", subject="swarm", why="")
+    why = "" if cause is Cause.RESTORE else f"the ledger lacks a {cause}"
+    log_action(tx, who=RECOVERY, action="restored", subject="swarm", why=why)
     for row in leased:
         if row.reward_wei == "0":
             continue
         if row.status is Status.ACTIVE:  # its reward may be gone
-            release_task(tx, row, Actor.LEDGER, detail="the ledger was restored from a backup")
+            release_task(tx, row, Actor.LEDGER, detail="the ledger began a recovery")
         else:
             row.lease_until = None
             tx.db.run(_END_LEASE, seq=row.seq)
     if _has_payer(tx):
-        tx.set_counter(PAID_WORK_WAITS, 1)
+        hold_paid_work(tx, WAITS_FOR_RECOVERY)
         tx.money.begin_recovery()
     tx.write()
+
+
+def confirm_rollback(tx: Transaction, cause: Cause) -> None:
+    """Record that the unknown nonce that started the recovery was the root's own."""
+    tx.db.run(_CONFIRM, cause=cause.value)
 
 
 def submit_statement(tx: Transaction, op: SubmitStatement) -> int | None:
@@ -196,10 +227,27 @@ def advance(tx: Transaction, _op: AdvanceRecovery) -> bool:
     return unpark(tx) or has_more
 
 
+def is_holding_paid_work(tx: Transaction) -> bool:
+    """Return True if a recovery holds back the tasks with rewards."""
+    return bool(tx.counter(PAID_WORK_WAITS) & WAITS_FOR_RECOVERY)
+
+
+def hold_paid_work(tx: Transaction, reason: int) -> None:
+    tx.set_counter(PAID_WORK_WAITS, tx.counter(PAID_WORK_WAITS) | reason)
+
+
+def release_paid_work(tx: Transaction, reason: int, *, who: str) -> None:
+    """End one reason for holding back tasks with rewards, and offer them again if it was the last."""
+    reasons = tx.counter(PAID_WORK_WAITS)
+    tx.set_counter(PAID_WORK_WAITS, reasons & ~reason)
+    if reasons == reason:
+        unpark_all(tx, who=who)
+
+
 def resume_paid_work(tx: Transaction, *, who: str, why: str) -> None:
-    """Offer tasks with rewards again."""
-    tx.set_counter(PAID_WORK_WAITS, 0)
-    unpark_all(tx, who=who, why=why)
+    """End the recovery's hold on tasks with rewards."""
+    log_action(tx, who=who, action="resumed", subject="paid work", why=why)
+    release_paid_work(tx, WAITS_FOR_RECOVERY, who=who)
 
 
 def _has_payer(tx: Transaction) -> bool:

@@ -126,10 +126,8 @@ def set_holds(tx: Transaction, holds: Mapping[str, Hold]) -> None:
         values = {"includes_funded": int(hold.includes_funded), "message": hold.message, "hint": hold.hint}
         tx.db.run(_PUT_HOLD, owner=owner, **values)
     tx.set_counter(FUNDING_HOLDS, len(holds))
-    for owner, hold in previous.items():
-        if holds.get(owner) != hold:
-            unpark_all(tx, who="reconciler", why=f"no longer applies: {hold.message}")
-            break
+    if any(holds.get(owner) != hold for owner, hold in previous.items()):
+        unpark_all(tx, who="reconciler")
 
 
 def release_funded(tx: Transaction, sender: Address, nonce: int) -> None:

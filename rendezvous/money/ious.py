@@ -15,6 +15,7 @@ from typing import Final
 
 import msgspec
 
+from rendezvous.ledger.db.counters import LEGACY_ORIGIN, ORIGIN
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.rows import TaskRow
 from rendezvous.ledger.state.transaction import Transaction
@@ -104,4 +105,6 @@ def mask_owner(tx: Transaction, owner: str) -> str:
 
 
 def _tag(tx: Transaction, purpose: bytes, body: bytes) -> bytes:
+    if (origin := tx.counter(ORIGIN)) != LEGACY_ORIGIN:  # a new ledger cannot know which IOUs the old one has paid
+        purpose += b" %d" % origin
     return hmac.digest(tx.settings.request_key, purpose + b"\0" + body, "sha256")[:_TAG_BYTES]

@@ -90,7 +90,9 @@ def back_up_all(directory: RootDirectory, engine: Engine, target: Path, *, progr
     return written
 
 
-def restore_all(backup: Path, data: Path, engine: Engine, *, progress: Progress = _no_progress) -> None:
+def restore_all(
+    backup: Path, data: Path, engine: Engine, *, progress: Progress = _no_progress, inspect: bool = False
+) -> None:
     """Create a data directory from a backup, or resume an interrupted restore.
 
     Args:
@@ -98,6 +100,7 @@ def restore_all(backup: Path, data: Path, engine: Engine, *, progress: Progress 
         data: The new data directory.
         engine: The new ledger, which must have no tables.
         progress: Reports progress while blocks are copied.
+        inspect: Make a copy that never replaces the original root.
 
     Raises:
         ConfigurationError: The backup is incomplete or the destination is not empty. Nothing is overwritten.
@@ -110,9 +113,7 @@ def restore_all(backup: Path, data: Path, engine: Engine, *, progress: Progress 
             f"{backup} is not a complete backup of a root",
             hint="create one with swarm-root backup; for a ledger-only backup, use swarm-root migrate restore",
         )
-    # The markers include the ledger's name, so that a resumed restore cannot overwrite a different database from the
-    # one that it found empty.
-    filling, filled = (f"{marker} {name_of(engine.url)}".encode() for marker in ("filling", "filled"))
+    filling, filled = _build_markers(engine, inspect=inspect)
     with lock_directory(data):
         marker = data / LEDGER_COPY
         saved_state = marker.read_bytes() if marker.exists() else None
@@ -126,7 +127,7 @@ def restore_all(backup: Path, data: Path, engine: Engine, *, progress: Progress 
                 if saved_state != filling:
                     _check_no_tables(engine)
                 write_private(marker, filling)
-                restore(engine, snapshot)
+                restore(engine, snapshot, takes_over=not inspect)
             except (ConfigurationError, LedgerUnavailable):
                 # Unless the ledger may have been written, undo this attempt so that another ledger can be chosen.
                 if saved_state != filling and (marker.read_bytes() != filling or _is_known_empty(engine)):
@@ -137,8 +138,23 @@ def restore_all(backup: Path, data: Path, engine: Engine, *, progress: Progress 
                 raise
             write_private(marker, filled)
         _copy(backup, data, engine, progress)
-        find_directory(data).save_ledger(name_of(engine.url)).mark_restored()
+        _mark_copy(find_directory(data).save_ledger(name_of(engine.url)), inspect=inspect)
         marker.unlink()
+
+
+def _build_markers(engine: Engine, *, inspect: bool) -> tuple[bytes, bytes]:
+    """Return the markers of an incomplete restore. It can be resumed only with the same database and purpose."""
+    target = name_of(engine.url)
+    if inspect:
+        target += " for inspection"
+    return f"filling {target}".encode(), f"filled {target}".encode()
+
+
+def _mark_copy(directory: RootDirectory, *, inspect: bool) -> None:
+    if inspect:
+        directory.mark_inspection()
+    else:
+        directory.mark_restored()
 
 
 def _check_no_tables(engine: Engine) -> None:

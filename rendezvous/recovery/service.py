@@ -1,15 +1,16 @@
-"""The service that drives a restored root's recovery (``rendezvous.ledger.recovery``), and raises its alerts."""
+"""The service that drives a recovery (``rendezvous.ledger.recovery``), and raises its alerts."""
 
 from __future__ import annotations
 
 import asyncio
+import time
 from typing import Final
 
 import structlog
 
 from rendezvous.alerts.watch import RECOVERY_EXCESS, RECOVERY_UNKNOWN, RECOVERY_WAITS
 from rendezvous.api.resources import ApiServer
-from rendezvous.ledger.recovery import AdvanceRecovery
+from rendezvous.ledger.recovery import AdvanceRecovery, Cause
 from rendezvous.money.reader import MoneyReader, read_money
 from rendezvous.money.recovery.report import Report
 from swarm.errors import SwarmError
@@ -24,6 +25,16 @@ MIN_INTERVAL_S: Final = 0.5
 MAX_INTERVAL_S: Final = 8.0
 #: The interval between reports once the recovery is over. A report reads all recovered payments.
 IDLE_INTERVAL_S: Final = 60.0
+#: The alert for a ledger that lost commits, and its duration. Nothing else shows that an unpaid job has vanished.
+LEDGER_WENT_BACK: Final = "ledger_went_back"
+WENT_BACK_ALERT_S: Final = 86_400.0
+_WENT_BACK_HINT: Final = "submit the lost jobs and repeat the lost changes; run swarm-root recovery for the details"
+_REASONS: Final = {
+    Cause.RESTORE: "the root was restored",
+    Cause.MARK: "the ledger went back",
+    Cause.VOUCHER: "the ledger went back",
+    Cause.NONCE: "the chain has a transaction from this root's key that the ledger does not know",
+}
 _HINT: Final = "run swarm-root recovery for the details and the next step"
 
 
@@ -41,6 +52,8 @@ async def run_recovery(server: ApiServer, *, has_chain: bool) -> None:
                 report_due_at = server.clock() + (IDLE_INTERVAL_S if report is None or report.is_over else 0.0)
         except SwarmError as exc:
             log.warning("recovery_not_advanced", error=str(exc))
+        if report is not None:
+            _update_rollback_alert(server, report)
         interval_s = min(2 * interval_s, MAX_INTERVAL_S)
         if report is not None and report != previous:
             if previous is not None and previous.is_in_grace and not report.is_in_grace:
@@ -53,15 +66,25 @@ async def run_recovery(server: ApiServer, *, has_chain: bool) -> None:
         await asyncio.sleep(interval_s)
 
 
+def _update_rollback_alert(server: ApiServer, report: Report) -> None:
+    if report.cause in (Cause.MARK, Cause.VOUCHER) and server.ledger.now() - report.begun_at < WENT_BACK_ALERT_S:
+        since = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(report.backup_at))
+        message = f"the ledger went back to about {since}; later jobs, keys and other changes are lost"
+        server.alerts.begin(LEDGER_WENT_BACK, message, hint=_WENT_BACK_HINT)
+    else:
+        server.alerts.end(LEDGER_WENT_BACK)
+
+
 def _update_alerts(server: ApiServer, report: Report, *, has_chain: bool) -> None:
     messages = {}
+    reason = _REASONS[Cause(report.cause)]
     if report.paid_work_waits and not has_chain:
-        messages[RECOVERY_WAITS] = "the root was restored; paid work waits until it is started with --rpc"
+        messages[RECOVERY_WAITS] = f"{reason}; paid work waits until it is started with --rpc"
     elif report.paid_work_waits:
-        messages[RECOVERY_WAITS] = "the root was restored; paid work waits until every payment is accounted for"
+        messages[RECOVERY_WAITS] = f"{reason}; paid work waits until every payment is accounted for"
     elif report.cost_wei:
         cost = show_wei(report.cost_wei)
-        messages[RECOVERY_EXCESS] = f"work from before the restore needs {cost} more than was planned"
+        messages[RECOVERY_EXCESS] = f"work from before the recovery needs {cost} more than was planned"
     if report.unknown_wei and not report.paid_work_waits:
         unknown = show_wei(report.unknown_wei)
         messages[RECOVERY_UNKNOWN] = f"{unknown} is locked for tasks or channels that the ledger does not know"

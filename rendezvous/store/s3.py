@@ -78,6 +78,10 @@ def _claim_bucket(bucket: Bucket, database: Database) -> bytes:
     return ledger_id
 
 
+#: The index is checked again after each recovery. See ``rendezvous.ledger.timeline.Mark.era``.
+_ERA: Final = "SELECT coalesce(max(value), 0) FROM counters WHERE name IN ('term', 'era')"
+
+
 class S3Store(PackedStore):
     """See ``open_s3_store``."""
 
@@ -118,6 +122,16 @@ class S3Store(PackedStore):
         """
         await self._run(self._prepare, directory, reader)
 
+    async def repair_index(self) -> None:
+        """Reconcile the index with the bucket, because the ledger went back while this root was running."""
+        await self._run(self._repair_index)
+
+    def _repair_index(self) -> None:
+        ((era,),) = self._database.read(_ERA)
+        if self._database.read("SELECT url, term FROM pack_bucket")[0] != (self._bucket.url, era):
+            self._blocks.repair()
+            self._database.write([("UPDATE pack_bucket SET term = ? WHERE url = ?", (era, self._bucket.url))])
+
     def _prepare(self, directory: RootDirectory, reader: LedgerReader) -> None:
         ((url, term),) = self._database.read("SELECT url, term FROM pack_bucket")
         can_copy = has_blocks(directory.blocks) and not directory.copies.exists()
@@ -126,7 +140,7 @@ class S3Store(PackedStore):
                 f"this ledger has results in Kubo or on another root, which would be missing from {self._bucket.url}",
                 hint="start the root that has the blocks with --store first; to leave Kubo, use a new ledger",
             )
-        current = self._bucket.url, reader.term()
+        current = self._bucket.url, self._database.read(_ERA)[0][0]
         if (url, term) != current:
             self._blocks.repair()
         if is_migrating := has_blocks(directory.blocks):

@@ -41,6 +41,9 @@ MAX_LIMITED_HOSTS: Final = 2 * MAX_SLOTS
 _HashText = Annotated[str, Meta(pattern=r"^0x[0-9a-f]{64}$(?!\n)")]
 #: The root's opaque acknowledgement of a reward.
 IouText = Annotated[str, Meta(min_length=1, max_length=1_024)]
+MAX_MARK_CHARS: Final = 256
+#: The root's opaque, signed description of its ledger's latest commit.
+_MarkText = Annotated[str, Meta(min_length=1, max_length=MAX_MARK_CHARS)]
 
 
 class CompletionProof(Request, frozen=True):
@@ -191,6 +194,8 @@ class PollRequest(Request, frozen=True):
     #: This and ``arrivals`` are sent when they have changed, and only after a response with ``accepts_network``.
     peers: Peers | None = None
     arrivals: Arrivals | None = None
+    #: The latest mark from a response. If the ledger lacks that commit, the root starts a recovery.
+    mark: _MarkText | None = None
 
 
 class Outcome(Response, frozen=True):
@@ -268,6 +273,10 @@ class PollResponse(Response, frozen=True, tag="turn", tag_field="frame"):
     at_limit: bool = False
     #: True if polls may include ``peers`` and ``arrivals``.
     accepts_network: bool = False
+    #: The mark to present from now on, if it differs from that of the poll.
+    mark: _MarkText | None = None
+    #: A number that rises with each recovery. When it changes, the worker sends its statement.
+    era: Count = 0
 
 
 class PollRejected(Response, frozen=True, tag="refused", tag_field="frame"):

@@ -45,6 +45,7 @@ from swarm.worker.leasing.limiter import RequestLimiter
 from swarm.worker.leasing.poll import expire_leases, handle_pushes, poll_loop
 from swarm.worker.leasing.shutdown import drain_on_stop
 from swarm.worker.leasing.state_machine import StateMachine
+from swarm.worker.marks import MARK_FILE, MarkKeeper
 from swarm.worker.metrics import serve_metrics
 from swarm.worker.network_check import NetworkCheck, probe_host
 from swarm.worker.notices import log_idle, print_joined
@@ -203,6 +204,11 @@ async def work(
     )
     log.info("worker_started", worker=identity.address, instance=identity.instance, slots=hello.slots)
 
+    marks = MarkKeeper(api, identity.directory / MARK_FILE)
+
+    def era() -> int:
+        return max(marks.era, api.settings.swarm.term)  # older roots have only a term, which each restore raises
+
     payee = Payee(settings, means, machine, wake, clock)
     send_grant, grants = trio.open_memory_channel[Grant](GRANTS_PER_SLOT * machine.max_running)
 
@@ -228,15 +234,19 @@ async def work(
             rng=means.rng,
             prove=payee.sign,
             provide=p2p.provide,
-            term=lambda: api.settings.swarm.term,
+            term=era,
             awaits_pay=payee.awaits_pay,
         )
         journal.bind_to_swarm(api.key_id)
         if not settings.keep_results:
             journal.clear_accepted()
         uploads.recover()
-        statements = Statements(machine, dispatch, journal, send=means.send_statement, settings=lambda: api.settings)
+        statements = Statements(
+            machine, dispatch, journal, send=means.send_statement, settings=lambda: api.settings, era=era
+        )
         statements.check()
+        marks.on_new_era = statements.check
+        nursery.start_soon(marks.run)
         nursery.start_soon(statements.run)
 
         def reconnected() -> None:
@@ -297,7 +307,7 @@ async def work(
         nursery.start_soon(uploads.run)
         nursery.start_soon(partial(handle_pushes, api.pushes, machine, apply, wake=wake, clock=clock))
         nursery.start_soon(
-            partial(poll_loop, machine, api, apply, wake=wake, clock=clock, stats=stats, reconnected=reconnected)
+            partial(poll_loop, machine, marks, apply, wake=wake, clock=clock, stats=stats, reconnected=reconnected)
         )
         nursery.start_soon(partial(expire_leases, machine, apply, leased=leased, clock=clock))
         nursery.start_soon(

@@ -34,11 +34,12 @@ _MAX_RETRY_S: Final = 10.0
 
 
 class Statements:
-    """The sender of one statement for each restore.
+    """The sender of one statement for each recovery.
 
     Args:
         send: posts one page to the root, or None to send no statements.
         settings: returns the root's current settings.
+        era: returns a number that each of the root's recoveries raises.
     """
 
     def __init__(
@@ -49,7 +50,9 @@ class Statements:
         *,
         send: SendStatement | None,
         settings: Callable[[], Settings],
+        era: Callable[[], int],
     ) -> None:
+        self._era: Final = era
         self._machine: Final = machine
         self._dispatch: Final = dispatch
         self._journal: Final = journal
@@ -59,7 +62,7 @@ class Statements:
         self._restored: Final = Wake()
 
     def check(self) -> None:
-        """Resubmit results and stop requesting tasks if the root was restored. Call this whenever a session opens."""
+        """Resubmit results and stop requesting tasks if the root was restored. Call this for each session and era."""
         self._dispatch.resubmit_if_restored()
         if self._describe_root() != self._reported:
             self._machine.hold(_HOLD)
@@ -86,9 +89,9 @@ class Statements:
             self.check()
 
     def _describe_root(self) -> tuple[int, bool]:
-        """Return the root's term, which each restore raises, and whether it was restored and can take IOUs."""
-        settings = self._settings()
-        return settings.swarm.term, settings.swarm.term > 0 and settings.ethereum is not None
+        """Return the root's era, and whether it has had a recovery and can take IOUs."""
+        era = self._era()
+        return era, era > 0 and self._settings().ethereum is not None
 
     async def _send_pages(self, send: SendStatement) -> None:
         earnings = await self._dispatch.get_earnings()

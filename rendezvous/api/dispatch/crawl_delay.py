@@ -56,6 +56,11 @@ class CrawlDelays:
             await self._apply_delay(host, answer.crawl_delay_s)
         return answer
 
+    def clear_cache(self) -> None:
+        """Write each delay and hold again, because the ledger may have lost it."""
+        self._delays.clear()
+        self._held_until.clear()
+
     async def _hold(self, host: str, refusal: Refusal) -> Refusal:
         details = refusal.details or {}
         if refusal.code is not RefusalCode.ROBOTS_UNAVAILABLE or details.get("reason") in _UNREACHABLE:

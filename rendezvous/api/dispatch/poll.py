@@ -20,6 +20,7 @@ import attrs
 import msgspec
 
 import swarm
+from rendezvous.api.dispatch.marks import Marks
 from rendezvous.api.dispatch.spot_checks import SpotChecks
 from rendezvous.api.http.envelope import copy_as, error_body, outcome_of
 from rendezvous.api.metrics import Metrics
@@ -62,6 +63,8 @@ class _PollState:
 
     lock: asyncio.Lock = attrs.field(factory=asyncio.Lock)
     responses: dict[str, tuple[int, PollResponse]] = attrs.field(factory=dict)
+    #: The mark that this root last sent. It needs no check, because the ledger's writer checks its own, later one.
+    mark: str | None = None
 
 
 class PollHandler:
@@ -76,6 +79,7 @@ class PollHandler:
         checks: spot-checks results before they are accepted.
         vouchers: signs vouchers, or None in an unpaid swarm.
         grants_from: until this ``time.monotonic`` value, workers get only tasks that they request by ID.
+        marks: signs and checks marks, or None to exchange none.
     """
 
     def __init__(
@@ -94,7 +98,9 @@ class PollHandler:
         vouchers: Vouchers | None = None,
         grants_from: float = 0.0,
         baselines: Baselines | None = None,
+        marks: Marks | None = None,
     ) -> None:
+        self._marks = marks
         self._baselines = baselines
         self._checks = checks
         self._vouchers = vouchers
@@ -149,6 +155,7 @@ class PollHandler:
             version_error = check_release(poll.hello.version, swarm.__version__) if poll.hello is not None else None
             if version_error is not None:
                 return version_error
+            await self._check_mark(state, poll)
             worker = await self._fleet.get_or_load(ref, payout)
             if poll.hello is not None:
                 self._fleet.record_hello(worker, poll.hello)
@@ -175,6 +182,7 @@ class PollHandler:
                 response = self._build_empty_response(poll)
             else:
                 response = await self._process(worker, poll, received)
+            response = self._add_mark(state, poll, response)
             if poll.boot not in state.responses and len(state.responses) >= MAX_CACHED_BOOTS:
                 del state.responses[next(iter(state.responses))]
             state.responses[poll.boot] = (poll.n, response)
@@ -182,12 +190,27 @@ class PollHandler:
             self._metrics.observe("swarm_turn_duration_seconds", time.monotonic() - started_at)
             return response
 
+    async def _check_mark(self, state: _PollState, poll: PollRequest) -> None:
+        if self._marks is not None and poll.mark is not None and poll.mark != state.mark:
+            await self._marks.check(poll.mark)
+
+    def _add_mark(self, state: _PollState, poll: PollRequest, response: PollResponse) -> PollResponse:
+        if self._marks is None:
+            return response
+        era, state.mark = self._marks.sign_latest()
+        return msgspec.structs.replace(response, era=era, mark=None if state.mark == poll.mark else state.mark)
+
     async def expect_earnings(self, payee: Address, voucher: SignedVoucher | None) -> None:
         """Prepare for rewards from before a restore: adopt the payee's voucher, and deliver any later ones."""
         if self._vouchers is not None:
             self._vouchers.watch(payee)
             if voucher is not None:
                 await self._vouchers.adopt(payee, voucher)
+
+    def note_recovery(self) -> None:
+        """Allow for vouchers that the ledger has lost."""
+        if self._vouchers is not None:
+            self._vouchers.note_recovery()
 
     def __len__(self) -> int:
         """Return the number of workers with cached responses."""

@@ -20,7 +20,7 @@ from rendezvous.api.http.request import Caller
 from rendezvous.policy.load import SLOW_S
 from rendezvous.store.received import NOTHING_RECEIVED, Received
 from swarm.errors import SwarmError
-from swarm.model import TaskId
+from swarm.model import RefusalCode, TaskId
 from swarm.protocol.poll import CLOSE_REVOKED, CancelPush, Frame, GrantPush, PausePush, WakeUpPush
 from swarm.wire import encode
 
@@ -158,10 +158,18 @@ class Sessions:
                 log.warning("key_recheck_failed", error=str(exc))
                 continue
             for session in self._open:
-                if (refusal := invalid.get(session.caller.digest)) is not None:
+                refusal = invalid.get(session.caller.digest)
+                if refusal is not None and refusal.code is RefusalCode.UNAUTHORIZED:
+                    session.close(CLOSE_GOING_AWAY, "the ledger has lost this key")  # the worker enrols again
+                elif refusal is not None:
                     session.close(CLOSE_REVOKED, f"{refusal.code.value}: {(refusal.details or {}).get('why', '')}")
                 elif time.monotonic() - session.busy_since > SLOW_S and is_making_progress():
                     session.nudge()
+
+    def reconnect_all(self) -> None:
+        """Make each worker open a new session."""
+        for session in self._open:
+            session.close(CLOSE_GOING_AWAY, "the root has begun a recovery")
 
     async def close_all(self) -> None:
         """Close all sessions concurrently, waiting at most ``CLOSE_TIMEOUT_S``."""

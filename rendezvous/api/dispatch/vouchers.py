@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 import structlog
 
+from rendezvous.ledger.rollback import CheckVoucher
 from rendezvous.money.ops import AdoptVoucher
 from rendezvous.money.reader import MoneyReader, VoucherPage, read_money
 from swarm.errors import LedgerUnavailable, MalformedInput
@@ -35,7 +36,7 @@ class Vouchers:
         signer: the payer's key.
         ethereum: the chain and escrow contract.
         payees: the addresses that already have earnings.
-        was_restored: the ledger may not know the vouchers that workers hold.
+        was_restored: the ledger may not know the vouchers that workers hold. ``note_recovery`` sets this later.
     """
 
     def __init__(
@@ -51,7 +52,10 @@ class Vouchers:
         self._signer: Final = signer
         self._escrow: Final = Escrow(chain_id=ethereum.chain_id, address=ethereum.contract)
         self._payees: Final = set(payees)
-        self._was_restored: Final = was_restored
+        self._was_restored = was_restored
+
+    def note_recovery(self) -> None:
+        self._was_restored = True
 
     def watch(self, payee: Address) -> None:
         """Look for a payee's vouchers in each of its polls, although it may have no earnings yet."""
@@ -88,7 +92,7 @@ class Vouchers:
         return () if page is None else (self._sign(payee, page),)
 
     async def adopt(self, payee: Address, signed: SignedVoucher) -> None:
-        """Record a worker's voucher if it exceeds the ledger's balance, as can happen after a restore.
+        """Record a worker's voucher if it exceeds the ledger's balance, which shows that the ledger went back.
 
         Raises:
             LedgerUnavailable: the worker should retry its poll.
@@ -110,6 +114,7 @@ class Vouchers:
         if signed_by != self._signer.address:
             log.warning("voucher_forged", payee=payee, cumulative_wei=signed.cumulative_wei)
             return
+        await self._ledger.call(CheckVoucher(payer=signed.payer, payee=payee, cumulative_wei=cumulative_wei))
         op = AdoptVoucher(payer=self._signer.address, payee=payee, cumulative_wei=cumulative_wei, tasks_root=tasks_root)
         if await self._ledger.call(op):
             known_wei = 0 if channel is None else channel.owed_wei

@@ -67,6 +67,7 @@ DATES: Final[Columns] = {
     "pauses": ["since"],
     "revocations": ["at"],
     "schedules": ["created_at", "paused_at"],
+    "segments": ["active_at"],
     "senders": ["stopped_at"],
     "tasks": ["finished_at", "accepted", "on_chain", "paid", "refunded"],
     "vouchers": ["at"],

@@ -1,4 +1,4 @@
-"""The names of the rows in the ``counters`` table that record a restore."""
+"""The names of the rows in the ``counters`` table that record a restore or a rollback."""
 
 from typing import Final
 
@@ -8,3 +8,13 @@ __all__: list[str] = []
 TERM: Final = "term"
 #: The counter that holds the first fence after the backup, from a restore until its recovery begins. Otherwise 0.
 RESTORED_FENCE: Final = "restored_fence"
+#: The counter that each restore and each detected rollback raises. Restores by earlier releases raised only the term.
+ERA: Final = "era"
+#: The counter that holds the ledger's random ID, and its value in ledgers that predate it.
+ORIGIN: Final = "origin"
+LEGACY_ORIGIN: Final = 1
+
+#: Exceeds the number of grants or events that can occur between two backups.
+COUNTER_GAP: Final = 1_000_000_000
+#: Fences also follow the clock, so that they keep rising if a backup is restored twice, or an older one after a newer.
+MAX_FENCES_PER_S: Final = 100_000

@@ -1,4 +1,4 @@
-"""Tables for the recovery that follows a restore. See ``rendezvous.ledger.recovery``."""
+"""Tables for the recovery that follows a restore or a rollback. See ``rendezvous.ledger.recovery``."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from rendezvous.ledger.db.schema import Number, metadata, partial
 
 __all__: list[str] = []
 
-#: One row, for the latest restore.
+#: One row, for the latest recovery.
 recovery = Table(
     "recovery",
     metadata,
@@ -27,6 +27,21 @@ recovery = Table(
     Column("excess_wei", String, nullable=False),
     #: The unexplained payments that the operator has accepted by resuming.
     Column("approved_wei", String, nullable=False),
+    #: A ``recovery.Cause``, or null for a restore by an earlier release.
+    Column("cause", String),
+    #: The most that each payee's lost vouchers can be worth, as a JSON object. Null until the chain has been read.
+    Column("collateral", String),
+)
+
+#: The finished segments of the ledger's history. See ``rendezvous.ledger.timeline``.
+segments = Table(
+    "segments",
+    metadata,
+    Column("n", Number, primary_key=True, autoincrement=False),
+    Column("token", Number, nullable=False),
+    Column("last_position", Number, nullable=False),
+    #: The time of the ledger's last event when the segment ended.
+    Column("active_at", Double, nullable=False),
 )
 
 #: The workers that were active at the time of the backup, or have sent a statement since the restore.

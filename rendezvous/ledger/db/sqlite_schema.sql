@@ -570,6 +570,8 @@ CREATE TABLE recovery (
 	is_read INTEGER NOT NULL,
 	excess_wei VARCHAR NOT NULL,
 	approved_wei VARCHAR NOT NULL,
+	cause VARCHAR,
+	collateral VARCHAR,
 	PRIMARY KEY (n)
 );
 CREATE TABLE refutations (
@@ -663,6 +665,13 @@ CREATE TABLE schedules (
 CREATE UNIQUE INDEX schedules_by_name ON schedules (owner, name);
 CREATE INDEX schedules_due ON schedules (wake_at) WHERE wake_at IS NOT NULL;
 CREATE INDEX schedules_failing ON schedules (n) WHERE fault IS NOT NULL;
+CREATE TABLE segments (
+	n INTEGER NOT NULL,
+	token INTEGER NOT NULL,
+	last_position INTEGER NOT NULL,
+	active_at DOUBLE NOT NULL,
+	PRIMARY KEY (n)
+);
 CREATE TABLE senders (
 	address VARCHAR NOT NULL,
 	chain_id INTEGER NOT NULL,

@@ -43,10 +43,12 @@ CONTEXT: Final = "context"  # profiles and sessions started
 SLOW: Final = "slow"  # hosts marked as slow
 QUARANTINE: Final = "quarantine"  # automatic quarantines
 SECOND_ORDER: Final = "second_order"  # quarantines of workers that held tasks requeued from another quarantine
-RECOVERIES: Final = "recovery"  # recoveries after a restore
+RECOVERIES: Final = "recovery"  # recoveries after a restore or a rollback
 IN_GRACE: Final = "grace"  # 1 until a recovery's grace period ends
-PAID_WORK_WAITS: Final = "paid_work_waits"  # 1 while a recovery holds back tasks with rewards
 FUNDING_HOLDS: Final = "funding_holds"  # holds on paid tasks, for lack of gas or ether
+PAID_WORK_WAITS: Final = "paid_work_waits"  # the sum of the following reasons to hold back tasks with rewards
+WAITS_FOR_RECOVERY: Final = 1
+WAITS_FOR_NONCE: Final = 2  # see ``rollback.require_nonce_check``
 
 PAUSES: Final = Sql("SELECT scope, name, who, why, since FROM pauses WHERE resumed_to IS NULL")
 APPROVALS: Final = Sql("SELECT name, version FROM approvals")

@@ -13,7 +13,7 @@ from typing import Final
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.rows import TaskRow, decode_requirements
 from rendezvous.ledger.state.hosts import HostState
-from rendezvous.ledger.state.rules import FUNDING_HOLDS, PAID_WORK_WAITS
+from rendezvous.ledger.state.rules import FUNDING_HOLDS, PAID_WORK_WAITS, WAITS_FOR_NONCE
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.claimants import Claimant, Claimants
 from rendezvous.ledger.tasks.host_queues import Heap, HeapEntry, HostQueues, QueueCursor
@@ -29,8 +29,9 @@ MAX_PARKED: Final = 1_000
 #: The delay before the next poll of a worker whose transaction reached that limit.
 PARKING_PAUSE_S: Final = 0.2
 _AWAITS_RECOVERY: Final = Refusal(
-    RefusalCode.PAUSED, "paid work waits because the root was restored from a backup; see swarm-root recovery"
+    RefusalCode.PAUSED, "paid work waits because the root was restored or its ledger went back; see swarm-root recovery"
 )
+_AWAITS_NONCE: Final = Refusal(RefusalCode.PAUSED, "paid work waits until the root has reached its Ethereum node")
 
 #: A loose index scan: one step per set of requirements, regardless of the number of queues.
 READY_REQUIREMENTS: Final = Sql("""
@@ -195,6 +196,8 @@ class ReadyTasks:
     def _check_payable(self, row: TaskRow) -> Refusal | None:
         if row.reward_wei == "0":
             return None
+        if self._tx.counter(PAID_WORK_WAITS) == WAITS_FOR_NONCE:
+            return _AWAITS_NONCE
         if self._tx.counter(PAID_WORK_WAITS):
             return _AWAITS_RECOVERY
         if self._tx.counter(FUNDING_HOLDS):

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from typing import Final
 
+import orjson
+
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.base import Operation, Value
 from rendezvous.ledger.recovery import load_state
@@ -36,6 +38,11 @@ _FINISH_WITHDRAWAL: Final = Sql("""
 _READ_TO: Final = Sql("UPDATE recovery SET read_to = :block, is_read = :is_read")
 _SKIP_NONCES: Final = Sql("UPDATE senders SET next_nonce = :nonce WHERE address = :payer AND next_nonce < :nonce")
 _RECONSIDER: Final = Sql("UPDATE recovered_payments SET state = 'new' WHERE state IN ('held', 'owed')")
+_CHANNELS: Final = Sql("""
+    SELECT channels.payee, locked_wei, settled_wei, coalesce(returned_wei, '0')
+    FROM channels LEFT JOIN recovered_channels ON recovered_channels.payee = channels.payee WHERE payer = :payer
+""")
+_SET_COLLATERAL: Final = Sql("UPDATE recovery SET collateral = :collateral WHERE collateral IS NULL")
 
 
 class ChainEvent(Value, frozen=True, kw_only=True):
@@ -93,6 +100,8 @@ def import_events(tx: Transaction, op: ImportEvents) -> bool:
     if op.next_nonce is not None:
         tx.db.run(_SKIP_NONCES, nonce=op.next_nonce, payer=op.payer)
         tx.db.run(_RECONSIDER)
+        collateral = {payee: str(sum(map(int, amounts))) for payee, *amounts in tx.db.rows(_CHANNELS, payer=op.payer)}
+        tx.db.run(_SET_COLLATERAL, collateral=orjson.dumps(collateral).decode())
     return True
 
 

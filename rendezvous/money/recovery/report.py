@@ -10,14 +10,14 @@ import msgspec
 
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.base import Operation, Value
-from rendezvous.ledger.recovery import RECOVERY, load_state, resume_paid_work
+from rendezvous.ledger.recovery import RECOVERY, Cause, is_holding_paid_work, load_state, resume_paid_work
 from rendezvous.ledger.state.audit_log import log_action
-from rendezvous.ledger.state.rules import IN_GRACE, PAID_WORK_WAITS
+from rendezvous.ledger.state.rules import IN_GRACE
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.reservations import ABSENT_S
 from rendezvous.money.fundings import find_payer, queue_refund
 from rendezvous.money.journal import REREAD_CHAIN, add_intent
-from rendezvous.money.ops import RESTORED, AddIntent, IntentKind
+from rendezvous.money.ops import RESTORED, AddIntent, IntentKind, Sender
 from rendezvous.money.recovery.payments import Payments
 from rendezvous.money.recovery.rows import State
 from rendezvous.money.recovery.tasks import PaidTasks
@@ -26,10 +26,15 @@ from swarm.model import Address, Refusal, RefusalCode, TaskId, Wei
 
 __all__: list[str] = []
 
-_STOP_SIGNING: Final = Sql("UPDATE senders SET stopped = :reason, stopped_at = :now WHERE stopped IS NULL")
-_RESUME_SIGNING: Final = Sql("""
-    UPDATE senders SET stopped = NULL, stopped_at = NULL WHERE stopped = :reason AND (SELECT is_read FROM recovery) = 1
-""")
+#: The reason that keeps a sender stopped after a recovery in which no worker confirmed that the ledger went back. It is
+#: the only one that ``swarm-root wallet resume`` ends.
+KEY_SHARED: Final = "another program may have the key; its transactions so far are accounted for"
+
+_STOP_SIGNING: Final = Sql("UPDATE senders SET stopped = :reason, stopped_at = coalesce(stopped_at, :now)")
+_RESUME_SIGNING: Final = Sql(
+    "UPDATE senders SET stopped = NULL, stopped_at = NULL WHERE stopped IN (:restored, :shared)"
+)
+_KEEP_STOPPED: Final = Sql("UPDATE senders SET stopped = :shared WHERE stopped = :restored")
 _PAYMENTS: Final = Sql("""
     SELECT state, reward_wei, count(*) FROM recovered_payments WHERE state <> 'recorded' OR at >= :since
     GROUP BY state, reward_wei
@@ -90,7 +95,7 @@ class Report(Value, frozen=True, kw_only=True):
     """The state of the latest recovery.
 
     Args:
-        begun_at: The time at which the restored ledger was first used.
+        begun_at: The time at which the recovery began.
         backup_at: The time of the backup's last activity.
         is_in_grace: All work waits for workers to return.
         paid_work_waits: Tasks with rewards are not offered.
@@ -108,6 +113,7 @@ class Report(Value, frozen=True, kw_only=True):
         cost_wei: The most by which resuming can exceed budgets, or pay for pages twice.
         unknown_escrow: The reward of each open task on the chain that the ledger does not know, by the contract's ID.
         unknown_channels: The collateral of each channel for which the ledger knows of no earnings, by payee.
+        cause: The ``Cause`` of the recovery.
     """
 
     begun_at: float
@@ -128,6 +134,7 @@ class Report(Value, frozen=True, kw_only=True):
     cost_wei: Wei = 0
     unknown_escrow: dict[str, Wei] = msgspec.field(default_factory=dict)
     unknown_channels: dict[Address, Wei] = msgspec.field(default_factory=dict)
+    cause: str = Cause.RESTORE.value
 
     @property
     def needs_decision(self) -> bool:
@@ -165,7 +172,8 @@ def build_report(tx: Transaction) -> Report | None:
     if state is None:
         return None
     if payer is None:
-        return Report(begun_at=state.begun_at, backup_at=state.backup_at, is_in_grace=bool(tx.counter(IN_GRACE)))
+        is_in_grace = bool(tx.counter(IN_GRACE))
+        return Report(begun_at=state.begun_at, backup_at=state.backup_at, is_in_grace=is_in_grace, cause=state.cause)
     unexplained, headroom, unknown_channels = Counter[Address](), {}, {}
     for payee, amount_wei, payments in tx.db.rows(_UNNAMED_PAYMENTS):
         unexplained[payee] += int(amount_wei) * payments
@@ -179,7 +187,7 @@ def build_report(tx: Transaction) -> Report | None:
     owed = _add_up(row[1:] for row in payments if row[0] == State.OWED)
     due = [row[1:] for row in _list_due(tx, state.begun_at)]
     stranded = _add_up((reward, 1) for reward, is_needed, is_present in due if is_needed and not is_present)
-    waits, excess_wei = bool(tx.counter(PAID_WORK_WAITS)), int(state.excess_wei)
+    waits, excess_wei = is_holding_paid_work(tx), int(state.excess_wei)
     unread_wei = _bound_unread(tx) if waits and not state.is_read else 0
     uncertain_wei = unexplained.total() + sum(awaited.values()) + unread_wei
     if not waits:
@@ -203,6 +211,7 @@ def build_report(tx: Transaction) -> Report | None:
         cost_wei=uncertain_wei + owed.wei + stranded.wei + excess_wei,
         unknown_escrow={key: int(amount_wei) for key, amount_wei in tx.db.rows(_UNNAMED_ESCROW)},
         unknown_channels=unknown_channels,
+        cause=state.cause,
     )
 
 
@@ -242,15 +251,28 @@ def advance(tx: Transaction, payer: Address) -> bool:
     """Examine one batch of payments, and resume paid work if nothing is left to decide. Return True for more."""
     if Payments(tx, payer).examine():
         return True
-    if tx.counter(PAID_WORK_WAITS) and not tx.counter(IN_GRACE) and not tx.db.rows(_UNEXAMINED):
+    if is_holding_paid_work(tx) and not tx.counter(IN_GRACE) and not tx.db.rows(_UNEXAMINED):
         state = load_state(tx)
         if state is not None and state.is_read and not tx.db.rows(_ANY_AWAITED):  # cheaper than a report
             report = build_report(tx)
             if report is not None and not report.awaited and not report.cost_wei:
                 resume_paid_work(tx, who=RECOVERY, why="all payments are accounted for")
-    if not tx.counter(PAID_WORK_WAITS):
-        tx.db.run(_RESUME_SIGNING, reason=RESTORED)
+    if not is_holding_paid_work(tx):
+        _resume_signing(tx)
     return False
+
+
+def _resume_signing(tx: Transaction) -> None:
+    state = load_state(tx)
+    if state is not None and state.is_read:
+        tx.db.run(
+            _KEEP_STOPPED if state.cause == Cause.NONCE else _RESUME_SIGNING, restored=RESTORED, shared=KEY_SHARED
+        )
+
+
+def has_unexamined_stop(sender: Sender) -> bool:
+    """Return True if the outbox has stopped at an unknown transaction, and no recovery has looked into that."""
+    return sender.stopped not in (None, RESTORED, KEY_SHARED)
 
 
 def resume(tx: Transaction, op: ResumePaidWork) -> Refusal | None:

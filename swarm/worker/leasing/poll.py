@@ -42,7 +42,10 @@ Apply = Callable[[Iterable[Effect]], None]
 class PollClient(Protocol):
     """The polling interface of ``swarm.api.client.ApiClient``."""
 
-    sessions: int
+    @property
+    def sessions(self) -> int:
+        """The number of sessions that have been opened."""
+        ...
 
     async def poll(self, request: PollRequest) -> PollResponse | PollRejected:
         """Send one poll. May raise ``ApiUnreachable`` or ``ApiError``."""

@@ -1,8 +1,9 @@
-"""The payment simulation with one more fault: the root is restored from an earlier backup.
+"""The payment simulation with two more faults: the root is restored from a backup, or its ledger goes back unannounced.
 
 Jobs have budgets, and some are crawls or use spot checks. Workers leave, return late, share payout addresses, and may
 keep no results. The operator sometimes resumes without waiting. Once all workers have returned:
 
+- a recovery has begun only if the ledger lost something, or another program used the key;
 - every job finishes, and each accepted fetch has been paid once, to the worker that made it;
 - jobs have paid no more beyond their budgets than the reports stated when the operator resumed;
 - the ledger equals the chain to the wei, and whatever is still locked is listed.
@@ -11,6 +12,7 @@ keep no results. The operator sometimes resumes without waiting. Once all worker
 from __future__ import annotations
 
 import contextlib
+import random
 from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
@@ -19,16 +21,21 @@ from uuid import UUID
 from msgspec.structs import replace
 
 from rendezvous.api.dispatch.vouchers import Vouchers
-from rendezvous.chain.recovery import EventImporter
+from rendezvous.chain.outbox import SenderLost
+from rendezvous.chain.recovery import EventImporter, NonceChecker
 from rendezvous.commands.channel import payout_of
 from rendezvous.ledger.backup import back_up, restore
+from rendezvous.ledger.core import LedgerCore
 from rendezvous.ledger.crawler.frontier.deduplication import key_of
+from rendezvous.ledger.db.migrate import copy_sqlite
 from rendezvous.ledger.models.admin_ops import SetAllowance
 from rendezvous.ledger.models.ops import DoneItem, Follow, Granted, LeaseRef, SaveWorkerStatus, SeenWorker, Submit
 from rendezvous.ledger.recovery import AdvanceRecovery, SubmitStatement
+from rendezvous.ledger.rollback import CheckMark, CheckVoucher
 from rendezvous.ledger.tasks.spot_checks import FUNDS_SPENT
-from rendezvous.money.ops import RESTORED, AdoptVoucher, IntentKind, IntentState, ResumeSender, RetryParked
-from rendezvous.money.recovery.report import ReleaseUnknown, Report, ResumePaidWork
+from rendezvous.money.ops import AdoptVoucher, IntentKind, IntentState, ResumeSender, RetryParked
+from rendezvous.money.recovery.report import KEY_SHARED, ReleaseUnknown, Report, ResumePaidWork
+from rendezvous.money.tally import Tally
 from rendezvous.money.totals import read_costs, read_totals
 from swarm.content.cid import raw_cid
 from swarm.errors import RpcError, RpcUnreachable
@@ -77,10 +84,14 @@ class RestoreSimulation(Simulation):
         self.held: dict[str, list[Cid]] = {}
         self.jobs: dict[str, Submit] = {}
         self.backups: list[Path] = []
+        #: The backups that were not taken during an unnoticed rollback. Restoring another is a documented limit.
+        self.restorable: list[Path] = []
+        self.era_after_rollback: int | None = None
         self.term = self.final_block = self.stated_wei = 0
         self.is_hasty = rng.random() < 0.4
         self.loses_responses = rng.random() < 0.3
         self.world.apply(SetAllowance(owner="owner", amount_wei=rng.choice((40 * REWARDS[0], ETHER))))
+        self.start_root()
         self.claim()
         for worker in self.team:
             if worker.payee == shared or rng.random() < 0.7:  # the others may join after the backup
@@ -89,7 +100,15 @@ class RestoreSimulation(Simulation):
     def list_actions(self) -> list[tuple[float, str]]:
         weights = {name: weight for weight, name in super().list_actions()}
         weights |= {"submit": 6, "claim": 20, "finish": 24, "cancel": 1, "replay": 1, "reorg": 4, "follow": 10}
-        weights |= {"back_up": 3, "restore": 2.5, "leave": 2, "return": 5, "recover": 20, "pay_out": 1}
+        weights |= {
+            "back_up": 3,
+            "restore": 1.5,
+            "roll_back": 1.5,
+            "leave": 2,
+            "return": 5,
+            "recover": 20,
+            "pay_out": 1,
+        }
         weights |= {"resume": 2 if self.is_hasty else 0, "release": 1, "resume_signing": 1}
         return [(weight, name) for name, weight in weights.items()]
 
@@ -134,6 +153,7 @@ class RestoreSimulation(Simulation):
             await self.poll(self.rng.choice(online), want=self.rng.randint(1, 6))
 
     async def poll(self, worker: Worker, *, want: int) -> None:
+        self.present_mark(worker)
         self.see(worker)
         for grant in self.world.poll(worker.ref, want=want, partial=True).granted:
             # A new grant of a task stops the worker's earlier execution of it.
@@ -143,10 +163,36 @@ class RestoreSimulation(Simulation):
                 self.prepaid_fences.add(grant.fence)
             if grant.task.id not in self.tasks:
                 self.tasks.append(grant.task.id)
-        vouchers = Vouchers(WorldLedger(self.world), signer_of("root"), ETHEREUM, was_restored=self.term > 0)
+        vouchers = Vouchers(WorldLedger(self.world), signer_of("root"), ETHEREUM, was_restored=self.era > 0)
         seen = {} if worker.voucher is None else {ROOT: str(worker.voucher.cumulative_wei)}
         for signed in await vouchers.since(worker.payee, seen, earned=True, just_connected=False):
             worker.accept_voucher(signed)
+        worker.mark = self.world.core.mark
+
+    @property
+    def era(self) -> int:
+        return 0 if self.world.core.mark is None else self.world.core.mark.era
+
+    def present_mark(self, worker: Worker) -> None:
+        """Start a poll. If a recovery has begun since the last one, send a statement."""
+        if worker.mark is not None:
+            self.world.apply(CheckMark(mark=worker.mark))
+        if (last := worker.voucher) is not None and (worker.term, worker.era) != (self.term, self.era):
+            terms = {"payer": ROOT, "payee": worker.payee, "cumulative_wei": last.cumulative_wei}
+            self.world.apply(CheckVoucher(**terms))
+            self.world.apply(AdoptVoucher(**terms, tasks_root=last.voucher.tasks_root))
+        worker.term = self.term
+        if worker.era == self.era:
+            return
+        worker.era = self.era
+        after_fence = self.world.apply(SubmitStatement(worker=worker.ref))
+        if after_fence is not None:
+            kept = tuple(LeaseRef(task, fence) for task, (_, fence) in worker.kept.items() if fence > after_fence)
+            ious = worker.list_ious(after_fence)
+            if self.rng.random() < 0.3:  # the order must not matter
+                ious = tuple(self.rng.sample(ious, len(ious)))
+            self.world.apply(SubmitStatement(worker=worker.ref, results=kept, ious=ious))
+            self.world.apply(SubmitStatement(worker=worker.ref, is_last=True))
 
     async def do_finish(self) -> None:
         for _ in range(self.rng.randint(1, 6)):
@@ -160,7 +206,7 @@ class RestoreSimulation(Simulation):
         if roll > 0.9:
             self.world.fail(worker.ref, lease, reason=self.rng.choice(("http_4xx", "timeout")))
             return
-        result, _ = worker.kept.get(task.id) or (raw_cid(f"{task.id} {grant.fence}".encode()), 0)
+        result, _ = worker.kept.get(task.id) or (raw_cid(f"{task.id} {self.term} {grant.fence}".encode()), 0)
         if worker.keeps_results:
             worker.kept[task.id] = (result, grant.fence)
         is_prepaid = grant.fence in self.prepaid_fences
@@ -188,6 +234,7 @@ class RestoreSimulation(Simulation):
         if not is_answered:
             worker.unanswered, worker.is_online = (None if is_prepaid else done), False
             return
+        worker.mark = self.world.core.mark
         if ended.iou is not None:
             worker.ious.append((done.fence, done.cid, ended.iou))
         if ended.outcome is Status.PENDING:
@@ -212,19 +259,7 @@ class RestoreSimulation(Simulation):
         """Send what a real worker sends when a session opens."""
         worker.is_online = True
         self.see(worker)
-        if (last := worker.voucher) is not None:
-            terms = {"cumulative_wei": last.cumulative_wei, "tasks_root": last.voucher.tasks_root}
-            self.world.apply(AdoptVoucher(payer=ROOT, payee=worker.payee, **terms))
-        if worker.term != self.term:
-            worker.term = self.term
-            after_fence = self.world.apply(SubmitStatement(worker=worker.ref))
-            if after_fence is not None:
-                kept = tuple(LeaseRef(task, fence) for task, (_, fence) in worker.kept.items() if fence > after_fence)
-                ious = worker.list_ious(after_fence)
-                if self.rng.random() < 0.3:  # the order must not matter
-                    ious = tuple(self.rng.sample(ious, len(ious)))
-                self.world.apply(SubmitStatement(worker=worker.ref, results=kept, ious=ious))
-                self.world.apply(SubmitStatement(worker=worker.ref, is_last=True))
+        self.present_mark(worker)
         if worker.unanswered is not None:
             done, worker.unanswered = worker.unanswered, None
             self.report(worker, done)
@@ -238,22 +273,56 @@ class RestoreSimulation(Simulation):
     async def do_back_up(self) -> None:
         self.backups.append(self.directory / f"backup-{len(self.backups)}")
         back_up(self.world.engine, self.backups[-1])
+        if self.era != self.era_after_rollback:
+            self.restorable.append(self.backups[-1])
 
     async def do_restore(self) -> None:
-        if not self.backups:
+        if not self.restorable:
             return
         self.counts["→ restored"] += 1
         self.world.close()
         self.world.now += self.rng.choice((10.0, 600.0))
-        restore(self.world.engine, self.rng.choice(self.backups[-3:]), now=self.world.now * 1000)
-        self.world.open()
+        restore(self.world.engine, self.rng.choice(self.restorable[-3:]), now=self.world.now * 1000)
+        self.start_root()
+        self.resume_after_loss()
+
+    async def do_roll_back(self) -> None:
+        """Put a copy of the ledger back. The root either keeps running, as in a failover, or restarts."""
+        if not self.backups:
+            return
+        self.counts["→ rolled back"] += 1
+        self.world.close()
+        self.world.now += self.rng.choice((10.0, 600.0))
+        copy_sqlite(self.rng.choice(self.backups[-3:]), self.world.path)
+        self.era_after_rollback = self.world.value("SELECT coalesce(max(value), 0) FROM counters WHERE name = 'era'")
+        if self.rng.random() < 0.7:
+            self.start_root()
+        else:
+            self.restart()
+        self.resume_after_loss()
+
+    def start_root(self) -> None:
+        world = self.world
+        world.core.close()
+        world.core = LedgerCore(world.engine, rng=random.Random(7), settings=world.settings, checks_nonce=True)
+
+    def resume_after_loss(self) -> None:
         self.sender = self.follower = None
         self.paused, self.grants, self.held = [], [], {}
+        self.tally = Tally(range_size=7, batch_size=10)  # as after a restart or a new database session
+        self.prepaid_fences.clear()  # a ledger that went back reuses fences until it notices
         self.term += 1
         self.claim()
         for worker in self.team:
             if worker.is_online and self.rng.random() < 0.6:
                 self.reconnect(worker)
+
+    async def one_round(self) -> bool:
+        try:
+            return await super().one_round()
+        except SenderLost:  # a recovery has ended the claim
+            self.sender = self.follower = None
+            return True
 
     async def do_recover(self) -> None:
         with contextlib.suppress(RpcError, RpcUnreachable):
@@ -261,6 +330,8 @@ class RestoreSimulation(Simulation):
 
     async def recover(self) -> None:
         """Do what the reconciler and the recovery service do in each sweep."""
+        checker = NonceChecker(WorldLedger(self.world), self.chain, ROOT)
+        await checker.check(force=self.world.core.awaits_nonce_check)
         importer = EventImporter(WorldLedger(self.world), self.on_chain())
         if await importer.is_due():
             await self.rounds()
@@ -288,7 +359,13 @@ class RestoreSimulation(Simulation):
         self.world.apply(ReleaseUnknown(who="operator"))
 
     async def do_resume_signing(self) -> None:
-        self.world.apply(ResumeSender(address=ROOT, next_nonce=self.chain.nonce(ROOT)))
+        """Do what ``swarm-root wallet resume`` does."""
+        if self.world.reader.sender(ROOT).stopped is None:
+            return
+        with contextlib.suppress(RpcError, RpcUnreachable):
+            await NonceChecker(WorldLedger(self.world), self.chain, ROOT).check(force=True)
+            if self.world.reader.sender(ROOT).stopped == KEY_SHARED:
+                self.world.apply(ResumeSender(address=ROOT, next_nonce=0))
 
     async def do_pay_out(self) -> None:
         for row in self.world.reader.channels(ROOT):
@@ -323,8 +400,7 @@ class RestoreSimulation(Simulation):
             report = self.read_report()
             if step > 3 and report is not None and report.is_chain_read and not report.is_in_grace:
                 await self.do_resume()
-            if self.world.reader.sender(ROOT).stopped not in (None, RESTORED):
-                await self.do_resume_signing()
+            await self.do_resume_signing()
             self.world.apply(RetryParked(address=ROOT))
             for worker in self.team:
                 if (
@@ -356,6 +432,8 @@ class RestoreSimulation(Simulation):
     async def check(self) -> None:
         self.chain.check_solvent()
         check_consistency(self.world)
+        may_suspect_nonce = self.foreign or self.rules.foreign_nonce_grace_s == 0
+        assert self.term or may_suspect_nonce or self.read_report() is None, "a false alarm"
         paid = self.check_fetches_are_paid_once()
         self.check_budgets(paid)
         self.check_marks()

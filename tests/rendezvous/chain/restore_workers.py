@@ -6,6 +6,7 @@ import attrs
 
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import DoneItem
+from rendezvous.ledger.timeline import Mark
 from swarm.eth.vouchers import Escrow
 from swarm.model import Address, Cid, TaskId
 from swarm.protocol.poll import SignedVoucher
@@ -35,7 +36,9 @@ class Worker:
     Args:
         kept: Its latest result for each task, with the fence.
         unanswered: A report whose response was lost. It is repeated when the worker returns.
-        term: The restore for which it last sent a statement.
+        term: The number of restores and rollbacks before its last session.
+        era: The recovery for which it last sent a statement.
+        mark: The root's latest commit that it has seen.
     """
 
     ref: WorkerRef
@@ -49,6 +52,8 @@ class Worker:
     voucher: VerifiedVoucher | None = None
     unanswered: DoneItem | None = None
     term: int = 0
+    era: int = 0
+    mark: Mark | None = None
 
     def list_ious(self, after_fence: int) -> tuple[str, ...]:
         """Return the IOUs for a statement, starting with those that the voucher covers."""

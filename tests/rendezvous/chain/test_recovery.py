@@ -9,10 +9,13 @@ from pathlib import Path
 import pytest
 from eth_account import Account
 
+from rendezvous.chain.finality import Finality
+from rendezvous.chain.recovery import EventImporter
 from rendezvous.chain.view import ChainAlertCode
 from rendezvous.cli import run
+from rendezvous.ledger.recovery import MAX_GRACE_S, AdvanceRecovery
 from tests.rendezvous.chain.hardhat import Chain, Hardhat
-from tests.rendezvous.chain.pay_world import ALICE, REWARD, PayWorld, assert_reconciled
+from tests.rendezvous.chain.pay_world import ALICE, REWARD, PayWorld, WorldLedger, assert_reconciled
 from tests.rendezvous.chain.test_edges import send_foreign
 from tests.rendezvous.ledger_harness import new_task
 
@@ -39,6 +42,20 @@ async def test_stopped_root_signs_again_after_wallet_resume(
     task = world.submit_one(reward_wei=REWARD)
     await world.rounds()
     assert ChainAlertCode.SENDER_STOPPED in world.condition_codes
+
+    assert await asyncio.to_thread(run, ["wallet", "resume", *options, *chain_options]) == 2
+    assert "a recovery must first account for" in capsys.readouterr().err
+    for _ in range(3):
+        await chain.rpc.call("evm_mine")
+    await world.claim_key()
+    await world.rounds()
+    importer = EventImporter(WorldLedger(world), world.on_chain(Finality(world.rules)))
+    assert await importer.run(world.sender.seen, world.sender.backlog)
+    assert world.claim(ALICE) == []
+    world.now += MAX_GRACE_S
+    world.apply(AdvanceRecovery())
+    await world.rounds()
+    assert [condition.hint.endswith("swarm-root wallet resume") for condition in world.conditions] == [True]
 
     assert await asyncio.to_thread(run, ["wallet", "resume", *options, *chain_options]) == 0
     assert "from nonce 1\n" in capsys.readouterr().out

@@ -13,6 +13,7 @@ import msgspec
 import pytest
 from eth_account import Account
 
+from rendezvous.money.recovery.report import ResumePaidWork
 from swarm.content.cid import parse_cid
 from swarm.eth.calldata import redeem_data
 from swarm.eth.vouchers import EMPTY_TASKS_ROOT, Escrow, Voucher, chain_task_id, next_tasks_root, voucher_signer
@@ -255,8 +256,11 @@ async def test_restored_root_adopts_voucher_from_worker(chain: Chain, options: d
 
             alice = await api.worker("alice")
             await alice.poll(voucher=presented, vouchers_seen={payer: last["cumulative_wei"]})
-            await submit(api, 1)
-            await do_tasks(alice, 1)
+            assert await ledger.read(lambda reader: reader.recovery_state().cause) == "voucher"
+            assert await ledger.call(ResumePaidWork(who="operator", max_wei=10**18)) is None
+            (task,) = (await submit(api, 1))["tasks"]
+            (grant,) = (await alice.poll(offers=[task["id"]]))["grants"]  # by ID, because of the grace period
+            await alice.poll(done=[alice.done(grant)])
             payload = await poll_for_voucher(alice, payer, 3 * REWARD, lambda payload: True)
             assert (int(payload["cumulative_wei"]), len(payload["tasks"])) == (4 * REWARD, 1)
             assert compute_tasks_root(payload, bytes.fromhex(last["tasks_root"][2:])) == bytes.fromhex(

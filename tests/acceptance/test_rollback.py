@@ -1,0 +1,193 @@
+"""A ledger that goes back without ``swarm-root restore``, with real processes, Hardhat and PostgreSQL."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import subprocess
+from collections.abc import Callable, Iterator
+
+import pytest
+
+from tests.acceptance.harness import Root, Scene, Worker, noop, until
+from tests.acceptance.test_away import swarm_root
+from tests.acceptance.test_paid import REWARD, Paid, paying_on
+from tests.postgres import Postgres, _server_user, find_binary, postgres_cluster
+from tests.preloaded import run
+from tests.rendezvous.chain.hardhat import Hardhat
+
+TASKS = 10
+LOCAL = ("--p2p", "off")
+
+
+@pytest.fixture
+def paid(hardhat: Hardhat, scene: Scene) -> Iterator[Paid]:
+    with paying_on(hardhat, scene.directory) as set_up:
+        yield set_up
+
+
+def list_alerts(root: Root) -> set[str]:
+    reply = root.api.call("GET", "/v1/alerts")
+    return {alert["code"] for alert in reply.ok()["items"]} if reply.status == 200 else {"unavailable"}
+
+
+def copy_directory(root: Root) -> Callable[[], None]:
+    """Copy a root's data directory while it is stopped, and return a function that puts the copy back."""
+    copy = root.data.with_name("copy")
+    root.process.stop()
+    shutil.copytree(root.data, copy)
+    root.start()
+
+    def put_back() -> None:
+        root.kill()
+        shutil.rmtree(root.data)
+        shutil.copytree(copy, root.data)
+        root.start()
+
+    return put_back
+
+
+def check_paid_job_balances(
+    scene: Scene,
+    paid: Paid,
+    settle: str,
+    *,
+    take_copy: Callable[[Root], Callable[[], None]] = copy_directory,
+    ledger: tuple[str, ...] = (),
+) -> None:
+    """Have alice do a paid job, take the ledger back to before that, and start bob before alice returns.
+
+    Args:
+        take_copy: Copies the root's ledger, and returns a function that makes the root use the copy.
+        ledger: The options that select the ledger.
+    """
+    root = scene.root(*paid.options, *ledger)
+    location = ("--data", str(root.data), *ledger)
+    tasks = [noop(more={"reward_wei": str(REWARD)}) for _ in range(TASKS)]
+    job = root.api.submit(tasks, settle=settle, budget_wei=str(TASKS * REWARD))["job"]
+
+    def wait_for_all(mark: str) -> None:
+        until(lambda: all(task.get(mark) for task in root.api.tasks_of(job)), f"{mark} tasks", guard=[root.process])
+
+    def pay_out() -> None:
+        assert root.api.wait_done(job)["counts"] == {"completed": TASKS}
+        wait_for_all("on_chain")
+        if settle == "channel":
+            swarm_root("channel", "pay", "--all", "--yes", *location, *paid.options[:6])
+        wait_for_all("paid")
+
+    link = root.join_link  # a later invite would be lost
+    go_back = take_copy(root)
+    alice = scene.worker(root, *LOCAL, name="alice", link=link)
+    pay_out()
+    alice.process.stop()
+    go_back()
+    until(lambda: "recovery_waits" in list_alerts(root), "the recovery", guard=[root.process])
+    bob = scene.worker(root, *LOCAL, name="bob")
+    until(lambda: root.process.events("grace_period_ended"), "the end of the grace period", guard=[root.process])
+
+    refused = run("swarm-root", "wallet", "resume", *location, *paid.options[:6])
+    assert (refused.returncode, "swarm-root recovery" in refused.stderr) == (2, True)
+    assert not any("wallet resume" in alert["hint"] for alert in root.process.events("alert_began"))
+    assert root.api.job(job)["counts"] == {"pending": TASKS}
+
+    alice.start()
+    pay_out()
+    assert [paid.ether(worker.address or "") for worker in (alice, bob)] == [TASKS * REWARD, 0]
+    assert bob.process.events("task_completed") == []
+    until(lambda: list_alerts(root) == {"ledger_went_back"}, "the other alerts to end", guard=[root.process])
+    until(lambda: root.api.job(job)["cost"]["cost_wei"] == str(TASKS * REWARD), "the job's cost")
+    report = json.loads(swarm_root("recovery", "--json", *location))
+    assert (report["recovered"], report["cost_wei"]) == ({"count": TASKS, "wei": str(TASKS * REWARD)}, "0")
+    assert len(root.process.events("recovery_began")) <= 1
+
+
+@pytest.mark.parametrize("settle", ["task", "channel"])
+def test_paid_job_balances_after_a_copied_directory_is_put_back(scene: Scene, paid: Paid, settle: str) -> None:
+    check_paid_job_balances(scene, paid, settle)
+
+
+@pytest.mark.parametrize("settle", ["task", "channel"])
+def test_paid_job_balances_after_an_asynchronous_standby_is_promoted(scene: Scene, paid: Paid, settle: str) -> None:
+    with postgres_cluster(durable=False) as primary:
+        database = primary.new_database().rpartition("/")[2]
+        standby = Postgres(primary.directory / "standby", durable=False)
+        command = [
+            find_binary("pg_basebackup"),
+            "-d",
+            primary.url(),
+            "-D",
+            standby.directory / "data",
+            "-R",
+            "-c",
+            "fast",
+        ]
+        subprocess.run(command, check=True, capture_output=True, cwd="/", **_server_user())
+        standby.start()
+        try:
+
+            def stop_standby(_root: Root) -> Callable[[], None]:
+                until(lambda: standby.execute("SELECT 1 FROM tasks", database), "the job to reach the standby")
+                standby.stop()
+                return fail_over
+
+            def fail_over() -> None:
+                primary.crash()
+                standby.start()
+                standby.execute("SELECT pg_promote()")
+
+            url = f"postgresql://root@127.0.0.1:{primary.port},127.0.0.1:{standby.port}/{database}"
+            check_paid_job_balances(scene, paid, settle, take_copy=stop_standby, ledger=("--ledger", url))
+        finally:
+            standby.stop()
+
+
+def finish_job(root: Root, tasks: int) -> str:
+    job: str = root.api.submit([noop() for _ in range(tasks)])["job"]
+    assert root.api.wait_done(job)["counts"] == {"completed": tasks}
+    return job
+
+
+def restart(worker: Worker) -> None:
+    worker.start()
+    until(lambda: worker.process.events("session_opened"), f"{worker.name} to connect", guard=[worker.process])
+
+
+def test_vanished_job_is_reported_when_its_worker_returns_although_the_ledger_has_advanced(scene: Scene) -> None:
+    root = scene.root(*LOCAL, "--host-rate", "0")
+    link = root.join_link
+    put_back = copy_directory(root)
+    alice = scene.worker(root, *LOCAL, name="alice", link=link)
+    finish_job(root, 1)
+    root.kill()
+    root.start()
+    lost = finish_job(root, 1)
+    assert list_alerts(root) == set()
+    alice.process.stop()
+
+    put_back()
+    scene.worker(root, *LOCAL, name="bob")
+    finish_job(root, 10)
+    assert (root.api.call("GET", f"/v1/jobs/{lost}").status, list_alerts(root)) == (404, set())
+
+    restart(alice)
+    until(lambda: list_alerts(root) == {"ledger_went_back"}, "the alert", guard=[root.process])
+    assert "its ledger went back" in " ".join(swarm_root("recovery", "--data", root.data).split())
+    finish_job(root, 1)
+
+
+def test_restored_root_stops_the_original_without_peers_unless_it_is_for_inspection(scene: Scene) -> None:
+    original = scene.root(*LOCAL)
+    job = original.api.submit([noop()])["job"]
+    swarm_root("backup", scene.directory / "backup", "--data", original.data)
+
+    swarm_root("restore", scene.directory / "backup", "--data", scene.directory / "copy-data", "--inspect")
+    copy = scene.root(name="copy")
+    assert (copy.api.job(job)["counts"], copy.ready["peer_id"]) == ({"pending": 1}, None)
+    assert copy.api.call("GET", "/v1/status").ok()["paused"]
+    settings = json.loads(copy.api.call("GET", "/settings").raw)
+    assert original.api.call("POST", "/v1/successor", settings).status == 409
+
+    swarm_root("restore", scene.directory / "backup", "--data", scene.directory / "second-data")
+    scene.root(*LOCAL, name="second")
+    until(lambda: original.process.code == 2, "the original to exit")
