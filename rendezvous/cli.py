@@ -19,10 +19,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import urlsplit
 
+import attrs
 import click
 
 from rendezvous.commands.base import apply, duration_of, find_data_directory, open_ledger_engine, options, print_text
 from rendezvous.commands.help import OPTION_SECTIONS, Sections
+from rendezvous.policy.recovery import RecoveryWaits
 from rendezvous.settings import RootSettings
 from swarm.errors import ConfigurationError, DirectoryLocked, SwarmError, UnreachableError
 from swarm.process.command_line import EXIT_USAGE
@@ -39,20 +41,26 @@ EXIT_LOCKED: Final = 6
 EXIT_ERROR: Final = 1
 
 
-def main() -> None:
+def main(*, recovery_waits: RecoveryWaits | None = None) -> None:
     """Run ``swarm-root`` as a console script."""
     configure_process()
-    sys.exit(run(sys.argv[1:]))
+    sys.exit(run(sys.argv[1:], recovery_waits=recovery_waits))
 
 
-def run(arguments: list[str]) -> int:
+def run(arguments: list[str], *, recovery_waits: RecoveryWaits | None = None) -> int:
     """Run a command line and print any error.
+
+    Args:
+        arguments: The command line, without the program's name.
+        recovery_waits: Replaces the default waits of a root's recovery.
 
     Returns:
         The exit code: 0 on success, 2 for a usage or configuration error, 3 if a service is unreachable, 6 if the data
             directory is locked, and 1 for other errors.
     """
-    return run_program(cli, arguments, program="swarm-root", explain=lambda exc: (exc.hint, _exit_code(exc)))
+    return run_program(
+        cli, arguments, program="swarm-root", explain=lambda exc: (exc.hint, _exit_code(exc)), obj=recovery_waits
+    )
 
 
 def _exit_code(exc: SwarmError) -> int:
@@ -160,6 +168,8 @@ def run_root(settings: RootSettings, share: bool = False) -> None:
         configure_screen(screen, display.describe, level=settings.log_level)
     else:
         configure(level=settings.log_level)
+    if waits := click.get_current_context().find_object(RecoveryWaits):
+        settings = attrs.evolve(settings, recovery_waits=waits)
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     with asyncio.Runner(loop_factory=_uvloop_factory()) as runner:
         runner.run(_run(settings.with_sharing() if share else settings, display))

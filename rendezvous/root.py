@@ -355,7 +355,7 @@ def _list_acting_services(
         server.fields.run(),
         scheduler.run(),
         Deliverer(server, directory.path / "exports.tmp").run(),
-        follow_recoveries(server, has_chain=is_paid),
+        follow_recoveries(server, has_chain=is_paid, waits=settings.recovery_waits),
         notify_former_root(directory.swarm.former, server.publisher),
     ]
     if server.webhook is not None:
@@ -421,6 +421,7 @@ def _ledger_settings(settings: RootSettings, signer: LocalSigner | None, directo
         signs_all=settings.receipts == "all",
         trusted_workers=frozenset(settings.trusted_worker),
         archive_after_s=settings.archive_after,
+        recovery_waits=settings.recovery_waits,
         # Every root has the seed, but a copy of the ledger does not contain it.
         request_key=hmac.digest(directory.seed, b"task-swarm requests", hashlib.sha256),
     )

@@ -17,6 +17,7 @@ from rendezvous.policy.budget import NEWCOMER_BUDGET
 from rendezvous.policy.hours import Hours, parse_hours
 from rendezvous.policy.order import TIER_SHARES
 from rendezvous.policy.outputs import AllowedOutput, parse_allowed_output
+from rendezvous.policy.recovery import RecoveryWaits
 from swarm.errors import ConfigurationError
 from swarm.net.bind import Bind, find_lan_address, parse_bind
 from swarm.process.settings import (
@@ -390,6 +391,8 @@ class RootSettings:
     )
     log_level: str = setting("minimum log level", default="info", parse=choice("debug", "info", "warning", "error"))
     lazy_dashboard: bool = setting("load the dashboard on its first request", default=False, parse=switch, hidden=True)
+    #: Not an option: only the program that starts the root can set it.
+    recovery_waits: RecoveryWaits = attrs.field(factory=RecoveryWaits)
 
     @property
     def tier_shares(self) -> Mapping[str, float]:

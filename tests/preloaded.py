@@ -14,6 +14,7 @@ import gc
 import importlib
 import json
 import os
+import pickle
 import select
 import signal
 import socket
@@ -53,7 +54,7 @@ _PR_SET_PDEATHSIG: Final = 1
 
 
 class Process:
-    """A forked program, with a subset of the ``subprocess.Popen`` interface."""
+    """A forked program, with a subset of the ``subprocess.Popen`` interface. Its ``main`` receives ``keywords``."""
 
     def __init__(
         self,
@@ -64,8 +65,10 @@ class Process:
         err: int,
         env: Mapping[str, str],
         netns: str | None = None,
+        keywords: Mapping[str, object] | None = None,
     ) -> None:
         request = {"program": program, "arguments": list(arguments), "env": dict(env), "netns": netns}
+        request["keywords"] = pickle.dumps(keywords or {}).hex()
         self.pid: int = _call_server(request, out, err)
         self.returncode: int | None = None
         self._process = os.pidfd_open(self.pid)
@@ -192,8 +195,9 @@ def main() -> int | None:
     sys.path[:0] = [path for path in os.environ.get("PYTHONPATH", "").split(os.pathsep) if path not in sys.path]
     sys.argv = [request["program"], *request["arguments"]]
     namespace = Namespace(request["netns"]).entered() if request["netns"] else contextlib.nullcontext()
+    keywords = pickle.loads(bytes.fromhex(request["keywords"]))  # noqa: S301 -- sent by this test run
     with namespace:
-        code: int | None = sys.modules[MAIN[request["program"]]].main()
+        code: int | None = sys.modules[MAIN[request["program"]]].main(**keywords)
     return code
 
 

@@ -172,7 +172,7 @@ def _describe_cause(report: Report) -> str:
 
 
 def _describe_state(report: Report) -> str:
-    from rendezvous.ledger.recovery import MAX_GRACE_S
+    from rendezvous.policy.recovery import MAX_GRACE_S
 
     if report.is_in_grace:
         return f"All work is waiting for workers, for up to {MAX_GRACE_S:g} s after the first returns."

@@ -33,10 +33,6 @@ from swarm.protocol.statements import IOU_TTL_S
 
 __all__: list[str] = []
 
-#: The grace period's length if all known workers have sent their statements, and otherwise. The minimum is for
-#: workers that joined after the backup.
-MIN_GRACE_S: Final = 10.0
-MAX_GRACE_S: Final = 30.0
 #: Workers that were active this shortly before the backup are expected to return.
 ACTIVE_S: Final = 3600.0
 #: Workers can reserve tasks for this long after the first has returned. IOUs are honoured at any time.
@@ -208,7 +204,8 @@ def apply_grace_period(tx: Transaction, polls: Sequence[PollState]) -> Sequence[
 
 def _update_grace_period(tx: Transaction) -> None:
     if tx.counter(IN_GRACE) and (state := load_state(tx)) is not None and state.returned_at is not None:
-        grace_s = MAX_GRACE_S if _count_awaited(tx) else MIN_GRACE_S
+        waits = tx.settings.recovery_waits
+        grace_s = waits.max_grace_s if _count_awaited(tx) else waits.min_grace_s
         tx.set_counter(IN_GRACE, int(tx.now < state.returned_at + grace_s))
 
 

@@ -12,6 +12,7 @@ from rendezvous.policy.hours import Hours
 from rendezvous.policy.leases import FIRST_LEASE_S
 from rendezvous.policy.order import TIER_SHARES
 from rendezvous.policy.rate_limit import HOST_BURST, HOST_RATE_PER_S
+from rendezvous.policy.recovery import RecoveryWaits
 from rendezvous.policy.retry import RetryRules
 from swarm.model import Address
 
@@ -41,6 +42,7 @@ class LedgerSettings:
         request_key: the 32-byte secret that encrypts request options.
         payer: the address that funds and pays rewards, or None in an unpaid swarm.
         trusted_workers: the addresses of the workers that are trusted without an invite (see ``ledger.trust``).
+        recovery_waits: the length of a recovery's grace period.
     """
 
     host_rate_per_s: float = HOST_RATE_PER_S
@@ -59,3 +61,4 @@ class LedgerSettings:
     request_key: bytes = attrs.field(default=bytes(32), repr=False)
     payer: Address | None = None
     trusted_workers: frozenset[Address] = frozenset()
+    recovery_waits: RecoveryWaits = attrs.field(factory=RecoveryWaits)

@@ -13,6 +13,7 @@ from rendezvous.api.resources import ApiServer
 from rendezvous.ledger.recovery import AdvanceRecovery, Cause
 from rendezvous.money.reader import MoneyReader, read_money
 from rendezvous.money.recovery.report import Report
+from rendezvous.policy.recovery import RecoveryWaits
 from swarm.errors import SwarmError
 from swarm.eth.amounts import show_wei
 
@@ -22,7 +23,6 @@ log = structlog.get_logger()
 
 #: The interval between checks. It doubles while nothing changes, except during the grace period.
 MIN_INTERVAL_S: Final = 0.5
-MAX_INTERVAL_S: Final = 8.0
 #: The interval between reports once the recovery is over. A report reads all recovered payments.
 IDLE_INTERVAL_S: Final = 60.0
 #: The alert for a ledger that lost commits, and its duration. Nothing else shows that an unpaid job has vanished.
@@ -38,7 +38,7 @@ _REASONS: Final = {
 _HINT: Final = "run swarm-root recovery for the details and the next step"
 
 
-async def run_recovery(server: ApiServer, *, has_chain: bool) -> None:
+async def run_recovery(server: ApiServer, *, has_chain: bool, waits: RecoveryWaits) -> None:
     """Advance the recovery until cancelled. Late workers can report at any time."""
     previous, interval_s, report_due_at = None, MIN_INTERVAL_S, 0.0
     while True:
@@ -54,7 +54,7 @@ async def run_recovery(server: ApiServer, *, has_chain: bool) -> None:
             log.warning("recovery_not_advanced", error=str(exc))
         if report is not None:
             _update_rollback_alert(server, report)
-        interval_s = min(2 * interval_s, MAX_INTERVAL_S)
+        interval_s = min(2 * interval_s, waits.max_interval_s)
         if report is not None and report != previous:
             if previous is not None and previous.is_in_grace and not report.is_in_grace:
                 log.info("grace_period_ended", paid_work_waits=report.paid_work_waits)

@@ -8,6 +8,7 @@ from typing import Final
 import structlog
 
 from rendezvous.api.resources import ApiServer
+from rendezvous.policy.recovery import RecoveryWaits
 from rendezvous.store.s3 import S3Store
 from swarm.errors import SwarmError
 
@@ -19,7 +20,7 @@ log = structlog.get_logger()
 CHECK_INTERVAL_S: Final = 0.5
 
 
-async def follow_recoveries(server: ApiServer, *, has_chain: bool) -> None:
+async def follow_recoveries(server: ApiServer, *, has_chain: bool, waits: RecoveryWaits) -> None:
     """Run the latest recovery, and start again whenever a new one begins, until cancelled."""
     era = server.ledger.era or await _wait_for_new_era(server, 0)
     from rendezvous.recovery.service import run_recovery  # an unpaid root otherwise loads no payment code
@@ -27,7 +28,7 @@ async def follow_recoveries(server: ApiServer, *, has_chain: bool) -> None:
     while True:
         server.polls.note_recovery()
         async with asyncio.TaskGroup() as group:
-            service = group.create_task(run_recovery(server, has_chain=has_chain))
+            service = group.create_task(run_recovery(server, has_chain=has_chain, waits=waits))
             era = await _wait_for_new_era(server, era)
             service.cancel()
 

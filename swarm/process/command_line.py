@@ -146,6 +146,7 @@ def run(
     *,
     program: str,
     explain: Callable[[SwarmError], tuple[str | None, int]],
+    obj: object = None,
 ) -> int:
     """Run a command and return its exit code. Errors are printed as a message and a hint, without a traceback.
 
@@ -154,10 +155,11 @@ def run(
         arguments: Defaults to the process's arguments.
         program: The program name for help and error messages.
         explain: Returns the hint and the exit code for an error.
+        obj: A value for the commands, as in ``click.Context.obj``.
     """
     try:
         code = command.main(
-            args=None if arguments is None else list(arguments), prog_name=program, standalone_mode=False
+            args=None if arguments is None else list(arguments), prog_name=program, standalone_mode=False, obj=obj
         )
         sys.stdout.flush()
     except click.Abort:

@@ -21,6 +21,7 @@ from typing import Any, TypeVar
 
 import httpx
 
+from rendezvous.policy.recovery import RecoveryWaits
 from tests.acceptance.netns import Namespace
 from tests.free_port import free_port
 from tests.patience import TEST_TIMEOUT_S
@@ -38,6 +39,11 @@ TAIL_LINES = 60
 EXIT_UNREACHABLE = 3
 
 PROJECT = Path(__file__).parents[2]
+
+#: A grace period that ends when the last known worker has sent its statement, however slow the machine is.
+AWAIT_WORKERS = RecoveryWaits(min_grace_s=0.0, max_grace_s=2 * TEST_TIMEOUT_S, max_interval_s=0.5)
+#: A grace period that ends when the first worker returns, for tests in which another stays away.
+AWAIT_NOBODY = RecoveryWaits(min_grace_s=0.0, max_grace_s=0.0, max_interval_s=0.5)
 
 
 class WaitTimeout(AssertionError):
@@ -88,6 +94,7 @@ class ChildProcess:
         netns: The network namespace to run in, if any.
         cold_start: Whether to start a new interpreter instead of forking a preloaded one, for benchmarks.
         source: The source tree that a new interpreter imports the project from.
+        keywords: Arguments for the ``main`` function of a forked program.
     """
 
     def __init__(
@@ -100,6 +107,7 @@ class ChildProcess:
         netns: Namespace | None = None,
         cold_start: bool = False,
         source: Path = PROJECT,
+        keywords: Mapping[str, object] | None = None,
     ) -> None:
         self.name = name
         self.log = log
@@ -110,9 +118,10 @@ class ChildProcess:
             if argv[0] in MAIN and not cold_start:
                 netns_name = netns.name if netns is not None else None
                 self._process = Process(
-                    argv[0], argv[1:], out=out.fileno(), err=err.fileno(), env=env, netns=netns_name
+                    argv[0], argv[1:], out=out.fileno(), err=err.fileno(), env=env, netns=netns_name, keywords=keywords
                 )
                 return
+            assert not keywords, "only a forked program takes keywords"
             full_argv = [*command(argv[0]), *argv[1:]] if argv[0] in MAIN else argv
             self._process = subprocess.Popen(
                 tied([*(netns.prefix if netns is not None else ()), *full_argv]),
@@ -350,9 +359,10 @@ class Scene:
         port: int | None = None,
         name: str = "root",
         env: Mapping[str, str] | None = None,
+        waits: RecoveryWaits | None = None,
     ) -> Root:
         """Start a root and wait until it is ready."""
-        root = Root(self, options, netns=netns, host=host, port=port or free_port(), name=name, env=env)
+        root = Root(self, options, netns=netns, host=host, port=port or free_port(), name=name, env=env, waits=waits)
         root.start()
         return root
 
@@ -414,8 +424,10 @@ class Root:
         port: int,
         name: str,
         env: Mapping[str, str] | None = None,
+        waits: RecoveryWaits | None = None,
     ) -> None:
         self.env = env
+        self.waits = waits
         self.scene = scene
         self.options = options
         self.netns = netns
@@ -440,6 +452,7 @@ class Root:
             ],
             netns=self.netns,
             env=self.env,
+            keywords={"recovery_waits": self.waits} if self.waits else None,
         )
         self.ready = until(self._read_ready, f"{self.name} to be ready", guard=[self.process])
         self.url: str = self.ready["door"]

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.acceptance.harness import Scene, Worker, until
+from tests.acceptance.harness import AWAIT_WORKERS, Scene, Worker, until
 from tests.patience import TEST_TIMEOUT_S
 from tests.preloaded import run
 from tests.sites import ReceivedRequest, open_site, reply
@@ -95,7 +95,7 @@ def test_workers_find_restored_root_and_old_root_exits(scene: Scene, accepted: b
         release_pages.set()
         swarm_root("restore", scene.directory / "backup", "--data", scene.directory / "second-data")
 
-        second = scene.root(*options, name="second")
+        second = scene.root(*options, name="second", waits=AWAIT_WORKERS)
         assert second.api.wait_done(job)["counts"] == {"completed": PAGES}
         fetched = [path for path in site.paths if path != "/robots.txt"]
         assert sorted(fetched) == sorted(f"/{n}" for n in range(PAGES))
@@ -158,7 +158,7 @@ def test_killed_worker_resubmits_results_accepted_after_backup(scene: Scene) -> 
         alice.kill()
         root.kill()
         swarm_root("restore", scene.directory / "backup", "--data", scene.directory / "second-data")
-        second = scene.root(*options, name="second", port=root.port)
+        second = scene.root(*options, name="second", port=root.port, waits=AWAIT_WORKERS)
         alice.start()
         until(lambda: alice.process.events("root_restored"), "alice to detect the restore")
         swarm_root("resume", "--data", second.data)
@@ -185,7 +185,7 @@ def test_cross_checked_pages_are_not_refetched_after_restore(scene: Scene) -> No
         root.api.wait_done(job)
         root.kill()
         swarm_root("restore", scene.directory / "backup", "--data", scene.directory / "second-data")
-        second = scene.root(*options, name="second", port=root.port)
+        second = scene.root(*options, name="second", port=root.port, waits=AWAIT_WORKERS)
         for worker in workers:
             until(lambda: len(worker.process.events("result_kept")) == PAGES, "both workers to report their results")  # noqa: B023 -- called at once
         swarm_root("resume", "--data", second.data)

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.acceptance.harness import Scene, noop, until
+from tests.acceptance.harness import AWAIT_WORKERS, Scene, noop, until
 from tests.acceptance.test_away import swarm_root
 from tests.acceptance.test_channels import all_have, earned_wei, money, settled_wei, submit
 from tests.acceptance.test_paid import REWARD, Paid, alerts, paying_on, settled
@@ -41,7 +41,7 @@ def test_restored_root_does_not_repeat_payments(scene: Scene, paid: Paid) -> Non
 
     root.kill()
     swarm_root("restore", scene.directory / "backup", "--data", scene.directory / "second-data")
-    second = scene.root(*paid.options, name="second", port=root.port)
+    second = scene.root(*paid.options, name="second", port=root.port, waits=AWAIT_WORKERS)
     until(lambda: alice.process.events("root_restored"), "alice to detect the restore")
     swarm_root("resume", "--data", second.data)
     until(lambda: "sender_stopped" in alerts(second), "the nonce conflict", guard=[second.process])

@@ -11,7 +11,8 @@ import attrs
 import pytest
 
 from rendezvous.chain.escrow import TaskState
-from tests.acceptance.harness import Root, Scene, Worker, noop, until
+from rendezvous.policy.recovery import RecoveryWaits
+from tests.acceptance.harness import AWAIT_NOBODY, AWAIT_WORKERS, Root, Scene, Worker, noop, until
 from tests.acceptance.test_away import swarm_root
 from tests.acceptance.test_channels import earned_wei
 from tests.acceptance.test_paid import BLOCK_MS, REWARD, Paid, paying_on
@@ -52,10 +53,10 @@ class Swarm:
         swarm_root("resume", "--data", self.root.data)
         return job["id"]
 
-    def restore(self) -> None:
+    def restore(self, waits: RecoveryWaits = AWAIT_WORKERS) -> None:
         self.root.kill()
         swarm_root("restore", self.scene.directory / "backup", "--data", self.scene.directory / "second-data")
-        self.root = self.scene.root(*self.options, name="second", port=self.root.port)
+        self.root = self.scene.root(*self.options, name="second", port=self.root.port, waits=waits)
         swarm_root("resume", "--data", self.root.data)
 
     def command(self, *arguments: str) -> str:
@@ -115,7 +116,8 @@ def test_vouchers_of_a_late_worker_are_not_paid_twice(swarm: Swarm, paid: Paid) 
     job = swarm.start_job("crawl", *budget("channel"))
     swarm.wait(lambda: earned_wei(alice) == PAGES * REWARD, "alice's vouchers")
     alice.process.stop()
-    swarm.restore()
+    swarm.restore(AWAIT_NOBODY)
+    swarm.wait(lambda: "recovery_waits" in swarm.list_alerts(), "the start of the recovery")
     bob = swarm.scene.worker(swarm.root, *LOCAL, name="bob")
     swarm.wait(lambda: swarm.root.process.events("grace_period_ended"), "the end of the grace period")
 
@@ -145,7 +147,7 @@ def test_escrow_is_offered_again_only_at_a_stated_cost_and_unknown_escrow_is_rel
     swarm.wait_until_paid(job)
     swarm.wait(lambda: all(paid.state(task) is TaskState.OPEN for task in lost), "the later fundings")
     alice.kill()
-    swarm.restore()
+    swarm.restore(AWAIT_NOBODY)
     bob = swarm.scene.worker(swarm.root, *LOCAL, name="bob")
 
     swarm.wait_until_paid(job)

@@ -13,7 +13,8 @@ from rendezvous.chain.finality import Finality
 from rendezvous.chain.recovery import EventImporter
 from rendezvous.chain.view import ChainAlertCode
 from rendezvous.cli import run
-from rendezvous.ledger.recovery import MAX_GRACE_S, AdvanceRecovery
+from rendezvous.ledger.recovery import AdvanceRecovery
+from rendezvous.policy.recovery import MAX_GRACE_S
 from tests.rendezvous.chain.hardhat import Chain, Hardhat
 from tests.rendezvous.chain.pay_world import ALICE, REWARD, PayWorld, WorldLedger, assert_reconciled
 from tests.rendezvous.chain.test_edges import send_foreign

@@ -17,9 +17,9 @@ from rendezvous.directory import open_directory
 from rendezvous.ledger.backup import COUNTER_GAP
 from rendezvous.ledger.cluster.registry import RootInfo, register
 from rendezvous.ledger.db.engine import open_engine
-from rendezvous.ledger.recovery import MAX_GRACE_S
 from rendezvous.money.ops import ClaimSender
 from rendezvous.money.recovery.report import ResumePaidWork
+from rendezvous.policy.recovery import MAX_GRACE_S
 from swarm.model import Settle, Status
 from tests.rendezvous.ledger_harness import ALICE, BOB, World, check_consistency, new_task
 

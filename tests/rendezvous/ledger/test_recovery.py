@@ -16,13 +16,14 @@ from rendezvous.ledger.crawler.frontier.deduplication import key_of
 from rendezvous.ledger.models.admin_ops import SetAllowance
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import DoneItem, Follow, LeaseRef, SaveWorkerStatus, SeenWorker
-from rendezvous.ledger.recovery import MAX_GRACE_S, MIN_GRACE_S, RESERVING_S, AdvanceRecovery, SubmitStatement
+from rendezvous.ledger.recovery import RESERVING_S, AdvanceRecovery, SubmitStatement
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.ledger.tasks.reservations import ABSENT_S, RESERVED_S
 from rendezvous.money.ops import AdoptVoucher, ChannelSeen, ClaimSender, IntentKind, SeeChannels
 from rendezvous.money.recovery.escrow import Funding
 from rendezvous.money.recovery.events import ChainEvent, ImportEvents
 from rendezvous.money.recovery.report import ReleaseUnknown, ResumePaidWork, Rewards
+from rendezvous.policy.recovery import MAX_GRACE_S, MIN_GRACE_S
 from swarm.content.cid import raw_cid
 from swarm.model import RefusalCode, Settle, Status
 from swarm.wire import CrawlRules
