@@ -81,9 +81,9 @@ class GasBudget:
     # ── the operator's limits ─────────────────────────────────────────────────────────────────────────────────────
 
     def is_too_large(self, cost_wei: Wei) -> bool:
-        """Return True if a batch must be split, because it exceeds a limit that the operator has set all by itself.
+        """Return True if this cost alone exceeds a configured limit, so that the batch must be split.
 
-        The default limits split nothing: they would be used up while prices are high, instead of waiting.
+        Splitting every batch for the default limits would use them up while prices are high.
         """
         limits = (self._rules.max_transaction_gas_wei, self._rules.max_daily_gas_wei)
         return any(limit_wei is not None and cost_wei > limit_wei for limit_wei in limits)
@@ -112,6 +112,16 @@ class GasBudget:
         item_wei = -(-cost_wei // max(1, len(intents)))
         return self._select(intents, item_wei=dict.fromkeys(IntentKind, item_wei), batch_wei=0)
 
+    def list_max_costs_wei(self, intents: Sequence[Intent]) -> list[Wei]:
+        """Return the most that a batch may cost under the limit of each requester whose items can wait."""
+        counts = Counter(intent.owner for intent in intents)
+        limited = {(intent.owner, intent.kind) for intent in intents if intent.can_wait}
+        return [
+            (self._limit_for_kind_wei(owner, kind) - self._by_owner[owner]) * len(intents) // counts[owner]
+            for owner, kind in limited
+            if owner is not None
+        ]
+
     def select_queued(self, fee_wei: Wei) -> list[Intent]:
         """Return the queued intents that their requesters' limits allow at this fee per gas."""
         item_wei = {kind: gas * fee_wei for kind, gas in _ITEM_GAS.items()}
@@ -125,9 +135,7 @@ class GasBudget:
         selected = []
         for intent in intents:
             if intent.owner is not None and intent.can_wait:
-                limit_wei = self._limit_wei(intent.owner)
-                if intent.kind is IntentKind.CREATE:
-                    limit_wei = limit_wei * FUNDING_SHARE.numerator // FUNDING_SHARE.denominator
+                limit_wei = self._limit_for_kind_wei(intent.owner, intent.kind)
                 if used[intent.owner] + item_wei[intent.kind] + batch_wei > limit_wei:
                     continue
                 used[intent.owner] += item_wei[intent.kind]
@@ -149,6 +157,9 @@ class GasBudget:
     def _limit_wei(self, owner: str) -> Wei:
         allowance = self._backlog.allowances.get(owner) or AllowanceView(owner=owner, granted_wei=0, spent_wei=0)
         return allowance.daily_gas_wei
+
+    def _limit_for_kind_wei(self, owner: str, kind: IntentKind) -> Wei:
+        return int(self._limit_wei(owner) * (FUNDING_SHARE if kind is IntentKind.CREATE else 1))
 
     def _describe_hold(self, owner: str, *, includes_funded: bool) -> Hold:
         return Hold(

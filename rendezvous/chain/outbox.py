@@ -30,6 +30,7 @@ from rendezvous.ledger.ledger import Ledger
 from rendezvous.money import ops
 from rendezvous.money.ops import Intent, IntentKind, SenderHeld, Transaction, TxState, Verdict
 from rendezvous.money.reader import MoneyReader, read_money
+from rendezvous.money.recovery.report import KEY_SHARED
 from swarm.errors import RpcError, RpcUnreachable, SwarmError
 from swarm.eth.amounts import show_wei
 from swarm.eth.json_rpc import is_rate_limited, least_tip_wei
@@ -157,7 +158,7 @@ class Outbox:
         in_flight = sum(tx.state is not TxState.FINAL for tx in backlog.transactions)
         if backlog.sender.stopped is not None or in_flight >= self._rules.max_in_flight:
             return []
-        queued = GasBudget(self._rules, backlog).select_queued(self._estimate_max_fee_wei())
+        queued = GasBudget(self._rules, backlog).select_queued(self._estimate_fee_wei())
         now, linger_s = self._ledger.now(), self._rules.linger_s
         is_busy = in_flight > 0
         if not self._chain.finality.is_dev_chain:  # on a fast chain, transactions are in flight only briefly
@@ -175,19 +176,19 @@ class Outbox:
         return await self._save_holds(backlog, backlog.holds.get(ops.EVERYONE))
 
     async def _save_holds(self, backlog: ops.Backlog, funding_hold: ops.Hold | None) -> ops.Backlog:
-        holds = GasBudget(self._rules, backlog).find_holds(self._estimate_max_fee_wei())
+        holds = GasBudget(self._rules, backlog).find_holds(self._estimate_fee_wei())
         if funding_hold is not None and any(intent.kind is IntentKind.CREATE for intent in backlog.queued):
             holds[ops.EVERYONE] = funding_hold
         if holds != backlog.holds:
             await self._write(ops.Held(holds=holds))
         return msgspec.structs.replace(backlog, holds=holds)
 
-    def _estimate_max_fee_wei(self) -> Wei:
-        """Return the fee per gas that a new transaction would offer at the last known prices."""
+    def _estimate_fee_wei(self) -> Wei:
+        """Return the fee per gas that a new transaction would pay at the last known prices."""
         if self.seen is None:
             return 0
         offer = price_first(self.seen, self._rules)
-        return self._rules.max_fee_wei if offer is None else offer.max_fee_wei
+        return self._rules.max_fee_wei if offer is None else offer.least_fee_wei
 
     async def _advance(self, backlog: ops.Backlog, view: ChainView) -> bool:
         """Do all work that is due. Return True if there was progress."""
@@ -405,10 +406,11 @@ class Outbox:
         """Sign the first viable batch. An unaffordable batch does not block the others."""
         sender, view, rules = self._backlog.sender, self._view, self._rules
         if sender.stopped is not None:
-            hint = "make sure that nothing else signs with this key, then run: swarm-root wallet resume"
-            if sender.stopped == ops.RESTORED:
-                hint = "signing resumes together with paid work; see swarm-root recovery"
-            message = f"signing is stopped for {sender.address}: {sender.stopped}"
+            hint = "signing resumes together with paid work; see swarm-root recovery"
+            if sender.stopped == KEY_SHARED:
+                hint = "make sure that nothing else signs with this key, then run: swarm-root wallet resume"
+            reason = "a recovery is in progress" if sender.stopped == ops.RESTORED else sender.stopped
+            message = f"signing is stopped for {sender.address}: {reason}"
             self._add_condition(ChainAlertCode.SENDER_STOPPED, message, hint, at_once=True)
             return False
         if view.nonce > sender.next_nonce and self._is_confirmed(sender.next_nonce):
@@ -459,8 +461,8 @@ class Outbox:
     def _update_funding_hold(self, draft: Draft) -> None:
         """Hold the tasks that a funding leaves out, or end the hold if no older funding is blocked."""
         fundings = (batch[0] for batch in self.signable(self._backlog) if batch[0].kind is IntentKind.CREATE)
-        if draft.is_short:
-            self._funding_hold = describe_low_funds(self._signer.address).hold
+        if draft.shortage is not None:
+            self._funding_hold = draft.shortage.hold
         elif next(fundings, None) in draft.call.intents:
             self._funding_hold = None
 
@@ -631,7 +633,7 @@ class Outbox:
 
 def foreign_reason(nonce: int) -> str:
     """Return the reason to record when a foreign transaction stops the sender."""
-    return f"nonce {nonce} was used by a transaction unknown to this ledger, so another program has the key"
+    return f"nonce {nonce} was used by a transaction unknown to this ledger"
 
 
 def _log(entry: ops.Entry) -> None:

@@ -11,8 +11,8 @@ import attrs
 from rendezvous.chain.compose import Balances, Composed, compose, is_met, sum_moved_wei
 from rendezvous.chain.contract import PayerOnChain, add_gas_margin
 from rendezvous.chain.failed_batches import is_empty_wallet
-from rendezvous.chain.fees import Fees
-from rendezvous.chain.gas_limits import Ceiling, GasBudget
+from rendezvous.chain.fees import HEADROOM, Fees
+from rendezvous.chain.gas_limits import DEFAULT_TRANSACTION_WEI, Ceiling, GasBudget
 from rendezvous.chain.replacement import Offer
 from rendezvous.chain.view import AlertCondition, ChainAlertCode, ChainView
 from rendezvous.money.ops import Hold, Intent, Plan
@@ -32,12 +32,12 @@ _NO_OP: Final = Composed((), b"")
 
 @attrs.frozen(kw_only=True)
 class Draft:
-    """An attempt that is ready to be signed. ``is_short`` is true if the wallet covers only part of the batch."""
+    """An attempt that is ready to be signed. ``shortage`` is set if it left out intents for lack of ether or gas."""
 
     call: Composed
     fees: Fees
     plan: Plan
-    is_short: bool = False
+    shortage: Shortage | None = None
 
 
 @attrs.frozen(kw_only=True)
@@ -58,7 +58,7 @@ class Shortage:
 
 @attrs.frozen(kw_only=True)
 class Planner:
-    """The circumstances in which a nonce is planned.
+    """A planner for one nonce.
 
     Args:
         chain: Contract queries for the sender.
@@ -85,8 +85,8 @@ class Planner:
         """
         intents = [intent for intent in intents if not is_met(intent, self.balances, self.channels)]
         call = self._compose(intents, self.balances)
-        is_short = len(call.intents) < len(intents)
-        while call.intents or not is_short:
+        shortage = describe_low_funds(self.chain.payer) if len(call.intents) < len(intents) else None
+        while call.intents or shortage is None:
             estimate = await self._estimate(call)
             if isinstance(estimate, FailedCall):
                 return describe_low_funds(self.chain.payer) if is_empty_wallet(estimate.message) else estimate
@@ -94,16 +94,21 @@ class Planner:
                 call = self._compose(halve(call.intents), self.balances)
                 continue
             gas = min(add_gas_margin(estimate), self.view.block_gas)
-            allowed = self.budget.select(call.intents, cost_wei=gas * self.offer.max_fee_wei)
+            allowed = self.budget.select(call.intents, cost_wei=gas * self.offer.least_fee_wei)
             if len(allowed) < len(call.intents):
                 call = self._compose(allowed, self.balances)
                 continue
             missing_wei = self._sum_needed_wei(call, gas, unsettled) - self.balances.wallet_wei
-            if missing_wei <= 0:
-                return self._price(call, estimate=estimate, gas=gas, is_short=is_short)
-            is_short = True
-            call = self._economise(call, missing_wei)
-        return describe_low_funds(self.chain.payer)
+            if missing_wei > 0:
+                shortage = describe_low_funds(self.chain.payer)
+                call = self._economise(call, missing_wei)
+                continue
+            priced = self._price(call, estimate=estimate, gas=gas)
+            if isinstance(priced, Draft):
+                return attrs.evolve(priced, shortage=shortage)
+            shortage = _describe_limit(priced, cost_wei=gas * self.offer.least_fee_wei)
+            call = self._compose(_keep_earned(call.intents, priced), self.balances)
+        return shortage
 
     def _compose(self, intents: Sequence[Intent], balances: Balances) -> Composed:
         if not intents:
@@ -143,16 +148,19 @@ class Planner:
             return cheaper
         return self._compose(halve(call.intents), self.balances)
 
-    def _price(self, call: Composed, *, estimate: int, gas: int, is_short: bool) -> Draft | Shortage:
-        """Lower the maximum fee to what the wallet and the operator's limits allow."""
-        offer = self.offer
-        is_economic = estimate * (self.view.base_fee_wei + offer.tip_wei) <= sum_moved_wei(call, self.channels)
-        max_fee_wei = min(offer.max_fee_wei, (self.balances.wallet_wei - call.value_wei) // gas)
+    def _price(self, call: Composed, *, estimate: int, gas: int) -> Draft | Ceiling:
+        """Lower the maximum fee to what the wallet and the limits allow, or return the limit that prevents that."""
+        offer, moved_wei = self.offer, sum_moved_wei(call, self.channels)
+        is_economic = estimate * (self.view.base_fee_wei + offer.tip_wei) <= moved_wei
+        max_costs_wei = [self.balances.wallet_wei - call.value_wei, *self.budget.list_max_costs_wei(call.intents)]
+        if is_economic:  # it has no default ceiling, but the maximum fee of a last replacement needs one
+            max_costs_wei.append(max(moved_wei + DEFAULT_TRANSACTION_WEI, gas * HEADROOM * offer.least_fee_wei))
         ceiling = self.budget.find_ceiling(is_economic=is_economic)
         if ceiling is not None:
             if gas * offer.least_fee_wei > ceiling.left_wei:
-                return _describe_limit(ceiling, cost_wei=gas * offer.least_fee_wei, is_economic=is_economic)
-            max_fee_wei = min(max_fee_wei, ceiling.left_wei // gas)
+                return ceiling
+            max_costs_wei.append(ceiling.left_wei)
+        max_fee_wei = min(offer.max_fee_wei, min(max_costs_wei) // gas)
         plan = Plan(
             items=tuple(intent.n for intent in call.intents),
             gas=gas,
@@ -160,11 +168,19 @@ class Planner:
             is_economic=is_economic,
             owners=dict(Counter(intent.owner for intent in call.intents if intent.owner is not None)),
         )
-        return Draft(call=call, fees=Fees(max_fee_wei=max_fee_wei, tip_wei=offer.tip_wei), plan=plan, is_short=is_short)
+        return Draft(call=call, fees=Fees(max_fee_wei=max_fee_wei, tip_wei=offer.tip_wei), plan=plan)
 
 
 def halve(intents: Sequence[Intent]) -> Sequence[Intent]:
     return intents[: len(intents) // 2]
+
+
+def _keep_earned(intents: Sequence[Intent], ceiling: Ceiling) -> Sequence[Intent]:
+    """Return a smaller batch that workers are waiting for, unless the limit is one that only time can lift."""
+    if ceiling.period == "day":
+        return ()
+    earned = [intent for intent in intents if not intent.can_wait]
+    return earned if len(earned) < len(intents) else halve(earned)
 
 
 def describe_low_funds(address: Address) -> Shortage:
@@ -181,12 +197,10 @@ def describe_low_funds(address: Address) -> Shortage:
     )
 
 
-def _describe_limit(ceiling: Ceiling, *, cost_wei: Wei, is_economic: bool) -> Shortage:
+def _describe_limit(ceiling: Ceiling, *, cost_wei: Wei) -> Shortage:
     limit = f"limit of {show_wei(ceiling.limit_wei)} per {ceiling.period}"
     message = f"sending is paused: the next transaction's gas ({format_eth(cost_wei)}) could exceed the {limit}"
     hint = f"payments resume when the limit allows, or when the root is restarted with a higher {ceiling.option}"
-    if not is_economic:
-        hint += "; its gas costs more than its rewards, so consider --settle channel for such jobs"
     return Shortage(
         condition=AlertCondition(ChainAlertCode.GAS_LIMIT, message, hint),
         hold=Hold(

@@ -1,7 +1,8 @@
 """The price of each attempt, which follows the market.
 
 A mempool accepts a replacement only if its tip is higher, so each one uses up part of a limited range. A transaction
-that is merely slow may use the lower part. The rest is kept for replacing one that the base fee has overtaken.
+that is merely slow may use the lower part. The rest is kept for replacing one that the base fee has overtaken. The
+last replacement offers the highest maximum fee that the limits allow, because no other can follow it.
 """
 
 from __future__ import annotations
@@ -121,9 +122,10 @@ def _outbid(rival: Fees, market: Offer, view: ChainView, rules: OutboxRules) -> 
     )
     if fees is None or (fees.tip_wei == rival.tip_wei and not is_underpriced):
         return None
+    is_last = is_underpriced and min_replacement(fees.tip_wei) > MAX_TIP_MULTIPLE * market.market_tip_wei
     return Offer(
         tip_wei=fees.tip_wei,
-        max_fee_wei=fees.max_fee_wei,
+        max_fee_wei=rules.max_fee_wei if is_last else fees.max_fee_wei,
         least_fee_wei=max(min_replacement(rival.max_fee_wei), market.least_fee_wei, fees.tip_wei),
         market_tip_wei=market.market_tip_wei,
     )

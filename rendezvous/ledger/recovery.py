@@ -149,7 +149,7 @@ def begin(tx: Transaction, cause: Cause, *, backup_at: float, first_lost_fence: 
     tx.db.run(_AWAIT_STATEMENTS, since=backup_at - ACTIVE_S)
     tx.next(RECOVERIES)
     tx.set_counter(IN_GRACE, 1)
-    why = "" if cause is Cause.RESTORE else f"the ledger lacks a {cause}"
+    why = "" if cause is Cause.RESTORE else f"found a {cause} that the ledger does not know"
     log_action(tx, who=RECOVERY, action="restored", subject="swarm", why=why)
     for row in leased:
         if row.reward_wei == "0":

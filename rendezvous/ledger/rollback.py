@@ -101,13 +101,17 @@ def check_voucher(tx: Transaction, op: CheckVoucher) -> None:
     if op.cumulative_wei <= owed_wei:
         return
     state = recovery.load_state(tx)
-    # A voucher never exceeds its collateral, so a higher one was signed after the latest recovery.
-    if state is None or (
-        state.collateral is not None and op.cumulative_wei > int(orjson.loads(state.collateral).get(op.payee, 0))
-    ):
+    if state is None or _is_after_recovery(op, state):
         _begin(tx, Cause.VOUCHER)
     else:
         recovery.confirm_rollback(tx, Cause.VOUCHER)
+
+
+def _is_after_recovery(op: CheckVoucher, state: recovery.RecoveryState) -> bool:
+    """Return True if a voucher may be newer than the latest recovery. No voucher exceeds its collateral."""
+    if state.collateral is None:
+        return bool(state.is_read)  # earlier releases did not record it
+    return op.cumulative_wei > int(orjson.loads(state.collateral).get(op.payee, 0))
 
 
 def _begin(tx: Transaction, cause: Cause, *, lost: Mark | None = None) -> None:

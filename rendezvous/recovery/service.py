@@ -8,7 +8,7 @@ from typing import Final
 
 import structlog
 
-from rendezvous.alerts.watch import RECOVERY_EXCESS, RECOVERY_UNKNOWN, RECOVERY_WAITS
+from rendezvous.alerts.watch import LEDGER_WENT_BACK, RECOVERY_EXCESS, RECOVERY_UNKNOWN, RECOVERY_WAITS
 from rendezvous.api.resources import ApiServer
 from rendezvous.ledger.recovery import AdvanceRecovery, Cause
 from rendezvous.money.reader import MoneyReader, read_money
@@ -25,8 +25,7 @@ log = structlog.get_logger()
 MIN_INTERVAL_S: Final = 0.5
 #: The interval between reports once the recovery is over. A report reads all recovered payments.
 IDLE_INTERVAL_S: Final = 60.0
-#: The alert for a ledger that lost commits, and its duration. Nothing else shows that an unpaid job has vanished.
-LEDGER_WENT_BACK: Final = "ledger_went_back"
+#: The duration of the alert for a ledger that lost commits. Nothing else shows that an unpaid job has vanished.
 WENT_BACK_ALERT_S: Final = 86_400.0
 _WENT_BACK_HINT: Final = "submit the lost jobs and repeat the lost changes; run swarm-root recovery for the details"
 _REASONS: Final = {
@@ -52,8 +51,7 @@ async def run_recovery(server: ApiServer, *, has_chain: bool, waits: RecoveryWai
                 report_due_at = server.clock() + (IDLE_INTERVAL_S if report is None or report.is_over else 0.0)
         except SwarmError as exc:
             log.warning("recovery_not_advanced", error=str(exc))
-        if report is not None:
-            _update_rollback_alert(server, report)
+        _update_rollback_alert(server, report)
         interval_s = min(2 * interval_s, waits.max_interval_s)
         if report is not None and report != previous:
             if previous is not None and previous.is_in_grace and not report.is_in_grace:
@@ -66,7 +64,9 @@ async def run_recovery(server: ApiServer, *, has_chain: bool, waits: RecoveryWai
         await asyncio.sleep(interval_s)
 
 
-def _update_rollback_alert(server: ApiServer, report: Report) -> None:
+def _update_rollback_alert(server: ApiServer, report: Report | None) -> None:
+    if report is None:
+        return
     if report.cause in (Cause.MARK, Cause.VOUCHER) and server.ledger.now() - report.begun_at < WENT_BACK_ALERT_S:
         since = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(report.backup_at))
         message = f"the ledger went back to about {since}; later jobs, keys and other changes are lost"

@@ -497,7 +497,7 @@ class Simulation:
 
     def check_gas(self) -> None:
         """Assert that gas stayed within its limits, unless the chain or the ledger lost a final transaction."""
-        if self.counts["→ reorged though final"] or self.counts["→ restored"]:
+        if any(self.counts[f"→ {event}"] for event in ("reorged though final", "restored", "rolled back")):
             return
         earned = {intent.key for intent in self.intents() if intent.kind is IntentKind.COMPLETE}
         unearned = [each for each in self.intents() if each.task in self.miser_tasks and each.key not in earned]

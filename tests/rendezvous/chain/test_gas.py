@@ -117,6 +117,18 @@ async def test_long_delay_at_most_doubles_the_tip_and_leaves_room_for_a_higher_b
     assert root.versions[-1].tip <= 3 * TIP
 
 
+async def test_last_replacement_outlasts_any_further_rise_of_the_base_fee(root: Root) -> None:
+    root.chain.base_fee = GWEI // 10
+    root.submit(2)
+    await root.run(40, includes=False)
+    for base_fee in (0.6, 1.6, 3.6, 8, 17):
+        root.chain.base_fee = int(base_fee * GWEI)
+        await root.run(6, includes=False)
+    await root.run(3)
+    assert root.count_done(IntentKind.CREATE) == 2
+    assert root.versions[-1].tip <= 3 * TIP
+
+
 async def test_tip_that_the_node_once_required_is_not_offered_for_later_transactions(root: Root) -> None:
     root.chain.min_tip, root.chain.min_tip_message = 20 * GWEI, f"underpriced: minimum needed {20 * GWEI}"
     root.submit(1)
@@ -290,6 +302,16 @@ async def test_expensive_moment_pauses_small_rewards_but_not_large_ones(root: Ro
     await assert_reconciled(root.world)
 
 
+async def test_batch_above_the_default_limit_does_not_hold_up_earned_rewards(root: Root) -> None:
+    root.chain.base_fee = 90 * GWEI
+    root.submit(20, GWEI)
+    for lease in root.world.claim(ALICE, want=2):
+        root.world.complete_one(lease)
+    await root.run(8)
+    assert root.chain.ether(ALICE.address) == 2 * GWEI
+    assert root.work() == 0
+
+
 async def test_batches_are_split_to_fit_a_limit_that_the_operator_sets(root: Root) -> None:
     limit_wei = 4 * 10**14
     root.configure(max_transaction_gas_wei=limit_wei)
@@ -371,6 +393,14 @@ async def test_requesters_job_continues_the_next_day(root: Root, alice) -> None:
         root.world.advance(DAY_S)
     assert done[0] > 25
     assert sum(done) == root.chain.ether(ALICE.address) == 50
+
+
+async def test_small_allowance_funds_a_task_whose_gas_is_less_than_its_reward(root: Root) -> None:
+    root.chain.base_fee = 15 * GWEI
+    root.world.apply(SetAllowance(owner="bob", amount_wei=4 * REWARD))
+    root.submit(1, 4 * REWARD, owner="bob", charged=True)
+    await root.run(2)
+    assert root.work() == 1
 
 
 async def test_allowance_above_the_fixed_amount_is_the_limit(root: Root, alice) -> None:

@@ -34,6 +34,7 @@ from rendezvous.money.ops import (
     Transaction,
     TxState,
 )
+from rendezvous.money.recovery.report import KEY_SHARED
 
 GWEI = 10**9
 RULES = OutboxRules(
@@ -331,12 +332,13 @@ def test_nonce_ahead_of_the_ledger_stops_an_idle_sender() -> None:
     assert isinstance(step, Stopped)
 
 
-def test_stopped_sender_signs_nothing_and_gives_resume_hint() -> None:
-    result = plan(backlog(queued=(intent(1),), stopped="nonce 7 was used"), view())
+@pytest.mark.parametrize(("reason", "command"), [("nonce 7 was used", "recovery"), (KEY_SHARED, "wallet resume")])
+def test_stopped_sender_signs_nothing_and_names_a_safe_command(reason: str, command: str) -> None:
+    result = plan(backlog(queued=(intent(1),), stopped=reason), view())
     assert result.steps == ()
     (condition,) = result.conditions
     assert (condition.code, condition.urgent) == (ChainAlertCode.SENDER_STOPPED, True)
-    assert "swarm-root wallet resume" in condition.hint
+    assert condition.hint.endswith(f"swarm-root {command}")
 
 
 @pytest.mark.parametrize("anchor", [None, "other"])

@@ -90,7 +90,7 @@ def test_lost_mark_starts_one_recovery_however_far_the_ledger_has_advanced(
 
     for _ in range(2):
         root.apply(CheckMark(mark=lost))
-    assert root.list_recoveries() == ["the ledger lacks a mark"]
+    assert root.list_recoveries() == ["found a mark that the ledger does not know"]
     assert root.reader.recovery_state().backup_at == copied_at
     assert root.claim(BOB) == []
     root.now += MAX_GRACE_S
@@ -183,7 +183,7 @@ def test_unknown_nonce_keeps_signing_stopped_until_a_mark_shows_that_it_was_the_
 
     root.apply_group(CheckMark(mark=lost), CheckNonce(payer=PAYER, nonce=2), AdvanceRecovery())
     assert (root.reader.sender(PAYER).stopped, root.reader.recovery_state().cause) == (None, Cause.MARK)
-    assert root.list_recoveries() == ["the ledger lacks a nonce"]
+    assert root.list_recoveries() == ["found a nonce that the ledger does not know"]
 
 
 def test_voucher_starts_another_recovery_only_if_it_was_signed_after_the_last(root: Root) -> None:
