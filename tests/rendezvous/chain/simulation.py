@@ -442,7 +442,7 @@ class Simulation:
         unfinished = [task for task in self.tasks if self.world.task(task).status not in TERMINAL]
         if unfinished:
             self.world.cancel(*unfinished, owner=None)
-        for _ in range(MAX_RECOVERY_STEPS):
+        for _ in range(3 * MAX_RECOVERY_STEPS):  # small blocks need many transactions, each of which must be final
             self.world.advance(60.0)
             await self.rounds()
             self.follower = None
