@@ -29,6 +29,8 @@ CONCURRENT_REQUESTS: Final = 8
 #: A batch of blocks, results or pages ends at this size, and no more than ``PREFETCH_BYTES`` of pages are read ahead.
 BATCH_BYTES: Final = 8 * 1024 * 1024
 PREFETCH_BYTES: Final = 4 * BATCH_BYTES
+#: The memory that a decoded row takes, however short it is.
+_ROW_OVERHEAD_BYTES: Final = 256
 
 T = TypeVar("T")
 Item = TypeVar("Item")
@@ -85,6 +87,10 @@ class ContentReader:
         """Return a function that reads one task's files, given a CID and a size limit."""
         return partial(self.read, blocks=blocks)
 
+    def read_result(self, view: ResultView, blocks: Mapping[Cid, bytes]) -> Result:
+        """Assemble a result, downloading any block that is not in ``blocks``."""
+        return result_of(view, self.open_task(view.task, blocks))
+
     def fetch_results(
         self, cids: Sequence[Cid], select: Callable[[Manifest], Iterable[ContentRef]]
     ) -> dict[Cid, bytes]:
@@ -104,7 +110,7 @@ class ContentReader:
         known = {view.task for view in views if view.task in known and JOIN_KEY not in view.meta}
         wanted = (view for view in views if view.task not in known and view.reason not in DISCARDED)
         blocks = self.fetch_results([view.result for view in wanted if view.result is not None], _list_records)
-        return (result_of(view, None if view.task in known else self.open_task(view.task, blocks)) for view in views)
+        return (result_of(view, None) if view.task in known else self.read_result(view, blocks) for view in views)
 
     def read_pages(self, results: Iterable[Result], *, with_responses: bool = False) -> list[Page]:
         stored = [(result, result.manifest.outcomes) for result in results if result.manifest]
@@ -152,10 +158,12 @@ def _list_records(manifest: Manifest) -> list[ContentRef]:
 
 
 def measure_result(result: Result) -> int:
-    """Return the size of a result with its files. No file is read beyond its declared size."""
+    """Return the size of a result with its files and rows. No file is read beyond its declared size."""
     if result.manifest is None:
         return 0
-    return len(encode(result.manifest)) + sum(ref.size_bytes for ref in result.manifest.content_refs())
+    file_bytes = sum(ref.size_bytes for ref in result.manifest.content_refs())
+    row_count = len(result.records) + len(result.broken)
+    return len(encode(result.manifest)) + file_bytes + row_count * _ROW_OVERHEAD_BYTES
 
 
 def split_results(batches: Iterable[Iterable[Result]]) -> Iterator[list[Result]]:

@@ -21,16 +21,41 @@ __all__: list[str] = []
 _PLACEHOLDER: Final = bytes(len(encode_header(raw_cid(b""))))
 
 
+def _open_index() -> sqlite3.Connection:
+    """Open a temporary database, which moves to disk when it outgrows its cache."""
+    return sqlite3.connect("", check_same_thread=False)
+
+
+@contextlib.contextmanager
+def _explain_index_errors(name: str) -> Iterator[None]:
+    try:
+        yield
+    except sqlite3.OperationalError as exc:
+        raise SwarmError(f"cannot index {name}: {exc}", hint="set TMPDIR to use another directory") from exc
+
+
 class CarWriter:
-    """A writer for a seekable file. The root comes last, so ``finish`` goes back to write the header."""
+    """A writer for a seekable file. The root comes last, so ``finish`` goes back to write the header.
+
+    Each block is written once, however often it is put.
+    """
 
     def __init__(self, file: IO[bytes]) -> None:
         self._file = file
         file.write(_PLACEHOLDER)
+        self._index = _open_index()
+        self._index.execute("CREATE TABLE blocks (cid TEXT PRIMARY KEY) WITHOUT ROWID")
+
+    def close(self) -> None:
+        """Delete the index of written blocks. The file stays open."""
+        self._index.close()
 
     def put(self, cid: Cid, block: bytes) -> None:
-        self._file.write(encode_prefix(cid, block))
-        self._file.write(block)
+        with _explain_index_errors("the archive"):
+            is_new = self._index.execute("INSERT OR IGNORE INTO blocks VALUES (?)", (cid,)).rowcount
+        if is_new:
+            self._file.write(encode_prefix(cid, block))
+            self._file.write(block)
 
     def finish(self, root: Cid) -> None:
         self._file.seek(0)
@@ -55,13 +80,10 @@ class CarFile:
                 self.root = parse_header(self._file.read(len(_PLACEHOLDER)))
             except MalformedInput as exc:
                 raise InvalidArchive(f"{path} is not a job archive: {exc}") from exc
-            # An empty name gives a temporary database, which moves to disk when it outgrows its cache.
-            self._index = stack.enter_context(contextlib.closing(sqlite3.connect("", check_same_thread=False)))
-            try:
+            self._index = stack.enter_context(contextlib.closing(_open_index()))
+            with _explain_index_errors(path):
                 self._index.execute("CREATE TABLE blocks (cid TEXT PRIMARY KEY, start INT, size INT) WITHOUT ROWID")
                 self._index.executemany("INSERT OR IGNORE INTO blocks VALUES (?, ?, ?)", self._scan())
-            except sqlite3.OperationalError as exc:
-                raise SwarmError(f"cannot index {path}: {exc}", hint="set TMPDIR to use another directory") from exc
             self._resources = stack.pop_all()
 
     def close(self) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import sys
 import tempfile
@@ -93,9 +94,10 @@ def _write(source: Source, file: IO[bytes]) -> tuple[WrittenArchive, list[str]]:
             watch = shell.join(["swarm", "watch", source.name])
             raise SwarmError(f"job {source.name} has not finished", hint=f"wait for it with: {watch}")
     wait_until_final(source.client, source.job)
-    scan, car = SecretScan(), CarWriter(file)
-    archive = write_archive(source.client, source.job, car.put, each=reject_unreadable, inspect=scan.inspect_task)
+    scan = SecretScan()
+    with contextlib.closing(CarWriter(file)) as car:
+        archive = write_archive(source.client, source.job, car.put, each=reject_unreadable, inspect=scan.inspect_task)
+        car.finish(archive.cid)
     if source.archive is not None:
         check_rebuilt(source.archive, archive)
-    car.finish(archive.cid)
     return archive, scan.describe(archive.job)

@@ -1,25 +1,42 @@
-"""A limit on repeated blocks, with which a small archive could declare gigabytes of rows, pages or tasks."""
+"""Limits on the repetition and nesting with which a small archive could exhaust its reader's memory."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Final
 
+import orjson
+
 from swarm.api.content import ContentReader
+from swarm.api.results import Result, result_of
+from swarm.crawler.extract.parse import MAX_RECORDS
 from swarm.errors import InvalidArchive
 from swarm.model import Cid, TaskId
+from swarm.wire import MAX_META_BYTES, ResultView, encode
 
 __all__: list[str] = []
 
 #: Real content repeats only if several URLs of one task give the same page, or if whole megabytes of a page are equal.
 MAX_REPEATED_BYTES: Final = 8 * 1024 * 1024
+#: No more rows fit in that many bytes if each has a field.
+MAX_REPEATED_ROWS: Final = MAX_REPEATED_BYTES // len(b'{"a":1}\n')
+#: What a requester may submit, and as much again for what a crawl adds.
+MAX_ROW_META_BYTES: Final = 2 * MAX_META_BYTES
 
 
 class RepeatLimit:
-    """A counter of the repeated data in files that are held in memory together."""
+    """A counter of the repeated data in files that are held in memory together.
 
-    def __init__(self, subject: str) -> None:
+    Args:
+        subject: The files' name, for messages.
+        max_rows: The limit on repeated lines, if the files have rows.
+    """
+
+    def __init__(self, subject: str, max_rows: int | None = None) -> None:
         self._subject = subject
+        self._max_rows = max_rows
+        self._repeated_rows = 0
         self._seen: set[Cid] = set()
         self._repeated_bytes = 0
 
@@ -27,22 +44,52 @@ class RepeatLimit:
         """Return a block's data, or raise ``InvalidArchive`` if it exceeds the limit."""
         if cid in self._seen:
             self._repeated_bytes += len(data)
+            self._repeated_rows += data.count(b"\n") + data.count(b"\r") - data.count(b"\r\n")
         self._seen.add(cid)
         if self._repeated_bytes > MAX_REPEATED_BYTES:
             raise InvalidArchive(
                 f"{self._subject} is oversized: it repeats block {cid}",
                 hint=f"an archive allows {MAX_REPEATED_BYTES >> 20} MiB of repeated blocks per task or task list",
             )
+        if self._max_rows is not None and self._repeated_rows > self._max_rows:
+            raise InvalidArchive(
+                f"{self._subject} is oversized: it repeats the rows of block {cid}",
+                hint=f"an archive allows {self._max_rows:,} rows in this task's repeated blocks",
+            )
         return data
 
 
 class ArchiveContentReader(ContentReader):
-    """A reader that applies the limit to each task's rows, and to each task's pages."""
+    """A reader that applies the limits to each task's rows, and to each task's pages."""
 
     def open_task(self, task: TaskId, blocks: Mapping[Cid, bytes]) -> Callable[[Cid, int], bytes]:
-        limit = RepeatLimit(f"the result of task {task}")
+        return partial(self._read_within, RepeatLimit(f"the result of task {task}"), blocks)
 
-        def read(cid: Cid, max_bytes: int) -> bytes:
-            return b"".join(limit.count(block_cid, data) for block_cid, _, data in self.walk(cid, max_bytes, blocks))
+    def read_result(self, view: ResultView, blocks: Mapping[Cid, bytes]) -> Result:
+        subject = f"the result of task {view.task}"
+        limit = RepeatLimit(subject, min(MAX_RECORDS * len(view.urls), MAX_REPEATED_ROWS))
+        result = result_of(view, partial(self._read_within, limit, blocks))
+        if result.manifest is not None:
+            _check_depth(subject, result)
+            _check_meta(subject, result)
+        return result
 
-        return read
+    def _read_within(self, limit: RepeatLimit, blocks: Mapping[Cid, bytes], cid: Cid, max_bytes: int) -> bytes:
+        return b"".join(limit.count(block_cid, data) for block_cid, _, data in self.walk(cid, max_bytes, blocks))
+
+
+def _check_meta(subject: str, result: Result) -> None:
+    """Limit the total size of ``meta``, which an output repeats in every row."""
+    row_count = len(result.records) + len(result.broken)
+    meta_bytes = len(encode(result.meta))
+    if row_count * meta_bytes > max(row_count, MAX_RECORDS) * MAX_ROW_META_BYTES:
+        raise InvalidArchive(f"{subject} is oversized: it repeats {meta_bytes:,} bytes of meta in {row_count:,} rows")
+
+
+def _check_depth(subject: str, result: Result) -> None:
+    """Reject rows that a worker could not have encoded. The decoder accepts deeper nesting than the encoder."""
+    try:
+        for row in ({"_meta": result.meta}, *result.records, *result.broken):
+            orjson.dumps(row)
+    except orjson.JSONEncodeError as exc:
+        raise InvalidArchive(f"{subject} has a row that is nested too deeply or cannot be encoded: {exc}") from exc

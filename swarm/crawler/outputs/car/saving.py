@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
@@ -48,14 +49,14 @@ def save_archive(
     with destination.open(None) as file:
         if not file.seekable():
             raise ConfigurationError(f"{target.name}: an archive cannot be written to a pipe", hint="use a file")
-        car = CarWriter(file)
-        archive = write_archive(client, job, car.put, each=record)
+        with contextlib.closing(CarWriter(file)) as car:
+            archive = write_archive(client, job, car.put, each=record)
+            car.finish(archive.cid)
         if is_guarded and not (archive.pages or archive.rows):
             check_empty_run(target, pages=view.total)
         verdict = evidence.judge(view, view.warnings)
         if is_guarded and not may_shrink(target, verdict, destination.identify):
             destination.check_size(file)
-        car.finish(archive.cid)
     record_verdict(target, verdict, destination.identify)
     return archive
 

@@ -14,7 +14,7 @@ import orjson
 from swarm.api.archives import list_archive
 from swarm.api.content import ContentReader, prefetch
 from swarm.api.joins import Joiner
-from swarm.api.results import MAX_CONTENT_BYTES, Result, result_of
+from swarm.api.results import MAX_CONTENT_BYTES, Result
 from swarm.content.cid import FileBuilder
 from swarm.content.directory import Entry, encode_directory
 from swarm.content.manifest import SECRET_HEADERS, Manifest, UrlOutcome, decode_manifest
@@ -148,7 +148,7 @@ class _Builder:
                 if ref.cid not in self._content:
                     self._content[ref.cid] = self._copy_file(ref.cid, download)
             self._page_count += sum(outcome.body is not None for outcome in manifest.outcomes)
-        self._add_rows(self._joiner.add([result_of(task, self._reader.open_task(task.task, blocks))]))
+        self._add_rows(self._joiner.add([self._reader.read_result(task, blocks)]))
         self._statuses[task.status] += 1
         self._lines.append(line + b"\n")
         if len(self._lines) == layout.PART_TASKS:
@@ -178,9 +178,10 @@ class _Builder:
     def _add_rows(self, results: Iterable[Result]) -> None:
         for result in results:
             self._each(result)
-            rows = [row for row in rows_of(result) if "_reason" not in row]
-            self._row_count += len(rows)
-            self._put_all(self._rows.feed(b"".join(orjson.dumps(row) + b"\n" for row in rows)))
+            for row in rows_of(result):
+                if "_reason" not in row:
+                    self._row_count += 1
+                    self._put_all(self._rows.feed(orjson.dumps(row) + b"\n"))
 
     def _finish_part(self) -> None:
         entries = {

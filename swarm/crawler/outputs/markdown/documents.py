@@ -90,9 +90,17 @@ def list_urls(row: Row) -> list[str]:
     return list(row.get(URLS) or [row["_url"]])
 
 
+def read_text(row: Row) -> str:
+    """Return a row's Markdown. A job may have its own field of that name, whose other types are written as JSON."""
+    text = row[TEXT]
+    if text is None:
+        return ""
+    return text if isinstance(text, str) else orjson.dumps(text).decode()
+
+
 def format_front_matter(row: Row) -> str:
     """Return a row's URL, title and other fields as a YAML block."""
-    heading = _HEADING.search(row[TEXT] or "")
+    heading = _HEADING.search(read_text(row))
     fields = {
         "url": list_urls(row)[-1],
         "title": row.get("title") or row.get(_TITLE) or (heading[1] if heading else ""),
@@ -120,7 +128,7 @@ def write_documents(rows: Iterable[Row], file: IO[str]) -> int:
     """Write all pages to one file, and return their number."""
     written = 0
     for row in filter(is_document, rows):
-        file.write("\n" * bool(written) + f"{format_front_matter(row)}{row[TEXT] or ''}\n")
+        file.write("\n" * bool(written) + f"{format_front_matter(row)}{read_text(row)}\n")
         written += 1
     return written
 

@@ -20,11 +20,11 @@ from urllib.parse import urlsplit
 
 from swarm.crawler.outputs.markdown.documents import (
     PAGE_ID,
-    TEXT,
     Row,
     format_front_matter,
     is_document,
     list_urls,
+    read_text,
     read_url,
 )
 from swarm.crawler.outputs.markdown.links import rewrite_links, to_key
@@ -93,7 +93,7 @@ class Folder:
         with translate_write_errors(str(self._root)), self._index.open("a", encoding="utf-8", buffering=1) as index:
             index.write("\n")  # an interrupted run may have left half a line
             for row, path in zip(filter(is_document, rows), names, strict=True):
-                content = f"{format_front_matter(row)}{rewrite_links(row[TEXT] or '', path, paths)}\n".encode()
+                content = f"{format_front_matter(row)}{rewrite_links(read_text(row), path, paths)}\n".encode()
                 written[path] = _hash(content)
                 if previous.pop(path, None) != written[path]:
                     index.write(f"{written[path]}  {path}\n")  # first, so that a crash leaves no unlisted file

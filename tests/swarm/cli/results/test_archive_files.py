@@ -15,12 +15,15 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 import msgspec
+import orjson
 import pytest
 
+from swarm.api.content import measure_result
 from swarm.content.car import encode_car, read_car
 from swarm.content.cid import MAX_BLOCK_BYTES, build, raw_cid
 from swarm.content.directory import Entry, encode_directory, parse_directory
 from swarm.content.manifest import ContentRef, Manifest, ResponseHead, UrlOutcome, encode_manifest
+from swarm.crawler.extract.parse import MAX_RECORDS
 from swarm.crawler.outputs.car.reader import Archive
 from swarm.crawler.outputs.car.transport import connect_archive
 from swarm.errors import MalformedInput
@@ -357,6 +360,90 @@ def test_rows_that_an_archive_would_reject_are_read_from_the_root_but_not_archiv
 
     assert [row["text"] for row in swarm("results").rows] == ["tea"] * 12
     assert "is oversized" in swarm("results", "-o", "job.car").err
+
+
+def test_repeated_blocks_are_written_once(swarm: Swarm, api: FakeApi) -> None:
+    finish_with(swarm, api, status=200, body=api.store(LARGE_ROW * 4))
+    swarm("results", "-o", "job.car")
+
+    assert swarm("results", "job.car", "-o", "copy.car").code == 0
+    cids = [cid for cid, _ in read_car(Path("copy.car").read_bytes())]
+    assert len(cids) == len(set(cids))
+    assert Path("copy.car").read_bytes() == Path("job.car").read_bytes()
+    assert swarm("results", "copy.car", "--bodies", "pages").code == 0
+    assert [page.read_bytes() for page in Path("pages").iterdir()] == [LARGE_ROW * 4]
+
+
+def forge_archive(swarm: Swarm, api: FakeApi, records: bytes, *, copies: int = 1, **task_fields: Any) -> None:
+    """Write an unsigned ``job.car`` of one task, whose URLs all have the same records. Its rows.jsonl is stale."""
+    finish_with(swarm, api)
+    swarm("results", "-o", "job.car")
+    car = Car()
+    (line,) = car.read(TASKS).splitlines()
+    task = json.loads(line)
+    outcomes = (UrlOutcome("http://site/", status=200, records=api.store(records)),) * copies
+    manifest = api.store(encode_manifest(Manifest(task=task["task"], worker=WORKER, kind="scrape", outcomes=outcomes)))
+    car.blocks |= api.blocks
+    changed = json.dumps(task | {"result": manifest.cid, "urls": ["http://site/"] * copies} | task_fields).encode()
+    digests = (extend_digest(NO_TASKS, [one]).hex().encode() for one in (line, changed))
+    car.write(TASKS, changed + b"\n")
+    car.write("job.json", car.read("job.json").replace(*digests))
+
+
+def nest(depth: int) -> bytes:
+    return b'{"markdown":' * depth + b"1" + b"}" * depth
+
+
+@pytest.mark.parametrize(
+    ("make_records", "fields", "message"),
+    [
+        (lambda: b"{}\n" * 3 * MIB, {}, "is oversized: it repeats the rows of block"),
+        (lambda: b"{}\r" * 3 * MIB, {}, "is oversized: it repeats the rows of block"),
+        (lambda: b"{}\n" * 5_000, {"meta": {"note": "t" * 100_000}}, "100,011 bytes of meta in 5,000 rows"),
+        (lambda: nest(900), {}, "nested too deeply"),
+        (lambda: b"{}", {"meta": json.loads(nest(300))}, "nested too deeply"),
+    ],
+)
+def test_rows_that_no_job_produces_are_rejected(
+    swarm: Swarm, api: FakeApi, make_records: Callable[[], bytes], fields: dict[str, Any], message: str
+) -> None:
+    forge_archive(swarm, api, make_records(), **fields)
+
+    for command in (("verify",), ("results",), ("results", "-o", "rows.csv"), ("results", "-o", "copy.car")):
+        result = swarm(*command, "job.car")
+
+        assert (result.code, result.out, sorted(os.listdir())) == (1, "", ["job.car", "state"])
+        assert message in result.err
+
+
+@pytest.mark.parametrize(("rows", "copies"), [(MAX_RECORDS, 3), (MAX_RECORDS + 1, 1)])
+def test_full_pages_that_repeat_and_larger_results_of_plugins_are_read(
+    swarm: Swarm, api: FakeApi, rows: int, copies: int
+) -> None:
+    forge_archive(swarm, api, b'{"a":1}\n' * rows, copies=copies, meta={"note": "t" * 4_080})
+
+    with contextlib.closing(CarFile("job.car")) as file, connect_archive(Archive("", file.root, file.get)) as client:
+        (result,) = client.results("job")
+
+    assert len(result.records) == rows * copies
+    assert measure_result(result) > sum(map(sys.getsizeof, result.records))
+
+
+@pytest.mark.parametrize("output", ["r.jsonl", "r.json", "r.csv", "r.db", "r.parquet", "r.md", "md/", "copy.car"])
+def test_deepest_row_that_a_worker_can_encode_is_read(swarm: Swarm, api: FakeApi, output: str) -> None:
+    forge_archive(swarm, api, orjson.dumps(orjson.loads(nest(254))))
+
+    assert swarm("results", "job.car", "-o", output).code == 0
+    assert Path(output).exists()
+
+
+@pytest.mark.parametrize("output", ["md/", "pages.md"])
+def test_markdown_field_of_another_type_is_written_as_json(swarm: Swarm, api: FakeApi, output: str) -> None:
+    forge_archive(swarm, api, b'{"markdown": [5, "tea"]}')
+
+    assert swarm("results", "job.car", "-o", output).code == 0
+    (page,) = Path().rglob("*.md")
+    assert page.read_text().endswith('---\n\n[5,"tea"]\n')
 
 
 def test_file_that_is_larger_than_declared_is_not_read(swarm: Swarm, api: FakeApi) -> None:
