@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import shutil
-import subprocess
 from collections.abc import Callable, Iterator
 
 import pytest
@@ -12,7 +11,7 @@ import pytest
 from tests.acceptance.harness import Root, Scene, Worker, noop, until
 from tests.acceptance.test_away import swarm_root
 from tests.acceptance.test_paid import REWARD, Paid, paying_on
-from tests.postgres import Postgres, _server_user, find_binary, postgres_cluster
+from tests.postgres import postgres_cluster, running_standby
 from tests.preloaded import run
 from tests.rendezvous.chain.hardhat import Hardhat
 
@@ -96,7 +95,7 @@ def check_paid_job_balances(
     assert [paid.ether(worker.address or "") for worker in (alice, bob)] == [TASKS * REWARD, 0]
     assert bob.process.events("task_completed") == []
     until(lambda: list_alerts(root) == {"ledger_went_back"}, "the other alerts to end", guard=[root.process])
-    until(lambda: root.api.job(job)["cost"]["cost_wei"] == str(TASKS * REWARD), "the job's cost")
+    assert root.api.call("GET", f"/v1/jobs/{job}/cost").ok()["cost_wei"] == str(TASKS * REWARD)
     report = json.loads(swarm_root("recovery", "--json", *location))
     assert (report["recovered"], report["cost_wei"]) == ({"count": TASKS, "wei": str(TASKS * REWARD)}, "0")
     assert len(root.process.events("recovery_began")) <= 1
@@ -111,20 +110,7 @@ def test_paid_job_balances_after_a_copied_directory_is_put_back(scene: Scene, pa
 def test_paid_job_balances_after_an_asynchronous_standby_is_promoted(scene: Scene, paid: Paid, settle: str) -> None:
     with postgres_cluster(durable=False) as primary:
         database = primary.new_database().rpartition("/")[2]
-        standby = Postgres(primary.directory / "standby", durable=False)
-        command = [
-            find_binary("pg_basebackup"),
-            "-d",
-            primary.url(),
-            "-D",
-            standby.directory / "data",
-            "-R",
-            "-c",
-            "fast",
-        ]
-        subprocess.run(command, check=True, capture_output=True, cwd="/", **_server_user())
-        standby.start()
-        try:
+        with running_standby(primary) as standby:
 
             def stop_standby(_root: Root) -> Callable[[], None]:
                 until(lambda: standby.execute("SELECT 1 FROM tasks", database), "the job to reach the standby")
@@ -138,8 +124,7 @@ def test_paid_job_balances_after_an_asynchronous_standby_is_promoted(scene: Scen
 
             url = f"postgresql://root@127.0.0.1:{primary.port},127.0.0.1:{standby.port}/{database}"
             check_paid_job_balances(scene, paid, settle, take_copy=stop_standby, ledger=("--ledger", url))
-        finally:
-            standby.stop()
+            primary.start()  # so that its settings can be reset
 
 
 def finish_job(root: Root, tasks: int) -> str:

@@ -84,9 +84,6 @@ class RestoreSimulation(Simulation):
         self.held: dict[str, list[Cid]] = {}
         self.jobs: dict[str, Submit] = {}
         self.backups: list[Path] = []
-        #: The backups that were not taken during an unnoticed rollback. Restoring another is a documented limit.
-        self.restorable: list[Path] = []
-        self.era_after_rollback: int | None = None
         self.term = self.final_block = self.stated_wei = 0
         self.is_hasty = rng.random() < 0.4
         self.loses_responses = rng.random() < 0.3
@@ -185,6 +182,7 @@ class RestoreSimulation(Simulation):
         if worker.era == self.era:
             return
         worker.era = self.era
+        worker.mark = self.world.core.mark  # a response carries both
         after_fence = self.world.apply(SubmitStatement(worker=worker.ref))
         if after_fence is not None:
             kept = tuple(LeaseRef(task, fence) for task, (_, fence) in worker.kept.items() if fence > after_fence)
@@ -273,16 +271,14 @@ class RestoreSimulation(Simulation):
     async def do_back_up(self) -> None:
         self.backups.append(self.directory / f"backup-{len(self.backups)}")
         back_up(self.world.engine, self.backups[-1])
-        if self.era != self.era_after_rollback:
-            self.restorable.append(self.backups[-1])
 
     async def do_restore(self) -> None:
-        if not self.restorable:
+        if not self.backups:
             return
         self.counts["→ restored"] += 1
         self.world.close()
         self.world.now += self.rng.choice((10.0, 600.0))
-        restore(self.world.engine, self.rng.choice(self.restorable[-3:]), now=self.world.now * 1000)
+        restore(self.world.engine, self.rng.choice(self.backups[-3:]), now=self.world.now * 1000)
         self.start_root()
         self.resume_after_loss()
 
@@ -294,7 +290,6 @@ class RestoreSimulation(Simulation):
         self.world.close()
         self.world.now += self.rng.choice((10.0, 600.0))
         copy_sqlite(self.rng.choice(self.backups[-3:]), self.world.path)
-        self.era_after_rollback = self.world.value("SELECT coalesce(max(value), 0) FROM counters WHERE name = 'era'")
         if self.rng.random() < 0.7:
             self.start_root()
         else:
