@@ -45,7 +45,6 @@ def test_restored_root_does_not_repeat_payments(scene: Scene, paid: Paid) -> Non
     until(lambda: alice.process.events("root_restored"), "alice to detect the restore")
     swarm_root("resume", "--data", second.data)
     until(lambda: "sender_stopped" in alerts(second), "the nonce conflict", guard=[second.process])
-    swarm_root("wallet", "resume", "--data", second.data, *paid.options[:6])
     until(lambda: settled(second, by_task), "the restored root to detect the payments", guard=[second.process])
     until(lambda: all_have(second, by_voucher, "accepted"), "all to be accepted again", guard=[second.process])
     last = submit(second, TASKS)
