@@ -62,6 +62,7 @@ def check_large_crawl(swarm: PaidSwarm, *, settle: str) -> None:
     """Four workers crawl 5,000 pages at 25 a second."""
     swarm.start("--host-rate", str(LARGE_RATE_PER_S), workers=LARGE_WORKERS)
     options = (*PAYING, "--settle", settle, "--max-pages", str(2 * LARGE_PAGES))
+    options += ("--disable-guard", "traps")  # the pages differ only in their numbers
     started_at, ended_at = crawl_shop(swarm.root, LARGE_PAGES, *options)
     swarm.figures.append(f"{ended_at - started_at:.0f} s")
     if settle == "channel":

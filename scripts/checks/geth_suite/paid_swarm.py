@@ -38,7 +38,7 @@ def build_shop(pages: int) -> dict[str, Page]:
     links: dict[str, list[str]] = {path: [] for path in items}
     for number, path in enumerate(paths):
         links[path] = items[number * ITEMS_PER_LIST :][:ITEMS_PER_LIST] + paths[number + 1 : number + 3]
-    links["/"] += paths[20::20]  # a longer chain of lists would be cut off as a crawler trap
+    links["/"] += paths[20::20]  # shortens the chain of lists
     site: dict[str, Page] = {}
     for path, targets in links.items():
         body = f"<h1>Page {path}</h1>" + "".join(f'<a href="{target}">{target}</a>' for target in targets)
