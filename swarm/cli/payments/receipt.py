@@ -11,7 +11,7 @@ import click
 
 from swarm.cli.base import Command, connect, expect_job, expect_task, explain_not_found, print_error, print_notice
 from swarm.cli.references import find_task, latest_job
-from swarm.cli.results.archives import DEFAULT_NODE, DEFAULT_TIMEOUT_S, ipfs_options, is_archive
+from swarm.cli.results.archives import DEFAULT_NODE, DEFAULT_TIMEOUT_S, explain_piped_archive, ipfs_options, is_archive
 from swarm.cli.results.verification import verify_archive
 from swarm.errors import ApiError, ConfigurationError, SwarmError
 from swarm.formatting.ids import shorten_address
@@ -148,7 +148,7 @@ def verify(
     from swarm.eth.vouchers import chain_task_id
     from swarm.protocol.receipts import check_receipt, read_receipt
 
-    body = sys.stdin.buffer.read() if file == "-" else Path(file).read_bytes()
+    body = _read_receipts(file)
     lines = body.splitlines()
     if len(lines) > 1 and lines[0].endswith(b"}"):
         if manifest is not None:
@@ -177,6 +177,15 @@ def verify(
     print_pairs(pairs)
     print_notice("both signatures are valid")
     return 0
+
+
+def _read_receipts(file: str) -> bytes:
+    from swarm.storage.car_file import is_car_file
+
+    body = sys.stdin.buffer.read() if file == "-" else Path(file).read_bytes()
+    if is_car_file(body):
+        raise explain_piped_archive()
+    return body
 
 
 def _verify_all(lines: list[bytes], signer: str | None) -> int:

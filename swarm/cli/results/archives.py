@@ -7,6 +7,7 @@ import os
 import re
 import sys
 from collections.abc import Iterator
+from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import click
@@ -66,14 +67,26 @@ def ipfs_options(command: Decorated) -> Decorated:
 
 def is_archive(argument: str) -> bool:
     """Return whether an argument is a CID or names a CAR file."""
-    from swarm.content.car import MAX_HEAD_BYTES, is_car
-
     if _is_on_ipfs(argument) or argument.lower().endswith(".car"):
         return True
     if not (os.path.isfile(argument) and os.access(argument, os.R_OK)):
         return False
+    from swarm.content.car import MAX_HEAD_BYTES
+    from swarm.storage.car_file import is_car_file
+
     with open(argument, "rb") as file:
-        return is_car(file.read(MAX_HEAD_BYTES))
+        return is_car_file(file.read(MAX_HEAD_BYTES))
+
+
+def explain_piped_archive() -> ConfigurationError:
+    """Return the error for an archive in a stream. Its blocks are not read in order, so it must be a file."""
+    return ConfigurationError(
+        "an archive cannot be read from a pipe", hint="save it to a file such as job.car, and pass that file's name"
+    )
+
+
+def _is_pipe(argument: str) -> bool:
+    return argument == "-" or (os.path.exists(argument) and (Path(argument).is_fifo() or Path(argument).is_socket()))
 
 
 def _is_on_ipfs(argument: str) -> bool:
@@ -83,7 +96,7 @@ def _is_on_ipfs(argument: str) -> bool:
 @contextlib.contextmanager
 def open_job(argument: str | None, ipfs: str, timeout_s: float) -> Iterator[Source]:
     """Resolve a ``JOB`` argument. An archive needs no root and no login."""
-    if argument is None or not is_archive(argument):
+    if argument is None or not (is_archive(argument) or _is_pipe(argument)):
         with connect() as client:
             job = latest_job(client, argument)
             yield Source(client, job, job)
@@ -102,6 +115,8 @@ def open_archive(argument: str, ipfs: str, timeout_s: float) -> Iterator[Archive
     from swarm.crawler.outputs.car.reader import Archive
     from swarm.storage.car_file import CarFile
 
+    if _is_pipe(argument):
+        raise explain_piped_archive()
     if not _is_on_ipfs(argument):
         with contextlib.closing(CarFile(argument)) as file:
             yield Archive(argument, file.root, file.get)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
 from pathlib import Path
@@ -37,6 +38,21 @@ def verify(tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pyte
         return code, captured.out, captured.err
 
     return call
+
+
+@pytest.mark.parametrize("name", ["-", "/dev/fd/{}"])
+def test_piped_receipt_is_verified(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, name: str
+) -> None:
+    reader, writer = os.pipe()
+    os.write(writer, json.dumps(PAID).encode())
+    os.close(writer)
+
+    with open(reader) as pipe:
+        monkeypatch.setattr("sys.stdin", pipe)
+        assert run(cli, ["verify", name.format(reader)], program="swarm") == 0
+
+    assert "accepted by" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize("receipt", [PAID, UNPAID], ids=["paid", "unpaid"])

@@ -7,6 +7,7 @@ import gc
 import io
 import json
 import os
+import struct
 import sys
 import tracemalloc
 from collections.abc import Callable, Iterator
@@ -236,6 +237,63 @@ def test_damaged_file_gives_no_rows(swarm: Swarm, car: Car, damage: Callable[[by
 
         assert (result.code, result.out) == (1, "")
         assert message in result.err
+
+
+def wrap_in_v2(data: bytes, *, size_bytes: int | None = None) -> bytes:
+    """Return a CARv2 with padding before its data, and an index after it."""
+    header = bytes(16) + struct.pack("<QQQ", 60, size_bytes or len(data), 60 + len(data))
+    return bytes.fromhex("0aa16776657273696f6e02") + header + bytes(9) + data + b"\x81\x08" + bytes(50)
+
+
+@pytest.mark.parametrize("name", ["v2.car", "download"])
+def test_car_v2_is_read_like_the_archive_in_it(swarm: Swarm, car: Car, name: str) -> None:
+    Path(name).write_bytes(wrap_in_v2(Path("job.car").read_bytes()))
+
+    verified = swarm("verify", name, "--signer", KEY)
+
+    assert (verified.code, SHOP_CID in verified.out) == (0, True)
+    assert [row["title"] for row in swarm("results", name).rows] == ["Green", "Black"]
+
+
+@pytest.mark.parametrize(
+    ("damage", "message"),
+    [
+        (lambda data: wrap_in_v2(data)[:30], "it ends within its header"),
+        (lambda data: wrap_in_v2(data)[:200], "its header declares more data than it has"),
+        (lambda data: wrap_in_v2(data, size_bytes=2**64 - 1), "its header declares more data than it has"),
+        (lambda data: wrap_in_v2(data, size_bytes=len(data) - 1), "it ends within block"),
+        (lambda data: wrap_in_v2(data, size_bytes=5), "is not a job archive"),
+    ],
+)
+def test_damaged_car_v2_gives_no_rows(swarm: Swarm, car: Car, damage: Callable[[bytes], bytes], message: str) -> None:
+    Path("job.car").write_bytes(damage(Path("job.car").read_bytes()))
+
+    result = swarm("results", "job.car")
+
+    assert (result.code, result.out) == (1, "")
+    assert message in result.err
+
+
+@pytest.mark.parametrize(
+    "command", [("results",), ("parse", "-e", "title=h1::text"), ("publish", "--yes"), ("verify",)]
+)
+def test_piped_archive_is_refused_with_advice(
+    swarm: Swarm, car: Car, kubo: Kubo, monkeypatch: pytest.MonkeyPatch, command: tuple[str, ...]
+) -> None:
+    data = Path("job.car").read_bytes()
+    monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(data)))
+    os.mkfifo("fifo.car")
+    reader, writer = os.pipe()
+    os.write(writer, data[:512])
+    os.close(writer)
+
+    results = [swarm(*command, name, "--ipfs", kubo.multiaddr) for name in ("-", f"/dev/fd/{reader}", "fifo.car")]
+    os.close(reader)
+
+    for result in results:
+        assert (result.code, result.out) == (2, "")
+        assert "an archive cannot be read from a pipe" in result.err
+        assert "save it to a file" in result.err
 
 
 def test_path_in_place_of_a_cid_is_rejected(swarm: Swarm, api: FakeApi) -> None:
