@@ -36,7 +36,7 @@ from rendezvous.money.ops import (
 from rendezvous.money.reader import MoneyReader
 from rendezvous.money.recovery import events, report
 from rendezvous.money.recovery.payments import Payments
-from rendezvous.money.recovery.rows import list_missing
+from rendezvous.money.recovery.rows import list_missing, load_payment
 from swarm.model import TERMINAL, Address, Cid, JobId, Refusal, Status, TaskId, Wei
 
 __all__ = ["OPERATIONS", "Hooks", "MoneyReader", "task_key"]
@@ -206,7 +206,7 @@ class Hooks:
         """Pay or refund each funding generation of a task that has ended."""
         tx, row = self._tx, transition.row
         has_held = row.funding_generation > 1
-        paid = self._recovered.tasks.finish(row) if self._was_restored else set()
+        paid = self._finish_recovered(row, transition.to)
         if has_held or paid:
             self._settle_held(row, transition.to, paid)
         if row.requirements.prepaid or (transition.to is Status.COMPLETED and row.result in paid):
@@ -219,6 +219,19 @@ class Hooks:
             self._pay(row)
         elif not self._is_in_adopted_voucher(row):
             refund(tx, row, row.funding_generation, not_before=transition.lease_until)
+
+    def _finish_recovered(self, row: TaskRow, status: Status) -> set[Cid]:
+        """Return the results of a task that were paid before a recovery.
+
+        A lost cancellation may have paid a held result, whose IOU cannot show that. Only its worker's voucher does.
+        """
+        if not self._was_restored:
+            return set()
+        if status is Status.COMPLETED and row.on_channels and row.result is not None:
+            held = load_payment(self._tx, row.id, row.result)
+            if held is not None and held.is_held and not held.is_recorded:
+                self._recovered.add_vouchered(row, row.funding_generation, payee=held.payee, result=row.result)
+        return self._recovered.tasks.finish(row)
 
     def _is_in_adopted_voucher(self, row: TaskRow) -> bool:
         """Attribute an adopted voucher to a result that its worker reported as paid, without sending an IOU."""

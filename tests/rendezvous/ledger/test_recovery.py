@@ -133,7 +133,7 @@ def test_waiting_paid_task_is_explained_by_the_restore(world: Restorable) -> Non
     refusals = [refusal for _, refusal in world.reader.refusals(task, [(BOB, NOOP)], now=world.now)]
     view = world.reader.task(task, None)
     assert view is not None
-    assert "restored from a backup" in _explain(view, refusals, world.now, None, all_busy=False)
+    assert "the root was restored" in _explain(view, refusals, world.now, None, all_busy=False)
 
 
 def test_kept_results_are_reserved_until_their_worker_leaves(world: Restorable) -> None:
@@ -326,6 +326,24 @@ def test_held_result_is_paid_only_if_the_completion_confirmed_it(
     world.recover()
     assert len(world.work(BOB)) == 1
     assert world.count_rewards() == {BOB.address: 1} | ({} if is_forfeited else {ALICE.address: 1})
+
+
+@pytest.mark.parametrize("is_vouchered", [False, True])
+def test_held_result_that_a_lost_cancellation_paid_is_not_paid_again(world: Restorable, is_vouchered: bool) -> None:
+    submit(world, 1, acceptance="spot-check", budget_wei=5 * REWARD)
+    world.back_up()
+    (kept,) = world.work(ALICE, waits={})
+    world.cancel(kept.task)
+    world.restore()
+    if is_vouchered:
+        adopt(world, REWARD)
+    world.read_chain()
+    world.send_statement(ALICE, [kept])
+    world.recover()
+    if world.report().needs_decision:
+        world.apply(ResumePaidWork(who="olga", max_wei=world.report().cost_wei))
+    assert world.complete(ALICE, *world.claim(ALICE), cid=result_of(kept)) is Status.COMPLETED
+    assert (world.count_rewards(), world.report().unexplained) == ({ALICE.address: 1}, {})
 
 
 @pytest.mark.parametrize("has_reported", [False, True])
