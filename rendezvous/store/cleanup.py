@@ -126,7 +126,8 @@ class Cleanup:
             await asyncio.sleep(self._margin_s)
         now = self._ledger.now()
         cutoff = await self._ledger.read(lambda reader: reader.find_oldest_lease(now=now)) - self._margin_s
-        collectable = tuple(job.n for job in jobs if job.finished_at <= cutoff)
+        # A date in the future is from before the clock was corrected.
+        collectable = tuple(job.n for job in jobs if not cutoff < job.finished_at <= now)
         if collectable:
             await collect_from(self._store, self._ledger.reader, min_age_s=self._ledger.now() - cutoff)
             await asyncio.to_thread(checkpoint, location)
