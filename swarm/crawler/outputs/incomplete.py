@@ -56,10 +56,12 @@ def list_skippable_tasks(target: Target, run: str, known: frozenset[TaskId], ide
     """
     if target.format not in DATABASES:
         return known
-    started = _locate_marker(target).with_suffix(f".{hashlib.sha256(run.encode()).hexdigest()[:16]}.started")
-    if not known:
-        with contextlib.suppress(OSError):  # without the marker, every result is read again
+    try:
+        started = _locate_marker(target).with_suffix(f".{hashlib.sha256(run.encode()).hexdigest()[:16]}.started")
+        if not known:
             started.touch()
+    except OSError:  # without the marker, every result is read again
+        return frozenset()
     if started.exists() and not is_marked_incomplete(target, identify):
         return known
     return frozenset()
