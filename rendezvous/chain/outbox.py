@@ -42,6 +42,8 @@ log = structlog.get_logger()
 HEARTBEAT_S: Final = 20.0
 #: The longest wait for a batch of channel operations to fill. Workers stop until their channels are funded.
 MAX_CHANNEL_LINGER_S: Final = 1.0
+#: A sender that has signed this many transactions within ``linger_s`` is busy, even if all are final.
+BUSY_TRANSACTIONS: Final = 6
 #: A rejected transaction is replaced at once this many times. Each further group waits one ``stuck_s`` longer.
 PROMPT_REPLACEMENTS: Final = 4
 _UNMINED: Final = frozenset({TxState.SIGNED, TxState.SENT, TxState.FOREIGN})
@@ -162,7 +164,7 @@ class Outbox:
         now, linger_s = self._ledger.now(), self._rules.linger_s
         is_busy = in_flight > 0
         if not self._chain.finality.is_dev_chain:  # on a fast chain, transactions are in flight only briefly
-            is_busy = is_busy or any(self._age_s(tx) < linger_s for tx in backlog.transactions)
+            is_busy = is_busy or sum(self._age_s(tx) < linger_s for tx in backlog.transactions) >= BUSY_TRANSACTIONS
         return batches(
             queued,
             by=now - min(linger_s, MAX_CHANNEL_LINGER_S) if in_flight else math.inf,

@@ -255,6 +255,8 @@ def scrape(client: Client, supervisor: Supervisor, site: str, *, reward_wei: int
     tasks = [*(NewTask(urls=(url,), **defaults) for url in urls), missing]
     job: str | None = None
     for start in range(0, TASKS, BATCH_TASKS):
+        if job is not None and reward_wei:
+            wait_settled(client, supervisor, job)  # a busy root would delay the next funding
         job = client.submit(tasks[start : start + BATCH_TASKS], name="demo", job=job).job
         wait_done(client, supervisor, job)
     assert job is not None
