@@ -46,7 +46,7 @@ Examples:
 @options("data", "ledger")
 @click.pass_context
 def recovery(context: click.Context, settings: RootSettings, as_json: bool) -> None:
-    """Show what the root has recovered since its ledger was restored or went back.
+    """Show the recovery after a restore or a rollback.
 
     The report lists the recovered rewards, what is still unknown, the most that resuming paid work can cost, and the
     next command to run.

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import gzip
+import time
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
 import attrs
 import msgspec
+from sqlalchemy import text
 
-from rendezvous.ledger.db.engine import open_reading_engine
+from rendezvous.ledger.db.engine import open_engine, open_reading_engine
 from rendezvous.ledger.reader import LedgerReader
 
 #: Fields that change when a task's retry becomes due.
@@ -48,6 +50,14 @@ class Snapshot:
         """Return the IDs of a job's tasks."""
         job = self.job(name)
         return [task for task, entry in self.tasks.items() if entry["job"] == job]
+
+
+def skip_downtime(location: str) -> None:
+    """Make a recorded ledger look as if its root had just stopped, so that a new root moves none of its deadlines."""
+    engine = open_engine(location)
+    with engine.begin() as connection:
+        connection.execute(text("INSERT INTO counters VALUES ('ledger_time', :now)"), {"now": int(time.time())})
+    engine.dispose()
 
 
 def check(snapshot: Snapshot, location: str) -> None:

@@ -23,7 +23,7 @@ from swarm.errors import LedgerUnavailable
 from tests.acceptance.harness import RootApi, Scene, noop, until
 from tests.postgres import Postgres, find_binary
 from tests.preloaded import run
-from tests.upgrade.snapshot import Snapshot, check
+from tests.upgrade.snapshot import Snapshot, check, skip_downtime
 
 HERE = Path(__file__).parent
 #: Log events that mark the stages of a migration.
@@ -31,6 +31,7 @@ STAGES = ("ledger_migration_started", "ledger_copied", "ledger_revision_applied"
 
 
 def test_root_resumes_format_1_data(scene: Scene, stored: Path, snapshot: Snapshot) -> None:
+    skip_downtime(str(stored / "ledger.sqlite"))
     root = scene.root("--host-rate", "0")
     check(snapshot, str(stored / "ledger.sqlite"))
     assert root.api.call("GET", "/v1/status").ok()["tasks"]["completed"] == snapshot.sections["counts"]["completed"]

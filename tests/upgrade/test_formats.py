@@ -25,7 +25,7 @@ from rendezvous.money.ops import IntentKind, TxState
 from tests.acceptance.harness import Root, Scene, until
 from tests.preloaded import run
 from tests.upgrade import store_crawls as recorded
-from tests.upgrade.snapshot import Snapshot, check, without_new_fields
+from tests.upgrade.snapshot import Snapshot, check, skip_downtime, without_new_fields
 
 HERE = Path(__file__).parent
 PAUSED_CRAWLS = {"format_2": recorded.PAUSED_CRAWL, "format_3": recorded.LOGIN_CRAWL, "format_4": recorded.LOGIN_CRAWL}
@@ -111,6 +111,7 @@ def test_tasks_in_every_state_survive_on_postgresql(release: str, postgres_datab
 
 def test_crawls_and_schedules_survive_on_sqlite(release: str, scene: Scene) -> None:
     home = _unpack(f"{release}.crawls.tar.xz", scene.directory) / "sqlite"
+    skip_downtime(str(home / recorded.ROOT_DATA / "ledger.sqlite"))
     _check_responses(_start_root(scene, home), home)
 
 
@@ -143,6 +144,7 @@ def test_crawls_survive_and_resume_on_postgresql(
 ) -> None:
     home = _unpack(f"{release}.crawls.tar.xz", scene.directory) / "postgresql"
     _restore(home / "ledger.pgdump", postgres_database)
+    skip_downtime(postgres_database)
     root = _start_root(scene, home, "--ledger", postgres_database)
     _check_responses(root, home)
     scene.worker(root, "--allow-private", "on", "--p2p", "off", name="alice")

@@ -48,7 +48,7 @@ _TIME: Final = "ledger_time"
 _JUMP: Final = "clock_jump_s"
 _JUMP_UNTIL: Final = "clock_jump_until"
 
-_DATABASE_TIME: Final = Sql("SELECT extract(epoch FROM clock_timestamp())")
+_POSTGRES_TIME: Final = "SELECT extract(epoch FROM clock_timestamp())"
 _SET_COUNTER: Final = Sql("""
     INSERT INTO counters (name, value) VALUES (:name, :value) ON CONFLICT (name) DO UPDATE SET value = excluded.value
 """)
@@ -181,7 +181,7 @@ class Timekeeper:
     def _read_wall(self, db: Writer) -> float:
         if self._wall is not None:
             return self._wall()
-        return float(db.rows(_DATABASE_TIME)[0][0]) if db.has_server else time.time()
+        return float(db.rows(Sql(_POSTGRES_TIME))[0][0]) if db.has_server else time.time()
 
 
 def _replace_reset_clock(*, own: float, stored: float) -> float:

@@ -71,10 +71,12 @@ def test_migration_keeps_unscoped_session_on_its_worker(tmp_path: Path) -> None:
     with contextlib.closing(sqlite3.connect(path)) as old, old:
         old.execute("""UPDATE demands SET key = replace(key, '"owner":"carol",', '')""")
         old.execute("UPDATE contexts SET name = 'basket-7'")
+        old.execute("DELETE FROM counters WHERE name = 'origin'")
         tables = "invited archive crawls crawl_names crawl_patterns job_requests job_samples job_fields field_warnings"
         tables += " schedules schedule_parts schedule_runs refutations first_results job_cookies robots"
         tables += " deleted_jobs pack_bucket pack_blocks packs deliveries held_payments comparisons"
         tables += " trusted_invites recovery statements reservations recovered_payments recovered_channels audits"
+        tables += " gas_charges funding_holds segments"
         for newer_object in (
             *(f"TABLE {table}" for table in tables.split()),
             "INDEX tasks_failed",
@@ -94,6 +96,8 @@ def test_migration_keeps_unscoped_session_on_its_worker(tmp_path: Path) -> None:
             "jobs DROP COLUMN has_unverified_login",
             "budgets DROP COLUMN extra_wei",
             "transactions DROP COLUMN fee_wei",
+            "attempts DROP COLUMN plan",
+            "allowances DROP COLUMN gas_wei",
             "lanes DROP COLUMN task_count",
             "lanes DROP COLUMN ready_count",
             "job_counts DROP COLUMN result_bytes",
