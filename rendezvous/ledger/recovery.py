@@ -23,7 +23,7 @@ from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.base import Operation, WorkerRef
 from rendezvous.ledger.models.ops import LeaseRef
 from rendezvous.ledger.state.audit_log import log_action
-from rendezvous.ledger.state.rules import IN_GRACE, PAID_WORK_WAITS, RECOVERIES, WAITS_FOR_RECOVERY
+from rendezvous.ledger.state.rules import IN_GRACE, OPERATION, PAID_WORK_WAITS, RECOVERIES, WAITS_FOR_RECOVERY
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.failures import release_task
 from rendezvous.ledger.tasks.report import PollState
@@ -179,6 +179,7 @@ def submit_statement(tx: Transaction, op: SubmitStatement) -> int | None:
     # A worker sends no IOUs to a root that was started without its payment options, and repeats its statement later.
     is_complete = op.is_last and (tx.settings.payer is not None or not _has_payer(tx))
     tx.db.run(_PUT_STATEMENT, worker=worker, at=tx.now, is_complete=int(is_complete))
+    tx.next(OPERATION)  # advances the mark, so that the loss of this statement is noticed
     fences = range(state.after_fence + 1, state.before_fence)
     if tx.now - (state.returned_at or tx.now) < RESERVING_S:
         results = sorted(op.results, key=lambda lease: lease.fence)

@@ -191,6 +191,7 @@ class RestoreSimulation(Simulation):
                 ious = tuple(self.rng.sample(ious, len(ious)))
             self.world.apply(SubmitStatement(worker=worker.ref, results=kept, ious=ious))
             self.world.apply(SubmitStatement(worker=worker.ref, is_last=True))
+            worker.mark = self.world.core.mark  # from the poll that follows a statement
 
     async def do_finish(self) -> None:
         for _ in range(self.rng.randint(1, 6)):
