@@ -101,6 +101,8 @@ class PaidTasks:
         with_history |= {row.id for row in rows if row.funding_generation > 1}
         for row in self._tx.tasks_by_id(sorted(with_history)).values():  # a submission's own rows are not cached
             funding = Funding(row.id, row.funding_generation)
+            # Marks match on the stored generation, which lags behind for a result that has just been held.
+            self._tx.db.run(_SET_GENERATION, generation=funding.generation, seq=row.seq)
             paid = self.escrow.find("settle", funding.hash)
             if paid is not None and paid.kind == IntentKind.COMPLETE and paid.payee and paid.output:
                 self.escrow.name(funding)

@@ -23,9 +23,9 @@ def test_ledger_and_chain_are_equal_after_any_run(seed: int, tmp_path: Path) -> 
     Simulation(seed, tmp_path).run()
 
 
-#: With restores: a late result after a cancellation, a stuck lost transaction, workers that share a payee, and
-#: a lost statement.
-@pytest.mark.parametrize("seed", [1, 2, 3, 9, 20, 41, 151, 420])
+#: With restores: a late result after a cancellation, a stuck lost transaction, workers that share a payee,
+#: a lost statement, and a second fetch whose funding the chain already has.
+@pytest.mark.parametrize("seed", [1, 2, 3, 9, 20, 41, 151, 353, 420])
 def test_each_fetch_is_paid_once_despite_restores(seed: int, tmp_path: Path) -> None:
     RestoreSimulation(seed, tmp_path).run()
 
