@@ -428,6 +428,15 @@ def change_allowance(settings: RootSettings, name: str, amount: str | None, gas:
     amounts = (show_wei(view.granted_wei), show_wei(view.spent_wei), show_wei(view.left_wei))
     print_text("{}\tallowance {}\tspent or reserved {}\tleft {}".format(name, *amounts))
     print_text(f"the gas for {name}'s tasks is limited to {show_wei(view.daily_gas_wei)} a day", err=True)
+    _warn_if_unknown(settings, name)
+
+
+def _warn_if_unknown(settings: RootSettings, name: str) -> None:
+    from rendezvous.ledger.reader import LedgerReader
+
+    with open_ledger_engine(settings) as engine:
+        if all(key.owner != name for key in LedgerReader(engine).api_keys()):
+            print_text(f"warning: {name} has no key; check the name with: swarm-root keys list", err=True)
 
 
 @keys.command(name="list", examples=[("list all keys", "swarm-root keys list")])

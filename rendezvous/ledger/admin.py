@@ -152,7 +152,7 @@ def unpark_all(tx: Transaction, *, who: str) -> None:
     if not any(decode_requirements(key).parked for (key,) in tx.db.rows(_REQUIREMENTS_IN_USE)):
         return
     if not tx.counter(OPERATION):  # ``unpark`` takes an empty audit log to mean that nothing was ever paused
-        log_action(tx, who=who, action="resumed", subject="paid work", why="")
+        log_action(tx, who=who, action="resumed", subject="paid work", why="a wait has ended")
     tx.db.run(_UNPARK_JOBS, who=who, now=tx.now)
     unpark(tx)
 

@@ -131,7 +131,7 @@ def show(id_: str | None, as_json: bool) -> None:
     import msgspec
 
     from swarm.cli.output import counts_text, format_size, print_json
-    from swarm.cli.results.fields import print_repairs, warning_lines
+    from swarm.cli.results.fields import print_repairs
     from swarm.eth.descriptions import describe_budget, describe_cost
 
     with connect() as client:
@@ -157,8 +157,16 @@ def show(id_: str | None, as_json: bool) -> None:
             pairs += [("cost", describe_cost(job.cost)), ("budget", describe_budget(job.cost))]
         print_pairs([*pairs, ("size", format_size(job.size_bytes))])
         print_repairs(job)
-        for line in warning_lines(job.warnings):
-            print_notice(line)
+        _print_warnings(job)
+
+
+def _print_warnings(job: JobView) -> None:
+    from swarm.cli.results.fields import warning_lines
+
+    for line in warning_lines(job.warnings):
+        print_notice(line)
+    for stall in job.stalls:
+        print_notice(f"warning: {stall.message}; {stall.hint}")
 
 
 def _describe_unknown(id_: str) -> SwarmError:

@@ -59,9 +59,11 @@ def quote(
 ) -> int:
     """Estimate the rewards, spot checks and current gas cost for one task per URL.
 
+    The amounts of gas are those of the Prague EVM version. A chain with other costs can need several times as much.
+
     Nothing is submitted or reserved. Exits with code 1 if the rewards exceed your remaining allowance.
     """
-    from swarm.cli.options.gas_costs import PaidJob, warn_of_gas
+    from swarm.cli.options.gas_costs import PaidJob, warn_of_funds, warn_of_gas
     from swarm.cli.output import print_json
     from swarm.cli.tables import print_pairs
     from swarm.eth.amounts import parse_wei, show_wei
@@ -80,6 +82,7 @@ def quote(
     total_wei, payments = rewards_wei + refetches_wei, tasks + refetches if reward_wei else 0
     job = PaidJob(payments=payments, reward_wei=reward_wei, settle=settle, workers=workers)
     warn_of_gas(job, account)
+    warn_of_funds(job, account)
     left_wei = None
     if account.allowance_wei is not None:
         left_wei = max(0, int(account.allowance_wei) - int(account.spent_wei or 0))

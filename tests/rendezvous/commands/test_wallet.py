@@ -169,4 +169,7 @@ def test_allowance_can_be_set_raised_and_lowered(data: Path, capsys: pytest.Capt
     assert "left 0.74eth" in run_command("keys", "allowance", "alice")
     assert "below zero" in run_command("keys", "allowance", "alice", "-1eth", code=2)
     assert "left 2eth" in run_command("keys", "allowance", "alice", "2eth")
+    assert "limited to 3eth a day" in run_command("keys", "allowance", "alice", "--gas", "3eth")
+    assert "has no key" not in run_command("keys", "allowance", "alice")
+    assert "alcie has no key" in run_command("keys", "allowance", "alcie", "--gas", "3eth")
     assert "do not need an allowance" in run_command("keys", "add", "operator", "bob", "--allowance", "1eth", code=2)

@@ -507,6 +507,15 @@ def test_show_takes_a_job_or_a_task(swarm: Swarm, api: FakeApi) -> None:
     assert "list jobs with 'swarm ls'" in unknown.err
 
 
+def test_show_gives_the_reason_why_a_job_waits(swarm: Swarm, api: FakeApi) -> None:
+    job = swarm("submit", "http://site/1").out.strip()
+    stall = {"code": "awaiting_funding", "message": "the wallet is short", "hint": "send ether"}
+    view = api.job_view(job)
+    api.job_view = lambda _job: view | {"stalls": [stall]}
+
+    assert "warning: the wallet is short; send ether" in swarm("show", job).err
+
+
 def test_cancel_and_retry_take_a_job_or_a_task(swarm: Swarm, api: FakeApi) -> None:
     job = swarm("submit", "http://site/1", "http://site/2", "http://site/3").out.strip()
     one, two, _ = api.tasks
