@@ -159,7 +159,7 @@ async def serve(
                 await stack.enter_async_context(
                     serve_metrics(root.server, settings.metrics_bind.host, settings.metrics_bind.port)
                 )
-            site = await listen(settings, runner, reserved_socket)
+            site = await listen(settings, runner, reserved_socket, directory=root.directory)
             ready(await _ready_info(root))
             log.info("root_started", door=settings.url, admission=root.charter.admission, p2p=settings.p2p)
             async with _run_in_background(*([watch(root.server.fleet)] if watch else [])):

@@ -144,6 +144,9 @@ class RootSettings:
     public_url: str | None = setting(
         "URL at which workers and requesters reach the root", default=None, parse=_root_url
     )
+    tls: bool = setting(
+        "serve HTTPS with a certificate that the swarm's key signs; needs no domain", default=False, parse=switch
+    )
     tls_cert: Path | None = setting("PEM file with the TLS certificate chain", default=None, parse=directory)
     tls_key: Path | None = setting("PEM file with the TLS private key", default=None, parse=directory)
     trusted_proxy: tuple[Network, ...] = setting(
@@ -405,6 +408,11 @@ class RootSettings:
         return self.admission or "invite"  # even on loopback, which a reverse proxy or tunnel may expose
 
     @property
+    def uses_tls(self) -> bool:
+        """True if the root itself serves HTTPS."""
+        return self.tls or self.tls_cert is not None
+
+    @property
     def local_urls(self) -> frozenset[str]:
         """The URLs that lead to this root from its own machine."""
         binds = [self.bind]
@@ -412,13 +420,13 @@ class RootSettings:
             binds.append(attrs.evolve(self.bind, host="localhost"))
         if self.bind.host in {"::", "localhost"}:
             binds += [attrs.evolve(self.bind, host=host) for host in ("127.0.0.1", "::1")]
-        urls = (self.url, *(bind.url(tls=self.tls_cert is not None) for bind in binds))
+        urls = (self.url, *(bind.url(tls=self.uses_tls) for bind in binds))
         return frozenset(url for url in urls if is_this_machine(urlsplit(url).hostname or ""))
 
     @property
     def url(self) -> str:
         """The root's URL, as used in join links."""
-        return self.public_url or self.bind.url(tls=self.tls_cert is not None)
+        return self.public_url or self.bind.url(tls=self.uses_tls)
 
     @property
     def lacks_public_url(self) -> bool:
@@ -436,7 +444,7 @@ class RootSettings:
             return attrs.evolve(self, bind=bind)
         if bind.port == 0:
             raise ConfigurationError("--share needs a fixed port", hint="omit --bind, or give it a port other than 0")
-        url = attrs.evolve(bind, host=find_lan_address()).url(tls=self.tls_cert is not None)
+        url = attrs.evolve(bind, host=find_lan_address()).url(tls=self.uses_tls)
         return attrs.evolve(self, bind=bind, public_url=url)
 
     def with_contract(self, deployed: ContractFile | None) -> RootSettings:

@@ -5,8 +5,6 @@ from __future__ import annotations
 import contextlib
 import ipaddress
 import socket
-import ssl
-from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
 
@@ -14,6 +12,8 @@ import attrs
 import structlog
 from aiohttp import web
 
+from rendezvous.api.tls import create_tls_context
+from rendezvous.directory import RootDirectory
 from rendezvous.settings import RootSettings
 from swarm.errors import ConfigurationError
 from swarm.net.bind import Bind
@@ -37,7 +37,7 @@ def claim_bind(settings: RootSettings) -> tuple[RootSettings, socket.socket | No
         ConfigurationError: The address cannot be bound.
     """
     bind = settings.bind
-    if not bind.is_loopback and settings.tls_cert is None:
+    if not bind.is_loopback and not settings.uses_tls:
         log.warning("door_without_tls", bind=str(bind), todo="set --tls-cert and --tls-key, or use a TLS proxy")
     with contextlib.ExitStack() as stack:
         try:
@@ -53,14 +53,20 @@ def claim_bind(settings: RootSettings) -> tuple[RootSettings, socket.socket | No
         return attrs.evolve(settings, bind=attrs.evolve(bind, port=probe.getsockname()[1])), probe
 
 
-async def listen(settings: RootSettings, runner: web.AppRunner, reserved_socket: socket.socket | None) -> web.BaseSite:
+async def listen(
+    settings: RootSettings,
+    runner: web.AppRunner,
+    reserved_socket: socket.socket | None,
+    *,
+    directory: RootDirectory | None = None,
+) -> web.BaseSite:
     """Start listening, on the socket from ``claim_bind`` if there is one.
 
     Raises:
         ConfigurationError: The address cannot be bound, or the certificate cannot be loaded.
     """
     bind = settings.bind
-    tls = _tls(settings.tls_cert, settings.tls_key)
+    tls = create_tls_context(settings, directory)
     site: web.BaseSite
     if reserved_socket is not None:
         site = web.SockSite(runner, reserved_socket, ssl_context=tls, backlog=BACKLOG)
@@ -78,17 +84,6 @@ def _cannot_listen(bind: Bind, exc: OSError) -> ConfigurationError:
         f"cannot listen on {bind}: {exc.strerror or exc}",
         hint="stop the process that is using this address, or change --bind",
     )
-
-
-def _tls(cert: Path | None, key: Path | None) -> ssl.SSLContext | None:
-    if cert is None or key is None:
-        return None
-    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
-    try:
-        context.load_cert_chain(cert, key)
-    except (OSError, ssl.SSLError) as exc:
-        raise ConfigurationError(f"cannot load the certificate {cert}: {exc}", hint="both files must be PEM") from exc
-    return context
 
 
 def rpc_multiaddr(settings: RootSettings) -> str | None:

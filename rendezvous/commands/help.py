@@ -33,7 +33,7 @@ OPTION_SECTIONS: Final[HelpSections] = {
         "allow_unresolved",
         "site_ca_file",
     ),
-    "API server": ("share", "bind", "public_url", "tls_cert", "tls_key", "trusted_proxy", "admission", "allow"),
+    "API server": ("share", "bind", "public_url", "tls", "tls_cert", "tls_key", "trusted_proxy", "admission", "allow"),
     "Scheduling": (
         "mode",
         "host_rate",

@@ -41,6 +41,7 @@ from swarm.peer.reputation import UNWANTED, Reputation
 from swarm.peer.root_record import RootLocation, RootRecord, key_of_root
 from swarm.process.exception_groups import leaf_exceptions, single_exception
 from swarm.wire import MAX_GOSSIP_BYTES, Announcement
+from swarm.wire.network import DIRECT
 
 if TYPE_CHECKING:
     from trio_typing import TaskStatus  # installed with libp2p; its stubs shadow trio's
@@ -140,6 +141,10 @@ class Peer:
         """Return the ways in which each connected peer was found, starting with the one that led to the connection."""
         node = self._node
         return {peer: node.dialer.origins.get(peer) for peer in self.peers()} if node else {}
+
+    def describe_transports(self) -> dict[str, str]:
+        """Return how each peer is connected, as a constant of ``swarm.wire.network``."""
+        return dict.fromkeys(self.peers(), DIRECT)
 
     # Operations
 

@@ -35,6 +35,8 @@ class PeerSettings(Response, frozen=True):
     topic: str
     #: True if peers need the swarm's pre-shared key to connect. Older roots omit it.
     closed: bool = False
+    #: True if enrolled workers can also connect through the WebSocket at ``/v1/peer``, and use the root as a relay.
+    relay: bool = False
 
 
 class DhtSettings(Response, frozen=True):

@@ -22,6 +22,15 @@ KNOWN: Final = "known"
 #: The peer opened the connection.
 INBOUND: Final = "inbound"
 
+#: A TCP connection to an address on which one of the peers listens.
+DIRECT: Final = "direct"
+#: A TCP connection through the routers of both peers, which they opened together.
+HOLE_PUNCH: Final = "hole-punch"
+#: A WebSocket on the port of the root's API.
+WEBSOCKET: Final = "websocket"
+#: A circuit through the root, which lasts only while the peers try to punch a hole.
+RELAY: Final = "relay"
+
 #: The ways in which each connected peer was found, starting with the one that led to the connection. They are not an
 #: enum, so that a later release can add one.
 Peers = Annotated[
