@@ -12,7 +12,7 @@ from rendezvous.ledger.models.ops import SeenWorker
 from swarm.model import Address, TaskId
 from swarm.protocol.poll import GrantPush, PollRequest, Stats
 from swarm.wire import Hello, Response, encode
-from swarm.wire.network import Arrivals, Peers
+from swarm.wire.network import Arrivals, Peers, Transports
 from swarm.wire.workers import Stall
 
 __all__: list[str] = []
@@ -55,6 +55,8 @@ class NetworkStatus(Response, frozen=True):
     arrivals: Arrivals = Arrivals()
     #: Unlike ``Worker.gossip``, this is also set for the workers of other roots.
     gossip: bool = False
+    #: How each peer is connected: direct, hole-punch, websocket or relay. Older workers do not report it.
+    transports: Transports | None = None
 
 
 class _SavedStats(Stats, frozen=True):
@@ -144,6 +146,7 @@ class Worker:
             peers=previous.peers if poll.peers is None else poll.peers,
             arrivals=poll.arrivals or previous.arrivals,
             gossip=poll.gossip,
+            transports=previous.transports if poll.transports is None else poll.transports,
         )
 
     def build_status(self) -> SeenWorker:

@@ -31,7 +31,7 @@ from swarm.wire import (
     TaskIdText,
     WeiText,
 )
-from swarm.wire.network import Arrivals, Peers
+from swarm.wire.network import Arrivals, Peers, Transports
 
 #: The WebSocket close code for a revoked API key. The worker must not reconnect.
 CLOSE_REVOKED: Final = 4001
@@ -196,6 +196,8 @@ class PollRequest(Request, frozen=True):
     arrivals: Arrivals | None = None
     #: The latest mark from a response. If the ledger lacks that commit, the root starts a recovery.
     mark: _MarkText | None = None
+    #: Sent when it has changed, and only after a response with ``accepts_transports``.
+    transports: Transports | None = None
 
 
 class Outcome(Response, frozen=True):
@@ -277,6 +279,8 @@ class PollResponse(Response, frozen=True, tag="turn", tag_field="frame"):
     mark: _MarkText | None = None
     #: A number that rises with each recovery. When it changes, the worker sends its statement.
     era: Count = 0
+    #: True if polls may include ``transports``.
+    accepts_transports: bool = False
 
 
 class PollRejected(Response, frozen=True, tag="refused", tag_field="frame"):

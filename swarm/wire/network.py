@@ -37,6 +37,11 @@ Peers = Annotated[
     dict[PeerIdText, Annotated[tuple[ReasonText, ...], Meta(min_length=1, max_length=4)]],
     Meta(max_length=MAX_REPORTED_PEERS),
 ]
+#: How each of those peers is connected, such as ``direct`` or ``hole-punch``.
+Transports = Annotated[
+    dict[PeerIdText, Annotated[str, Meta(pattern=r"^[a-z][a-z0-9-]{0,19}$(?!\n)")]],
+    Meta(max_length=MAX_REPORTED_PEERS),
+]
 
 
 class Arrivals(Request, frozen=True):

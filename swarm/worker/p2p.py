@@ -165,7 +165,9 @@ async def run_peer(
         wake.notify()
 
     def on_peers(peers: Peers) -> None:
+        transports = handle.peer.describe_transports() if handle.peer is not None else {}
         machine.network.peers = peers
+        machine.network.transports = {peer: transport for peer, transport in transports.items() if peer in peers}
 
     api = resources.api
     config = await peer_config(settings, resources.identity, api.settings, root_url=api.url)

@@ -33,6 +33,8 @@ class WorkerStatus(msgspec.Struct, frozen=True, kw_only=True):
         sites: the hosts of its latest pages, newest first.
         peers: the number of connected peers, or None if it does not use the peer-to-peer network.
         peers_found_by: the number of peers for each way in which a connection came about.
+        transports: how each peer is connected, by peer ID. See ``swarm.wire.network``.
+        root_transport: how the root's peer is connected, or None if it is not.
         paid_wei: a decimal string, or None if it is unknown or the swarm does not pay.
     """
 
@@ -47,6 +49,8 @@ class WorkerStatus(msgspec.Struct, frozen=True, kw_only=True):
     bytes_downloaded: int = 0
     peers: int | None = None
     peers_found_by: dict[str, int] = msgspec.field(default_factory=dict)
+    transports: dict[str, str] = msgspec.field(default_factory=dict)
+    root_transport: str | None = None
     receives_gossip: bool = False
     paid_wei: str | None = None
     pending_wei: str | None = None
@@ -61,6 +65,8 @@ class WorkerStatus(msgspec.Struct, frozen=True, kw_only=True):
             pages_per_s=0.0,
             peers=None,
             peers_found_by={},
+            transports={},
+            root_transport=None,
             receives_gossip=False,
         )
 

@@ -73,6 +73,8 @@ class StatusSource:
         if not self._summary and self._resources.api.connected:
             self._summary = tuple(self._summarize())
         peers = None if self._p2p.peer is None else self._p2p.peer.describe_peers()
+        transports = {} if self._p2p.peer is None else self._p2p.peer.describe_transports()
+        root = self._resources.api.settings.peer if transports else None
         state, reason, remedy = self._find_state()
         return WorkerStatus(
             state=state,
@@ -85,6 +87,8 @@ class StatusSource:
             bytes_downloaded=counters.bytes_downloaded,
             peers=None if peers is None else len(peers),
             peers_found_by=Counter(methods[0] for methods in (peers or {}).values()),
+            transports=transports,
+            root_transport=None if root is None else transports.get(root.id),
             receives_gossip=self._machine.receives_gossip(self._clock()),
             paid_wei=None if self._earnings is None else self._earnings.paid_wei,
             pending_wei=None if self._earnings is None else self._earnings.pending_wei,

@@ -361,6 +361,7 @@ class PollHandler:
             accepts_status=True,
             accepts_rendering=True,
             accepts_network=True,
+            accepts_transports=True,
         )
 
 

@@ -356,6 +356,7 @@ class StateMachine(LeaseTable):
                 if fence in self._leases and self._handshake.root_accepts_rendering
             ),
             peers=self.network.get_new_peers(),
+            transports=self.network.get_new_transports(),
             arrivals=self.network.get_new_arrivals() if are_stats_due else None,
         )
 
@@ -470,7 +471,7 @@ class StateMachine(LeaseTable):
         if response.accepts_limits and self._polls.number == 1 and not self.concurrency.slots:
             self._poll_soon = True  # a root that pushes tasks needs to know the full capacity
         self._handshake.root_accepts_limits = response.accepts_limits
-        self.network.root_accepts = response.accepts_network
+        self.network.record_root_features(response)
         if response.accepts_status != self._handshake.root_accepts_status:
             self._set_accepts_status(response.accepts_status)
         if response.accepts_rendering != self._handshake.root_accepts_rendering:

@@ -16,7 +16,7 @@ from rendezvous.fleet.worker import Worker as FleetWorker
 from rendezvous.ledger.models.base import WorkerRef
 from swarm.protocol.poll import Stats
 from swarm.protocol.signing import peer_id_from_seed
-from swarm.wire.network import MAX_REPORTED_PEERS, Arrivals
+from swarm.wire.network import HOLE_PUNCH, MAX_REPORTED_PEERS, Arrivals
 from tests.patience import TEST_TIMEOUT_S
 from tests.rendezvous.api_harness import HELLO, Worker
 from tests.rendezvous.dashboard.conftest import Root, accessibility_problems
@@ -138,12 +138,16 @@ def test_offline_workers_are_grouped_before_the_others(dashboard: Page, root: Ro
 
 def test_report_is_kept_until_the_worker_restarts(root: Root) -> None:
     worker = join(root, "dave", {"erin": ["dht"]}, arrivals={"total": 4, "by_gossip": 1}, stats={"tasks_done": 3})
+    transports = {peer("erin"): HOLE_PUNCH}
+    assert root.call(worker.poll, transports=transports)["accepts_transports"]
     root.call(worker.poll, gossip=True)
     entry = get_entry(root, worker)
 
     on_other_root = FleetWorker(ref=entry.ref, payout=entry.payout)
     on_other_root.restore(entry.build_status(), is_trusted=False)
-    expected = NetworkStatus(peers={peer("erin"): ("dht",)}, arrivals=Arrivals(4, 1), gossip=True)
+    expected = NetworkStatus(
+        peers={peer("erin"): ("dht",)}, arrivals=Arrivals(4, 1), gossip=True, transports=transports
+    )
     assert (on_other_root.network, on_other_root.stats) == (expected, Stats(tasks_done=3))
 
     root.call(worker.poll, boot="boot-0002")
