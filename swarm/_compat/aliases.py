@@ -497,6 +497,7 @@ RENAMED: Final = {
     "swarm.peer.dialer:Dialer.hurry": "redial_roots",
     "swarm.peer.dialer:Dialer.meet_neighbour": "dial_mdns_peer",
     "swarm.peer.dialer:Dialer.note": "add_addresses",
+    "swarm.peer.discovery:Interval": "swarm._compat.legacy:Interval",
     "swarm.peer.discovery:Rendezvous.__init__(doors)": "root_record",
     "swarm.peer.gossip:Gossip.heard": "announcements",
     "swarm.peer.gossip:HEARD_CAPACITY": "swarm.peer.gossip:CHANNEL_CAPACITY",

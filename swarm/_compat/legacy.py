@@ -27,3 +27,29 @@ async def upload(results: trio.MemoryReceiveChannel[Result], uploads: Uploads) -
     async with results:
         async for result in results:
             await uploads.take(result)
+
+
+class Interval:
+    """The adaptive interval between discovery rounds. The discovery loop now has a fixed one."""
+
+    def __init__(self, base_s: float) -> None:
+        self.base_s = base_s
+        self._idle_rounds = 0
+
+    def round_done(self, *, met: int) -> None:
+        """Record a round and the number of new peers that it found."""
+        self._idle_rounds = 0 if met else self._idle_rounds + 1
+
+    def lost(self) -> None:
+        """Return to the base interval because a peer has disconnected."""
+        self._idle_rounds = 0
+
+    @property
+    def is_thorough(self) -> bool:
+        """True for every sixth idle round."""
+        return self._idle_rounds % 6 == 0
+
+    @property
+    def wait_s(self) -> float:
+        """The base interval, or at least a minute after 30 idle rounds."""
+        return max(self.base_s, 60.0) if self._idle_rounds >= 30 else self.base_s

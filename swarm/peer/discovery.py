@@ -1,8 +1,9 @@
 """The peer discovery loop: every 10 seconds, look up the swarm's rendezvous tag in the DHT and dial new peers.
 
-``Rendezvous.run`` is the loop. Lookups account for most of an idle node's CPU use, so it slows down when it stops
-finding peers, and speeds up again when one disconnects. Lookups always query the network. libp2p's own lookup prefers
-the local store, so a provider would see only itself for 48 hours.
+``Rendezvous.run`` is the loop. Every round queries the network. libp2p's own lookup prefers the local store, so a
+provider would see only itself for 48 hours. A round is cheap, because peers advertise the tag to every server that they
+are connected to: it is enough to ask a root and one other server. A full Kademlia lookup runs only every five minutes,
+to refresh the advertisement on the servers closest to the tag.
 
 This module also publishes the root's URLs, and the content listed in ``provided``.
 
@@ -14,7 +15,7 @@ from __future__ import annotations
 
 import hashlib
 import random
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Final
 
 import structlog
@@ -28,26 +29,21 @@ from swarm.errors import MalformedInput
 from swarm.model import Cid
 from swarm.peer.addresses import Multiaddr, parse_peer_id
 from swarm.peer.dialer import Dialer
-from swarm.peer.patches.dht import MAX_CLOSER, HardenedDht, speaks_dht
+from swarm.peer.patches.dht import HardenedDht, speaks_dht
 from swarm.peer.provided import Provided
 from swarm.peer.root_record import RootLocation, RootRecord, key_of_root, latest_of
 from swarm.wire.network import DHT
 
-__all__ = ["Interval", "Rendezvous", "key_of_digest", "key_of_tag"]
+__all__ = ["Rendezvous", "key_of_digest", "key_of_tag"]
 
 log = structlog.get_logger(__name__)
 
 #: A provider record expires after 30 minutes, and is lost sooner if the node that holds it leaves.
 PROVIDE_INTERVAL_S: Final = 300.0
-#: The loop slows down after this many rounds without a new peer, which is five minutes by default.
-IDLE_ROUNDS: Final = 30
-IDLE_INTERVAL_S: Final = 60.0
-#: In a swarm of twenty, a full lookup queries every peer and would cost each 5% of a core. So only one in this many
-#: idle rounds runs a full lookup. The others query a few of the closest known peers.
-FULL_LOOKUP_EVERY: Final = 6
-QUICK_LOOKUP_PEERS: Final = 3
-#: The timeout for a whole round. libp2p allows 30 s for a single lookup.
+#: The timeout for a whole round, including its dials. libp2p allows 30 s for a single lookup.
 ROUND_TIMEOUT_S: Final = 45.0
+#: Slow rounds overlap. At the default interval, they time out before this limit can delay the next one.
+MAX_CONCURRENT_ROUNDS: Final = 5
 #: The timeout per peer. With libp2p's default, a dead peer in the table would cost 10 s in every round.
 QUERY_TIMEOUT_S: Final = 5.0
 MAX_CONCURRENT_QUERIES: Final = 10
@@ -73,33 +69,17 @@ def _is_peer_id(peer: ID) -> bool:
     return True
 
 
-class Interval:
-    """The adaptive interval between discovery rounds.
+async def _query_all(peers: Iterable[ID], query: Callable[[ID], Awaitable[None]]) -> None:
+    limit = trio.CapacityLimiter(MAX_CONCURRENT_QUERIES)
 
-    Args:
-        base_s: the interval while new peers are being found.
-    """
+    async def query_with_timeout(peer: ID) -> None:
+        async with limit:
+            with trio.move_on_after(QUERY_TIMEOUT_S):
+                await query(peer)
 
-    def __init__(self, base_s: float) -> None:
-        self.base_s = base_s
-        self._idle_rounds = 0
-
-    def round_done(self, *, met: int) -> None:
-        """Record a round and the number of new peers that it found."""
-        self._idle_rounds = 0 if met else self._idle_rounds + 1
-
-    def lost(self) -> None:
-        """Return to the base interval because a peer has disconnected."""
-        self._idle_rounds = 0
-
-    @property
-    def is_thorough(self) -> bool:
-        """True if the next round should run a full lookup."""
-        return self._idle_rounds % FULL_LOOKUP_EVERY == 0
-
-    @property
-    def wait_s(self) -> float:
-        return max(self.base_s, IDLE_INTERVAL_S) if self._idle_rounds >= IDLE_ROUNDS else self.base_s
+    async with trio.open_nursery() as nursery:
+        for peer in peers:
+            nursery.start_soon(query_with_timeout, peer)
 
 
 class Rendezvous:
@@ -110,7 +90,7 @@ class Rendezvous:
         dht: the host's DHT.
         dialer: dials the discovered peers.
         tag: the swarm's rendezvous tag.
-        interval_s: the interval between rounds while new peers are being found.
+        interval_s: the interval between rounds.
         root_record: returns the root record to publish, or None on a worker.
 
     Attributes:
@@ -130,10 +110,12 @@ class Rendezvous:
         self._host = host
         self._dht = dht
         self._dialer = dialer
-        self._key = key_of_tag(tag)
-        self._interval = Interval(interval_s)
+        self._key = bytes.fromhex(key_of_tag(tag))
+        self._interval_s = interval_s
+        self._refreshing = trio.Lock()
         self._provided_at = -PROVIDE_INTERVAL_S
         self._provided_to: frozenset[INetConn] = frozenset()
+        self._provided_addresses: list[Multiaddr] = []
         self._last_error = ""
         self._without_dht: set[ID] = set()
         self._root_record = root_record
@@ -142,33 +124,68 @@ class Rendezvous:
         self._published_at = -PROVIDE_INTERVAL_S
 
     async def run(self) -> None:
-        """Run the discovery loop until cancelled."""
-        while True:
-            started_at = trio.current_time()
+        """Start a round at every interval, even if the previous one is still running, until cancelled."""
+        slots = trio.Semaphore(MAX_CONCURRENT_ROUNDS)
+        async with trio.open_nursery() as nursery:
+            while True:
+                await slots.acquire()
+                nursery.start_soon(self._supervise_round, slots)
+                await self._wait()
+
+    async def _wait(self) -> None:
+        """Wait for one interval. An isolated peer starts its next round as soon as it has a connection."""
+        with trio.move_on_after(self._interval_s):
+            if self._host.get_network().connections:
+                await trio.sleep_forever()
+            await self._dialer.connection_made()
+
+    async def _supervise_round(self, slots: trio.Semaphore) -> None:
+        try:
             with trio.move_on_after(ROUND_TIMEOUT_S):
-                try:
-                    await self._round()
-                    self._last_error = ""
-                except Exception as exc:  # noqa: BLE001 - supervision boundary: libp2p can raise anything
-                    if type(exc).__name__ != self._last_error:  # log a recurring error only once
-                        self._last_error = type(exc).__name__
-                        log.warning("dht_round_failed", fault=repr(exc))
-            await self._wait(started_at)
+                await self._round()
+                self._last_error = ""
+        except Exception as exc:  # noqa: BLE001 - supervision boundary: libp2p can raise anything
+            if type(exc).__name__ != self._last_error:  # log a recurring error only once
+                self._last_error = type(exc).__name__
+                log.warning("dht_round_failed", fault=repr(exc))
+        finally:
+            slots.release()
 
     async def _round(self) -> None:
+        self._dht.provider_store.remove_departed(self._key)
         await self._advertise_tag()
-        peers = await self._find(self._key, is_thorough=self._interval.is_thorough)
-        new_peers = await self._dialer.dial_discovered(self._host, peers, found_by=DHT)
-        self._interval.round_done(met=new_peers)
-        if new_peers:
-            await self._advertise_tag()
-        await self._publish_root_record()
+        servers = self._choose_servers()
+        peers = await self._find(self._key, servers)
+        log.debug("dht_round", servers=len(servers), providers=len(peers))
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._refresh_records)
+            if await self._dialer.dial_discovered(self._host, peers, found_by=DHT):
+                await self._advertise_tag()
+
+    def _choose_servers(self) -> list[ID]:
+        """Choose a connected root, which knows every worker that reaches it, and one other connected server."""
+        servers = {connection.muxed_conn.peer_id for connection in self._servers()}
+        roots = {peer for peer in servers if self._dialer.is_root(str(peer))}
+        return [random.choice(list(group)) for group in (roots, servers - roots) if group]  # noqa: S311 - not a secret
+
+    async def _refresh_records(self) -> None:
+        """Publish the root's URLs and the tag again when they are due. Each takes a full lookup."""
+        if self._refreshing.locked() or not self._servers():
+            return
+        async with self._refreshing:
+            await self._publish_root_record()
+            now = trio.current_time()
+            if now - self._provided_at >= PROVIDE_INTERVAL_S:
+                self._provided_at = now
+                self._provided_to = frozenset()  # if the lookup is slow, the next round advertises
+                await self._find_closest(self._key)  # connects to the closest servers
+                await self._advertise_tag()
 
     async def _publish_root_record(self) -> None:
         """Store the root's URLs on the closest DHT servers, unless a root with a later term has done so."""
         own, now = self._root_record(), trio.current_time()
         is_current = own == self._published_record and now - self._published_at < PROVIDE_INTERVAL_S
-        if own is None or is_current or not self._servers():
+        if own is None or is_current:
             return
         latest = await self.find_root(own.key_id)
         if latest is not None and latest.term > own.term:
@@ -179,7 +196,6 @@ class Rendezvous:
 
     async def find_root(self, key_id: str) -> RootLocation | None:
         """Look up the location of the root with this key. Return None if there is no valid record."""
-        await self._add_servers()
         key = key_of_root(key_id).encode()
         store = self._dht.value_store
         records: list[bytes] = []
@@ -189,35 +205,19 @@ class Rendezvous:
             if isinstance(record, bytes):
                 records.append(record)
 
-        await self._query_closest(key, query)
+        await _query_all(await self._find_closest(key), query)
         return latest_of(key_id, records)
 
-    async def _wait(self, started_at: float) -> None:
-        until = started_at + self._interval.wait_s
-        if not self._host.get_network().connections:  # start the next round as soon as a peer connects
-            with trio.move_on_at(until):  # may be in the past after a slow round or a system suspend
-                await self._dialer.connection_made()
-            return
-        while (remaining_s := until - trio.current_time()) > 0:
-            with trio.move_on_after(remaining_s):
-                await self._dialer.connection_lost()
-                self._interval.lost()
-                until = min(until, started_at + self._interval.base_s)
-
     async def _advertise_tag(self) -> None:
-        """Advertise the tag every five minutes, and to newly connected servers in between."""
+        """Advertise the tag to the connected servers that do not have this peer's current addresses."""
         connected = await self._add_servers()
-        if not connected:
-            return
-        now = trio.current_time()
-        if now - self._provided_at >= PROVIDE_INTERVAL_S:
-            if await self._dht.provide(self._key):
-                self._provided_at, self._provided_to = now, connected
-        elif new := connected - self._provided_to:
-            notified = await self._dht.provide_to(
-                bytes.fromhex(self._key), {connection.muxed_conn.peer_id for connection in new}
-            )
-            self._provided_to = connected - {conn for conn in new if conn.muxed_conn.peer_id not in notified}
+        if (addresses := self._host.get_addrs()) != self._provided_addresses:
+            self._provided_addresses = addresses
+            self._provided_to = frozenset()
+        if new := connected - self._provided_to:
+            notified = await self._dht.provide_to(self._key, {connection.muxed_conn.peer_id for connection in new})
+            self._provided_to |= {connection for connection in new if connection.muxed_conn.peer_id in notified}
+        self._provided_to &= self._servers()
 
     async def _add_servers(self) -> frozenset[INetConn]:
         """Add the connected servers to the routing table, which libp2p does not do on connect."""
@@ -249,14 +249,14 @@ class Rendezvous:
         Returns:
             The peer ID and addresses of each provider, including those in the local store.
         """
-        return await self._find(self._key)
+        return await self._find(self._key, await self._find_closest(self._key))
 
     async def providers(self, digest: bytes) -> list[tuple[str, Sequence[Multiaddr]]]:
         """Look up the other providers of the block with this SHA-256 digest."""
-        return await self._find(key_of_digest(digest))
+        key = bytes.fromhex(key_of_digest(digest))
+        return await self._find(key, await self._find_closest(key))
 
-    async def _find(self, hex_key: str, *, is_thorough: bool = True) -> list[tuple[str, Sequence[Multiaddr]]]:
-        key = bytes.fromhex(hex_key)
+    async def _find(self, key: bytes, servers: Iterable[ID]) -> list[tuple[str, Sequence[Multiaddr]]]:
         store = self._dht.provider_store
         peers = {provider.peer_id: provider.addrs for provider in store.get_providers(key)}
 
@@ -265,32 +265,17 @@ class Rendezvous:
             for provider in providers[:MAX_PROVIDERS]:
                 peers.setdefault(provider.peer_id, provider.addrs)
 
-        await self._query_closest(key, query, is_thorough=is_thorough)
+        await _query_all(servers, query)
         peers.pop(self._host.get_id(), None)
         # Responses are untrusted, and one invalid peer ID would abort the whole round.
         usable = [(peer, addresses) for peer, addresses in peers.items() if _is_peer_id(peer)]
         return [(str(peer), addresses) for peer, addresses in usable[:MAX_PROVIDERS]]
 
-    async def _query_closest(
-        self, key: bytes, query: Callable[[ID], Awaitable[None]], *, is_thorough: bool = True
-    ) -> None:
-        """Concurrently query the peers closest to a key, or only a sample of the closest known ones."""
-        limit = trio.CapacityLimiter(MAX_CONCURRENT_QUERIES)
-
-        async def query_with_timeout(peer: ID) -> None:
-            async with limit:
-                with trio.move_on_after(QUERY_TIMEOUT_S):
-                    await query(peer)
-
-        if is_thorough:
-            nearest = await self._dht.peer_routing.find_closest_peers_network(key)
-        else:
-            known = self._dht.routing_table.find_local_closest_peers(key, MAX_CLOSER)
-            nearest = random.sample(known, min(QUICK_LOOKUP_PEERS, len(known)))
-        async with trio.open_nursery() as nursery:
-            for peer in nearest:
-                if peer != self._host.get_id():
-                    nursery.start_soon(query_with_timeout, peer)
+    async def _find_closest(self, key: bytes) -> list[ID]:
+        """Run a full lookup of the other servers that are closest to a key."""
+        await self._add_servers()
+        closest = await self._dht.peer_routing.find_closest_peers_network(key)
+        return [peer for peer in closest if peer != self._host.get_id()]
 
     async def provide(self, digest: bytes) -> bool:
         """Advertise the block with this SHA-256 digest. Return True if any server received the record."""
@@ -316,7 +301,7 @@ class Rendezvous:
                 self._dht.stop_providing(bytes.fromhex(key_of_digest(parse_cid(removed).digest)))
             cid = provided.next_due(now=trio.current_time()) if connected else None
             if cid is None:
-                with trio.move_on_after(self._interval.base_s):
+                with trio.move_on_after(self._interval_s):
                     await provided.changed()
                 continue
             if not await has(cid):
@@ -329,4 +314,4 @@ class Rendezvous:
                 except Exception as exc:  # noqa: BLE001 - supervision boundary: libp2p can raise anything
                     log.debug("provide_failed", cid=cid, fault=repr(exc))
             provided.mark_advertised(cid, published, now=trio.current_time())
-            await provided.pause(interval_s if published else max(interval_s, self._interval.base_s))
+            await provided.pause(interval_s if published else max(interval_s, self._interval_s))

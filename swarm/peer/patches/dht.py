@@ -1,8 +1,7 @@
 """Resource limits for py-libp2p's Kademlia DHT.
 
 These patches limit the records that untrusted peers can store, the cost of their messages, and their request rate. They
-also skip peers known not to be DHT servers. While its routing table is small, 0.8.1 queries every connected peer in
-every lookup.
+also skip peers known not to be DHT servers.
 
 0.8.1 also replies to ``ADD_PROVIDER``, which has no response. Kubo reuses its stream, and takes that reply for the
 response to its next request. If that is ``PUT_VALUE``, the missing record crashes it, so the reply is dropped.
@@ -11,6 +10,7 @@ response to its next request. If that is ``PUT_VALUE``, the missing record crash
 from __future__ import annotations
 
 import random
+import time
 from collections import Counter
 from collections.abc import Iterable
 from typing import Any, Final
@@ -53,6 +53,8 @@ MAX_ADDRESS_BYTES: Final = 128
 MAX_PROVIDERS_SENT: Final = 100
 #: Six missed refreshes at five-minute intervals. The default is 48 hours.
 PROVIDER_TTL_S: Final = 1800
+#: How long ``remove_departed`` keeps a new record. It is longer than a reconnect and a discovery round take.
+DEPARTED_GRACE_S: Final = 60.0
 #: The most values that untrusted peers can store. The swarm needs only one, the root record.
 MAX_VALUES: Final = 64
 #: A request holds a key and two signed records. Processing 4 MiB of addresses would take seconds.
@@ -132,6 +134,10 @@ def _patch_modules() -> None:
     providers: Any = libp2p.kad_dht.provider_store
     providers.BUCKET_SIZE = MAX_PROVIDERS_PER_KEY
     providers.PROVIDER_RECORD_EXPIRATION_INTERVAL = PROVIDER_TTL_S
+    # While its routing table is small, 0.8.1 starts each lookup from the whole peer store. It would dial every client
+    # behind NAT, and twenty of those can displace the only server.
+    routing: Any = libp2p.kad_dht.peer_routing
+    routing.MIN_PEERS_THRESHOLD = 0
     server: Any = libp2p.kad_dht.kad_dht
     server.read_varint_prefixed_bytes_limited = _read_request
     clients: tuple[Any, ...] = (
@@ -223,6 +229,14 @@ class _Providers(ProviderStore):
         self.providing_keys.discard(key)
         self.providers.get(key, {}).pop(str(self.local_peer_id), None)
 
+    def remove_departed(self, key: bytes) -> None:
+        """Remove a key's disconnected providers. Use this only if they advertise it again when they reconnect."""
+        records = self.providers.get(key, {})
+        present = {self.local_peer_id, *self.host.get_connected_peers()}
+        for name, record in list(records.items()):
+            if record.peer_id not in present and time.time() - record.timestamp > DEPARTED_GRACE_S:
+                del records[name]
+
     def evict_excess(self) -> None:
         """Evict the oldest keys until the store is within its limits, except those provided locally."""
         surplus_keys = len(self.providers) - MAX_PROVIDER_KEYS
@@ -256,8 +270,11 @@ class HardenedDht(KadDHT):
         self._pinned_keys = pinned_keys
 
     async def add_peer(self, peer_id: ID, *, skip_server_mode_check: bool = False) -> bool:
-        """Add a server to the routing table. 0.8.1 adds any peer that sends a request, including clients."""
-        return speaks_dht(self.host, peer_id) and await super().add_peer(peer_id)
+        """Add a server to the routing table, even if it has no known address, like a root behind a proxy.
+
+        0.8.1 adds any peer that sends a request, including clients.
+        """
+        return speaks_dht(self.host, peer_id) and await self.routing_table.add_peer(PeerInfo(peer_id, []))
 
     async def handle_stream(self, stream: INetStream) -> None:
         """Serve an inbound stream, subject to the per-peer stream limit."""

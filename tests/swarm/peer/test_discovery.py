@@ -1,19 +1,27 @@
-"""Tests for the DHT discovery loop and its adaptive interval."""
+"""Tests for the DHT discovery loop."""
 
 from __future__ import annotations
 
-import pytest
+import contextlib
+from collections import Counter
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+
 import trio
+from libp2p.abc import INetStream
+from libp2p.custom_types import TProtocol
+from libp2p.kad_dht.pb.kademlia_pb2 import Message
 from libp2p.kad_dht.provider_store import ProviderRecord
 from libp2p.peer.id import ID
 from libp2p.peer.peerinfo import PeerInfo
+from libp2p.utils.varint import encode_varint_prefixed, read_varint_prefixed_bytes_limited
 from multiaddr import Multiaddr
 from structlog.testing import capture_logs
 
-from swarm.peer.discovery import IDLE_INTERVAL_S, IDLE_ROUNDS, Interval, Rendezvous, key_of_tag
+from swarm.peer.discovery import Rendezvous, key_of_tag
 from swarm.peer.node import Peer, PeerConfig, open_peer
+from swarm.peer.patches.dht import DEPARTED_GRACE_S, KAD_PROTOCOL, MAX_REQUEST_BYTES
 from tests.patience import TEST_TIMEOUT_S
-from tests.swarm.peer.harness import TAG, announcement, config, eventually
+from tests.swarm.peer.harness import TAG, announcement, config, connect, eventually, open_host
 from tests.swarm.peer.test_dialer import open_trap
 
 
@@ -30,6 +38,32 @@ def rendezvous_of(peer: Peer) -> Rendezvous:
 
 def provided(peer: Peer) -> bool:
     return bool(rendezvous_of(peer)._provided_to)
+
+
+async def wait_for_rounds(logs: Sequence[Mapping[str, object]], rounds: int) -> None:
+    start = len(logs)
+    await eventually(lambda: sum(line["event"] == "dht_round" for line in logs[start:]) >= rounds)
+
+
+@contextlib.asynccontextmanager
+async def open_server(providers: Iterable[Message.Peer] = ()) -> AsyncIterator[tuple[str, Counter[int]]]:
+    """Run a DHT server that lists these providers. Yield its address and the number of requests of each type."""
+    requests: Counter[int] = Counter()
+
+    async def respond(stream: INetStream) -> None:
+        request = Message.FromString(await read_varint_prefixed_bytes_limited(stream, MAX_REQUEST_BYTES))
+        requests[request.type] += 1
+        if request.type != Message.ADD_PROVIDER:
+            response = Message(type=request.type, providerPeers=providers)
+            await stream.write(encode_varint_prefixed(response.SerializeToString()))
+
+    async with open_host() as host:
+        host.set_stream_handler(TProtocol(KAD_PROTOCOL), respond)
+        yield str(host.get_addrs()[0]), requests
+
+
+def provider_at(address: str, number: int = 0) -> Message.Peer:
+    return Message.Peer(id=b"\x00\x04%04d" % number, addrs=[Multiaddr(address).to_bytes()])
 
 
 async def test_workers_discover_each_other_and_gossip_after_root_stops() -> None:
@@ -86,16 +120,14 @@ async def test_peers_of_another_tag_are_not_found() -> None:
 
 
 async def test_dead_provider_is_not_redialled_every_round() -> None:
-    dead = ID.from_string("12D3KooWQYhTNQdmr3ArTeUHRYzFg94BKyTkoWBDWez9kSCVe2Xo")
-    async with open_peer(config("root", dht=True)) as root, open_trap() as trap:
-        record = PeerInfo(dead, [Multiaddr(trap.address)])
-        rendezvous_of(root)._dht.provider_store.add_provider(bytes.fromhex(key_of_tag(TAG)), record)
-        async with open_peer(member(root, dht_interval_s=0.05)) as alice:
-            await eventually(lambda: trap.connections == 2)  # once by the root and once by alice
-            rounds = rendezvous_of(alice)._interval
-            await eventually(lambda: rounds._idle_rounds > 10)
+    async with (
+        open_trap() as trap,
+        open_server([provider_at(trap.address)]) as (server, requests),
+        open_peer(config(dht=True, dht_interval_s=0.02, bootstrap=(server,))),
+    ):
+        await eventually(lambda: trap.connections and requests[Message.GET_PROVIDERS] > 10)
 
-            assert trap.connections == 2
+        assert trap.connections == 1
 
 
 async def test_lookup_excludes_local_peer() -> None:
@@ -127,48 +159,65 @@ async def test_invalid_peer_id_in_response_does_not_abort_round() -> None:
         assert not [line for line in logs if line["event"] == "dht_round_failed"]
 
 
-def test_interval_grows_when_idle_and_resets_on_disconnect() -> None:
-    interval = Interval(10.0)
-    for _ in range(IDLE_ROUNDS - 1):
-        interval.round_done(met=0)
-    assert interval.wait_s == 10.0
-    interval.round_done(met=0)
-    assert interval.wait_s == IDLE_INTERVAL_S == 60.0
-    interval.lost()
-    assert interval.wait_s == 10.0
+async def test_idle_rounds_keep_their_interval_and_only_ask_for_providers() -> None:
+    async with (
+        open_server() as (server, requests),
+        open_peer(config(dht=True, dht_interval_s=0.01, bootstrap=(server,))) as alice,
+    ):
+        await eventually(lambda: requests[Message.FIND_NODE])
+        settled = requests[Message.GET_PROVIDERS] + 20
+        await eventually(lambda: requests[Message.GET_PROVIDERS] > settled)
+        before = requests.copy()
+        for _ in range(3):
+            async with open_host() as visitor:
+                await connect(visitor, alice.addrs[0])
+        await eventually(lambda: (requests - before)[Message.GET_PROVIDERS] > 40)
+
+        assert set(requests - before) == {Message.GET_PROVIDERS}
 
 
-def test_every_sixth_idle_round_runs_full_lookup() -> None:
-    interval = Interval(10.0)
-    thorough = []
-    for _ in range(12):
-        thorough.append(interval.is_thorough)
-        interval.round_done(met=0)
-
-    assert thorough == [True, *5 * [False]] * 2
-    interval.round_done(met=0)
-    assert not interval.is_thorough
-    interval.lost()
-    assert interval.is_thorough
-
-
-def test_new_peers_keep_base_interval() -> None:
-    interval = Interval(10.0)
-    for n in range(5 * IDLE_ROUNDS):
-        interval.round_done(met=n % (IDLE_ROUNDS - 1) == 0)
-
-    assert interval.wait_s == 10.0
-
-
-def test_long_base_interval_is_not_shortened_when_idle() -> None:
-    interval = Interval(100.0)
-    for _ in range(IDLE_ROUNDS):
-        interval.round_done(met=0)
-
-    assert interval.wait_s == pytest.approx(100.0)
-
-
-async def test_next_round_starts_immediately_after_overrun() -> None:
-    async with open_peer(config("alone", dht=True, dht_interval_s=2 * TEST_TIMEOUT_S)) as alone:
+async def test_rounds_continue_during_slow_dial() -> None:
+    (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
+    silent = provider_at(f"/ip4/127.0.0.1/tcp/{listener.socket.getsockname()[1]}")
+    async with (
+        listener,
+        open_server([silent]) as (server, requests),
+        open_peer(config(dht=True, dht_interval_s=0.01, bootstrap=(server,))) as alice,
+    ):
         with trio.fail_after(TEST_TIMEOUT_S):
-            await rendezvous_of(alone)._wait(trio.current_time() - 3_600)
+            stalled = await listener.accept()
+        async with stalled:
+            before = requests[Message.GET_PROVIDERS]
+            await eventually(lambda: requests[Message.GET_PROVIDERS] > before + 2)
+
+            assert ID(silent.id) in alice._alive().host.get_network()._ongoing_dials
+
+
+async def test_unreachable_providers_are_listed_but_do_not_displace_the_only_server() -> None:
+    providers = [provider_at("/ip4/192.168.1.2/tcp/1", number) for number in range(100)]
+    async with (
+        open_server(providers) as (server, _),
+        open_peer(config(dht=True, bootstrap=(server,))) as alice,
+    ):
+        await eventually(lambda: len(alice._alive().host.get_peerstore().peer_ids()) > len(providers))
+        with trio.fail_after(TEST_TIMEOUT_S):
+            closest = await rendezvous_of(alice)._find_closest(bytes.fromhex(key_of_tag(TAG)))
+            found = await rendezvous_of(alice).find()
+
+        assert [str(peer) for peer in closest] == list(alice.peers())
+        assert len(found) == len(providers)
+
+
+async def test_peer_is_unlisted_only_after_it_leaves() -> None:
+    async with open_peer(config("root", dht=True, dht_interval_s=0.05)) as root, open_peer(member(root)) as alice:
+        store = rendezvous_of(root)._dht.provider_store
+        key = bytes.fromhex(key_of_tag(TAG))
+        async with open_peer(member(root)) as bob:
+            await eventually(lambda: {alice.id, bob.id} <= store.providers.get(key, {}).keys())
+        await eventually(lambda: bob.id not in root.peers())
+        assert bob.id in store.providers[key]
+
+        for record in store.providers[key].values():
+            record.timestamp -= DEPARTED_GRACE_S
+        await eventually(lambda: bob.id not in store.providers[key])
+        assert alice.id in store.providers[key]

@@ -26,7 +26,7 @@ from tests.kubo import Kubo, running_kubo
 from tests.patience import TEST_TIMEOUT_S
 from tests.swarm.peer.harness import TAG, TOPIC, announcement, config, connect, eventually, open_host, seed_of
 from tests.swarm.peer.test_bitswap import serving
-from tests.swarm.peer.test_discovery import rendezvous_of
+from tests.swarm.peer.test_discovery import wait_for_rounds
 
 KEY = seed_of("a pre-shared key")
 
@@ -242,12 +242,10 @@ async def test_bootstrap_kubo_without_dht_is_logged_once_and_not_queried(
         changes = {"dht": True, "dht_interval_s": 0.05, "bootstrap": (await plain.address(),)}
         async with open_peer(config(**changes)) as alice:
             await eventually(alice.peers)
-            interval = rendezvous_of(alice)._interval
             await eventually(lambda: log_events(logs, "root_without_dht"))
-            initial_rounds = interval._idle_rounds
-            await eventually(lambda: interval._idle_rounds > initial_rounds + 1)  # let the current round finish
+            await wait_for_rounds(logs, 2)  # let the current round finish
             caplog.clear()
-            await eventually(lambda: interval._idle_rounds > initial_rounds + 10)
+            await wait_for_rounds(logs, 10)
 
     assert not caplog.records
     assert [line["log_level"] for line in log_events(logs, "root_without_dht")] == ["info"]
