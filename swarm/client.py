@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, Self
 
 import attrs
 
+from swarm.api.address import split_key_id
 from swarm.api.connection import UNSUPPORTED_STATUSES, Connection
 from swarm.api.content import ContentReader, Page, measure_result, prefetch, split_results
 from swarm.api.failover import Failover
@@ -91,7 +92,7 @@ class Client(ScheduleCalls, OpenJobCalls):
     cluster, requests move to another root that the swarm's signed settings list, but never from HTTPS to HTTP.
 
     Args:
-        url: The root's URL, such as ``https://root.example``.
+        url: The root's URL, such as ``https://root.example``. If the root runs with ``--tls``, append ``#KEYID``.
         key: The API key of a requester or operator.
         timeout_s: The timeout per request, in seconds.
         patience_s: The number of seconds to keep retrying while the root is busy or down, and five times as long
@@ -131,7 +132,7 @@ class Client(ScheduleCalls, OpenJobCalls):
         roots_file: Path | None = None,
     ) -> None:
         self.has_recovered = False
-        self.url = url.rstrip("/")
+        self.url, _ = split_key_id(url)
         roots = Failover(
             url, key, file=roots_file, on_headers=self._on_headers, timeout_s=timeout_s, transport=transport
         )

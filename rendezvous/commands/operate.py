@@ -19,7 +19,7 @@ import orjson
 from rendezvous.commands.base import duration_of, find_data_directory, options, print_text
 from rendezvous.commands.help import Command
 from rendezvous.settings import RootSettings
-from swarm.api.address import normalize_root_url, parse_api_key
+from swarm.api.address import add_key_id, is_same_root, normalize_root_url, parse_api_key
 from swarm.api.references import match_job, match_task
 from swarm.errors import ConfigurationError, SwarmError
 from swarm.formatting.durations import age
@@ -111,13 +111,18 @@ def _resolve_credentials(settings: RootSettings, url: str | None, key_file: Path
     Raises:
         ConfigurationError: The URL is unknown, or no key for it is available.
     """
-    from swarm.urls.canonical import is_same
+    from rendezvous.api.tls import find_certificate_key
 
     url = None if url is None else normalize_root_url(url)
     if url is None or key_file is None:
         directory = find_data_directory(settings)
         saved_url = directory.swarm.url
-        if url is not None and (saved_url is None or not is_same(url, saved_url)):
+        key_id = find_certificate_key(directory)
+        if saved_url is not None:
+            saved_url = add_key_id(saved_url, key_id)
+        if url is not None and "#" not in url:
+            url = add_key_id(url, key_id)
+        if url is not None and (saved_url is None or not is_same_root(url, saved_url)):
             key_owner = saved_url or "a root that has never run"
             raise ConfigurationError(
                 f"no key for {url}: the key in {directory.path} is for {key_owner}; nothing was sent",

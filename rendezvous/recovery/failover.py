@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import ssl
 import time
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
@@ -62,13 +63,25 @@ async def notify_former_root(former: str | None, publisher: SettingsPublisher) -
     async with open_session(timeout) as http:
         while (age_s := time.time() - publisher.charter.term) < NOTIFY_PERIOD_S:
             with contextlib.suppress(aiohttp.ClientError, TimeoutError, OSError, ValueError):
-                body, headers = encode(publisher.signed()), {"Content-Type": "application/json"}
-                async with http.post(
-                    former + SUCCESSOR_PATH, data=body, headers=headers, allow_redirects=False
-                ) as response:
-                    if response.status == 200:
-                        log.warning("former_root_ended", url=former)
+                try:
+                    await _post_settings(http, former, publisher, tls=True)
+                except aiohttp.ClientConnectorCertificateError:  # the original root may run with --tls
+                    from swarm.protocol.root_certificate import trust_swarm_key  # slow to import
+
+                    await _post_settings(http, former, publisher, tls=trust_swarm_key(publisher.key_id))
             await asyncio.sleep(min(max(MIN_NOTIFY_INTERVAL_S, age_s / 240), MAX_NOTIFY_INTERVAL_S))
+
+
+async def _post_settings(
+    http: aiohttp.ClientSession, former: str, publisher: SettingsPublisher, *, tls: ssl.SSLContext | bool
+) -> None:
+    body = encode(publisher.signed())
+    headers = {"Content-Type": "application/json"}
+    async with http.post(
+        former + SUCCESSOR_PATH, data=body, headers=headers, allow_redirects=False, ssl=tls
+    ) as response:
+        if response.status == 200:
+            log.warning("former_root_ended", url=former)
 
 
 def _is_test_restore(restored: str, former: str) -> bool:

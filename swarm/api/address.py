@@ -1,11 +1,14 @@
-"""Validation of root URLs and API keys, shared by all commands."""
+"""Validation of root URLs and API keys, shared by all commands.
+
+The URL of a root that runs with ``--tls`` is given to clients as ``URL#KEYID``. They then trust only that key.
+"""
 
 from __future__ import annotations
 
-from urllib.parse import urlsplit
+from urllib.parse import SplitResult, urlsplit
 
 from swarm.errors import ConfigurationError, MalformedInput
-from swarm.urls.canonical import canonical, with_scheme
+from swarm.urls.canonical import canonical, is_same, with_scheme
 
 __all__ = ["normalize_root_url", "parse_api_key"]
 
@@ -13,19 +16,15 @@ __all__ = ["normalize_root_url", "parse_api_key"]
 def normalize_root_url(text: str) -> str:
     """Return a root's URL in canonical form: HTTP or HTTPS, a host, an optional path and no trailing slash.
 
-    HTTP clients disagree on how to parse backslashes and user names. Normalising first ensures that the URL that is
-    compared is also the one that is connected to.
+    A ``#KEYID`` is kept. HTTP clients disagree on how to parse backslashes and user names. Normalising first ensures
+    that the URL that is compared is also the one that is connected to.
 
     Raises:
         ConfigurationError: The URL is invalid.
     """
     try:
         parts = urlsplit(text.strip())
-        if parts.fragment:
-            raise ConfigurationError(
-                "this is a join link for workers, not the root's URL",
-                hint=f"pass the link to swarm-worker, or use {parts.scheme}://{parts.netloc} here",
-            )
+        key_id = _parse_key_id(parts)
         if parts.scheme not in {"http", "https"} or not parts.hostname:
             raise ConfigurationError(f"{text} is not a valid root URL", hint=f"did you mean {with_scheme(text)}?")
         if "\\" in text:
@@ -33,7 +32,54 @@ def normalize_root_url(text: str) -> str:
         parts = urlsplit(canonical(text))
     except (MalformedInput, ValueError) as exc:
         raise ConfigurationError(f"{text!r} is not a valid root URL: {exc}") from exc
-    return f"{parts.scheme}://{parts.netloc}{parts.path.rstrip('/')}"
+    return add_key_id(f"{parts.scheme}://{parts.netloc}{parts.path.rstrip('/')}", key_id)
+
+
+def split_key_id(url: str) -> tuple[str, str | None]:
+    """Split ``URL#KEYID`` into the URL, without a trailing slash, and the key ID if there is one.
+
+    Raises:
+        ConfigurationError: The fragment is not a key ID, or the URL is not HTTPS.
+    """
+    base, _, fragment = url.partition("#")
+    return base.rstrip("/"), _parse_key_id(urlsplit(url)) if fragment else None
+
+
+def add_key_id(url: str, key_id: str | None) -> str:
+    return url if key_id is None else f"{url}#{key_id}"
+
+
+def is_https(url: str) -> bool:
+    return url.lower().startswith("https:")
+
+
+def is_same_root(one: str, other: str) -> bool:
+    """Return whether two root URLs are equivalent and have the same key ID, or none."""
+    one_url, _, one_key = one.strip().partition("#")
+    other_url, _, other_key = other.strip().partition("#")
+    return is_same(one_url, other_url) and one_key == other_key
+
+
+def _parse_key_id(parts: SplitResult) -> str | None:
+    if not parts.fragment:
+        return None
+    from swarm.protocol.signing import is_key_id  # slow to import
+
+    if "." in parts.fragment or parts.path.endswith("/join"):
+        url = f"{parts.scheme}://{parts.netloc}{parts.path.removesuffix('/join')}"
+        hint = f"pass the link to swarm-worker, or use {url} here"
+        key_id = parts.fragment.rpartition(".")[2]
+        if parts.scheme == "https" and is_key_id(key_id):
+            hint += f"\nif the root runs with --tls, use '{add_key_id(url, key_id)}'"
+        raise ConfigurationError("this is a join link for workers, not the root's URL", hint=hint)
+    if not is_key_id(parts.fragment):
+        raise ConfigurationError("the key ID after the # in the root's URL is damaged", hint="copy the whole URL")
+    if parts.scheme != "https":
+        raise ConfigurationError(
+            "a key ID can be verified only over HTTPS",
+            hint="use https:// if the root runs with --tls; otherwise, omit the # and the key ID",
+        )
+    return parts.fragment
 
 
 def parse_api_key(text: str) -> str:

@@ -22,6 +22,10 @@ __all__ = ["REQUEST_TIMEOUT_S", "call", "decode_data"]
 
 REQUEST_TIMEOUT_S: Final = 10.0
 MAX_RESPONSE_BYTES: Final = MAX_POLL_BYTES
+_UNTRUSTED_HINT: Final = (
+    "if the root runs with --tls, use its current join link, including the key ID at the end\n"
+    "otherwise, if you trust this certificate, pass it with --ca-file"
+)
 
 
 async def call(
@@ -54,7 +58,7 @@ async def call(
             async with http.stream(method, url, params=params, content=body, headers=headers) as response:
                 content = await _read_body(response, url)
     except (httpx.HTTPError, httpx.InvalidURL, trio.TooSlowError, ssl.SSLError) as exc:
-        tls_hint = "if you trust this certificate, pass it with --ca-file" if is_untrusted(exc) else None
+        tls_hint = _UNTRUSTED_HINT if is_untrusted(exc) else None
         raise unreachable(url, exc, hint=tls_hint or _proxy_hint(url)) from exc
     # The stream refers back to the response. That cycle would keep each uploaded body until the next collection.
     response.stream = httpx.ByteStream(b"")

@@ -23,8 +23,9 @@ import trio
 from swarm.api.calls import REQUEST_TIMEOUT_S, call
 from swarm.api.enrolment import ApiMember, FindRootUrls, find_nowhere
 from swarm.api.parts import BodySplitter, explain_part_error, transfer_time_s
-from swarm.api.proxy import ProxyTransport
+from swarm.api.proxy import create_http_client
 from swarm.api.session import NoWebSocket, Push, Session, run_session
+from swarm.api.trust import RootTrust
 from swarm.content.bundle import BUNDLE_TYPE
 from swarm.errors import ApiError, ApiUnreachable, IpfsUnreachable, UntrustedSettings
 from swarm.model import FATAL_REFUSALS, Address, Cid, RefusalCode
@@ -98,10 +99,13 @@ class ApiClient(ApiMember):
         tls: ssl.SSLContext,
         rng: random.Random,
         find: FindRootUrls = find_nowhere,
+        trust: RootTrust | None = None,
     ) -> None:
-        super().__init__(link, identity, hello, directory=directory, payout=payout, http=http, rng=rng, find=find)
+        trust = trust or RootTrust(tls)
+        super().__init__(
+            link, identity, hello, directory=directory, payout=payout, http=http, rng=rng, find=find, trust=trust
+        )
         self.sessions = 0
-        self._tls = tls
         self._session: Session | None = None
         self._opened = trio.Event()
         self._polls_over_http = False
@@ -358,7 +362,7 @@ class ApiClient(ApiMember):
                 await run_session(
                     url,
                     self.api_key,
-                    tls=self._tls,
+                    tls=self.trust.context,
                     push=self._on_push,
                     opened=self._on_session_opened,
                     uploading_bytes=lambda: self._uploading_bytes,
@@ -468,7 +472,7 @@ async def open_api_client(
         hello: The worker's version and capabilities.
         directory: The private (0700) directory for saved credentials and settings.
         payout: The address that receives rewards. Defaults to the worker's own.
-        tls: Verifies the root's certificate. Defaults to the system's and certifi's CAs.
+        tls: Verifies a certificate that the swarm key has not signed. Defaults to the system's and certifi's CAs.
         rng: The source of retry jitter.
         find: Looks up the swarm's root URLs by its key ID.
         on_join: Called with the client after it has joined, before the first session.
@@ -483,7 +487,8 @@ async def open_api_client(
         log.info("proxy_variables_found", names=variables, used_for_root=bool(find_proxy(link.url)))
     if warning := describe_ignored_proxy(os.environ):
         log.warning("proxy_ignored", reason=warning)
-    async with httpx.AsyncClient(transport=ProxyTransport(context), timeout=None) as http:  # noqa: S113 -- fail_after
+    trust = RootTrust(context)
+    async with create_http_client(trust) as http:
         api = ApiClient(
             link,
             identity,
@@ -494,6 +499,7 @@ async def open_api_client(
             tls=context,
             rng=rng or random.Random(),  # noqa: S311 -- used only for jitter
             find=find,
+            trust=trust,
         )
         await api.join()
         if on_join is not None:

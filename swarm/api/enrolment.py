@@ -25,12 +25,17 @@ import msgspec
 import structlog
 import trio
 
+from swarm.api.address import is_https
 from swarm.api.calls import call, pin_address
 from swarm.api.credentials import Membership, read_membership, read_settings, save_membership, save_settings
 from swarm.api.http import decode_data
+from swarm.api.proxy import create_http_client
 from swarm.api.root_urls import RootUrls, check_term
+from swarm.api.trust import RootTrust
 from swarm.errors import ApiError, ApiUnreachable, MalformedInput, UntrustedSettings
 from swarm.model import FATAL_REFUSALS, Address, RefusalCode
+from swarm.net.certificates import WrongSwarmKey, find_tls_error, trust_certificates
+from swarm.net.error_text import is_untrusted
 from swarm.protocol.identity import Identity
 from swarm.protocol.local_proof import create_proof, list_secret_directories
 from swarm.protocol.signing import TRUSTED_INVITE_PREFIX, JoinLink, enrolment_digest, sign_enrolment, verify_settings
@@ -68,6 +73,7 @@ _INVITE_HINT: Final = (
     "the operator creates a link with: swarm-root invite\n"
     "only the root's own user, on its machine, can use its loopback URL"
 )
+_NEEDS_HTTPS: Final = "the root runs with --tls, but this URL is plain HTTP"
 _STALE_CHALLENGE_CODES: Final = frozenset({RefusalCode.CHALLENGE_EXPIRED, RefusalCode.CHALLENGE_USED})
 #: Errors that mean the API key is invalid for every endpoint.
 _INVALID_KEY_CODES: Final = frozenset({RefusalCode.UNAUTHORIZED, RefusalCode.KEY_REVOKED})
@@ -106,8 +112,8 @@ def _hash_trusted_invite(invite: str | None) -> str | None:
 class ApiMember:
     """The base of the worker's API client, responsible for settings and the API key.
 
-    See ``open_door`` for the arguments. ``http`` should have no timeout of its own. ``find`` is used only if the worker
-    is not yet enrolled and the link's URL is unreachable.
+    See ``open_door`` for the arguments. ``http`` should come from ``create_http_client(trust)``. ``find`` is used only
+    if the worker is not yet enrolled and the link's URL is unreachable.
 
     Attributes:
         settings: The swarm's verified settings.
@@ -115,6 +121,7 @@ class ApiMember:
         api_key: The worker's API key.
         url: The current root URL. After joining, it is always a trusted one.
         foreign_url: A URL at which another swarm responded, while no root of this swarm does.
+        trust: Provides the TLS context for each new connection to a root.
     """
 
     settings: Settings
@@ -132,7 +139,9 @@ class ApiMember:
         http: httpx.AsyncClient,
         rng: random.Random,
         find: FindRootUrls = find_nowhere,
+        trust: RootTrust | None = None,
     ) -> None:
+        self.trust = trust or RootTrust(trust_certificates())
         self.url = link.url
         self.foreign_url: str | None = None
         self._link = link
@@ -145,6 +154,8 @@ class ApiMember:
         self._find = find
         self._last_error = "no session yet"
         self._roots = RootUrls()
+        #: The latest URL whose certificate turned out to be signed by the swarm key.
+        self._self_certified_url: str | None = None
         #: The root URL from the latest gossip announcement.
         self._announced_url: str | None = None
         #: True if the settings predate an outage, during which the root may have been restored elsewhere.
@@ -158,7 +169,8 @@ class ApiMember:
 
     def _candidate_urls(self) -> list[str]:
         """Return the URLs to fetch settings from, in order of preference."""
-        return self._roots.list_candidates(self.url, self._link.url, last=self._announced_url)
+        urls = self._roots.list_candidates(self.url, self._link.url, last=self._announced_url)
+        return [url for url in urls if self.trust.allows(url)]
 
     def _trusted_urls(self) -> list[str]:
         """Return the candidate URLs that may receive the API key."""
@@ -190,7 +202,7 @@ class ApiMember:
             except (ApiUnreachable, UntrustedSettings) as exc:
                 errors[url] = exc
                 self._roots.record_failure(url)
-                if isinstance(exc, UntrustedSettings):
+                if isinstance(exc, UntrustedSettings) or isinstance(find_tls_error(exc), WrongSwarmKey):
                     log.warning("door_untrusted", url=url, reason=str(exc))
             else:
                 return url
@@ -223,11 +235,44 @@ class ApiMember:
 
     async def _request_settings(self, url: str) -> bytes:
         try:
-            return await call(self._http, "GET", f"{url}/settings", api_key=None)
+            return await self._download_settings(url)
         except ApiError as exc:
             if exc.code == RefusalCode.RATE_LIMITED:
                 raise _RootBusy(url, exc) from exc
             raise _not_a_root(url, exc) from exc
+
+    async def _download_settings(self, url: str) -> bytes:
+        """Download the settings. If no CA vouches for the server's certificate, try the swarm key."""
+        if not self.trust.allows(url):
+            raise ApiUnreachable(url, _NEEDS_HTTPS)
+        try:
+            return await call(self._http, "GET", f"{url}/settings", api_key=None)
+        except ApiUnreachable as exc:
+            key_id = self._trusted_key()
+            if key_id is None or self.trust.key_id is not None or not is_untrusted(exc):
+                raise
+            ca_error = exc
+        trial = RootTrust(self.trust.context)
+        trial.pin(key_id)
+        try:
+            async with create_http_client(trial) as http:
+                body = await call(http, "GET", f"{url}/settings", api_key=None)
+        except ApiUnreachable as exc:
+            if not is_untrusted(exc):
+                raise
+            reason = f"{ca_error.reason}, and it is not signed by the swarm key {key_id}; no secret was sent"
+            raise ApiUnreachable(url, reason, hint=ca_error.hint) from ca_error
+        self._self_certified_url = url
+        return body
+
+    def _pin_if_required(self, url: str | None = None) -> None:
+        """Stop trusting CAs if the root at ``url`` uses the swarm key, or if the accepted settings say so.
+
+        The settings matter because a server with a CA's certificate may have relayed them.
+        """
+        has_shown_key = url is not None and url == self._self_certified_url
+        if (has_shown_key or self.settings.swarm.self_certified) and any(map(is_https, self._roots.signed)):
+            self.trust.pin(self.key_id)
 
     async def _accept_settings(self, url: str, body: bytes) -> None:
         try:
@@ -247,6 +292,9 @@ class ApiMember:
         self.settings, self.key_id, self._settings_are_stale = settings, key_id, False
         self.foreign_url = None
         self._roots.update(settings)
+        self._pin_if_required(url)
+        if not self.trust.allows(url):
+            raise ApiUnreachable(url, _NEEDS_HTTPS)
         if settings.swarm.term > term:
             await self._drop_old_issuer(url)
         if self._roots.is_trusted(url):
@@ -282,6 +330,7 @@ class ApiMember:
         settings, key_id = saved
         self.settings, self.key_id, self.api_key, self._settings_are_stale = settings, key_id, member.api_key, True
         self._roots.update(settings)
+        self._pin_if_required()
         self._roots.issuer = member.url
         urls = self._trusted_urls()
         if urls:

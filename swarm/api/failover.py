@@ -18,6 +18,7 @@ from typing import Any, Final
 
 import msgspec
 
+from swarm.api.address import add_key_id, is_https, split_key_id
 from swarm.api.http import ApiHttp
 from swarm.api.root_urls import RootUrls, check_term
 from swarm.errors import ApiError, ApiUnreachable, MalformedInput, SwarmError, UntrustedSettings
@@ -48,7 +49,7 @@ class Failover:
     """A client's choice among the roots of a swarm. It is thread-safe.
 
     Args:
-        url: The URL that the user gave.
+        url: The URL that the user gave. A ``#KEYID`` applies to the certificates of all roots.
         key: The API key.
         file: The file that keeps the signed settings and the last working URL between runs.
         on_headers: Called with the headers of each successful response.
@@ -67,12 +68,13 @@ class Failover:
         on_headers: Callable[[Mapping[str, str]], None],
         **options: Any,
     ) -> None:
-        self._login_url = url = url.rstrip("/")
+        self._login = hashlib.sha256(f"{url.rstrip('/')} {key}".encode()).hexdigest()
+        url, self._pinned_key_id = split_key_id(url)
+        self._login_url = url
         self._key, self._on_headers, self._options = key, on_headers, options
         self._file = None if file is None else Path(file)
-        self._login = hashlib.sha256(f"{url} {key}".encode()).hexdigest()
         self._roots = RootUrls(issuer=url)
-        self._key_id: str | None = None
+        self._key_id = self._pinned_key_id
         self._term = 0
         self._settings = b""
         #: The digest that goes with the settings, and the one in the latest response.
@@ -143,7 +145,7 @@ class Failover:
         return False
 
     def _may_send_key(self, url: str) -> bool:
-        is_downgrade = self._login_url.lower().startswith("https:") and not url.lower().startswith("https:")
+        is_downgrade = is_https(self._login_url) and not is_https(url)
         return self._roots.is_trusted(url) and not is_downgrade
 
     def _connect(self, url: str, key: str | None) -> ApiHttp:
@@ -151,7 +153,8 @@ class Failover:
         lost_after_s = LOST_AFTER_S if len(self._roots.list_candidates()) > 1 else None
         if (url, key, lost_after_s) not in self._connections:
             options = {"on_headers": self._read_headers} if key is not None else {"timeout_s": LOST_AFTER_S}
-            http = ApiHttp(url, key, lost_after_s=lost_after_s, **{**self._options, **options})
+            address = add_key_id(url, self._pinned_key_id)
+            http = ApiHttp(address, key, lost_after_s=lost_after_s, **{**self._options, **options})
             self._connections[url, key, lost_after_s] = http
             if self._is_closed:
                 http.close()

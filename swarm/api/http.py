@@ -7,6 +7,7 @@ only its own root.
 from __future__ import annotations
 
 import contextlib
+import ssl
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from http import HTTPStatus
@@ -15,10 +16,11 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import msgspec
 
+from swarm.api.address import split_key_id
 from swarm.api.parts import BodySplitter, RejectedByProxy, explain_part_error
 from swarm.errors import ApiError, ApiUnreachable, ClosedError, MalformedInput
-from swarm.net.certificates import plain_hint, speaks_plain_http, trust_certificates
-from swarm.net.error_text import reason_of
+from swarm.net.certificates import WrongSwarmKey, find_tls_error, plain_hint, speaks_plain_http, trust_certificates
+from swarm.net.error_text import is_untrusted, reason_of
 from swarm.process.platform import detect_lost_peer
 from swarm.urls.canonical import is_this_machine
 from swarm.wire import MAX_POLL_BYTES, ErrorBody, Response, decode
@@ -30,6 +32,15 @@ __all__ = ["NOT_A_ROOT", "ApiHttp", "decode_data", "parse_error_response", "unre
 
 #: The error code for an HTTP error that did not come from a root.
 NOT_A_ROOT: Final = "not_a_door"
+
+_WRONG_KEY_HINT: Final = (
+    "no secret was sent; another server or a proxy that inspects TLS may be at this address\n"
+    "ask the operator for the current URL and key ID; if the root no longer runs with --tls, omit #KEYID"
+)
+_MISSING_KEY_HINT: Final = (
+    "if the root runs with --tls, its URL must end in #KEYID; the key ID follows the last dot of a join link\n"
+    "otherwise, ask the operator to check the certificate, or set SSL_CERT_FILE to a private CA"
+)
 
 T = TypeVar("T")
 
@@ -75,7 +86,19 @@ def parse_proxy_error(url: str, status: int) -> RejectedByProxy | ApiUnreachable
 
 def unreachable(url: str, error: BaseException, *, hint: str | None = None) -> ApiUnreachable:
     """Convert a network error to ``ApiUnreachable``, with a hint."""
-    return ApiUnreachable(url, reason_of(error), hint=plain_hint(url) if speaks_plain_http(error) else hint)
+    if speaks_plain_http(error):
+        hint = plain_hint(url)
+    elif isinstance(find_tls_error(error), WrongSwarmKey):
+        hint = _WRONG_KEY_HINT
+    return ApiUnreachable(url, reason_of(error), hint=hint)
+
+
+def _create_tls_context(key_id: str | None, ca_file: Path | None) -> ssl.SSLContext:
+    if key_id is None:
+        return trust_certificates(ca_file)
+    from swarm.protocol.root_certificate import trust_swarm_key  # slow to import
+
+    return trust_swarm_key(key_id)
 
 
 def _watch_connection(lost_after_s: int, event: str, info: Mapping[str, Any]) -> None:
@@ -88,7 +111,7 @@ class ApiHttp:
     """A thread-safe HTTP client for one root and one API key. Use it as a context manager, or call ``close``.
 
     Args:
-        url: The root's URL.
+        url: The root's URL. If it ends in ``#KEYID``, only a certificate signed by that key is accepted.
         key: The API key, or None for public endpoints.
         timeout_s: The timeout per request.
         proxies: Use the environment's proxy settings. They never apply to loopback URLs.
@@ -114,7 +137,7 @@ class ApiHttp:
     ) -> None:
         import httpx
 
-        self.url = url.rstrip("/")
+        self.url, key_id = split_key_id(url)
         parsed = httpx.URL(self.url)
         is_local = is_this_machine(parsed.host)
         self._hint = hint
@@ -126,7 +149,7 @@ class ApiHttp:
             headers={} if key is None else {"Authorization": f"Bearer {key}"},
             timeout=timeout_s if lost_after_s is None else httpx.Timeout(timeout_s, connect=lost_after_s),
             transport=transport,
-            verify=trust_certificates(ca_file),
+            verify=_create_tls_context(key_id, ca_file),
             trust_env=proxies and not is_local,
         )
 
@@ -172,7 +195,7 @@ class ApiHttp:
                 self._on_headers(response.headers)
                 yield response
         except httpx.HTTPError as exc:
-            raise unreachable(self.url, exc, hint=self._hint) from exc
+            raise unreachable(self.url, exc, hint=_MISSING_KEY_HINT if is_untrusted(exc) else self._hint) from exc
 
     def _request(
         self, method: str, path: str, body: bytes | None, headers: Mapping[str, str], options: Mapping[str, Any]

@@ -15,10 +15,10 @@ from urllib.parse import urlsplit
 import attrs
 import orjson
 
-from swarm.api.address import normalize_root_url, parse_api_key
+from swarm.api.address import is_same_root, normalize_root_url, parse_api_key
 from swarm.errors import ConfigurationError
 from swarm.storage.outfile import open_outfile
-from swarm.urls.canonical import is_same, is_this_machine
+from swarm.urls.canonical import is_this_machine
 
 __all__ = ["Profile", "is_plain", "profile_path", "read_profile", "write_profile"]
 
@@ -29,7 +29,7 @@ PATH_VARIABLE: Final = "SWARM_PROFILE"
 
 @attrs.frozen(kw_only=True)
 class Profile:
-    """A root's URL and an API key for it."""
+    """A root's URL, with its ``#KEYID`` if it needs one, and an API key for it."""
 
     url: str
     key: str = attrs.field(repr=False)
@@ -70,7 +70,7 @@ def read_profile(environment: Mapping[str, str]) -> Profile:
             raise ConfigurationError(
                 f"{path} is not a valid profile: {exc}", hint="recreate it with: swarm login URL"
             ) from exc
-        if not key and url and not is_same(normalize_root_url(url), saved.url):
+        if not key and url and not _names_saved_root(normalize_root_url(url), saved.url):
             raise ConfigurationError(
                 f"{KEY_VARIABLE} is not set: the key in {path} is for {saved.url}, not for {url}; nothing was sent",
                 hint=f"set {KEY_VARIABLE} as well, or unset {URL_VARIABLE}",
@@ -81,8 +81,14 @@ def read_profile(environment: Mapping[str, str]) -> Profile:
                 "nothing was sent",
                 hint=f"set {URL_VARIABLE} as well, or unset {KEY_VARIABLE}",
             )
-        url, key = url or saved.url, key or saved.key
+        url = saved.url
+        key = saved.key
     return Profile(url=normalize_root_url(url), key=parse_api_key(key))
+
+
+def _names_saved_root(url: str, saved_url: str) -> bool:
+    """Return whether ``url`` is the saved one. It may omit the key ID, but not give another."""
+    return is_same_root(url, saved_url) or is_same_root(url, saved_url.partition("#")[0])
 
 
 def write_profile(environment: Mapping[str, str], profile: Profile) -> Path:

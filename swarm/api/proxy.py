@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import ssl
-
 import h11
 import httpx
 import trio
 
+from swarm.api.trust import RootTrust
 from swarm.net.proxy import Proxy, find_proxy
 
 __all__: list[str] = []
@@ -16,21 +15,28 @@ __all__: list[str] = []
 class ProxyTransport(httpx.AsyncBaseTransport):
     """A transport that selects the proxy per request, because a swarm may have several roots."""
 
-    def __init__(self, tls: ssl.SSLContext) -> None:
-        self._tls = tls
-        self._transports: dict[str | None, httpx.AsyncHTTPTransport] = {}
+    def __init__(self, trust: RootTrust) -> None:
+        self._trust = trust
+        #: Connection pools by proxy and swarm key, so that a connection that a CA vouched for is not reused.
+        self._transports: dict[tuple[str | None, str | None], httpx.AsyncHTTPTransport] = {}
 
     async def handle_async_request(self, request: httpx.Request) -> httpx.Response:
         """Send a request directly or through its proxy."""
         proxy = find_proxy(str(request.url))
-        if proxy not in self._transports:
-            self._transports[proxy] = httpx.AsyncHTTPTransport(verify=self._tls, proxy=proxy)
-        return await self._transports[proxy].handle_async_request(request)
+        pool = (proxy, self._trust.key_id)
+        if pool not in self._transports:
+            self._transports[pool] = httpx.AsyncHTTPTransport(verify=self._trust.context, proxy=proxy)
+        return await self._transports[pool].handle_async_request(request)
 
     async def aclose(self) -> None:
         """Close all connections."""
         for transport in self._transports.values():
             await transport.aclose()
+
+
+def create_http_client(trust: RootTrust) -> httpx.AsyncClient:
+    """Create a client for ``swarm.api.calls.call``, which applies its own timeout."""
+    return httpx.AsyncClient(transport=ProxyTransport(trust), timeout=None)  # noqa: S113
 
 
 async def request_tunnel(stream: trio.SocketStream, proxy: Proxy, host: str, port: int) -> bool:

@@ -18,16 +18,31 @@ __all__ = ["PLAIN", "plain_hint", "speaks_plain_http", "trust_certificates", "wr
 PLAIN: Final = "the server uses plain HTTP, not HTTPS"
 #: OpenSSL's errors for a response that is not TLS. The second is used from version 3.2.
 NOT_TLS: Final = frozenset({"WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE"})
+#: The certificate in a root's data directory. It exists only if the root last ran with ``--tls``.
+ROOT_CERTIFICATE_FILE: Final = "tls.pem"
+
+
+class WrongSwarmKey(ssl.SSLCertVerificationError):
+    """The server's certificate is not signed by the swarm key that the client requires."""
+
+    reason = "CERTIFICATE_VERIFY_FAILED"
+    verify_message = "it is not signed by the swarm key"
+
+
+def find_tls_error(exc: BaseException) -> ssl.SSLError | None:
+    """Return the TLS error that caused a connection to fail, if any."""
+    cause: BaseException | None = exc
+    while cause is not None:  # httpx wraps httpcore wraps ssl
+        if isinstance(cause, ssl.SSLError):
+            return cause
+        cause = cause.__cause__ or cause.__context__
+    return None
 
 
 def speaks_plain_http(exc: BaseException) -> bool:
     """Return whether a connection failed because the server does not use TLS."""
-    cause: BaseException | None = exc
-    while cause is not None:  # httpx wraps httpcore wraps ssl
-        if isinstance(cause, ssl.SSLError):
-            return cause.reason in NOT_TLS
-        cause = cause.__cause__ or cause.__context__
-    return False
+    error = find_tls_error(exc)
+    return error is not None and error.reason in NOT_TLS
 
 
 def plain_hint(url: str) -> str:

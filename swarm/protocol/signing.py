@@ -98,6 +98,15 @@ def public_key_of(peer_id: str) -> bytes:
     return raw[len(_PEER_ID_PREFIX) :]
 
 
+def is_key_id(text: str) -> bool:
+    """Return whether ``text`` is the peer ID of an Ed25519 key."""
+    try:
+        public_key_of(text)
+    except MalformedInput:
+        return False
+    return True
+
+
 def sign(seed: bytes, data: bytes) -> bytes:
     """Return the 64-byte Ed25519 signature of ``data`` for a 32-byte seed."""
     return Ed25519PrivateKey.from_private_bytes(seed).sign(data)
@@ -273,7 +282,7 @@ def format_join_link(link: JoinLink) -> str:
 
 
 def parse_join_link(text: str) -> JoinLink:
-    """Parse a join link or a plain root URL.
+    """Parse a join link, or a root URL that may end in ``#KEYID``.
 
     Raises:
         MalformedInput: The link is invalid.
@@ -288,14 +297,17 @@ def parse_join_link(text: str) -> JoinLink:
     if parts.username or parts.password or parts.query or (port is not None and port == 0):
         raise MalformedInput("a join link must not have credentials, a query or port 0")
     path = parts.path.rstrip("/").removesuffix(_JOIN_PATH)
-    invite, _, key_id = parts.fragment.partition(".")
+    invite, key_id = _parse_fragment(parts.fragment)
+    return JoinLink(url=urlunsplit((parts.scheme, parts.netloc, path, "", "")), invite=invite, key_id=key_id)
+
+
+def _parse_fragment(fragment: str) -> tuple[str | None, str | None]:
+    """Return the invite and the key ID of ``INVITE.KEYID`` or ``KEYID``."""
+    if is_key_id(fragment):
+        return None, fragment
+    invite, _, key_id = fragment.partition(".")
     if invite and not _INVITE.fullmatch(invite):
         raise MalformedInput("the invite in the join link is damaged; copy the whole link")
-    if key_id:
-        try:
-            public_key_of(key_id)
-        except MalformedInput as exc:
-            raise MalformedInput("the key in the join link is damaged; copy the whole link") from exc
-    return JoinLink(
-        url=urlunsplit((parts.scheme, parts.netloc, path, "", "")), invite=invite or None, key_id=key_id or None
-    )
+    if key_id and not is_key_id(key_id):
+        raise MalformedInput("the key in the join link is damaged; copy the whole link")
+    return invite or None, key_id or None

@@ -20,14 +20,15 @@ from itertools import chain
 from pathlib import Path
 from typing import Any, Final
 
-import httpx
 import msgspec
 import trio
 
 import swarm
+from swarm.api.address import add_key_id, split_key_id
 from swarm.api.enrolment import ApiMember
 from swarm.api.http import NOT_A_ROOT, ApiHttp, decode_data
-from swarm.api.proxy import ProxyTransport
+from swarm.api.proxy import create_http_client
+from swarm.api.trust import RootTrust
 from swarm.client import Client
 from swarm.content.cid import raw_cid
 from swarm.content.manifest import Manifest, encode_manifest
@@ -303,7 +304,7 @@ def open_api_queue(
     Enrolment runs its own trio loop, so do not call this from a thread that is running one.
 
     Args:
-        location: the root's URL or a join link.
+        location: the root's URL or a join link. To only push to a root that runs with ``--tls``, use ``URL#KEYID``.
         key: a requester or operator key, required to push.
         worker: the directory for the worker's keys, required to pop. It is created if necessary.
         kinds: the task kinds to pop.
@@ -321,6 +322,8 @@ def open_api_queue(
         raise ConfigurationError(
             "a queue backed by a root needs a key", hint="pass key=… to push, worker=DIRECTORY to pop, or both"
         )
+    # The key ID in a join link does not imply --tls, but the one in URL#KEYID does.
+    key_id = link.key_id if location.strip().endswith(f"#{link.key_id}") else None
     with contextlib.ExitStack() as resources:
         consumer = None
         if worker is not None:
@@ -329,7 +332,8 @@ def open_api_queue(
             url, api_key = trio.run(partial(_join, link, identity, hello, worker))
             http = ApiHttp(url, api_key, timeout_s=TIMEOUT_S, hint=None)
             consumer = _Consumer(http, identity.address, hello)
-        client = Client(link.url, key) if key is not None else None
+            key_id = key_id or split_key_id(url)[1]
+        client = Client(add_key_id(link.url, key_id), key) if key is not None else None
         queue = ApiQueue(client, consumer, url=link.url, name=name)
         queue.keep(resources)
     return queue
@@ -337,8 +341,8 @@ def open_api_queue(
 
 async def _join(link: JoinLink, identity: Identity, hello: Hello, directory: Path) -> tuple[str, str]:
     """Enrol if necessary, and return the root's URL and the worker's API key."""
-    tls = trust_certificates()
-    async with httpx.AsyncClient(transport=ProxyTransport(tls), timeout=None) as http:  # noqa: S113 -- fail_after
+    trust = RootTrust(trust_certificates())
+    async with create_http_client(trust) as http:
         member = ApiMember(
             link,
             identity,
@@ -347,7 +351,8 @@ async def _join(link: JoinLink, identity: Identity, hello: Hello, directory: Pat
             payout=identity.address,
             http=http,
             rng=random.Random(),  # noqa: S311 -- only used for jitter
+            trust=trust,
         )
         await member.join()
         await member.ensure_valid_key()
-        return member.url, member.api_key
+        return add_key_id(member.url, trust.key_id), member.api_key

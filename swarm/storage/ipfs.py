@@ -55,13 +55,21 @@ class IpfsUploader:
         timeout_s: The timeout per network operation.
         is_root: True if the endpoint is a root, which accepts CAR bodies without multipart encoding.
         path: The path prefix under which a reverse proxy serves the endpoint, such as ``/swarm``.
+        key_id: The swarm key that must have signed the endpoint's certificate, for a root that runs with ``--tls``.
 
     Raises:
         ConfigurationError: The multiaddr is invalid.
     """
 
     def __init__(
-        self, multiaddr: str, *, api_key: str | None, timeout_s: float = 30.0, is_root: bool = False, path: str = ""
+        self,
+        multiaddr: str,
+        *,
+        api_key: str | None,
+        timeout_s: float = 30.0,
+        is_root: bool = False,
+        path: str = "",
+        key_id: str | None = None,
     ) -> None:
         import ipfshttpclient
 
@@ -95,6 +103,12 @@ class IpfsUploader:
         for adapter in session.adapters.values():
             # ipfshttpclient 0.7.0 passes ``strict``, which is deprecated in urllib3 2 and rejected in urllib3 3.
             adapter.poolmanager.connection_pool_kw.pop("strict", None)
+        if key_id is not None:
+            from swarm.storage.swarm_key_adapter import SwarmKeyAdapter
+
+            session.family = socket.AF_UNSPEC
+            session.adapters.clear()  # leave no way to send the API key over plain HTTP
+            session.mount("https://", SwarmKeyAdapter(key_id))
 
     def __enter__(self) -> Self:
         return self

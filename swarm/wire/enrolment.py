@@ -69,6 +69,8 @@ class SwarmSettings(Response, frozen=True):
     signature_agent_form: SignatureAgentForm = "dictionary"
     #: Incremented whenever the ledger is restored from a backup. If two roots share a key, the higher term wins.
     term: Count = 0
+    #: True if the root serves a certificate that the swarm key has signed. Workers then accept no other.
+    self_certified: bool = False
 
 
 class Settings(Response, frozen=True):

@@ -17,6 +17,7 @@ from trio_websocket import ConnectionClosed
 from swarm.content.car import CAR_TYPE, is_car, read_car
 from swarm.errors import MalformedInput
 from swarm.model import Cid
+from swarm.net.bind import Bind
 from swarm.protocol.poll import PollRejected, PollRequest, PollResponse
 from swarm.protocol.signing import JoinLink, check_enrolment, peer_id_from_seed, sign_settings
 from swarm.wire import Enrolled, Enrolment, Settings, SwarmSettings, decode, encode
@@ -58,6 +59,7 @@ class StubServer:
     Attributes:
         seed: The seed of the key that signs the settings.
         signature_agent: The domain for which requests to sites are signed.
+        self_certified: If true, the settings say that the swarm key has signed the root's certificate.
         term: The ledger's term in the settings.
         lists_itself: If false, the settings omit this server's URL.
         refuse: Path → the status and error code to return.
@@ -78,6 +80,7 @@ class StubServer:
         self.signature_agent: str | None = None
         self.lists_itself = True
         self.term = 0
+        self.self_certified = False
         self.refuse: dict[str, tuple[int, str]] = {}
         self.canned_responses: dict[str, tuple[int, bytes]] = {}
         self.on_poll: PollHandler = lambda poll: PollResponse(n=poll.n)
@@ -202,6 +205,7 @@ class StubServer:
                 doors=(self.url, *self.root_urls) if self.lists_itself else self.root_urls,
                 signature_agent=self.signature_agent,
                 term=self.term,
+                self_certified=self.self_certified,
             ),
             challenge=secrets.token_hex(8),
         )
@@ -267,7 +271,7 @@ async def open_stub_server(*, tls: ssl.SSLContext | None = None, host: str = "12
     server = StubServer()
     (listener,) = await trio.open_tcp_listeners(0, host=host)
     port = listener.socket.getsockname()[1]
-    server.url = f"{'http' if tls is None else 'https'}://{host}:{port}"
+    server.url = Bind(host=host, port=port).url(tls=tls is not None)
 
     async def handle(stream: Any) -> None:
         transport = stream if tls is None else trio.SSLStream(stream, tls, server_side=True, https_compatible=True)

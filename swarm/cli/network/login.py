@@ -8,7 +8,7 @@ from pathlib import Path
 
 import click
 
-from swarm.api.address import normalize_root_url, parse_api_key
+from swarm.api.address import is_same_root, normalize_root_url, parse_api_key
 from swarm.cli.base import Command, print_warning
 from swarm.errors import ConfigurationError
 
@@ -18,6 +18,7 @@ from swarm.errors import ConfigurationError
     short_help="Save a root's URL and your API key.",
     examples=[
         ("enter the key at a prompt", "swarm login https://root.example"),
+        ("log in to a root that runs with --tls", "swarm login 'https://203.0.113.7:8765#KEYID'"),
         (
             "log in to your own root on this machine",
             "swarm login http://127.0.0.1:8765 --key-file ~/.local/share/task-swarm/root/operator.key",
@@ -82,10 +83,8 @@ def _read_key(key_file: str | None, url: str) -> str:
 
 def _check_environment(url: str) -> None:
     """Refuse to send ``SWARM_KEY`` to any root other than ``SWARM_URL``."""
-    from swarm.urls.canonical import is_same
-
     configured_url = os.environ.get("SWARM_URL")
-    if configured_url and not is_same(configured_url, url):
+    if configured_url and not is_same_root(configured_url, url):
         raise ConfigurationError(
             f"SWARM_KEY belongs to SWARM_URL ({configured_url}), not to {url}; nothing was sent",
             hint="pass this root's key with --key-file, or unset SWARM_URL",

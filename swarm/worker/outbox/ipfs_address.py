@@ -56,4 +56,5 @@ def open_uploader(api: ApiClient) -> PutBlocks:
     address, is_root = ipfs_address(api.settings, api.url)
     api_key = api.api_key if is_root else None
     path = urlsplit(api.url).path if is_root else ""
-    return IpfsUploader(address, api_key=api_key, timeout_s=UPLOAD_TIMEOUT_S, is_root=is_root, path=path)
+    key_id = api.trust.key_id if is_root else None
+    return IpfsUploader(address, api_key=api_key, timeout_s=UPLOAD_TIMEOUT_S, is_root=is_root, path=path, key_id=key_id)

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from swarm.client import Client
+from swarm.protocol.signing import peer_id_from_seed
 from tests.fake_api import FakeApi
 from tests.free_port import free_port
 from tests.rendezvous.test_root import certificate, root, run
@@ -120,3 +121,17 @@ async def test_usage_error_includes_hint(tmp_path: Path, arguments: tuple[str, .
     assert result.code == 2
     assert result.err.startswith("error: ")
     assert message in result.err
+
+
+async def test_commands_verify_the_roots_own_certificate(tmp_path: Path) -> None:
+    data = str(tmp_path / "data")
+    options = ("--bind", f"127.0.0.1:{free_port()}", "--p2p", "off")
+    async with root(tmp_path, *options, "--tls") as running:
+        assert running.ready["door"].startswith("https:")
+        for url in ((), ("--url", running.ready["door"])):
+            summary = await run(tmp_path, "queue", "show", "--data", data, *url)
+            assert (summary.code, summary.err) == (0, "")
+        other = f"{running.ready['door']}#{peer_id_from_seed(bytes(32))}"
+        assert "nothing was sent" in (await run(tmp_path, "queue", "show", "--data", data, "--url", other)).err
+    async with root(tmp_path, *options):
+        assert (await run(tmp_path, "queue", "show", "--data", data)).code == 0

@@ -6,7 +6,10 @@ import pytest
 
 from swarm.api.address import normalize_root_url, parse_api_key
 from swarm.errors import ConfigurationError
+from swarm.protocol.signing import peer_id_from_seed
 from swarm.urls.canonical import is_same
+
+KEY_ID = peer_id_from_seed(bytes(32))
 
 
 @pytest.mark.parametrize(
@@ -17,6 +20,7 @@ from swarm.urls.canonical import is_same
         ("http://127.0.0.1:8765", "http://127.0.0.1:8765"),
         ("\thttp://[::1]:8765/\n", "http://[::1]:8765"),
         ("https://root.example/swarm/?x=1", "https://root.example/swarm"),
+        (f"https://Root.Example:443/#{KEY_ID}\n", f"https://root.example#{KEY_ID}"),
     ],
 )
 def test_root_url_is_normalised(given: str, address: str) -> None:
@@ -37,6 +41,8 @@ def test_root_url_is_normalised(given: str, address: str) -> None:
         ("http://root.exam\nple", "control character"),
         ("root.example", "is not a valid root URL"),
         ("https://root.example/join#inv.key", "a join link"),
+        (f"https://root.example#{KEY_ID[:-3]}", "key ID .* is damaged"),
+        (f"http://root.example#{KEY_ID}", "only over HTTPS"),
     ],
 )
 def test_invalid_or_ambiguous_url_is_rejected(given: str, message: str) -> None:

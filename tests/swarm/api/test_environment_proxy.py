@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import ssl
 
-import httpx
 import pytest
 import trio
 from trio.testing import MockClock
 
-from swarm.api.proxy import ProxyTransport
+from swarm.api.proxy import create_http_client
 from swarm.api.session import NoWebSocket, run_session
+from swarm.api.trust import RootTrust
 from swarm.net.proxy import describe_ignored_proxy, find_proxy
 from swarm.web.capture import HostUnreachable
 from swarm.web.guard import Guard
@@ -57,7 +57,7 @@ def test_unsupported_proxy_is_reported(variables: dict[str, str], name: str) -> 
 async def test_api_calls_use_the_proxy(monkeypatch: pytest.MonkeyPatch) -> None:
     with open_site({"http://root.example/": reply(b"proxied")}) as proxy:
         monkeypatch.setenv("HTTP_PROXY", proxy.url)
-        async with httpx.AsyncClient(transport=ProxyTransport(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))) as http:
+        async with create_http_client(RootTrust(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))) as http:
             assert (await http.get("http://root.example/")).text == "proxied"
 
 

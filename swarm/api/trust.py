@@ -1,0 +1,36 @@
+"""A worker's choice of how to verify the root's certificate."""
+
+from __future__ import annotations
+
+import ssl
+
+from swarm.api.address import is_https
+
+__all__: list[str] = []
+
+
+class RootTrust:
+    """The TLS context for all of a worker's connections to roots.
+
+    A join link does not say whether the root runs with ``--tls``, so a worker starts with the usual CAs. Once it knows,
+    it accepts only the swarm key until it exits, so that not even a server with a CA's certificate receives a secret.
+
+    Attributes:
+        context: The context for the next connection.
+        key_id: The swarm key, if ``context`` trusts nothing else.
+    """
+
+    def __init__(self, context: ssl.SSLContext) -> None:
+        self.context = context
+        self.key_id: str | None = None
+
+    def pin(self, key_id: str) -> None:
+        """Accept only certificates that this key has signed from now on."""
+        from swarm.protocol.root_certificate import trust_swarm_key  # slow to import
+
+        self.context = trust_swarm_key(key_id)
+        self.key_id = key_id
+
+    def allows(self, url: str) -> bool:
+        """Return whether a URL may be used. The swarm key cannot be verified over plain HTTP."""
+        return self.key_id is None or is_https(url)

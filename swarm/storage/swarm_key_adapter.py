@@ -1,0 +1,26 @@
+"""A ``requests`` adapter for uploads to a root that runs with ``--tls``."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from requests.adapters import HTTPAdapter
+
+from swarm.protocol.root_certificate import trust_swarm_key
+
+__all__: list[str] = []
+
+
+class SwarmKeyAdapter(HTTPAdapter):
+    """An adapter that accepts only a certificate signed by the swarm key, directly or through a proxy."""
+
+    def __init__(self, key_id: str) -> None:
+        super().__init__()
+        self._context = trust_swarm_key(key_id)
+
+    def cert_verify(self, conn: Any, url: Any, verify: Any, cert: Any) -> None:
+        """Configure the connection pool before each request."""
+        conn.conn_kw["ssl_context"] = self._context
+        conn.cert_reqs = "CERT_REQUIRED"
+        conn.assert_hostname = False
+        conn.ca_certs = conn.ca_cert_dir = None  # urllib3 would add these CAs to the context

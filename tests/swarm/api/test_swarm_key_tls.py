@@ -1,0 +1,209 @@
+"""Connections to a root whose certificate is signed by the swarm key."""
+
+from __future__ import annotations
+
+import ssl
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager
+from functools import partial
+from pathlib import Path
+
+import pytest
+import trio
+from cryptography import x509
+
+from swarm.api.http import ApiHttp
+from swarm.api.profile import Profile, read_profile, write_profile
+from swarm.api.session import run_session
+from swarm.client import Client
+from swarm.content.cid import raw_cid
+from swarm.errors import ApiUnreachable, ConfigurationError, IpfsUnreachable
+from swarm.net.certificates import trust_certificates
+from swarm.protocol.identity import Identity, open_identity
+from swarm.protocol.root_certificate import issue_certificate, trust_swarm_key
+from swarm.protocol.signing import JoinLink, parse_join_link, peer_id_from_seed
+from swarm.queue.api_queue import open_api_queue
+from swarm.storage.ipfs import IpfsUploader
+from swarm.web.agent import trusted_cas
+from swarm.worker.outbox.ipfs_address import open_uploader, url_to_multiaddr
+from tests.swarm.api.test_client import connect, make_certificate, poll_request
+from tests.swarm.api_server import StubServer, open_stub_server
+
+SEED = bytes(range(32))
+OTHER_SEED = bytes(32)
+KEY_ID = peer_id_from_seed(SEED)
+BLOCK = (raw_cid(b"tea"), b"tea")
+IMPORTED = (200, b'{"Stats": {"BlockCount": 1}}')
+
+
+@pytest.fixture
+def alice(tmp_path: Path) -> Iterator[Identity]:
+    with open_identity(tmp_path / "alice") as identity:
+        yield identity
+
+
+def load_certificate(context: ssl.SSLContext, seed: bytes, directory: Path) -> ssl.SSLContext:
+    path = directory / "tls.pem"
+    path.write_bytes(issue_certificate(seed, password=b"secret"))
+    context.load_cert_chain(path, password=b"secret")
+    return context
+
+
+def create_context(seed: bytes, directory: Path) -> ssl.SSLContext:
+    return load_certificate(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), seed, directory)
+
+
+@asynccontextmanager
+async def open_root(context: ssl.SSLContext, *, host: str = "127.0.0.1") -> AsyncIterator[StubServer]:
+    """Serve settings that the swarm key has signed, whatever the certificate."""
+    async with open_stub_server(tls=context, host=host) as server:
+        server.seed = SEED
+        server.canned_responses["/api/v0/dag/import"] = IMPORTED
+        yield server
+
+
+def get_settings(url: str) -> None:
+    with ApiHttp(url, "secret") as api:
+        api.send("GET", "/settings")
+
+
+def get_account(url: str) -> None:
+    with Client(url, "secret") as client:
+        client.account()
+
+
+def upload(url: str) -> None:
+    with IpfsUploader(url_to_multiaddr(url), api_key="secret", is_root=True, key_id=KEY_ID) as uploader:
+        uploader.put_blocks([BLOCK])
+
+
+@pytest.mark.parametrize("host", ["127.0.0.1", "::1"])
+async def test_worker_needs_only_the_link(alice: Identity, tmp_path: Path, host: str) -> None:
+    async with open_root(create_context(SEED, tmp_path), host=host) as root, connect(root, alice, tmp_path) as api:
+        assert (await api.poll(poll_request())).n == 1
+        assert len(root.polls) == 1
+        uploader = open_uploader(api)
+        await trio.to_thread.run_sync(uploader.put_blocks, [BLOCK])
+        uploader.close()
+        assert "/api/v0/dag/import" in root.requested_paths
+
+
+async def test_worker_sends_nothing_to_a_server_with_another_key(alice: Identity, tmp_path: Path) -> None:
+    async with open_root(create_context(OTHER_SEED, tmp_path)) as impostor:
+        with pytest.raises(ApiUnreachable, match=f"not signed by the swarm key {KEY_ID}") as caught:
+            async with connect(impostor, alice, tmp_path):
+                pass
+        assert "current join link" in str(caught.value.hint)
+        assert impostor.requested_paths == []
+
+
+async def test_worker_without_a_key_id_is_told_to_use_the_link(alice: Identity, tmp_path: Path) -> None:
+    async with open_root(create_context(SEED, tmp_path)) as root:
+        with pytest.raises(ApiUnreachable) as caught:
+            async with connect(root, alice, tmp_path, link=root.link(with_key=False)):
+                pass
+        assert "key ID" in str(caught.value.hint)
+
+
+async def test_server_with_a_ca_certificate_cannot_relay_an_enrolment(alice: Identity, tmp_path: Path) -> None:
+    ca_file, context = make_certificate(tmp_path)
+    async with open_root(context) as relay:
+        relay.self_certified = True
+        with pytest.raises(ApiUnreachable, match="not signed by the swarm key"):
+            async with connect(relay, alice, tmp_path, tls=trust_certificates(ca_file)):
+                pass
+        assert relay.requested_paths == ["/settings"]
+
+
+async def test_reconnection_is_verified(alice: Identity, tmp_path: Path) -> None:
+    context = create_context(SEED, tmp_path)
+    async with open_root(context) as root, connect(root, alice, tmp_path) as api:
+        await api.wait_joined()
+        load_certificate(context, OTHER_SEED, tmp_path)
+        with pytest.raises(ApiUnreachable, match="not signed by the swarm key"):
+            await run_session(root.url, "secret", tls=api.trust.context, push=lambda _: None, opened=lambda _: None)
+        assert "secret" not in root.received_keys
+
+
+async def test_worker_abandons_its_plain_url_when_the_root_turns_to_tls(alice: Identity, tmp_path: Path) -> None:
+    async with open_stub_server() as plain, open_root(create_context(SEED, tmp_path)) as root:
+        plain.seed = SEED
+        async with connect(plain, alice, tmp_path) as api:
+            root.keys.add(api.api_key)
+        root.root_urls = (plain.url,)
+        root.refuse["/v1/session"] = (503, "shutting_down")
+        plain.requested_paths.clear()
+        async with connect(root, alice, tmp_path):
+            await root.until(lambda: root.requested_paths.count("/v1/session") == 2)
+        assert plain.requested_paths == []
+
+
+async def test_host_name_of_an_ordinary_certificate_is_still_checked(alice: Identity, tmp_path: Path) -> None:
+    ca_file, context = make_certificate(tmp_path)
+    async with open_root(context, host="127.0.0.2") as root:
+        with pytest.raises(ApiUnreachable, match="address mismatch"):
+            async with connect(root, alice, tmp_path, tls=trust_certificates(ca_file)):
+                pass
+        assert root.requested_paths == []
+
+
+@pytest.mark.parametrize("send", [get_settings, get_account, upload])
+@pytest.mark.parametrize("has_ca_certificate", [False, True])
+async def test_blocking_clients_trust_only_the_swarm_key(
+    send: Callable[[str], None], has_ca_certificate: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ca_file, ca_context = make_certificate(tmp_path)
+    monkeypatch.setenv("SSL_CERT_FILE", str(ca_file))
+    monkeypatch.setenv("REQUESTS_CA_BUNDLE", str(ca_file))
+    async with open_root(ca_context if has_ca_certificate else create_context(OTHER_SEED, tmp_path)) as impostor:
+        with pytest.raises((ApiUnreachable, IpfsUnreachable), match="not signed by the swarm key"):
+            await trio.to_thread.run_sync(send, f"{impostor.url}#{KEY_ID}")
+        assert impostor.requested_paths == []
+
+
+async def test_client_without_a_key_id_is_told_what_is_missing(tmp_path: Path) -> None:
+    async with open_root(create_context(SEED, tmp_path)) as root:
+        with pytest.raises(ApiUnreachable) as caught:
+            await trio.to_thread.run_sync(get_account, root.url)
+        assert "must end in #KEYID" in str(caught.value.hint)
+        assert root.requested_paths == []
+
+
+async def test_queue_enrols_and_polls(tmp_path: Path) -> None:
+    def pop(location: str) -> None:
+        with open_api_queue(location, key=None, worker=tmp_path / "worker", kinds=["noop"]) as queue:
+            assert queue.pop() is None
+
+    async with open_root(create_context(SEED, tmp_path)) as root:
+        await trio.to_thread.run_sync(pop, f"{root.url}/join#sesame.{KEY_ID}")
+        assert root.posted
+
+
+async def test_requests_to_sites_do_not_trust_the_swarm_key(tmp_path: Path) -> None:
+    async with open_root(create_context(SEED, tmp_path)) as root:
+        await trio.to_thread.run_sync(get_settings, f"{root.url}#{KEY_ID}")
+        session = partial(run_session, root.url, "secret", push=lambda _: None, opened=lambda _: None)
+        with pytest.raises(ApiUnreachable, match="unable to get local issuer"):
+            await session(tls=trusted_cas())
+
+
+def test_certificate_is_stable_and_valid_at_any_time() -> None:
+    first = x509.load_pem_x509_certificate(issue_certificate(SEED, password=b"one"))
+    assert first == x509.load_pem_x509_certificate(issue_certificate(SEED, password=b"two"))
+    assert (first.not_valid_before_utc.year, first.not_valid_after_utc.year) == (1970, 9999)
+    (anchor,) = trust_swarm_key(KEY_ID).get_ca_certs()
+    assert (anchor["notBefore"], anchor["notAfter"]) == ("Jan  1 00:00:00 1970 GMT", "Dec 31 23:59:59 9999 GMT")
+
+
+def test_url_with_a_key_id_is_a_link_without_an_invite() -> None:
+    assert parse_join_link(f"https://root.example#{KEY_ID}") == JoinLink(url="https://root.example", key_id=KEY_ID)
+
+
+def test_saved_api_key_stays_with_the_saved_key_id(tmp_path: Path) -> None:
+    environment = {"SWARM_PROFILE": str(tmp_path / "profile.json")}
+    saved = Profile(url=f"https://root.example#{KEY_ID}", key="secret")
+    write_profile(environment, saved)
+    assert read_profile(environment) == saved
+    assert read_profile({**environment, "SWARM_URL": "https://root.example"}) == saved
+    with pytest.raises(ConfigurationError, match="nothing was sent"):
+        read_profile({**environment, "SWARM_URL": f"https://root.example#{peer_id_from_seed(OTHER_SEED)}"})
