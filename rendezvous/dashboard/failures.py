@@ -9,6 +9,7 @@ from rendezvous.api.resources import ApiServer
 from rendezvous.dashboard.page import Page, PageRequest, PageRoute, Redirect, page_url
 from rendezvous.ledger.models.ops import Replay
 from swarm.model import Reason, Refusal, TaskId
+from swarm.web.capture import NO_ROUTE
 
 if TYPE_CHECKING:
     from rendezvous.ledger.reader import LedgerReader
@@ -38,6 +39,7 @@ EXPLANATIONS: Final[Mapping[str, str]] = {
     Reason.SELECTOR_MISSING: "A required field was not found. The site's layout may have changed.",
     Reason.ADDRESS_REFUSED: "The IP addresses are private. The root and workers need --allow-private on.",
     Reason.WORKER_DECLINED: "The workers' owners exclude a host that these tasks need. Retry with other workers.",
+    NO_ROUTE: "No worker has the IP version that the site needs. Add one that has, then retry.",
     Reason.TOO_MANY_REDIRECTS: "The site redirected too many times, probably in a loop.",
     Reason.BAD_REDIRECT: "The site redirected to an invalid or unsupported URL.",
     Reason.BAD_ENCODING: "The responses could not be decoded.",

@@ -32,7 +32,7 @@ from swarm.model import Reason, Refusal, RefusalCode
 from swarm.net.backoff import backoff_delay
 from swarm.web.access import SiteAccess
 from swarm.web.blocked import retry_after
-from swarm.web.capture import HostUnreachable, TaskFailed
+from swarm.web.capture import HostUnreachable, MissingAddressFamily, TaskFailed
 from swarm.web.dns import Resolve, resolve_name
 from swarm.web.guard import Guard
 from swarm.web.pool import limit_to_descriptors
@@ -281,7 +281,10 @@ class RobotsCache:
         # After a slow failure the worker has released its task. The result must still be here when the task returns.
         was_slow = self._clock() - entry.fetch_started_at >= self._answer_within_s
         entry.expires_at = self._clock() + (FIRST_RETRY_S if was_slow else UNREACHABLE_TTL_S)
-        entry.refusal = Refusal(RefusalCode.ROBOTS_UNAVAILABLE, failure.detail, details={"reason": str(failure.reason)})
+        message = failure.detail
+        if isinstance(failure, MissingAddressFamily):  # otherwise the message would seem to describe the worker
+            message = f"the root cannot fetch robots.txt: {message}"
+        entry.refusal = Refusal(RefusalCode.ROBOTS_UNAVAILABLE, message, details={"reason": str(failure.reason)})
         log.warning("robots_unavailable", origin=name, reason=failure.reason, why=failure.detail)
 
     async def _record_failure(

@@ -6,12 +6,15 @@ They are defined here because the downloader raises the exceptions too. Executor
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import attrs
 
 if TYPE_CHECKING:
     from swarm.content.manifest import ContentRef, ResponseHead
+
+#: The failure reason that a worker reports for ``MissingAddressFamily``.
+NO_ROUTE: Final = "no_route"
 
 
 class TaskFailed(Exception):
@@ -36,6 +39,10 @@ class TaskFailed(Exception):
 
 class HostUnreachable(TaskFailed):
     """No connection could be made to the host, for example because it is unknown, down or forbidden."""
+
+
+class MissingAddressFamily(HostUnreachable):
+    """The host has only IPv4 addresses and this machine only IPv6, or the reverse. Another machine may reach it."""
 
 
 class SiteOptedOut(TaskFailed):

@@ -12,6 +12,7 @@ import os
 import socket
 import ssl
 from collections.abc import Awaitable, Callable, Sequence
+from ipaddress import ip_address
 from typing import Final, TypeVar
 
 import anyio
@@ -19,8 +20,9 @@ from anyio.abc import ByteStream, SocketStream
 
 from swarm.model import Reason
 from swarm.net.error_text import reason_of
+from swarm.net.interfaces import lacks_family
 from swarm.process.platform import disable_delayed_ack
-from swarm.web.capture import HostUnreachable, TaskFailed
+from swarm.web.capture import HostUnreachable, MissingAddressFamily, TaskFailed
 
 __all__: list[str] = []
 
@@ -117,7 +119,15 @@ async def dial(addresses: Sequence[str], port: int, *, timeout_s: float) -> Conn
         TaskFailed: With reason ``timeout``.
     """
     with anyio.move_on_after(timeout_s):
-        return await (_connect(addresses[0], port) if len(addresses) == 1 else _race(addresses, port))
+        try:
+            return await (_connect(addresses[0], port) if len(addresses) == 1 else _race(addresses, port))
+        except HostUnreachable as exc:
+            if addresses and all(lacks_family(ip_address(address)) for address in addresses):
+                detail = (
+                    f"{addresses[0]} needs IPv{ip_address(addresses[0]).version}, which this machine's network lacks"
+                )
+                raise MissingAddressFamily(Reason.CONNECT, detail, retryable=True) from exc
+            raise
     raise TaskFailed(Reason.TIMEOUT, f"no connection to port {port} within {timeout_s:.0f} s")
 
 

@@ -24,7 +24,7 @@ from swarm.model import Address, Reason, TaskId
 from swarm.process.logs import working_on
 from swarm.protocol.poll import Grant
 from swarm.web.blocked import clamp_retry_after
-from swarm.web.capture import TaskDeclined
+from swarm.web.capture import NO_ROUTE, MissingAddressFamily, TaskDeclined
 from swarm.wire import REASON_PATTERN
 from swarm.worker.leasing.executions import Executions
 from swarm.worker.results import Deferred, Executed, Failure, Result
@@ -100,7 +100,7 @@ async def run_grant(
             execution = await executor.run(task, grant_tools)
     except TaskFailed as exc:
         wait_s = None if exc.retry_after_s is None else clamp_retry_after(exc.retry_after_s)
-        return failure(exc.reason, exc.detail, retryable=exc.retryable, retry_after_s=wait_s)
+        return failure(_choose_reason(exc), exc.detail, retryable=exc.retryable, retry_after_s=wait_s)
     except TaskDeferred as deferred:
         if isinstance(deferred, TaskDeclined) and not deferred.is_temporary:
             return failure(Reason.WORKER_DECLINED, deferred.detail)
@@ -149,3 +149,8 @@ def manifest_of(grant: Grant, execution: Execution, *, worker: Address, versions
 
 def _sanitize_outcome(outcome: UrlOutcome) -> UrlOutcome:
     return msgspec.structs.replace(outcome, detail=clean(outcome.detail)) if outcome.detail else outcome
+
+
+def _choose_reason(error: TaskFailed) -> str:
+    """Return the reason to report. With ``no_route``, the root passes the task to another worker."""
+    return NO_ROUTE if isinstance(error, MissingAddressFamily) else error.reason

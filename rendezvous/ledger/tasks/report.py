@@ -40,6 +40,7 @@ from rendezvous.ledger.tasks.spot_checks import hold_for_confirmation, hold_misr
 from rendezvous.policy.slow_hosts import SLOW_S
 from swarm.content.manifest import RENDER_LABEL
 from swarm.model import DUPLICATE, GONE, OUT_OF_SCOPE, Actor, Reason, Refusal, RefusalCode, Status, TaskId, Transition
+from swarm.web.capture import NO_ROUTE
 
 __all__ = ["PollState", "process_reports", "renew_lease"]
 
@@ -312,7 +313,7 @@ def _handle_failure(
         return outcome, False
     use_reservation(tx, row)
     detail = item.detail
-    if item.reason in (Reason.ADDRESS_REFUSED, Reason.WORKER_DECLINED):
+    if item.reason in (Reason.ADDRESS_REFUSED, Reason.WORKER_DECLINED, NO_ROUTE):
         detail = f"{detail} (worker {poll.op.facts.name or worker.ref.address})"
         if hand_over(tx, row, worker.n, detail=detail, is_declined=item.reason == Reason.WORKER_DECLINED):
             return row.status, False

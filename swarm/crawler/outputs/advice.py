@@ -18,6 +18,7 @@ ADVICE: Final = {
     "render_memory": "lower --scroll or --max-clicks, or --exclude the page",
     "render_timeout": "the page's scripts never finished; try it without --render, or --exclude it",
     "no_pdf": "to leave PDFs out of a crawl, pass --exclude '*.pdf'",
+    "no_route": "add a worker whose network has the IP version that the site needs",
     "opted_out": "the site does not want this page to be used for the given --purpose",
     "robots_unavailable": "a site is not crawled while its robots.txt is unreadable",
     "robots": "workers always obey robots.txt",

@@ -99,6 +99,16 @@ def test_untried_pages_come_before_retries(world: World) -> None:
     assert [lease.task for lease in world.claim(ALICE, 2)] == [live, dead]
 
 
+def test_a_task_without_a_route_goes_to_another_worker_and_fails_if_none_has_one(world: World) -> None:
+    world.poll(BOB)
+    task = world.submit_one(max_attempts=1)
+
+    assert world.fail(ALICE, world.claim(ALICE)[0], "no_route") is Status.PENDING
+    assert world.claim(ALICE) == []
+    assert world.fail(BOB, world.claim(BOB)[0], "no_route") is Status.FAILED
+    assert world.task(task).reason == "no_route"
+
+
 def test_a_refused_address_goes_to_each_other_worker_before_it_fails(world: World) -> None:
     world.poll(BOB)
     task = world.submit_one(max_attempts=1)
