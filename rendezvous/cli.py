@@ -272,17 +272,18 @@ def _create_profile(info: Any, environment: Mapping[str, str]) -> str | None:
 
     path = profile_path(environment)
     key = Path(info.operator_key_file).read_text().strip()
-    body = msgspec.json.encode({"url": info.door, "key": key})
+    url = info.local_url or info.door
+    body = msgspec.json.encode({"url": url, "key": key})
     try:
         path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
         descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
     except FileExistsError:
-        login = shlex.join(["swarm", "login", info.door, "--key-file", str(info.operator_key_file)])
+        login = shlex.join(["swarm", "login", url, "--key-file", str(info.operator_key_file)])
         with contextlib.suppress(OSError):
             saved = path.read_text(errors="replace")
             if key not in saved:
                 return f"the swarm command is logged in with another key; to use this root, run: {login}"
-            if f'"{info.door}"' not in saved:
+            if f'"{url}"' not in saved and f'"{info.door}"' not in saved:
                 return f"the swarm command is logged in to this root at another URL; to update it, run: {login}"
         return None
     except OSError:  # the root does not need a writable home directory

@@ -59,6 +59,8 @@ class SwarmFile(msgspec.Struct, frozen=True, omit_defaults=True):
     ledger: str | None = None
     #: True if this directory was restored with ``--inspect``, and so must not act for the swarm.
     is_inspection: bool = False
+    #: The URL for commands on the root's machine, if it differs from ``url``.
+    local_url: str | None = None
 
 
 class ContractFile(msgspec.Struct, frozen=True, kw_only=True):
@@ -194,13 +196,19 @@ class RootDirectory:
             )
         )
 
+    def save_urls(self, url: str, *, local_url: str) -> RootDirectory:
+        """Save the URL for join links, and the one for commands on this machine."""
+        return self._save(
+            msgspec.structs.replace(self.swarm, url=url, local_url=None if local_url == url else local_url)
+        )
+
     def mark_restored(self) -> None:
         """Record the saved URL as that of the original root, after a restore."""
-        self._save(msgspec.structs.replace(self.swarm, former=self.swarm.url, is_inspection=False))
+        self._save(msgspec.structs.replace(self.swarm, former=self.swarm.url, is_inspection=False, local_url=None))
 
     def mark_inspection(self) -> None:
         """Record that this directory is a copy for inspection."""
-        self._save(msgspec.structs.replace(self.swarm, former=None, is_inspection=True))
+        self._save(msgspec.structs.replace(self.swarm, former=None, is_inspection=True, local_url=None))
 
     def _save(self, swarm: SwarmFile) -> RootDirectory:
         if swarm != self.swarm:

@@ -24,6 +24,7 @@ import msgspec
 import structlog
 from aiohttp import web
 
+from rendezvous.address_watch import AddressWatch
 from rendezvous.api.app import build_app
 from rendezvous.api.bootstrap import RootIdentity
 from rendezvous.api.descriptors import WANTED_DESCRIPTORS
@@ -31,9 +32,9 @@ from rendezvous.api.http.client_errors import silence_client_errors
 from rendezvous.api.http.protocol import ApiRunner
 from rendezvous.api.requester.outputs import check_allowed_outputs
 from rendezvous.api.resources import ApiServer
-from rendezvous.api.sockets import claim_bind, listen, peer_address, peer_port, rpc_multiaddr
+from rendezvous.api.sockets import claim_bind, list_peer_addresses, listen, peer_port, rpc_multiaddr
 from rendezvous.api.worker.ipfs_rpc import add_ipfs_routes
-from rendezvous.directory import RootDirectory, open_directory
+from rendezvous.directory import RootDirectory, find_directory, open_directory
 from rendezvous.fleet.registry import RESERVED_S, Fleet
 from rendezvous.lazy_dashboard import add_lazy_dashboard
 from rendezvous.ledger.db.engine import is_shared
@@ -67,7 +68,7 @@ from rendezvous.wiring import (
     save_workers,
     save_workers_periodically,
 )
-from swarm.errors import ConfigurationError
+from swarm.errors import ConfigurationError, SwarmError
 from swarm.net.bind import is_loopback_only
 from swarm.process.descriptors import raise_descriptor_limit
 from swarm.process.extras import explain_missing_libp2p
@@ -97,6 +98,8 @@ class Ready(msgspec.Struct, frozen=True):
     peer_id: str | None
     operator_key_file: str
     join_link: str
+    #: The URL for commands on the root's machine.
+    local_url: str | None = None
 
 
 @attrs.frozen(kw_only=True)
@@ -159,13 +162,16 @@ async def serve(
                 await stack.enter_async_context(
                     serve_metrics(root.server, settings.metrics_bind.host, settings.metrics_bind.port)
                 )
-            site = await listen(settings, runner, reserved_socket, directory=root.directory)
+            await listen(settings, runner, reserved_socket, directory=root.directory)
+            addresses = AddressWatch(settings, runner, partial(_announce_urls, root))
+            await addresses.check()
             ready(await _ready_info(root))
             log.info("root_started", door=settings.url, admission=root.charter.admission, p2p=settings.p2p)
-            async with _run_in_background(*([watch(root.server.fleet)] if watch else [])):
+            async with _run_in_background(addresses.run(), *([watch(root.server.fleet)] if watch else [])):
                 await stop.wait()
             log.info("root_stopping")
-            await site.stop()
+            for site in runner.sites:
+                await site.stop()
             root.server.stream.wake()
             await root.server.sessions.close_all()
             if root.peer is not None:
@@ -199,6 +205,7 @@ async def open_root(settings: RootSettings, *, stop: asyncio.Event) -> AsyncIter
         settings = _restrict_inspection(settings, directory)
         location = directory.ledger_location(settings.ledger)
         directory = directory.save(url=settings.url, name=settings.name, p2p_port=_peer_port(settings, directory))
+        directory = directory.save_urls(settings.url, local_url=settings.local_url)
         charter = charter_of(settings, directory, shared=is_shared(location))
         signer = None
         if settings.rpc is not None:
@@ -207,7 +214,7 @@ async def open_root(settings: RootSettings, *, stop: asyncio.Event) -> AsyncIter
             settings = _with_contract(settings, directory)
             signer = open_signer(settings.chain_key or directory.wallet, settings.passphrase_file)
         peer = _create_peer(settings, directory, charter) if settings.p2p else None
-        peer_settings = describe_peer(charter, peer, ipfs=rpc_multiaddr(settings))
+        peer_settings = describe_peer(charter, peer, ipfs=rpc_multiaddr(settings), public_url=settings.fixed_public_url)
         if peer is not None:
             peer.start()
             stack.push_async_callback(peer.stop)
@@ -334,6 +341,16 @@ async def open_root(settings: RootSettings, *, stop: asyncio.Event) -> AsyncIter
         )
 
 
+def _announce_urls(root: RootResources, urls: tuple[str, ...]) -> None:
+    """Publish the root's new URLs. The DHT record follows the signed settings, and mDNS follows the peer."""
+    root.server.publisher.set_own_urls(urls)
+    root.server.ledger.cluster.set_url(urls[0])
+    try:
+        find_directory(root.directory.path).save_urls(urls[0], local_url=root.settings.local_url)
+    except (OSError, SwarmError) as exc:
+        log.warning("root_url_not_saved", reason=str(exc), todo=f"pass --url {urls[0]} to swarm-root invite")
+
+
 def _restrict_inspection(settings: RootSettings, directory: RootDirectory) -> RootSettings:
     """Keep a copy that was restored with ``--inspect`` away from the swarm's peers, wallet and queues."""
     if not directory.swarm.is_inspection:
@@ -436,7 +453,7 @@ def _peer_port(settings: RootSettings, directory: RootDirectory) -> int | None:
 def _create_peer(settings: RootSettings, directory: RootDirectory, charter: RootIdentity) -> PeerThread:
     from rendezvous.peer.thread import PeerConfig, PeerThread
 
-    listen = settings.p2p_listen or (peer_address(settings.bind, directory.swarm.p2p_port or 0),)
+    listen = settings.p2p_listen or list_peer_addresses(settings, directory.swarm.p2p_port or 0)
     config = PeerConfig(
         seed=charter.peer_seed or charter.seed,
         topic=charter.topic,
@@ -462,7 +479,7 @@ def _mdns_advertisement(settings: RootSettings, charter: RootIdentity) -> Advert
         name=charter.name,
         key_id=charter.key_id,
         port=settings.bind.port,
-        url=None if lacks_public_url else settings.url,
+        url=None if lacks_public_url or (settings.follows_address and not settings.uses_tls) else settings.url,
         by_invite=charter.admission != "open",
     )
 
@@ -481,6 +498,7 @@ async def _ready_info(root: RootResources) -> Ready:
         peer_id=root.charter.peer_id if root.peer is not None else None,
         operator_key_file=str(root.directory.operator_key_file),
         join_link=await join_link(root.settings, root.charter, root.server.ledger),
+        local_url=root.settings.local_url,
     )
 
 

@@ -19,7 +19,7 @@ from rendezvous.policy.order import TIER_SHARES
 from rendezvous.policy.outputs import AllowedOutput, parse_allowed_output
 from rendezvous.policy.recovery import RecoveryWaits
 from swarm.errors import ConfigurationError
-from swarm.net.bind import Bind, find_lan_address, parse_bind
+from swarm.net.bind import ALL_IPV4, ALL_IPV6, Bind, find_lan_address, parse_bind
 from swarm.process.settings import (
     amount_wei,
     bytes_size,
@@ -137,7 +137,7 @@ class RootSettings:
         in_data_home=True,
     )
     bind: Bind = setting(
-        "host and port of the API and dashboard; port 0 picks a free port",
+        "host and port of the API and dashboard; [::]:PORT accepts IPv4 and IPv6, and port 0 picks a free port",
         default=Bind(host="127.0.0.1", port=8765),
         parse=parse_bind,
     )
@@ -396,6 +396,12 @@ class RootSettings:
     lazy_dashboard: bool = setting("load the dashboard on its first request", default=False, parse=switch, hidden=True)
     #: Not an option: only the program that starts the root can set it.
     recovery_waits: RecoveryWaits = attrs.field(factory=RecoveryWaits)
+    #: Set by ``with_sharing``: the root listens on all interfaces because of ``--share``.
+    is_shared: bool = False
+    #: Set by ``with_sharing``: ``public_url`` is this machine's address at start-up, which may change.
+    follows_address: bool = False
+    #: Set by ``claim_bind``: the hosts of the other IP version on which the API listens too.
+    extra_hosts: tuple[str, ...] = ()
 
     @property
     def tier_shares(self) -> Mapping[str, float]:
@@ -418,7 +424,7 @@ class RootSettings:
         binds = [self.bind]
         if self.bind.is_loopback or self.bind.is_wildcard:  # for HTTPS, and for workers that do not resolve the name
             binds.append(attrs.evolve(self.bind, host="localhost"))
-        if self.bind.host in {"::", "localhost"}:
+        if self.bind.host in {ALL_IPV6, "localhost"} or {ALL_IPV6, "::1"} & set(self.extra_hosts):
             binds += [attrs.evolve(self.bind, host=host) for host in ("127.0.0.1", "::1")]
         urls = (self.url, *(bind.url(tls=self.uses_tls) for bind in binds))
         return frozenset(url for url in urls if is_this_machine(urlsplit(url).hostname or ""))
@@ -427,6 +433,32 @@ class RootSettings:
     def url(self) -> str:
         """The root's URL, as used in join links."""
         return self.public_url or self.bind.url(tls=self.uses_tls)
+
+    @property
+    def local_url(self) -> str:
+        """The URL for commands on the root's machine, which depends on neither a router nor a changing address."""
+        if self.tls_cert is not None:  # the certificate is valid only for the public name
+            return self.url
+        return self.bind.url(tls=self.uses_tls)
+
+    @property
+    def fixed_public_url(self) -> str | None:
+        """The public URL, unless ``--share`` derived it from this machine's address."""
+        return None if self.follows_address else self.public_url
+
+    def url_at(self, host: str) -> str:
+        """Return the root's URL at one of this machine's addresses."""
+        return attrs.evolve(self.bind, host=host).url(tls=self.uses_tls)
+
+    @property
+    def listens_on_global_ipv6(self) -> bool:
+        """True if the root listens on all IPv6 addresses. No NAT shields these, so ``--share`` requires TLS for it."""
+        return self.bind.host == ALL_IPV6 or (self.is_shared and self.uses_tls)
+
+    @property
+    def shares_unique_local_ipv6(self) -> bool:
+        """True if the root listens on each IPv6 address that cannot be reached from the internet, and on no other."""
+        return self.is_shared and not self.listens_on_global_ipv6
 
     @property
     def lacks_public_url(self) -> bool:
@@ -439,13 +471,14 @@ class RootSettings:
         Raises:
             ConfigurationError: The URL cannot be determined.
         """
-        bind = attrs.evolve(self.bind, host="0.0.0.0") if self.bind.is_loopback else self.bind  # noqa: S104 -- requested
+        bind = attrs.evolve(self.bind, host=ALL_IPV4) if self.bind.is_loopback else self.bind
+        shared = attrs.evolve(self, bind=bind, is_shared=bind.is_wildcard)
         if self.public_url is not None or not bind.is_wildcard:
-            return attrs.evolve(self, bind=bind)
+            return shared
         if bind.port == 0:
             raise ConfigurationError("--share needs a fixed port", hint="omit --bind, or give it a port other than 0")
-        url = attrs.evolve(bind, host=find_lan_address()).url(tls=self.uses_tls)
-        return attrs.evolve(self, bind=bind, public_url=url)
+        address = find_lan_address(global_ipv6=shared.listens_on_global_ipv6)
+        return attrs.evolve(shared, public_url=shared.url_at(address), follows_address=True)
 
     def with_contract(self, deployed: ContractFile | None) -> RootSettings:
         """Return settings that use the deployed contract, unless ``contract`` is already set."""

@@ -35,6 +35,7 @@ from rendezvous.api.metrics import Metrics
 from rendezvous.api.operator.workers import sync_remote_workers, sync_trusted_workers
 from rendezvous.api.readiness import Readiness
 from rendezvous.api.resources import ApiServer, get_no_price
+from rendezvous.api.sockets import add_public_address
 from rendezvous.api.stalls import update_stall_alerts
 from rendezvous.crawler.preview import Previews
 from rendezvous.crawler.quality.baselines import Baselines
@@ -86,7 +87,7 @@ START_INVITE_S: Final = 86_400.0
 
 
 def describe_peer(
-    charter: RootIdentity, peer: PeerThread | None, *, ipfs: str | None
+    charter: RootIdentity, peer: PeerThread | None, *, ipfs: str | None, public_url: str | None = None
 ) -> Callable[[], PeerSettings | None]:
     """Return a function that gives the peer's current settings, or None while no peer is running.
 
@@ -94,13 +95,15 @@ def describe_peer(
         charter: The root's identity.
         peer: The peer, if enabled.
         ipfs: The multiaddr for uploading results. If None, workers use the root's URL.
+        public_url: The value of ``--public-url``, whose host may lead to the peer through a forwarded port.
     """
 
     def settings() -> PeerSettings | None:
         if peer is None or not peer.addrs:
             return None
+        addrs = add_public_address(peer.addrs, public_url)
         # Uploads always go through the root's authenticated RPC, so Kubo's own port is never exposed.
-        return PeerSettings(id=charter.peer_id, addrs=peer.addrs, ipfs=ipfs, topic=charter.topic, closed=peer.is_closed)
+        return PeerSettings(id=charter.peer_id, addrs=addrs, ipfs=ipfs, topic=charter.topic, closed=peer.is_closed)
 
     return settings
 

@@ -62,7 +62,7 @@ _LIMITS: Final = {
 
 @attrs.frozen(kw_only=True)
 class RootIdentity:
-    """The swarm's identity and configuration, fixed while the root runs.
+    """The swarm's identity and configuration. Only ``root_urls`` changes while the root runs.
 
     Args:
         seed: the swarm's secret 32-byte Ed25519 key.
@@ -162,6 +162,10 @@ class SettingsPublisher:
     def root_urls(self) -> tuple[str, ...]:
         """Return the URLs of all roots, this one first."""
         return tuple(dict.fromkeys((*self.charter.root_urls, *(root.url for root in self._cluster_roots()))))
+
+    def set_own_urls(self, urls: tuple[str, ...]) -> None:
+        """Publish new URLs for this root. The first is used in join links."""
+        self.charter = attrs.evolve(self.charter, root_urls=urls)
 
     def digest_root_urls(self) -> str | None:
         """Return a value that changes with the root URLs, or None if there is no other root."""

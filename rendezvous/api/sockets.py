@@ -1,10 +1,14 @@
-"""Listening sockets and addresses of the API server and the peer."""
+"""Listening sockets and addresses of the API server and the peer.
+
+IPv4 and IPv6 have separate sockets, so an IPv4 client never appears with an IPv4-mapped IPv6 address.
+"""
 
 from __future__ import annotations
 
 import contextlib
 import ipaddress
 import socket
+import ssl
 from typing import Final
 from urllib.parse import urlsplit
 
@@ -16,12 +20,15 @@ from rendezvous.api.tls import create_tls_context
 from rendezvous.directory import RootDirectory
 from rendezvous.settings import RootSettings
 from swarm.errors import ConfigurationError
-from swarm.net.bind import Bind
+from swarm.net.bind import ALL_IPV4, ALL_IPV6, Bind, is_loopback_only
+from swarm.net.interfaces import is_assigned, list_unique_local_addresses
+from swarm.urls.canonical import is_this_machine
 
 log = structlog.get_logger()
 
 #: Connections that wait to be accepted. A whole fleet reconnects at once after a restart.
 BACKLOG: Final = 1_024
+_IPV6_LOOPBACK: Final = ipaddress.IPv6Address("::1")
 
 
 def claim_bind(settings: RootSettings) -> tuple[RootSettings, socket.socket | None]:
@@ -30,8 +37,8 @@ def claim_bind(settings: RootSettings) -> tuple[RootSettings, socket.socket | No
     For port 0, a free port is reserved here so that every advertised URL has the real port.
 
     Returns:
-        The settings with the real port, and the socket that reserves it, which the caller must close. For a fixed port,
-        the socket is None.
+        The settings with the real port and the extra hosts, and the socket that reserves the port, which the caller
+        must close. For a fixed port, the socket is None.
 
     Raises:
         ConfigurationError: The address cannot be bound.
@@ -40,17 +47,55 @@ def claim_bind(settings: RootSettings) -> tuple[RootSettings, socket.socket | No
     if not bind.is_loopback and not settings.uses_tls:
         log.warning("door_without_tls", bind=str(bind), todo="set --tls-cert and --tls-key, or use a TLS proxy")
     with contextlib.ExitStack() as stack:
+        probe = stack.enter_context(_bind_socket(bind))
+        settings = attrs.evolve(settings, bind=attrs.evolve(bind, port=probe.getsockname()[1]))
+        settings = attrs.evolve(settings, extra_hosts=_claim_extra_hosts(settings))
+        if bind.port != 0:
+            return settings, None
+        stack.pop_all()
+        return settings, probe
+
+
+def _claim_extra_hosts(settings: RootSettings) -> tuple[str, ...]:
+    """Return the hosts that complete ``settings.bind`` with the other IP version, if this machine has it."""
+    bind = settings.bind
+    if bind.host == ALL_IPV6:
+        host = ALL_IPV4
+    elif settings.listens_on_global_ipv6:
+        host = ALL_IPV6
+    elif (bind.host == "127.0.0.1" or settings.is_shared) and not _trusts_only_ipv4_loopback(settings):
+        host = str(_IPV6_LOOPBACK)
+    else:
+        return ()
+    extra = attrs.evolve(bind, host=host)
+    try:
+        _bind_socket(extra).close()
+    except ConfigurationError:
+        if extra.is_wildcard and is_assigned(_IPV6_LOOPBACK):  # another server would receive some of the clients
+            raise
+        return ()
+    return (host,)
+
+
+def _trusts_only_ipv4_loopback(settings: RootSettings) -> bool:
+    """Return whether a proxy that connects to ``localhost`` would lose its trust if it could use IPv6."""
+    networks = settings.trusted_proxy
+    return bool(networks) and not any(_IPV6_LOOPBACK in network for network in networks)
+
+
+def _bind_socket(bind: Bind) -> socket.socket:
+    with contextlib.ExitStack() as stack:
         try:
             family, _, _, _, address = socket.getaddrinfo(bind.host, bind.port, type=socket.SOCK_STREAM)[0]
             probe = stack.enter_context(socket.socket(family, socket.SOCK_STREAM))
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            if family == socket.AF_INET6:
+                probe.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
             probe.bind(address)
         except OSError as exc:
             raise _cannot_listen(bind, exc) from exc
-        if bind.port != 0:
-            return settings, None
         stack.pop_all()
-        return attrs.evolve(settings, bind=attrs.evolve(bind, port=probe.getsockname()[1])), probe
+        return probe
 
 
 async def listen(
@@ -62,6 +107,9 @@ async def listen(
 ) -> web.BaseSite:
     """Start listening, on the socket from ``claim_bind`` if there is one.
 
+    Returns:
+        The site of ``settings.bind``. Those of the extra hosts are in ``runner.sites``.
+
     Raises:
         ConfigurationError: The address cannot be bound, or the certificate cannot be loaded.
     """
@@ -71,12 +119,18 @@ async def listen(
     if reserved_socket is not None:
         site = web.SockSite(runner, reserved_socket, ssl_context=tls, backlog=BACKLOG)
     else:
-        site = web.TCPSite(runner, bind.host, bind.port, ssl_context=tls, reuse_address=True, backlog=BACKLOG)
-    try:
-        await site.start()
-    except OSError as exc:
-        raise _cannot_listen(bind, exc) from exc
+        site = create_site(runner, bind.host, bind.port, tls)
+    sites = {bind.host: site} | {host: create_site(runner, host, bind.port, tls) for host in settings.extra_hosts}
+    for host, new_site in sites.items():
+        try:
+            await new_site.start()
+        except OSError as exc:
+            raise _cannot_listen(attrs.evolve(bind, host=host), exc) from exc
     return site
+
+
+def create_site(runner: web.AppRunner, host: str, port: int, tls: ssl.SSLContext | None = None) -> web.TCPSite:
+    return web.TCPSite(runner, host, port, ssl_context=tls, reuse_address=True, backlog=BACKLOG)
 
 
 def _cannot_listen(bind: Bind, exc: OSError) -> ConfigurationError:
@@ -87,16 +141,21 @@ def _cannot_listen(bind: Bind, exc: OSError) -> ConfigurationError:
 
 
 def rpc_multiaddr(settings: RootSettings) -> str | None:
-    """Return the multiaddr of the root's IPFS RPC, or None if its URL is unknown or has a path prefix."""
+    """Return the multiaddr of the root's IPFS RPC, or None if its URL is unknown, may change or has a path prefix."""
     parts = urlsplit(settings.url)
-    if parts.path or (settings.public_url is None and settings.bind.is_wildcard):
+    if parts.path or settings.follows_address or (settings.public_url is None and settings.bind.is_wildcard):
         return None
-    host = parts.hostname or ""
+    port = parts.port or (443 if parts.scheme == "https" else 80)
+    return f"{format_multiaddr(parts.hostname or '', port)}/{parts.scheme}"
+
+
+def format_multiaddr(host: str, port: int) -> str:
+    """Return the TCP multiaddr of an IP address or host name."""
     try:
         protocol = f"ip{ipaddress.ip_address(host).version}"
     except ValueError:
         protocol = "dns"
-    return f"/{protocol}/{host}/tcp/{parts.port or (443 if parts.scheme == 'https' else 80)}/{parts.scheme}"
+    return f"/{protocol}/{host}/tcp/{port}"
 
 
 def _host(bind: Bind) -> str:
@@ -105,8 +164,25 @@ def _host(bind: Bind) -> str:
 
 def peer_address(bind: Bind, port: int) -> str:
     """Return the peer's multiaddr. It uses the API's interface, so it is exposed only if the API is."""
-    host = _host(bind)
-    return f"/{'ip6' if ':' in host else 'ip4'}/{host}/tcp/{port}"
+    return format_multiaddr(_host(bind), port)
+
+
+def list_peer_addresses(settings: RootSettings, port: int) -> tuple[str, ...]:
+    """Return the peer's listen addresses, in each IP version in which other machines can reach the API."""
+    if settings.listens_on_global_ipv6:
+        return format_multiaddr(ALL_IPV4, port), format_multiaddr(ALL_IPV6, port)
+    unique_local = list_unique_local_addresses() if settings.shares_unique_local_ipv6 else []
+    return peer_address(settings.bind, port), *(format_multiaddr(str(address), port) for address in unique_local)
+
+
+def add_public_address(addrs: tuple[str, ...], public_url: str | None) -> tuple[str, ...]:
+    """Put the host of the public URL, with the peer's port, before the multiaddrs of a peer that is not on loopback."""
+    host = urlsplit(public_url or "").hostname
+    external = next((addr for addr in addrs if not is_loopback_only([addr])), None)
+    if host is None or is_this_machine(host) or external is None:
+        return addrs
+    port, separator, peer_id = external.partition("/tcp/")[2].partition("/")
+    return tuple(dict.fromkeys((format_multiaddr(host, int(port)) + separator + peer_id, *addrs)))
 
 
 def peer_port(bind: Bind, previous: int | None) -> int:

@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
+import attrs
 import click
 
 from rendezvous.settings import RootSettings
@@ -43,11 +44,17 @@ def options(*only: str) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
         @functools.wraps(function)
         def run(*args: Any, **kwargs: Any) -> Any:
             values = {setting.field: kwargs.pop(setting.field) for setting in selected}
+            if len(values.get("bind", ())) > 1:
+                raise ConfigurationError(
+                    "--bind can be given only once", hint="to accept both IPv4 and IPv6, pass --bind '[::]:PORT'"
+                )
             return function(*args, settings=load(RootSettings, values, os.environ, prefix=ENV_PREFIX), **kwargs)
 
         command: Callable[..., Any] = run
         for setting in reversed(selected):
-            command = setting_option(setting)(command)
+            # Collect every --bind, because click would otherwise keep only the last.
+            option = attrs.evolve(setting, many=True) if setting.field == "bind" else setting
+            command = setting_option(option)(command)
         return command
 
     return decorate

@@ -28,6 +28,7 @@ REFRESH_INTERVAL_S: Final = 0.5
 RECONNECT_S: Final = 5.0
 
 SENTENCES: Final[Sentences] = {
+    "address_unusable": "The root cannot listen on {address}: {reason}",
     "alert_began": "{message}",
     "alert_ended": "The alert {code} has ended.",
     "chain_alert": "{message}",
@@ -48,6 +49,7 @@ SENTENCES: Final[Sentences] = {
     "pay_desk_failed": "Payments failed unexpectedly.",
     "pay_desk_waits": "Payments are delayed: {reason}",
     "robots_unavailable": "The robots.txt of {origin} is unavailable: {why}",
+    "root_address_changed": "The root is now at {url}. For a new join link, run: swarm-root invite",
     "store_uploaded": "Uploaded the stored results to {store}",
     "store_uploading": "Uploading the stored results to {store}",
     "vouchers_wait": "Vouchers for {payee} are delayed: {reason}",

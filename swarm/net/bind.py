@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
-import socket
 from collections.abc import Iterable
-from contextlib import suppress
-from ipaddress import ip_address
+from typing import Final
 
 import attrs
 
 from swarm.errors import ConfigurationError
+from swarm.net.interfaces import OwnAddresses, list_addresses
 from swarm.urls.canonical import is_this_machine
 
 __all__ = ["Bind", "is_loopback_only", "parse_bind"]
+
+ALL_IPV4: Final = "0.0.0.0"  # noqa: S104 -- bound only on request
+ALL_IPV6: Final = "::"
 
 
 @attrs.frozen(kw_only=True)
@@ -23,7 +25,7 @@ class Bind:
     port: int
 
     def __str__(self) -> str:
-        return f"{self.host}:{self.port}"
+        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 
     @property
     def is_loopback(self) -> bool:
@@ -32,13 +34,12 @@ class Bind:
     @property
     def is_wildcard(self) -> bool:
         """True if the server listens on all interfaces."""
-        return self.host in {"0.0.0.0", "::"}  # noqa: S104 -- compared, not bound
+        return self.host in {ALL_IPV4, ALL_IPV6}
 
     def url(self, *, tls: bool) -> str:
         """Return the server's URL as seen from this machine."""
-        host = "127.0.0.1" if self.is_wildcard else self.host
-        url_host = f"[{host}]" if ":" in host else host
-        return f"{'https' if tls else 'http'}://{url_host}:{self.port}"
+        address = attrs.evolve(self, host="127.0.0.1") if self.is_wildcard else self
+        return f"{'https' if tls else 'http'}://{address}"
 
 
 def is_loopback_only(addresses: Iterable[str]) -> bool:
@@ -56,17 +57,19 @@ def parse_bind(given: str) -> Bind:
     return Bind(host=host, port=int(port))
 
 
-def find_lan_address() -> str:
-    """Return this machine's IP address, preferring the default route's interface. No packet is sent."""
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe, suppress(OSError):
-        probe.connect(("192.0.2.1", 9))  # reserved for documentation
-        return str(probe.getsockname()[0])
-    import ifaddr
+def find_lan_address(*, global_ipv6: bool = False) -> str:
+    """Return this machine's IP address, preferring the default route's interface. No packet is sent.
 
-    addresses = (ip_address(ip.ip) for adapter in ifaddr.get_adapters() for ip in adapter.ips if isinstance(ip.ip, str))
-    for address in addresses:
-        if not (address.is_loopback or address.is_link_local):
-            return str(address)
+    Raises:
+        ConfigurationError: The machine has no suitable address.
+    """
+    if addresses := OwnAddresses(global_ipv6=global_ipv6).find():
+        return str(addresses[0])
+    if list_addresses(6):
+        raise ConfigurationError(
+            "--share: this machine has only a global IPv6 address, which would expose unencrypted traffic",
+            hint="start the root with: swarm-root run --share --tls on",
+        )
     raise ConfigurationError(
         "--share: this machine has no network address", hint="connect to a network, or omit --share"
     )

@@ -16,10 +16,12 @@ from typing import Final
 from urllib.parse import urlsplit
 
 import attrs
-from zeroconf import ServiceBrowser, ServiceInfo, ServiceStateChange, Zeroconf
+from zeroconf import IPVersion, ServiceBrowser, ServiceInfo, ServiceStateChange, Zeroconf
 
 from swarm.errors import MalformedInput
 from swarm.formatting.terminal import escape_line
+from swarm.net.bind import Bind
+from swarm.net.interfaces import OwnAddresses, lacks_family, list_addresses
 from swarm.peer.config import Advertised
 from swarm.protocol.signing import JoinLink, parse_join_link
 from swarm.urls.canonical import is_this_machine
@@ -45,7 +47,12 @@ class DiscoveredSwarm:
 
 
 def service_of(advertisement: Advertised, peer_id: str, ips: Sequence[str]) -> ServiceInfo:
-    """Build a root's DNS-SD service. It is named after the peer ID, so names never conflict."""
+    """Build a root's DNS-SD service. It is named after the peer ID, so names never conflict.
+
+    A worker joins at one of the record's addresses, so those of container bridges and the like are left out.
+    """
+    preferred = [str(address) for address in OwnAddresses(global_ipv6=False).find()]
+    ips = [ip for ip in preferred if ip in ips] or ips
     name = advertisement.name.encode()[:MAX_NAME_BYTES]
     properties = {
         "name": name,
@@ -59,7 +66,7 @@ def service_of(advertisement: Advertised, peer_id: str, ips: Sequence[str]) -> S
         parsed_addresses=list(ips),
         port=advertisement.port,
         properties={key: value for key, value in properties.items() if value},
-        server=f"{peer_id}.local.",
+        server=f"api-{peer_id}.local.",  # addresses belong to the server name, which the peer's record must not share
     )
 
 
@@ -72,8 +79,8 @@ def parse_service(service: ServiceInfo) -> DiscoveredSwarm | None:
     addresses = [ipaddress.ip_address(address) for address in service.parsed_addresses()]
     if not addresses or not properties.get("key"):
         return None
-    host = f"[{addresses[0]}]" if addresses[0].version == 6 else str(addresses[0])
-    url = properties.get("url") or f"http://{host}:{service.port}"
+    address = min(addresses, key=lambda ip: (lacks_family(ip), ip.version))
+    url = properties.get("url") or Bind(host=str(address), port=service.port or 0).url(tls=False)
     try:
         link = parse_join_link(f"{url}/join#.{properties['key']}")
     except MalformedInput:
@@ -100,7 +107,8 @@ def discover_swarms(*, wait_s: float) -> list[DiscoveredSwarm]:
 
     swarms: dict[JoinLink, DiscoveredSwarm] = {}
     deadline = time.monotonic() + wait_s
-    with contextlib.closing(Zeroconf()) as zeroconf:
+    version = IPVersion.All if list_addresses(6) else IPVersion.V4Only
+    with contextlib.closing(Zeroconf(ip_version=version)) as zeroconf:
         ServiceBrowser(zeroconf, SERVICE, handlers=[on_change])
         while (remaining_s := deadline - time.monotonic()) > 0 and len(swarms) < MAX_DISCOVERED:
             try:

@@ -119,7 +119,10 @@ async def test_root_prints_login_hint_after_its_url_changes(tmp_path: Path) -> N
     async with root(tmp_path, *options) as running:
         assert await running.stop() == 0
     async with root(tmp_path, *options, "--public-url", "https://root.example/swarm") as running:
-        assert "to update it, run: swarm login https://root.example/swarm --key-file" in running.log.read_text()
+        assert "to update it" not in running.log.read_text()  # the login uses loopback
+    bind = f"127.0.0.1:{free_port()}"
+    async with root(tmp_path, "--bind", bind, "--p2p", "off", "--public-url", "https://root.example") as running:
+        assert f"to update it, run: swarm login http://{bind} --key-file" in running.log.read_text()
 
 
 async def test_second_signal_forces_exit_when_database_hangs(

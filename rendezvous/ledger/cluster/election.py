@@ -18,6 +18,7 @@ import time
 from collections.abc import Callable
 from typing import Any, Final
 
+import attrs
 import sqlalchemy as sa
 import structlog
 from sqlalchemy.engine import Engine
@@ -91,6 +92,11 @@ class Cluster:
             self._roots = live_roots(connection)
         self._card = card
         self._wake_sender.send(b"\0")
+
+    def set_url(self, url: str) -> None:
+        """Register a new URL for this root with the next heartbeat."""
+        if self._card is not None:
+            self._card = attrs.evolve(self._card, url=url)
 
     def start(self) -> None:
         """Start the listener thread and wait for the first election."""

@@ -61,3 +61,7 @@ class SingleRoot:
 
     def join(self, card: RootInfo) -> None:
         self._card = card
+
+    def set_url(self, url: str) -> None:
+        if self._card is not None:
+            self._card = attrs.evolve(self._card, url=url)
