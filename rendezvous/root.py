@@ -173,7 +173,7 @@ async def serve(
             for site in runner.sites:
                 await site.stop()
             root.server.stream.wake()
-            await root.server.sessions.close_all()
+            await asyncio.gather(root.server.sessions.close_all(), root.server.tunnels.close_all())
             if root.peer is not None:
                 await root.peer.stop()
         finally:
@@ -261,6 +261,9 @@ async def open_root(settings: RootSettings, *, stop: asyncio.Event) -> AsyncIter
             reconciler=reconciler,
             signer=signer,
         )
+        if peer is not None:
+            server = attrs.evolve(server, accept_tunnel=peer.accept_tunnel)
+            peer.is_member = server.fleet.has_live_peer
         stack.push_async_callback(server.checks.aclose)
         stack.push_async_callback(server.baselines.aclose)
         stack.push_async_callback(save_workers, server)
@@ -294,6 +297,7 @@ async def open_root(settings: RootSettings, *, stop: asyncio.Event) -> AsyncIter
         services = [
             save_workers_periodically(server),
             server.sessions.recheck(server.keys, is_making_progress=server.fleet.load_meter.is_making_progress),
+            server.tunnels.recheck(server.keys),
             server.waker.run(),
             follow_cluster(server, peer),
             sample_progress(ledger),

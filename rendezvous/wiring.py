@@ -103,7 +103,9 @@ def describe_peer(
             return None
         addrs = add_public_address(peer.addrs, public_url)
         # Uploads always go through the root's authenticated RPC, so Kubo's own port is never exposed.
-        return PeerSettings(id=charter.peer_id, addrs=addrs, ipfs=ipfs, topic=charter.topic, closed=peer.is_closed)
+        return PeerSettings(
+            id=charter.peer_id, addrs=addrs, ipfs=ipfs, topic=charter.topic, closed=peer.is_closed, relay=True
+        )
 
     return settings
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 import time
 from collections.abc import Awaitable, Callable
 from typing import Final, Protocol
@@ -117,6 +118,8 @@ class ApiServer:
         evidence: caches what the results of finished jobs say about their completeness.
         baselines: extracts the rows of an older release again for ``--since``.
         money: reports costs and earnings.
+        accept_tunnel: passes a socket and the client's IP address to the peer, or is None if there is no peer.
+        tunnels: the WebSockets that carry libp2p connections.
     """
 
     ledger: Ledger
@@ -163,6 +166,8 @@ class ApiServer:
     baselines: Baselines = attrs.Factory(lambda self: Baselines(self.ledger, self.store), takes_self=True)
     money: MoneyReports = attrs.Factory(lambda self: MoneyReports(self.ledger, self.publisher), takes_self=True)
     throughput: ThroughputMeter = attrs.Factory(lambda self: ThroughputMeter(self.wall()), takes_self=True)
+    accept_tunnel: Callable[[socket.socket, str], None] | None = None
+    tunnels: Sessions = attrs.field(factory=Sessions)
 
     def step_down(self, successor: str, *, term: int) -> None:
         """Shut down because a root with a higher term has taken over at the URL ``successor``."""

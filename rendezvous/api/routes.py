@@ -33,7 +33,18 @@ from rendezvous.api.requester import (
 from rendezvous.api.resources import ApiServer
 from rendezvous.api.spec.docs_page import docs_page
 from rendezvous.api.spec.openapi import openapi
-from rendezvous.api.worker import cookies, diagnostics, earnings, enrol, leases, poll, robots, signing_keys, statements
+from rendezvous.api.worker import (
+    cookies,
+    diagnostics,
+    earnings,
+    enrol,
+    leases,
+    poll,
+    robots,
+    signing_keys,
+    statements,
+    tunnel,
+)
 from swarm.content.bundle import MAX_BUNDLE_BYTES
 from swarm.content.car import CAR_TYPE
 from swarm.model import Role, Status
@@ -200,6 +211,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     ),
     # Workers
     Route("GET", "/v1/session", poll.session, roles=_WORKER, status=101),
+    Route("GET", "/v1/peer", tunnel.peer_tunnel, roles=_WORKER, status=101),
     Route("POST", "/v1/turns", poll.turns, roles=_WORKER, max_body_bytes=MAX_POLL_BYTES),
     Route("POST", "/v1/blocks", uploads.upload_bundle, roles=_WORKER, raw=True, max_body_bytes=MAX_BUNDLE_BYTES),
     Route("POST", "/v1/statements", statements.submit_statement, roles=_WORKER, max_body_bytes=MAX_POLL_BYTES),

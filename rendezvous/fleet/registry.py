@@ -275,6 +275,10 @@ class Fleet:
         """Iterate over the workers that polled within ``LIVE_S``."""
         return (worker for worker in self._workers.values() if self.is_live(worker))
 
+    def has_live_peer(self, peer_id: str) -> bool:
+        """Return True if a live worker enrolled with this peer ID."""
+        return any(worker.peer_id == peer_id for worker in self.live())
+
     def live_count(self) -> int:
         self._refresh_counts()
         return self._live

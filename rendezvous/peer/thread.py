@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import socket
 import threading
 from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
@@ -32,7 +33,7 @@ log = structlog.get_logger()
 #: Capacity of the outgoing message queue, which is ample at 20 messages per second.
 OUTBOX_SIZE: Final = 256
 #: Interval for checking the peer's addresses.
-WATCH_INTERVAL_S: Final = 5.0
+WATCH_INTERVAL_S: Final = 2.0
 #: Importing libp2p takes 0.7 s, or several seconds on a busy machine.
 START_TIMEOUT_S: Final = 60.0
 STOP_TIMEOUT_S: Final = 5.0
@@ -51,12 +52,14 @@ class PeerThread:
         addrs: The peer's current multiaddrs, or empty if it is not running.
         is_closed: Whether only peers with the pre-shared key can connect.
         successor: The URLs and term of the root that has replaced this one, if any.
+        is_member: Checks, in the asyncio thread, whether a peer ID may use the relay.
     """
 
     def __init__(self, config: PeerConfig, *, psk: Path | None) -> None:
         self.addrs: tuple[str, ...] = ()
         self.successor: tuple[tuple[str, ...], int] | None = None
-        self._config = config
+        self.is_member: Callable[[str], bool] = lambda _: False
+        self._config = attrs.evolve(config, relay_for=self._ask_is_member)
         self._psk = psk
         self.is_closed = psk is not None
         self._loop = asyncio.get_running_loop()
@@ -106,6 +109,18 @@ class PeerThread:
                 self._peer.publish_root_record(RootRecord(urls, seed, term))
 
         self._in_trio(advertise)
+
+    def accept_tunnel(self, sock: socket.socket, client_ip: str) -> None:
+        """Serve an inbound libp2p connection on a socket. The socket is closed if the peer is not running."""
+
+        def start() -> None:
+            if self._nursery is None or self._peer is None:
+                sock.close()
+            else:
+                self._nursery.start_soon(self._peer.serve_tunnel, sock, client_ip)
+
+        if not self._in_trio(start):
+            sock.close()
 
     async def find_blocks(self, cids: Collection[Cid]) -> Mapping[Cid, bytes]:
         """Fetch blocks from connected peers and DHT providers, and return those that were found."""
@@ -159,14 +174,30 @@ class PeerThread:
             with contextlib.suppress(trio.WouldBlock, trio.BrokenResourceError, trio.ClosedResourceError):
                 self._outbox.send_nowait(message)
 
-    def _in_trio(self, call: Callable[[], None]) -> None:
-        token = self._token
-        if token is None:
-            return
+    async def _ask_is_member(self, peer_id: str) -> bool:
         import trio
 
-        with contextlib.suppress(trio.RunFinishedError):
+        send, answers = trio.open_memory_channel[bool](1)
+
+        def ask() -> None:
+            answer = self.is_member(peer_id)
+            self._in_trio(lambda: send.send_nowait(answer))
+
+        self._in_asyncio(ask)
+        return await answers.receive()
+
+    def _in_trio(self, call: Callable[[], None]) -> bool:
+        """Schedule a call in the thread. Return False if the thread is not running."""
+        token = self._token
+        if token is None:
+            return False
+        import trio
+
+        try:
             token.run_sync_soon(call)
+        except trio.RunFinishedError:
+            return False
+        return True
 
     def _in_asyncio(self, call: Callable[[], None]) -> None:
         with contextlib.suppress(RuntimeError):  # the loop is already closed

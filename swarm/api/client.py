@@ -24,8 +24,10 @@ from swarm.api.calls import REQUEST_TIMEOUT_S, call
 from swarm.api.enrolment import ApiMember, FindRootUrls, find_nowhere
 from swarm.api.parts import BodySplitter, explain_part_error, transfer_time_s
 from swarm.api.proxy import create_http_client
-from swarm.api.session import NoWebSocket, Push, Session, run_session
+from swarm.api.session import Push, Session, run_session
 from swarm.api.trust import RootTrust
+from swarm.api.tunnel import open_tunnel
+from swarm.api.websocket import NoWebSocket
 from swarm.content.bundle import BUNDLE_TYPE
 from swarm.errors import ApiError, ApiUnreachable, IpfsUnreachable, UntrustedSettings
 from swarm.model import FATAL_REFUSALS, Address, Cid, RefusalCode
@@ -139,6 +141,18 @@ class ApiClient(ApiMember):
     async def wait_joined(self) -> None:
         """Wait until a root has accepted the API key and the client can poll."""
         await self._opened.wait()
+
+    def open_tunnel(self, peer_id: str) -> contextlib.AbstractAsyncContextManager[trio.abc.Stream]:
+        """Open a byte stream to the peer of the root that has this worker's session.
+
+        Raises:
+            ApiUnreachable: There is no such session, or the stream could not be opened.
+            ApiError: The root rejected this worker.
+        """
+        peer = self.settings.peer
+        if self._session is None or peer is None or peer.id != peer_id or not peer.relay:
+            raise ApiUnreachable(self.url, "there is no session with a root that accepts peer connections")
+        return open_tunnel(self._session.url, self.api_key, tls=self.trust.context)
 
     async def poll(self, request: PollRequest) -> PollResponse | PollRejected:
         """Send a poll and return its response. Only one poll may be in flight.

@@ -1,12 +1,6 @@
 """One WebSocket session with the root, carrying polls and pushed messages.
 
-This module works around several pitfalls of trio-websocket:
-
-- The TLS handshake is completed first, because an untrusted certificate would hang the WebSocket handshake.
-- A reader runs until the close has finished, because unread messages block pongs.
-- Pings detect a frozen root.
-- A ping that arrives during the close raises ``LocalProtocolError``, which only means that the session has ended.
-- The socket is closed explicitly, because the library leaves it open after the server closes the WebSocket.
+A reader runs until the close has finished, because unread messages block pongs. Pings detect a frozen root.
 """
 
 from __future__ import annotations
@@ -15,23 +9,18 @@ import ssl
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from typing import Final
-from urllib.parse import SplitResult, urlsplit
 
 import structlog
 import trio
-import trio_websocket
-from trio_websocket import ConnectionClosed, ConnectionRejected, WebSocketConnection
-from wsproto.utilities import LocalProtocolError
+from trio_websocket import ConnectionClosed, WebSocketConnection
 
 from swarm.api.http import parse_error_response
 from swarm.api.parts import transfer_time_s
-from swarm.api.proxy import request_tunnel
+from swarm.api.websocket import QUEUED_MESSAGES, close_websocket, open_websocket
 from swarm.content.bundle import BUNDLE_HEADER, BUNDLE_TYPE
 from swarm.content.car import CAR_TYPE, encode_car
 from swarm.errors import ApiError, ApiUnreachable, MalformedInput
 from swarm.model import Cid, RefusalCode
-from swarm.net.error_text import reason_of
-from swarm.net.proxy import find_proxy, proxy_of
 from swarm.protocol.poll import (
     CLOSE_REVOKED,
     CancelPush,
@@ -51,8 +40,6 @@ log = structlog.get_logger()
 
 Push = WakeUpPush | CancelPush | PausePush | GrantPush
 
-CONNECT_TIMEOUT_S: Final = 10.0
-HANDSHAKE_TIMEOUT_S: Final = 10.0
 #: A response slower than the shortest lease counts as lost. The poll is then resent with the same number.
 RESPONSE_TIMEOUT_S: Final = 15.0
 #: A busy root pushes wake-ups while a poll waits. Each one restarts the timeout, up to this total.
@@ -64,11 +51,8 @@ SECOND_PONG_TIMEOUT_S: Final = 2.0
 MAX_TIMER_LAG_S: Final = 0.5
 #: On a slow uplink, pings and polls queue behind uploads, so their timeouts are extended by up to this much.
 MAX_UPLOAD_DELAY_S: Final = 30.0
-CLOSE_TIMEOUT_S: Final = 2.0
 #: A response can hold 256 tasks of 64 KiB each, which exceeds the size limit for a request.
 MAX_FRAME_BYTES: Final = 4 * MAX_POLL_BYTES
-#: The library's default of one stops pongs as soon as three messages are unread.
-QUEUED_MESSAGES: Final = 64
 
 
 class Session:
@@ -245,76 +229,15 @@ async def run_session(
         ApiUnreachable: The session could not be opened, or has ended.
         ApiError: The root rejected this worker.
     """
-    parts = urlsplit(url)
-    stream = await _connect(url, parts, tls)
-    try:
-        async with trio.open_nursery() as nursery:
-            with trio.fail_after(HANDSHAKE_TIMEOUT_S):
-                socket = await trio_websocket.wrap_client_stream(
-                    nursery,
-                    stream,
-                    parts.netloc.rpartition("@")[2],
-                    f"{parts.path}/v1/session",
-                    extra_headers=[(b"Authorization", f"Bearer {api_key}".encode())],
-                    message_queue_size=QUEUED_MESSAGES,
-                    max_message_size=MAX_FRAME_BYTES,
-                    receive_buffer_size=None,
-                )
-            session = Session(url, socket, push, uploading_bytes=uploading_bytes)
-            nursery.start_soon(session.read)
-            nursery.start_soon(session.send_pings)
-            opened(session)
-            await session.ending.wait()
-            with trio.move_on_after(CLOSE_TIMEOUT_S):
-                await socket.aclose()
-            nursery.cancel_scope.cancel()
-    except BaseExceptionGroup as exc:
-        error = _translate_error(url, exc)
-        if error is None:
-            raise
-        raise error from exc
-    finally:
-        await trio.aclose_forcefully(stream)
+    async with (
+        open_websocket(url, "/v1/session", api_key, tls=tls, max_bytes=MAX_FRAME_BYTES) as socket,
+        trio.open_nursery() as nursery,
+    ):
+        session = Session(url, socket, push, uploading_bytes=uploading_bytes)
+        nursery.start_soon(session.read)
+        nursery.start_soon(session.send_pings)
+        opened(session)
+        await session.ending.wait()
+        await close_websocket(socket)
+        nursery.cancel_scope.cancel()
     raise session.close_error()
-
-
-async def _connect(url: str, parts: SplitResult, tls: ssl.SSLContext) -> trio.SocketStream | trio.SSLStream:
-    host, port = parts.hostname or "", parts.port or (443 if parts.scheme == "https" else 80)
-    proxy = proxy_of(proxy_url) if (proxy_url := find_proxy(url)) else None
-    stream: trio.SocketStream | trio.SSLStream | None = None
-    try:
-        with trio.fail_after(CONNECT_TIMEOUT_S):
-            tcp = stream = await trio.open_tcp_stream(*((proxy.host, proxy.port) if proxy else (host, port)))
-            if proxy is not None and not await request_tunnel(tcp, proxy, host, port):
-                await trio.aclose_forcefully(tcp)
-                raise NoWebSocket(url, "the proxy refused to open a tunnel")
-            if parts.scheme == "https":
-                stream = trio.SSLStream(tcp, tls, server_hostname=host, https_compatible=True)
-                await stream.do_handshake()
-            return stream
-    except (OSError, trio.TooSlowError, trio.BrokenResourceError, UnicodeError) as exc:
-        if stream is not None:
-            await trio.aclose_forcefully(stream)
-        raise ApiUnreachable(url, reason_of(exc)) from exc
-
-
-def _translate_error(url: str, group: BaseExceptionGroup[BaseException]) -> ApiUnreachable | ApiError | None:
-    """Convert a group of connection errors to one API error. Return None if it contains any other exception."""
-    expected, rest = group.split(
-        (ConnectionRejected, ConnectionClosed, trio.TooSlowError, trio_websocket.HandshakeError, LocalProtocolError)
-    )
-    if rest is not None or expected is None:
-        return None
-    first: BaseException = expected
-    while isinstance(first, BaseExceptionGroup):
-        first = first.exceptions[0]
-    if isinstance(first, ConnectionRejected):
-        error = parse_error_response(first.status_code, first.body)
-        if error is not None and error.code != RefusalCode.BAD_REQUEST:  # the root's reply if a proxy drops Upgrade
-            return error
-        return NoWebSocket(url, f"the WebSocket handshake failed with HTTP {first.status_code}")
-    return ApiUnreachable(url, reason_of(first))
-
-
-class NoWebSocket(ApiUnreachable):
-    """A proxy or other intermediary blocks WebSockets."""

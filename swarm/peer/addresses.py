@@ -1,8 +1,10 @@
 """Listen addresses, and the policy for which addresses may be dialled.
 
-A peer record can contain any address, so dialling blindly would let others scan the local network. A private address is
-dialled only if mDNS or a root vouched for it, or if it is on the same network as one of the listen addresses. Public
-addresses are always allowed. This module neither resolves nor dials anything.
+A peer record can contain any address, so dialling blindly would let others scan the local network. Public addresses are
+always allowed. A private address is dialled if mDNS or a root vouched for it. Otherwise it must be in a local subnet,
+and because most homes use the same subnets, its peer must be behind the same router. A worker names its router by
+listing the router's public address with port 0, which no release dials. This module neither resolves nor dials
+anything.
 """
 
 from __future__ import annotations
@@ -50,6 +52,29 @@ class PeerAddress:
     ip: IpAddress | None
     peer_id: str | None
 
+    @property
+    def host(self) -> str:
+        """The IP address or DNS name."""
+        return self.transport.split("/")[2]
+
+
+def is_public(ip: IpAddress) -> bool:
+    """Check whether an address belongs to one machine on the internet."""
+    return ip.is_global and not ip.is_reserved and not ip.is_multicast
+
+
+def list_public_ips(addresses: Iterable[Multiaddr | str]) -> list[IpAddress]:
+    """Return the public IP addresses in these multiaddrs, ignoring unsupported ones."""
+    ips = []
+    for address in addresses:
+        try:
+            ip = parse_address(address).ip
+        except MalformedInput:
+            continue
+        if ip is not None and is_public(ip):
+            ips.append(ip)
+    return ips
+
 
 def parse_peer_id(text: str) -> ID:
     """Parse a base58 peer ID, or raise ``MalformedInput``."""
@@ -89,7 +114,7 @@ def parse_address(text: str | Multiaddr) -> PeerAddress:
     )
 
 
-def expand_listen(addresses: Sequence[str]) -> tuple[Multiaddr, ...]:
+def expand_listen(addresses: Sequence[str], *, check_ports: bool = True) -> tuple[Multiaddr, ...]:
     """Expand wildcard listen addresses to one per interface, and check that the ports are free.
 
     libp2p would advertise the unusable ``0.0.0.0`` in identify messages, the DHT and peer records. It also sets
@@ -110,16 +135,26 @@ def expand_listen(addresses: Sequence[str]) -> tuple[Multiaddr, ...]:
             raise ConfigurationError(f"cannot listen on {text}: an IP address is required")
         ips = _interface_addresses(address.ip.version) if address.ip.is_unspecified else [address.ip]
         for ip in ips:
-            _check_free(ip, address.port)
+            if check_ports:
+                _check_free(ip, address.port)
             expanded.append(Multiaddr(f"/ip{ip.version}/{ip}/tcp/{address.port}"))
-    if not expanded:
+    if not expanded and check_ports:
         raise ConfigurationError("there is no address to listen on", hint="pass an interface address to --listen")
     return tuple(expanded)
 
 
 def _interface_addresses(version: int) -> list[IpAddress]:
-    addresses = [ip for ip, _ in _interfaces() if ip.version == version and not ip.is_link_local]
-    return sorted(addresses, key=lambda ip: (ip.is_loopback, str(ip)))
+    addresses = {ip for ip, _ in _interfaces() if ip.version == version and not ip.is_link_local}
+    return sorted(filter(_is_usable, addresses), key=lambda ip: (ip.is_loopback, str(ip)))
+
+
+def _is_usable(ip: IpAddress) -> bool:
+    """Check whether an address can be bound. A new IPv6 address cannot, until it is known to be unique."""
+    try:
+        _check_free(ip, 0)
+    except ConfigurationError:
+        return False
+    return True
 
 
 def _interfaces() -> list[tuple[IpAddress, IpNetwork]]:
@@ -164,12 +199,14 @@ def networks_of(listen: Iterable[Multiaddr]) -> tuple[IpNetwork, ...]:
 
 def is_behind_nat(listen: Iterable[Multiaddr], roots: Iterable[str]) -> bool:
     """Guess whether this peer is unreachable, because a root has a public address and it has none."""
-    return _has_public(roots) and not _has_public(listen)
+    return bool(list_public_ips(roots)) and not is_reachable(listen)
 
 
-def _has_public(addresses: Iterable[Multiaddr | str]) -> bool:
-    ips = (parse_address(address).ip for address in addresses)
-    return any(ip is not None and ip.is_global for ip in ips)
+def is_reachable(listen: Iterable[Multiaddr]) -> bool:
+    """Guess whether the internet can reach these listeners. A router that translates IPv4 usually filters IPv6."""
+    ips = [ip for address in listen if (ip := parse_address(address).ip) is not None and not ip.is_loopback]
+    ipv4 = [ip for ip in ips if ip.version == 4]
+    return any(map(is_public, ipv4 or ips))
 
 
 class AddressRule:
@@ -177,11 +214,65 @@ class AddressRule:
 
     Args:
         networks: the networks of the local listen addresses.
+        listen: the local listen addresses.
+        is_root_local: the first guess of whether the roots are in one of those networks.
+
+    Attributes:
+        router_ip: the public address of this peer's router, if a root has reported one.
     """
 
-    def __init__(self, networks: Iterable[IpNetwork] = ()) -> None:
+    def __init__(
+        self, networks: Iterable[IpNetwork] = (), *, listen: Iterable[Multiaddr] = (), is_root_local: bool = True
+    ) -> None:
         self._networks = tuple(networks)
         self._vouched: FIFOCache[str, None] = FIFOCache(MAX_VOUCHED)
+        self._listen_ips = list_public_ips(listen)
+        self._is_root_local = is_root_local
+        self.router_ip: IpAddress | None = None
+
+    @property
+    def public_ips(self) -> list[IpAddress]:
+        """The addresses from which this peer reaches the internet, as far as it knows."""
+        return self._listen_ips if self.router_ip is None else [self.router_ip, *self._listen_ips]
+
+    def observe(self, ip: IpAddress | None, *, root: Iterable[Multiaddr] = ()) -> None:
+        """Record the address from which a root sees this peer, or None if a proxy hides it.
+
+        Args:
+            ip: that address.
+            root: the root's own addresses. If it is in the local network, its public address is the router's.
+        """
+        self._is_root_local = ip is not None and not is_public(ip) and self._is_in_networks(ip)
+        if ip is not None and self._is_root_local and not ip.is_loopback:
+            ip = next(iter(list_public_ips(root)), None)
+        is_translated = ip is not None and ip.version == 4 and is_public(ip) and ip not in self._listen_ips
+        self.router_ip = ip if is_translated else None
+
+    def select(self, addresses: Sequence[Multiaddr]) -> list[str]:
+        """Return the transports that may be dialled, given all addresses of one peer."""
+        allowed = [parse_address(address) for address in addresses if self.may_dial(address)]
+        public_ips = list_public_ips(addresses)
+        return [
+            address.transport
+            for address in allowed
+            if address.ip is None
+            or address.transport in self._vouched
+            or is_public(address.ip)
+            or self._shares_router([ip for ip in public_ips if ip.version == address.ip.version])
+        ]
+
+    def needs_hole_punch(self, addresses: Sequence[Multiaddr]) -> bool:
+        """Check whether to punch a hole to a peer that cannot be dialled. One behind NAT dials a public peer itself."""
+        return bool(list_public_ips(self.select(addresses) if self.router_ip is None else addresses))
+
+    def _shares_router(self, public_ips: Sequence[IpAddress]) -> bool:
+        """Check whether a peer with these public addresses is in this network. Peers on a LAN have none."""
+        if public_ips:
+            return any(ip in self.public_ips for ip in public_ips)
+        return self._is_root_local
+
+    def _is_in_networks(self, ip: IpAddress) -> bool:
+        return any(ip in network for network in self._networks if network.version == ip.version)
 
     def vouch(self, address: Multiaddr | str) -> None:
         """Allow an address that came from mDNS or a root."""
@@ -205,6 +296,4 @@ class AddressRule:
             return False
         if parsed.ip.is_multicast or parsed.ip.is_unspecified:
             return False
-        if parsed.ip.is_global and not parsed.ip.is_reserved:
-            return True
-        return any(parsed.ip in network for network in self._networks if network.version == parsed.ip.version)
+        return is_public(parsed.ip) or self._is_in_networks(parsed.ip)

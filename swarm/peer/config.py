@@ -2,16 +2,24 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
+from contextlib import AbstractAsyncContextManager
 from pathlib import Path
-from typing import Final, Literal
+from typing import TYPE_CHECKING, Final, Literal
 
 import attrs
 
 from swarm.errors import ConfigurationError
 
+if TYPE_CHECKING:
+    import trio
+
 __all__ = ["Advertised", "PeerConfig"]
 
 SEED_BYTES: Final = 32
+
+#: Opens a byte stream to the root with this peer ID, through its API.
+OpenTunnel = Callable[[str], AbstractAsyncContextManager["trio.abc.Stream"]]
 
 
 def _validate_seed(_: object, __: object, value: bytes) -> None:
@@ -50,13 +58,16 @@ class PeerConfig:
         roots: the peer IDs whose gossip is accepted.
         bootstrap: the roots' addresses, including ``/p2p/ID``. The peer stays connected to each.
         dht: join the LAN DHT and use it for discovery.
-        dht_interval_s: the interval of the discovery loop while it is still finding peers.
+        dht_interval_s: the interval of the discovery loop.
         provide_interval_s: the interval between content advertisements in the DHT.
         mdns: use mDNS for discovery.
         advertisement: the root's mDNS advertisement, or None on a worker.
         psk: the 32-byte pre-shared key of a private network.
         known_peers: the file that stores recently seen peers.
         serve_to: the peer IDs that may fetch blocks in addition to the roots, or "any". A ``psk`` allows all peers.
+        open_tunnel: connects to a root that cannot be dialled.
+        is_root_remote: the root is on the internet, even if it has no public address in ``bootstrap``.
+        relay_for: on a root, checks whether a peer ID may use the relay. Workers punch holes if ``dht`` is set.
     """
 
     seed: bytes = attrs.field(repr=False, validator=_validate_seed)
@@ -74,3 +85,6 @@ class PeerConfig:
     psk: bytes | None = attrs.field(default=None, repr=False)
     known_peers: Path | None = None
     serve_to: frozenset[str] | Literal["any"] = frozenset()
+    open_tunnel: OpenTunnel | None = None
+    is_root_remote: bool = False
+    relay_for: Callable[[str], Awaitable[bool]] | None = None

@@ -9,22 +9,22 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Iterable, Sequence
-from typing import Final
+from typing import Final, Protocol
 
-import attrs
 import structlog
 import trio
-from cachetools import FIFOCache
 from libp2p.abc import INetConn, INetStream, INetwork, INotifee
 from libp2p.host.basic_host import BasicHost
 from libp2p.network.exceptions import SwarmException
 from libp2p.peer.peerstore import PeerStoreError
 
 from swarm.errors import MalformedInput
-from swarm.net.backoff import backoff, backoff_delay
+from swarm.net.backoff import backoff
 from swarm.peer.addresses import AddressRule, Multiaddr, parse_address, parse_peer_id
+from swarm.peer.backoff import PeerBackoff
 from swarm.peer.known import KnownPeers
 from swarm.peer.origins import Origins
+from swarm.peer.patches.host import DIAL_ADDRESS_S, get_swarm
 from swarm.peer.reputation import MALFORMED, Reputation
 from swarm.process.logs import LineBudget
 from swarm.wire.network import BOOTSTRAP, DHT, INBOUND, KNOWN, MDNS
@@ -38,10 +38,10 @@ TARGET_PEERS: Final = 16
 ROOT_BACKOFF_S: Final = 1.0
 #: Kept low because dialling a closed port is cheap, and a worker without a root receives no gossip.
 ROOT_BACKOFF_MAX_S: Final = 10.0
+#: The time that libp2p takes to clean up after a closed connection.
+REDIAL_PAUSE_S: Final = 0.2
 PEER_BACKOFF_S: Final = 10.0
 PEER_BACKOFF_MAX_S: Final = 1800.0
-#: The most unreachable peers to track. The oldest failure is evicted first.
-MAX_TRACKED_PEERS: Final = 4096
 MAX_ADDRESSES: Final = 8
 #: The lifetime of an address in libp2p's peer store.
 ADDRESS_TTL_S: Final = 600
@@ -54,10 +54,14 @@ MAX_LOG_LINES: Final = 30
 LOG_WINDOW_S: Final = 60.0
 
 
-@attrs.define
-class _Failures:
-    count: int = 0
-    not_before: float = 0.0
+class RootServices(Protocol):
+    """What a worker does for a root's connection besides dialling it. See ``uplink``."""
+
+    async def connect_by_tunnel(self, root: str) -> None:
+        """Try to connect to a root that could not be dialled."""
+
+    async def use_connection(self, connection: INetConn) -> None:
+        """Run for as long as a connection to a root is open."""
 
 
 class Dialer(INotifee):
@@ -70,6 +74,9 @@ class Dialer(INotifee):
         known: the recently seen peers.
         bootstrap: the roots' addresses, including ``/p2p/ID``.
         rng: the source of backoff jitter.
+
+    Attributes:
+        on_unreachable: called with each needed peer from the DHT that only a hole punch can reach.
     """
 
     def __init__(
@@ -87,13 +94,14 @@ class Dialer(INotifee):
         self._reputation = reputation
         self._known = known
         self._rng = rng
-        self._failures: FIFOCache[str, _Failures] = FIFOCache(MAX_TRACKED_PEERS)
+        self._failures = PeerBackoff(PEER_BACKOFF_S, PEER_BACKOFF_MAX_S, rng=rng)
         self._roots: dict[str, list[Multiaddr]] = {}
         for address in bootstrap:
             self._add_root(address)
         self._changed = trio.Event()
         self._redial_requested = trio.Event()
         self._connected = trio.Event()
+        self.on_unreachable: Callable[[str], None] = lambda _: None
         self._to_drop: list[str] = []
         #: The discovery method of each peer that is being dialled.
         self._dialling: dict[str, str] = {}
@@ -112,6 +120,21 @@ class Dialer(INotifee):
         if (transport := Multiaddr(parsed.transport)) not in transports:
             transports.append(transport)
 
+    def set_root(self, peer_id: str, addresses: Sequence[str]) -> None:
+        """Add a root, or replace its addresses. It may have none that can be dialled.
+
+        Raises:
+            MalformedInput: an address is invalid.
+        """
+        self._roots[peer_id] = []
+        for address in addresses:
+            self._add_root(address)
+        self.redial_roots()
+
+    def get_root_addresses(self, peer_id: str) -> list[Multiaddr]:
+        """Return a root's addresses from the swarm's settings."""
+        return self._roots.get(peer_id, [])
+
     def is_root(self, peer_id: str) -> bool:
         """Check whether a peer is one of the bootstrap peers."""
         return peer_id in self._roots
@@ -125,13 +148,9 @@ class Dialer(INotifee):
         """Return the addresses to try now: bootstrap addresses first, followed by other allowed ones."""
         if peer_id == self._own_id or self.is_blocked(peer_id):
             return []
-        failures = self._failures.get(peer_id)
-        if failures is not None and failures.not_before > trio.current_time():
+        if self._failures.is_waiting(peer_id):
             return []
-        candidates: dict[str, None] = {str(address): None for address in self._roots.get(peer_id, ())}
-        for address in addresses:
-            if self._rule.may_dial(address):
-                candidates.setdefault(parse_address(address).transport)
+        candidates = dict.fromkeys([*map(str, self.get_root_addresses(peer_id)), *self._rule.select(addresses)])
         return [Multiaddr(address) for address in list(candidates)[:MAX_ADDRESSES]]
 
     def dialled(self, peer_id: str, *, answered: bool) -> None:
@@ -139,16 +158,13 @@ class Dialer(INotifee):
         if peer_id in self._roots:
             return
         if answered:
-            self._failures.pop(peer_id, None)
+            self._failures.record_success(peer_id)
             found_by = self._dialling.get(peer_id, DHT)  # libp2p itself dials only the peers that a lookup returns
             self.origins.record_dial(peer_id, found_by)
             if self._connected_log_budget.take() is not None:
                 log.info("peer_met", peer=peer_id, found_by=found_by)
             return
-        failures = self._failures[peer_id] = self._failures.get(peer_id, _Failures())
-        wait_s = backoff_delay(PEER_BACKOFF_S, PEER_BACKOFF_MAX_S, retries=failures.count)
-        failures.count += 1
-        failures.not_before = trio.current_time() + wait_s * (0.75 + self._rng() / 2)
+        self._failures.record_failure(peer_id)
 
     def misbehaved(self, peer_id: str, what: str, points: float = MALFORMED) -> None:
         """Penalise a peer, and disconnect it if that gets it blocked."""
@@ -167,7 +183,7 @@ class Dialer(INotifee):
         self._connected = trio.Event()
 
     async def disconnected(self, network: INetwork, conn: INetConn) -> None:
-        """Wake the tasks that redial roots."""
+        """Forget how a peer was found."""
         if not network.get_connections(peer := conn.muxed_conn.peer_id):
             self.origins.forget(str(peer))
         self._wake()
@@ -251,7 +267,8 @@ class Dialer(INotifee):
         if addresses:
             host.get_peerstore().add_addrs(parse_peer_id(peer_id), list(addresses)[:MAX_ADDRESSES], ADDRESS_TTL_S)
 
-    def _should_dial(self, host: BasicHost, peer_id: str) -> bool:
+    def should_dial(self, host: BasicHost, peer_id: str) -> bool:
+        """Check whether a new connection to a peer is wanted."""
         if peer_id == self._own_id or peer_id in self._dialling or self.is_blocked(peer_id):
             return False
         connections = host.get_network().connections
@@ -276,10 +293,12 @@ class Dialer(INotifee):
         async def connect(peer_id: str, addresses: Sequence[Multiaddr]) -> None:
             nonlocal new_peers
             async with limit:
-                if self._should_dial(host, peer_id) and await self._dial_found(
-                    host, peer_id, addresses, found_by=found_by
-                ):
+                if not self.should_dial(host, peer_id):
+                    return
+                if await self._dial_found(host, peer_id, addresses, found_by=found_by):
                     new_peers += 1
+                elif found_by == DHT and self._rule.needs_hole_punch(addresses):
+                    self.on_unreachable(peer_id)
 
         async with trio.open_nursery() as nursery:
             for peer_id, addresses in found:
@@ -298,27 +317,55 @@ class Dialer(INotifee):
                 host, [(peer_id, [Multiaddr(address.transport) for address in parsed])], found_by=MDNS
             )
 
-    async def run(self, host: BasicHost) -> None:
+    async def run(self, host: BasicHost, *, uplink: RootServices | None = None) -> None:
         """Maintain connections and the known peers file until cancelled."""
         async with trio.open_nursery() as nursery:
-            for root in self._roots:
-                nursery.start_soon(self._stay_connected, host, root)
             nursery.start_soon(self._dial_known_peers, host)
             nursery.start_soon(self._drop_blocked, host)
             nursery.start_soon(self._save_known, host)
+            started: set[str] = set()
+            while True:
+                for root in self._roots.keys() - started:
+                    started.add(root)
+                    nursery.start_soon(self._stay_connected, host, root, uplink)
+                await self._redial_requested.wait()
 
-    async def _stay_connected(self, host: BasicHost, root: str) -> None:
-        peer = parse_peer_id(root)
+    async def _stay_connected(self, host: BasicHost, root: str, uplink: RootServices | None) -> None:
         delays = backoff(ROOT_BACKOFF_S, ROOT_BACKOFF_MAX_S)
         while True:
-            changed = self._changed
-            if host.get_network().get_connections(peer) or await self.dial_peer(host, root, ()):
-                delays = backoff(ROOT_BACKOFF_S, ROOT_BACKOFF_MAX_S)
-                with trio.move_on_after(ROOT_BACKOFF_S):
-                    await changed.wait()
-            else:
+            redial_requested = self._redial_requested
+            connection = await self._connect_root(host, root, uplink)
+            if connection is None:
                 with trio.move_on_after(next(delays) * (0.75 + self._rng() / 2)):
-                    await self._redial_requested.wait()
+                    await redial_requested.wait()
+                continue
+            delays = backoff(ROOT_BACKOFF_S, ROOT_BACKOFF_MAX_S)
+            async with trio.open_nursery() as nursery:
+                if uplink is not None:
+                    nursery.start_soon(uplink.use_connection, connection)
+                await connection.event_closed.wait()  # type: ignore[attr-defined]
+                nursery.cancel_scope.cancel()
+            await trio.sleep(REDIAL_PAUSE_S)
+
+    async def _connect_root(self, host: BasicHost, root: str, uplink: RootServices | None) -> INetConn | None:
+        """Dial a root. Try the tunnel once that has failed, or has taken longer than one address may."""
+        swarm = get_swarm(host)
+        peer = parse_peer_id(root)
+        has_dialled = trio.Event()
+
+        async def dial() -> None:
+            await self.dial_peer(host, root, ())
+            has_dialled.set()
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(dial)
+            with trio.move_on_after(DIAL_ADDRESS_S):
+                await has_dialled.wait()
+            if uplink is not None and not swarm.get_direct_connections(peer):
+                await uplink.connect_by_tunnel(root)
+            if swarm.get_direct_connections(peer):
+                nursery.cancel_scope.cancel()
+        return next(iter(swarm.get_direct_connections(peer)), None)
 
     async def _dial_known_peers(self, host: BasicHost) -> None:
         peers = []
@@ -358,7 +405,7 @@ class Dialer(INotifee):
                 addresses = peerstore.addrs(peer)
             except PeerStoreError:
                 continue
-            allowed = tuple(parse_address(address).transport for address in addresses if self._rule.may_dial(address))
+            allowed = tuple(self._rule.select(addresses))
             vouched = any(map(self._rule.is_vouched, allowed))
             found_by = next((method for method in self.origins.get(peer_id) if method != INBOUND), INBOUND)
             self._known.note(peer_id, allowed, vouched=vouched, found_by=found_by)

@@ -1,15 +1,16 @@
 """The ``Peer`` object and the supervision of its libp2p services.
 
-``open_peer`` runs the host, gossip, DHT, mDNS, dialer and Bitswap. If libp2p crashes, a new node is started behind the
-same ``Peer``. The worker runs its peer in its own trio loop, and the root uses a trio thread. This module contains no
-task logic.
+``open_peer`` runs the host, gossip, DHT, mDNS, dialer and Bitswap. If libp2p crashes or the machine's addresses
+change, a new node is started behind the same ``Peer``. The worker runs its peer in its own trio loop, and the root uses
+a trio thread. This module contains no task logic.
 """
 
 from __future__ import annotations
 
 import contextlib
 import functools
-from collections.abc import AsyncIterator, Callable, Collection, Iterable
+import socket
+from collections.abc import AsyncIterator, Callable, Collection, Iterable, Sequence
 from typing import TYPE_CHECKING, Final
 
 import attrs
@@ -24,24 +25,29 @@ from swarm.content.cid import parse_cid
 from swarm.errors import ClosedError, ConfigurationError, MalformedInput
 from swarm.model import Cid
 from swarm.net.backoff import backoff
-from swarm.peer.addresses import AddressRule, expand_listen, is_behind_nat, networks_of, parse_peer_id
+from swarm.peer.addresses import AddressRule, is_reachable, list_public_ips, networks_of, parse_address, parse_peer_id
 from swarm.peer.bitswap import Bitswap, GetBlock
 from swarm.peer.block_finder import Finder
 from swarm.peer.config import PeerConfig
 from swarm.peer.dialer import Dialer
 from swarm.peer.discovery import Rendezvous
 from swarm.peer.gossip import Gossip
+from swarm.peer.hole_punching import HolePuncher
 from swarm.peer.known import KnownPeers
-from swarm.peer.mdns import run_mdns, scope_of
+from swarm.peer.listeners import Listeners
+from swarm.peer.local_discovery import discover_by_mdns
 from swarm.peer.patches.dht import build_dht
-from swarm.peer.patches.host import build_host, hang_up
+from swarm.peer.patches.host import build_host, get_swarm, hang_up, is_circuit, is_tunnel
 from swarm.peer.patches.pubsub import HardenedGossipSub, HardenedPubsub, build_pubsub
+from swarm.peer.patches.relay import Relay
+from swarm.peer.patches.tcp import wrap_tunnel
 from swarm.peer.provided import Provided
 from swarm.peer.reputation import UNWANTED, Reputation
 from swarm.peer.root_record import RootLocation, RootRecord, key_of_root
+from swarm.peer.uplink import Uplink
 from swarm.process.exception_groups import leaf_exceptions, single_exception
 from swarm.wire import MAX_GOSSIP_BYTES, Announcement
-from swarm.wire.network import DIRECT
+from swarm.wire.network import DIRECT, HOLE_PUNCH, WEBSOCKET
 
 if TYPE_CHECKING:
     from trio_typing import TaskStatus  # installed with libp2p; its stubs shadow trio's
@@ -58,9 +64,6 @@ RESTART_MAX_S: Final = 60.0
 
 #: The delay between root lookups, while connections to known peers are still being established.
 LOOKUP_RETRY_S: Final = 0.5
-#: The most mDNS peers queued for dialling.
-MAX_QUEUED_MDNS_PEERS: Final = 16
-MAX_CONCURRENT_MDNS_DIALS: Final = 4
 
 
 async def _no_blocks(_: Cid) -> None:
@@ -78,6 +81,7 @@ class _Node:
     bitswap: Bitswap
     finder: Finder
     rendezvous: Rendezvous | None
+    puncher: HolePuncher | None
 
 
 class Peer:
@@ -96,8 +100,8 @@ class Peer:
         self._gossip = Gossip(own_id, config.topic, config.roots)
         self._reputation = Reputation(exempt=config.roots)
         self._known = KnownPeers(config.known_peers)
-        self._listen = expand_listen(config.listen)
-        self._rule = AddressRule(networks_of(self._listen))
+        self._listeners = Listeners(config.listen)
+        self._root_addresses: dict[str, Sequence[str]] = {}
         self._node: _Node | None = None
         self._started = trio.Event()
         self._stop = trio.Event()
@@ -111,7 +115,8 @@ class Peer:
     @property
     def addrs(self) -> tuple[str, ...]:
         """The local addresses, including ``/p2p/ID``. Empty while the node is restarting."""
-        return tuple(map(str, self._node.host.get_addrs())) if self._node else ()
+        bound = self._node.host.get_transport_addrs() if self._node else ()
+        return tuple(f"{address}/p2p/{self.id}" for address in bound)
 
     @property
     def mesh_size(self) -> int:
@@ -135,7 +140,7 @@ class Peer:
 
     def peers(self) -> tuple[str, ...]:
         """Return the IDs of the connected peers."""
-        return tuple(map(str, self._node.host.get_network().connections)) if self._node else ()
+        return tuple(self.describe_transports())
 
     def describe_peers(self) -> dict[str, tuple[str, ...]]:
         """Return the ways in which each connected peer was found, starting with the one that led to the connection."""
@@ -144,7 +149,18 @@ class Peer:
 
     def describe_transports(self) -> dict[str, str]:
         """Return how each peer is connected, as a constant of ``swarm.wire.network``."""
-        return dict.fromkeys(self.peers(), DIRECT)
+        node = self._node
+        if node is None:
+            return {}
+        transports = {}
+        for connection in node.host.get_network().get_connections():
+            if is_circuit(connection):
+                continue
+            transport = WEBSOCKET if is_tunnel(connection) else DIRECT
+            if node.puncher is not None and connection in node.puncher.punched:
+                transport = HOLE_PUNCH
+            transports[str(connection.muxed_conn.peer_id)] = transport
+        return transports
 
     # Operations
 
@@ -152,6 +168,35 @@ class Peer:
         """Replace the set of roots whose gossip is accepted. Poll responses list them."""
         self._gossip.set_roots(roots)
         self._reputation.exempt = roots
+
+    def set_root_addresses(self, peer_id: str, addresses: Sequence[str]) -> None:
+        """Stay connected to a root at these addresses, which replace its previous ones, or else through the tunnel.
+
+        Raises:
+            MalformedInput: an address is invalid.
+        """
+        parse_peer_id(peer_id)
+        for address in addresses:
+            parse_address(address)
+        self._root_addresses[peer_id] = addresses
+        if self._node is not None:
+            self._node.dialer.set_root(peer_id, addresses)
+
+    async def serve_tunnel(self, sock: socket.socket, client_ip: str) -> None:
+        """Serve an inbound connection that a WebSocket carries, until it closes.
+
+        Args:
+            sock: one end of a socket pair. It is always closed.
+            client_ip: the address of the WebSocket's client.
+        """
+        async with trio.SocketStream(trio.socket.from_stdlib_socket(sock)) as stream:
+            try:
+                raw = wrap_tunnel(stream, client_ip=client_ip)
+                connection = await get_swarm(self._alive().host).accept_over(raw, raw.get_transport_addresses()[0])
+            except Exception as exc:  # noqa: BLE001 - supervision boundary: the remote end is untrusted
+                log.debug("tunnel_failed", client=client_ip, reason=repr(exc))
+            else:
+                await connection.event_closed.wait()  # type: ignore[attr-defined]
 
     async def publish(self, data: bytes) -> None:
         """Publish a message to the topic. Other peers relay it only if this peer is a root.
@@ -316,29 +361,33 @@ class Peer:
                     await self._stop.wait()
 
     async def _run_node(self, *, task_status: TaskStatus[None]) -> None:
-        dialer = Dialer(
-            self.id, rule=self._rule, reputation=self._reputation, known=self._known, bootstrap=self._config.bootstrap
-        )
-        host = build_host(self._key_pair, self._listen, psk=self._config.psk, admission=dialer)
-        pubsub, router = build_pubsub(host, topic=self._config.topic, admission=dialer)
-        pubsub.set_topic_validator(self._config.topic, self._make_validator(dialer), is_async_validator=False)
+        """Run one node until the peer is closed or the machine's addresses change."""
+        config = self._config
+        listen = self._listeners.addresses
+        is_root_remote = config.is_root_remote or bool(list_public_ips(config.bootstrap))
+        rule = AddressRule(networks_of(listen), listen=listen, is_root_local=not is_root_remote)
+        dialer = Dialer(self.id, rule=rule, reputation=self._reputation, known=self._known, bootstrap=config.bootstrap)
+        for root, addresses in self._root_addresses.items():
+            dialer.set_root(root, addresses)
+        host = build_host(self._key_pair, listen, psk=config.psk, admission=dialer)
+        pubsub, router = build_pubsub(host, topic=config.topic, admission=dialer)
+        pubsub.set_topic_validator(config.topic, self._make_validator(dialer), is_async_validator=False)
         host.get_network().register_notifee(dialer)
         bitswap = Bitswap(host, may_have=self._may_fetch, get=self._read_block, misbehaved=dialer.misbehaved)
-        is_server = not is_behind_nat(self._listen, self._config.bootstrap)
-        pinned_keys = frozenset(key_of_root(root).encode() for root in self._config.roots)
-        dht = build_dht(host, is_server=is_server, pinned_keys=pinned_keys) if self._config.dht else None
+        is_server = not is_root_remote or is_reachable(listen)
+        pinned_keys = frozenset(key_of_root(root).encode() for root in config.roots)
+        dht = build_dht(host, is_server=is_server, pinned_keys=pinned_keys) if config.dht else None
         async with contextlib.AsyncExitStack() as stack:
-            await stack.enter_async_context(host.run(self._listen))
+            await stack.enter_async_context(host.run(listen))
             bound = host.get_transport_addrs()
-            if len(bound) != len(self._listen):
-                raise ConfigurationError(f"could listen on only {len(bound)} of {len(self._listen)} addresses")
-            self._listen = tuple(bound)  # a restarted node reuses the ports that peers know
+            if len(bound) != len(listen) and not self._started.is_set():
+                raise ConfigurationError(f"could listen on only {len(bound)} of {len(listen)} addresses")
+            self._listeners.record_bound(bound)
             await stack.enter_async_context(background_trio_service(pubsub))
             await stack.enter_async_context(background_trio_service(router))
             rendezvous: Rendezvous | None = None
             if dht is not None:
                 await stack.enter_async_context(background_trio_service(dht))
-                config = self._config
                 rendezvous = Rendezvous(
                     host,
                     dht,
@@ -348,7 +397,7 @@ class Peer:
                     root_record=lambda: self._root_record,
                 )
             await pubsub.wait_until_ready()
-            subscription = await pubsub.subscribe(self._config.topic)
+            subscription = await pubsub.subscribe(config.topic)
             self._node = _Node(
                 host=host,
                 pubsub=pubsub,
@@ -357,25 +406,12 @@ class Peer:
                 bitswap=bitswap,
                 finder=Finder(bitswap, connected=self.peers, providers=self.find_providers),
                 rendezvous=rendezvous,
+                puncher=self._set_up_relay(host, dialer, rule),
             )
             try:
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(self._gossip.read, subscription)
-                    nursery.start_soon(dialer.run, host)
-                    nursery.start_soon(bitswap.run)
-                    if rendezvous is not None:
-                        nursery.start_soon(rendezvous.run)
-                        self._provided.mark_all_due()  # a new node has advertised nothing yet
-                        nursery.start_soon(
-                            functools.partial(
-                                rendezvous.keep_provided,
-                                self._provided,
-                                self._has_block,
-                                interval_s=self._config.provide_interval_s,
-                            )
-                        )
-                    if self._config.mdns:
-                        nursery.start_soon(self._discover_by_mdns, host, dialer)
+                    self._start_services(self._node, rule, nursery)
                     task_status.started()
                     await self._stop.wait()
                     nursery.cancel_scope.cancel()
@@ -384,25 +420,40 @@ class Peer:
                 self._node = None
                 await hang_up(host)
 
-    async def _discover_by_mdns(self, host: BasicHost, dialer: Dialer) -> None:
-        send, found = trio.open_memory_channel[tuple[str, ...]](MAX_QUEUED_MDNS_PEERS)
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._announce, send)
-            for _ in range(MAX_CONCURRENT_MDNS_DIALS):
-                nursery.start_soon(self._dial_mdns_peers, host, dialer, found)
+    def _set_up_relay(self, host: BasicHost, dialer: Dialer, rule: AddressRule) -> HolePuncher | None:
+        """Make a root a relay. On a worker that discovers peers, return the hole puncher that uses it."""
+        if self._config.relay_for is not None:
+            Relay(host, self._config.relay_for)
+            return None
+        if not self._config.dht:
+            return None
+        puncher = HolePuncher(host, dialer, rule)
+        dialer.on_unreachable = puncher.request
+        return puncher
 
-    async def _dial_mdns_peers(
-        self, host: BasicHost, dialer: Dialer, found: trio.MemoryReceiveChannel[tuple[str, ...]]
-    ) -> None:
-        async for addresses in found:
-            await dialer.dial_mdns_peer(host, addresses)
+    def _start_services(self, node: _Node, rule: AddressRule, nursery: trio.Nursery) -> None:
+        config = self._config
+        uplink = Uplink(
+            node.host, nursery, dialer=node.dialer, rule=rule, open_tunnel=config.open_tunnel, puncher=node.puncher
+        )
+        nursery.start_soon(functools.partial(node.dialer.run, node.host, uplink=uplink))
+        nursery.start_soon(node.bitswap.run)
+        nursery.start_soon(self._end_on_address_change, nursery.cancel_scope)
+        if node.puncher is not None:
+            nursery.start_soon(node.puncher.run)
+        if node.rendezvous is not None:
+            nursery.start_soon(node.rendezvous.run)
+            self._provided.mark_all_due()  # a new node has advertised nothing yet
+            keep_provided = functools.partial(node.rendezvous.keep_provided, interval_s=config.provide_interval_s)
+            nursery.start_soon(keep_provided, self._provided, self._has_block)
+        if config.mdns:
+            nursery.start_soon(discover_by_mdns, node.host, node.dialer, config, self.addrs)
 
-    async def _announce(self, found: trio.MemorySendChannel[tuple[str, ...]]) -> None:
-        try:
-            scope = scope_of(self._config.rendezvous_tag)
-            await run_mdns(self.id, self.addrs, found, scope=scope, advertisement=self._config.advertisement)
-        except OSError as exc:  # without multicast, the DHT and the roots still work
-            log.warning("mdns_unavailable", reason=str(exc))
+    async def _end_on_address_change(self, node_scope: trio.CancelScope) -> None:
+        """End the node. Its successor listens on the new addresses, announces them and dials the known peers."""
+        await self._listeners.wait_for_change()
+        log.info("peer_addresses_changed", addrs=[str(address) for address in self._listeners.addresses])
+        node_scope.cancel()
 
     def _make_validator(self, dialer: Dialer) -> Callable[..., bool]:
         def validate(forwarder: ID, message: object) -> bool:

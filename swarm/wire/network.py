@@ -12,6 +12,8 @@ __all__: list[str] = []
 
 #: Twice the number of peers that a worker dials.
 MAX_REPORTED_PEERS: Final = 32
+#: The size limit for a message in the WebSocket of a libp2p connection.
+MAX_TUNNEL_MESSAGE_BYTES: Final = 64 * 1024
 
 #: The peer's address is in the swarm's settings.
 BOOTSTRAP: Final = "bootstrap"

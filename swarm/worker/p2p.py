@@ -17,15 +17,17 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import urlsplit
 
+import attrs
 import msgspec
 import structlog
 import trio
 
-from swarm.errors import ClosedError, ConfigurationError, MalformedInput
+from swarm.errors import ConfigurationError, MalformedInput
 from swarm.model import Cid
 from swarm.net.bind import is_loopback_only
 from swarm.process.logs import quieten_libraries
 from swarm.protocol.identity import Identity
+from swarm.urls.canonical import is_this_machine
 from swarm.wire import Announcement, PeerSettings, Settings
 from swarm.wire.network import INBOUND, MAX_REPORTED_PEERS, Peers
 from swarm.worker.listen import listen
@@ -45,7 +47,7 @@ log = structlog.get_logger()
 KNOWN_PEERS_FILE: Final = "peers.json"
 #: A base58 hash of a public key of any type.
 PEER_ID: Final = re.compile(r"[1-9A-HJ-NP-Za-km-z]{40,64}")
-#: The interval for redialling a disconnected root at a new address.
+#: The interval for checking whether the root's addresses have changed.
 REDIAL_INTERVAL_S: Final = 2.0
 #: A restored root publishes its URL in a discovery round, and this allows for three of them.
 ROOT_SEARCH_TIMEOUT_S: Final = 30.0
@@ -54,6 +56,8 @@ WATCH_INTERVAL_S: Final = 1.0
 #: The most CIDs to buffer during the second or so that the peer takes to start.
 MAX_PENDING_CIDS: Final = 256
 MAX_ADDRS: Final = 16
+LOOPBACK: Final = ("/ip4/127.0.0.1/tcp/0",)
+ALL_INTERFACES: Final = ("/ip4/0.0.0.0/tcp/0", "/ip6/::/tcp/0")
 
 
 class PeerHandle:
@@ -105,6 +109,7 @@ class PeerHandle:
         on_announcement: Callable[[Announcement], None],
         opened: Callable[[Peer], None],
         on_peers: Callable[[Peers], None] = lambda _: None,
+        root_url: Callable[[], str] = lambda: "http://localhost",
     ) -> None:
         """Run the peer until it is asked to stop, and close its connections.
 
@@ -115,6 +120,7 @@ class PeerHandle:
             on_announcement: called with each announcement.
             opened: called with the peer once it is listening.
             on_peers: called periodically with the connected peers.
+            root_url: returns the root's current URL.
 
         Raises:
             ConfigurationError: a listen address is unusable.
@@ -133,7 +139,7 @@ class PeerHandle:
             gc.freeze()  # scanning libp2p's permanent objects would add 75 ms to each collection
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(listen, peer.announcements, on_announcement)
-                nursery.start_soon(_redial_moved_root, peer, root, frozenset(config.bootstrap))
+                nursery.start_soon(_follow_root, peer, root, root_url)
                 nursery.start_soon(_watch_peers, peer, on_peers)
                 await self._leaving.wait()
                 nursery.cancel_scope.cancel()
@@ -173,12 +179,13 @@ async def run_peer(
     config = await peer_config(settings, resources.identity, api.settings, root_url=api.url)
     if config is not None:
         await handle.run(
-            config,
+            attrs.evolve(config, open_tunnel=api.open_tunnel),
             storage,
             root=lambda: api.settings.peer,
             on_announcement=on_announcement,
             opened=opened,
             on_peers=on_peers,
+            root_url=lambda: api.url,
         )
 
 
@@ -194,20 +201,42 @@ def select_peers(peers: Mapping[str, tuple[str, ...]]) -> Peers:
     return dict(sorted(valid, key=lambda entry: entry[1][0] == INBOUND)[:MAX_REPORTED_PEERS])
 
 
-async def _redial_moved_root(peer: Peer, root: Callable[[], PeerSettings | None], bootstrap: frozenset[str]) -> None:
-    """Dial a root that has moved. The peer already redials the bootstrap addresses itself."""
+async def _follow_root(peer: Peer, root: Callable[[], PeerSettings | None], root_url: Callable[[], str]) -> None:
+    """Give the peer the root's addresses whenever they change."""
+    previous = None
     while True:
-        await trio.sleep(REDIAL_INTERVAL_S)
         settings = root()
-        if settings is None or settings.id in peer.peers():
-            continue
-        for address in addresses_of(settings):
-            if address in bootstrap:
-                continue
-            with contextlib.suppress(ClosedError, MalformedInput):
-                if await peer.dial(address, vouched=True):
-                    log.info("root_met_again", address=address)
-                    break
+        if settings is not None and (current := (settings.id, select_root_addresses(settings, root_url()))) != previous:
+            previous = current
+            with contextlib.suppress(MalformedInput):
+                peer.set_root_addresses(*current)
+        await trio.sleep(REDIAL_INTERVAL_S)
+
+
+def select_root_addresses(root: PeerSettings, root_url: str) -> tuple[str, ...]:
+    """Return the root's multiaddrs, without private ones if they are probably in another network.
+
+    An older root has no WebSocket to fall back on, so all of its addresses are tried.
+    """
+    addresses = addresses_of(root)
+    if not root.relay or _is_private(urlsplit(root_url).hostname or ""):
+        return addresses
+    return tuple(address for address in addresses if not _is_private(address.split("/")[2]))
+
+
+def _is_private(host: str) -> bool:
+    """Check whether a host is known not to be on the internet. A name might be."""
+    try:
+        return not ipaddress.ip_address(host).is_global
+    except ValueError:
+        return is_this_machine(host)
+
+
+def _is_public(host: str) -> bool:
+    try:
+        return ipaddress.ip_address(host).is_global
+    except ValueError:
+        return False
 
 
 def addresses_of(root: PeerSettings) -> tuple[str, ...]:
@@ -234,14 +263,17 @@ async def peer_config(
         rendezvous_tag=swarm.swarm.rendezvous_tag,
         listen=addresses,
         roots=frozenset(swarm.swarm.roots) | {swarm.peer.id},
-        bootstrap=addresses_of(swarm.peer),
+        bootstrap=select_root_addresses(swarm.peer, root_url),
         dht=settings.dht,
         dht_interval_s=swarm.swarm.dht.interval_s,
         mdns=settings.mdns and not is_loopback_only(addresses),
         psk=_read_psk(settings.psk),
         known_peers=identity.directory / KNOWN_PEERS_FILE,
         serve_to="any" if "any" in settings.serve_to else frozenset(settings.serve_to) | frozenset(swarm.swarm.stores),
+        is_root_remote=_is_public(urlsplit(root_url).hostname or ""),
     )
+    if settings.roots_only:  # other peers can learn only the addresses on which this one listens
+        return attrs.evolve(config, listen=LOOPBACK, dht=False, mdns=False, known_peers=None)
     return config
 
 
@@ -260,7 +292,7 @@ async def find_root_urls(
         The URLs that the root last published, or an empty tuple if none were found.
     """
     known = identity.directory / KNOWN_PEERS_FILE
-    if not settings.p2p or not settings.dht or not known.exists():
+    if not settings.p2p or not settings.dht or settings.roots_only or not known.exists():
         return ()
     log.info("root_looked_up", key_id=key_id)
     search: Any = await trio.to_thread.run_sync(importlib.import_module, "swarm.peer.root_search")
@@ -286,6 +318,8 @@ def check_peer_options(settings: WorkerSettings) -> None:
     if not settings.p2p:
         return
     _read_psk(settings.psk)
+    if settings.listen and settings.roots_only:
+        raise ConfigurationError("--listen has no effect with --roots-only", hint="omit one of them")
     if settings.listen:
         from swarm.peer.addresses import expand_listen
 
@@ -304,7 +338,7 @@ def listen_by_default(root_url: str) -> tuple[str, ...]:
         loopback = ipaddress.ip_address(host).is_loopback
     except ValueError:
         loopback = host == "localhost"
-    return ("/ip4/127.0.0.1/tcp/0",) if loopback else ("/ip4/0.0.0.0/tcp/0",)
+    return LOOPBACK if loopback else ALL_INTERFACES
 
 
 def _read_psk(path: Path | None) -> bytes | None:

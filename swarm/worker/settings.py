@@ -103,6 +103,9 @@ class WorkerSettings:
     mdns: bool = setting(
         "discover peers on the local network, unless listening only on loopback", default=True, parse=switch
     )
+    roots_only: bool = setting(
+        "connect only to roots, so that other workers do not learn this machine's address", default=False, parse=switch
+    )
     listen: tuple[str, ...] = setting(
         "multiaddr to listen on, such as /ip4/0.0.0.0/tcp/4001; defaults to a free port on all "
         "interfaces, or on loopback if the root is local",

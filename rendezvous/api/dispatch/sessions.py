@@ -136,6 +136,10 @@ class Sessions:
     def __len__(self) -> int:
         return len(self._open)
 
+    def count(self, caller: Caller) -> int:
+        """Return the number of sessions that use a caller's API key."""
+        return sum(session.caller.digest == caller.digest for session in self._open)
+
     def add(self, session: Session) -> None:
         self._open.add(session)
 
@@ -176,6 +180,7 @@ class Sessions:
         closing = [
             asyncio.create_task(session.socket.close(code=CLOSE_GOING_AWAY, message=b"the root is shutting down"))
             for session in self._open
+            if session.socket.prepared
         ]
         if not closing:
             return

@@ -47,7 +47,7 @@ _MARGIN_BYTES: Final = 64
 #: Messages that are read while another is handled. A worker sends one or two uploads and then waits for its poll.
 MAX_READ_AHEAD: Final = 4
 
-_NO_DESCRIPTORS: Final = Refusal(
+NO_DESCRIPTORS: Final = Refusal(
     RefusalCode.RATE_LIMITED,
     "the root has no file descriptors for more workers; its operator must raise the limit",
     30.0,
@@ -68,7 +68,7 @@ async def session(server: ApiServer, call: Call) -> web.StreamResponse | Refusal
             RefusalCode.BAD_REQUEST, "this endpoint requires a WebSocket upgrade; otherwise use POST /v1/turns"
         )
     if server.descriptors.is_used_by(call.request):
-        return _NO_DESCRIPTORS
+        return NO_DESCRIPTORS
     socket = web.WebSocketResponse(heartbeat=HEARTBEAT_S, compress=False, max_msg_size=MAX_POLL_BYTES + _MARGIN_BYTES)
     if server.store.is_local:  # with Kubo, CARs go over HTTP so that workers notice outages and stop claiming
         socket.headers["Accept"] = CAR_TYPE

@@ -84,7 +84,7 @@ OPTION_SECTIONS: Final[HelpSections] = {
         "site_ca_file",
     ),
     "Rendering": ("render", "browser", "render_tabs", "check_browser"),
-    "Peer-to-peer network": ("p2p", "listen", "dht", "mdns", "psk", "serve_to"),
+    "Peer-to-peer network": ("p2p", "roots_only", "listen", "dht", "mdns", "psk", "serve_to"),
     "Payments": ("payout", "rpc", "max_unpaid"),
     "Monitoring": ("metrics_bind", "log_level"),
 }

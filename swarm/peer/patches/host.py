@@ -7,11 +7,12 @@ this package use private names, so ``swarm.peer`` checks the exact version. Each
 
 from __future__ import annotations
 
+import functools
 import logging
 import math
 from collections import Counter
 from collections.abc import Callable, Sequence
-from typing import Any, Final, Protocol
+from typing import Any, Final, Protocol, cast
 
 import libp2p.host.basic_host
 import libp2p.identity.identify_push.identify_push
@@ -22,7 +23,8 @@ import libp2p.stream_muxer.yamux.yamux
 import structlog
 import trio
 from google.protobuf.message import DecodeError
-from libp2p.abc import IMuxedConn, INetConn, INetStream, IRawConnection
+from libp2p.abc import IHost, IMuxedConn, INetConn, INetStream, IRawConnection
+from libp2p.connection_types import ConnectionType
 from libp2p.crypto.keys import KeyPair
 from libp2p.crypto.x25519 import create_new_key_pair as create_noise_key_pair
 from libp2p.custom_types import TProtocol
@@ -40,17 +42,18 @@ from libp2p.rcmgr.connection_limits import ConnectionLimits
 from libp2p.rcmgr.manager import new_resource_manager
 from libp2p.security.noise.transport import PROTOCOL_ID as NOISE_PROTOCOL_ID
 from libp2p.security.noise.transport import Transport as Noise
+from libp2p.security.pnet.protector import new_protected_conn
 from libp2p.stream_muxer.exceptions import MuxedStreamError
 from libp2p.stream_muxer.yamux.yamux import PROTOCOL_ID as YAMUX_PROTOCOL_ID
 from libp2p.stream_muxer.yamux.yamux import Yamux, YamuxStream
-from libp2p.transport.tcp.tcp import TCP
 from libp2p.transport.upgrader import TransportUpgrader
 from libp2p.utils.varint import read_varint_prefixed_bytes_limited
 
 from swarm.errors import MalformedInput
-from swarm.peer.addresses import Multiaddr
+from swarm.peer.addresses import IpAddress, Multiaddr
 from swarm.peer.patches.overhead import CachingHost, EagerLock, patch_overhead
 from swarm.peer.patches.peerstore import HardenedPeerStore
+from swarm.peer.patches.tcp import Tcp, patch_tcp
 from swarm.peer.psk import patch_psk
 from swarm.peer.rate_limit import PeerRateLimiter
 
@@ -203,6 +206,7 @@ def _patch_modules() -> None:
     negotiation: Any = libp2p.protocol_muxer.multiselect_communicator
     negotiation.read_delim = _read_negotiation
     patch_psk()
+    patch_tcp()
     patch_overhead()
 
 
@@ -243,9 +247,33 @@ class Admission(Protocol):
 
 
 class HardenedSwarm(Swarm):
-    """A libp2p connection manager that enforces an ``Admission`` policy."""
+    """A libp2p connection manager that enforces an ``Admission`` policy.
+
+    Attributes:
+        router_ip: the public address of this peer's router, to list among its addresses.
+    """
 
     admission: Admission
+    router_ip: IpAddress | None = None
+
+    def get_direct_connections(self, peer_id: ID) -> list[INetConn]:
+        """Return the open connections to a peer, except circuits."""
+        return [conn for conn in self.get_connections(peer_id) if not conn.is_closed and not is_circuit(conn)]
+
+    async def connect_over(self, raw: IRawConnection, peer_id: ID) -> INetConn:
+        """Secure a connection that this peer has opened by other means than a dial. It is closed on failure."""
+        try:
+            return await self.upgrade_outbound_raw_conn(new_protected_conn(raw, self.psk) if self.psk else raw, peer_id)
+        except BaseException:
+            with trio.move_on_after(DISCONNECT_TIMEOUT_S) as scope:
+                scope.shield = True
+                await raw.close()
+            raise
+
+    async def accept_over(self, raw: IRawConnection, address: Multiaddr) -> INetConn:
+        """Secure a connection that did not arrive at a listener. It is closed on failure."""
+        muxed = await super().upgrade_inbound_raw_conn(raw, address)
+        return await super().add_conn(muxed)  # returns the existing connection
 
     async def dial_peer(self, peer_id: ID) -> list[INetConn]:
         """Try each allowed address of a peer in order.
@@ -305,9 +333,40 @@ class HardenedSwarm(Swarm):
         return await super().add_conn(muxed_conn, direction)
 
     async def _notify(self, method: str, *args: Any) -> None:
-        """Skip stream events. No listener uses them, but 0.8.1 starts a task per listener and event."""
-        if method not in ("opened_stream", "closed_stream"):
-            await super()._notify(method, *args)
+        """Skip stream events, for which 0.8.1 starts a task per listener, and circuits, which gossip must not use."""
+        if method in ("opened_stream", "closed_stream"):
+            return
+        if method in ("connected", "disconnected") and is_circuit(args[0]):
+            return
+        await super()._notify(method, *args)
+
+
+class _Host(CachingHost):
+    def get_addrs(self) -> list[Multiaddr]:
+        """Return the listen addresses, and the router's with port 0."""
+        router_ip = get_swarm(self).router_ip
+        addresses = super().get_addrs()
+        return addresses if router_ip is None else [*addresses, _format_router(router_ip, self.get_id())]
+
+
+@functools.lru_cache(maxsize=1)  # every message lists the addresses
+def _format_router(ip: IpAddress, peer: ID) -> Multiaddr:
+    return Multiaddr(f"/ip{ip.version}/{ip}/tcp/0/p2p/{peer}")
+
+
+def get_swarm(host: IHost) -> HardenedSwarm:
+    """Return the connection manager of a host from ``build_host``."""
+    return cast("HardenedSwarm", host.get_network())
+
+
+def is_circuit(connection: INetConn) -> bool:
+    """Check whether a connection passes through a relay."""
+    return connection.get_connection_type() is ConnectionType.RELAYED
+
+
+def is_tunnel(connection: INetConn) -> bool:
+    """Check whether a connection passes through a WebSocket."""
+    return any(str(address).endswith("/ws") for address in connection.get_transport_addresses())
 
 
 async def _never_connect() -> None:
@@ -334,7 +393,7 @@ def build_host(key_pair: KeyPair, listen: Sequence[Multiaddr], *, psk: bytes | N
             secure_transports_by_protocol={NOISE_PROTOCOL_ID: noise},
             muxer_transports_by_protocol={TProtocol(YAMUX_PROTOCOL_ID): HardenedYamux},
         ),
-        transports=[TCP()],
+        transports=[Tcp()],
         retry_config=RetryConfig(max_retries=0),  # the dialer has its own backoff
         connection_config=ConnectionConfig(
             max_connections=MAX_CONNECTIONS,
@@ -356,7 +415,7 @@ def build_host(key_pair: KeyPair, listen: Sequence[Multiaddr], *, psk: bytes | N
     # used instead.
     swarm._inbound_limiter = trio.CapacityLimiter(math.inf)
     swarm.auto_connector.maybe_connect = _never_connect  # type: ignore[method-assign]
-    host = CachingHost(
+    host = _Host(
         swarm,
         resource_manager=new_resource_manager(
             connection_limits=ConnectionLimits(

@@ -411,7 +411,7 @@ def test_only_root_receives_api_key() -> None:
 def test_worker_listens_on_loopback_if_root_does() -> None:
     assert listen_by_default("http://127.0.0.2:8765") == ("/ip4/127.0.0.1/tcp/0",)
     assert listen_by_default("http://localhost:8765") == ("/ip4/127.0.0.1/tcp/0",)
-    assert listen_by_default("https://root.example") == ("/ip4/0.0.0.0/tcp/0",)
+    assert listen_by_default("https://root.example") == ("/ip4/0.0.0.0/tcp/0", "/ip6/::/tcp/0")
 
 
 def test_idle_reason() -> None:

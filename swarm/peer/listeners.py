@@ -1,0 +1,58 @@
+"""A peer's listen addresses, which follow the machine's interfaces."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+import trio
+
+from swarm.peer.addresses import Multiaddr, expand_listen, parse_address
+
+__all__: list[str] = []
+
+CHECK_INTERVAL_S: Final = 5.0
+
+
+class Listeners:
+    """The addresses to listen on. An interface keeps its port, which other peers know, when the node restarts.
+
+    Args:
+        configured: multiaddrs, which may have a wildcard address or port 0.
+
+    Raises:
+        ConfigurationError: an address is invalid or cannot be bound.
+    """
+
+    def __init__(self, configured: Sequence[str]) -> None:
+        self._configured = configured
+        self._expanded = expand_listen(configured)
+        self._bound: list[Multiaddr] = []
+
+    @property
+    def addresses(self) -> tuple[Multiaddr, ...]:
+        """One address for each interface."""
+        unused = list(self._bound)
+        addresses = []
+        for wanted in self._expanded:
+            previous = next((bound for bound in unused if _satisfies(bound, wanted)), None)
+            if previous is not None:
+                unused.remove(previous)
+            addresses.append(previous or wanted)
+        return tuple(addresses)
+
+    def record_bound(self, bound: Sequence[Multiaddr]) -> None:
+        self._bound = list(bound)
+
+    async def wait_for_change(self) -> None:
+        """Return once an interface has gained or lost an address."""
+        previous = self._expanded
+        while self._expanded == previous:
+            await trio.sleep(CHECK_INTERVAL_S)
+            self._expanded = expand_listen(self._configured, check_ports=False)
+
+
+def _satisfies(bound: Multiaddr, wanted: Multiaddr) -> bool:
+    actual = parse_address(bound)
+    requested = parse_address(wanted)
+    return actual.ip == requested.ip and requested.port in (0, actual.port)
