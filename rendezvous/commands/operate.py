@@ -7,6 +7,7 @@ to that directory's own root.
 from __future__ import annotations
 
 import functools
+import hashlib
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator
@@ -386,6 +387,16 @@ def dashboard(api: ApiHttp) -> None:
     response = _request(api, "POST", "/login-links")
     click.echo(response["url"])
     print_text(f"this link works once and expires in {response['for_s'] / 60:.0f} minutes", err=True)
+    if api.key_id is not None:
+        print_text("the browser will warn about the certificate; continue only if its SHA-256 fingerprint is", err=True)
+        click.echo(_fetch_fingerprint(api), err=True)
+
+
+def _fetch_fingerprint(api: ApiHttp) -> str:
+    """Return the SHA-256 digest of the certificate that the client has verified."""
+    with api.stream("GET", "/settings") as response:
+        certificate = response.extensions["network_stream"].get_extra_info("ssl_object").getpeercert(True)
+    return hashlib.sha256(certificate).hexdigest()
 
 
 @click.group()

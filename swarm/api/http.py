@@ -120,6 +120,10 @@ class ApiHttp:
         ca_file: Additional CA certificates to trust.
         on_headers: Called with the headers of each successful response.
         lost_after_s: Fail a request once the root's machine has accepted no data and answered no probe for this long.
+
+    Attributes:
+        url: The root's URL, without a key ID.
+        key_id: The swarm key that must have signed the root's certificate, if any.
     """
 
     def __init__(
@@ -137,7 +141,7 @@ class ApiHttp:
     ) -> None:
         import httpx
 
-        self.url, key_id = split_key_id(url)
+        self.url, self.key_id = split_key_id(url)
         parsed = httpx.URL(self.url)
         is_local = is_this_machine(parsed.host)
         self._hint = hint
@@ -149,7 +153,7 @@ class ApiHttp:
             headers={} if key is None else {"Authorization": f"Bearer {key}"},
             timeout=timeout_s if lost_after_s is None else httpx.Timeout(timeout_s, connect=lost_after_s),
             transport=transport,
-            verify=_create_tls_context(key_id, ca_file),
+            verify=_create_tls_context(self.key_id, ca_file),
             trust_env=proxies and not is_local,
         )
 

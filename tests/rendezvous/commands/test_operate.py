@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import json
+import ssl
 from pathlib import Path
 
 import pytest
@@ -125,12 +127,16 @@ async def test_usage_error_includes_hint(tmp_path: Path, arguments: tuple[str, .
 
 async def test_commands_verify_the_roots_own_certificate(tmp_path: Path) -> None:
     data = str(tmp_path / "data")
-    options = ("--bind", f"127.0.0.1:{free_port()}", "--p2p", "off")
+    port = free_port()
+    options = ("--bind", f"127.0.0.1:{port}", "--p2p", "off")
     async with root(tmp_path, *options, "--tls") as running:
         assert running.ready["door"].startswith("https:")
         for url in ((), ("--url", running.ready["door"])):
             summary = await run(tmp_path, "queue", "show", "--data", data, *url)
             assert (summary.code, summary.err) == (0, "")
+        served = ssl.get_server_certificate(("127.0.0.1", port))
+        fingerprint = hashlib.sha256(ssl.PEM_cert_to_DER_cert(served)).hexdigest()
+        assert fingerprint in (await run(tmp_path, "dashboard", "--data", data)).err
         other = f"{running.ready['door']}#{peer_id_from_seed(bytes(32))}"
         assert "nothing was sent" in (await run(tmp_path, "queue", "show", "--data", data, "--url", other)).err
     async with root(tmp_path, *options):
