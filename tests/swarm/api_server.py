@@ -64,6 +64,7 @@ class StubServer:
         lists_itself: If false, the settings omit this server's URL.
         refuse: Path → the status and error code to return.
         canned_responses: Path → the status and raw body to return. A redirect points to the same path.
+        headers: Additional headers for every HTTP response.
         on_poll: Returns the response to a poll, or None to send nothing.
         upgrades: If false, WebSockets are blocked, as by a proxy.
         accepts_blocks: If false, sessions do not accept blocks, as with older roots.
@@ -83,6 +84,7 @@ class StubServer:
         self.self_certified = False
         self.refuse: dict[str, tuple[int, str]] = {}
         self.canned_responses: dict[str, tuple[int, bytes]] = {}
+        self.headers: list[tuple[str, str]] = []
         self.on_poll: PollHandler = lambda poll: PollResponse(n=poll.n)
         self.upgrades = True
         self.accepts_blocks = False
@@ -147,6 +149,7 @@ class StubServer:
             elif isinstance(event, h11.EndOfMessage):
                 status, payload = self._route(request, body)
                 headers = [("Content-Length", str(len(payload))), ("Content-Type", "application/json")]
+                headers += self.headers
                 if 300 <= status < 400:
                     headers.append(("Location", request.target.decode()))
                 response = h11.Response(status_code=status, headers=headers)

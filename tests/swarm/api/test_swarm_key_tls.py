@@ -25,9 +25,11 @@ from swarm.protocol.signing import JoinLink, parse_join_link, peer_id_from_seed
 from swarm.queue.api_queue import open_api_queue
 from swarm.storage.ipfs import IpfsUploader
 from swarm.web.agent import trusted_cas
+from swarm.wire import encode
+from swarm.wire.base import ROOTS_HEADER
 from swarm.worker.outbox.ipfs_address import open_uploader, url_to_multiaddr
 from tests.swarm.api.test_client import connect, make_certificate, poll_request
-from tests.swarm.api_server import StubServer, open_stub_server
+from tests.swarm.api_server import StubServer, open_stub_server, refusal
 
 SEED = bytes(range(32))
 OTHER_SEED = bytes(32)
@@ -167,6 +169,21 @@ async def test_client_without_a_key_id_is_told_what_is_missing(tmp_path: Path) -
             await trio.to_thread.run_sync(get_account, root.url)
         assert "must end in #KEYID" in str(caught.value.hint)
         assert root.requested_paths == []
+
+
+async def test_client_fails_over_to_a_root_with_the_same_key_only(tmp_path: Path) -> None:
+    context = create_context(SEED, tmp_path)
+    impostor_context = create_context(OTHER_SEED, tmp_path)
+    async with open_root(context) as first, open_root(impostor_context) as impostor, open_root(context) as second:
+        for root in (first, second):
+            root.root_urls = (impostor.url, second.url)
+            root.headers = [(ROOTS_HEADER, "cluster")]
+            root.canned_responses["/v1/status"] = (200, encode({"data": {"root": root.url}}))
+        with Client(f"{first.url}#{KEY_ID}", "secret") as client:
+            assert await trio.to_thread.run_sync(client.status) == {"root": first.url}
+            first.canned_responses["/v1/status"] = (503, refusal("shutting_down"))
+            assert await trio.to_thread.run_sync(client.status) == {"root": second.url}
+        assert impostor.requested_paths == []
 
 
 async def test_queue_enrols_and_polls(tmp_path: Path) -> None:
