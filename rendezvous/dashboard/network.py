@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -14,11 +14,20 @@ from rendezvous.alerts.watch import STORE_UNAVAILABLE
 from rendezvous.api.operator.workers import id_of
 from rendezvous.api.resources import ApiServer
 from rendezvous.dashboard.page import Page, PageRequest, PageRoute
-from rendezvous.dashboard.topology import METHODS, STATUSES, Connections, Node, describe_worker, find_connections
+from rendezvous.dashboard.topology import (
+    METHODS,
+    STATUSES,
+    TRANSPORTS,
+    Connections,
+    Node,
+    describe_worker,
+    find_connections,
+    find_transports,
+)
 from rendezvous.fleet.worker import Worker
 from rendezvous.store.directory import DirectoryStore
 from rendezvous.store.s3 import S3Store
-from swarm.formatting.counts import number_of
+from swarm.formatting.counts import list_names, number_of
 from swarm.formatting.sizes import format_bytes
 
 __all__: list[str] = []
@@ -68,7 +77,9 @@ async def network(server: ApiServer, request: PageRequest) -> Page:
         (describe_worker(worker, now=now) for worker in server.fleet.all()),
         key=lambda node: (order.index(node.status), node.name),
     )
-    connections = find_connections([*roots, *workers])
+    nodes = [*roots, *workers]
+    connections = find_connections(nodes)
+    transports = find_transports(nodes, connections)
     markers, marker_of = _place_markers(roots, workers)
     status, after = request.query("status"), request.query("after")
     listed = [node for node in workers if status in {"", node.status}]
@@ -82,6 +93,8 @@ async def network(server: ApiServer, request: PageRequest) -> Page:
             "statuses": STATUSES,
             "methods": METHODS,
             "connections": Counter(connections.values()),
+            "transports": TRANSPORTS,
+            "transport_counts": Counter(transports.values()),
             "markers": markers,
             "shorten": partial(_shorten, max_chars=MAX_WIDE_LABEL_CHARS),
             "lines": _draw_lines(connections, markers, marker_of),
@@ -90,6 +103,7 @@ async def network(server: ApiServer, request: PageRequest) -> Page:
             "store": await _describe_store(server),
             "status": status,
             "rows": [(_get_id(node), node) for node in rows],
+            "peers": _list_peers(nodes, transports, rows, roots=markers[: len(roots)]),
             "next": _get_id(rows[-1]) if start + PAGE_SIZE < len(listed) else None,
         },
     )
@@ -97,6 +111,23 @@ async def network(server: ApiServer, request: PageRequest) -> Page:
 
 def _get_id(node: Node) -> str | None:
     return id_of(node.worker.ref) if node.worker else None
+
+
+def _list_peers(
+    nodes: Sequence[Node], transports: Mapping[tuple[int, int], str], rows: Sequence[Node], *, roots: Sequence[Marker]
+) -> dict[str | None, dict[str, str]]:
+    """Name the peers of each listed worker, by worker ID and transport."""
+    ids = [_get_id(node) for node in nodes]
+    names = [root.label for root in roots] + [node.name for node in nodes[len(roots) :]]
+    peers: dict[str | None, dict[str, list[str]]] = {_get_id(node): {} for node in rows}
+    for (first, second), transport in transports.items():
+        for index, other in ((first, second), (second, first)):
+            if ids[index] in peers:
+                peers[ids[index]].setdefault(transport, []).append(names[other])
+    return {
+        worker_id: {transport: list_names(found[transport]) for transport in TRANSPORTS if transport in found}
+        for worker_id, found in peers.items()
+    }
 
 
 def _place_markers(roots: Sequence[Node], workers: Sequence[Node]) -> tuple[list[Marker], list[int]]:

@@ -14,7 +14,19 @@ import attrs
 from rendezvous.fleet.worker import Worker
 from rendezvous.ledger.state.live_workers import LIVE_S
 from swarm.formatting.ids import shorten_address
-from swarm.wire.network import BOOTSTRAP, DHT, KNOWN, MAX_REPORTED_PEERS, MDNS, Peers
+from swarm.wire.network import (
+    BOOTSTRAP,
+    DHT,
+    DIRECT,
+    HOLE_PUNCH,
+    KNOWN,
+    MAX_REPORTED_PEERS,
+    MDNS,
+    RELAY,
+    WEBSOCKET,
+    Peers,
+    Transports,
+)
 
 __all__: list[str] = []
 
@@ -24,6 +36,14 @@ OFFLINE_AFTER_S: Final = LIVE_S - 5.0
 UNKNOWN: Final = "unknown"
 #: The labels of the ways in which a connection was found. If its two ends disagree, the earlier one is shown.
 METHODS: Final = {BOOTSTRAP: "Bootstrap", MDNS: "mDNS", DHT: "DHT", KNOWN: "Saved address", UNKNOWN: "Not reported"}
+#: The labels of the ways in which peers are connected. If its two ends disagree, the earlier one is shown.
+TRANSPORTS: Final = {
+    WEBSOCKET: "WebSocket",
+    HOLE_PUNCH: "Hole punch",
+    RELAY: "Relay",
+    DIRECT: "Direct",
+    UNKNOWN: "Not reported",
+}
 #: The labels of the workers' statuses, in display order.
 STATUSES: Final = {
     "mdns": "mDNS",
@@ -47,6 +67,7 @@ class Node:
     peer_id: str | None
     worker: Worker | None = None
     peers: Peers | None = None
+    transports: Transports = attrs.field(factory=dict)
 
     @property
     def is_online(self) -> bool:
@@ -80,6 +101,7 @@ def describe_worker(worker: Worker, *, now: float) -> Node:
         peer_id=worker.peer_id,
         worker=worker,
         peers=worker.network.peers if is_online else None,
+        transports=(worker.network.transports or {}) if is_online else {},
     )
 
 
@@ -111,3 +133,16 @@ def find_connections(nodes: Sequence[Node]) -> Connections:
             if _RANKS.get(method, _RANKS[UNKNOWN]) < _RANKS[connections.setdefault(ends, UNKNOWN)]:
                 connections[ends] = method
     return connections
+
+
+def find_transports(nodes: Sequence[Node], connections: Connections) -> dict[tuple[int, int], str]:
+    """Return the key of ``TRANSPORTS`` for each connection."""
+    return {(first, second): _choose_transport(nodes[first], nodes[second]) for first, second in connections}
+
+
+def _choose_transport(first: Node, second: Node) -> str:
+    reports = first.transports.get(second.peer_id or ""), second.transports.get(first.peer_id or "")
+    for transport in TRANSPORTS:
+        if transport in reports:
+            return transport
+    return UNKNOWN

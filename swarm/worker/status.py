@@ -35,6 +35,7 @@ class WorkerStatus(msgspec.Struct, frozen=True, kw_only=True):
         peers_found_by: the number of peers for each way in which a connection came about.
         transports: how each peer is connected, by peer ID. See ``swarm.wire.network``.
         root_transport: how the root's peer is connected, or None if it is not.
+        peer_problem: why the root's peer is not connected, once that has lasted for a while.
         paid_wei: a decimal string, or None if it is unknown or the swarm does not pay.
     """
 
@@ -51,6 +52,8 @@ class WorkerStatus(msgspec.Struct, frozen=True, kw_only=True):
     peers_found_by: dict[str, int] = msgspec.field(default_factory=dict)
     transports: dict[str, str] = msgspec.field(default_factory=dict)
     root_transport: str | None = None
+    peer_problem: str | None = None
+    peer_remedy: str | None = None
     receives_gossip: bool = False
     paid_wei: str | None = None
     pending_wei: str | None = None
@@ -67,6 +70,8 @@ class WorkerStatus(msgspec.Struct, frozen=True, kw_only=True):
             peers_found_by={},
             transports={},
             root_transport=None,
+            peer_problem=None,
+            peer_remedy=None,
             receives_gossip=False,
         )
 

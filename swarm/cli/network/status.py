@@ -103,7 +103,7 @@ def workers(as_json: bool) -> None:
     columns = ["name", "worker", "status", "active", "slots", "done", "failed", "failed checks", "last seen", "version"]
     optional = ["version", "failed checks", "slots", "last seen"]
     if has_peers := any(worker.get("gossip") or _count_peers(worker) for worker in views):
-        columns += ["peers", "gossip", "peer ID"]
+        columns += ["peers", "gossip", "connections", "peer ID"]
         optional.insert(0, "peer ID")
     if is_paid := any("earnings" in worker for worker in views):
         columns += ["paid", "pending"]
@@ -135,7 +135,12 @@ def _count_peers(worker: Mapping[str, Any]) -> int:
 def _list_peers(worker: Mapping[str, Any]) -> tuple[object, ...]:
     peer_id, peers = worker.get("peer_id"), _count_peers(worker)
     state = (None, None) if worker.get("status") == "offline" else (peers, "yes" if worker.get("gossip") else "no")
-    return *state, peer_id and Short(peer_id, f"…{shorten_id(peer_id)}")
+    return *state, _list_transports(worker), peer_id and Short(peer_id, f"…{shorten_id(peer_id)}")
+
+
+def _list_transports(worker: Mapping[str, Any]) -> str:
+    counts = Counter((worker.get("network") or {}).get("transports", {}).values())
+    return ", ".join(f"{count} {transport}" for transport, count in sorted(counts.items()))
 
 
 def _worker_row(worker: Mapping[str, Any]) -> tuple[object, ...]:

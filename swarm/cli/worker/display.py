@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import time
+from collections import Counter
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
@@ -13,7 +14,7 @@ from swarm.formatting.sizes import format_bytes
 from swarm.formatting.terminal import escape_line
 from swarm.process.log_sentences import Sentences, add_remedy, describe_event
 from swarm.process.screen import Screen
-from swarm.wire.network import BOOTSTRAP, DHT, INBOUND, KNOWN, MDNS
+from swarm.wire.network import BOOTSTRAP, DHT, DIRECT, HOLE_PUNCH, INBOUND, KNOWN, MDNS, RELAY, WEBSOCKET
 from swarm.worker.status import WorkerStatus
 
 __all__: list[str] = []
@@ -29,6 +30,13 @@ FOUND_BY: Final = {
     DHT: "through the DHT",
     KNOWN: "known from earlier",
     INBOUND: "inbound",
+}
+
+CONNECTED_BY: Final = {
+    DIRECT: "directly",
+    HOLE_PUNCH: "by hole punching",
+    WEBSOCKET: "through a WebSocket",
+    RELAY: "through the root's relay",
 }
 
 SENTENCES: Final[Sentences] = {
@@ -47,6 +55,7 @@ SENTENCES: Final[Sentences] = {
     "parser_died": "The parser exited while it read a page of {page_bytes} bytes.",
     "payout_rejected": "The payout address {payout} rejects ether, so the contract is holding {credit} for it.",
     "root_found_elsewhere": "The root has moved to {url}",
+    "root_peer_unreachable": "Not connected to the root's peer: {reason}",
     "root_restored_elsewhere": "The root was restored from a backup at {url}",
     "root_trusted_on_first_use": "The link has no key ID, so the root at {url} is trusted without verification.",
     "upload_waits": "Results cannot be uploaded yet: {reason}",
@@ -101,6 +110,24 @@ def describe_network(status: WorkerStatus) -> str | None:
     return f"Found {number_of(status.peers, 'peer')}: {methods}.{gossip}"
 
 
+def describe_connections(status: WorkerStatus) -> str | None:
+    """Say how the root and the other peers are connected."""
+    counts = Counter(status.transports.values())
+    parts = []
+    if status.root_transport in CONNECTED_BY:
+        counts[status.root_transport] -= 1
+        parts.append(f"the root {CONNECTED_BY[status.root_transport]}")
+    parts += [f"{number_of(counts[kind], 'peer')} {phrase}" for kind, phrase in CONNECTED_BY.items() if counts[kind]]
+    return f"Connected to {', '.join(parts)}." if parts else None
+
+
+def describe_peer_problem(status: WorkerStatus) -> str | None:
+    if status.peer_problem is None:
+        return None
+    event = {"event": "root_peer_unreachable", "level": "info", "reason": status.peer_problem}
+    return describe_worker_event(event | {"hint": status.peer_remedy})
+
+
 def describe_sites(status: WorkerStatus) -> str | None:
     is_current = status.state == "working" and status.sites
     return f"Working on {escape_line(list_names(status.sites))}." if is_current else None
@@ -120,8 +147,11 @@ class WorkerDisplay:
         self._clock = clock
         self._previous = WorkerStatus()
         self._told_methods: set[str] = set()
+        #: A direct connection is the usual kind, and a relayed one lasts only seconds.
+        self._told_transports = {DIRECT, RELAY}
         self._told_sites: set[str] = set()
         self._told_sites_at = -math.inf
+        self._has_peer_problem = False
 
     def show(self, status: WorkerStatus) -> None:
         previous, self._previous = self._previous, status
@@ -140,6 +170,7 @@ class WorkerDisplay:
         elif previous.state == "paused" and status.state in ("idle", "working"):
             self._screen.say("Taking tasks again.")
         self._tell_network(status)
+        self._tell_connections(status)
         self._tell_sites(status)
         line = format_status_line(status, width=self._screen.status_width)
         self._screen.show_status(line if status.summary else CONNECTING)
@@ -150,6 +181,18 @@ class WorkerDisplay:
         if is_news and (sentence := describe_network(status)):
             self._told_methods.update(status.peers_found_by)
             self._screen.say(sentence)
+
+    def _tell_connections(self, status: WorkerStatus) -> None:
+        """Describe the connections when one of a new kind appears, or when a reported problem ends."""
+        is_news = not self._told_transports.issuperset(status.transports.values())
+        is_repaired = self._has_peer_problem and status.root_transport is not None
+        if (is_news or is_repaired) and (sentence := describe_connections(status)):
+            self._told_transports.update(status.transports.values())
+            self._screen.say(sentence)
+        if status.root_transport is not None:
+            self._has_peer_problem = False
+        elif status.peer_problem is not None:
+            self._has_peer_problem = True
 
     def _tell_sites(self, status: WorkerStatus) -> None:
         is_due = self._clock() - self._told_sites_at >= NEWS_INTERVAL_S

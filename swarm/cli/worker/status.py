@@ -60,7 +60,9 @@ def status(as_json: bool, **options: Any) -> int:
 def _describe(saved: WorkerStatus, age_s: float | None) -> Iterator[str | None]:
     from swarm.cli.worker.display import (
         CONNECTING,
+        describe_connections,
         describe_network,
+        describe_peer_problem,
         describe_reason,
         describe_sites,
         describe_summary,
@@ -79,6 +81,7 @@ def _describe(saved: WorkerStatus, age_s: float | None) -> Iterator[str | None]:
         if age_s > 2 * SAVE_INTERVAL_S:
             yield f"This status is {age(age_s)} old. The worker may be suspended, or its disk may be full."
         yield from describe_summary(saved) or [CONNECTING]
-        yield from (describe_network(saved), describe_sites(saved), describe_reason(saved))
+        yield from (describe_network(saved), describe_connections(saved), describe_peer_problem(saved))
+        yield from (describe_sites(saved), describe_reason(saved))
         if saved.summary:
             yield format_status_line(saved)

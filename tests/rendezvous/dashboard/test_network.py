@@ -81,6 +81,32 @@ def test_map_shows_confirmed_connections_and_a_silent_worker_as_offline(dashboar
     assert lines.all_text_contents() == ["<b>liar to old: Not reported", "alice to hub: mDNS"]
 
 
+def test_page_shows_how_each_peer_is_connected(dashboard: Page, root: Root) -> None:
+    def join_with(name: str, **transports: str) -> None:
+        reported = {peer(other): transport for other, transport in transports.items()}
+        join(root, name, {other: ["dht"] for other in transports}, transports=reported)
+
+    join_with("ann", ben="direct", cat="relay", vera="by-magic")
+    join_with("ben", ann="hole-punch", cat="direct")
+    join_with("cat", ann="relay", ben="direct")
+    join(root, "vera", {"ann": ["dht"]})
+
+    assert accessibility_problems(dashboard, "/network?page=transports") == []
+
+    expect(dashboard.locator("tbody .transports")).to_have_text(
+        [
+            "Hole punch: ben Relay: cat Not reported: vera",
+            "Hole punch: ann Direct: cat",
+            "Relay: ann Direct: ben",
+            "Not reported: ann",
+        ],
+        use_inner_text=True,
+    )
+    panel = dashboard.get_by_role("region", name="Connections")
+    expect(panel.locator("dt")).to_have_text(["Hole punch", "Relay", "Direct", "Not reported"])
+    expect(panel.locator("dd b")).to_have_text(["1"] * 4)
+
+
 def test_worker_cannot_claim_the_peer_id_of_another(dashboard: Page, root: Root) -> None:
     join(root, "ivan", {"judy": ["mdns"]})
     join(root, "judy", {"ivan": ["mdns"]})

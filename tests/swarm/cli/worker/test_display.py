@@ -65,6 +65,19 @@ def test_the_network_is_described_when_a_method_first_finds_a_peer(monkeypatch):
     ]
 
 
+def test_connections_are_described_when_a_new_kind_appears_or_a_problem_ends(monkeypatch):
+    monkeypatch.setenv("TERM", "dumb")
+    direct = replace(IDLE, transports={"root": "direct"}, root_transport="direct")
+    lost = replace(IDLE, peer_problem="a proxy drops WebSockets")
+    relayed = replace(IDLE, transports={"root": "websocket", "bob": "relay"}, root_transport="websocket")
+    punched = replace(relayed, transports={"root": "websocket", "bob": "hole-punch", "eve": "hole-punch"})
+    assert narrate(direct, lost, IDLE, direct, direct, relayed, relayed, punched, punched)[1:] == [
+        "Connected to the root directly.",
+        "Connected to the root through a WebSocket, 1 peer through the root's relay.",
+        "Connected to the root through a WebSocket, 2 peers by hole punching.",
+    ]
+
+
 def test_new_sites_are_named_at_intervals(monkeypatch):
     monkeypatch.setenv("TERM", "dumb")
     statuses = [replace(PAID, sites=tuple(sites)) for sites in ("a", "ba", "edcba", "ed", "ed", "ed")]
