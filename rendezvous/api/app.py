@@ -11,8 +11,10 @@ import difflib
 import json
 import time
 from functools import partial
+from http import HTTPStatus
 from typing import Any, Final
 
+import attrs
 import msgspec
 import structlog
 from aiohttp import web
@@ -33,6 +35,7 @@ from swarm.errors import MalformedInput, SwarmError
 from swarm.model import Refusal, RefusalCode
 from swarm.wire import check_storable, decode, encode
 from swarm.wire.base import ROOTS_HEADER
+from swarm.wire.network import UPGRADE_DETAIL
 
 log = structlog.get_logger()
 
@@ -173,6 +176,8 @@ async def _authorize(route: Route, server: ApiServer, request: web.Request) -> C
         return server.charge_address(request)
     caller = await server.keys.caller(bearer(request.headers.get("Authorization")))
     if isinstance(caller, Refusal):
+        if route.status == HTTPStatus.SWITCHING_PROTOCOLS and caller.code is RefusalCode.UNAUTHORIZED:
+            caller = attrs.evolve(caller, details={UPGRADE_DETAIL: web.WebSocketResponse().can_prepare(request).ok})
         return server.charge_address(request) or caller
     if caller.role not in route.roles:
         roles = " or ".join(sorted(route.roles))

@@ -5,13 +5,11 @@ Apart from the root, only endpoints in its settings are contacted: its other URL
 
 from __future__ import annotations
 
-import errno
-import os
-import socket
 import ssl
 import time
 from collections.abc import Iterator
 from email.utils import parsedate_to_datetime
+from itertools import islice
 from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
@@ -20,29 +18,31 @@ import httpx
 
 from swarm import __version__
 from swarm.api.http import ApiHttp
+from swarm.api.peer_access import PeerAccess, probe_peer, probe_websockets
 from swarm.doctor.finding import Finding, from_error, ok, warning, wrong
 from swarm.errors import ApiError, ApiUnreachable, MalformedInput, SwarmError, UntrustedSettings
 from swarm.eth.amounts import format_eth
 from swarm.eth.chain_reader import open_chain_reader
 from swarm.formatting.durations import age
+from swarm.formatting.shell import quote
 from swarm.model import RefusalCode
-from swarm.net.error_text import is_untrusted, reason_of
+from swarm.net.causes import Cause, Diagnosis
+from swarm.net.diagnosis import Scope, diagnose, diagnose_error, find_scope
+from swarm.net.error_text import is_untrusted
 from swarm.net.proxy import find_proxy
 from swarm.protocol.readiness import LEDGER_TIME_HEADER
 from swarm.protocol.signing import verify_settings
-from swarm.storage.ipfs import rpc_url
 from swarm.urls.canonical import is_same, is_this_machine
-from swarm.wire import EthereumSettings, PeerSettings, Settings
+from swarm.wire import EthereumSettings, Settings
 
 __all__ = ["REQUEST_TIMEOUT_S", "check_connectivity"]
 
 REQUEST_TIMEOUT_S: Final = 5.0
-CONNECT_TIMEOUT_S: Final = 2.0
 #: Signed requests and certificates tolerate at least this much clock difference.
 MAX_CLOCK_SKEW_S: Final = 30.0
 #: A certificate this close to expiry is overdue: Let's Encrypt renews with 30 days left.
 EXPIRY_WARNING_S: Final = 14 * 86_400.0
-#: The limit on additional root URLs, and on peer addresses, to try.
+#: The limit on additional root URLs to try.
 MAX_ENDPOINTS: Final = 4
 
 _READ_LOG: Final = "see the root's log, and the ledger options in swarm-root run --help"
@@ -80,41 +80,35 @@ def check_connectivity(
             yield _check_certificate(expires_at - time.time())
         yield _check_version(settings.swarm.versions.get("root", ""))
         yield from _check_ready(api)
+        websockets_pass = probe_websockets(api, settings.peer)
+    if websockets_pass is False:
+        dropped = Cause.WEBSOCKETS_DROPPED.describe()
+        yield warning("websocket", dropped.explanation, dropped.next_step)
     yield from _check_admission(url, settings)
-    others = [candidate for candidate in settings.swarm.doors if not is_same(candidate, url)]
-    for other in others[:MAX_ENDPOINTS]:
-        yield _check_public_url(other, settings, ca_file)
+    scope = find_scope(url)
+    # A URL that is more private than the one in use leads to some other machine from here.
+    others = (other for other in settings.swarm.doors if not is_same(other, url) and find_scope(other) >= scope)
+    for other in islice(others, MAX_ENDPOINTS):
+        yield _check_public_url(other, settings, ca_file, is_nearby=scope < Scope.PUBLIC)
     if settings.peer is not None:
-        yield from _check_peer(settings.peer, is_local=is_this_machine(urlsplit(url).hostname or ""))
+        yield _check_peer(probe_peer(url, settings.peer, websockets_pass=websockets_pass))
     if settings.ethereum is not None and settings.ethereum.rpc is not None:
         yield _check_chain(settings.ethereum, settings.ethereum.rpc)
 
 
 def _diagnose_unreachable(url: str, error: ApiUnreachable) -> Finding:
     """Determine whether DNS, TLS or the connection failed."""
-    host = urlsplit(url).hostname or ""
-    proxy = find_proxy(url)
-    try:
-        if proxy is None:
-            socket.getaddrinfo(host, None)
-    except OSError as exc:
-        message = f"cannot resolve {host}: {exc.strerror}"
-        return wrong("dns", message, f"check the host name with: getent hosts {host}")
     if is_untrusted(error):
         return wrong(
             "tls",
             str(error),
             "ask the operator to renew the certificate, or trust a private CA with swarm-worker --ca-file",
         )
-    if proxy is not None:
-        return wrong("door", str(error), f"check the root and the proxy in the environment, or add {host} to NO_PROXY")
-    if is_this_machine(host):
-        is_off = error.reason == os.strerror(errno.ECONNREFUSED)
-        step = "start it: swarm-root run" if is_off else "check the root's log, then restart it"
-        return wrong("door", str(error), step)
-    return wrong(
-        "door", str(error), error.hint or "check that the root is running and that no firewall blocks its port"
-    )
+    diagnosis = diagnose_error(url, error)
+    if diagnosis is None:
+        return from_error("door", error)
+    check = "dns" if diagnosis.cause in {Cause.UNKNOWN_NAME, Cause.NO_DNS} else "door"
+    return wrong(check, f"{error}; {diagnosis.explanation}", diagnosis.next_step)
 
 
 def _certificate_expiry(response: httpx.Response) -> float | None:
@@ -197,8 +191,14 @@ def _check_ledger_time(header: str) -> Finding:
     return wrong("clock", message, "enable NTP on the machine that stores the ledger: timedatectl set-ntp true")
 
 
-def _check_public_url(url: str, settings: Settings, ca_file: Path | None) -> Finding:
-    """Check that another URL in the swarm's settings is reachable, as it must be for workers."""
+def _check_public_url(url: str, settings: Settings, ca_file: Path | None, *, is_nearby: bool) -> Finding:
+    """Check that another URL in the swarm's settings is reachable, as it must be for workers.
+
+    ``is_nearby`` means that this machine is in the root's network.
+    """
+    diagnosis = diagnose(url) if find_proxy(url) is None else None
+    if diagnosis is not None:
+        return _explain_public_url(url, diagnosis, is_nearby=is_nearby)
     try:
         with ApiHttp(url, None, timeout_s=REQUEST_TIMEOUT_S, ca_file=ca_file) as api:
             remote, _ = verify_settings(api.send("GET", "/settings"), key_id=None)
@@ -214,23 +214,30 @@ def _check_public_url(url: str, settings: Settings, ca_file: Path | None) -> Fin
     return ok("public door", f"{url} is also reachable")
 
 
-def _check_peer(peer: PeerSettings, *, is_local: bool) -> Iterator[Finding]:
-    """Check that at least one of the root's peer addresses accepts connections."""
-    errors: list[str] = []
-    for address in peer.addrs:
-        parts = urlsplit(rpc_url(address.partition("/p2p/")[0]))  # reuses the IPFS multiaddr parser
-        host, port = parts.hostname or "", parts.port or 0
-        if (is_this_machine(host) and not is_local) or len(errors) == MAX_ENDPOINTS:
-            continue
-        try:
-            with socket.create_connection((host, port), timeout=CONNECT_TIMEOUT_S):
-                needs = " to workers with the network's --psk" if peer.closed else ""
-                yield ok("peer port", f"{host}:{port} is open: gossip is available{needs}")
-                return
-        except OSError as exc:
-            errors.append(f"{host}:{port} ({reason_of(exc)})")
-    message = f"the root's peer is unreachable: {', '.join(errors) or 'it listens only on loopback'}"
-    yield warning("peer port", message, "open its port (--p2p-listen); until then, workers get tasks through the API")
+def _explain_public_url(url: str, diagnosis: Diagnosis, *, is_nearby: bool) -> Finding:
+    """Report an unreachable URL. It is only a warning if it may work from other networks."""
+    if is_nearby and diagnosis.may_be_nat_loopback:
+        message = (
+            f"{url} is unreachable from the root's own network, but {Cause.NO_NAT_LOOPBACK.describe().explanation}"
+        )
+        return warning("public door", message, f"test it from another network: swarm doctor --url {quote(url)}")
+    report = warning if diagnosis.cause in {Cause.NO_IPV4, Cause.NO_IPV6} else wrong
+    message = f"{url} is listed in the swarm's settings, but {diagnosis.explanation}"
+    return report("public door", message, f"{diagnosis.next_step}; if the URL is wrong, change the root's --public-url")
+
+
+def _check_peer(access: PeerAccess) -> Finding:
+    """Check that workers can reach the root's peer, on its own port or through a WebSocket."""
+    needs = " to workers with the network's --psk" if access.peer.closed else ""
+    if access.open_port is not None:
+        return ok("peer port", f"{access.open_port} is open: gossip is available{needs}")
+    obstacle = access.find_obstacle()
+    if obstacle is None:
+        untested = "" if access.websockets_pass else ", which could not be tested from here"
+        return ok("peer port", f"not needed: gossip is available{needs} through a WebSocket on the API port{untested}")
+    ports = ", ".join(f"{endpoint}: {state.value}" for endpoint, state in access.ports.items())
+    message = f"no gossip: {obstacle.explanation} ({ports or 'it has only loopback or private addresses'})"
+    return warning("peer port", message, f"{obstacle.next_step}; until then, workers get tasks through the API")
 
 
 def _check_chain(ethereum: EthereumSettings, rpc: str) -> Finding:

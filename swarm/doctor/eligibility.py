@@ -84,7 +84,7 @@ def _check_gossip(diagnostics: WorkerDiagnostics) -> Finding:
     if not diagnostics.addrs:
         return ok("gossip", "off; tasks come only from the API")
     message = f"none received from {number_of(worker.stats.peers, 'peer')}; tasks come only from the API"
-    return warning("gossip", message, "allow this machine to connect to the root's --p2p-listen port")
+    return warning("gossip", message, "see the peer port check, and this worker's peers in: swarm-worker status")
 
 
 def _check_work(diagnostics: WorkerDiagnostics) -> Finding:

@@ -29,7 +29,7 @@ def reason_of(exc: BaseException) -> str:
     for cause in _causes(exc):
         if isinstance(cause, ssl.SSLCertVerificationError):
             return f"the certificate is not trusted: {cause.verify_message}"
-        if isinstance(cause, TimeoutError) or type(cause).__name__ == "TooSlowError":  # not a TimeoutError in trio
+        if _is_timeout(cause):
             return "timed out"
         if isinstance(cause, OSError):
             # Event loops add the address to strerror. TLS and resolver error codes are not errno values.
@@ -44,6 +44,20 @@ def reason_of(exc: BaseException) -> str:
 def is_untrusted(exc: BaseException) -> bool:
     """Return whether a connection failed certificate verification."""
     return any(isinstance(cause, ssl.SSLCertVerificationError) for cause in _causes(exc))
+
+
+def is_network_error(exc: BaseException) -> bool:
+    """Return whether an error comes from a socket, the resolver or a timeout, rather than from a response."""
+    return is_timeout(exc) or any(isinstance(cause, OSError) for cause in _causes(exc))
+
+
+def is_timeout(exc: BaseException) -> bool:
+    """Return whether an error was caused by a timeout."""
+    return any(map(_is_timeout, _causes(exc)))
+
+
+def _is_timeout(exc: BaseException) -> bool:
+    return isinstance(exc, TimeoutError) or type(exc).__name__ == "TooSlowError"  # not a TimeoutError in trio
 
 
 def _causes(exc: BaseException) -> Iterator[BaseException]:

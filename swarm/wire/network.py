@@ -33,6 +33,10 @@ WEBSOCKET: Final = "websocket"
 #: A circuit through the root, which lasts only while the peers try to punch a hole.
 RELAY: Final = "relay"
 
+#: A key in the ``details`` of a WebSocket endpoint's 401 response: whether the request had an ``Upgrade`` header. It
+#: lets a client without an API key find out whether a proxy drops WebSockets.
+UPGRADE_DETAIL: Final = "upgrade"
+
 #: The ways in which each connected peer was found, starting with the one that led to the connection. They are not an
 #: enum, so that a later release can add one.
 Peers = Annotated[

@@ -109,7 +109,7 @@ def test_each_problem_is_reported_with_a_fix(scene: Scene) -> None:
     code, findings = _doctor(scene, "--data", str(root.data))
     assert (code, findings["root"]["next_step"]) == (1, restart_command(root))
     assert "Connection refused" in findings["door"]["says"]
-    assert findings["door"]["next_step"] == "start it: swarm-root run"
+    assert findings["door"]["next_step"].endswith("start it: swarm-root run")
 
 
 def test_replaced_root_reports_its_successor(scene: Scene) -> None:

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from swarm.api.http import ApiHttp
+from swarm.api.peer_access import probe_websockets
 from swarm.client import Client
+from swarm.doctor.connectivity import check_connectivity
 from swarm.errors import ApiUnreachable
 from swarm.wire import NewTask
 from tests.acceptance.harness import Scene, noop, until
@@ -25,6 +28,11 @@ def test_swarm_works_behind_default_nginx_under_a_sub_path(scene: Scene) -> None
     assert len(worker.process.events("websocket_does_not_pass")) == 1
     assert not worker.process.events("upload_waits")
     assert '"POST /swarm/v1/blocks HTTP/1.1" 413' in (scene.directory / "nginx/access.log").read_text()
+
+    for url, passes in ((root.url, False), (f"http://127.0.0.1:{root_port}", True)):
+        with ApiHttp(url, None) as api:
+            assert probe_websockets(api, None) is passes
+    assert "websocket" in {finding.check for finding in check_connectivity(root.url)}
 
     with Client(root.url, root.operator_key, patience_s=0) as client:
         tasks = [NewTask(kind="other", urls=(f"http://a.example/{n}",), spec={"a": "x" * 50_000}) for n in range(30)]

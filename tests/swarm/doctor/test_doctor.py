@@ -46,6 +46,7 @@ def _serve(
     responses: Mapping[str, object] | None = None,
     tls: ssl.SSLContext | None = None,
     ledger_ahead_s: float | None = None,
+    upgrade: bool | None = None,
 ) -> Iterator[str]:
     """Serve a stub root with these settings and per-path responses. It also acts as an Ethereum node."""
     body = encode(sign_settings(secrets.token_bytes(32), encode(settings)))
@@ -56,6 +57,10 @@ def _serve(
 
         def do_GET(self) -> None:
             path = urlsplit(self.path).path
+            if "Upgrade" in self.headers:
+                error = {"code": "unauthorized", "message": "no key", "details": {"upgrade": upgrade}}
+                self._respond(json.dumps({"error": error}).encode(), status=401)
+                return
             data = (responses or {}).get(path, {"status": "ready"})
             self._respond(body if path == "/settings" else json.dumps({"data": data}).encode())
 
@@ -64,8 +69,8 @@ def _serve(
             result = "0x7a69" if request["method"] == "eth_chainId" else balance
             self._respond(json.dumps({"jsonrpc": "2.0", "id": 1, "result": result}).encode())
 
-        def _respond(self, content: bytes) -> None:
-            self.send_response(200)
+        def _respond(self, content: bytes, status: int = 200) -> None:
+            self.send_response(status)
             self.send_header("content-length", str(len(content)))
             if ledger_ahead_s is not None:
                 self.send_header(LEDGER_TIME_HEADER, f"{time.time() + ledger_ahead_s:.0f}")
@@ -162,7 +167,7 @@ def test_open_admission_is_a_warning_only_on_a_public_url(doctor: Doctor, monkey
 def test_unreachable_or_foreign_public_url_fails(doctor: Doctor) -> None:
     closed_url = f"http://127.0.0.1:{free_port()}"
     with _serve(_settings(network="two")) as other:
-        for wrong, expected in ((closed_url, "Connection refused"), (other, "another swarm, swarm-two")):
+        for wrong, expected in ((closed_url, "nothing listens on port"), (other, "another swarm, swarm-two")):
             with _serve(_settings(wrong)) as url:
                 code, lines = doctor(url)
             assert code == 1
@@ -244,6 +249,27 @@ def test_peer_port_is_checked(doctor: Doctor) -> None:
             assert code == 0
             assert lines[-1].startswith(expected)
             assert f"127.0.0.1:{port}" in lines[-1]
+
+
+@pytest.mark.parametrize(
+    ("relay", "upgrade", "expected"),
+    [
+        (True, True, "✓ ok       peer port    not needed: gossip is available through a WebSocket on the API port\n"),
+        (True, None, "which could not be tested from here"),
+        (True, False, "! warning  peer port    no gossip: the root's libp2p port is unreachable, and a proxy drops"),
+        (False, True, ": refused) → upgrade the root, or open its --p2p-listen port"),
+    ],
+)
+def test_closed_peer_port_is_a_problem_only_without_a_websocket(
+    doctor: Doctor, relay: bool, upgrade: bool | None, expected: str
+) -> None:
+    addrs = ("/ip4/127.0.0.1/udp/1/quic-v1", "/ip4/127.0.0.1/tcp/99999", f"/dns4/localhost/tcp/{free_port()}")
+    peer = PeerSettings(id="12D3KooW", addrs=addrs, ipfs=None, topic="tasks", relay=relay)
+    with _serve(msgspec.structs.replace(_settings(), peer=peer), upgrade=upgrade) as url:
+        code, lines = doctor(url)
+    assert code == 0
+    assert expected in f"{lines[-1]}\n"
+    assert any(line.startswith("! warning  websocket") for line in lines) == (upgrade is False)
 
 
 def test_chain_id_and_gas_balance_are_checked(doctor: Doctor) -> None:

@@ -1,0 +1,48 @@
+"""The warning about a missing connection to the root's peer."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import Any
+
+import trio
+import trio.testing
+from structlog.testing import capture_logs
+
+from swarm.net.causes import Cause
+from swarm.wire import PeerSettings
+from swarm.wire.network import WEBSOCKET
+from swarm.worker.root_peer import CHECK_INTERVAL_S, WARN_AFTER_S, RootPeerWatch
+from tests.free_port import free_port
+
+
+async def test_cause_is_logged_once_and_only_while_the_api_works(autojump_clock: trio.testing.MockClock) -> None:
+    port = free_port()
+    root = PeerSettings(id="root", addrs=(f"/ip4/127.0.0.1/tcp/{port}",), ipfs=None, topic="tasks")
+    settings = SimpleNamespace(peer=root, swarm=SimpleNamespace(roots=("root", "other-root")))
+    api: Any = SimpleNamespace(url=f"http://127.0.0.1:{port}", settings=settings, connected=False)
+    transports = {"bob": "direct"}
+    p2p: Any = SimpleNamespace(peer=SimpleNamespace(describe_transports=lambda: transports))
+    watch = RootPeerWatch(api, p2p)
+
+    with capture_logs() as logs:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(watch.run)
+            await trio.sleep(2 * WARN_AFTER_S)
+            api.connected = True
+            await trio.sleep(WARN_AFTER_S - 2 * CHECK_INTERVAL_S)
+            assert not logs
+
+            while not logs:  # noqa: ASYNC110 -- the probe runs in a thread, in real time
+                await trio.sleep(CHECK_INTERVAL_S)
+            await trio.sleep(3 * WARN_AFTER_S)
+            assert watch.problem == Cause.PEER_PORT_ONLY.describe()
+
+            transports["other-root"] = WEBSOCKET
+            await trio.sleep(2 * CHECK_INTERVAL_S)
+            assert watch.problem is None
+            nursery.cancel_scope.cancel()
+
+    assert [(entry["event"], entry["hint"]) for entry in logs] == [
+        ("root_peer_unreachable", "upgrade the root, or open its --p2p-listen port")
+    ]
