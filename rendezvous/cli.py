@@ -239,7 +239,7 @@ def _suggest_sharing(settings: RootSettings, info: Ready) -> str | None:
 def _print_ready(settings: RootSettings, info: Ready, *, link_hint: str | None, login_note: str | None) -> None:
     """Print the start-up summary to a pipe or a file."""
     print_text(f"the root is running at {info.door}; the operator key is in {info.operator_key_file}")
-    print_text("open that URL in a browser for the dashboard; swarm-root dashboard prints a login link")
+    print_text("for a login link to its dashboard, run: swarm-root dashboard")
     print_text(f"workers join with: swarm-worker '{info.join_link}'")
     if link_hint is not None and settings.lacks_public_url:
         _warn_local_link(link_hint)

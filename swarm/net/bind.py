@@ -68,7 +68,7 @@ def find_lan_address(*, global_ipv6: bool = False) -> str:
     if list_addresses(6):
         raise ConfigurationError(
             "--share: this machine has only a global IPv6 address, which would expose unencrypted traffic",
-            hint="start the root with: swarm-root run --share --tls on",
+            hint="start the root with: swarm-root run --share --tls",
         )
     raise ConfigurationError(
         "--share: this machine has no network address", hint="connect to a network, or omit --share"

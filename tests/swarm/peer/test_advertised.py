@@ -10,6 +10,7 @@ from zeroconf import ServiceInfo
 from swarm.peer.advertised import SERVICE, parse_service, service_of
 from swarm.peer.config import Advertised
 from swarm.protocol.signing import format_join_link
+from tests.acceptance.internet import UPLINK, new_internet
 
 KEY = "12D3KooWQYhTNQdmr3ArTeUHRYzFg94BKyTkoWBDWez9kSCVe2Xo"
 
@@ -61,3 +62,18 @@ def test_arbitrary_bytes_parse_to_printable_text_or_none(properties: dict[str, b
     swarm = parse_service(record("10.0.0.1", **({"key": KEY} | properties)))
 
     assert swarm is None or (swarm.name + format_join_link(swarm.link)).isprintable()
+
+
+def test_advertisement_leads_to_an_address_that_the_worker_can_use() -> None:
+    with new_internet() as internet:
+        root = internet.add_host("root")
+        root.run("ip", "address", "add", "fd00::5/64", "dev", UPLINK, "nodad")
+        root.run("ip", "address", "add", "172.17.0.1/16", "dev", "lo")  # like a container bridge
+        with root.entered():
+            service = service_of(Advertised(name="a", key_id=KEY, port=8765), KEY, ["172.17.0.1", root.ipv4, "fd00::5"])
+        assert set(service.parsed_addresses()) == {root.ipv4, "fd00::5"}
+        for has_ipv4, url in ((True, f"http://{root.ipv4}:8765"), (False, "http://[fd00::5]:8765")):
+            with internet.add_host("worker", ipv4=has_ipv4, ipv6=True).entered():
+                swarm = parse_service(service)
+            assert swarm is not None
+            assert swarm.link.url == url
