@@ -222,11 +222,13 @@ class Reply:
 class RootApi:
     """A synchronous client for the root's API."""
 
-    def __init__(self, url: str, key: str | None, *, netns: Namespace | None = None, timeout_s: float = 30.0) -> None:
+    def __init__(
+        self, url: str, key: str | None, *, netns: Namespace | None = None, timeout_s: float = 30.0, verify: bool = True
+    ) -> None:
         self.url = url
         self.netns = netns
         headers = {"Authorization": f"Bearer {key}"} if key else {}
-        self._http = httpx.Client(base_url=url, headers=headers, timeout=timeout_s, trust_env=False)
+        self._http = httpx.Client(base_url=url, headers=headers, timeout=timeout_s, trust_env=False, verify=verify)
 
     def close(self) -> None:
         self._http.close()

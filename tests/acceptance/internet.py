@@ -1,6 +1,6 @@
 """A test internet of network namespaces, with no route to the real one.
 
-Public hosts and routers share one bridge. Their addresses come from retired ranges, which the swarm treats as public.
+Public hosts and routers share one bridge. Their addresses come from retired ranges, which count as public for peers.
 
     with new_internet() as internet:
         server = internet.add_host("server", ipv6=True)
@@ -45,6 +45,19 @@ class Host(Namespace):
         self.ipv4 = ""
         self.ipv6 = ""
 
+    @property
+    def public_ipv4(self) -> str:
+        """The source address of this host's packets on the internet."""
+        gateway = self.network.gateway
+        return gateway.ipv4 if isinstance(gateway, Host) else self.ipv4
+
+    def is_listening(self, port: int) -> bool:
+        return bool(self.run("ss", "-Hltn", f"sport = :{port}"))
+
+    def is_connected_to(self, address: str) -> bool:
+        """Return whether the host has an established TCP connection to an IPv4 address."""
+        return bool(self.run("ss", "-Htn", "state", "established", "dst", address))
+
     def change_address(self) -> None:
         """Replace the host's addresses with unused ones. The old addresses stop answering."""
         self.run("ip", "address", "flush", "dev", UPLINK, "scope", "global")
@@ -75,6 +88,11 @@ class Host(Namespace):
         """Return the number of packets counted since ``add_counter``."""
         listing = json.loads(self.run("nft", "--json", "list", "counter", "inet", "count", name))
         return int(listing["nftables"][-1]["counter"]["packets"])
+
+    def count_dials(self, name: str, match: str) -> None:
+        """Like ``add_counter``, but count attempts to open a TCP connection. A retransmitted SYN is not counted."""
+        self.run("nft", f"add table inet count; add set inet count {name} {{ typeof tcp sequence; flags dynamic; }}")
+        self.add_counter(name, f"{match} tcp flags == syn tcp sequence != @{name} add @{name} {{ tcp sequence }}")
 
 
 class Network:
@@ -148,7 +166,10 @@ class Internet:
 
     def add_host(self, name: str, *, ipv4: bool = True, ipv6: bool = False) -> Host:
         """Create a host with public addresses."""
-        return self._network.connect_host(name, ipv4=ipv4, ipv6=ipv6)
+        host = self._network.connect_host(name, ipv4=ipv4, ipv6=ipv6)
+        # Public hosts share a bridge, but the internet does not carry mDNS.
+        host.run("nft", "table inet mdns { chain local { type filter hook input priority 0; udp dport 5353 drop; }; }")
+        return host
 
     def add_router(self, name: str, *, carrier: bool = False) -> Router:
         """Create a home router, or a carrier's NAT, whose random ports defeat hole punching."""
