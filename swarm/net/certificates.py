@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import ipaddress
 import os
 import ssl
 import threading
@@ -52,6 +53,18 @@ def plain_hint(url: str) -> str:
     return f"try http://{parts.netloc}" + (
         "" if safe else ", but only on a trusted network: the API key is not encrypted"
     )
+
+
+def describe_exposure(url: str) -> str | None:
+    """Return a warning if a root's URL is plain HTTP at a public IP address."""
+    parts = urlsplit(url)
+    try:
+        address = ipaddress.ip_address(parts.hostname or "")
+    except ValueError:
+        return None
+    if parts.scheme != "http" or not address.is_global:
+        return None
+    return f"{address} is a public address, so anyone on the path can read invites, API keys and pages"
 
 
 def write_ca_bundle(path: Path, ca_file: Path) -> None:

@@ -18,7 +18,7 @@ from swarm.api.session import run_session
 from swarm.client import Client
 from swarm.content.cid import raw_cid
 from swarm.errors import ApiUnreachable, ConfigurationError, IpfsUnreachable
-from swarm.net.certificates import trust_certificates
+from swarm.net.certificates import describe_exposure, trust_certificates
 from swarm.protocol.identity import Identity, open_identity
 from swarm.protocol.root_certificate import issue_certificate, trust_swarm_key
 from swarm.protocol.signing import JoinLink, parse_join_link, peer_id_from_seed
@@ -210,6 +210,20 @@ def test_certificate_is_stable_and_valid_at_any_time() -> None:
     assert (first.not_valid_before_utc.year, first.not_valid_after_utc.year) == (1970, 9999)
     (anchor,) = trust_swarm_key(KEY_ID).get_ca_certs()
     assert (anchor["notBefore"], anchor["notAfter"]) == ("Jan  1 00:00:00 1970 GMT", "Dec 31 23:59:59 9999 GMT")
+
+
+@pytest.mark.parametrize(
+    ("url", "is_exposed"),
+    [
+        ("http://192.88.99.5:8765/join#invite.key", True),
+        ("https://192.88.99.5:8765", False),
+        ("http://192.168.1.10:8765", False),
+        ("http://100.64.0.1:8765", False),
+        ("http://localhost:8765", False),
+    ],
+)
+def test_only_plain_http_on_a_public_address_is_exposed(url: str, is_exposed: bool) -> None:
+    assert (describe_exposure(url) is not None) == is_exposed
 
 
 def test_url_with_a_key_id_is_a_link_without_an_invite() -> None:
