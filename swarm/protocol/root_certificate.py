@@ -23,6 +23,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
+from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from swarm.net.certificates import WrongSwarmKey
 from swarm.protocol.signing import peer_id_from_seed, public_key_of
@@ -45,7 +46,7 @@ def issue_certificate(seed: bytes, *, password: bytes) -> bytes:
     certificate = (
         _start_certificate(peer_id_from_seed(seed), _name("task-swarm root"), key.public_key())
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-        .add_extension(x509.ExtendedKeyUsage([x509.ExtendedKeyUsageOID.SERVER_AUTH]), critical=False)
+        .add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH]), critical=False)
         .sign(Ed25519PrivateKey.from_private_bytes(seed), None)
     )
     pem = serialization.Encoding.PEM
