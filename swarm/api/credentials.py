@@ -14,6 +14,7 @@ from swarm.api.address import parse_api_key
 from swarm.errors import ConfigurationError, MalformedInput, UntrustedSettings
 from swarm.protocol.identity import write_private
 from swarm.protocol.signing import MAX_SETTINGS_BYTES, verify_settings
+from swarm.storage.disk_full import translate_disk_full
 from swarm.wire import Response, Settings, decode, encode
 
 __all__ = ["Membership", "read_membership", "read_settings", "save_membership", "save_settings"]
@@ -72,13 +73,15 @@ def save_membership(directory: Path, membership: Membership) -> None:
     """Replace the saved membership.
 
     Raises:
-        ConfigurationError: The file cannot be written.
+        StoreFull: The disk is full.
+        ConfigurationError: The file cannot be written for another reason.
     """
     try:
-        write_private(directory / MEMBERSHIP_FILE, encode(membership))
+        with translate_disk_full(directory):
+            write_private(directory / MEMBERSHIP_FILE, encode(membership))
     except OSError as exc:
         raise ConfigurationError(
-            f"cannot save the API key in {directory}: {exc.strerror}", hint="free some disk space"
+            f"cannot save the API key in {directory}: {exc.strerror}", hint="check the directory's permissions"
         ) from exc
 
 

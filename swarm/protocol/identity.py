@@ -113,7 +113,8 @@ def lock_directory(directory: Path) -> Iterator[Path]:
                 hint="stop that process, or choose another directory with --data",
             ) from None
         os.ftruncate(descriptor, 0)
-        os.pwrite(descriptor, f"{os.getpid()}\n".encode(), 0)
+        with contextlib.suppress(OSError):  # the PID is only used in the message above, and the disk may be full
+            os.pwrite(descriptor, f"{os.getpid()}\n".encode(), 0)
         yield directory
     finally:
         os.close(descriptor)

@@ -18,6 +18,7 @@ from swarm.content.frames import CompressedBlock
 from swarm.content.walk import FileWalk, MissingWalk
 from swarm.errors import ConfigurationError, ContentMismatch, PeerError, StoreFull
 from swarm.model import Cid
+from swarm.storage.disk_full import is_out_of_space
 from swarm.storage.index_file import IndexFile
 from swarm.storage.legacy_blocks import LegacyBlocks, check_not_in_use, write_block_file
 from swarm.storage.pack_index import PackIndex, batched
@@ -166,7 +167,7 @@ class BlockStore(FileStore):
 
     Raises:
         ConfigurationError: The directory cannot be created or written, or its index is damaged.
-        StoreFull: There is not enough space for the upgrade. Opening the directory again resumes it.
+        StoreFull: The disk is full. Opening the directory again resumes any upgrade.
     """
 
     def __init__(
@@ -190,6 +191,8 @@ class BlockStore(FileStore):
                     self.repair()
                     self._upgrade()
         except OSError as exc:
+            if is_out_of_space(exc):
+                raise StoreFull(str(directory)) from exc
             raise ConfigurationError(
                 f"cannot use the block directory {directory}: {exc.strerror}",
                 hint="choose a directory that this user can write to",

@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from swarm.errors import ConfigurationError, StoreFull
 from swarm.storage import sqlite_file
+from swarm.storage.disk_full import is_out_of_space
 from swarm.storage.pack_index import Query
 
 SCHEMA_VERSION: Final = 1
@@ -77,9 +78,9 @@ class SqliteDatabase:
         try:
             yield
         except sqlite3.Error as exc:
-            name = getattr(exc, "sqlite_errorname", "")
-            if name in ("SQLITE_FULL", "SQLITE_IOERR_WRITE", "SQLITE_IOERR_SHMSIZE"):
+            if is_out_of_space(exc):
                 raise StoreFull(str(self._path.parent)) from exc
+            name = getattr(exc, "sqlite_errorname", "")
             hint = self.repair_hint if name.startswith(("SQLITE_CORRUPT", "SQLITE_NOTADB")) else None
             raise ConfigurationError(f"cannot use the block index {self._path}: {exc}", hint=hint) from exc
 

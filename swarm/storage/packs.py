@@ -6,7 +6,6 @@ lost index. They are skippable frames, so ``zstd -d`` can also read a pack.
 
 from __future__ import annotations
 
-import errno
 import fcntl
 import hashlib
 import os
@@ -21,11 +20,10 @@ from typing import Final, NamedTuple, Protocol
 from swarm.content.cid import Codec, format_cid, is_raw
 from swarm.content.frames import CompressedBlock, decompress
 from swarm.errors import MalformedInput, StoreFull
+from swarm.storage.disk_full import DISK_FULL_ERRNOS
 
 #: The target size of a pack. It bounds the memory and the free disk space that compaction needs.
 PACK_BYTES: Final = 16 * 1024 * 1024
-#: Errors for a full disk, an exceeded quota and a file size limit.
-DISK_FULL_ERRNOS: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
 
 #: The start of a skippable frame of five bytes, which hold the block's codec and compressed length.
 _MARKER: Final = struct.pack("<II", 0x184D2A5B, 5)

@@ -5,6 +5,7 @@ Nothing here blocks. Work that needs the disk is started in a nursery.
 
 from __future__ import annotations
 
+import contextlib
 import math
 from collections import Counter, deque
 from collections.abc import Awaitable, Callable, Iterable, Sequence
@@ -14,7 +15,7 @@ from urllib.parse import urlsplit
 import structlog
 import trio
 
-from swarm.errors import SwarmError
+from swarm.errors import StoreFull, SwarmError
 from swarm.model import RefusalCode, Status, TaskId
 from swarm.net.backoff import backoff
 from swarm.protocol.poll import Done, Failed, Grant, SignedVoucher, Stats
@@ -160,12 +161,16 @@ class Dispatch:
         self._leased.notify()
 
     async def _accept_vouchers(self, vouchers: Iterable[SignedVoucher]) -> None:
-        if (earnings := await self.get_earnings()) is not None:
-            await earnings.take(vouchers)
+        with contextlib.suppress(StoreFull):  # the root resends vouchers until they are stored
+            if (earnings := await self.get_earnings()) is not None:
+                await earnings.take(vouchers)
 
     async def _save_iou(self, done: Done, iou: str) -> None:
-        if (earnings := await self.get_earnings()) is not None:
-            await earnings.save_iou(done, iou)
+        try:
+            if (earnings := await self.get_earnings()) is not None:
+                await earnings.save_iou(done, iou)
+        except StoreFull as exc:  # the voucher store could not be created
+            log.warning("iou_not_kept", task_id=done.task, reason=str(exc))
 
     def _start(self, grant: Grant) -> None:
         self._counters.grants[grant.via] += 1

@@ -74,7 +74,7 @@ class Payee:
             self._enabled.set()
 
     async def sign(self, grant: Grant, cid: Cid) -> CompletionProof | None:
-        """Record the reward that a grant promises, and sign its completion."""
+        """Record the reward that a grant promises, and sign its completion. May raise ``StoreFull``."""
         if grant.task.voucher_wei is not None and (earnings := await self._dispatch.get_earnings()) is not None:
             await earnings.expect(grant, cid)
         payout, network_id = self._settings.payout or self._identity.address, self._api.settings.swarm.network_id

@@ -88,7 +88,7 @@ class MonthlyCap:
         self._saved_bytes = self._used_bytes + ahead_bytes
         try:
             write_private(self._path, msgspec.json.encode(_Usage(self._month, self._saved_bytes)))
-        except OSError as exc:  # a full disk stops the worker anyway
+        except OSError as exc:  # a full disk pauses the worker anyway
             log.warning("traffic_not_saved", path=str(self._path), reason=str(exc))
 
 

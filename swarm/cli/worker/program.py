@@ -5,6 +5,7 @@ trio and the cryptography libraries are imported only when the worker starts, to
 
 from __future__ import annotations
 
+import contextlib
 import difflib
 import os
 import sys
@@ -146,7 +147,7 @@ def worker(link: str | None, discover: bool, **options: Any) -> None:
     from swarm.process.screen import open_screen
     from swarm.worker.start import start
 
-    say: Callable[[str], None] = click.echo
+    say: Callable[[str], None] = _echo_if_possible
     show_status = None
     if screen := click.get_current_context().with_resource(open_screen(sys.stdout)):
         say, show_status = screen.say, WorkerDisplay(screen).show
@@ -172,6 +173,12 @@ def worker(link: str | None, discover: bool, **options: Any) -> None:
 
         settings, link = last_swarm(settings, echo=say)
     start(settings, link, say=say, parser_process=parser, show_status=show_status)
+
+
+def _echo_if_possible(line: str) -> None:
+    """Print a message. Output that goes to a full disk or a closed pipe must not stop the worker."""
+    with contextlib.suppress(OSError):
+        click.echo(line)
 
 
 def exit_code(error: SwarmError) -> int:

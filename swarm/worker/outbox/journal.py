@@ -27,6 +27,7 @@ from swarm.errors import ConfigurationError, ContentMismatch, MalformedInput, St
 from swarm.model import Cid, TaskId
 from swarm.protocol.poll import Done, Failed
 from swarm.storage import sqlite_file
+from swarm.storage.disk_full import translate_disk_full
 from swarm.wire import decode, encode
 from swarm.worker.outbox.records import JournalRecord, State
 
@@ -147,7 +148,7 @@ class Journal:
         """Write a record. Once this returns, the record survives the process being killed.
 
         Raises:
-            StoreFull: the disk is full, and nothing was written.
+            StoreFull: the disk is full. The record stays in memory, and is written with the next one.
         """
         record = attrs.evolve(record, written_at=self._clock())
         self._index(record)
@@ -373,10 +374,12 @@ async def open_journal(path: Path | None, *, clock: Callable[[], float]) -> Asyn
         clock: returns the Unix time.
 
     Raises:
+        StoreFull: the disk is full.
         ConfigurationError: the file is corrupt or was written by a newer release.
     """
     try:
-        connection = await trio.to_thread.run_sync(_connect, path)  # used only by the event loop from here on
+        with contextlib.nullcontext() if path is None else translate_disk_full(path):
+            connection = await trio.to_thread.run_sync(_connect, path)  # used only by the event loop from here on
     except sqlite3.Error as exc:
         raise ConfigurationError(
             f"cannot open the journal {path}: {exc}",

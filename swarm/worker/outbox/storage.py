@@ -169,12 +169,16 @@ class Storage:
         self.take_buffered(fence)
 
     async def evict(self) -> None:
-        """Remove every block that no running execution or journal record needs."""
+        """Remove every block that no running execution or journal record needs, as far as the disk allows."""
         self._written_bytes = 0
-        removed, freed_bytes = await trio.to_thread.run_sync(
-            lambda: self._blocks.collect(self._needed_from_thread(), min_age_s=0.0)
-        )
-        log.info("blocks_evicted", removed=removed, freed_bytes=freed_bytes)
+        try:
+            removed, freed_bytes = await trio.to_thread.run_sync(
+                lambda: self._blocks.collect(self._needed_from_thread(), min_age_s=0.0)
+            )
+        except StoreFull as exc:  # updating the index and compacting need space too
+            log.info("blocks_not_evicted", reason=str(exc))
+        else:
+            log.info("blocks_evicted", removed=removed, freed_bytes=freed_bytes)
 
     def _needed_from_thread(self) -> Iterator[Cid]:
         """Read the pins lazily, after garbage collection has started. It spares any block written after that point."""

@@ -11,7 +11,8 @@ import contextlib
 import math
 import random
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from typing import Final, Protocol
+from functools import partial
+from typing import Final, Protocol, TypeVar
 
 import attrs
 import msgspec
@@ -46,6 +47,8 @@ from swarm.worker.wake import Wake
 __all__ = ["HOLD_IPFS", "LAST_WAIT_S", "Hooks", "JournalProtocol", "PutBlocks", "Uploads", "referenced_cids"]
 
 log = structlog.get_logger()
+
+T = TypeVar("T")
 
 #: Results below this size share a single upload loop, so that batching spreads the root's cost per request.
 SMALL_RESULT_BYTES: Final = 1024 * 1024
@@ -87,7 +90,7 @@ class JournalProtocol(Protocol):
     def flush(self) -> None: ...
 
 
-#: Signs a completion, given the grant and the result's CID.
+#: Signs a completion, given the grant and the result's CID. May raise ``StoreFull``.
 Prove = Callable[[Grant, Cid], Awaitable[CompletionProof | None]]
 
 
@@ -183,6 +186,8 @@ class Uploads:
         self._put_small, self._small = trio.open_memory_channel[JournalRecord](math.inf)
         self._put_large, self._large = trio.open_memory_channel[JournalRecord](math.inf)
         self._recovered: set[Key] = set()
+        #: The first error since the disk became full. The stall's message must not alternate between files.
+        self._disk_error: StoreFull | None = None
         self._unreadable: dict[Key, int] = {}
         #: Tasks whose results were accepted and then lost when the root was restored.
         self._resubmitted: set[TaskId] = set()
@@ -255,7 +260,8 @@ class Uploads:
     ) -> None:
         done = msgspec.structs.replace(_build_report(grant.task.id, grant.fence, body, ran_s=ran_s), accepted=accepted)
         if self._prove is not None and manifest.is_payable and not accepted:  # otherwise no voucher is due
-            done = msgspec.structs.replace(done, proof=await self._prove(grant, done.cid))
+            proof = await self._retry_while_full(partial(self._prove, grant, done.cid))
+            done = msgspec.structs.replace(done, proof=proof)
         refs, by_cid = manifest.new_content_refs(), {block.cid: block for block in blocks}
         is_inline = not refs and done.manifest is not None
         record = JournalRecord(
@@ -383,21 +389,26 @@ class Uploads:
             await self.shelve(record)
 
     async def _persist(self, record: JournalRecord) -> None:
-        """Write a record to the journal, retrying while the disk is full."""
+        await self._retry_while_full(partial(self._journal.put, record))
+        self._check_backlog()
+
+    async def _retry_while_full(self, write: Callable[[], Awaitable[T]]) -> T:
+        """Repeat a write until there is space for it, and request no tasks in the meantime."""
         delays = retry_delays(self._rng)
         while True:
             try:
-                await self._journal.put(record)
+                result = await write()
             except StoreFull as exc:
                 log.warning("journal_waits", reason=str(exc))
                 self._hooks.hold(HOLD_DISK)
-                self._hooks.stalled(HOLD_DISK, exc)
+                self._disk_error = self._disk_error or exc
+                self._hooks.stalled(HOLD_DISK, self._disk_error)
                 await self._storage.evict()
                 await trio.sleep(next(delays))
             else:
+                self._disk_error = None
                 self._hooks.resume(HOLD_DISK)
-                self._check_backlog()
-                return
+                return result
 
     def _check_backlog(self) -> None:
         if self._journal.owed_bytes > self._max_backlog_bytes:
@@ -432,10 +443,8 @@ class Uploads:
         if stored is None or stored.manifest is None:
             self._journal.delete(record.task, record.fence)
             return
-        try:
+        with contextlib.suppress(StoreFull):  # the journal still has it in memory
             await self._journal.keep(stored)
-        except StoreFull:
-            self._journal.delete(record.task, record.fence)
 
     async def unreadable(self, report: Done) -> None:
         """Upload and report a result again because the root could not read its content."""

@@ -117,15 +117,16 @@ class Earnings:
             seen(_to_wire(self.last))
 
     async def expect(self, grant: Grant, result: Cid) -> None:
-        """Record the reward for a completed task, if it is paid by voucher."""
+        """Record the reward for a completed task, if it is paid by voucher.
+
+        Raises:
+            StoreFull: the disk is full. The result must wait, or a restarted worker would reject its voucher.
+        """
         if grant.task.voucher_wei is None or grant.task.generation is None:
             return
         expected = Expected(result=result, reward_wei=int(grant.task.voucher_wei))
         self._expecting.add(grant.task.id)
-        try:
-            await self._store.expect(grant.task.id, grant.task.generation, expected)
-        except StoreFull as exc:
-            log.warning("earning_not_kept", task_id=grant.task.id, reason=str(exc))  # still tracked in memory
+        await self._store.expect(grant.task.id, grant.task.generation, expected)
 
     def settled(self, task: TaskId, *, accepted: bool) -> None:
         """Count a task as unpaid if the root accepted its result."""

@@ -24,6 +24,7 @@ from swarm.model import Address, TaskId, Wei
 from swarm.protocol.poll import Done
 from swarm.protocol.statements import IOU_TTL_S
 from swarm.storage import sqlite_file
+from swarm.storage.disk_full import translate_disk_full
 from swarm.worker.payments.voucher_checks import Account, Expected, VerifiedVoucher
 
 __all__ = [
@@ -220,11 +221,13 @@ async def open_voucher_store(path: Path, *, clock: Callable[[], float]) -> Async
         clock: returns the Unix time.
 
     Raises:
+        StoreFull: the disk is full.
         ConfigurationError: the file is corrupt or was written by a newer release.
     """
     try:
-        connection = await trio.to_thread.run_sync(_connect, path)
-        store = VoucherStore(connection, path=path, clock=clock)
+        with translate_disk_full(path):
+            connection = await trio.to_thread.run_sync(_connect, path)
+            store = VoucherStore(connection, path=path, clock=clock)
     except sqlite3.Error as exc:
         raise ConfigurationError(
             f"cannot open the voucher store {path}: {exc}",
