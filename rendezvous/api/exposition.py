@@ -61,6 +61,8 @@ async def _read_gauges(server: ApiServer) -> Values:
     try:
         async with asyncio.timeout(READ_TIMEOUT_S):
             gauges |= await server.ledger.read(partial(_read_ledger, now=server.wall()))
+            slots = server.fleet.count_slots(await server.ledger.read(lambda reader: reader.active_by_worker()))
+            gauges["swarm_free_slots"] = {(): float(slots.free)}
     except (SwarmError, TimeoutError):
         gauges["swarm_ledger_up"] = {(): 0.0}
     if (capacity := await server.store.capacity()) is not None:
@@ -93,7 +95,6 @@ def _memory_gauges(server: ApiServer) -> Values:
         },
         "swarm_slots": {(): float(sum(worker.slots for worker in live))},
         "swarm_gossip_workers": {(): float(sum(worker.gossip for worker in live))},
-        "swarm_free_slots": {(): float(sum(worker.free_slots for worker in live))},
         "swarm_sessions": {(): float(len(server.sessions))},
         "swarm_event_streams": {(): float(server.stream.readers)},
         "swarm_alerts": {

@@ -118,7 +118,7 @@ METRICS: Final[Mapping[str, Metric]] = {
         "gauge", "Known workers, by state (ready, busy, offline).", {"state": ("ready", "busy", "offline")}
     ),
     "swarm_slots": Metric("gauge", "Task slots across all live workers."),
-    "swarm_free_slots": Metric("gauge", "Free task slots across all live workers."),
+    "swarm_free_slots": Metric("gauge", "Slots of live workers that have no task."),
     "swarm_gossip_workers": Metric("gauge", "Workers that receive gossip. Others are woken over their sessions."),
     "swarm_sessions": Metric("gauge", "Open worker sessions."),
     "swarm_event_streams": Metric("gauge", "Open event streams."),

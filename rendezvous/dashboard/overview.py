@@ -43,7 +43,7 @@ def _list_recent_jobs(reader: LedgerReader) -> list[JobView]:
 
 
 def _describe_workers(server: ApiServer) -> dict[str, Any]:
-    """Count the workers and their slots, and list the online ones that have done the most, then offline ones."""
+    """Count the workers, and list the online ones that have done the most, then offline ones."""
     fleet = server.fleet
     live = list(fleet.live())
     listed = heapq.nlargest(MAX_WORKERS, fleet.all(), key=lambda entry: (fleet.is_live(entry), entry.stats.tasks_done))
@@ -52,8 +52,6 @@ def _describe_workers(server: ApiServer) -> dict[str, Any]:
         "workers": [workers_api.view(server, entry, active=0) for entry in listed],
         "online": len(live),
         "offline": fleet.count() - len(live),
-        "slots": sum(worker.slots for worker in live),
-        "free": sum(worker.free_slots for worker in live),
     }
 
 
@@ -76,6 +74,7 @@ async def overview(server: ApiServer, request: PageRequest) -> Page:
             "forecasts": forecasts(reader, jobs, now=now),
             "paused": {pause.name for pause in pauses if pause.scope is Scope.JOB},
             "counts": counts,
+            "active": reader.active_by_worker(),
             "sites": list_active_sites(reader, MAX_SITES, now=now),
             "urgent": [problem for problem in found if problem.is_urgent],
             "minor": [problem for problem in found if not problem.is_urgent],
@@ -87,6 +86,7 @@ async def overview(server: ApiServer, request: PageRequest) -> Page:
         {
             **context,
             **workers,
+            "slots": server.fleet.count_slots(context["active"]),
             "is_paid": server.publisher.payer is not None,
             "totals": await server.money.read_totals(wait=False),
             "costs": await server.money.read_costs([job.id for job in context["jobs"]], wait=False),

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 import attrs
 import orjson
 
+from rendezvous.fleet.registry import count_busy_slots
 from rendezvous.ledger.readers.hosts import MAX_COUNT
 from swarm.eth.amounts import format_eth, show_wei
 from swarm.formatting.durations import age
@@ -47,6 +48,7 @@ def _environment() -> Environment:
     environment.filters |= {**filters, "eth": format_eth, "json": json_text, "sentence": sentence}
     environment.filters |= {"rate": format_rate, "without_url": remove_url}
     environment.filters |= {"short_id": shorten_id, "short_address": shorten_address}
+    environment.globals["count_busy_slots"] = count_busy_slots
     return environment
 
 

@@ -7,8 +7,8 @@ silence, and reloaded from the ledger if it returns.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Container, Iterable, Iterator
-from typing import Final
+from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, Mapping
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -34,6 +34,22 @@ RESERVED_S: Final = 0.1
 #: A silent worker is listed as offline for this long. The list must be bounded, since admission may be open.
 EVICT_AFTER_S: Final = 3600.0
 _NO_REQUIREMENTS: Final = Requires()
+
+
+class Slots(NamedTuple):
+    """A number of slots, and how many of them have a task."""
+
+    total: int
+    busy: int
+
+    @property
+    def free(self) -> int:
+        return self.total - self.busy
+
+
+def count_busy_slots(slots: int, active: int) -> int:
+    """Return the number of a worker's slots that have a task. Any further tasks are queued or being uploaded."""
+    return min(slots, active)
 
 
 async def _load_nothing(_ref: WorkerRef) -> None:
@@ -278,6 +294,17 @@ class Fleet:
     def has_live_peer(self, peer_id: str) -> bool:
         """Return True if a live worker enrolled with this peer ID."""
         return any(worker.peer_id == peer_id for worker in self.live())
+
+    def count_slots(self, active: Mapping[WorkerRef, int]) -> Slots:
+        """Count the slots of live workers, given each worker's number of active tasks.
+
+        The capacity in a poll says nothing about busy slots. It includes prefetching, and is zero while a worker waits.
+        """
+        live = list(self.live())
+        return Slots(
+            total=sum(worker.slots for worker in live),
+            busy=sum(count_busy_slots(worker.slots, active.get(worker.ref, 0)) for worker in live),
+        )
 
     def live_count(self) -> int:
         self._refresh_counts()

@@ -102,7 +102,7 @@ async def status(server: ApiServer, call: Call) -> StatusView:
     counts = await server.ledger.read(lambda reader: reader.counts())
     operator_state = await server.ledger.read(partial(_read_operator_state, now=server.wall()))
     uncovered = await server.ledger.read(lambda reader: uncovered_tasks(reader, server.publisher.payer))
-    live = list(server.fleet.live())
+    slots = server.fleet.count_slots(await server.ledger.read(lambda reader: reader.active_by_worker()))
     peer, capacity = server.publisher.peer(), await server.store.capacity()
     return StatusView(
         name=server.publisher.charter.name,
@@ -111,8 +111,8 @@ async def status(server: ApiServer, call: Call) -> StatusView:
         mode="assign" if server.waker.pushes else "ask",
         tasks={state.value: counts.get(state, 0) for state in Status},
         workers=_count_worker_states(server),
-        slots=sum(worker.slots for worker in live),
-        free_slots=sum(worker.free_slots for worker in live),
+        slots=slots.total,
+        free_slots=slots.free,
         sessions=len(server.sessions),
         uptime_s=round(server.clock() - server.started_at, 1),
         awaiting_funding=len(uncovered),

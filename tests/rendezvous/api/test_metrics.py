@@ -187,6 +187,17 @@ async def test_prefetch_capacity_is_not_counted_as_free_slots(tmp_path: Path) ->
         assert "\nswarm_free_slots 8" in await text_of(api)
 
 
+async def test_only_running_tasks_make_slots_busy(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api:
+        await api.submit(api.operator, 3)
+        await (await api.worker("alice")).poll(free=14, want=3)  # it could still prefetch more than its 8 slots
+        await (await api.worker("bob")).poll(free=0)  # as while it waits for vouchers
+        status = (await api.operator.get("/v1/status")).data
+
+        assert (status["slots"], status["free_slots"]) == (16, 13)
+        assert "\nswarm_free_slots 13" in await text_of(api)
+
+
 def test_undeclared_metric_raises_key_error() -> None:
     with pytest.raises(KeyError):
         Metrics().count("swarm_surprises_total")
