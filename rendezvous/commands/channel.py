@@ -17,6 +17,7 @@ from rendezvous.settings import RootSettings
 from swarm.errors import ConfigurationError
 from swarm.eth.amounts import format_eth, parse_wei, show_wei
 from swarm.formatting.counts import number_of
+from swarm.formatting.terminal import measure_width
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -74,11 +75,18 @@ def list_channels(settings: RootSettings, as_json: bool) -> None:
 
 
 def _print_table(rows: list[ChannelRow], tasks: Mapping[str, int]) -> None:
-    line = "{:<42}  {:>6}  {:>8}  {:>8}  {:>8}"
-    click.echo(line.format("worker (amounts in eth)", "tasks", "earned", "redeemed", "locked"))
+    """Print one line per channel, or two if the terminal is too narrow. Other commands need the whole address."""
+    table = [["tasks", "earned", "redeemed", "locked"]]
     for row in rows:
         amounts = (format_eth(wei).removesuffix(" eth") for wei in (row.owed_wei, row.settled_wei, row.locked_wei))
-        click.echo(line.format(row.payee, tasks[row.payee], *amounts))
+        table.append([str(tasks[row.payee]), *amounts])
+    widths = [max(map(len, column)) for column in zip(*table, strict=True)]
+    heading, *lines = ("".join(map("  {:>{}}".format, cells, widths)) for cells in table)
+    title = "worker (amounts in eth)".ljust(len(rows[0].payee))
+    separator = "" if len(title + heading) <= (measure_width(sys.stdout) or 0) else "\n"
+    click.echo(title + separator + heading)
+    for row, line in zip(rows, lines, strict=True):
+        click.echo(row.payee + separator + line)
         if row.exit_at is not None:
             print_text(f"  closes after {_format_time(row.exit_at)}")
 

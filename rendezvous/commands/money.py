@@ -16,6 +16,7 @@ from rendezvous.commands.base import (
     apply,
     find_data_directory,
     keystore_of,
+    open_ledger_engine,
     open_node,
     open_payer,
     options,
@@ -26,11 +27,11 @@ from rendezvous.commands.base import (
 )
 from rendezvous.commands.help import Command, Group
 from rendezvous.settings import RootSettings
-from swarm.errors import ConfigurationError
+from swarm.errors import ConfigurationError, SwarmError
 from swarm.eth.amounts import parse_wei, show_wei
 
 if TYPE_CHECKING:
-    from swarm.model import Wei
+    from swarm.model import Address, Wei
 
 
 @click.group(cls=Group)
@@ -98,7 +99,8 @@ def _create_keystore(settings: RootSettings, *, key: bytes | None) -> None:
 def show_wallet(settings: RootSettings) -> None:
     """Show the payer's address and balances.
 
-    With --rpc, also shows its ether and its balance in the contract, as of the latest block.
+    With --rpc, also shows its ether and its available balance in the contract, as of the latest block. The amount that
+    is reserved for tasks and channels comes from the ledger, which counts only final blocks.
     """
     address = payer_of(settings)
     fields = {"address": address, "keystore": str(keystore_of(settings))}
@@ -107,8 +109,21 @@ def show_wallet(settings: RootSettings) -> None:
         with open_node(settings) as node:
             fields |= {"chain": str(node.number("eth_chainId")), "on chain": show_wei(node.ether(address))}
             if contract is not None:
-                fields |= {"in the contract": show_wei(node.credit(contract, address))}
+                fields["available"] = f"{show_wei(node.credit(contract, address))} in the contract"
+                fields["reserved"] = _describe_reserved(settings, address)
     print_fields(fields)
+
+
+def _describe_reserved(settings: RootSettings, payer: Address) -> str:
+    from rendezvous.ledger.reader import LedgerReader
+    from rendezvous.money.totals import read_totals
+
+    try:
+        with open_ledger_engine(settings) as engine:
+            reserved_wei = read_totals(LedgerReader(engine), payer).reserved_wei
+    except SwarmError as exc:  # the other balances need no ledger
+        return f"unknown: {exc}"
+    return f"{show_wei(reserved_wei)} in the contract, for tasks and channels"
 
 
 @wallet.command(

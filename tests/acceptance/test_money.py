@@ -78,7 +78,7 @@ class Programs:
 
 
 def has_field(output: str, name: str, amount: str) -> bool:
-    return any(line.split() == [*name.split(), amount] for line in output.splitlines())
+    return any(line.split()[:2] == [name, amount] for line in output.splitlines())
 
 
 def settled(root: Root, tasks: list[str]) -> list[dict[str, Any]] | None:
@@ -112,10 +112,10 @@ def test_requester_pays_within_allowance_and_payer_key_never_leaks(
     # Deposit and withdraw.
     programs.run("swarm-root", "deposit", "1eth", "--data", data, *chain)
     show = ("wallet", "show", "--data", data, *chain)
-    until(lambda: has_field(programs.run("swarm-root", *show), "in the contract", "1eth"), "the deposit")
+    until(lambda: has_field(programs.run("swarm-root", *show), "available", "1eth"), "the deposit")
     recipient = "0x000000000000000000000000000000000000dEaD"
     programs.run("swarm-root", "withdraw", "0.25eth", "--to", recipient, "--data", data, *chain)
-    until(lambda: has_field(programs.run("swarm-root", *show), "in the contract", "0.75eth"), "the withdrawal")
+    until(lambda: has_field(programs.run("swarm-root", *show), "available", "0.75eth"), "the withdrawal")
     assert "less than 1eth" in programs.run("swarm-root", "withdraw", "1eth", "--to", recipient, "--data", data, *chain,
                                             code=2)  # fmt: skip
 

@@ -162,7 +162,7 @@ def test_escrow_is_offered_again_only_at_a_stated_cost_and_unknown_escrow_is_rel
     assert paid.ether(paid.chain.contract) == 50 * REWARD
     swarm.command("recovery", "release")
     swarm.wait(lambda: all(paid.state(task) is TaskState.FAILED for task in lost), "the refunds")
-    assert "0.05eth" in swarm.command("wallet", "show", *paid.options[:6]).partition("in the contract")[2]
+    assert "available  0.05eth in the contract" in swarm.command("wallet", "show", *paid.options[:6])
     assert swarm.read_report()["unknown_escrow"] == {}
 
 

@@ -10,6 +10,7 @@ from eth_account import Account
 
 from rendezvous.cli import run
 from rendezvous.money.ops import IntentKind, IntentState
+from swarm.eth.amounts import show_wei
 from swarm.eth.calldata import redeem_data
 from tests.rendezvous.chain.hardhat import Chain, Hardhat
 from tests.rendezvous.chain.pay_world import ALICE, BOB, REWARD, PayWorld, assert_reconciled
@@ -54,6 +55,24 @@ async def test_all_workers_are_paid_in_one_transaction(
         await send(world.rpc, key_of("alice"), world.contract, redeem_data(*voucher_of(world)))
     assert run([*command, "--all"]) == 0
     assert "nothing to pay" in capsys.readouterr().out
+
+
+async def test_wallet_shows_locked_collateral(
+    world: PayWorld, command: list[str], capsys: pytest.CaptureFixture[str]
+) -> None:
+    submit(world, 20)
+    await world.claim_key()
+    work(world, 3)
+    await covered(world)
+    (channel,) = world.reader.all_channels(world.signer.address)
+    assert channel.locked_wei >= 3 * REWARD
+
+    assert run(["wallet", "show", *command[2:]]) == 0
+
+    assert capsys.readouterr().out.splitlines()[-2:] == [
+        "available  0wei in the contract",
+        f"reserved   {show_wei(channel.locked_wei)} in the contract, for tasks and channels",
+    ]
 
 
 async def test_small_balances_can_be_skipped(

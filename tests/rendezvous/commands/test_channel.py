@@ -14,7 +14,9 @@ from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.money.ops import ChannelSeen, IntentKind, SeeChannels
 from swarm.content.cid import raw_cid
 from swarm.model import Settle, Status
+from tests.acceptance.harness import command
 from tests.rendezvous.ledger_harness import ALICE, BOB, World, new_task
+from tests.terminal import COLUMNS, read_screen
 
 REWARD = 10**15
 KEY = b"\x07" * 32
@@ -55,6 +57,20 @@ def test_list_shows_channel_balances(world: World, capsys: pytest.CaptureFixture
     assert channel(world, "list", "--json") == 0
     rows = json.loads(capsys.readouterr().out)
     assert {row["worker"]: row["locked_wei"] for row in rows} == {ALICE.address: str(5 * REWARD), BOB.address: "0"}
+
+
+@pytest.mark.parametrize(
+    ("locked_wei", "locked", "lines_per_row"), [(5 * REWARD, "0.005", 1), (1, "0.000000000000000001", 2)]
+)
+def test_list_fits_a_terminal(world: World, locked_wei: int, locked: str, lines_per_row: int) -> None:
+    seen = ChannelSeen(payee=ALICE.address, locked_wei=locked_wei, settled_wei=REWARD)
+    world.apply(SeeChannels(payer=PAYER, number=8, seen=(seen,)))
+
+    lines = read_screen([*command("swarm-root"), "channel", "list", "--data", str(world.path.parent)])
+
+    assert max(map(len, lines)) <= COLUMNS
+    assert len(lines) == 3 * lines_per_row
+    assert f"{ALICE.address} 1 0.001 0.001 {locked}" in " ".join(" ".join(lines).split())
 
 
 def test_close_is_idempotent_and_skips_empty_channels(world: World, capsys: pytest.CaptureFixture[str]) -> None:
