@@ -419,6 +419,8 @@ class RefusalCode(enum.StrEnum):
     DECLINED = "declined"
     #: The worker takes no tasks at present, for example because its disk is full. The message has the cause and remedy.
     WORKER_STALLED = "worker_stalled"
+    #: Another worker runs from a copy of this worker's data directory. The root serves only one of them.
+    DUPLICATE_IDENTITY = "duplicate_identity"
 
     # Server errors
 

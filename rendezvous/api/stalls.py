@@ -13,7 +13,7 @@ from rendezvous.fleet.worker import Worker
 from swarm.content.manifest import RENDER_LABEL
 from swarm.model import Refusal, RefusalCode, Status
 from swarm.wire import JobView
-from swarm.wire.workers import Stall, to_line
+from swarm.wire.workers import DUPLICATE_IDENTITY, Stall, to_line
 
 __all__: list[str] = []
 
@@ -79,11 +79,20 @@ async def _lacks_renderer(server: ApiServer, job: JobView) -> bool:
 
 
 def update_stall_alerts(server: ApiServer) -> None:
-    """Keep an alert active for each stalled worker, unless an outage of the root explains them all."""
+    """Keep an alert active for each stalled or duplicated worker. An outage of the root explains all stalls."""
     problems = {} if find_outages(server) else _find_worker_problems(server)
     server.alerts.end_all_except(WORKER_STALLED, problems)
     for worker, stall in problems.items():
         server.alerts.begin(WORKER_STALLED, stall.message, hint=stall.hint, subject=worker)
+    _update_duplicate_alerts(server)
+
+
+def _update_duplicate_alerts(server: ApiServer) -> None:
+    names = {id_of(worker.ref): worker.name for worker in server.fleet.live() if server.fleet.is_duplicated(worker)}
+    server.alerts.end_all_except(DUPLICATE_IDENTITY.code, names)
+    for subject, name in names.items():
+        message = f"worker {name} runs from several copies of one data directory; only one of them gets tasks"
+        server.alerts.begin(DUPLICATE_IDENTITY.code, message, hint=DUPLICATE_IDENTITY.hint, subject=subject)
 
 
 def explain_stall(worker: Worker, refusal: Refusal | None) -> Refusal | None:

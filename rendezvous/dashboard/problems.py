@@ -12,6 +12,7 @@ from rendezvous.api.stalls import WORKER_STALLED
 from rendezvous.dashboard.page import page_url
 from rendezvous.dashboard.rendering import counted, number, sentence
 from rendezvous.policy.pauses import Scope
+from swarm.wire.workers import DUPLICATE_IDENTITY
 
 if TYPE_CHECKING:
     from rendezvous.alerts import Alert
@@ -81,7 +82,7 @@ def _alert_buttons(alert: Alert, is_running: Callable[[str], bool]) -> Iterator[
     elif alert.code == watch.SUCCESS_LOW:
         yield Button("Revoke", page_url("do", "revoke", owner=alert.subject))
         yield Button("View worker", page_url("workers", alert.subject))
-    elif alert.code == WORKER_STALLED:
+    elif alert.code in {WORKER_STALLED, DUPLICATE_IDENTITY.code}:
         yield Button("View worker", page_url("workers", alert.subject))
     elif alert.code == watch.LEASES_EXPIRED:
         yield _WORKERS

@@ -7,12 +7,14 @@ silence, and reloaded from the ledger if it returns.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, Mapping
 from typing import Final, NamedTuple
 
 import msgspec
 
 from rendezvous.fleet import timing
+from rendezvous.fleet.duplicates import Copies
 from rendezvous.fleet.load import LoadMeter
 from rendezvous.fleet.worker import Worker, WorkerState, facts_of
 from rendezvous.ledger.models.base import WorkerFacts, WorkerRef
@@ -20,6 +22,7 @@ from rendezvous.ledger.models.ops import SeenWorker
 from rendezvous.ledger.state.live_workers import LIVE_S
 from rendezvous.policy.egress import prefix_of
 from swarm.model import Address, TaskId
+from swarm.protocol.poll import PollRequest
 from swarm.wire import Hello, Requires
 
 __all__: list[str] = []
@@ -80,6 +83,7 @@ class Fleet:
         self._load_peer_id = recall_peer_id
         self.load_meter: Final = LoadMeter(clock)
         self._workers: dict[WorkerRef, Worker] = {}
+        self._copies: defaultdict[WorkerRef, Copies] = defaultdict(Copies)
         #: The worker and expiry time of each task reservation, oldest first.
         self._reserved: dict[TaskId, tuple[Worker, float]] = {}
         #: The monotonic time of the latest poll on any root.
@@ -159,6 +163,7 @@ class Fleet:
         for worker in list(self._workers.values()):
             if worker.touched < since and worker.session is None and not worker.unsaved:
                 del self._workers[worker.ref]
+                self._copies.pop(worker.ref, None)
 
     def __contains__(self, ref: WorkerRef) -> bool:
         return ref in self._workers
@@ -183,6 +188,10 @@ class Fleet:
         prefix = prefix_of(address)
         if prefix != worker.facts.prefix:
             worker.facts = msgspec.structs.replace(worker.facts, prefix=prefix)
+
+    def admit_poll(self, worker: Worker, poll: PollRequest) -> bool:
+        """Return False if a poll comes from a copy of the worker while another copy is active."""
+        return self._copies[worker.ref].admit(poll.boot, poll.n, is_live=self.is_live(worker), now=self._clock())
 
     def record_poll(self, worker: Worker, *, free: int, gossip: bool, seen_at: float) -> None:
         worker.last_poll = self.last_poll_at = self._clock()
@@ -276,6 +285,11 @@ class Fleet:
 
     def is_live(self, worker: Worker) -> bool:
         return worker.last_poll is not None and self._clock() - worker.last_poll <= LIVE_S
+
+    def is_duplicated(self, worker: Worker) -> bool:
+        """Return True if several copies of the worker's data directory are in use."""
+        copies = self._copies.get(worker.ref)
+        return copies is not None and copies.has_conflict(self._clock())
 
     def state(self, worker: Worker) -> str:
         """Return the worker's ``WorkerState``."""

@@ -7,6 +7,7 @@ from typing import Annotated, Final
 from msgspec import Meta
 
 from swarm.formatting.terminal import escape_line
+from swarm.model import RefusalCode
 from swarm.wire.base import ReasonText, Request, Response, WeiText
 
 #: Per list. The scheduler compares each waiting host with every entry.
@@ -56,6 +57,14 @@ class Stall(Response, frozen=True, kw_only=True):
     hint: _Line
     #: True if a limit set by the worker's owner is the cause, which needs no attention from the operator.
     is_planned: bool = False
+
+
+DUPLICATE_IDENTITY: Final = Stall(
+    code=RefusalCode.DUPLICATE_IDENTITY.value,
+    message="another worker runs from a copy of the same data directory",
+    hint="give the copy a new identity: restart it with swarm-worker LINK --data NEW_DIRECTORY; "
+    "keep the old directory, because its key and vouchers hold any earnings",
+)
 
 
 def to_line(text: str) -> str:

@@ -53,6 +53,8 @@ class Session:
         self.caller = caller
         #: The time at which the root began to handle the current message, or infinity.
         self.busy_since = math.inf
+        #: True for a copy of a worker, until it may replace the active copy. It receives no pushes.
+        self.is_standby = False
         self._transport = transport
         #: None is the sentinel that closes the session.
         self._queue: asyncio.Queue[Frame | None] = asyncio.Queue()

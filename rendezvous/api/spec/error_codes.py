@@ -16,6 +16,7 @@ _C: Final = RefusalCode
 #: Errors from claiming a task by ID: every 409 code except those specific to other endpoints.
 _NOT_GRANTED: Final = frozenset(code for code, status in STATUS_OF.items() if status == STATUS_OF[_C.PAUSED]) - {
     _C.CHALLENGE_USED,
+    _C.DUPLICATE_IDENTITY,
     _C.IDEMPOTENCY_MISMATCH,
     _C.RESULT_DIFFERS,
     _C.STALE_TURN,
@@ -93,10 +94,11 @@ _BY_HANDLER: Final[Mapping[str, frozenset[RefusalCode]]] = {
     "save_cookies": _NOT_HELD,
     "login_session": _NOT_HELD,
     "send_test_alert": frozenset({_C.WRONG_STATUS}),
+    "session": frozenset({_C.DUPLICATE_IDENTITY}),
     "successor": frozenset({_C.SIGNATURE_INVALID, _C.WRONG_STATUS}),
     "submit": _SUBMISSION | {_C.IDEMPOTENCY_MISMATCH},
     "tasks": frozenset({_C.NOT_FOUND}),
-    "turns": frozenset({_C.IPFS_UNAVAILABLE, _C.STALE_TURN, _C.VERSION_UNSUPPORTED}),
+    "turns": frozenset({_C.DUPLICATE_IDENTITY, _C.IPFS_UNAVAILABLE, _C.STALE_TURN, _C.VERSION_UNSUPPORTED}),
     "unquarantine": frozenset({_C.NOT_FOUND}),
     "upload_bundle": frozenset({_C.IPFS_UNAVAILABLE, _C.STORE_FULL}),
 }

@@ -30,6 +30,8 @@ class Standing(Response, frozen=True):
     refusals: tuple[ErrorBody, ...] = ()
     #: The listen addresses of the worker's peer.
     addrs: tuple[str, ...] = ()
+    #: True if several copies of the worker's data directory are in use.
+    is_duplicated: bool = False
 
 
 async def standing(server: ApiServer, call: Call) -> Standing | Refusal:
@@ -57,4 +59,5 @@ async def standing(server: ApiServer, call: Call) -> Standing | Refusal:
         may_have=verdicts.count(None),
         refusals=tuple(map(error_body, refusals.values())),
         addrs=worker.hello.addrs if worker.hello is not None else (),
+        is_duplicated=server.fleet.is_duplicated(worker),
     )

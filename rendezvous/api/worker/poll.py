@@ -29,6 +29,7 @@ from rendezvous.api.http.request import Call, Posted
 from rendezvous.api.http.storable import find_unstorable
 from rendezvous.api.operator.workers import get_calling_worker
 from rendezvous.api.resources import ApiServer
+from rendezvous.fleet.duplicates import MAX_COPIES, RETRY_AFTER_S
 from rendezvous.fleet.worker import Worker
 from rendezvous.store.received import NOTHING_RECEIVED, Received
 from swarm.content.bundle import BUNDLE_HEADER, BUNDLE_PREFIX, BUNDLE_TYPE, read_bundle
@@ -37,6 +38,7 @@ from swarm.errors import MalformedInput, SwarmError
 from swarm.model import Cid, Refusal, RefusalCode
 from swarm.protocol.poll import Frame, PollRejected, PollRequest, PollResponse
 from swarm.wire import MAX_POLL_BYTES, decode
+from swarm.wire.workers import DUPLICATE_IDENTITY
 
 log = structlog.get_logger()
 
@@ -51,6 +53,9 @@ NO_DESCRIPTORS: Final = Refusal(
     RefusalCode.RATE_LIMITED,
     "the root has no file descriptors for more workers; its operator must raise the limit",
     30.0,
+)
+_DUPLICATE: Final = Refusal(
+    RefusalCode.DUPLICATE_IDENTITY, f"{DUPLICATE_IDENTITY.message}; {DUPLICATE_IDENTITY.hint}", RETRY_AFTER_S
 )
 
 
@@ -69,15 +74,19 @@ async def session(server: ApiServer, call: Call) -> web.StreamResponse | Refusal
         )
     if server.descriptors.is_used_by(call.request):
         return NO_DESCRIPTORS
+    is_duplicated = server.fleet.is_duplicated(worker)
+    if is_duplicated and server.sessions.count(call.identity) >= MAX_COPIES:
+        return _DUPLICATE
     socket = web.WebSocketResponse(heartbeat=HEARTBEAT_S, compress=False, max_msg_size=MAX_POLL_BYTES + _MARGIN_BYTES)
     if server.store.is_local:  # with Kubo, CARs go over HTTP so that workers notice outages and stop claiming
         socket.headers["Accept"] = CAR_TYPE
     socket.headers[BUNDLE_HEADER] = BUNDLE_TYPE
     await socket.prepare(call.request)
     session = Session(socket, call.identity, call.request.transport)
-    if worker.session is not None:
-        worker.session.close(CLOSE_REPLACED, "another session of this worker was opened")
-    worker.session = session
+    if is_duplicated:  # only its first poll shows which copy has connected
+        session.is_standby = True
+    else:
+        _activate(session, worker)
     server.sessions.add(session)
     push_task = asyncio.create_task(session.push())
     messages: asyncio.Queue[WSMessage | None] = asyncio.Queue(MAX_READ_AHEAD)
@@ -97,6 +106,14 @@ async def session(server: ApiServer, call: Call) -> web.StreamResponse | Refusal
             async with asyncio.timeout(CLOSE_TIMEOUT_S):
                 await push_task
     return socket
+
+
+def _activate(session: Session, worker: Worker) -> None:
+    """Send the worker's pushes to this session, and close its previous one."""
+    if worker.session is not None:
+        worker.session.close(CLOSE_REPLACED, "another session of this worker was opened")
+    worker.session = session
+    session.is_standby = False
 
 
 async def _read_messages(socket: web.WebSocketResponse, messages: asyncio.Queue[WSMessage | None]) -> None:
@@ -183,6 +200,10 @@ async def _handle_poll(server: ApiServer, session: Session, worker: Worker, poll
     refusal = server.limiter.charge_key(session.caller.digest)
     if refusal is not None:
         return PollRejected(n=poll.n, error=error_body(refusal))
+    if not server.fleet.admit_poll(worker, poll):
+        return PollRejected(n=poll.n, error=error_body(_DUPLICATE))
+    if session.is_standby:
+        _activate(session, worker)
     received = session.take_received() if poll.done else NOTHING_RECEIVED
     try:
         response = await or_refusal(
@@ -207,4 +228,6 @@ async def turns(server: ApiServer, call: Posted[PollRequest]) -> PollResponse | 
     worker = await get_calling_worker(server, call)
     if isinstance(worker, Refusal):
         return worker
+    if not server.fleet.admit_poll(worker, call.body):
+        return _DUPLICATE
     return await server.polls.handle(worker.ref, worker.payout, call.body, seen_at=server.wall(), transport="http")

@@ -24,6 +24,8 @@ from swarm.protocol.poll import (
     Stats,
     WakeUpPush,
 )
+from swarm.wire import ErrorBody
+from swarm.wire.workers import DUPLICATE_IDENTITY
 from swarm.worker.leasing.effects import Effect
 from swarm.worker.leasing.state_machine import HOLD_FILTER, StateMachine
 from swarm.worker.wake import Wake
@@ -88,17 +90,26 @@ async def poll_loop(
             error = response.error
             if error.code in FATAL_REFUSALS:
                 raise ApiError(error.code, error.message, retry_after_s=error.retry_after_s, details=error.details)
-            log.warning("turn_refused", n=request.n, code=error.code, reason=error.message)
+            _report_rejection(machine, request, error)
             apply(machine.handle_rejection(error, clock()))
         else:
             if request.hello is not None and machine.hello.filter is not None and not response.accepts_status:
                 log.warning("worker_stalled", reason=HOLD_FILTER)
+            machine.resume(DUPLICATE_IDENTITY.code)
             boot = machine.boot
             apply(machine.handle_response(response, clock()))
             if machine.boot != boot:
                 log.warning(
                     "boot_begun_again", boot=machine.boot, reason="the root has seen another boot of this worker"
                 )
+
+
+def _report_rejection(machine: StateMachine, request: PollRequest, error: ErrorBody) -> None:
+    stall = DUPLICATE_IDENTITY
+    if error.code != stall.code:
+        log.warning("turn_refused", n=request.n, code=error.code, reason=error.message)
+    elif machine.stall(stall.code, stall):
+        log.warning("worker_stalled", code=stall.code, reason=stall.message, todo=stall.hint)
 
 
 async def expire_leases(machine: StateMachine, apply: Apply, *, leased: Wake, clock: Callable[[], float]) -> None:

@@ -14,6 +14,7 @@ import structlog
 import trio
 
 from swarm.formatting.counts import number_of
+from swarm.wire.workers import DUPLICATE_IDENTITY
 from swarm.worker.leasing.effects import Effect
 from swarm.worker.leasing.state_machine import StateMachine
 from swarm.worker.wake import Wake
@@ -48,6 +49,8 @@ async def drain_on_stop(
         say: prints the countdown.
     """
     await stops.receive()
+    if machine.find_stall(clock()) == DUPLICATE_IDENTITY:  # the root would accept no reports
+        return
     log.info("drain_began", working=machine.working, grace_s=grace_s)
     apply(machine.drain(clock()))
     async with trio.open_nursery() as nursery:

@@ -16,6 +16,7 @@ from rendezvous.policy.pauses import Pause, Scope
         ("host_blocks", "tea.example:8080", "do/pause-site?host=tea.example%3A8080"),
         ("field_dropped", "price of 0190-7", "do/pause-job?job=0190-7"),
         ("schedule_failed", "daily", "schedules/daily"),
+        ("duplicate_identity", "0xabc", "workers/0xabc"),
         ("queue_old", "", "workers"),
     ],
 )
