@@ -130,7 +130,10 @@ class EventImporter:
             RpcError: A query failed.
         """
         state = await read_money(self._ledger, MoneyReader.recovery_state)
-        if state is None or state.is_read or not await self._is_settled(state, view, backlog):
+        if state is None or state.is_read or not _is_settled(view, backlog):
+            return False
+        pending_nonce = await self._read_pending_nonce(view)
+        if pending_nonce and self._ledger.now() - state.begun_at < MEMPOOL_WAIT_S:
             return False
         payer, channels = self._chain.payer, ChannelFollower(self._ledger, self._chain)
         read_to = await self._find_start(state, backlog) if state.read_to is None else state.read_to
@@ -142,28 +145,25 @@ class EventImporter:
             last = min(view.final, read_to + self._chain.window_blocks)
             events = await self._chain.events(read_to + 1, last, _CAUSES)
             found = [event for event in events if event.transaction not in own]
-            await channels.refresh(sorted({each.args["worker"] for each in found if "worker" in each.args}), view.final)
+            await channels.refresh(_list_workers(found), view.final)
             for part, is_last in _split([_describe(each, fundings) for each in found]):
                 read_to = last if is_last else read_to
                 if not await self._ledger.call(write(events=part, after=after, read_to=read_to)):
                     return False
                 after = read_to
         await channels.follow(final=max(0, view.final))
-        if not await self._ledger.call(write(events=(), after=after, read_to=read_to, next_nonce=view.nonce)):
+        finish = write(events=(), after=after, read_to=read_to, next_nonce=view.nonce, pending_nonce=pending_nonce)
+        if not await self._ledger.call(finish):
             return False
         log.info("chain_imported", block=read_to, next_nonce=view.nonce)
         return True
 
-    async def _is_settled(self, state: RecoveryState, view: ChainView, backlog: Backlog) -> bool:
-        """Return True if all of the payer's mined transactions are final, and the outbox has dealt with its own."""
-        if view.lost(backlog.sender) is not None or view.final_nonce != view.nonce:
-            return False
-        if any(tx.nonce < view.nonce and tx.state is not TxState.FINAL for tx in backlog.transactions):
-            return False
-        if self._ledger.now() - state.begun_at >= MEMPOOL_WAIT_S:
-            return True
+    async def _read_pending_nonce(self, view: ChainView) -> int:
+        """Return the payer's nonce including pending transactions, or 0 if the node reports none."""
         (pending,) = await self._chain.rpc.batch([("eth_getTransactionCount", [self._chain.payer, "pending"])])
-        return not isinstance(pending, str) or int(pending, 16) <= view.nonce
+        if isinstance(pending, str) and int(pending, 16) > view.nonce:
+            return int(pending, 16)
+        return 0
 
     async def _find_start(self, state: RecoveryState, backlog: Backlog) -> int:
         """Find the last block before a backup that predates the ledger's first use of the key."""
@@ -185,6 +185,17 @@ class EventImporter:
             fundings |= await asyncio.to_thread(_index, named)
             after = page[-1].n
         return fundings, after
+
+
+def _is_settled(view: ChainView, backlog: Backlog) -> bool:
+    """Return True if all of the payer's mined transactions are final, and the outbox has dealt with its own."""
+    if view.lost(backlog.sender) is not None or view.final_nonce != view.nonce:
+        return False
+    return not any(tx.nonce < view.nonce and tx.state is not TxState.FINAL for tx in backlog.transactions)
+
+
+def _list_workers(events: Sequence[ContractEvent]) -> list[Address]:
+    return sorted({event.args["worker"] for event in events if "worker" in event.args})
 
 
 def _index(fundings: set[Funding]) -> dict[str, Funding]:

@@ -160,6 +160,8 @@ def _describe_cause(report: Report) -> str:
     ago = age(time.time() - report.begun_at)
     if report.cause == Cause.RESTORE:
         return f"Restored {ago} ago. The backup's last activity was at {backup_at}."
+    if report.cause == Cause.LATE_TRANSACTION:
+        return f"The recovery began again {ago} ago, for a lost transaction that was still pending when it first ended."
     if report.cause == Cause.NONCE:
         return (
             f"The root found an unknown transaction from its key {ago} ago. Either the ledger went back, or another "

@@ -52,7 +52,7 @@ _BEGIN: Final = Sql("""
         after_fence = excluded.after_fence, before_fence = excluded.before_fence, cause = excluded.cause,
         collateral = NULL
 """)
-_CONFIRM: Final = Sql("UPDATE recovery SET cause = :cause WHERE cause = 'nonce'")
+_CONFIRM: Final = Sql("UPDATE recovery SET cause = :cause WHERE cause IN ('nonce', 'late_transaction')")
 _LAST_ACTIVITY: Final = Sql("""
     SELECT (SELECT at FROM events ORDER BY id DESC LIMIT 1), (SELECT max(seen_at) FROM workers),
         (SELECT max(created_at) FROM api_keys)
@@ -86,6 +86,8 @@ class Cause(StrEnum):
     VOUCHER = "voucher"
     #: The key has signed an unknown transaction. Until other evidence arrives, another program may have done that.
     NONCE = "nonce"
+    #: The unknown transaction was already pending during the previous recovery, so no other program is suspected.
+    LATE_TRANSACTION = "late_transaction"
 
 
 class RecoveryState(NamedTuple):
@@ -149,7 +151,7 @@ def begin(tx: Transaction, cause: Cause, *, backup_at: float, first_lost_fence: 
     tx.db.run(_AWAIT_STATEMENTS, since=backup_at - ACTIVE_S)
     tx.next(RECOVERIES)
     tx.set_counter(IN_GRACE, 1)
-    why = "" if cause is Cause.RESTORE else f"found a {cause} that the ledger does not know"
+    why = "" if cause is Cause.RESTORE else f"found a {cause.replace('_', ' ')} that the ledger does not know"
     log_action(tx, who=RECOVERY, action="restored", subject="swarm", why=why)
     for row in leased:
         if row.reward_wei == "0":

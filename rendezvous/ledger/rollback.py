@@ -16,7 +16,7 @@ from typing import Final
 import orjson
 
 from rendezvous.ledger import recovery, timeline
-from rendezvous.ledger.db.counters import COUNTER_GAP, ERA, MAX_FENCES_PER_S
+from rendezvous.ledger.db.counters import COUNTER_GAP, ERA, MAX_FENCES_PER_S, PENDING_NONCE
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.base import Operation
 from rendezvous.ledger.recovery import Cause
@@ -28,6 +28,9 @@ from swarm.model import Address, Wei
 __all__: list[str] = []
 
 _NEXT_NONCE: Final = Sql("SELECT next_nonce FROM senders WHERE address = :payer")
+_AFTER_CONFLICTS: Final = Sql("""
+    SELECT coalesce(max(nonce) + 1, 0) FROM transactions WHERE sender = :payer AND state IN ('foreign', 'abandoned')
+""")
 _DEBT: Final = Sql("SELECT owed_wei FROM channels WHERE payer = :payer AND payee = :payee")
 #: A running root may hold an epoch that the ledger has lost. It must claim the key again, and forget what it has seen.
 _END_CLAIMS: Final = Sql("UPDATE senders SET epoch = epoch + 1000000")
@@ -92,8 +95,24 @@ def check_nonce(tx: Transaction, op: CheckNonce) -> None:
     will_be_read = state is not None and not state.is_read
     is_unknown = any(op.nonce > next_nonce for (next_nonce,) in tx.db.rows(_NEXT_NONCE, payer=op.payer))
     if (is_unknown and not will_be_read) or (op.has_conflict and not recovery.is_holding_paid_work(tx)):
-        _begin(tx, Cause.NONCE)
+        ((after_conflicts,),) = tx.db.rows(_AFTER_CONFLICTS, payer=op.payer)
+        _begin_for_nonce(tx, state, unknown_below=max(after_conflicts, op.nonce if is_unknown else 0))
     recovery.release_paid_work(tx, WAITS_FOR_NONCE, who=recovery.RECOVERY)
+
+
+def _begin_for_nonce(tx: Transaction, previous: recovery.RecoveryState | None, *, unknown_below: int) -> None:
+    """Start a recovery for unknown transactions, whose nonces are less than ``unknown_below``.
+
+    Transactions that were pending during the previous recovery have the same explanation as it. They still need a whole
+    recovery, because the ledger may also have replaced them with its own, and then gone back again.
+    """
+    was_pending = 0 < unknown_below <= tx.counter(PENDING_NONCE)
+    if previous is None or previous.cause == Cause.NONCE or not was_pending:
+        _begin(tx, Cause.NONCE)
+        return
+    _begin(tx, Cause.LATE_TRANSACTION)
+    if previous.cause in (Cause.MARK, Cause.VOUCHER):  # keeps the alert that the ledger went back
+        recovery.confirm_rollback(tx, Cause(previous.cause))
 
 
 def check_voucher(tx: Transaction, op: CheckVoucher) -> None:

@@ -33,6 +33,7 @@ _REASONS: Final = {
     Cause.MARK: "the ledger went back",
     Cause.VOUCHER: "the ledger went back",
     Cause.NONCE: "the chain has a transaction from this root's key that the ledger does not know",
+    Cause.LATE_TRANSACTION: "a lost transaction was still pending when the previous recovery ended",
 }
 _HINT: Final = "run swarm-root recovery for the details and the next step"
 

@@ -10,6 +10,8 @@ TERM: Final = "term"
 RESTORED_FENCE: Final = "restored_fence"
 #: The counter that each restore and each detected rollback raises. Restores by earlier releases raised only the term.
 ERA: Final = "era"
+#: The counter that holds the payer's pending nonce when the latest recovery read the chain, or 0 if none was pending.
+PENDING_NONCE: Final = "pending_nonce"
 #: The counter that holds the ledger's random ID, and its value in ledgers that predate it.
 ORIGIN: Final = "origin"
 LEGACY_ORIGIN: Final = 1

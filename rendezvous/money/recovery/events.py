@@ -10,6 +10,7 @@ from typing import Final
 
 import orjson
 
+from rendezvous.ledger.db.counters import PENDING_NONCE
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.base import Operation, Value
 from rendezvous.ledger.recovery import load_state
@@ -72,6 +73,7 @@ class ImportEvents(Operation[bool], frozen=True, kw_only=True):
         after: The block up to which the caller found all events imported.
         read_to: The block up to which all events are imported afterwards.
         next_nonce: The payer's nonce at that block, if it has no later transaction.
+        pending_nonce: The payer's nonce including pending transactions, or 0 if there are none.
     """
 
     payer: Address
@@ -80,6 +82,7 @@ class ImportEvents(Operation[bool], frozen=True, kw_only=True):
     after: int | None
     read_to: int
     next_nonce: int | None = None
+    pending_nonce: int = 0
 
 
 def import_events(tx: Transaction, op: ImportEvents) -> bool:
@@ -99,6 +102,7 @@ def import_events(tx: Transaction, op: ImportEvents) -> bool:
     tx.db.run(_READ_TO, block=op.read_to, is_read=int(op.next_nonce is not None))
     if op.next_nonce is not None:
         tx.db.run(_SKIP_NONCES, nonce=op.next_nonce, payer=op.payer)
+        tx.set_counter(PENDING_NONCE, op.pending_nonce)
         tx.db.run(_RECONSIDER)
         collateral = {payee: str(sum(map(int, amounts))) for payee, *amounts in tx.db.rows(_CHANNELS, payer=op.payer)}
         tx.db.run(_SET_COLLATERAL, collateral=orjson.dumps(collateral).decode())

@@ -10,10 +10,11 @@ import pytest
 from eth_account import Account
 
 from rendezvous.chain.finality import Finality
-from rendezvous.chain.recovery import EventImporter
+from rendezvous.chain.recovery import MEMPOOL_WAIT_S, EventImporter, NonceChecker
 from rendezvous.chain.view import ChainAlertCode
 from rendezvous.cli import run
-from rendezvous.ledger.recovery import AdvanceRecovery
+from rendezvous.ledger.backup import back_up, restore
+from rendezvous.ledger.recovery import AdvanceRecovery, Cause
 from rendezvous.policy.recovery import MAX_GRACE_S
 from tests.rendezvous.chain.hardhat import Chain, Hardhat
 from tests.rendezvous.chain.pay_world import ALICE, REWARD, PayWorld, WorldLedger, assert_reconciled
@@ -65,6 +66,48 @@ async def test_stopped_root_signs_again_after_wallet_resume(
     await world.run_until_final()
     assert world.view(task).paid is not None
     await assert_reconciled(world)
+
+
+@pytest.mark.parametrize("signs_meanwhile", [False, True])
+async def test_transaction_that_outlasts_a_recovery_needs_no_wallet_resume(
+    chain: Chain, world: PayWorld, tmp_path: Path, signs_meanwhile: bool
+) -> None:
+    async def finish_recovery() -> None:
+        await world.claim_key()
+        await world.rounds()
+        importer = EventImporter(WorldLedger(world), world.on_chain(Finality(world.rules)))
+        assert await importer.run(world.sender.seen, world.sender.backlog)
+        world.claim(ALICE)
+        world.now += MAX_GRACE_S
+        world.apply(AdvanceRecovery())
+
+    async def mine() -> None:
+        for _ in range(4):
+            await chain.rpc.call("evm_mine")
+            await world.rounds()
+
+    await world.claim_key()
+    await mine()
+    await chain.rpc.call("evm_setAutomine", False)
+    await send_foreign(chain)
+    back_up(world.engine, tmp_path / "backup")
+    world.close()
+    restore(world.engine, tmp_path / "backup", now=world.now)
+    world.open()
+    world.apply(AdvanceRecovery())
+    world.now += MEMPOOL_WAIT_S
+    await finish_recovery()
+    assert world.reader.sender(chain.signer.address).stopped is None
+    if signs_meanwhile:
+        world.submit_one(reward_wei=REWARD)
+        await world.rounds()
+
+    await mine()
+    assert await NonceChecker(WorldLedger(world), chain.rpc, chain.signer.address).check()
+    await finish_recovery()
+
+    assert world.reader.sender(chain.signer.address).stopped is None
+    assert world.reader.recovery_state().cause == Cause.LATE_TRANSACTION
 
 
 async def test_parked_intents_are_tried_again_after_wallet_retry(

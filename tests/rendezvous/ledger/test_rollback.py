@@ -53,9 +53,10 @@ class Root(World):
         terms = {"chain_id": 1, "contract": PAYER, "anchor_number": 0, "anchor_hash": "", "balance_wei": 0}
         self.apply(ClaimSender(address=PAYER, holder="root", nonce=0, **terms))
 
-    def finish_recovery(self, *, next_nonce: int) -> None:
+    def finish_recovery(self, *, next_nonce: int, pending_nonce: int = 0) -> None:
         read_to = self.reader.recovery_state().read_to
-        self.apply(ImportEvents(payer=PAYER, events=(), known_up_to=0, after=read_to, read_to=1, next_nonce=next_nonce))
+        nonces = {"next_nonce": next_nonce, "pending_nonce": pending_nonce}
+        self.apply(ImportEvents(payer=PAYER, events=(), known_up_to=0, after=read_to, read_to=1, **nonces))
         self.poll(BOB)
         self.now += MAX_GRACE_S
         self.apply(AdvanceRecovery())
@@ -184,6 +185,24 @@ def test_unknown_nonce_keeps_signing_stopped_until_a_mark_shows_that_it_was_the_
     root.apply_group(CheckMark(mark=lost), CheckNonce(payer=PAYER, nonce=2), AdvanceRecovery())
     assert (root.reader.sender(PAYER).stopped, root.reader.recovery_state().cause) == (None, Cause.MARK)
     assert root.list_recoveries() == ["found a nonce that the ledger does not know"]
+
+
+@pytest.mark.parametrize(("nonce", "cause", "stopped"), [(3, Cause.MARK, None), (4, Cause.NONCE, KEY_SHARED)])
+def test_only_transactions_that_were_pending_during_a_rollback_count_as_lost(
+    root: Root, nonce: int, cause: Cause, stopped: str | None
+) -> None:
+    root.claim_key()
+    copy = root.copy()
+    lost = root.advance_to_mark()
+    root.put_back(copy)
+    root.apply(CheckMark(mark=lost))
+    root.finish_recovery(next_nonce=1, pending_nonce=3)
+
+    root.apply(CheckNonce(payer=PAYER, nonce=nonce))
+    assert root.reader.sender(PAYER).stopped == RESTORED
+    root.finish_recovery(next_nonce=nonce)
+
+    assert (root.reader.recovery_state().cause, root.reader.sender(PAYER).stopped) == (cause, stopped)
 
 
 def test_voucher_starts_another_recovery_only_if_it_was_signed_after_the_last(root: Root) -> None:
