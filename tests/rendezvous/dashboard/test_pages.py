@@ -195,3 +195,19 @@ def test_revoked_worker_can_be_readmitted(dashboard: Page, root: Root) -> None:
     dashboard.get_by_label("Reason").fill("new disk")
     dashboard.get_by_role("button", name="Readmit").click()
     expect(dashboard.get_by_role("status").filter(has_text="may enrol again")).to_be_visible()
+
+
+def test_long_cell_does_not_break_the_words_of_a_heading(dashboard: Page, root: Root) -> None:
+    tasks = [{"kind": "noop", "urls": [f"http://{'long-name.' * 20}example/{number}"]} for number in range(3)]
+    job = root.call(root.stage.operator.post, "/v1/tasks", {"tasks": tasks}).data["job"]
+    dashboard.set_viewport_size({"width": 1200, "height": 800})
+    dashboard.goto(f"{dashboard.url.rstrip('/')}/jobs/{job}")
+    count_lines = """heading => {
+        const word = document.createRange();
+        word.setStart(heading.firstChild, 0);
+        word.setEnd(heading.firstChild, 'Minimum'.length);
+        return word.getClientRects().length;
+    }"""
+
+    assert dashboard.get_by_role("columnheader", name="Minimum time").evaluate(count_lines) == 1
+    root.call(root.stage.operator.post, f"/v1/jobs/{job}/cancel")
