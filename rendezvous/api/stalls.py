@@ -10,10 +10,11 @@ from rendezvous.api.operator.trust import describe_trust_stall, lacks_trusted_wo
 from rendezvous.api.operator.workers import id_of, sync_remote_workers
 from rendezvous.api.resources import ApiServer
 from rendezvous.fleet.worker import Worker
+from rendezvous.ledger.reader import LedgerReader
 from swarm.content.manifest import RENDER_LABEL
 from swarm.model import Refusal, RefusalCode, Status
 from swarm.wire import JobView
-from swarm.wire.workers import DUPLICATE_IDENTITY, Stall, to_line
+from swarm.wire.workers import AWAITING_FUNDING, DUPLICATE_IDENTITY, Stall, to_line
 
 __all__: list[str] = []
 
@@ -55,15 +56,26 @@ async def find_job_stalls(server: ApiServer, job: JobView) -> tuple[Stall, ...]:
 
 
 async def _find_holds(server: ApiServer, job: JobView) -> tuple[Stall, ...]:
-    """Return the lack of gas or ether that keeps a job's paid tasks from workers."""
-    if server.publisher.charter.ethereum is None or not job.counts.get(Status.PENDING):
+    if not _may_be_held(server, job):
         return ()
+    stall = await server.ledger.read(lambda reader: read_funding_stall(server, reader, job))
+    return () if stall is None else (stall,)
+
+
+def _may_be_held(server: ApiServer, job: JobView) -> bool:
+    return server.publisher.charter.ethereum is not None and bool(job.counts.get(Status.PENDING))
+
+
+def read_funding_stall(server: ApiServer, reader: LedgerReader, job: JobView) -> Stall | None:
+    """Return the lack of gas or ether that keeps a job's paid tasks from workers."""
+    if not _may_be_held(server, job):
+        return None
     from rendezvous.money.gas import read_job_hold  # an unpaid root imports no payment code
 
-    hold = await server.ledger.read(lambda reader: read_job_hold(reader, job.id))
+    hold = read_job_hold(reader, job.id)
     if hold is None:
-        return ()
-    return (Stall(code="awaiting_funding", message=to_line(hold.message), hint=to_line(hold.hint)),)
+        return None
+    return Stall(code=AWAITING_FUNDING, message=to_line(hold.message), hint=to_line(hold.hint))
 
 
 async def _lacks_renderer(server: ApiServer, job: JobView) -> bool:

@@ -11,7 +11,7 @@ import msgspec
 
 from rendezvous.api.requester.tasks import WhyView, explain_task
 from rendezvous.api.resources import ApiServer
-from rendezvous.api.stalls import find_job_stalls
+from rendezvous.api.stalls import find_job_stalls, read_funding_stall
 from rendezvous.dashboard.charts import build_job_chart
 from rendezvous.dashboard.failures import EXPLANATIONS
 from rendezvous.dashboard.page import Page, PageRequest
@@ -56,7 +56,12 @@ async def jobs(server: ApiServer, request: PageRequest) -> Page:
             if cursor is None or len(matches) == PAGE_SIZE:
                 break
         paused = {pause.name for pause in reader.pauses() if pause.scope is Scope.JOB}
-        return {"jobs": matches, "next": cursor, "forecasts": forecasts(reader, matches, now=now), "paused": paused}
+        return {
+            "jobs": matches,
+            "next": cursor,
+            "forecasts": forecasts(reader, matches, now=now, server=server),
+            "paused": paused,
+        }
 
     context = await server.ledger.read(load)
     costs = await server.money.read_costs([job.id for job in context["jobs"]], wait=False)
@@ -75,10 +80,11 @@ async def job(server: ApiServer, request: PageRequest) -> Page | Refusal:
         sites = [] if view.done else reader.sites_of(job_id)
         first = reader.tasks(None, job_id, limit=1).items
         submission = read_submission(reader, job_id)
+        is_held = read_funding_stall(server, reader, view) is not None
         return {
             "command": submission and format_command(submission),
             "job": view,
-            "forecast": Forecast(samples, slowest_s=slowest_s(sites)),
+            "forecast": Forecast(samples, slowest_s=slowest_s(sites), is_held=is_held),
             "chart": build_job_chart(reader, view, samples),
             "sites": sites[:MAX_SITES],
             "failures": reader.failures(job_id) if view.counts.get("failed") else [],

@@ -71,7 +71,7 @@ async def overview(server: ApiServer, request: PageRequest) -> Page:
         ]
         return {
             "jobs": jobs,
-            "forecasts": forecasts(reader, jobs, now=now),
+            "forecasts": forecasts(reader, jobs, now=now, server=server),
             "paused": {pause.name for pause in pauses if pause.scope is Scope.JOB},
             "counts": counts,
             "active": reader.active_by_worker(),

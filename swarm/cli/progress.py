@@ -21,6 +21,7 @@ from swarm.errors import ApiError, SwarmError
 from swarm.formatting.forecast import Forecast, Sample
 from swarm.formatting.terminal import escape_line, unwrap
 from swarm.model import TERMINAL, RefusalCode, Status, TaskId
+from swarm.wire.workers import AWAITING_FUNDING
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
@@ -134,7 +135,7 @@ class _LogDisplay:
     def update(self, view: JobView) -> None:
         """Print the job's progress. If it has stalled, print each cause once."""
         now = time.monotonic()
-        self._forecast.add_sample(now, ended=_count_finished(view), total=view.total)
+        _update_forecast(self._forecast, view, now)
         text = counts_text(view)
         if text != self._last and (view.done or now >= self._next_at):
             self._last, self._written = text, self._written + 1
@@ -186,7 +187,7 @@ class _LiveDisplay:
     def update(self, view: JobView) -> None:
         """Update the progress, and periodically check which hosts the job is waiting for."""
         now = time.monotonic()
-        self._forecast.add_sample(now, ended=_count_finished(view), total=view.total)
+        _update_forecast(self._forecast, view, now)
         self._view = view
         if view.stalls:  # already reported
             self._shown_reasons = []
@@ -230,6 +231,11 @@ class _LiveDisplay:
         # Reasons are wrapped rather than truncated, because they end with the URL and the delay.
         reasons = (Text(escape_line(reason), style="dim") for reason in self._shown_reasons)
         return Group(bar, *(line for line in lines if line), *reasons)
+
+
+def _update_forecast(forecast: Forecast, view: JobView, now: float) -> None:
+    forecast.add_sample(now, ended=_count_finished(view), total=view.total)
+    forecast.is_held = any(stall.code == AWAITING_FUNDING for stall in view.stalls)
 
 
 def _count_finished(view: JobView) -> int:

@@ -66,12 +66,14 @@ class Forecast:
     Args:
         samples: The job's history, oldest first.
         slowest_s: The minimum time that its slowest host needs, if known.
+        is_held: Whether the job waits for something whose end is unknown. It then has no estimate.
     """
 
-    def __init__(self, samples: Iterable[Sample] = (), *, slowest_s: float = 0.0) -> None:
+    def __init__(self, samples: Iterable[Sample] = (), *, slowest_s: float = 0.0, is_held: bool = False) -> None:
         self._samples: Final[dict[int, Sample]] = {}  # by number, in order
         self._last = 0
         self.slowest_s = slowest_s
+        self.is_held = is_held
         for sample in samples:
             self.add_sample(sample.at, ended=sample.ended, total=sample.total)
 
@@ -99,9 +101,9 @@ class Forecast:
     def left_s(self) -> tuple[float, float | None] | None:
         """The lower and upper bounds of the remaining seconds. The upper bound is None while a crawl keeps growing.
 
-        The result is None if there is too little data, or if all known tasks have finished.
+        The result is None if there is too little data, if the job is held, or if all known tasks have finished.
         """
-        if not self.per_s or self._samples[self._last].ended == self._samples[self._last].total:
+        if self.is_held or not self.per_s or self._samples[self._last].ended == self._samples[self._last].total:
             return None
         samples = _without_idling(list(self._samples.values()))
         now, ended, total, _ = samples[-1]

@@ -14,6 +14,8 @@ from swarm.wire.base import ReasonText, Request, Response, WeiText
 MAX_HOST_RULES: Final = 100
 #: The ``Stall.code`` of a worker that cannot write to its disk.
 DISK_FULL: Final = "disk_full"
+#: The ``Stall.code`` of a job whose paid tasks wait for gas or ether.
+AWAITING_FUNDING: Final = "awaiting_funding"
 
 #: Names and stalls are shown in terminals, so control characters are excluded.
 WorkerName = Annotated[str, Meta(pattern=r"^[^\x00-\x1f\x7f-\x9f]{1,64}$(?!\n)")]

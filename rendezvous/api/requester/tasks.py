@@ -14,7 +14,7 @@ from rendezvous.api.http.envelope import copy_as, error_body, outcome_of
 from rendezvous.api.http.request import Call, Posted, Query
 from rendezvous.api.operator.trust import TRUST_HINT
 from rendezvous.api.resources import ApiServer
-from rendezvous.api.stalls import explain_stall, find_job_stalls, find_outages
+from rendezvous.api.stalls import explain_stall, find_job_stalls, find_outages, read_funding_stall
 from rendezvous.crawler.links import check_start
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import Cancel, ChangeRules, Replay, TaskOutcome
@@ -302,7 +302,8 @@ async def progress(server: ApiServer, call: Call) -> JobProgress | Refusal:
         if view is None:
             return None
         samples, sites = reader.samples(view, now=now), () if view.done else reader.sites_of(job_id)
-        forecast = Forecast(samples, slowest_s=slowest_s(sites))
+        is_held = read_funding_stall(server, reader, view) is not None
+        forecast = Forecast(samples, slowest_s=slowest_s(sites), is_held=is_held)
         min_s, max_s = (None if view.done else forecast.left_s) or (None, None)
         return JobProgress(
             id=job_id,

@@ -5,11 +5,13 @@ from __future__ import annotations
 import random
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 
 import attrs
 import pytest
 
 from rendezvous.chain.view import ChainAlertCode, OutboxRules
+from rendezvous.dashboard.progress import forecasts
 from rendezvous.ledger.models.admin_ops import SetAllowance
 from rendezvous.money import reader
 from rendezvous.money.gas import DAY_S, read_job_hold
@@ -25,6 +27,9 @@ from tests.rendezvous.ledger_harness import NOOP, new_task
 ROOT = address_of("root")
 GWEI = 10**9
 ETHER = 10**18
+
+
+PAID_SERVER = SimpleNamespace(publisher=SimpleNamespace(charter=SimpleNamespace(ethereum=object())))
 
 
 class Root:
@@ -84,6 +89,8 @@ class Root:
         ((_, refusal),) = world.reader.refusals(task, [(ALICE, NOOP)], now=world.now)
         hold = read_job_hold(world.reader, world.task(task).job)
         assert refusal.message == f"{hold.message}; {hold.hint}"
+        job = world.reader.job(world.task(task).job)
+        assert forecasts(world.reader, [job], now=world.now, server=PAID_SERVER)[job.id].is_held
         return refusal.message
 
 

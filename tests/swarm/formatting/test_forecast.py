@@ -153,3 +153,10 @@ def test_no_estimate_if_all_known_tasks_finished() -> None:
     samples = [Sample(second, 5 * second, 100) for second in range(21)]
 
     assert str(Forecast(samples, slowest_s=3.0)) == "5.0 per second"
+
+
+def test_held_job_has_a_rate_but_no_end() -> None:
+    forecast = Forecast(Sample(at, ended=at, total=100) for at in range(20))
+    assert str(forecast).endswith(" left")
+    forecast.is_held = True
+    assert (forecast.left_s, str(forecast)) == (None, "1.0 per second")
