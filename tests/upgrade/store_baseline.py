@@ -1,6 +1,6 @@
 """Record a local crawl of pages that a later release reads differently, as a baseline for ``--since``.
 
-    PYTHONPATH=CHECKOUT python store_baseline.py HOME
+    PYTHONPATH=CHECKOUT:PROJECT python store_baseline.py HOME
 
 ``scripts/dev/old_data --baseline`` runs this with an older release's code. The tests import the site from here.
 """
@@ -11,11 +11,11 @@ import os
 import subprocess
 import sys
 import tempfile
-import threading
 import uuid
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Final
+
+from tests.upgrade.recorded_site import PageHandler, RecordedSite
 
 #: Fixed, because the stored URLs contain it. No other test listens on this loopback address.
 ADDRESS: Final = ("127.0.0.83", 18083)
@@ -26,21 +26,16 @@ CRAWL: Final = (
 PRICES: Final = {f"tea-{letter}": f"{number}.50" for number, letter in enumerate("abcdefghijklmnopqrst", 1)}
 
 
-class Shop(ThreadingHTTPServer):
+class Shop(RecordedSite):
     """A site in React's markup. No two responses have the same bytes, but a page's ETag follows its price."""
 
     def __init__(self, prices: dict[str, str]) -> None:
-        super().__init__(ADDRESS, _Handler)
         self.prices = prices
         self.statuses: list[int] = []
-        threading.Thread(target=self.serve_forever, args=(0.01,), daemon=True).start()
-
-    def __exit__(self, *_: object) -> None:
-        self.shutdown()
-        self.server_close()
+        super().__init__(ADDRESS, _Handler)
 
 
-class _Handler(BaseHTTPRequestHandler):
+class _Handler(PageHandler):
     server: Shop
 
     def do_GET(self) -> None:
@@ -55,16 +50,8 @@ class _Handler(BaseHTTPRequestHandler):
             body = f"<h1>{name}</h1><p class=price>$<!-- -->{price}<p class=note><i class=hidden>Sold out</i></p>"
             body += f"<input type=hidden value={uuid.uuid4()}>"
         self.server.statuses.append(status)
-        self.send_response(status)
-        if price:
-            self.send_header("ETag", f'"{price}"')
-        self.send_header("Content-Type", "text/html")
-        self.send_header("Content-Length", str(len(body)))
-        self.end_headers()
-        self.wfile.write(body.encode())
-
-    def log_message(self, *_: object) -> None:
-        pass
+        headers = {"ETag": f'"{price}"'} if price else {}
+        self.respond(status, body, **headers)
 
 
 def record(home: Path) -> None:

@@ -15,10 +15,8 @@ import sqlite3
 import subprocess
 import sys
 import tempfile
-import threading
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any, Final
 
@@ -28,6 +26,7 @@ import psycopg
 from swarm.crawler.outputs.target import TABLE, read_target
 from tests.acceptance.harness import RootApi, until
 from tests.postgres import Postgres, find_binary
+from tests.upgrade.recorded_site import PageHandler, RecordedSite
 from tests.upgrade.store_crawls import FUTURE_CLOCK, ROOT_OPTIONS, WORKER_OPTIONS
 
 #: Fixed, because the stored URLs contain it. No other test listens on this loopback address.
@@ -120,21 +119,16 @@ COMMANDS: Final = (
 )
 
 
-class Shop(ThreadingHTTPServer):
+class Shop(RecordedSite):
     """A paginated list with a detail page for each item. With ``stall``, ``STALLED_PAGE`` never responds."""
 
     def __init__(self, *, stall: bool = False) -> None:
-        super().__init__(ADDRESS, _Handler)
         self.stall = stall
         self.requests: list[str] = []
-        threading.Thread(target=self.serve_forever, args=(0.01,), daemon=True).start()
-
-    def __exit__(self, *_: object) -> None:
-        self.shutdown()
-        self.server_close()
+        super().__init__(ADDRESS, _Handler)
 
 
-class _Handler(BaseHTTPRequestHandler):
+class _Handler(PageHandler):
     server: Shop
 
     def do_GET(self) -> None:
@@ -143,14 +137,7 @@ class _Handler(BaseHTTPRequestHandler):
             self.rfile.read()
             return
         body = render(self.path)
-        self.send_response(200 if body else 404)
-        self.send_header("Content-Type", "text/html")
-        self.send_header("Content-Length", str(len(body)))
-        self.end_headers()
-        self.wfile.write(body.encode())
-
-    def log_message(self, *_: object) -> None:
-        pass
+        self.respond(200 if body else 404, body)
 
 
 def render(path: str) -> str:

@@ -1,6 +1,6 @@
 """Record a user's home directory with a finished crawl, a paused crawl and a schedule.
 
-    PYTHONPATH=CHECKOUT python store_crawls.py HOME [--ledger URL] [--rpc URL] [--exports]
+    PYTHONPATH=CHECKOUT:PROJECT python store_crawls.py HOME [--ledger URL] [--rpc URL] [--exports]
 
 ``scripts/dev/old_data`` runs this with an older release's code. Without --ledger, the crawls run in the local swarm.
 --rpc names a Hardhat node and needs format 3: it adds a rendered job and paid jobs, and the paused crawl logs in.
@@ -17,16 +17,16 @@ import signal
 import subprocess
 import sys
 import tempfile
-import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import parse_qsl
 
 import httpx
+
+from tests.upgrade.recorded_site import PageHandler, RecordedSite
 
 #: Fixed, because the stored URLs contain it. No other test listens on this loopback address.
 ADDRESS: Final = ("127.0.0.82", 18082)
@@ -64,27 +64,22 @@ if "--ledger" in sys.orig_argv:
 """
 
 
-class Shop(ThreadingHTTPServer):
+class Shop(RecordedSite):
     """A site that requires a session cookie, which its login form sets.
 
     With ``stall``, the second list page never responds. With ``expire``, that page ends the session.
     """
 
     def __init__(self, *, stall: bool = False, expire: bool = False) -> None:
-        super().__init__(ADDRESS, _Handler)
         self.stall = stall
         self.expire = expire
         self.cookie = COOKIE
         self.logins = 0
         self.requests: list[str] = []
-        threading.Thread(target=self.serve_forever, args=(0.01,), daemon=True).start()
-
-    def __exit__(self, *_: object) -> None:
-        self.shutdown()
-        self.server_close()
+        super().__init__(ADDRESS, _Handler)
 
 
-class _Handler(BaseHTTPRequestHandler):
+class _Handler(PageHandler):
     server: Shop
 
     def do_GET(self) -> None:
@@ -98,35 +93,23 @@ class _Handler(BaseHTTPRequestHandler):
         if self.path == "/app":
             body = APP
         if self.path == "/login":
-            self._respond(200, LOGIN_FORM)
+            self.respond(200, LOGIN_FORM)
         elif not body:
-            self._respond(404)
+            self.respond(404)
         elif self.headers["Cookie"] != self.server.cookie:
-            self._respond(302, Location="/login")
+            self.respond(302, Location="/login")
         else:
             if self.server.expire and self.path == "/more":
                 self.server.cookie = "session=renewed"
-            self._respond(200, body)
+            self.respond(200, body)
 
     def do_POST(self) -> None:
         fields = dict(parse_qsl(self.rfile.read(int(self.headers["Content-Length"])).decode()))
         if fields == CREDENTIALS:
             self.server.logins += 1
-            self._respond(200, "Welcome", **{"Set-Cookie": self.server.cookie})
+            self.respond(200, "Welcome", **{"Set-Cookie": self.server.cookie})
         else:
-            self._respond(403)
-
-    def _respond(self, status: int, body: str = "", **headers: str) -> None:
-        self.send_response(status)
-        for name, value in headers.items():
-            self.send_header(name, value)
-        self.send_header("Content-Type", "text/html")
-        self.send_header("Content-Length", str(len(body)))
-        self.end_headers()
-        self.wfile.write(body.encode())
-
-    def log_message(self, *_: object) -> None:
-        pass
+            self.respond(403)
 
 
 def home_environment(home: Path) -> dict[str, str]:
