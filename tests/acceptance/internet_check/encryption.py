@@ -96,6 +96,7 @@ def check_wrong_key(swarm: Deployment) -> None:
     configuration = f"""log_format requests escape=none '$request $http_authorization $request_body';
     server {{
         listen {API_PORT} ssl; ssl_certificate {pem}; ssl_certificate_key {pem}; ssl_password_file {password_file};
+        ssl_protocols TLSv1.3;
         access_log requests.log requests;
         location / {{ proxy_pass https://{desktop.ipv4}:{API_PORT}; }}
     }}"""
