@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import msgspec
 
-from swarm.api.address import split_key_id
+from swarm.api.address import is_https, split_key_id
 from swarm.api.parts import BodySplitter, RejectedByProxy, explain_part_error
 from swarm.errors import ApiError, ApiUnreachable, ClosedError, MalformedInput
 from swarm.net.certificates import WrongSwarmKey, find_tls_error, plain_hint, speaks_plain_http, trust_certificates
@@ -86,11 +86,16 @@ def parse_proxy_error(url: str, status: int) -> RejectedByProxy | ApiUnreachable
 
 def unreachable(url: str, error: BaseException, *, hint: str | None = None) -> ApiUnreachable:
     """Convert a network error to ``ApiUnreachable``, with a hint."""
-    if speaks_plain_http(error):
+    import httpx
+
+    reason = reason_of(error)
+    if isinstance(error, httpx.RemoteProtocolError) and not is_https(url):  # a TLS server hangs up on plain HTTP
+        reason = f"{reason.rstrip('.')}; if the root now runs with --tls, use its new https:// URL and key ID"
+    elif speaks_plain_http(error):
         hint = plain_hint(url)
     elif isinstance(find_tls_error(error), WrongSwarmKey):
         hint = _WRONG_KEY_HINT
-    return ApiUnreachable(url, reason_of(error), hint=hint)
+    return ApiUnreachable(url, reason, hint=hint)
 
 
 def _create_tls_context(key_id: str | None, ca_file: Path | None) -> ssl.SSLContext:

@@ -171,6 +171,12 @@ async def test_client_without_a_key_id_is_told_what_is_missing(tmp_path: Path) -
         assert root.requested_paths == []
 
 
+async def test_plain_url_of_a_root_with_tls_is_explained(tmp_path: Path) -> None:
+    async with open_root(create_context(SEED, tmp_path)) as root:
+        with pytest.raises(ApiUnreachable, match="if the root now runs with --tls"):
+            await trio.to_thread.run_sync(get_settings, root.url.replace("https:", "http:"))
+
+
 async def test_client_fails_over_to_a_root_with_the_same_key_only(tmp_path: Path) -> None:
     context = create_context(SEED, tmp_path)
     impostor_context = create_context(OTHER_SEED, tmp_path)
