@@ -1,7 +1,7 @@
 """Fixes and resource limits for py-libp2p's pubsub and GossipSub.
 
 With these patches, untrusted input can neither crash the service nor grow its memory without bound, and connected peers
-keep receiving messages across reconnects.
+keep receiving messages across reconnects and outside the mesh.
 """
 
 from __future__ import annotations
@@ -9,6 +9,8 @@ from __future__ import annotations
 import functools
 import time
 import weakref
+from collections import defaultdict
+from collections.abc import Iterable
 from typing import Any, Final
 
 import libp2p.pubsub.pubsub
@@ -90,6 +92,10 @@ class HardenedPubsub(Pubsub):
         finally:
             self.seen_messages.stop()
 
+    def _is_subscribed_to_msg(self, msg: rpc_pb2.Message) -> bool:
+        """Skip duplicates, which most messages are, before 0.8.1 starts a task for each."""
+        return super()._is_subscribed_to_msg(msg) and not self._is_msg_seen(msg)
+
     async def push_msg(self, msg_forwarder: ID, msg: rpc_pb2.Message) -> None:
         """Process a message. In 0.8.1, a malformed key or a validator exception cancels the whole service."""
         forwarder = str(msg_forwarder)
@@ -147,6 +153,31 @@ class HardenedGossipSub(GossipSub):
 
     topic: str
 
+    def _get_subscribers(self) -> set[ID]:
+        return set(self.pubsub.peer_topics.get(self.topic, ())) if self.pubsub is not None else set()
+
+    def _get_peers_to_send(
+        self, topic_ids: Iterable[str], msg_forwarder: ID, origin: ID, msg_id: bytes | None = None
+    ) -> Iterable[ID]:
+        """Send local messages to every subscriber. This is GossipSub 1.1's flood publishing, which 0.8.1 lacks.
+
+        The mesh holds at most twelve peers, but a root can be the only peer of many more workers.
+        """
+        if self.pubsub is not None and origin == self.pubsub.my_id:
+            return self._get_subscribers()
+        return super()._get_peers_to_send(topic_ids, msg_forwarder, origin, msg_id)
+
+    def gossip_heartbeat(self) -> defaultdict[ID, dict[str, list[bytes]]]:
+        """List each new message once to every subscriber outside the mesh.
+
+        0.8.1 lists it three times to six random ones. That takes more RPCs, and never reaches a recently pruned peer.
+        """
+        gossip: defaultdict[ID, dict[str, list[bytes]]] = defaultdict(dict)
+        if message_ids := [entry.mid for entry in self.mcache.history[0]]:
+            for peer in self._get_subscribers() - self.mesh.get(self.topic, set()):
+                gossip[peer][self.topic] = message_ids
+        return gossip
+
     async def handle_rpc(self, rpc: rpc_pb2.RPC, sender_peer_id: ID) -> None:
         """Ignore control messages for other topics, for which 0.8.1 would store unbounded state.
 
@@ -183,6 +214,9 @@ def build_pubsub(host: BasicHost, *, topic: str, admission: Admission) -> tuple[
         max_pending_messages_per_peer=1,  # 0 would mean unlimited
     )
     router.topic = topic
+    # All scores are zero, but 0.8.1 would still graft "better" peers at every heartbeat and then prune the excess.
+    # The resulting backoffs can empty the mesh.
+    router.scorer = None
     pubsub = HardenedPubsub(
         host,
         router,

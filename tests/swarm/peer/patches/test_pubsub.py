@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import contextlib
+
 import pytest
 import trio
 from libp2p.abc import INetConn
+from libp2p.custom_types import TProtocol
 from libp2p.host.basic_host import BasicHost
 from libp2p.peer.envelope import seal_record
 from libp2p.peer.id import ID
 from libp2p.peer.peer_record import PeerRecord
 from multiaddr import Multiaddr
 
-from swarm.peer.patches.pubsub import HardenedPubsub
+from swarm.peer.patches.pubsub import MESH_PROTOCOL, HardenedPubsub
 from tests.patience import TEST_TIMEOUT_S
 from tests.swarm.peer.harness import TOPIC, connect, eventually, open_pubsub
 
@@ -75,3 +78,40 @@ async def test_messages_are_delivered_after_sender_clock_is_set_back() -> None:
         await root_pubsub.publish(TOPIC, b"news")
         with trio.fail_after(TEST_TIMEOUT_S):
             assert (await subscription.get()).data == b"news"
+
+
+@pytest.mark.parametrize("is_relayed", [False, True])
+async def test_every_peer_of_a_hub_receives_messages_after_being_pruned(is_relayed: bool) -> None:
+    async with contextlib.AsyncExitStack() as stack:
+        hub, hub_pubsub, router = await stack.enter_async_context(open_pubsub())
+        nodes = [await stack.enter_async_context(open_pubsub()) for _ in range(3)]
+        for host, _, _ in nodes:
+            await connect(host, hub)
+        await eventually(lambda: all(hub.get_id() in other.mesh[TOPIC] for _, _, other in nodes))
+        await eventually(lambda: len(router.mesh[TOPIC]) == len(nodes))
+        (_, neighbour_pubsub, _), *pruned = nodes
+        for _, _, other in pruned:
+            other.mesh[TOPIC].clear()
+            other._add_back_off(hub.get_id(), TOPIC, False)
+            await other.emit_prune(TOPIC, hub.get_id(), False, False)
+        await eventually(lambda: len(router.mesh[TOPIC]) == 1)
+        subscriptions = [await pubsub.subscribe(TOPIC) for _, pubsub, _ in pruned]
+
+        if is_relayed:
+            await neighbour_pubsub.publish(TOPIC, b"news")
+        else:
+            router.gossip_heartbeat = dict  # type: ignore[assignment]  # a publisher needs no heartbeat
+            await hub_pubsub.publish(TOPIC, b"news")
+        with trio.fail_after(TEST_TIMEOUT_S):
+            assert [(await subscription.get()).data for subscription in subscriptions] == [b"news"] * len(pruned)
+
+
+async def test_heartbeat_does_not_graft_peers_into_a_sufficient_mesh() -> None:
+    async with open_pubsub() as (_, pubsub, router):
+        peers = [ID(b"\x00\x02%02d" % n) for n in range(16)]
+        pubsub.peer_topics[TOPIC] = set(peers)
+        for peer in peers:
+            router.add_peer(peer, TProtocol(MESH_PROTOCOL))
+        router.mesh[TOPIC] = set(peers[: router.degree_low])
+
+        assert router.mesh_heartbeat() == ({}, {})
