@@ -19,6 +19,7 @@ import libp2p.kad_dht.common
 import libp2p.kad_dht.kad_dht
 import libp2p.kad_dht.peer_routing
 import libp2p.kad_dht.provider_store
+import libp2p.kad_dht.routing_table
 import libp2p.kad_dht.value_store
 import trio
 from libp2p.abc import IHost, INetStream
@@ -29,6 +30,7 @@ from libp2p.kad_dht.kad_dht import DHTMode, KadDHT
 from libp2p.kad_dht.pb.kademlia_pb2 import Message
 from libp2p.kad_dht.peer_routing import PeerRouting
 from libp2p.kad_dht.provider_store import ProviderRecord, ProviderStore
+from libp2p.kad_dht.routing_table import KBucket
 from libp2p.peer.id import ID
 from libp2p.peer.peerinfo import PeerInfo
 from libp2p.peer.peerstore import PeerStoreError
@@ -120,6 +122,12 @@ class _InboundStream:
         return getattr(self._stream, name)
 
 
+class _Bucket(KBucket):
+    async def _ping_peer(self, peer_id: ID) -> bool:
+        """Trust the health checks of a connected peer. A full bucket pings for each peer that it turns away."""
+        return bool(self.host.get_network().get_connections(peer_id)) or await super()._ping_peer(peer_id)
+
+
 def _patch_modules() -> None:
     """Override the globals that 0.8.1 has no options for. They are read on use, so patching after import works."""
     kad: tuple[Any, ...] = (
@@ -138,6 +146,8 @@ def _patch_modules() -> None:
     # behind NAT, and twenty of those can displace the only server.
     routing: Any = libp2p.kad_dht.peer_routing
     routing.MIN_PEERS_THRESHOLD = 0
+    table: Any = libp2p.kad_dht.routing_table
+    table.KBucket = _Bucket
     server: Any = libp2p.kad_dht.kad_dht
     server.read_varint_prefixed_bytes_limited = _read_request
     clients: tuple[Any, ...] = (

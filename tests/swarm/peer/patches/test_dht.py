@@ -188,3 +188,15 @@ async def test_provide_nearby_notifies_closest_servers_and_stores_locally() -> N
 async def test_provide_nearby_returns_false_without_servers() -> None:
     async with open_host() as alice:
         assert not await build_dht(alice).provide_nearby(KEY)
+
+
+async def test_full_bucket_keeps_connected_peer_without_a_ping() -> None:
+    async with open_host() as alice, open_host() as bob:
+        bob.remove_stream_handler(TProtocol("/ipfs/ping/1.0.0"))
+        await connect(alice, bob)
+        (bucket,) = build_dht(alice).routing_table.buckets
+        bucket.bucket_size = 1
+        await bucket.add_peer(PeerInfo(bob.get_id(), []))
+
+        assert not await bucket.add_peer(PeerInfo(ID(b"\x00\x01a"), []))
+        assert bucket.peer_ids() == [bob.get_id()]
