@@ -55,6 +55,7 @@ from rendezvous.store.lost import LostBlocks
 from rendezvous.store.s3 import S3Store
 from rendezvous.store.when_full import free_when_full
 from rendezvous.wiring import (
+    attach_peer,
     build_server,
     charter_of,
     describe_peer,
@@ -261,9 +262,7 @@ async def open_root(settings: RootSettings, *, stop: asyncio.Event) -> AsyncIter
             reconciler=reconciler,
             signer=signer,
         )
-        if peer is not None:
-            server = attrs.evolve(server, accept_tunnel=peer.accept_tunnel)
-            peer.is_member = server.fleet.has_live_peer
+        server = attach_peer(server, peer)
         stack.push_async_callback(server.checks.aclose)
         stack.push_async_callback(server.baselines.aclose)
         stack.push_async_callback(save_workers, server)

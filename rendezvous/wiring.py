@@ -258,6 +258,14 @@ async def build_server(
     return attrs.evolve(server, webhook=webhook_of(settings, server))
 
 
+def attach_peer(server: ApiServer, peer: PeerThread | None) -> ApiServer:
+    """Let the server's workers reach the peer through the API, and use it as a relay."""
+    if peer is None:
+        return server
+    peer.is_member = server.fleet.has_live_peer
+    return attrs.evolve(server, accept_tunnel=peer.accept_tunnel)
+
+
 async def _create_vouchers(
     ledger: Ledger, signer: DigestSigner | None, ethereum: EthereumSettings | None
 ) -> Vouchers | None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Awaitable, Callable
+from contextlib import AbstractAsyncContextManager
 from functools import partial
 from typing import Protocol
 
@@ -42,6 +43,10 @@ class WorkerApi(PollClient, Protocol):
     @property
     def connected(self) -> bool:
         """True if the root can currently be polled."""
+        ...
+
+    def open_tunnel(self, peer_id: str) -> AbstractAsyncContextManager[trio.abc.Stream]:
+        """Open a byte stream to the root's peer."""
         ...
 
 

@@ -218,13 +218,15 @@ class ApiTestServer(TestServer):
 
 @contextlib.asynccontextmanager
 async def running_api(tmp_path: Path, **settings: Any) -> AsyncIterator[ApiHarness]:
-    """Start an API server with peer-to-peer networking disabled. By default, it admits any worker."""
-    root_settings = RootSettings(data=tmp_path / "root", p2p=False, **{"admission": "open", **settings})
+    """Start an API server. By default, it has no peer and admits any worker."""
+    root_settings = RootSettings(data=tmp_path / "root", **{"p2p": False, "admission": "open", **settings})
     if root_settings.ledger is None and not root_settings.data.exists():
         with open_directory(root_settings.data, name=root_settings.name):
             write_empty_ledger(root_settings.data / "ledger.sqlite")
     async with contextlib.AsyncExitStack() as stack:
         opened = await stack.enter_async_context(open_root(root_settings, stop=asyncio.Event()))
+        if opened.peer is not None:
+            await opened.peer.ready()
         test_server = ApiTestServer(opened.app)
         await stack.enter_async_context(test_server)
         http = await stack.enter_async_context(aiohttp.ClientSession())

@@ -93,6 +93,7 @@ _BY_HANDLER: Final[Mapping[str, frozenset[RefusalCode]]] = {
     "run_now": _SUBMISSION | {_C.IDEMPOTENCY_MISMATCH, _C.WRONG_STATUS},
     "save_cookies": _NOT_HELD,
     "login_session": _NOT_HELD,
+    "peer_tunnel": frozenset({_C.NOT_FOUND}),
     "send_test_alert": frozenset({_C.WRONG_STATUS}),
     "session": frozenset({_C.DUPLICATE_IDENTITY}),
     "successor": frozenset({_C.SIGNATURE_INVALID, _C.WRONG_STATUS}),

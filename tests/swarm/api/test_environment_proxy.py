@@ -9,8 +9,9 @@ import trio
 from trio.testing import MockClock
 
 from swarm.api.proxy import create_http_client
-from swarm.api.session import NoWebSocket, run_session
+from swarm.api.session import run_session
 from swarm.api.trust import RootTrust
+from swarm.api.websocket import NoWebSocket
 from swarm.net.proxy import describe_ignored_proxy, find_proxy
 from swarm.web.capture import HostUnreachable
 from swarm.web.guard import Guard

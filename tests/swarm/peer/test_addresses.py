@@ -132,3 +132,59 @@ def test_local_networks_come_from_interfaces(monkeypatch: pytest.MonkeyPatch) ->
     assert interface.network in networks
     assert ipaddress.ip_network("127.0.0.0/8") in networks
     assert ipaddress.ip_network("10.0.0.0/8") not in networks
+
+
+HOME = "/ip4/192.168.1.20/tcp/4001"
+OUR_ROUTER = "/ip4/192.88.99.1/tcp/0"
+OTHER_ROUTER = "/ip4/192.88.99.2/tcp/0"
+SERVER = "/ip4/192.88.99.3/tcp/4001"
+IPV6 = "/ip6/3ffe:1::20/tcp/4001"
+
+
+def home_rule(observed, root=()):
+    rule = AddressRule([ipaddress.ip_network("192.168.1.0/24")])
+    rule.observe(observed and ipaddress.ip_address(observed), root=list(map(Multiaddr, root)))
+    return rule
+
+
+@pytest.mark.parametrize(
+    ("observed", "root", "listed", "dialled"),
+    [
+        ("192.88.99.1", [], [HOME, OUR_ROUTER], [HOME]),
+        ("192.88.99.1", [], [HOME, OTHER_ROUTER], []),
+        ("192.88.99.1", [], [HOME], []),  # an older worker, which could be in any home
+        ("192.88.99.1", [], [HOME, SERVER], [SERVER]),
+        ("192.88.99.1", [], [HOME, IPV6, OUR_ROUTER], [HOME, IPV6]),
+        ("3ffe:1::10", [], [HOME, IPV6], [IPV6]),
+        ("192.168.1.10", [], [HOME], [HOME]),  # a LAN
+        ("192.168.1.10", [], [HOME, IPV6], [HOME, IPV6]),
+        ("192.168.1.10", [], [HOME, OTHER_ROUTER], []),
+        ("192.168.1.10", ["/ip4/192.88.99.1/tcp/4001"], [HOME, OUR_ROUTER], [HOME]),  # in the home of a public root
+        (None, [], [HOME], []),  # behind an SSH tunnel
+        ("172.17.0.1", [], [HOME], []),  # behind the root's proxy
+    ],
+)
+def test_private_address_is_dialled_only_behind_the_same_router(observed, root, listed, dialled):
+    assert home_rule(observed, root).select(list(map(Multiaddr, listed))) == dialled
+
+
+@pytest.mark.parametrize(
+    ("observed", "listed", "expected"),
+    [
+        ("192.88.99.1", [HOME, OTHER_ROUTER], True),
+        ("192.88.99.1", [SERVER], True),  # its firewall is closed
+        ("192.88.99.1", [HOME], False),
+        ("192.168.1.10", [HOME], False),
+        ("3ffe:1::10", [HOME, OTHER_ROUTER], False),
+        ("3ffe:1::10", [IPV6], True),
+    ],
+)
+def test_needs_hole_punch(observed, listed, expected):
+    assert home_rule(observed).needs_hole_punch(list(map(Multiaddr, listed))) is expected
+
+
+@pytest.mark.parametrize(
+    ("listen", "expected"), [([SERVER, HOME], True), ([IPV6], True), ([HOME, IPV6], False), ([HOME], False)]
+)
+def test_is_reachable(listen, expected):
+    assert addresses.is_reachable(list(map(Multiaddr, listen))) is expected

@@ -59,6 +59,14 @@ async def test_swarm_store_may_fetch_blocks_but_is_not_a_trusted_root(tmp_path: 
     assert config.roots == {"peer"}
 
 
+async def test_roots_only_worker_gives_other_peers_no_address(tmp_path: Path) -> None:
+    url = "https://root.example"
+    with open_identity(tmp_path) as identity:
+        config = await peer_config(WorkerSettings(roots_only=True), identity, swarm_at(None, url), root_url=url)
+    assert config.listen == ("/ip4/127.0.0.1/tcp/0",)
+    assert (config.dht, config.mdns, config.known_peers) == (False, False, None)
+
+
 # Network backoff
 
 

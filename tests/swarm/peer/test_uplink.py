@@ -1,0 +1,99 @@
+"""Tests for a worker's connection to a root that it cannot dial, or that has moved."""
+
+from __future__ import annotations
+
+import contextlib
+import ipaddress
+import socket
+
+import pytest
+import trio
+
+from swarm.peer import addresses, listeners
+from swarm.peer.node import open_peer
+from swarm.wire.network import DIRECT, WEBSOCKET
+from tests.patience import TEST_TIMEOUT_S
+from tests.swarm.peer.harness import announcement, config, eventually
+
+ROUTER = "192.88.99.7"
+
+
+def tunnel_to(root, client_ip):
+    """Return an ``open_tunnel`` function whose connections seem to come from this address."""
+
+    @contextlib.asynccontextmanager
+    async def open_tunnel(peer_id):
+        assert peer_id == root.id
+        worker_end, root_end = socket.socketpair()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(root.serve_tunnel, root_end, client_ip)
+            async with trio.SocketStream(trio.socket.from_stdlib_socket(worker_end)) as stream:
+                yield stream
+
+    return open_tunnel
+
+
+@pytest.mark.parametrize("psk", [None, b"k" * 32], ids=["open", "private"])
+async def test_gossip_arrives_through_a_tunnel_and_after_it_breaks(psk):
+    async with open_peer(config("root", psk=psk)) as root:
+        settings = config(roots=frozenset({root.id}), psk=psk, open_tunnel=tunnel_to(root, "127.0.0.1"))
+        async with open_peer(settings) as alice:
+            alice.set_root_addresses(root.id, [f"/ip4/127.0.0.1/tcp/1/p2p/{root.id}"])
+            for seq in (1, 2):
+                await eventually(lambda: root.mesh_size and alice.mesh_size)
+                assert alice.describe_transports() == {root.id: WEBSOCKET}
+                assert root.describe_transports() == {alice.id: WEBSOCKET}
+                await root.publish(announcement(root.id, seq=seq))
+                with trio.fail_after(TEST_TIMEOUT_S):
+                    assert (await alice.announcements.receive()).seq == seq
+                await root.disconnect(alice.id)
+
+
+async def test_tunnel_is_not_used_if_the_root_can_be_dialled():
+    opened = []
+    async with (
+        open_peer(config("root")) as root,
+        open_peer(config(bootstrap=root.addrs, open_tunnel=opened.append)) as alice,
+    ):
+        await eventually(lambda: alice.mesh_size)
+        assert alice.describe_transports() == {root.id: DIRECT}
+    assert not opened
+
+
+@pytest.mark.parametrize("dht", [True, False])
+async def test_worker_names_its_router_only_if_it_discovers_peers(dht):
+    async with (
+        open_peer(config("root")) as root,
+        open_peer(config(dht=dht, open_tunnel=tunnel_to(root, ROUTER))) as alice,
+    ):
+        alice.set_root_addresses(root.id, ())
+        node = alice._node
+        await eventually(lambda: node.dialer._rule.router_ip == ipaddress.ip_address(ROUTER))
+        router = [f"/ip4/{ROUTER}/tcp/0/p2p/{alice.id}"] if dht else []
+        assert list(map(str, node.host.get_addrs())) == [*alice.addrs, *router]
+
+
+async def test_peer_follows_a_change_of_the_machines_addresses(monkeypatch):
+    ips = ["127.0.0.2", "127.0.0.3"]
+    monkeypatch.setattr(addresses, "_interface_addresses", lambda _: list(map(ipaddress.ip_address, ips)))
+    monkeypatch.setattr(listeners, "CHECK_INTERVAL_S", 0.01)
+    monkeypatch.setattr("swarm.peer.node.RESTART_S", 0.01)
+    async with open_peer(config("root", listen=("/ip4/0.0.0.0/tcp/0",))) as root, open_peer(config()) as alice:
+        kept, removed = sorted(root.addrs)
+        alice.set_root_addresses(root.id, [removed])
+        await eventually(lambda: alice.mesh_size)
+
+        ips[1] = "127.0.0.4"
+        await eventually(lambda: root.addrs and removed not in root.addrs)
+        same, added = sorted(root.addrs)
+        assert same == kept
+        assert added.startswith("/ip4/127.0.0.4/")
+        alice.set_root_addresses(root.id, [added])
+        await eventually(lambda: root.peers() == (alice.id,))
+
+
+async def test_root_is_dialled_by_a_name_from_the_hosts_file():
+    async with open_peer(config("root")) as root:
+        name = root.addrs[0].replace("/ip4/127.0.0.1/", "/dns/localhost/")
+        async with open_peer(config(bootstrap=(name,))) as alice:
+            await eventually(lambda: alice.peers() == (root.id,))
