@@ -202,6 +202,7 @@ def _check_public_url(url: str, settings: Settings, ca_file: Path | None, *, is_
     try:
         with ApiHttp(url, None, timeout_s=REQUEST_TIMEOUT_S, ca_file=ca_file) as api:
             remote, _ = verify_settings(api.send("GET", "/settings"), key_id=None)
+            websockets_pass = probe_websockets(api, remote.peer)
     except SwarmError as exc:
         return wrong(
             "public door",
@@ -211,6 +212,10 @@ def _check_public_url(url: str, settings: Settings, ca_file: Path | None, *, is_
     if remote.swarm.network_id != settings.swarm.network_id:
         message = f"{url} is listed in the swarm's settings, but belongs to another swarm, {remote.swarm.name}"
         return wrong("public door", message, "pass the correct --public-url to swarm-root run")
+    if websockets_pass is False:
+        access = None if remote.peer is None else probe_peer(url, remote.peer, websockets_pass=False)
+        problem = (access and access.find_obstacle()) or Cause.WEBSOCKETS_DROPPED.describe()
+        return warning("public door", f"{url} is reachable, but {problem.explanation}", problem.next_step)
     return ok("public door", f"{url} is also reachable")
 
 

@@ -33,6 +33,8 @@ def test_swarm_works_behind_default_nginx_under_a_sub_path(scene: Scene) -> None
         with ApiHttp(url, None) as api:
             assert probe_websockets(api, None) is passes
     assert "websocket" in {finding.check for finding in check_connectivity(root.url)}
+    (problem,) = (finding for finding in check_connectivity(f"http://127.0.0.1:{root_port}") if finding.next_step)
+    assert problem.says.startswith(f"{root.url} is reachable, but a proxy drops WebSockets")
 
     with Client(root.url, root.operator_key, patience_s=0) as client:
         tasks = [NewTask(kind="other", urls=(f"http://a.example/{n}",), spec={"a": "x" * 50_000}) for n in range(30)]
