@@ -139,8 +139,9 @@ def _list_peers(worker: Mapping[str, Any]) -> tuple[object, ...]:
 
 
 def _list_transports(worker: Mapping[str, Any]) -> str:
+    """Count a worker's connections by kind. Each entry is one word, so that a narrow column wraps between them."""
     counts = Counter((worker.get("network") or {}).get("transports", {}).values())
-    return ", ".join(f"{count} {transport}" for transport, count in sorted(counts.items()))
+    return " ".join(f"{transport}:{count}" for transport, count in sorted(counts.items()))
 
 
 def _worker_row(worker: Mapping[str, Any]) -> tuple[object, ...]:
