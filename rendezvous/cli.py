@@ -127,6 +127,7 @@ def init(settings: RootSettings, swarm_of: Path | None) -> None:
     examples=[
         ("run a swarm on this machine only", "swarm-root run"),
         ("let invited machines on the local network join", "swarm-root run --share"),
+        ("also encrypt the traffic, without a domain or a certificate", "swarm-root run --share --tls"),
         (
             "run behind a reverse proxy on this machine",
             "swarm-root run --public-url https://root.example --trusted-proxy 127.0.0.1",
@@ -187,6 +188,7 @@ def _uvloop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
 async def _run(settings: RootSettings, display: RootDisplay | None) -> None:
     import msgspec
 
+    from rendezvous.api.tls import find_certificate_key
     from rendezvous.commands.last_start import save_options
     from rendezvous.root import serve
     from swarm.process.sd_notify import notify_ready
@@ -210,7 +212,7 @@ async def _run(settings: RootSettings, display: RootDisplay | None) -> None:
 
     def ready(info: Ready) -> None:
         save_options(settings.data, click.get_current_context().params, os.environ)
-        login = _create_profile(info, os.environ)
+        login = _create_profile(info, os.environ, key_id=find_certificate_key(find_data_directory(settings)))
         link_hint = _suggest_sharing(settings, info)
         if display is None:
             _print_ready(settings, info, link_hint=link_hint, login_note=login)
@@ -264,15 +266,16 @@ def _force_exit_handler(earliest: float) -> Callable[[int, Any], None]:
     return force_exit
 
 
-def _create_profile(info: Any, environment: Mapping[str, str]) -> str | None:
+def _create_profile(info: Any, environment: Mapping[str, str], *, key_id: str | None) -> str | None:
     """Log the local user in unless a profile already exists. Return a message to print, if any."""
     import msgspec
 
+    from swarm.api.address import add_key_id
     from swarm.api.profile import profile_path
 
     path = profile_path(environment)
     key = Path(info.operator_key_file).read_text().strip()
-    url = info.local_url or info.door
+    url = add_key_id(info.local_url or info.door, key_id)
     body = msgspec.json.encode({"url": url, "key": key})
     try:
         path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
@@ -283,7 +286,7 @@ def _create_profile(info: Any, environment: Mapping[str, str]) -> str | None:
             saved = path.read_text(errors="replace")
             if key not in saved:
                 return f"the swarm command is logged in with another key; to use this root, run: {login}"
-            if f'"{url}"' not in saved and f'"{info.door}"' not in saved:
+            if f'"{url}"' not in saved and f'"{add_key_id(info.door, key_id)}"' not in saved:
                 return f"the swarm command is logged in to this root at another URL; to update it, run: {login}"
         return None
     except OSError:  # the root does not need a writable home directory
@@ -323,6 +326,7 @@ def invite(settings: RootSettings, uses: int, expires_in: str, url: str | None, 
     from rendezvous.api.http.auth import new_invite
     from rendezvous.ledger.trust import format_invite_id
     from rendezvous.wiring import new_trusted_invite
+    from swarm.api.address import split_key_id
     from swarm.protocol.signing import JoinLink, format_join_link, peer_id_from_seed
 
     if trusted and uses != 1:
@@ -334,7 +338,7 @@ def invite(settings: RootSettings, uses: int, expires_in: str, url: str | None, 
     valid_s = duration_of(expires_in, "--expires-in")
     secret, op = new_trusted_invite(expires_in_s=valid_s) if trusted else new_invite(uses=uses, expires_in_s=valid_s)
     apply(settings, op)
-    link = JoinLink(url=root_url.rstrip("/"), invite=secret, key_id=peer_id_from_seed(directory.seed))
+    link = JoinLink(url=split_key_id(root_url)[0], invite=secret, key_id=peer_id_from_seed(directory.seed))
     click.echo(format_join_link(link))
     if trusted:
         print_text(f"to revoke this trust, run: swarm-root trust revoke {format_invite_id(op.digest)}", err=True)
@@ -368,6 +372,7 @@ def add_key(settings: RootSettings, role: str, name: str, allowance: str | None)
     The key is shown only once. It replaces NAME's previous key for this role. NAME keeps any existing allowance.
     """
     from rendezvous.api.http.auth import digest_of, new_key
+    from rendezvous.api.tls import find_certificate_key
     from rendezvous.ledger.models.admin_ops import PutKey, SetAllowance
     from rendezvous.ledger.models.ops import Op
     from swarm.eth.amounts import parse_wei
@@ -375,7 +380,7 @@ def add_key(settings: RootSettings, role: str, name: str, allowance: str | None)
 
     if not (name.isprintable() and 0 < len(name) <= 64):
         raise ConfigurationError("NAME must be 1 to 64 printable characters")
-    find_data_directory(settings)
+    directory = find_data_directory(settings)
     key = new_key(Role(role))
     ops: list[Op] = []
     if allowance is not None:
@@ -387,6 +392,8 @@ def add_key(settings: RootSettings, role: str, name: str, allowance: str | None)
     print_text(f"created a key for {role} {name}; it will not be shown again", err=True)
     if replaced:
         print_text(f"the previous key of {role} {name} is revoked", err=True)
+    if key_id := find_certificate_key(directory):
+        click.echo(f"to use the key, run: swarm login '{directory.swarm.url}#{key_id}'", err=True)
 
 
 # Parse -0.01eth as an amount, not as a run of short options that ends in -h.

@@ -495,14 +495,23 @@ class RootSettings:
         plain = not (parts.username or parts.password or parts.path.strip("/") or parts.query)
         return self.rpc if local and plain else None
 
+    def _check_tls(self) -> None:
+        if self.tls and (self.tls_cert or self.tls_key):
+            raise ConfigurationError(
+                "--tls cannot be used with --tls-cert or --tls-key", hint="omit --tls to serve your own certificate"
+            )
+        if self.tls and urlsplit(self.url).scheme != "https":
+            raise ConfigurationError("with --tls, --public-url must start with https://", hint="change its scheme")
+        if (self.tls_cert is None) != (self.tls_key is None):
+            raise ConfigurationError("--tls-cert and --tls-key must be used together", hint="set both or neither")
+
     def check(self) -> None:
         """Check that the settings are consistent.
 
         Raises:
             ConfigurationError: Settings conflict or are incomplete.
         """
-        if (self.tls_cert is None) != (self.tls_key is None):
-            raise ConfigurationError("--tls-cert and --tls-key must be used together", hint="set both or neither")
+        self._check_tls()
         if self.allow and self.effective_admission != "allowlist":
             raise ConfigurationError(
                 f"--allow has no effect with --admission {self.effective_admission}", hint="add --admission allowlist"

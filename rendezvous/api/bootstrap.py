@@ -75,6 +75,7 @@ class RootIdentity:
         peer_seed: this root's own secret 32-byte key, if several roots share the swarm's key.
         term: the ledger's term. If two roots have the same key, the higher term wins.
         local_urls: the URLs at which a worker of the root's own user may enrol without an invite.
+        self_certified: whether the root serves a certificate that the swarm's key has signed.
     """
 
     seed: bytes = attrs.field(repr=False)
@@ -90,6 +91,7 @@ class RootIdentity:
     peer_seed: bytes | None = attrs.field(default=None, repr=False)
     term: int = 0
     local_urls: frozenset[str] = frozenset()
+    self_certified: bool = False
 
     @property
     def peer_id(self) -> str:
@@ -223,6 +225,7 @@ class SettingsPublisher:
                 signature_agent=charter.signature_agent,
                 signature_agent_form=charter.signature_agent_form,
                 term=charter.term,
+                self_certified=charter.self_certified,
             ),
             challenge=self.new_challenge(),
         )

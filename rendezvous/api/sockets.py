@@ -21,6 +21,7 @@ from rendezvous.directory import RootDirectory
 from rendezvous.settings import RootSettings
 from swarm.errors import ConfigurationError
 from swarm.net.bind import ALL_IPV4, ALL_IPV6, Bind, is_loopback_only
+from swarm.net.certificates import describe_exposure
 from swarm.net.interfaces import is_assigned, list_unique_local_addresses
 from swarm.urls.canonical import is_this_machine
 
@@ -45,7 +46,7 @@ def claim_bind(settings: RootSettings) -> tuple[RootSettings, socket.socket | No
     """
     bind = settings.bind
     if not bind.is_loopback and not settings.uses_tls:
-        log.warning("door_without_tls", bind=str(bind), todo="set --tls-cert and --tls-key, or use a TLS proxy")
+        _warn_without_tls(settings)
     with contextlib.ExitStack() as stack:
         probe = stack.enter_context(_bind_socket(bind))
         settings = attrs.evolve(settings, bind=attrs.evolve(bind, port=probe.getsockname()[1]))
@@ -54,6 +55,13 @@ def claim_bind(settings: RootSettings) -> tuple[RootSettings, socket.socket | No
             return settings, None
         stack.pop_all()
         return settings, probe
+
+
+def _warn_without_tls(settings: RootSettings) -> None:
+    todo = "outside a trusted network, add --tls or use a TLS proxy"
+    if exposure := describe_exposure(settings.url):
+        todo = f"{exposure}; add --tls to encrypt them"
+    log.warning("door_without_tls", bind=str(settings.bind), todo=todo)
 
 
 def _claim_extra_hosts(settings: RootSettings) -> tuple[str, ...]:

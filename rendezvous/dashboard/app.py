@@ -249,7 +249,9 @@ class Dashboard:
         if request.method == "GET" and to is None:
             to = request.path_qs
         is_home = request.path == "/" and refusal.code is RefusalCode.UNAUTHORIZED
-        values = {"to": to or "/", "error": refusal.message}
+        charter = self._server.publisher.charter
+        key_id = charter.key_id if charter.self_certified else None
+        values = {"to": to or "/", "error": refusal.message, "key_id": key_id}
         page = Page("login.html", values, status=200 if is_home else STATUS_OF[refusal.code])
         return _html_response(*await self._render(request, page))
 

@@ -23,6 +23,8 @@ import pytest
 
 from rendezvous.directory import find_directory
 from rendezvous.settings import RootSettings
+from swarm.api.http import ApiHttp
+from swarm.api.profile import read_profile
 from swarm.net.bind import Bind
 from swarm.protocol.signing import parse_join_link, verify_settings
 from tests import preloaded
@@ -272,9 +274,24 @@ async def test_root_serves_tls(tmp_path: Path) -> None:
             assert response.status == 200
 
 
+async def test_root_with_its_own_certificate_gives_out_its_key_id(tmp_path: Path) -> None:
+    bind = f"127.0.0.1:{free_port()}"
+    async with root(tmp_path, "--bind", bind, "--p2p", "off", "--tls") as running:
+        key_id = parse_join_link(running.ready["join_link"]).key_id
+        profile = read_profile({"XDG_CONFIG_HOME": str(tmp_path / "config")})
+        assert profile.url == f"https://{bind}#{key_id}"
+        with ApiHttp(profile.url, None) as api:
+            settings, _ = verify_settings(api.send("GET", "/settings"), key_id=key_id)
+            assert settings.swarm.self_certified
+            assert f"swarm login 'URL#{key_id}'" in api.send("GET", "/").decode()
+    added = await run(tmp_path, "keys", "add", "requester", "alice", "--data", str(tmp_path / "data"))
+    assert f"swarm login '{profile.url}'" in added.err
+
+
 async def test_public_bind_without_tls_warns_and_requires_invite(tmp_path: Path) -> None:
     result = await run(tmp_path, "run", "--data", str(tmp_path / "data"), "--bind", "192.0.2.1:8765", "--p2p", "off")
     assert "door_without_tls" in result.err
+    assert "add --tls" in result.err
     assert "--bind" in result.err  # this machine doesn't have that address
     assert RootSettings(bind=Bind(host="192.0.2.1", port=8765)).effective_admission == "invite"
 
@@ -373,6 +390,8 @@ async def test_invites_and_keys_can_be_managed_while_root_runs(tmp_path: Path) -
         (("run", "--bnd", "x"), 2, "--bind"),
         (("run", "--bind", "nowhere"), 2, "127.0.0.1:8765"),
         (("run", "--tls-cert", "x.pem"), 2, "--tls-key"),
+        (("run", "--tls", "--tls-cert", "x.pem", "--tls-key", "y.pem"), 2, "omit --tls"),
+        (("run", "--tls", "--public-url", "http://root.example"), 2, "https://"),
         (("run", "--allow", "0x" + "0" * 40), 2, "--admission allowlist"),
         (("run", "--admission", "closed"), 2, "invite"),
         (("keys", "list"), 2, "swarm-root init"),
