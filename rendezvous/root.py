@@ -472,7 +472,7 @@ def _create_peer(settings: RootSettings, directory: RootDirectory, charter: Root
 
 
 def _mdns_advertisement(settings: RootSettings, charter: RootIdentity) -> Advertised | None:
-    """Describe the root for mDNS. Return None if it uses TLS but has no public URL to match the certificate."""
+    """Describe the root for mDNS. Return None if it has ``--tls-cert`` but no public URL to match it."""
     from rendezvous.peer.thread import Advertised
 
     lacks_public_url = settings.lacks_public_url
@@ -482,8 +482,9 @@ def _mdns_advertisement(settings: RootSettings, charter: RootIdentity) -> Advert
         name=charter.name,
         key_id=charter.key_id,
         port=settings.bind.port,
-        url=None if lacks_public_url or (settings.follows_address and not settings.uses_tls) else settings.url,
+        url=None if lacks_public_url or (settings.follows_address and settings.tls_cert is None) else settings.url,
         by_invite=charter.admission != "open",
+        tls=settings.tls,
     )
 
 

@@ -59,6 +59,7 @@ def service_of(advertisement: Advertised, peer_id: str, ips: Sequence[str]) -> S
         "key": advertisement.key_id,
         "url": advertisement.url,
         "admission": "invite" * advertisement.by_invite,
+        "scheme": "https" if advertisement.tls else None,
     }
     return ServiceInfo(
         SERVICE,
@@ -80,7 +81,8 @@ def parse_service(service: ServiceInfo) -> DiscoveredSwarm | None:
     if not addresses or not properties.get("key"):
         return None
     address = min(addresses, key=lambda ip: (lacks_family(ip), ip.version))
-    url = properties.get("url") or Bind(host=str(address), port=service.port or 0).url(tls=False)
+    is_https = properties.get("scheme") == "https"
+    url = properties.get("url") or Bind(host=str(address), port=service.port or 0).url(tls=is_https)
     try:
         link = parse_join_link(f"{url}/join#.{properties['key']}")
     except MalformedInput:

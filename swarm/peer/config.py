@@ -35,8 +35,9 @@ class Advertised:
         name: the swarm's name.
         key_id: the ID of the key that signs the swarm's settings.
         port: the API server's port.
-        url: the root's URL, or None for plain HTTP at the record's addresses.
+        url: the root's URL, or None to use the record's addresses.
         by_invite: new workers need an invite.
+        tls: the record's addresses serve HTTPS.
     """
 
     name: str
@@ -44,6 +45,7 @@ class Advertised:
     port: int
     url: str | None = None
     by_invite: bool = False
+    tls: bool = False
 
 
 @attrs.frozen(kw_only=True)

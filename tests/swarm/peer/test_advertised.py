@@ -35,6 +35,13 @@ def test_advertisement_parses_to_join_link_with_key(url: str | None, ip: str, li
     assert (swarm.name, format_join_link(swarm.link), swarm.by_invite) == ("pages", link, False)
 
 
+def test_root_with_its_own_certificate_is_joined_over_https() -> None:
+    swarm = parse_service(service_of(Advertised(name="pages", key_id=KEY, port=8765, tls=True), KEY, ["10.0.0.1"]))
+
+    assert swarm is not None
+    assert format_join_link(swarm.link) == f"https://10.0.0.1:8765/join#.{KEY}"
+
+
 def test_longest_swarm_name_can_be_advertised() -> None:
     swarm = parse_service(service_of(Advertised(name="\N{SPIDER WEB}" * 64, key_id=KEY, port=8765), KEY, ["10.0.0.1"]))
 
