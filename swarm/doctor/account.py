@@ -10,6 +10,7 @@ from swarm.client import Client
 from swarm.doctor.connectivity import REQUEST_TIMEOUT_S
 from swarm.doctor.finding import LOW_DISK_BYTES, Finding, from_error, ok, warning, wrong
 from swarm.errors import ApiError, ApiUnreachable
+from swarm.formatting.shell import quote
 from swarm.model import Role, Status
 from swarm.protocol.alerts import UNSAFE_REPLICATION
 from swarm.protocol.schedules import SKIP_DESCRIPTIONS
@@ -30,7 +31,7 @@ def check_account(url: str, key: str) -> Iterator[Finding]:
         except ApiUnreachable:
             return  # reported by the connectivity check
         except ApiError as exc:
-            yield from_error("key", exc, f"ask the operator for an API key, then run: swarm login {url}")
+            yield from_error("key", exc, f"ask the operator for an API key, then run: swarm login {quote(url)}")
             return
         yield ok("key", f"valid; owner {account.owner}, role {account.role}")
         yield from _check_funds(account)

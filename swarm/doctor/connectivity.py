@@ -17,6 +17,7 @@ from urllib.parse import urlsplit
 import httpx
 
 from swarm import __version__
+from swarm.api.address import add_key_id, is_https
 from swarm.api.http import ApiHttp
 from swarm.api.peer_access import PeerAccess, probe_peer, probe_websockets
 from swarm.doctor.finding import Finding, from_error, ok, warning, wrong
@@ -46,6 +47,11 @@ EXPIRY_WARNING_S: Final = 14 * 86_400.0
 MAX_ENDPOINTS: Final = 4
 
 _READ_LOG: Final = "see the root's log, and the ledger options in swarm-root run --help"
+_UNKNOWN_ISSUER: Final = (
+    "if the root runs with --tls, add #KEYID to its URL; otherwise, ask the operator to renew the certificate, "
+    "or trust a private CA with swarm-worker --ca-file"
+)
+_WRONG_KEY: Final = "another server or a proxy may be at this address; ask the operator for the current URL and key ID"
 
 
 def check_connectivity(
@@ -54,19 +60,20 @@ def check_connectivity(
     """Check a root without an API key.
 
     Args:
-        url: The root's URL.
+        url: The root's URL, with its ``#KEYID`` if it runs with ``--tls``.
         key_id: The ID of the swarm's signing key, if known.
         proxies: Use the environment's proxy settings.
         ca_file: Additional CA certificates to trust.
     """
     with ApiHttp(url, None, timeout_s=REQUEST_TIMEOUT_S, proxies=proxies, ca_file=ca_file) as api:
+        url = api.url
         started_at = time.monotonic()
         try:
             with api.stream("GET", "/settings") as response:
                 expires_at = _certificate_expiry(response)
                 settings, _ = verify_settings(response.read(), key_id=key_id)
         except ApiUnreachable as exc:
-            yield _diagnose_unreachable(url, exc)
+            yield _diagnose_unreachable(api, exc)
             return
         except (ApiError, MalformedInput) as exc:
             yield wrong("door", f"{url} is not a swarm root: {exc}", "check the URL")
@@ -76,7 +83,9 @@ def check_connectivity(
             return
         took_ms = 1000 * (time.monotonic() - started_at)
         yield ok("door", f"{url} responded in {took_ms:.0f} ms (swarm {settings.swarm.name})")
-        if expires_at is not None:
+        if api.key_id is not None:
+            yield ok("tls", f"the certificate is signed by the swarm key {api.key_id}")
+        elif expires_at is not None:
             yield _check_certificate(expires_at - time.time())
         yield _check_version(settings.swarm.versions.get("root", ""))
         yield from _check_ready(api)
@@ -89,22 +98,18 @@ def check_connectivity(
     # A URL that is more private than the one in use leads to some other machine from here.
     others = (other for other in settings.swarm.doors if not is_same(other, url) and find_scope(other) >= scope)
     for other in islice(others, MAX_ENDPOINTS):
-        yield _check_public_url(other, settings, ca_file, is_nearby=scope < Scope.PUBLIC)
+        yield _check_public_url(other, settings, ca_file, key_id=api.key_id, is_nearby=scope < Scope.PUBLIC)
     if settings.peer is not None:
         yield _check_peer(probe_peer(url, settings.peer, websockets_pass=websockets_pass))
     if settings.ethereum is not None and settings.ethereum.rpc is not None:
         yield _check_chain(settings.ethereum, settings.ethereum.rpc)
 
 
-def _diagnose_unreachable(url: str, error: ApiUnreachable) -> Finding:
+def _diagnose_unreachable(api: ApiHttp, error: ApiUnreachable) -> Finding:
     """Determine whether DNS, TLS or the connection failed."""
     if is_untrusted(error):
-        return wrong(
-            "tls",
-            str(error),
-            "ask the operator to renew the certificate, or trust a private CA with swarm-worker --ca-file",
-        )
-    diagnosis = diagnose_error(url, error)
+        return wrong("tls", str(error), _UNKNOWN_ISSUER if api.key_id is None else _WRONG_KEY)
+    diagnosis = diagnose_error(api.url, error)
     if diagnosis is None:
         return from_error("door", error)
     check = "dns" if diagnosis.cause in {Cause.UNKNOWN_NAME, Cause.NO_DNS} else "door"
@@ -191,16 +196,19 @@ def _check_ledger_time(header: str) -> Finding:
     return wrong("clock", message, "enable NTP on the machine that stores the ledger: timedatectl set-ntp true")
 
 
-def _check_public_url(url: str, settings: Settings, ca_file: Path | None, *, is_nearby: bool) -> Finding:
+def _check_public_url(
+    url: str, settings: Settings, ca_file: Path | None, *, key_id: str | None, is_nearby: bool
+) -> Finding:
     """Check that another URL in the swarm's settings is reachable, as it must be for workers.
 
     ``is_nearby`` means that this machine is in the root's network.
     """
+    address = add_key_id(url, key_id) if is_https(url) else url
     diagnosis = diagnose(url) if find_proxy(url) is None else None
     if diagnosis is not None:
-        return _explain_public_url(url, diagnosis, is_nearby=is_nearby)
+        return _explain_public_url(address, diagnosis, is_nearby=is_nearby)
     try:
-        with ApiHttp(url, None, timeout_s=REQUEST_TIMEOUT_S, ca_file=ca_file) as api:
+        with ApiHttp(address, None, timeout_s=REQUEST_TIMEOUT_S, ca_file=ca_file) as api:
             remote, _ = verify_settings(api.send("GET", "/settings"), key_id=None)
             websockets_pass = probe_websockets(api, remote.peer)
     except SwarmError as exc:

@@ -13,15 +13,18 @@ from typing import Annotated, Final
 import attrs
 from msgspec import Meta
 
-from swarm.api.credentials import read_membership
+from swarm.api.address import add_key_id, is_https
+from swarm.api.credentials import Membership, read_membership, read_settings
 from swarm.api.http import ApiHttp, decode_data
 from swarm.doctor.connectivity import REQUEST_TIMEOUT_S
 from swarm.doctor.eligibility import WorkerDiagnostics, check_diagnostics
 from swarm.doctor.finding import LOW_DISK_BYTES, Finding, from_error, ok, warning, wrong
 from swarm.errors import ApiError, ApiUnreachable, ConfigurationError, MalformedInput
 from swarm.model import TERMINAL
+from swarm.net.certificates import ROOT_CERTIFICATE_FILE
 from swarm.process.extras import explain_missing_libp2p
 from swarm.protocol.identity import is_locked, read_address, read_private
+from swarm.protocol.signing import peer_id_from_seed
 from swarm.wire import Response, decode
 from swarm.wire.network import BOOTSTRAP, DHT, INBOUND, KNOWN, MDNS
 
@@ -56,7 +59,7 @@ class Home:
     Args:
         is_root: True for a root, False for a worker.
         is_named: True if the user specified it. A directory at the default location may be abandoned.
-        url: The root's URL, if known.
+        url: The root's URL, if known, with its ``#KEYID`` if it runs with ``--tls``.
         key: The operator's or worker's API key.
         key_id: The ID of the swarm's signing key, if known.
         ca_file: Additional CA certificates to trust for the root.
@@ -82,7 +85,8 @@ def find_home(path: Path, *, is_named: bool) -> Home | None:
     try:
         if (path / ROOT_FILE).exists():
             root = decode((path / ROOT_FILE).read_bytes(), _RootFile)
-            return Home(path=path, is_root=True, is_named=is_named, url=root.url, key=_operator_key(path))
+            url = root.url and add_key_id(root.url, _find_certificate_key(path))
+            return Home(path=path, is_root=True, is_named=is_named, url=url, key=_operator_key(path))
         if not (path / "eth.key").exists():
             return None
     except (OSError, MalformedInput) as exc:
@@ -93,11 +97,30 @@ def find_home(path: Path, *, is_named: bool) -> Home | None:
         path=path,
         is_root=False,
         is_named=is_named,
-        url=member.url if member is not None else None,
+        url=_find_worker_url(path, member) if member is not None else None,
         key=member.api_key if member is not None else None,
         key_id=member.key_id if member is not None else None,
         ca_file=bundle if bundle.exists() else None,
     )
+
+
+def _find_worker_url(path: Path, member: Membership) -> str | None:
+    saved = read_settings(path, key_id=member.key_id)
+    if member.url is None or saved is None or not saved[0].swarm.self_certified:
+        return member.url
+    # A worker that enrolled before the root used --tls has moved to a URL in the settings.
+    url = next(filter(is_https, (member.url, *saved[0].swarm.doors)), None)
+    return url and add_key_id(url, member.key_id)
+
+
+def _find_certificate_key(path: Path) -> str | None:
+    """Return the swarm's key ID if the root last ran with ``--tls``. The file check reports an unusable key."""
+    if not (path / ROOT_CERTIFICATE_FILE).exists():
+        return None
+    try:
+        return peer_id_from_seed(bytes.fromhex((read_private(path / "swarm.key") or b"").decode()))
+    except (ConfigurationError, ValueError):
+        return None
 
 
 def _operator_key(path: Path) -> str | None:

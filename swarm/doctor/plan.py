@@ -10,6 +10,7 @@ from typing import Any, Final
 
 import attrs
 
+from swarm.api.address import add_key_id, is_https, split_key_id
 from swarm.crawler.browser.program import find_browser
 from swarm.doctor.account import check_account
 from swarm.doctor.connectivity import check_connectivity
@@ -17,6 +18,7 @@ from swarm.doctor.directory import Home, check_root, check_worker, find_home
 from swarm.doctor.finding import Finding, from_error, ok, wrong
 from swarm.doctor.moved import successor_of
 from swarm.errors import ConfigurationError
+from swarm.formatting.shell import quote
 from swarm.process.settings import ENVIRONMENT_PREFIX, directory, load, setting
 from swarm.protocol.identity import is_locked
 from swarm.urls.canonical import is_same
@@ -84,7 +86,7 @@ def plan(
         message = (
             f"you are logged in to {saved_login[0]}, but the root has moved to {login[0]}; your key is still valid"
         )
-        checks["the login"] = lambda: [wrong("login", message, f"swarm login {login[0]}")]
+        checks["the login"] = lambda: [wrong("login", message, f"swarm login {quote(login[0])}")]
     checks |= {root_url: partial(check_connectivity, root_url, **options) for root_url, options in roots.items()}
     for root_url, key in keys:
         checks.setdefault(f"the key for {root_url}", partial(check_account, root_url, key))
@@ -110,6 +112,8 @@ def _follow_moved_roots(homes: list[Home], login: tuple[str, str] | None) -> tup
         if home.is_root and home.url is not None and not is_locked(home.path):
             successor = successor_of(home.path, home.url)
         if home.url is not None and successor is not None:
+            if is_https(successor):
+                successor = add_key_id(successor, split_key_id(home.url)[1])
             if login is not None and (is_same(login[0], home.url) or login[1] == home.key):
                 login = successor, login[1]
             followed.append(attrs.evolve(home, url=successor, successor=successor))

@@ -10,6 +10,7 @@ import attrs
 import structlog
 import trio
 
+from swarm.api.address import add_key_id
 from swarm.api.http import ApiHttp
 from swarm.api.peer_access import probe_peer, probe_websockets
 from swarm.net.causes import Diagnosis
@@ -80,5 +81,8 @@ class RootPeerWatch:
         return find_root_transport(self._api.settings, peer.describe_transports()) is None
 
     def _diagnose(self, peer: PeerSettings) -> Diagnosis:
-        with ApiHttp(self._api.url, None, timeout_s=PROBE_TIMEOUT_S, ca_file=self._ca_file) as api:
+        address = self._api.url
+        if self._api.settings.swarm.self_certified:
+            address = add_key_id(address, self._api.key_id)
+        with ApiHttp(address, None, timeout_s=PROBE_TIMEOUT_S, ca_file=self._ca_file) as api:
             return probe_peer(api.url, peer, websockets_pass=probe_websockets(api, peer)).explain_failure()

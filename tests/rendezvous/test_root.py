@@ -25,8 +25,10 @@ from rendezvous.directory import find_directory
 from rendezvous.settings import RootSettings
 from swarm.api.http import ApiHttp
 from swarm.api.profile import read_profile
+from swarm.doctor.plan import plan
 from swarm.net.bind import Bind
 from swarm.protocol.signing import parse_join_link, verify_settings
+from swarm.queue.api_queue import open_api_queue
 from tests import preloaded
 from tests.free_port import free_port
 from tests.patience import TEST_TIMEOUT_S
@@ -284,6 +286,13 @@ async def test_root_with_its_own_certificate_gives_out_its_key_id(tmp_path: Path
             settings, _ = verify_settings(api.send("GET", "/settings"), key_id=key_id)
             assert settings.swarm.self_certified
             assert f"swarm login 'URL#{key_id}'" in api.send("GET", "/").decode()
+        with open_api_queue(running.ready["join_link"], key=None, worker=tmp_path / "worker", kinds=["noop"]):
+            pass
+        for name in ("data", "worker"):
+            checks = plan(None, tmp_path / name, None, {})
+            findings = {finding.check: finding for check in checks.values() for finding in check()}
+            assert findings["tls"].says.endswith(f"signed by the swarm key {key_id}")
+            assert findings["key"].verdict == "ok"
     added = await run(tmp_path, "keys", "add", "requester", "alice", "--data", str(tmp_path / "data"))
     assert f"swarm login '{profile.url}'" in added.err
 

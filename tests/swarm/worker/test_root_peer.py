@@ -19,7 +19,7 @@ from tests.free_port import free_port
 async def test_cause_is_logged_once_and_only_while_the_api_works(autojump_clock: trio.testing.MockClock) -> None:
     port = free_port()
     root = PeerSettings(id="root", addrs=(f"/ip4/127.0.0.1/tcp/{port}",), ipfs=None, topic="tasks")
-    settings = SimpleNamespace(peer=root, swarm=SimpleNamespace(roots=("root", "other-root")))
+    settings = SimpleNamespace(peer=root, swarm=SimpleNamespace(self_certified=False, roots=("root", "other-root")))
     api: Any = SimpleNamespace(url=f"http://127.0.0.1:{port}", settings=settings, connected=False)
     transports = {"bob": "direct"}
     p2p: Any = SimpleNamespace(peer=SimpleNamespace(describe_transports=lambda: transports))
