@@ -78,6 +78,7 @@ if TYPE_CHECKING:  # a root imports only the features that it uses
     from rendezvous.chain.keys import LocalSigner
     from rendezvous.chain.reconcile import ChainSettings, Reconciler
     from rendezvous.chain.view import OutboxRules
+    from rendezvous.peer.announce import Announcer
     from rendezvous.peer.thread import Advertised, PeerThread
 
 log = structlog.get_logger()
@@ -115,6 +116,8 @@ class RootResources:
     peer: PeerThread | None
     #: The payment reconciler, or None in an unpaid swarm.
     reconciler: Reconciler | None = None
+    #: The source of gossip messages, or None without a peer.
+    announcer: Announcer | None = None
 
 
 async def serve(
@@ -341,6 +344,7 @@ async def open_root(settings: RootSettings, *, stop: asyncio.Event) -> AsyncIter
             app=app,
             peer=peer,
             reconciler=reconciler,
+            announcer=announcer,
         )
 
 
@@ -348,6 +352,8 @@ def _announce_urls(root: RootResources, urls: tuple[str, ...]) -> None:
     """Publish the root's new URLs. The DHT record follows the signed settings, and mDNS follows the peer."""
     root.server.publisher.set_own_urls(urls)
     root.server.ledger.cluster.set_url(urls[0])
+    if root.announcer is not None:
+        root.announcer.set_root_url(urls[0])
     try:
         find_directory(root.directory.path).save_urls(urls[0], local_url=root.settings.local_url)
     except (OSError, SwarmError) as exc:

@@ -92,7 +92,7 @@ class Announcer:
         self._root = root
         self._epoch = epoch
         self._clock = clock
-        self._root_url = root_url if root_url is not None and len(root_url) <= MAX_ROOT_URL_CHARS else None
+        self.set_root_url(root_url)
         self._term = term
         self._head_start_s = head_start_s
         self._seq = 0
@@ -106,6 +106,10 @@ class Announcer:
         self._open: OrderedDict[TaskId, _OpenOffer] = OrderedDict()
         self._live_counts: Counter[_OfferGroup] = Counter()
         self._live_offers: OrderedDict[TaskId, _OpenOffer] = OrderedDict()
+
+    def set_root_url(self, url: str | None) -> None:
+        """Set the URL that messages carry, for workers that have lost the root."""
+        self._root_url = url if url is not None and len(url) <= MAX_ROOT_URL_CHARS else None
 
     def handle_events(self, events: Sequence[LedgerEvent]) -> None:
         """Queue offers for newly pending tasks, and close offers for tasks that are no longer pending."""
