@@ -13,6 +13,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
+from urllib.parse import urlsplit
 
 import click
 import orjson
@@ -24,6 +25,7 @@ from swarm.api.address import add_key_id, is_same_root, normalize_root_url, pars
 from swarm.api.references import match_job, match_task
 from swarm.errors import ConfigurationError, SwarmError
 from swarm.formatting.durations import age
+from swarm.urls.canonical import is_this_machine
 
 if TYPE_CHECKING:
     from swarm.api.http import ApiHttp
@@ -46,7 +48,7 @@ def _command(*examples: tuple[str, str], name: str | None = None) -> Callable[[C
 
     def decorate(function: Callable[..., Any]) -> click.Command:
         @options("data")
-        @click.option("--url", help="The root's URL.  [default: the data directory's last known URL]")
+        @click.option("--url", help="The root's URL.  [default: the local URL of the data directory's root]")
         @click.option(
             "--key-file",
             type=click.Path(path_type=Path),
@@ -117,13 +119,14 @@ def _resolve_credentials(settings: RootSettings, url: str | None, key_file: Path
     url = None if url is None else normalize_root_url(url)
     if url is None or key_file is None:
         directory = find_data_directory(settings)
-        saved_url = directory.swarm.url
         key_id = find_certificate_key(directory)
-        if saved_url is not None:
-            saved_url = add_key_id(saved_url, key_id)
+        saved_urls = [
+            add_key_id(saved, key_id) for saved in filter(None, (directory.swarm.local_url, directory.swarm.url))
+        ]
+        saved_url = next(iter(saved_urls), None)
         if url is not None and "#" not in url:
             url = add_key_id(url, key_id)
-        if url is not None and (saved_url is None or not is_same_root(url, saved_url)):
+        if url is not None and not any(is_same_root(url, saved) for saved in saved_urls):
             key_owner = saved_url or "a root that has never run"
             raise ConfigurationError(
                 f"no key for {url}: the key in {directory.path} is for {key_owner}; nothing was sent",
@@ -385,8 +388,11 @@ def dashboard(api: ApiHttp) -> None:
     The link works once and expires after a few minutes.
     """
     response = _request(api, "POST", "/login-links")
-    click.echo(response["url"])
+    link = f"{api.url}/login/{response['url'].rpartition('/')[2]}"
+    click.echo(link)
     print_text(f"this link works once and expires in {response['for_s'] / 60:.0f} minutes", err=True)
+    if link != response["url"] and not is_this_machine(urlsplit(response["url"]).hostname or ""):
+        click.echo(f"from another machine, open: {response['url']}", err=True)
     if api.key_id is not None:
         print_text("the browser will warn about the certificate; continue only if its SHA-256 fingerprint is", err=True)
         click.echo(_fetch_fingerprint(api), err=True)

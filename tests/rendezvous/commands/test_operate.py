@@ -141,3 +141,12 @@ async def test_commands_verify_the_roots_own_certificate(tmp_path: Path) -> None
         assert "nothing was sent" in (await run(tmp_path, "queue", "show", "--data", data, "--url", other)).err
     async with root(tmp_path, *options):
         assert (await run(tmp_path, "queue", "show", "--data", data)).code == 0
+
+
+async def test_commands_on_the_roots_machine_do_not_use_the_public_url(tmp_path: Path) -> None:
+    bind = f"127.0.0.1:{free_port()}"
+    async with root(tmp_path, "--bind", bind, "--p2p", "off", "--public-url", "https://root.invalid/swarm"):
+        result = await run(tmp_path, "dashboard", "--data", str(tmp_path / "data"))
+    url, _, secret = result.out.strip().partition("/login/")
+    assert url == f"http://{bind}"
+    assert f"from another machine, open: https://root.invalid/swarm/login/{secret}\n" in result.err
