@@ -25,8 +25,6 @@ from swarm.content.manifest import RENDER_LABEL
 from swarm.crawler.browser.program import find_browser
 from swarm.errors import ApiError, SwarmError
 from swarm.model import Address, JobId
-from swarm.net.bind import find_lan_address
-from swarm.net.proxy import exempt_from_proxy
 from swarm.process.children import Child, ChildProcesses, can_fork
 from swarm.process.fast_import import import_lean
 from swarm.web.agent import trusted_cas
@@ -184,15 +182,13 @@ def open_local(settings: LocalSettings, environment: Mapping[str, str]) -> Local
                 "another command is already running the local swarm",
                 hint="wait for it to finish, or run several jobs at once with swarm-root run and swarm-worker LINK",
             )
-        return LocalClient(running["door"], _read_operator_key(running), ChildProcesses(), None)
+        return LocalClient(_get_local_url(running), _read_operator_key(running), ChildProcesses(), None)
     ready.unlink(missing_ok=True)
     child_env = {name: value for name, value in environment.items() if not name.startswith("SWARM_")}
     child_env |= {name: environment[name] for name in _WORKER_VARIABLES if name in environment}
     if browser is not None:
         child_env |= {"SWARM_RENDER": "on", "SWARM_BROWSER": str(browser)}
         child_env |= {name: environment[name] for name in ("SWARM_RENDER_TABS",) if name in environment}
-    if settings.share:
-        child_env["no_proxy"] = exempt_from_proxy(find_lan_address(), environment)  # the root is on this machine
     child_env["SWARM_PROFILE"] = str(directory / "root" / "profile.json")  # keep the root from logging the user in
     programs, client = ChildProcesses(), None
     try:
@@ -211,13 +207,17 @@ def open_local(settings: LocalSettings, environment: Mapping[str, str]) -> Local
         info = _wait_until_ready(ready, root, directory / "root.log")
         link = info["join_link"]
         client = LocalClient(
-            info["door"], _read_operator_key(info), programs, link if workers else None, is_shared=settings.share
+            _get_local_url(info),
+            _read_operator_key(info),
+            programs,
+            link if workers else None,
+            is_shared=settings.share,
         )
         if workers:
             client.pause_others()
         for worker in workers:
             with suppress(BrokenPipeError), cast(IO[bytes], worker.stdin) as stdin:  # the worker may have exited
-                stdin.write(f"{link}\n".encode())
+                stdin.write(f"{link.replace(info['door'], _get_local_url(info), 1)}\n".encode())
         if settings.workers:
             _wait_for_workers(client, programs, settings.workers, renders=browser is not None)
         return client
@@ -337,11 +337,15 @@ def _find_running(ready: Path) -> dict[str, Any] | None:
     """Return the contents of the ready file if its root accepts connections."""
     try:
         info: dict[str, Any] = orjson.loads(ready.read_bytes())
-        host, _, port = str(info["door"]).rpartition("://")[2].rpartition(":")
+        host, _, port = _get_local_url(info).rpartition("://")[2].rpartition(":")
         with socket.create_connection((host, int(port)), timeout=1.0):
             return info
     except (OSError, ValueError, KeyError):
         return None
+
+
+def _get_local_url(ready: Mapping[str, Any]) -> str:
+    return str(ready.get("local_url") or ready["door"])  # an older root has only the latter
 
 
 def _read_operator_key(ready: Mapping[str, Any]) -> str:

@@ -80,12 +80,6 @@ def list_proxy_variables(environment: Mapping[str, str]) -> list[str]:
     return [name for name in names if environment.get(name)]
 
 
-def exempt_from_proxy(host: str, environment: Mapping[str, str]) -> str:
-    """Return the value of ``no_proxy`` with a host added."""
-    exempt = environment.get("no_proxy") or environment.get("NO_PROXY")
-    return "*" if exempt == "*" else ",".join(filter(None, (exempt, host)))
-
-
 def find_proxy(url: str) -> str | None:
     """Return the URL of the HTTP proxy for a URL, or None for a direct connection. Loopback is always direct."""
     if not list_proxy_variables(os.environ) or is_this_machine(urlsplit(url).hostname or ""):
