@@ -291,12 +291,15 @@ class ApiMember:
             )
         self.settings, self.key_id, self._settings_are_stale = settings, key_id, False
         self.foreign_url = None
+        has_moved = url != self._roots.issuer and self._roots.has_left_issuer(settings)
         self._roots.update(settings)
         self._pin_if_required(url)
         if not self.trust.allows(url):
             raise ApiUnreachable(url, _NEEDS_HTTPS)
         if settings.swarm.term > term:
-            await self._drop_old_issuer(url)
+            await self._drop_old_issuer(url, event="root_restored_elsewhere")
+        elif has_moved and self._roots.is_trusted(url):
+            await self._drop_old_issuer(url, event="root_found_elsewhere")
         if self._roots.is_trusted(url):
             self.url = url
         await trio.to_thread.run_sync(save_settings, self._directory, body)
@@ -310,12 +313,12 @@ class ApiMember:
         is_same_swarm = known is not None and known.swarm.network_id == settings.swarm.network_id
         return known.swarm.term if known is not None and is_same_swarm else 0
 
-    async def _drop_old_issuer(self, url: str) -> None:
-        """Stop trusting the URL that issued the API key, because a restored root has replaced that one."""
+    async def _drop_old_issuer(self, url: str, *, event: str) -> None:
+        """Stop trusting the URL that issued the API key, because the root has left it to another machine."""
         member = read_membership(self._directory)
         self._roots.issuer = url if self._roots.is_trusted(url) else None
         if member is not None and member.key_id == self.key_id:
-            log.info("root_restored_elsewhere", url=url)
+            log.info(event, url=url)
             updated = msgspec.structs.replace(member, url=self._roots.issuer)
             await trio.to_thread.run_sync(save_membership, self._directory, updated)
 

@@ -34,6 +34,13 @@ class RootUrls:
         """Trust the URLs in these verified settings, instead of the earlier ones."""
         self.signed = tuple(url.rstrip("/") for url in settings.swarm.doors)
 
+    def has_left_issuer(self, settings: Settings) -> bool:
+        """Return whether newer settings have dropped the issuer. The URL of a tunnel, which none list, is kept."""
+        issuer = self.issuer
+        if issuer is None or not any(is_same(issuer, url) for url in self.signed):
+            return False
+        return not any(is_same(issuer, url.rstrip("/")) for url in settings.swarm.doors)
+
     def is_trusted(self, url: str) -> bool:
         return any(is_same(url, trusted) for trusted in (self.issuer, *self.signed) if trusted is not None)
 

@@ -692,6 +692,27 @@ async def test_worker_follows_restored_root_and_rejects_old_copy(
     assert "/v1/session" not in server.requested_paths
 
 
+async def test_worker_stops_sending_its_key_to_the_address_that_the_root_has_left(
+    server: StubServer, alice: Identity, tmp_path: Path
+) -> None:
+    async with open_stub_server() as moved:
+        moved.seed, moved.keys = server.seed, server.keys
+        async with connect(server, alice, tmp_path) as api:
+            await api.poll(poll_request())
+            for path in ("/v1/session", "/settings"):
+                server.refuse[path] = (503, "shutting_down")
+            await server.sessions[0].aclose(1001)
+            await server.until(lambda: not api.connected)
+            api.on_announcement(Announcement(v=1, root=alice.peer_id, epoch=1, seq=1, door=moved.url))
+            await moved.until(lambda: len(moved.sessions) == 1)
+            await api.poll(poll_request(2))
+            server.received_keys.clear()
+            await moved.sessions[0].aclose(1001)
+            await moved.until(lambda: len(moved.sessions) == 2)
+        assert not server.received_keys
+        assert msgspec.json.decode((tmp_path / "membership.json").read_bytes())["url"] == moved.url
+
+
 async def test_gossip_does_not_override_retry_after(
     server: StubServer, alice: Identity, tmp_path: Path, mock_clock: MockClock
 ) -> None:
