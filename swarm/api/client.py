@@ -31,6 +31,7 @@ from swarm.api.websocket import NoWebSocket
 from swarm.content.bundle import BUNDLE_TYPE
 from swarm.errors import ApiError, ApiUnreachable, IpfsUnreachable, UntrustedSettings
 from swarm.model import FATAL_REFUSALS, Address, Cid, RefusalCode
+from swarm.net.causes import Cause
 from swarm.net.certificates import trust_certificates
 from swarm.net.proxy import describe_ignored_proxy, find_proxy, list_proxy_variables
 from swarm.process.exception_groups import single_exception
@@ -434,7 +435,7 @@ class ApiClient(ApiMember):
         if not await self.check_key():
             return  # retried on the next connection attempt
         if not self._polls_over_http:
-            todo = "make the proxy forward the Upgrade header"
+            todo = Cause.WEBSOCKETS_DROPPED.describe().next_step
             log.warning("websocket_does_not_pass", url=url, reason=reason, instead="polling over HTTP", todo=todo)
             self.sessions += 1
         self._polls_over_http = self._key_is_fresh = True

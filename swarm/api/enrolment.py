@@ -35,6 +35,7 @@ from swarm.api.trust import RootTrust
 from swarm.errors import ApiError, ApiUnreachable, MalformedInput, UntrustedSettings
 from swarm.model import FATAL_REFUSALS, Address, RefusalCode
 from swarm.net.certificates import WrongSwarmKey, find_tls_error, trust_certificates
+from swarm.net.diagnosis import diagnose_error
 from swarm.net.error_text import is_untrusted
 from swarm.protocol.identity import Identity
 from swarm.protocol.local_proof import create_proof, list_secret_directories
@@ -84,11 +85,14 @@ async def find_nowhere(_: str) -> tuple[str, ...]:
     return ()
 
 
-def _unreachable_hint(url: str) -> str:
-    hint = "check the link and that the root is running"
-    if is_this_machine(urlsplit(url).hostname or ""):
-        hint += "\nthis link works only on the root's machine; for other machines, start it with swarm-root run --share"
-    return hint
+async def _find_hint(url: str, error: Exception) -> str:
+    diagnosis = await trio.to_thread.run_sync(
+        diagnose_error,
+        url,
+        error,
+        abandon_on_cancel=True,  # type: ignore[call-arg]  # outdated trio stubs
+    )
+    return "check the link and that the root is running" if diagnosis is None else diagnosis.hint
 
 
 class _RootBusy(ApiUnreachable):
@@ -474,11 +478,12 @@ class ApiMember:
                 return
             except ApiUnreachable as exc:
                 if self.load_saved_settings():
-                    hint = exc.hint or _unreachable_hint(exc.address)
+                    hint = exc.hint or await _find_hint(exc.address, exc)
                     log.warning("door_unreachable", url=exc.address, reason=exc.reason, hint=hint)
                     return
                 if exc.hint is not None:
                     raise  # an error with a hint needs a configuration change, not a retry
+                error: Exception = exc
                 self._last_error = exc.reason
                 if isinstance(exc, _RootBusy):
                     delay_s, timeout_s = delay_s + exc.retry_after_s, BUSY_JOIN_TIMEOUT_S
@@ -489,13 +494,14 @@ class ApiMember:
             except ApiError as exc:
                 if exc.retry_after_s is None:
                     raise
+                error = exc
                 self._last_error = str(exc)
                 delay_s += exc.retry_after_s
                 if exc.code == RefusalCode.RATE_LIMITED:
                     log.info("joining_postponed", reason=str(exc), wait_s=round(delay_s, 1))
                     timeout_s = BUSY_JOIN_TIMEOUT_S
             if attempt >= MIN_JOIN_ATTEMPTS and trio.current_time() + delay_s > started_at + timeout_s:
-                raise ApiUnreachable(self.url, self._last_error, hint=_unreachable_hint(self.url))
+                raise ApiUnreachable(self.url, self._last_error, hint=await _find_hint(self.url, error))
             await trio.sleep(delay_s)
 
     async def _discover_root(self) -> bool:

@@ -57,6 +57,7 @@ from swarm.worker.p2p import PeerHandle, find_root_urls, run_peer
 from swarm.worker.payee import Payee
 from swarm.worker.rendering import open_shared_browser
 from swarm.worker.resources import Resources
+from swarm.worker.root_peer import RootPeerWatch
 from swarm.worker.settings import WorkerSettings
 from swarm.worker.signing_key import keep_published
 from swarm.worker.site_check import SiteCheck
@@ -313,13 +314,15 @@ async def work(
         nursery.start_soon(
             partial(log_idle, machine, lambda: api.connected, clock=clock, foreign_url=means.foreign_url)
         )
+        root_peer = RootPeerWatch(api, p2p, settings.ca_file)
         if settings.p2p:
+            nursery.start_soon(root_peer.run)
             nursery.start_soon(
                 partial(run_peer, p2p, settings, means, machine, storage, counters=counters, wake=wake, clock=clock)
             )
         nursery.start_soon(payee.watch_collateral)
         if reporter is not None:
-            source = StatusSource(settings, means, machine, counters, p2p, clock=clock)
+            source = StatusSource(settings, means, machine, counters, p2p, root_peer, clock=clock)
             reporter.read = source.read
             nursery.start_soon(partial(source.follow_earnings, is_shown=reporter.is_shown))
 

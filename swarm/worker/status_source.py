@@ -26,6 +26,7 @@ from swarm.worker.notices import advise_on_key
 from swarm.worker.p2p import PeerHandle
 from swarm.worker.payee import HOLD_UNPAID
 from swarm.worker.resources import Resources
+from swarm.worker.root_peer import RootPeerWatch, find_root_transport
 from swarm.worker.settings import WorkerSettings
 from swarm.worker.status import REFRESH_INTERVAL_S, State, WorkerStatus
 
@@ -48,6 +49,7 @@ class StatusSource:
     _machine: StateMachine
     _counters: Counters
     _p2p: PeerHandle
+    _root_peer: RootPeerWatch
     _clock: Callable[[], float]
     _summary: tuple[str, ...] = attrs.field(default=(), init=False)
     _earnings: EarningsView | None = attrs.field(default=None, init=False)
@@ -74,7 +76,7 @@ class StatusSource:
             self._summary = tuple(self._summarize())
         peers = None if self._p2p.peer is None else self._p2p.peer.describe_peers()
         transports = {} if self._p2p.peer is None else self._p2p.peer.describe_transports()
-        root = self._resources.api.settings.peer if transports else None
+        problem = self._root_peer.problem
         state, reason, remedy = self._find_state()
         return WorkerStatus(
             state=state,
@@ -88,7 +90,9 @@ class StatusSource:
             peers=None if peers is None else len(peers),
             peers_found_by=Counter(methods[0] for methods in (peers or {}).values()),
             transports=transports,
-            root_transport=None if root is None else transports.get(root.id),
+            root_transport=find_root_transport(self._resources.api.settings, transports),
+            peer_problem=None if problem is None else problem.explanation,
+            peer_remedy=None if problem is None else problem.next_step,
             receives_gossip=self._machine.receives_gossip(self._clock()),
             paid_wei=None if self._earnings is None else self._earnings.paid_wei,
             pending_wei=None if self._earnings is None else self._earnings.pending_wei,

@@ -38,7 +38,7 @@ def test_new_worker_logs_the_url_immediately(scene: Scene) -> None:
     first, second, *_ = alice.events()
     assert (first["event"], first["url"]) == ("joining_began", dead_url)
     assert second["event"] == "door_unreachable"  # logged long before the worker gives up
-    assert "check the link" in alice.log.read_text()
+    assert "127.0.0.1 means this machine" in alice.log.read_text()
     assert alice.out.read_text() == ""
 
 
