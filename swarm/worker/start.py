@@ -6,6 +6,7 @@ import os
 import re
 import signal
 from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Final
 
@@ -22,9 +23,10 @@ from swarm.net.certificates import write_ca_bundle
 from swarm.process.exception_groups import single_exception
 from swarm.process.extras import explain_missing_libp2p
 from swarm.process.sd_notify import notify_ready
-from swarm.protocol.identity import Identity, open_identity
+from swarm.protocol.identity import Identity, load_identity, lock_directory
 from swarm.protocol.signing import JoinLink, is_address, parse_join_link
 from swarm.web.agent import trusted_cas, user_agent
+from swarm.worker.disk_wait import retry_while_disk_is_full
 from swarm.worker.p2p import check_peer_options
 from swarm.worker.run import run
 from swarm.worker.settings import WorkerSettings
@@ -61,11 +63,14 @@ def start(
         log.warning("p2p_unavailable", todo=todo, until_then="HTTPS")
         settings = attrs.evolve(settings, p2p=False)
     _validate_settings(settings)
-    with open_identity(settings.data.expanduser()) as identity:
+    directory = settings.data.expanduser()
+
+    def run_locked(reporter: StatusReporter) -> None:
+        nonlocal settings, parser_process
+        identity = load_identity(directory)
         settings = _restore_payout(settings, identity)
         if settings.ca_file is not None:
             _trust_in_uploads(settings.ca_file, identity.directory / CA_BUNDLE_FILE)
-        reporter = StatusReporter(identity.directory, show_status)
         try:
             trio.run(
                 lambda: _run(
@@ -73,7 +78,12 @@ def start(
                 )
             )
         finally:
-            reporter.close()
+            parser_process = None  # a later attempt starts its own
+
+    with ExitStack() as stack:
+        retry_while_disk_is_full(lambda: stack.enter_context(lock_directory(directory)), directory)
+        reporter = stack.enter_context(closing(StatusReporter(directory, show_status)))
+        retry_while_disk_is_full(lambda: run_locked(reporter), directory)
 
 
 def _restore_payout(settings: WorkerSettings, identity: Identity) -> WorkerSettings:

@@ -117,10 +117,13 @@ class StatusReporter:
     def _save(self, status: WorkerStatus) -> None:
         """Replace the file atomically. It is not worth an fsync, and a full disk is reported elsewhere."""
         temporary = self._path.with_suffix(".tmp")
-        with contextlib.suppress(OSError):
+        try:
             temporary.touch(mode=0o600)
             temporary.write_bytes(msgspec.json.encode(status))
             temporary.replace(self._path)
+        except OSError:
+            with contextlib.suppress(OSError):
+                self._path.unlink()  # an outdated status would look current
 
 
 def read_status(directory: Path) -> tuple[WorkerStatus, float] | None:
