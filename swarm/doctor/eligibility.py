@@ -8,6 +8,7 @@ from typing import Annotated, Final
 from msgspec import Meta
 
 from swarm.content.manifest import RENDER_LABEL
+from swarm.doctor.duplicates import check_identity
 from swarm.doctor.finding import Finding, ok, warning, wrong
 from swarm.formatting.counts import number_of
 from swarm.formatting.durations import age
@@ -48,10 +49,12 @@ class WorkerDiagnostics(Response, frozen=True):
     may_have: int
     refusals: Annotated[tuple[ErrorBody, ...], Meta(max_length=100)] = ()
     addrs: tuple[str, ...] = ()
+    is_duplicated: bool = False
 
 
 def check_diagnostics(diagnostics: WorkerDiagnostics) -> Iterator[Finding]:
     """Check the root's diagnostics for a running worker."""
+    yield from check_identity(is_duplicated=diagnostics.is_duplicated)
     worker = diagnostics.worker
     if worker.last_seen_s is None:
         yield warning("session", "the root has not seen this worker yet", "retry in a minute, then check its log")
