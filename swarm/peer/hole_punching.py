@@ -34,7 +34,7 @@ log = structlog.get_logger(__name__)
 
 #: A worker may fail this many times, and after that once per interval.
 FAILURE_BURST: Final = 8
-FAILURE_INTERVAL_S: Final = 600.0
+FAILURE_INTERVAL_S: Final = 1200.0
 PEER_BACKOFF_S: Final = 20.0
 PEER_BACKOFF_MAX_S: Final = 7200.0
 #: Half of the relay's limit per peer, which leaves room for circuits from others.
