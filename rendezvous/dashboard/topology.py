@@ -22,7 +22,6 @@ from swarm.wire.network import (
     KNOWN,
     MAX_REPORTED_PEERS,
     MDNS,
-    RELAY,
     WEBSOCKET,
     Peers,
     Transports,
@@ -40,7 +39,6 @@ METHODS: Final = {BOOTSTRAP: "Bootstrap", MDNS: "mDNS", DHT: "DHT", KNOWN: "Save
 TRANSPORTS: Final = {
     WEBSOCKET: "WebSocket",
     HOLE_PUNCH: "Hole punch",
-    RELAY: "Relay",
     DIRECT: "Direct",
     UNKNOWN: "Not reported",
 }

@@ -30,8 +30,6 @@ DIRECT: Final = "direct"
 HOLE_PUNCH: Final = "hole-punch"
 #: A WebSocket on the port of the root's API.
 WEBSOCKET: Final = "websocket"
-#: A circuit through the root, which lasts only while the peers try to punch a hole.
-RELAY: Final = "relay"
 
 #: A key in the ``details`` of a WebSocket endpoint's 401 response: whether the request had an ``Upgrade`` header. It
 #: lets a client without an API key find out whether a proxy drops WebSockets.

@@ -14,7 +14,7 @@ from swarm.formatting.sizes import format_bytes
 from swarm.formatting.terminal import escape_line
 from swarm.process.log_sentences import Sentences, add_remedy, describe_event
 from swarm.process.screen import Screen
-from swarm.wire.network import BOOTSTRAP, DHT, DIRECT, HOLE_PUNCH, INBOUND, KNOWN, MDNS, RELAY, WEBSOCKET
+from swarm.wire.network import BOOTSTRAP, DHT, DIRECT, HOLE_PUNCH, INBOUND, KNOWN, MDNS, WEBSOCKET
 from swarm.worker.status import WorkerStatus
 
 __all__: list[str] = []
@@ -36,7 +36,6 @@ CONNECTED_BY: Final = {
     DIRECT: "directly",
     HOLE_PUNCH: "by hole punching",
     WEBSOCKET: "through a WebSocket",
-    RELAY: "through the root's relay",
 }
 
 SENTENCES: Final[Sentences] = {
@@ -148,7 +147,7 @@ class WorkerDisplay:
         self._previous = WorkerStatus()
         self._told_methods: set[str] = set()
         #: A direct connection is the usual kind, and a relayed one lasts only seconds.
-        self._told_transports = {DIRECT, RELAY}
+        self._told_transports = {DIRECT}
         self._told_sites: set[str] = set()
         self._told_sites_at = -math.inf
         self._has_peer_problem = False

@@ -86,24 +86,24 @@ def test_page_shows_how_each_peer_is_connected(dashboard: Page, root: Root) -> N
         reported = {peer(other): transport for other, transport in transports.items()}
         join(root, name, {other: ["dht"] for other in transports}, transports=reported)
 
-    join_with("ann", ben="direct", cat="relay", vera="by-magic")
+    join_with("ann", ben="direct", cat="websocket", vera="by-magic")
     join_with("ben", ann="hole-punch", cat="direct")
-    join_with("cat", ann="relay", ben="direct")
+    join_with("cat", ann="websocket", ben="direct")
     join(root, "vera", {"ann": ["dht"]})
 
     assert accessibility_problems(dashboard, "/network?page=transports") == []
 
     expect(dashboard.locator("tbody .transports")).to_have_text(
         [
-            "Hole punch: ben Relay: cat Not reported: vera",
+            "WebSocket: cat Hole punch: ben Not reported: vera",
             "Hole punch: ann Direct: cat",
-            "Relay: ann Direct: ben",
+            "WebSocket: ann Direct: ben",
             "Not reported: ann",
         ],
         use_inner_text=True,
     )
     panel = dashboard.get_by_role("region", name="Connections")
-    expect(panel.locator("dt")).to_have_text(["Hole punch", "Relay", "Direct", "Not reported"])
+    expect(panel.locator("dt")).to_have_text(["WebSocket", "Hole punch", "Direct", "Not reported"])
     expect(panel.locator("dd b")).to_have_text(["1"] * 4)
 
 

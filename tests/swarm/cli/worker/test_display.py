@@ -69,11 +69,11 @@ def test_connections_are_described_when_a_new_kind_appears_or_a_problem_ends(mon
     monkeypatch.setenv("TERM", "dumb")
     direct = replace(IDLE, transports={"root": "direct"}, root_transport="direct")
     lost = replace(IDLE, peer_problem="a proxy drops WebSockets")
-    relayed = replace(IDLE, transports={"root": "websocket", "bob": "relay"}, root_transport="websocket")
-    punched = replace(relayed, transports={"root": "websocket", "bob": "hole-punch", "eve": "hole-punch"})
-    assert narrate(direct, lost, IDLE, direct, direct, relayed, relayed, punched, punched)[1:] == [
+    tunnelled = replace(IDLE, transports={"root": "websocket"}, root_transport="websocket")
+    punched = replace(tunnelled, transports={"root": "websocket", "bob": "hole-punch", "eve": "hole-punch"})
+    assert narrate(direct, lost, IDLE, direct, direct, tunnelled, tunnelled, punched, punched)[1:] == [
         "Connected to the root directly.",
-        "Connected to the root through a WebSocket, 1 peer through the root's relay.",
+        "Connected to the root through a WebSocket.",
         "Connected to the root through a WebSocket, 2 peers by hole punching.",
     ]
 

@@ -8,7 +8,7 @@ import msgspec
 
 from swarm.protocol.poll import PollRequest
 from swarm.wire import ErrorBody, encode
-from swarm.wire.network import HOLE_PUNCH, MAX_REPORTED_PEERS, RELAY, Arrivals
+from swarm.wire.network import HOLE_PUNCH, MAX_REPORTED_PEERS, WEBSOCKET, Arrivals
 from swarm.worker.leasing.state_machine import HEARTBEAT_S
 from swarm.worker.p2p import select_peers
 from tests.swarm.worker.leasing.test_leasing import Harness, announcement, grant, task_id
@@ -52,10 +52,10 @@ def test_older_root_gets_no_report() -> None:
 def test_transports_are_sent_when_they_change_and_only_to_a_root_that_accepts_them() -> None:
     alice = Harness()
     alice.machine.network.peers = PEERS
-    alice.machine.network.transports = {BOB: RELAY}
+    alice.machine.network.transports = {BOB: WEBSOCKET}
     root = NEW_ROOT | {"accepts_transports": True}
     assert [heartbeat(alice, **NEW_ROOT).transports for _ in range(3)] == [None] * 3
-    assert [heartbeat(alice, **root).transports for _ in range(3)] == [None, {BOB: RELAY}, None]
+    assert [heartbeat(alice, **root).transports for _ in range(3)] == [None, {BOB: WEBSOCKET}, None]
 
     alice.machine.network.transports = {BOB: HOLE_PUNCH}
     assert [heartbeat(alice, **root).transports for _ in range(2)] == [{BOB: HOLE_PUNCH}, None]
