@@ -55,7 +55,7 @@ class NetworkStatus(Response, frozen=True):
     arrivals: Arrivals = Arrivals()
     #: Unlike ``Worker.gossip``, this is also set for the workers of other roots.
     gossip: bool = False
-    #: How each peer is connected: direct, hole-punch, websocket or relay. Older workers do not report it.
+    #: How each peer is connected: direct, hole-punch or websocket. Older workers do not report it.
     transports: Transports | None = None
 
 

@@ -485,6 +485,7 @@ RENAMED: Final = {
     "swarm.net.certificates:speaks_plain_http(fault)": "exc",
     "swarm.net.error_text:is_untrusted(fault)": "exc",
     "swarm.net.error_text:reason_of(fault)": "exc",
+    "swarm.peer.addresses:is_behind_nat": "swarm._compat.legacy:is_behind_nat",
     "swarm.peer.advertised:Heard": "swarm.peer.advertised:DiscoveredSwarm",
     "swarm.peer.advertised:hear_swarms": "swarm.peer.advertised:discover_swarms",
     "swarm.peer.advertised:heard_of": "swarm.peer.advertised:parse_service",

@@ -10,6 +10,7 @@ from swarm.cli.options.sources import InputOptions, open_urls
 if TYPE_CHECKING:
     import trio
 
+    from swarm.peer.addresses import Multiaddr
     from swarm.worker.outbox.upload import Uploads
     from swarm.worker.results import Result
 
@@ -27,6 +28,13 @@ async def upload(results: trio.MemoryReceiveChannel[Result], uploads: Uploads) -
     async with results:
         async for result in results:
             await uploads.take(result)
+
+
+def is_behind_nat(listen: Iterable[Multiaddr], roots: Iterable[str]) -> bool:
+    """Guess whether a peer is unreachable, because a root has a public address and it has none."""
+    from swarm.peer.addresses import list_public_ips
+
+    return bool(list_public_ips(roots)) and not list_public_ips(listen)
 
 
 class Interval:

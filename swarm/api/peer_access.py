@@ -15,7 +15,8 @@ import attrs
 from swarm.api.http import NOT_A_ROOT, ApiHttp
 from swarm.errors import ApiError, ApiUnreachable
 from swarm.net.causes import Cause, Diagnosis
-from swarm.net.diagnosis import IpAddress, PortState, find_scope, get_scope, probe_port, resolve, split_endpoint
+from swarm.net.diagnosis import PortState, find_scope, probe_port, resolve, split_endpoint
+from swarm.net.interfaces import IpAddress, get_scope
 from swarm.net.proxy import find_proxy
 from swarm.wire import PeerSettings
 from swarm.wire.network import UPGRADE_DETAIL

@@ -28,8 +28,9 @@ from swarm.formatting.durations import age
 from swarm.formatting.shell import quote
 from swarm.model import RefusalCode
 from swarm.net.causes import Cause, Diagnosis
-from swarm.net.diagnosis import Scope, diagnose, diagnose_error, find_scope
+from swarm.net.diagnosis import diagnose, diagnose_error, find_scope
 from swarm.net.error_text import is_untrusted
+from swarm.net.interfaces import Scope
 from swarm.net.proxy import find_proxy
 from swarm.protocol.readiness import LEDGER_TIME_HEADER
 from swarm.protocol.signing import verify_settings

@@ -9,7 +9,7 @@ from __future__ import annotations
 import enum
 import socket
 from collections.abc import Sequence
-from ipaddress import IPv4Address, IPv4Network, IPv6Address, ip_address
+from ipaddress import IPv4Network, ip_address
 from typing import Final
 from urllib.parse import urlsplit
 
@@ -17,25 +17,14 @@ import attrs
 
 from swarm.net.causes import Cause, Diagnosis
 from swarm.net.error_text import is_network_error, is_timeout
+from swarm.net.interfaces import ELSEWHERE, IpAddress, Scope, find_source_address, get_scope, is_public
 from swarm.net.proxy import find_proxy
 
 __all__: list[str] = []
 
-IpAddress = IPv4Address | IPv6Address
-
 #: Enough for one retransmission of the first packet.
 CONNECT_TIMEOUT_S: Final = 2.0
 _CARRIER_NAT: Final = IPv4Network("100.64.0.0/10")
-#: Documentation addresses, whose route is the default one. No packet is sent to them.
-_ANY_ADDRESS: Final = {4: ip_address("192.0.2.1"), 6: ip_address("2001:db8::1")}
-
-
-class Scope(enum.IntEnum):
-    """The part of the network from which an address is reachable, from the smallest to the largest."""
-
-    LOOPBACK = 0
-    PRIVATE = 1
-    PUBLIC = 2
 
 
 class PortState(enum.Enum):
@@ -44,12 +33,6 @@ class PortState(enum.Enum):
     OPEN = "open"
     REFUSED = "refused"
     SILENT = "no answer"
-
-
-def get_scope(address: IpAddress) -> Scope:
-    if address.is_loopback or address.is_unspecified:
-        return Scope.LOOPBACK
-    return Scope.PUBLIC if address.is_global else Scope.PRIVATE
 
 
 def resolve(host: str) -> list[IpAddress]:
@@ -115,7 +98,7 @@ def diagnose(url: str) -> Diagnosis | None:
     except socket.gaierror as exc:
         cause = Cause.NO_DNS if exc.errno in {socket.EAI_AGAIN, socket.EAI_FAIL} else Cause.UNKNOWN_NAME
         return cause.describe(host=host, port=port)
-    routable = [address for address in addresses if _find_source(address) is not None]
+    routable = [address for address in addresses if find_source_address(address) is not None]
     if not routable:
         return _explain_missing_route(addresses).describe(host=host, port=port)
     state = probe_port(routable, port)
@@ -126,25 +109,13 @@ def diagnose(url: str) -> Diagnosis | None:
     return _mention_nat_loopback(diagnosis) if any(map(_is_reached_through_nat, routable)) else diagnosis
 
 
-def _find_source(address: IpAddress) -> IpAddress | None:
-    """Return the address that this machine would send from, or None if it has no route. No packet is sent."""
-    try:
-        with socket.socket(socket.AF_INET if address.version == 4 else socket.AF_INET6, socket.SOCK_DGRAM) as probe:
-            probe.connect((str(address), 9))
-            source = ip_address(probe.getsockname()[0])
-    except OSError:
-        return None
-    # Some routers announce a default IPv6 route without giving the machine an address to use it with.
-    return None if source.is_link_local and not address.is_link_local else source
-
-
 def _is_reached_through_nat(address: IpAddress) -> bool:
-    source = _find_source(address)
-    return address.version == 4 and address.is_global and source is not None and not source.is_global
+    source = find_source_address(address)
+    return address.version == 4 and is_public(address) and source is not None and not is_public(source)
 
 
 def _explain_missing_route(addresses: Sequence[IpAddress]) -> Cause:
-    versions = {version for version, address in _ANY_ADDRESS.items() if _find_source(address) is not None}
+    versions = {version for version, address in ELSEWHERE.items() if find_source_address(address) is not None}
     if not versions or versions & {address.version for address in addresses}:
         return Cause.NO_NETWORK
     return Cause.NO_IPV6 if 4 in versions else Cause.NO_IPV4

@@ -1,10 +1,13 @@
-"""This machine's IP addresses and routes. Nothing here sends a packet."""
+"""This machine's IP addresses and routes, and the scope of an address. Nothing here sends a packet."""
 
 from __future__ import annotations
 
+import enum
 import socket
 from ipaddress import IPv4Address, IPv6Address, IPv6Network, ip_address
 from typing import Final
+
+from swarm.urls.canonical import is_this_machine
 
 __all__: list[str] = []
 
@@ -13,8 +16,35 @@ IpAddress = IPv4Address | IPv6Address
 #: IPv6 addresses that are not routed on the internet (RFC 4193).
 UNIQUE_LOCAL: Final = IPv6Network("fc00::/7")
 #: A documentation address of each IP version, which only a default route covers.
-_ELSEWHERE: Final = {4: ip_address("192.0.2.1"), 6: ip_address("2001:db8::1")}
+ELSEWHERE: Final = {4: ip_address("192.0.2.1"), 6: ip_address("2001:db8::1")}
 _DISCARD_PORT: Final = 9
+
+
+class Scope(enum.IntEnum):
+    """The part of the network from which an address is reachable, from the smallest to the largest."""
+
+    LOOPBACK = 0
+    PRIVATE = 1
+    PUBLIC = 2
+
+
+def is_public(address: IpAddress) -> bool:
+    """Return whether an address belongs to one machine on the internet."""
+    return address.is_global and not address.is_reserved and not address.is_multicast
+
+
+def get_scope(address: IpAddress) -> Scope:
+    if address.is_loopback or address.is_unspecified:
+        return Scope.LOOPBACK
+    return Scope.PUBLIC if is_public(address) else Scope.PRIVATE
+
+
+def get_host_scope(host: str) -> Scope | None:
+    """Return the scope of an IP address or of ``localhost``, or None for another name."""
+    try:
+        return get_scope(ip_address(host))
+    except ValueError:
+        return Scope.LOOPBACK if is_this_machine(host) else None
 
 
 def _open_probe(address: IpAddress) -> socket.socket:
@@ -67,7 +97,7 @@ def lacks_family(destination: IpAddress) -> bool:
     if find_source_address(destination) is not None:
         return False
     other_version = 6 if destination.version == 4 else 4
-    if find_source_address(_ELSEWHERE[other_version]) is not None:
+    if find_source_address(ELSEWHERE[other_version]) is not None:
         return True
     return bool(list_addresses(other_version)) and not list_addresses(destination.version)
 
@@ -95,7 +125,7 @@ class OwnAddresses:
                 destination: IpAddress = UNIQUE_LOCAL[1]
             else:
                 candidates = list_addresses(version)
-                destination = _ELSEWHERE[version]
+                destination = ELSEWHERE[version]
             address = self._routed.get(version)
             if address not in candidates:
                 address = self._routed[version] = find_source_address(destination)

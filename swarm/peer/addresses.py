@@ -22,19 +22,18 @@ from multiaddr import Multiaddr  # type: ignore[import-untyped]
 from multiaddr.exceptions import BinaryParseError, ProtocolLookupError, StringParseError  # type: ignore[import-untyped]
 
 from swarm.errors import ConfigurationError, MalformedInput
+from swarm.net.interfaces import IpAddress, is_assigned, is_public
 
 __all__ = [
     "AddressRule",
     "Multiaddr",
     "PeerAddress",
     "expand_listen",
-    "is_behind_nat",
     "networks_of",
     "parse_address",
     "parse_peer_id",
 ]
 
-IpAddress = ipaddress.IPv4Address | ipaddress.IPv6Address
 IpNetwork = ipaddress.IPv4Network | ipaddress.IPv6Network
 
 #: The most vouched addresses to retain. The oldest are evicted first.
@@ -56,11 +55,6 @@ class PeerAddress:
     def host(self) -> str:
         """The IP address or DNS name."""
         return self.transport.split("/")[2]
-
-
-def is_public(ip: IpAddress) -> bool:
-    """Check whether an address belongs to one machine on the internet."""
-    return ip.is_global and not ip.is_reserved and not ip.is_multicast
 
 
 def list_public_ips(addresses: Iterable[Multiaddr | str]) -> list[IpAddress]:
@@ -145,16 +139,7 @@ def expand_listen(addresses: Sequence[str], *, check_ports: bool = True) -> tupl
 
 def _interface_addresses(version: int) -> list[IpAddress]:
     addresses = {ip for ip, _ in _interfaces() if ip.version == version and not ip.is_link_local}
-    return sorted(filter(_is_usable, addresses), key=lambda ip: (ip.is_loopback, str(ip)))
-
-
-def _is_usable(ip: IpAddress) -> bool:
-    """Check whether an address can be bound. A new IPv6 address cannot, until it is known to be unique."""
-    try:
-        _check_free(ip, 0)
-    except ConfigurationError:
-        return False
-    return True
+    return sorted(filter(is_assigned, addresses), key=lambda ip: (ip.is_loopback, str(ip)))
 
 
 def _interfaces() -> list[tuple[IpAddress, IpNetwork]]:
@@ -195,11 +180,6 @@ def networks_of(listen: Iterable[Multiaddr]) -> tuple[IpNetwork, ...]:
         else:
             networks.add(network_by_ip.get(ip, ipaddress.ip_network(ip)))
     return tuple(networks)
-
-
-def is_behind_nat(listen: Iterable[Multiaddr], roots: Iterable[str]) -> bool:
-    """Guess whether this peer is unreachable, because a root has a public address and it has none."""
-    return bool(list_public_ips(roots)) and not is_reachable(listen)
 
 
 def is_reachable(listen: Iterable[Multiaddr]) -> bool:

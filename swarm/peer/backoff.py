@@ -39,9 +39,6 @@ class PeerBackoff:
         self._rng = rng
         self._failures: FIFOCache[str, _Failures] = FIFOCache(MAX_TRACKED_PEERS)
 
-    def __len__(self) -> int:
-        return len(self._failures)
-
     def count_failures(self, peer_id: str) -> int:
         return self._failures.get(peer_id, _Failures()).count
 

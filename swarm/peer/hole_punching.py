@@ -97,14 +97,18 @@ class HolePuncher:
                 if self._has_request.is_set():
                     self._has_request = trio.Event()
                 await self._has_request.wait()
-            peer_id = min(self._requested, key=lambda peer: (self._backoff.count_failures(peer), random.random()))  # noqa: S311
-            self._requested.remove(peer_id)
-            if peer_id > str(self._host.get_id()) or not self._is_due(peer_id):
-                await trio.lowlevel.checkpoint()
-            else:
+            peer_id = self._take_request()
+            if self._is_due(peer_id) and str(self._host.get_id()) > peer_id:
                 await trio.sleep(YIELD_S)
             if self._relay is not None and self._is_due(peer_id):
                 await self._punch(self._relay, peer_id)
+
+    def _take_request(self) -> str:
+        """Remove and return one of the requested peers that have failed least often."""
+        shuffled = random.sample(list(self._requested), len(self._requested))
+        peer_id = min(shuffled, key=self._backoff.count_failures)
+        self._requested.remove(peer_id)
+        return peer_id
 
     def _is_due(self, peer_id: str) -> bool:
         if peer_id in self._in_progress or self._backoff.is_waiting(peer_id):

@@ -18,7 +18,8 @@ from libp2p.utils.varint import read_varint_prefixed_bytes_limited
 
 from swarm.errors import SwarmError
 from swarm.net.backoff import backoff
-from swarm.peer.addresses import AddressRule, IpAddress, Multiaddr, parse_address, parse_peer_id
+from swarm.net.interfaces import IpAddress
+from swarm.peer.addresses import AddressRule, Multiaddr, parse_address, parse_peer_id
 from swarm.peer.config import OpenTunnel
 from swarm.peer.dialer import Dialer
 from swarm.peer.hole_punching import HolePuncher

@@ -9,7 +9,6 @@ from __future__ import annotations
 import contextlib
 import gc
 import importlib
-import ipaddress
 import re
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
@@ -25,9 +24,9 @@ import trio
 from swarm.errors import ConfigurationError, MalformedInput
 from swarm.model import Cid
 from swarm.net.bind import is_loopback_only
+from swarm.net.interfaces import Scope, get_host_scope
 from swarm.process.logs import quieten_libraries
 from swarm.protocol.identity import Identity
-from swarm.urls.canonical import is_this_machine
 from swarm.wire import Announcement, PeerSettings, Settings
 from swarm.wire.network import INBOUND, MAX_REPORTED_PEERS, Peers
 from swarm.worker.listen import listen
@@ -56,6 +55,7 @@ WATCH_INTERVAL_S: Final = 1.0
 #: The most CIDs to buffer during the second or so that the peer takes to start.
 MAX_PENDING_CIDS: Final = 256
 MAX_ADDRS: Final = 16
+LOCAL_SCOPES: Final = (Scope.LOOPBACK, Scope.PRIVATE)
 LOOPBACK: Final = ("/ip4/127.0.0.1/tcp/0",)
 ALL_INTERFACES: Final = ("/ip4/0.0.0.0/tcp/0", "/ip6/::/tcp/0")
 
@@ -219,24 +219,13 @@ def select_root_addresses(root: PeerSettings, root_url: str) -> tuple[str, ...]:
     An older root has no WebSocket to fall back on, so all of its addresses are tried.
     """
     addresses = addresses_of(root)
-    if not root.relay or _is_private(urlsplit(root_url).hostname or ""):
+    if not root.relay or _get_scope(root_url) in LOCAL_SCOPES:
         return addresses
-    return tuple(address for address in addresses if not _is_private(address.split("/")[2]))
+    return tuple(address for address in addresses if get_host_scope(address.split("/")[2]) not in LOCAL_SCOPES)
 
 
-def _is_private(host: str) -> bool:
-    """Check whether a host is known not to be on the internet. A name might be."""
-    try:
-        return not ipaddress.ip_address(host).is_global
-    except ValueError:
-        return is_this_machine(host)
-
-
-def _is_public(host: str) -> bool:
-    try:
-        return ipaddress.ip_address(host).is_global
-    except ValueError:
-        return False
+def _get_scope(url: str) -> Scope | None:
+    return get_host_scope(urlsplit(url).hostname or "")
 
 
 def addresses_of(root: PeerSettings) -> tuple[str, ...]:
@@ -270,7 +259,7 @@ async def peer_config(
         psk=_read_psk(settings.psk),
         known_peers=identity.directory / KNOWN_PEERS_FILE,
         serve_to="any" if "any" in settings.serve_to else frozenset(settings.serve_to) | frozenset(swarm.swarm.stores),
-        is_root_remote=_is_public(urlsplit(root_url).hostname or ""),
+        is_root_remote=_get_scope(root_url) is Scope.PUBLIC,
     )
     if settings.roots_only:  # other peers can learn only the addresses on which this one listens
         return attrs.evolve(config, listen=LOOPBACK, dht=False, mdns=False, known_peers=None)
@@ -333,12 +322,7 @@ def check_peer_options(settings: WorkerSettings) -> None:
 
 def listen_by_default(root_url: str) -> tuple[str, ...]:
     """Return the default listen addresses: loopback if the root is on loopback, otherwise all interfaces."""
-    host = urlsplit(root_url).hostname or ""
-    try:
-        loopback = ipaddress.ip_address(host).is_loopback
-    except ValueError:
-        loopback = host == "localhost"
-    return LOOPBACK if loopback else ALL_INTERFACES
+    return LOOPBACK if _get_scope(root_url) is Scope.LOOPBACK else ALL_INTERFACES
 
 
 def _read_psk(path: Path | None) -> bytes | None:

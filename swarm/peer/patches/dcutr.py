@@ -7,7 +7,6 @@ of a peer, including private ones, up to nine times and always from its first li
 from __future__ import annotations
 
 import contextlib
-import socket
 from typing import Final
 
 import structlog
@@ -18,7 +17,8 @@ from libp2p.peer.id import ID
 from libp2p.relay.circuit_v2.dcutr import PROTOCOL_ID, DCUtRProtocol
 
 from swarm.errors import MalformedInput
-from swarm.peer.addresses import AddressRule, IpAddress, Multiaddr, PeerAddress, is_public, parse_address
+from swarm.net.interfaces import IpAddress, find_source_address, is_public
+from swarm.peer.addresses import AddressRule, Multiaddr, PeerAddress, parse_address
 from swarm.peer.patches.host import DIAL_ADDRESS_S, get_swarm
 from swarm.peer.patches.tcp import open_tcp_connection
 
@@ -69,15 +69,9 @@ class Dcutr(DCUtRProtocol):
 
     def _find_listener(self, destination: IpAddress) -> PeerAddress | None:
         """Return the listener on the interface that leads to an address. No packet is sent."""
-        family = socket.AF_INET if destination.version == 4 else socket.AF_INET6
-        try:
-            with socket.socket(family, socket.SOCK_DGRAM) as probe:
-                probe.connect((str(destination), 9))
-                source = probe.getsockname()[0]
-        except OSError:
-            return None
+        source = find_source_address(destination)
         listeners = map(parse_address, self.host.get_transport_addrs())
-        return next((listener for listener in listeners if str(listener.ip) == source), None)
+        return next((listener for listener in listeners if listener.ip == source), None)
 
     async def _perform_hole_punch(self, peer_id: ID, addrs: list[Multiaddr], as_responder: bool = False) -> bool:
         self.host.get_peerstore().clear_addrs(peer_id)  # 0.8.1 has stored them, but they work only at this moment

@@ -50,7 +50,8 @@ from libp2p.transport.upgrader import TransportUpgrader
 from libp2p.utils.varint import read_varint_prefixed_bytes_limited
 
 from swarm.errors import MalformedInput
-from swarm.peer.addresses import IpAddress, Multiaddr
+from swarm.net.interfaces import IpAddress
+from swarm.peer.addresses import Multiaddr
 from swarm.peer.patches.overhead import CachingHost, EagerLock, patch_overhead
 from swarm.peer.patches.peerstore import HardenedPeerStore
 from swarm.peer.patches.tcp import Tcp, patch_tcp
