@@ -188,3 +188,12 @@ def test_needs_hole_punch(observed, listed, expected):
 )
 def test_is_reachable(listen, expected):
     assert addresses.is_reachable(list(map(Multiaddr, listen))) is expected
+
+
+def test_damaged_binary_address_is_malformed_input():
+    data = Multiaddr(f"/ip4/192.88.99.1/tcp/4001/p2p/{PEER}").to_bytes()
+    for length in (1, 3, 6, 7, 9, 10, 11, 20):
+        damaged = Multiaddr(data[:length])
+        with pytest.raises(MalformedInput):
+            parse_address(damaged)
+        assert AddressRule().select([damaged]) == []
