@@ -22,7 +22,7 @@ from rendezvous.settings import RootSettings
 from swarm.errors import ConfigurationError
 from swarm.net.bind import ALL_IPV4, ALL_IPV6, Bind, is_loopback_only
 from swarm.net.certificates import describe_exposure
-from swarm.net.interfaces import is_assigned, list_unique_local_addresses
+from swarm.net.interfaces import get_host_scope, is_assigned, list_unique_local_addresses
 from swarm.urls.canonical import is_this_machine
 
 log = structlog.get_logger()
@@ -187,10 +187,20 @@ def add_public_address(addrs: tuple[str, ...], public_url: str | None) -> tuple[
     """Put the host of the public URL, with the peer's port, before the multiaddrs of a peer that is not on loopback."""
     host = urlsplit(public_url or "").hostname
     external = next((addr for addr in addrs if not is_loopback_only([addr])), None)
-    if host is None or is_this_machine(host) or external is None:
+    if host is None or is_this_machine(host) or external is None or not _fits_multiaddr(host):
         return addrs
     port, separator, peer_id = external.partition("/tcp/")[2].partition("/")
     return tuple(dict.fromkeys((format_multiaddr(host, int(port)) + separator + peer_id, *addrs)))
+
+
+def _fits_multiaddr(host: str) -> bool:
+    """Return whether libp2p accepts a host. A name such as ``swarm_root`` would make released workers exit."""
+    import idna
+
+    try:
+        return get_host_scope(host) is not None or bool(idna.encode(host, uts46=True))
+    except idna.IDNAError:
+        return False
 
 
 def peer_port(bind: Bind, previous: int | None) -> int:

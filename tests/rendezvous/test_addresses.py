@@ -147,6 +147,8 @@ PRIVATE = "/ip4/192.168.1.10/tcp/4001/p2p/ID"
         ((LOOPBACK,), "https://root.example", (LOOPBACK,)),
         ((PRIVATE,), "http://localhost:8765", (PRIVATE,)),
         ((PRIVATE,), None, (PRIVATE,)),
+        ((PRIVATE,), "http://swarm_root:8765", (PRIVATE,)),
+        ((PRIVATE,), "http://ab--c.example", (PRIVATE,)),
     ],
 )
 def test_public_host_comes_first_among_the_peers_addresses(
