@@ -14,6 +14,7 @@ from swarm.api.address import add_key_id
 from swarm.api.http import ApiHttp
 from swarm.api.peer_access import probe_peer, probe_websockets
 from swarm.net.causes import Diagnosis
+from swarm.net.proxy import find_proxy
 from swarm.wire import PeerSettings, Settings
 from swarm.worker.p2p import PeerHandle
 from swarm.worker.resources import WorkerApi
@@ -84,5 +85,11 @@ class RootPeerWatch:
         address = self._api.url
         if self._api.settings.swarm.self_certified:
             address = add_key_id(address, self._api.key_id)
-        with ApiHttp(address, None, timeout_s=PROBE_TIMEOUT_S, ca_file=self._ca_file) as api:
-            return probe_peer(api.url, peer, websockets_pass=probe_websockets(api, peer)).explain_failure()
+        websockets_pass = None
+        uses_proxy = find_proxy(self._api.url) is not None
+        try:
+            with ApiHttp(address, None, timeout_s=PROBE_TIMEOUT_S, ca_file=self._ca_file, proxies=uses_proxy) as api:
+                websockets_pass = probe_websockets(api, peer)
+        except Exception as exc:  # noqa: BLE001 - supervision boundary: httpx rejects proxies that a worker ignores
+            log.debug("websocket_probe_failed", reason=repr(exc))
+        return probe_peer(self._api.url, peer, websockets_pass=websockets_pass).explain_failure()

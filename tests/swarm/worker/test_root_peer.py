@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import trio
 import trio.testing
@@ -46,3 +47,11 @@ async def test_cause_is_logged_once_and_only_while_the_api_works(autojump_clock:
     assert [(entry["event"], entry["hint"]) for entry in logs] == [
         ("root_peer_unreachable", "upgrade the root, or open its --p2p-listen port")
     ]
+
+
+def test_a_proxy_that_httpx_rejects_does_not_end_the_worker(monkeypatch) -> None:
+    monkeypatch.setattr("swarm.worker.root_peer.ApiHttp", Mock(side_effect=ImportError("socksio is not installed")))
+    root = PeerSettings(id="root", addrs=(), ipfs=None, topic="tasks")
+    settings = SimpleNamespace(peer=root, swarm=SimpleNamespace(self_certified=False))
+    api: Any = SimpleNamespace(url=f"http://127.0.0.1:{free_port()}", settings=settings)
+    assert RootPeerWatch(api, None)._diagnose(root) == Cause.PEER_PORT_ONLY.describe()
