@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Sequence
 from typing import Final
 
 import trio
 
+from swarm.net.interfaces import OwnAddresses
 from swarm.peer.addresses import Multiaddr, expand_listen, parse_address
 
 __all__: list[str] = []
@@ -27,6 +29,8 @@ class Listeners:
     def __init__(self, configured: Sequence[str]) -> None:
         self._configured = configured
         self._expanded = expand_listen(configured)
+        self._own = OwnAddresses(global_ipv6=True)
+        self._main = self._own.find()
         self._bound: list[Multiaddr] = []
 
     @property
@@ -45,11 +49,17 @@ class Listeners:
         self._bound = list(bound)
 
     async def wait_for_change(self) -> None:
-        """Return once an interface has gained or lost an address."""
+        """Return once the machine's main address has changed, if that changes the addresses to listen on.
+
+        Other addresses, such as those of containers and VPNs, are not worth closing all connections for.
+        """
         previous = self._expanded
         while self._expanded == previous:
             await trio.sleep(CHECK_INTERVAL_S)
-            self._expanded = expand_listen(self._configured, check_ports=False)
+            with contextlib.suppress(OSError):  # for example, the process is out of file descriptors
+                if (main := self._own.find()) != self._main:
+                    self._expanded = expand_listen(self._configured, check_ports=False)
+                    self._main = main
 
 
 def _satisfies(bound: Multiaddr, wanted: Multiaddr) -> bool:

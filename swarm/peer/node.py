@@ -343,6 +343,7 @@ class Peer:
             delays = backoff(RESTART_S, RESTART_MAX_S)
             while not self._stop.is_set():
                 started_at = trio.current_time()
+                has_crashed = False
                 try:
                     async with trio.open_nursery() as nursery:
                         await nursery.start(self._run_node)
@@ -353,8 +354,9 @@ class Peer:
                     if not self._started.is_set():
                         raise
                     log.error("peer_node_died", faults=[repr(exc) for exc in leaf_exceptions(group)])
-                if self._stop.is_set():
-                    return
+                    has_crashed = True
+                if not has_crashed:
+                    continue
                 if trio.current_time() - started_at > RESTART_MAX_S:
                     delays = backoff(RESTART_S, RESTART_MAX_S)
                 with trio.move_on_after(next(delays)):

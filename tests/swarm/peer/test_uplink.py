@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import ipaddress
+import itertools
 import socket
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -77,7 +80,8 @@ async def test_peer_follows_a_change_of_the_machines_addresses(monkeypatch):
     ips = ["127.0.0.2", "127.0.0.3"]
     monkeypatch.setattr(addresses, "_interface_addresses", lambda _: list(map(ipaddress.ip_address, ips)))
     monkeypatch.setattr(listeners, "CHECK_INTERVAL_S", 0.01)
-    monkeypatch.setattr("swarm.peer.node.RESTART_S", 0.01)
+    monkeypatch.setattr(listeners.OwnAddresses, "find", lambda _: ips[1:2])
+    monkeypatch.setattr("swarm.peer.node.RESTART_S", TEST_TIMEOUT_S)  # the delay is only for crashes
     async with open_peer(config("root", listen=("/ip4/0.0.0.0/tcp/0",))) as root, open_peer(config()) as alice:
         kept, removed = sorted(root.addrs)
         alice.set_root_addresses(root.id, [removed])
@@ -90,6 +94,24 @@ async def test_peer_follows_a_change_of_the_machines_addresses(monkeypatch):
         assert added.startswith("/ip4/127.0.0.4/")
         alice.set_root_addresses(root.id, [added])
         await eventually(lambda: root.peers() == (alice.id,))
+
+
+async def test_other_addresses_and_failed_checks_are_not_changes(monkeypatch, autojump_clock):
+    ips = ["127.0.0.2"]
+    monkeypatch.setattr(addresses, "_interface_addresses", lambda _: list(map(ipaddress.ip_address, ips)))
+    find = Mock(side_effect=itertools.cycle([ips[:1], OSError(errno.EMFILE, "Too many open files")]))
+    monkeypatch.setattr(listeners.OwnAddresses, "find", find)
+    watched = listeners.Listeners(["/ip4/0.0.0.0/tcp/0"])
+    ips.append("127.0.0.3")
+    with pytest.raises(trio.TooSlowError), trio.fail_after(60):
+        await watched.wait_for_change()
+
+
+async def test_private_address_that_a_tunnel_reports_is_not_trusted(monkeypatch):
+    monkeypatch.setattr("swarm.peer.node.networks_of", lambda _: [ipaddress.ip_network("172.17.0.0/16")])
+    async with open_peer(config("root")) as root, open_peer(config(open_tunnel=tunnel_to(root, "172.17.0.1"))) as alice:
+        alice.set_root_addresses(root.id, ())
+        await eventually(lambda: not alice._node.dialer._rule.select([addresses.Multiaddr("/ip4/172.17.0.2/tcp/1")]))
 
 
 async def test_root_is_dialled_by_a_name_from_the_hosts_file():
