@@ -50,6 +50,7 @@ class _RootFile(Response, frozen=True):
     """The relevant part of ``swarm.json``."""
 
     url: Annotated[str, Meta(max_length=2048)] | None = None
+    local_url: Annotated[str, Meta(max_length=2048)] | None = None
 
 
 @attrs.frozen(kw_only=True)
@@ -85,7 +86,7 @@ def find_home(path: Path, *, is_named: bool) -> Home | None:
     try:
         if (path / ROOT_FILE).exists():
             root = decode((path / ROOT_FILE).read_bytes(), _RootFile)
-            url = root.url and add_key_id(root.url, _find_certificate_key(path))
+            url = root.url and add_key_id(root.local_url or root.url, _find_certificate_key(path))
             return Home(path=path, is_root=True, is_named=is_named, url=url, key=_operator_key(path))
         if not (path / "eth.key").exists():
             return None

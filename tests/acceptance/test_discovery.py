@@ -10,6 +10,7 @@ from typing import Any
 
 from tests.acceptance.harness import Root, Scene, Worker, noop, until
 from tests.acceptance.netns import two_machines
+from tests.nginx import nginx_command
 
 #: The target is two seconds on an idle machine. Allow for load from other tests.
 MDNS_S = 5 * 2.0
@@ -71,8 +72,27 @@ def test_offer_is_relayed_by_an_ineligible_worker(scene: Scene) -> None:
     with two_machines() as (here, address, there, other_address):
         alices_address = "10.213.0.3"
         here.run("ip", "address", "add", f"{alices_address}/24", "dev", "cable")
-        root = scene.root("--host-rate", "0", "--p2p-listen", f"/ip4/{address}/tcp/0", netns=here, host=address)
-        there.drop_tcp_to(address, except_port=root.port)
+        root_options = (
+            "--host-rate",
+            "0",
+            "--p2p-listen",
+            f"/ip4/{address}/tcp/0",
+            "--public-url",
+            f"http://{address}",
+        )
+        root = scene.root(*root_options, netns=here, host=address)
+        proxy = f"""server {{
+            listen 80;
+            location /v1/peer {{ return 403; }}
+            location / {{
+                proxy_pass http://{address}:{root.port};
+                proxy_http_version 1.1;
+                proxy_set_header Upgrade $http_upgrade;
+                proxy_set_header Connection $http_connection;
+            }}
+        }}"""
+        scene.start("nginx", nginx_command(scene.directory / "nginx", proxy), netns=here)
+        there.drop_tcp_to(address, except_port=80)
         options = ("--mdns", "on")
         listen = (f"/ip4/{alices_address}/tcp/0", f"/ip4/{other_address}/tcp/0")
         alice = scene.worker(root, *options, "--listen", listen[0], name="alice", netns=here)

@@ -68,6 +68,7 @@ def check_forwarded_port(swarm: Deployment) -> None:
         listings = [json.loads(line) for line in swarm.run(desktop, "swarm", "workers", "--json").splitlines()]
         assert [WEBSOCKET in entry["network"]["transports"].values() for entry in listings] == [True, True], listings
         swarm.run(desktop, "swarm-root", "dashboard")
+        swarm.run(desktop, "swarm", "doctor")
     assert_no_private_dials(swarm)
 
 
