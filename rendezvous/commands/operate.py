@@ -335,6 +335,8 @@ def revoke(api: ApiHttp, owner: str, why: str) -> None:
     """
     response = _post_action(api, "revoke", owner=owner, why=why)
     print_text("keys revoked: {keys}; sessions closed: {sessions}; tasks requeued: {requeued}".format(**response))
+    if response["sessions"]:
+        print_text("the worker's owner can join under a new identity until their join link expires", err=True)
 
 
 @_command(("readmit a repaired worker", 'swarm-root admit 0x71C… --why "new disk"'))

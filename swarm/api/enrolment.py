@@ -479,6 +479,7 @@ class ApiMember:
             except ApiUnreachable as exc:
                 if self.load_saved_settings():
                     hint = exc.hint or await _find_hint(exc.address, exc)
+                    hint = "; ".join([*hint.splitlines(), "if the root has moved, ask its operator for a new link"])
                     log.warning("door_unreachable", url=exc.address, reason=exc.reason, hint=hint)
                     return
                 if exc.hint is not None:

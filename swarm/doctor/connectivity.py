@@ -235,9 +235,10 @@ def _explain_public_url(url: str, diagnosis: Diagnosis, *, is_nearby: bool) -> F
             f"{url} is unreachable from the root's own network, but {Cause.NO_NAT_LOOPBACK.describe().explanation}"
         )
         return warning("public door", message, f"test it from another network: swarm doctor --url {quote(url)}")
-    report = warning if diagnosis.cause in {Cause.NO_IPV4, Cause.NO_IPV6} else wrong
+    if diagnosis.cause in {Cause.NO_IPV4, Cause.NO_IPV6}:  # this machine has reached the root at another URL
+        return ok("public door", f"{url} was not checked: {diagnosis.explanation}")
     message = f"{url} is listed in the swarm's settings, but {diagnosis.explanation}"
-    return report("public door", message, f"{diagnosis.next_step}; if the URL is wrong, change the root's --public-url")
+    return wrong("public door", message, f"{diagnosis.next_step}; if the URL is wrong, change the root's --public-url")
 
 
 def _check_peer(access: PeerAccess) -> Finding:

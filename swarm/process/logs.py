@@ -37,8 +37,9 @@ __all__ = [
     "working_on",
 ]
 
-#: Minimum levels for noisy libraries. libp2p warns about every DHT request and dead peer, and its host, dialers and
-#: multiplexer log every disconnect as an error. httpx logs every request.
+#: Minimum levels for noisy libraries. libp2p warns about every DHT request and dead peer, and its host, dialers,
+#: multiplexer and relay log every disconnect as an error. httpx logs every request. zeroconf warns with a traceback
+#: when an address disappears.
 LIBRARY_LEVELS: Final[Mapping[str, int]] = {
     "alembic": logging.WARNING,
     "libp2p": logging.ERROR,
@@ -46,13 +47,14 @@ LIBRARY_LEVELS: Final[Mapping[str, int]] = {
     "libp2p.network.auto_connector": logging.CRITICAL,
     "libp2p.network.health.monitor": logging.CRITICAL,
     "libp2p.protocol_muxer.multiselect_client": logging.CRITICAL,
+    "libp2p.relay": logging.CRITICAL,
     "libp2p.stream_muxer.yamux.yamux": logging.CRITICAL,
     "libp2p.transport.tcp.tcp": logging.CRITICAL,
     "httpx": logging.WARNING,
     "httpcore": logging.WARNING,
     "trio-websocket": logging.WARNING,
     "urllib3": logging.WARNING,
-    "zeroconf": logging.WARNING,
+    "zeroconf": logging.ERROR,
     "asyncio": logging.WARNING,
 }
 

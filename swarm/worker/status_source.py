@@ -131,7 +131,7 @@ class StatusSource:
         if api.settings.ethereum is not None:
             yield f"Rewards go to {settings.payout or address}."
             yield from advise_on_key(settings, self._resources.identity)
-        if not settings.p2p or api.settings.peer is None:
+        if not settings.p2p or settings.roots_only or api.settings.peer is None:
             yield "It connects only to the root, not to peers."
         else:
             yield f"Peers may connect to it on {', '.join(settings.listen) or 'a free port'}."

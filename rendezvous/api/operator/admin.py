@@ -178,7 +178,8 @@ async def revoke(server: ApiServer, call: Posted[RevokeCall]) -> RevokedView | R
         return Refusal(RefusalCode.BAD_REQUEST, "you cannot revoke your own API key; use another operator's key")
     revoked = await server.ledger.call(Revoke(owner=body.owner, who=call.identity.owner, why=body.why))
     if not revoked.keys and not revoked.workers:
-        return Refusal(RefusalCode.NOT_FOUND, f"{body.owner} has no API key; list the owners with swarm-root keys list")
+        hint = "list the owners with swarm-root keys list; a worker needs its full address, from swarm workers --json"
+        return Refusal(RefusalCode.NOT_FOUND, f"{body.owner} has no API key; {hint}")
     server.keys.clear_cache()
     closed = 0
     for ref in revoked.workers:

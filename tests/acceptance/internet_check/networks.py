@@ -50,6 +50,8 @@ def check_homes(swarm: Deployment) -> None:
     status = json.loads(swarm.run(carol.host, "swarm-worker", "status", "--json", "--data", carol.data))
     assert status["root_transport"] == DIRECT, status
     assert HOLE_PUNCH not in status["transports"].values(), status
+    for process in (swarm.root, *(worker.process for worker in swarm.workers)):
+        assert not [event for event in process.events("library_logged") if event["level"] == "error"], process.name
     assert_no_private_dials(swarm)
 
 
