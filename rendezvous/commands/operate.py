@@ -331,12 +331,11 @@ def revoke(api: ApiHttp, owner: str, why: str) -> None:
     """Revoke a user's or worker's access immediately.
 
     OWNER is the name of a requester or operator, or a worker's address. All of its keys are revoked. A revoked worker
-    exits with code 5 and cannot enrol again until you `admit` it. To give a user a new key, use `keys add`.
+    exits with code 5 and cannot enrol again until you `admit` it, and its join link admits no new workers. To give a
+    user a new key, use `keys add`.
     """
     response = _post_action(api, "revoke", owner=owner, why=why)
     print_text("keys revoked: {keys}; sessions closed: {sessions}; tasks requeued: {requeued}".format(**response))
-    if response["sessions"]:
-        print_text("the worker's owner can join under a new identity until their join link expires", err=True)
 
 
 @_command(("readmit a repaired worker", 'swarm-root admit 0x71C… --why "new disk"'))

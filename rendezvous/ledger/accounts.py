@@ -62,6 +62,9 @@ INVITED: Final = Sql("""
     SELECT digest FROM invited WHERE digest = :digest AND address = :address AND instance = :instance
 """)
 ADMIT: Final = Sql("INSERT INTO invited (digest, address, instance) VALUES (:digest, :address, :instance)")
+END_INVITES: Final = Sql("""
+    UPDATE invites SET uses_left = 0 WHERE digest IN (SELECT digest FROM invited WHERE address = :owner)
+""")
 USE_CHALLENGE: Final = Sql("""
     INSERT INTO challenges (challenge, address, at) VALUES (:challenge, :address, :now) ON CONFLICT DO NOTHING
 """)
@@ -175,12 +178,16 @@ def remove_worker(tx: Transaction, op: RemoveWorker) -> int:
 
 
 def revoke(tx: Transaction, op: Revoke) -> Revoked:
-    """Revoke all keys of a requester or worker address, and requeue the tasks of its workers."""
+    """Revoke all keys of a requester or worker address, and requeue the tasks of its workers.
+
+    The invites that admitted a worker are used up, so that its owner cannot return under a new identity.
+    """
     keys = tx.db.run(REVOKE_OWNER, owner=op.owner, now=tx.now)
     workers = tx.workers_of(op.owner)
     if not keys and not workers:
         return Revoked(keys=0)
     tx.db.run(PUT_REVOCATION, owner=op.owner, who=op.who, why=op.why, now=tx.now)
+    tx.db.run(END_INVITES, owner=op.owner)
     delete_trust(tx, op.owner)
     log_action(tx, who=op.who, action="revoked", subject=op.owner, why=op.why)
     requeued = _remove_workers(tx, workers, who=op.who, detail=f"its worker was revoked: {op.why}")

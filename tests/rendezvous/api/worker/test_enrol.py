@@ -118,6 +118,26 @@ async def test_enrolment_can_be_retried_with_spent_invite(tmp_path: Path) -> Non
         assert (await alice.post("/v1/turns", {"boot": "boot-0001", "n": 1, "free": 0, "hello": HELLO})).status == 200
 
 
+async def test_revoking_a_worker_ends_its_invite_and_no_other(tmp_path: Path) -> None:
+    async with running_api(tmp_path, admission="invite") as api:
+        shared, shared_op = new_invite(uses=10, expires_in_s=60)
+        other, other_op = new_invite(uses=10, expires_in_s=60)
+        await api.server.ledger.call(shared_op)
+        await api.server.ledger.call(other_op)
+
+        async def enrol(name: str, invite: str) -> Reply:
+            request, _, _ = api.enrolment(name, api.server.publisher.new_challenge(), invite=invite)
+            return await api.anyone.post("/v1/enrolments", request)
+
+        alice = (await enrol("alice", shared)).data
+        assert (await enrol("bob", shared)).status == 201
+        await api.server.ledger.call(Revoke(owner=alice["address"], who="operator", why="a lost laptop"))
+
+        assert (await enrol("alice in disguise", shared)).code == "invite_invalid"
+        assert (await enrol("bob", shared)).status == 201
+        assert (await enrol("carol", other)).status == 201
+
+
 async def test_allowlist_admits_only_listed_addresses(tmp_path: Path) -> None:
     async with running_api(tmp_path) as probe:
         address = probe.enrolment("alice", "x" * 43)[0]["address"]
