@@ -324,6 +324,7 @@ def invite(settings: RootSettings, uses: int, expires_in: str, url: str | None, 
     This works whether or not the root is running.
     """
     from rendezvous.api.http.auth import new_invite
+    from rendezvous.api.tls import find_certificate_key
     from rendezvous.ledger.trust import format_invite_id
     from rendezvous.wiring import new_trusted_invite
     from swarm.api.address import split_key_id
@@ -338,7 +339,12 @@ def invite(settings: RootSettings, uses: int, expires_in: str, url: str | None, 
     valid_s = duration_of(expires_in, "--expires-in")
     secret, op = new_trusted_invite(expires_in_s=valid_s) if trusted else new_invite(uses=uses, expires_in_s=valid_s)
     apply(settings, op)
-    link = JoinLink(url=split_key_id(root_url)[0], invite=secret, key_id=peer_id_from_seed(directory.seed))
+    link = JoinLink(
+        url=split_key_id(root_url)[0],
+        invite=secret,
+        key_id=peer_id_from_seed(directory.seed),
+        self_certified=find_certificate_key(directory) is not None,
+    )
     click.echo(format_join_link(link))
     if trusted:
         print_text(f"to revoke this trust, run: swarm-root trust revoke {format_invite_id(op.digest)}", err=True)

@@ -397,7 +397,8 @@ async def join_link(settings: RootSettings, charter: RootIdentity, ledger: Ledge
     """Return a join link with a new invite."""
     secret, op = new_invite(uses=START_INVITE_USES, expires_in_s=START_INVITE_S)
     await ledger.call(op)
-    return format_join_link(JoinLink(url=settings.url, invite=secret, key_id=charter.key_id))
+    link = JoinLink(url=settings.url, invite=secret, key_id=charter.key_id, self_certified=charter.self_certified)
+    return format_join_link(link)
 
 
 # ── worker state ────────── ───────────────────────────────────────────────────────────────────────────────────────

@@ -46,7 +46,9 @@ async def create_invite(server: ApiServer, request: PageRequest) -> Page:
 def _build_page(server: ApiServer, form: InviteForm, *, secret: str | None) -> Page:
     charter = server.publisher.charter
     url = charter.root_urls[0]
-    link = format_join_link(JoinLink(url=url, invite=secret, key_id=charter.key_id))
+    link = format_join_link(
+        JoinLink(url=url, invite=secret, key_id=charter.key_id, self_certified=charter.self_certified)
+    )
     return Page(
         "add_worker.html",
         {

@@ -146,6 +146,8 @@ class ApiMember:
         trust: RootTrust | None = None,
     ) -> None:
         self.trust = trust or RootTrust(trust_certificates())
+        if link.self_certified and link.key_id is not None:
+            self.trust.pin(link.key_id)
         self.url = link.url
         self.foreign_url: str | None = None
         self._link = link

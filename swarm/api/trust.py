@@ -12,8 +12,8 @@ __all__: list[str] = []
 class RootTrust:
     """The TLS context for all of a worker's connections to roots.
 
-    A join link does not say whether the root runs with ``--tls``, so a worker starts with the usual CAs. Once it knows,
-    it accepts only the swarm key until it exits, so that not even a server with a CA's certificate receives a secret.
+    A worker learns from its link that the root runs with ``--tls``, or from the root if the link predates that. It then
+    accepts only the swarm key until it exits, so that not even a server with a CA's certificate receives a secret.
 
     Attributes:
         context: The context for the next connection.

@@ -63,6 +63,7 @@ _INVITE: Final = re.compile(r"[A-Za-z0-9_-]{1,128}")
 _JOIN_PATH: Final = "/join"
 #: Marks an invite that confers trust. A worker redeems such an invite even if it is already enrolled.
 TRUSTED_INVITE_PREFIX: Final = "trusted-"
+_TLS_MARK: Final = "tls."
 
 
 # ── Ed25519, the libp2p key ───────────────────────────────────────────────────────────────────────────────────────
@@ -264,21 +265,24 @@ class JoinLink:
         url: The root's URL, without a trailing slash.
         invite: The secret invite code, which is excluded from ``repr``.
         key_id: The key that must have signed the settings, or None to trust on first use.
+        self_certified: The root runs with ``--tls``, so only that key may vouch for its certificate.
     """
 
     url: str
     invite: str | None = attrs.field(default=None, repr=False)
     key_id: str | None = None
+    self_certified: bool = False
 
 
 def format_join_link(link: JoinLink) -> str:
-    """Format a link as ``https://root.example/join#INVITE.KEYID``.
+    """Format a link as ``https://root.example/join#INVITE.KEYID``, or ``#INVITE.tls.KEYID`` for ``--tls``.
 
     Either part of the fragment may be empty. Using a fragment keeps the invite out of server logs.
     """
     if link.invite is None and link.key_id is None:
         return link.url + _JOIN_PATH
-    return f"{link.url}{_JOIN_PATH}#{link.invite or ''}.{link.key_id or ''}"
+    mark = _TLS_MARK if link.self_certified else ""
+    return f"{link.url}{_JOIN_PATH}#{link.invite or ''}.{mark}{link.key_id or ''}"
 
 
 def parse_join_link(text: str) -> JoinLink:
@@ -297,17 +301,20 @@ def parse_join_link(text: str) -> JoinLink:
     if parts.username or parts.password or parts.query or (port is not None and port == 0):
         raise MalformedInput("a join link must not have credentials, a query or port 0")
     path = parts.path.rstrip("/").removesuffix(_JOIN_PATH)
-    invite, key_id = _parse_fragment(parts.fragment)
-    return JoinLink(url=urlunsplit((parts.scheme, parts.netloc, path, "", "")), invite=invite, key_id=key_id)
+    link = _parse_fragment(urlunsplit((parts.scheme, parts.netloc, path, "", "")), parts.fragment)
+    if link.self_certified and parts.scheme != "https":
+        raise MalformedInput("the link of a root that runs with --tls must start with https://")
+    return link
 
 
-def _parse_fragment(fragment: str) -> tuple[str | None, str | None]:
-    """Return the invite and the key ID of ``INVITE.KEYID`` or ``KEYID``."""
+def _parse_fragment(url: str, fragment: str) -> JoinLink:
+    """Parse ``INVITE.KEYID``, ``INVITE.tls.KEYID`` or ``KEYID``."""
     if is_key_id(fragment):
-        return None, fragment
-    invite, _, key_id = fragment.partition(".")
+        return JoinLink(url=url, key_id=fragment, self_certified=url.startswith("https:"))
+    invite, _, key = fragment.partition(".")
     if invite and not _INVITE.fullmatch(invite):
         raise MalformedInput("the invite in the join link is damaged; copy the whole link")
-    if key_id and not is_key_id(key_id):
+    key_id = key.removeprefix(_TLS_MARK)
+    if key and not is_key_id(key_id):
         raise MalformedInput("the key in the join link is damaged; copy the whole link")
-    return invite or None, key_id or None
+    return JoinLink(url=url, invite=invite or None, key_id=key_id or None, self_certified=key != key_id)

@@ -9,6 +9,7 @@ from typing import Final
 import attrs
 import click
 
+from swarm.api.address import is_https
 from swarm.api.credentials import read_membership, read_settings
 from swarm.errors import ConfigurationError, UnreachableError
 from swarm.protocol.signing import JoinLink, format_join_link
@@ -36,10 +37,10 @@ def last_swarm(settings: WorkerSettings, *, echo: Callable[[str], None]) -> tupl
     saved = read_settings(directory, key_id=member.key_id)
     name = f"{saved[0].swarm.name} at {member.url}" if saved is not None else member.url
     echo(f"Rejoining {name}, saved in {directory}. Pass a LINK or --discover to join another swarm.")
+    self_certified = saved is not None and saved[0].swarm.self_certified and is_https(member.url)
+    link = JoinLink(url=member.url, key_id=member.key_id, self_certified=self_certified)
     # The payout address is bound at enrolment. With a different one, the worker would need a new invite.
-    return attrs.evolve(settings, payout=settings.payout or member.payout), format_join_link(
-        JoinLink(url=member.url, key_id=member.key_id)
-    )
+    return attrs.evolve(settings, payout=settings.payout or member.payout), format_join_link(link)
 
 
 def choose_swarm(*, echo: Callable[[str], None]) -> str | None:

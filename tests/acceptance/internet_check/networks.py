@@ -61,6 +61,8 @@ def check_forwarded_port(swarm: Deployment) -> None:
     desktop = router.add_host("desktop")
     router.forward(API_PORT, desktop)
     swarm.start_root(desktop, "--share", *TLS, "--public-url", f"https://{router.wan.ipv4}:{API_PORT}")
+    assert ".tls." in swarm.link
+    assert ".tls." in swarm.run(desktop, "swarm-root", "invite")
     with swarm.goal("every worker has the root as a peer, and received gossip"):
         start_behind_nat(swarm, "alice")
         start_behind_nat(swarm, "carol", carrier=True)

@@ -17,11 +17,11 @@ from swarm.api.profile import Profile, read_profile, write_profile
 from swarm.api.session import run_session
 from swarm.client import Client
 from swarm.content.cid import raw_cid
-from swarm.errors import ApiUnreachable, ConfigurationError, IpfsUnreachable
+from swarm.errors import ApiUnreachable, ConfigurationError, IpfsUnreachable, MalformedInput
 from swarm.net.certificates import describe_exposure, trust_certificates
 from swarm.protocol.identity import Identity, open_identity
 from swarm.protocol.root_certificate import issue_certificate, trust_swarm_key
-from swarm.protocol.signing import JoinLink, parse_join_link, peer_id_from_seed
+from swarm.protocol.signing import JoinLink, format_join_link, parse_join_link, peer_id_from_seed
 from swarm.queue.api_queue import open_api_queue
 from swarm.storage.ipfs import IpfsUploader
 from swarm.web.agent import trusted_cas
@@ -115,6 +115,26 @@ async def test_server_with_a_ca_certificate_cannot_relay_an_enrolment(alice: Ide
             async with connect(relay, alice, tmp_path, tls=trust_certificates(ca_file)):
                 pass
         assert relay.requested_paths == ["/settings"]
+
+
+async def test_settings_from_before_tls_cannot_be_replayed(alice: Identity, tmp_path: Path) -> None:
+    ca_file, context = make_certificate(tmp_path)
+    async with open_root(context) as impostor:
+        link = parse_join_link(f"{impostor.url}/join#invite.tls.{KEY_ID}")
+        with pytest.raises(ApiUnreachable, match="not signed by the swarm key"):
+            async with connect(impostor, alice, tmp_path, link=link, tls=trust_certificates(ca_file)):
+                pass
+        assert impostor.requested_paths == []
+
+
+def test_link_says_that_the_root_runs_with_tls() -> None:
+    link = JoinLink(url="https://root.example", invite="tea", key_id=KEY_ID, self_certified=True)
+    text = format_join_link(link)
+    assert text == f"https://root.example/join#tea.tls.{KEY_ID}"
+    assert parse_join_link(text) == link
+    for damaged in (text.replace("https:", "http:"), text.removesuffix(KEY_ID), text.removesuffix(f".{KEY_ID}")):
+        with pytest.raises(MalformedInput):
+            parse_join_link(damaged)
 
 
 async def test_reconnection_is_verified(alice: Identity, tmp_path: Path) -> None:
@@ -233,7 +253,8 @@ def test_only_plain_http_on_a_public_address_is_exposed(url: str, is_exposed: bo
 
 
 def test_url_with_a_key_id_is_a_link_without_an_invite() -> None:
-    assert parse_join_link(f"https://root.example#{KEY_ID}") == JoinLink(url="https://root.example", key_id=KEY_ID)
+    expected = JoinLink(url="https://root.example", key_id=KEY_ID, self_certified=True)
+    assert parse_join_link(f"https://root.example#{KEY_ID}") == expected
 
 
 def test_saved_api_key_stays_with_the_saved_key_id(tmp_path: Path) -> None:
