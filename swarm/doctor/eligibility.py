@@ -12,6 +12,7 @@ from swarm.doctor.duplicates import check_identity
 from swarm.doctor.finding import Finding, ok, warning, wrong
 from swarm.formatting.counts import number_of
 from swarm.formatting.durations import age
+from swarm.model import RefusalCode
 from swarm.wire import ErrorBody, Response
 from swarm.wire.workers import Stall
 
@@ -19,6 +20,7 @@ __all__ = ["WorkerDiagnostics", "check_diagnostics"]
 
 #: A worker takes a while to start its peer, and the root announces itself only every 10 s.
 STARTUP_GRACE_S: Final = 60.0
+_RATE_LIMITS: Final = frozenset({RefusalCode.HOST_PACED, RefusalCode.HOST_BUSY})
 
 
 class _Stats(Response, frozen=True):
@@ -104,6 +106,8 @@ def _check_work(diagnostics: WorkerDiagnostics) -> Finding:
     if diagnostics.may_have:
         return ok("work", "a task is about to be assigned")
     reasons = "; ".join(refusal.message for refusal in diagnostics.refusals)
+    if diagnostics.refusals and all(refusal.code in _RATE_LIMITS for refusal in diagnostics.refusals):
+        return ok("work", f"waiting for a site's rate limit: {reasons}")
     message = f"this worker is not eligible for the next tasks ({diagnostics.next_tasks}): {reasons}"
     return warning(
         "work",
