@@ -124,7 +124,10 @@ OPERATOR_ACTIONS: Final[tuple[PageRoute, ...]] = action_routes(
         fields=("owner",),
         button="Revoke",
         title="Revoke {owner}?",
-        description="All of its keys will be revoked. Workers are disconnected immediately and their tasks requeued.",
+        description=(
+            "All of its keys will be revoked. Workers are disconnected immediately, their tasks are requeued, and "
+            "their join links admit no new workers."
+        ),
         command="swarm-root revoke {owner}",
         run=_revoke,
         is_destructive=True,

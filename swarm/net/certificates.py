@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import functools
-import ipaddress
 import os
 import ssl
 import threading
@@ -11,6 +10,7 @@ from pathlib import Path
 from typing import Any, Final
 from urllib.parse import urlsplit
 
+from swarm.net.interfaces import Scope, get_host_scope
 from swarm.urls.canonical import is_this_machine
 
 __all__ = ["PLAIN", "plain_hint", "speaks_plain_http", "trust_certificates", "write_ca_bundle"]
@@ -58,13 +58,10 @@ def plain_hint(url: str) -> str:
 def describe_exposure(url: str) -> str | None:
     """Return a warning if a root's URL is plain HTTP at a public IP address."""
     parts = urlsplit(url)
-    try:
-        address = ipaddress.ip_address(parts.hostname or "")
-    except ValueError:
+    host = parts.hostname or ""
+    if parts.scheme != "http" or get_host_scope(host) is not Scope.PUBLIC:
         return None
-    if parts.scheme != "http" or not address.is_global:
-        return None
-    return f"{address} is a public address, so anyone on the path can read invites, API keys and pages"
+    return f"{host} is a public address, so anyone on the path can read invites, API keys and pages"
 
 
 def write_ca_bundle(path: Path, ca_file: Path) -> None:

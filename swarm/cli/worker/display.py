@@ -146,7 +146,7 @@ class WorkerDisplay:
         self._clock = clock
         self._previous = WorkerStatus()
         self._told_methods: set[str] = set()
-        #: A direct connection is the usual kind, and a relayed one lasts only seconds.
+        #: A direct connection is the usual kind.
         self._told_transports = {DIRECT}
         self._told_sites: set[str] = set()
         self._told_sites_at = -math.inf
