@@ -13,7 +13,7 @@ import pytest
 from rendezvous.chain.escrow import decode_channel
 from swarm.eth.calldata import channel_call
 from tests.acceptance.harness import Root, Scene, Worker, noop, until
-from tests.acceptance.test_paid import REWARD, Paid, paying_on, read_earnings
+from tests.acceptance.test_paid import REWARD, Paid, check_earnings, paying_on
 from tests.preloaded import run
 from tests.rendezvous.chain.hardhat import ETHER, Hardhat
 
@@ -68,7 +68,7 @@ def test_worker_redeems_vouchers_without_the_root(scene: Scene, paid: Paid) -> N
     until(lambda: earned_wei(alice) == TASKS * REWARD, "the vouchers", guard=[root.process, alice.process])
     assert all_have(root, tasks, "on_chain")
     assert not any(root.api.task(task).get("paid") for task in tasks)
-    assert read_earnings(root, alice) == (0, TASKS * REWARD)
+    check_earnings(root, alice, paid_wei=0, pending_wei=TASKS * REWARD)
     assert [step["is_final"] for step in root.api.task(tasks[0])["payments"]] == [True, False]
 
     root.kill()
@@ -82,7 +82,7 @@ def test_worker_redeems_vouchers_without_the_root(scene: Scene, paid: Paid) -> N
 
     root.start()  # the ledger catches up with the redemption
     until(lambda: all_have(root, tasks, "paid"), "the ledger to follow", guard=[root.process])
-    assert read_earnings(root, alice) == (settled_wei(paid, address), 0)
+    check_earnings(root, alice, paid_wei=settled_wei(paid, address), pending_wei=0)
     task = root.api.task(tasks[0])
     assert root.api.call("GET", f"/v1/jobs/{task['job']}/cost").ok()["cost_wei"] == str(settled_wei(paid, address))
     assert "transaction" not in task["payments"][1]  # the worker sent it
@@ -129,7 +129,7 @@ def test_operator_can_pay_out_workers_without_ether(scene: Scene, paid: Paid) ->
     until(lambda: all_have(root, tasks, "paid"), "the workers to be paid", guard=[root.process])
     assert sum(paid.ether(worker.address) for worker in workers if worker.address) == TASKS * REWARD
     for worker in workers:
-        assert read_earnings(root, worker) == (paid.ether(worker.address), 0)
+        check_earnings(root, worker, paid_wei=paid.ether(worker.address), pending_wei=0)
     funding, payout = root.api.task(tasks[0])["payments"]
     assert funding["transaction"] != payout["transaction"]
     assert all(paid.mentions(step["transaction"], bytes.fromhex(payout["payee"][2:])) for step in (funding, payout))

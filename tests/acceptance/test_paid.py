@@ -132,12 +132,18 @@ def read_page(root: Root, path: str) -> str:
     return " ".join(re.sub(r"<[^>]*>", " ", page).split())
 
 
-def read_earnings(root: Root, worker: Worker) -> tuple[int, int]:
-    """Return a worker's paid and pending wei, and check that its wallet and the list of workers agree."""
-    (listed,) = (item for item in root.api.call("GET", "/v1/workers").ok()["items"] if item["payout"] == worker.address)
-    earnings = json.loads(run("swarm-worker", "wallet", "--data", str(worker.data), "--json").stdout)["earnings"]
-    assert earnings == listed["earnings"]
-    return int(earnings["paid_wei"]), int(earnings["pending_wei"])
+def check_earnings(root: Root, worker: Worker, *, paid_wei: int, pending_wei: int) -> None:
+    """Check a worker's earnings in the list of workers and in its wallet. The root's totals can lag by seconds."""
+
+    def read_listed() -> dict[str, Any] | None:
+        workers = root.api.call("GET", "/v1/workers").ok()["items"]
+        (earnings,) = (item["earnings"] for item in workers if item["payout"] == worker.address)
+        is_current = (earnings["paid_wei"], earnings["pending_wei"]) == (str(paid_wei), str(pending_wei))
+        return earnings if is_current else None
+
+    listed = until(read_listed, f"{paid_wei} wei paid and {pending_wei} wei pending", guard=[root.process])
+    wallet = json.loads(run("swarm-worker", "wallet", "--data", str(worker.data), "--json").stdout)
+    assert wallet["earnings"] == listed
 
 
 def test_completed_tasks_are_paid_and_failed_ones_refunded(scene: Scene, paid: Paid) -> None:
@@ -159,7 +165,7 @@ def test_completed_tasks_are_paid_and_failed_ones_refunded(scene: Scene, paid: P
     assert paid.ether(paid.chain.contract) == REWARD  # the refund, in the requester's balance
 
     job, earned_wei = submitted["job"], paid.ether(alice.address) - before
-    assert read_earnings(root, alice) == (earned_wei, 0)
+    check_earnings(root, alice, paid_wei=earned_wei, pending_wei=0)
     assert root.api.call("GET", f"/v1/jobs/{job}/cost").ok() == {"cost_wei": str(earned_wei), "rewards": 5}
     payment, refund = views[0]["payments"][1], views[5]["payments"][1]
     assert (payment["step"], payment["payee"], refund["step"]) == ("paid", alice.address, "refunded")
