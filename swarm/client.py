@@ -173,6 +173,7 @@ class Client(ScheduleCalls, OpenJobCalls):
         acceptance: AcceptedBy | None = None,
         on_progress: Callable[[int], None] | None = None,
         trusted_only: bool = False,
+        with_task_ids: bool = True,
     ) -> Receipt:
         """Submit any number of tasks as one job, splitting them across requests as needed.
 
@@ -195,6 +196,7 @@ class Client(ScheduleCalls, OpenJobCalls):
             on_progress: Called after each request with the number of tasks submitted so far.
             trusted_only: Give the job, and its credentials, only to workers that the operator trusts. This also applies
                 to tasks added later. A root that does not support it rejects the submission.
+            with_task_ids: List the task IDs in the receipt. Without them, memory does not grow with the job.
 
         Returns:
             The job ID, the task IDs and any warnings.
@@ -208,7 +210,7 @@ class Client(ScheduleCalls, OpenJobCalls):
         ids: list[TaskId] = []
         warnings: dict[str, None] = {}
         common = common_fields(request=request, trusted_only=trusted_only)
-        created = 0
+        created = submitted = 0
         job_fields = new_job_fields(
             name=name, budget_wei=budget_wei, settle=settle, crawl=crawl, on_drop=on_drop, acceptance=acceptance
         )
@@ -220,15 +222,17 @@ class Client(ScheduleCalls, OpenJobCalls):
                 "POST", "/v1/tasks", Submitted, body=body, headers={"Idempotency-Key": key}
             )
             job = response.job
-            ids += [task.id for task in response.tasks]
+            if with_task_ids:
+                ids += [task.id for task in response.tasks]
+            submitted += len(response.tasks)
             created += sum(task.status == "created" for task in response.tasks)
             warnings.update(dict.fromkeys(response.warnings))
             if on_progress:
-                on_progress(len(ids))
+                on_progress(submitted)
         if job is None:
             raise MalformedInput("a submission needs at least one task")
         return Receipt(
-            job=job, created=created, duplicates=len(ids) - created, warnings=tuple(warnings), tasks=tuple(ids)
+            job=job, created=created, duplicates=submitted - created, warnings=tuple(warnings), tasks=tuple(ids)
         )
 
     def watch(self, job: JobId) -> Iterator[JobView]:

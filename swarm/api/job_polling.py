@@ -9,6 +9,7 @@ from swarm.api.connection import PAGE_SIZE
 from swarm.errors import JobPaused
 from swarm.formatting import shell
 from swarm.model import TERMINAL, Status, TaskId
+from swarm.storage.scratch import DiskSet
 from swarm.wire import JobView, ResultView
 
 MIN_INTERVAL_S: Final = 0.05
@@ -49,8 +50,8 @@ def poll_finished_tasks(
     # Both map the cursor of a full page to the cursor of the next page.
     final_pages: dict[str | None, str] = {}
     pages_with_failures: dict[str | None, str] = {}
-    seen: set[TaskId] = set()
-    failed: set[TaskId] = set()
+    seen: DiskSet[TaskId] = DiskSet()
+    failed: DiskSet[TaskId] = DiskSet()
     for job in poll_job(get_job, sleep):
         if job.awaits_repair and not job.done:  # the results may still be replaced
             yield []
@@ -62,16 +63,14 @@ def poll_finished_tasks(
                 cursor = final_pages.get(cursor) or pages_with_failures[cursor]
             views, next_cursor = get_page(cursor)
             retried = {view.task for view in views if view.status == Status.COMPLETED and view.task in failed}
-            new = [view for view in views if view.task not in seen or view.task in retried]
+            new = [view for view in views if seen.insert(view.task) or view.task in retried]
             yield new
             new_count += len(new)
-            seen.update(view.task for view in new)
-            failed.difference_update(retried)
-            failed.update(view.task for view in new if view.status == Status.FAILED)
+            failed -= retried
+            failed |= {view.task for view in new if view.status == Status.FAILED}
             if len(views) == PAGE_SIZE and next_cursor:
                 if failed.isdisjoint(view.task for view in views):
                     final_pages[cursor] = next_cursor
-                    seen.difference_update(view.task for view in views)
                 else:
                     pages_with_failures[cursor] = next_cursor
             cursor = next_cursor

@@ -5,7 +5,7 @@ Every reader of results passes them through a ``Joiner``, so all commands and ou
 
 from __future__ import annotations
 
-from collections import deque
+import pickle
 from collections.abc import Iterable, Iterator
 from typing import Any, Final, NamedTuple
 
@@ -17,6 +17,7 @@ from swarm.api.downloads import name_file
 from swarm.api.results import SCREENSHOT, WARNING, Result
 from swarm.content.steps import DETAIL_URL, JOIN_KEY, Join, Role, list_links, resolve_link
 from swarm.model import Cid
+from swarm.storage.scratch import DiskSet, ScratchDatabase
 
 __all__: list[str] = []
 
@@ -25,6 +26,8 @@ ERROR: Final = "_error"
 #: Appended to the name of a downloaded field.
 PATH_SUFFIX: Final = "_path"
 DETAIL_SCREENSHOT: Final = "_detail_screenshot"
+#: A batch of joined pages ends at this number of rows.
+BATCH_ROWS: Final = 1_000
 
 Record = dict[str, Any]
 
@@ -43,21 +46,21 @@ def join_batches(batches: Iterable[Iterable[Result]]) -> Iterator[list[Result]]:
     """Yield the results of each batch that are ready, and finally those that were held back."""
     joiner = Joiner()
     yield from map(joiner.add, batches)
-    if rest := joiner.finish():
-        yield rest
+    yield from joiner.drain()
 
 
 class Joiner:
     """A filter that holds back a list page until its detail pages and files have finished.
 
     Results of other jobs pass through unchanged. To make ``unique`` keep the same rows whatever the order in which
-    pages finish, its pages are held until the end.
+    pages finish, its pages are held until the end. Everything that it holds is in temporary databases.
     """
 
     def __init__(self) -> None:
-        self._pages: deque[tuple[Result, Join]] = deque()
-        self._parts: dict[tuple[Role, str], _Part] = {}
-        self._seen_keys: set[bytes] = set()
+        self._database = ScratchDatabase(
+            "page (position, task, value, UNIQUE (position, task))", "part (role, url, value, UNIQUE (role, url))"
+        )
+        self._seen_keys: DiskSet[bytes] = DiskSet()
 
     def add(self, results: Iterable[Result]) -> list[Result]:
         """Take finished tasks, and return those that are ready. Detail pages and files have no rows of their own."""
@@ -69,28 +72,51 @@ class Joiner:
             meta = {name: value for name, value in result.meta.items() if name != JOIN_KEY}
             joined = attrs.evolve(result, meta=meta, role=join.role or "list")
             if join.role is not None:
-                self._parts[join.role, result.urls[0]] = _read_part(result, join.role)
+                part = pickle.dumps(_read_part(result, join.role))
+                self._database.execute("REPLACE INTO part VALUES (?, ?, ?)", join.role, result.urls[0], part)
                 ready.append(attrs.evolve(joined, records=()))
             elif result.records:
-                self._pages.append((joined, join))
+                page = pickle.dumps((joined, join))
+                self._database.execute("REPLACE INTO page VALUES (?, ?, ?)", result.position, result.task, page)
             else:
                 ready.append(joined)
-        while self._pages and self._is_ready(*self._pages[0]):
-            ready.append(self._join_page(*self._pages.popleft()))
-        return ready
+        return ready + self._take_pages(wait=True)
+
+    def drain(self) -> Iterator[list[Result]]:
+        """Yield the remaining list pages in batches."""
+        while pages := self._take_pages(wait=False):
+            yield pages
 
     def finish(self) -> list[Result]:
-        """Return the remaining list pages, in the order in which they were queued."""
-        pages = sorted(self._pages, key=lambda page: (page[0].position, page[0].task))
-        self._pages.clear()
-        return [self._join_page(*page) for page in pages]
+        """Return all remaining list pages."""
+        return [page for pages in self.drain() for page in pages]
+
+    def _take_pages(self, *, wait: bool) -> list[Result]:
+        """Join one batch of pages in the order in which they were queued. ``wait`` ends it at one that is not ready."""
+        pages, rows = [], 0
+        while rows < BATCH_ROWS and (first := self._load("SELECT value FROM page ORDER BY position, task LIMIT 1")):
+            page, join = first
+            if wait and not self._is_ready(page, join):
+                break
+            self._database.execute("DELETE FROM page WHERE position = ? AND task = ?", page.position, page.task)
+            pages.append(self._join_page(page, join))
+            rows += len(page.records)
+        return pages
+
+    def _find_part(self, role: Role, url: str) -> _Part | None:
+        part: _Part | None = self._load("SELECT value FROM part WHERE role = ? AND url = ?", role, url)
+        return part
+
+    def _load(self, sql: str, *values: str) -> Any:
+        row = self._database.execute(sql, *values)
+        return row and pickle.loads(row[0])  # noqa: S301 -- only this object can write to the database
 
     def _is_ready(self, page: Result, join: Join) -> bool:
         return not join.unique and all(self._has_parts(record, join, _base_url(page)) for record in page.records)
 
     def _has_parts(self, record: Record, join: Join, base_url: str) -> bool:
         parts = (
-            self._parts.get(link) for link in list_links(record, join.download, base_url, keep_route=join.keeps_routes)
+            self._find_part(*link) for link in list_links(record, join.download, base_url, keep_route=join.keeps_routes)
         )
         return all(part and self._has_parts(part.record, join, part.base_url) for part in parts)
 
@@ -140,15 +166,12 @@ class Joiner:
             return _Part(error="no_link: the row has no link to a detail page")
         if (url := resolve_link(link, base_url, keep_route=keep_route)) is None:
             return _Part(error=f"invalid_url: {str(link)[:100]} is not an HTTP link")
-        return self._parts.get((role, url)) or _Part(error=f"not_fetched: the crawl skipped or has not reached {url}")
+        return self._find_part(role, url) or _Part(error=f"not_fetched: the crawl skipped or has not reached {url}")
 
     def _is_repeated(self, row: Record, join: Join) -> bool:
         """Record a row's key, and check whether it was seen before. A row without a key is never a repetition."""
-        if (key := _read_key(row, join)) is None:
-            return False
-        is_repeated = key in self._seen_keys
-        self._seen_keys.add(key)
-        return is_repeated
+        key = _read_key(row, join)
+        return key is not None and not self._seen_keys.insert(key)
 
 
 def _read_key(row: Record, join: Join) -> bytes | None:

@@ -1,4 +1,4 @@
-"""Local block storage, atomic output files and the IPFS client.
+"""Local block storage, atomic output files, temporary databases and the IPFS client.
 
 It may import ``content`` and ``net``.
 """

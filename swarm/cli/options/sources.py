@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import contextlib
 import shutil
-import sqlite3
 import sys
 import tempfile
 from collections.abc import Collection, Iterable, Iterator, Sequence
@@ -20,9 +19,12 @@ import orjson
 
 from swarm.cli.base import print_notice, print_warning
 from swarm.cli.flags import add_flags
-from swarm.errors import ConfigurationError, MalformedInput, SwarmError
+from swarm.errors import ConfigurationError, MalformedInput
+from swarm.storage.scratch import ScratchDatabase, translate_scratch_errors
 
 if TYPE_CHECKING:
+    import sqlite3
+
     from swarm.crawler.inputs.lists import InvalidLine, UrlList
     from swarm.crawler.jobs.definition import JobDefinition
 
@@ -32,8 +34,6 @@ __all__ = ["Urls", "columns_option", "encoding_option", "is_file", "open_urls", 
 SCHEME: Final = "://"
 STDIN: Final = "-"
 SPOOL_BYTES: Final = 8 * 1024 * 1024
-#: The size of SQLite's page cache.
-CACHE_KIB: Final = 64 * 1024
 #: Limits on the number and length of the invalid lines that are shown.
 MAX_SHOWN_ERRORS: Final = 5
 MAX_SHOWN_CHARS: Final = 80
@@ -122,12 +122,9 @@ def open_urls(sources: Sequence[str], options: InputOptions) -> Iterator[Urls]:
     Raises:
         ConfigurationError: A line is not a valid URL, or a file is not a URL list.
     """
-    with _translate_storage_errors(), contextlib.closing(sqlite3.connect("", isolation_level=None)) as database:
-        for setting in ("journal_mode = OFF", "synchronous = OFF", f"cache_size = -{CACHE_KIB}"):
-            database.execute(f"PRAGMA {setting}")
-        database.execute("BEGIN")
-        database.execute("CREATE TABLE url (number INTEGER PRIMARY KEY, url TEXT UNIQUE, rows TEXT)")
-        urls = Urls(database, max_columns_bytes=options.max_columns_bytes)
+    database = ScratchDatabase("url (number INTEGER PRIMARY KEY, url TEXT UNIQUE, rows TEXT)")
+    with translate_scratch_errors(), contextlib.closing(database):
+        urls = Urls(database.connection, max_columns_bytes=options.max_columns_bytes)
         errors = _LineErrors()
         for source in sources:
             if is_file(source) or source == STDIN:
@@ -143,14 +140,6 @@ def open_urls(sources: Sequence[str], options: InputOptions) -> Iterator[Urls]:
                 hint="select fewer with --columns NAME,NAME, or drop them with --columns none",
             )
         yield urls
-
-
-@contextlib.contextmanager
-def _translate_storage_errors() -> Iterator[None]:
-    try:
-        yield
-    except sqlite3.OperationalError as exc:
-        raise SwarmError(f"cannot store the URL list: {exc}", hint="set TMPDIR to another directory") from exc
 
 
 def is_file(source: str) -> bool:
