@@ -17,18 +17,17 @@ import shutil
 import tempfile
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from itertools import chain, pairwise
 from pathlib import Path
 from typing import IO, Final
 
 from swarm.model import TaskId
+from swarm.storage.scratch import ScratchDatabase
 
 __all__ = ["Spool", "spool_directory"]
 
 #: Spools older than this are considered abandoned.
 MAX_AGE_S: Final = 30 * 86_400.0
 _TASK_CHARS: Final = 36
-_NUMBER_BYTES: Final = 8
 
 
 def spool_directory(environment: Mapping[str, str]) -> Path:
@@ -58,8 +57,9 @@ class Spool:
         except BlockingIOError:
             self._file.close()
             self._path, self._file = None, tempfile.TemporaryFile(dir=directory)  # noqa: SIM115
-        #: The task ID, file offset and position of each entry, packed so that they sort in that order.
-        self._index: list[bytes] = []
+        # Only the ID identifies a task: its position changes from 0 when an older root is upgraded.
+        self._index = ScratchDatabase("entry (task PRIMARY KEY, position, start) WITHOUT ROWID")
+        self._has_entries = False
         self._known: set[TaskId] = set()
         self._end = self._recover()
 
@@ -78,13 +78,8 @@ class Spool:
     def __iter__(self) -> Iterator[bytes]:
         """Yield the latest entry of each task, ordered by position and then by task ID."""
         self._file.flush()
-        self._index.sort()
-        # Only the ID identifies a task: its position changes from 0 when an older root is upgraded.
-        pairs = pairwise(chain(self._index, [b""]))
-        latest = [key for key, following in pairs if not following.startswith(key[:_TASK_CHARS])]
-        latest.sort(key=lambda key: key[-_NUMBER_BYTES:])
-        for key in latest:
-            self._file.seek(int.from_bytes(key[_TASK_CHARS:-_NUMBER_BYTES], "big"))
+        for start in self._index.select("SELECT start FROM entry ORDER BY position, task"):
+            self._file.seek(start)
             yield self._file.read(int(self._file.readline().split()[2]))
 
     def flush(self) -> None:
@@ -93,7 +88,7 @@ class Spool:
 
     def close(self) -> None:
         """Close the file, and delete it if it has no entries."""
-        if self._path is not None and not self._index:
+        if self._path is not None and not self._has_entries:
             self._path.unlink(missing_ok=True)
         with contextlib.suppress(OSError):  # entries that do not fit on the disk are downloaded again
             self._file.close()
@@ -105,7 +100,8 @@ class Spool:
         self.close()
 
     def _add_to_index(self, position: int, task: bytes, offset: int) -> None:
-        self._index.append(task + offset.to_bytes(_NUMBER_BYTES, "big") + position.to_bytes(_NUMBER_BYTES, "big"))
+        self._index.execute("REPLACE INTO entry VALUES (?, ?, ?)", task, position, offset)
+        self._has_entries = True
 
     def _recover(self) -> int:
         """Index the existing entries, truncate any incomplete one, and return the new file size."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import tracemalloc
 from contextlib import closing
 from pathlib import Path
 
@@ -32,3 +33,17 @@ def test_entries_of_earlier_releases_are_downloaded_again(tmp_path: Path) -> Non
         assert spool.known == {SECOND}
         spool.add(FIRST, b"new", position=1)
         assert list(spool) == [b"new", b"current"]
+
+
+def test_entries_are_sorted_without_being_listed_in_memory(tmp_path: Path) -> None:
+    count = 5_000
+    with closing(Spool(tmp_path, ["run"])) as spool:
+        tracemalloc.start()
+        try:
+            for number in range(count):
+                spool.add(f"{number:036}", b"%d" % (count - number), position=count - number)
+            assert all(int(entry) == number for number, entry in zip(range(1, count + 1), spool, strict=True))
+            _, peak_bytes = tracemalloc.get_traced_memory()
+        finally:
+            tracemalloc.stop()
+    assert peak_bytes < count * len(FIRST)
