@@ -12,7 +12,7 @@ from pathlib import Path
 
 from scripts.bench.crawling.workloads import Site
 
-SPIDERS = ("scrapy", "scrapy-css")
+SPIDERS = ("scrapy", "scrapy-css", "scrapy-set")
 CRAWLERS = (*SPIDERS, "swarm", "crawlee", "colly", "floor")
 REQUIREMENTS = {
     "scrapy": "scrapy==2.19.0",
@@ -27,8 +27,9 @@ def build_command(crawler: str, site: Site) -> list[str | Path]:
     if crawler == "swarm":
         return swarm_command(site)
     arguments = ["list" if site.workload.listed else "follow", str(site.workload.peer_concurrency)]
-    if crawler == "scrapy-css":
-        crawler, arguments = "scrapy", [*arguments, "css"]
+    if crawler.startswith("scrapy-"):
+        arguments.append(crawler.removeprefix("scrapy-"))
+        crawler = "scrapy"
     if crawler == "colly":
         subprocess.run(["go", "build", "-buildvcs=false", "-o", CACHE / "colly"], cwd=PEERS / "colly", check=True)
         return [CACHE / "colly", *arguments]

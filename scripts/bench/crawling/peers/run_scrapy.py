@@ -1,6 +1,7 @@
 """Scrapy with its default settings, apart from robots.txt and concurrency.
 
-It follows links with ``LinkExtractor``, or with a plain CSS selector if the last argument is ``css``.
+It follows links with ``LinkExtractor``, or with a plain CSS selector if the last argument is ``css``. With ``set``, it
+also removes each page's duplicate links, because creating a request and filtering it is expensive.
 """
 
 from __future__ import annotations
@@ -27,6 +28,10 @@ class Titles(scrapy.Spider):
         yield {"url": response.url, "title": response.css("title::text").get()}
         if mode == "follow" and "css" in options:
             urls = map(response.urljoin, response.css("a::attr(href)").getall())
+            yield from (scrapy.Request(url) for url in urls if url.startswith(self.site))
+        elif mode == "follow" and "set" in options:
+            links = {link.partition("#")[0] for link in response.css("a::attr(href)").getall()}
+            urls = map(response.urljoin, links)
             yield from (scrapy.Request(url) for url in urls if url.startswith(self.site))
         elif mode == "follow":
             yield from response.follow_all(self.links.extract_links(response))
