@@ -186,7 +186,6 @@ class ApiHttp:
             ClosedError: The client is closed.
         """
         with self.stream(method, path, body=body, **options) as response:
-            # ``read`` would keep the body in the response, a reference cycle that only the garbage collector frees.
             return b"".join(response.iter_bytes())
 
     @contextlib.contextmanager
@@ -203,6 +202,8 @@ class ApiHttp:
             with contextlib.closing(self._request(method, path, body, headers, options)) as response:
                 self._on_headers(response.headers)
                 yield response
+            # A response and its stream form a cycle, which would keep the request's body until a garbage collection.
+            response.stream = httpx.ByteStream(b"")
         except httpx.HTTPError as exc:
             raise unreachable(self.url, exc, hint=_MISSING_KEY_HINT if is_untrusted(exc) else self._hint) from exc
 

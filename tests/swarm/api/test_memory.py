@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import tracemalloc
 from collections.abc import Callable
 from types import SimpleNamespace
@@ -26,18 +27,19 @@ MAX_BYTES_PER_ITEM = 40
 
 
 def measure_peak(run: Callable[[int], None], size: int) -> int:
+    gc.disable()  # commands collect rarely, so reference cycles count
     tracemalloc.start()
     try:
         run(size)
         return tracemalloc.get_traced_memory()[1]
     finally:
         tracemalloc.stop()
+        gc.enable()
 
 
 def submit(size: int) -> None:
     def respond(request: httpx.Request) -> httpx.Response:
         tasks = [{"id": f"{n:036}", "status": "created"} for n in range(request.content.count(b'"urls"'))]
-        request.stream = request._content = None  # httpx leaves them to the cycle collector
         body = orjson.dumps({"data": {"job": "job", "tasks": tasks}})
         return httpx.Response(200, content=iter([body]), headers={"content-type": "application/json"})
 
