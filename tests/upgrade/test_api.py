@@ -20,6 +20,7 @@ RELEASES = sorted(file.name.partition(".")[0] for file in SNAPSHOTS.iterdir())
 #: The only release with documented removals. Never raise their number.
 FIRST_RELEASE = "e9e74c0"
 MAX_REMOVALS = 156
+REMOVED_INTERNALS = PROJECT / "tests" / "upgrade" / "removed_internals.txt"
 TAKES_UNIT_OF_WORK = re.compile(r"rendezvous\.ledger\.\w+:\w+\(unit\b")
 #: ``LedgerReader`` instances forward these methods to ``MoneyReader``.
 FORWARDED = (
@@ -95,13 +96,8 @@ def find_broken_names(entries: list[str]) -> dict[str, str]:
 
 
 def read_documented_removals() -> set[str]:
-    section = (PROJECT / "docs" / "upgrading.md").read_text().partition("## Removed internals")[2].partition("\n## ")[0]
-    removals = set()
-    for modules, names in re.findall(r"^\| (`.*?) \|(.*)", section, re.MULTILINE):
-        for module in re.findall(r"`(.+?)`", modules):
-            path = f"rendezvous.{module}"
-            removals |= {f"{path}:{name}" for name in re.findall(r"`(.+?)`", names)} or {path}
-    return removals
+    lines = REMOVED_INTERNALS.read_text().splitlines()
+    return {line for line in lines if line and not line.startswith("#")}
 
 
 def find_broken_in_first_release() -> dict[str, str]:
@@ -113,7 +109,7 @@ def find_broken_in_first_release() -> dict[str, str]:
 def test_the_list_of_removed_internals_is_accurate_and_does_not_grow() -> None:
     documented = read_documented_removals()
     assert len(documented) <= MAX_REMOVALS, HOW_TO_FIX
-    assert documented <= find_broken_in_first_release().keys(), "remove restored names from docs/upgrading.md"
+    assert documented <= find_broken_in_first_release().keys(), f"remove restored names from {REMOVED_INTERNALS}"
 
 
 @pytest.mark.parametrize("release", RELEASES)
