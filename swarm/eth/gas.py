@@ -1,6 +1,6 @@
 """Estimates of the gas and fees for funding and paying tasks.
 
-A test compares the constants with the table in ``docs/contract.md``, and ``scripts/checks/geth`` compares the estimates
+A test compares the constants with ``tests/contracts/gas.json``, and ``scripts/checks/geth`` compares the estimates
 with real jobs.
 """
 

@@ -1,4 +1,4 @@
-"""The gas figures in docs/contract.md match the measurements."""
+"""The gas figures in docs/reference/gas-costs.md match the measurements."""
 
 from __future__ import annotations
 
@@ -6,17 +6,10 @@ import json
 from pathlib import Path
 
 ROOT = Path(__file__).parent.parent.parent
-DOCUMENT = (ROOT / "docs" / "contract.md").read_text()
+DOCUMENT = (ROOT / "docs" / "reference" / "gas-costs.md").read_text()
 FIGURES: dict[str, dict[str, int]] = json.loads((ROOT / "tests" / "contracts" / "gas.json").read_text())
 
 TASKS, WORKERS = 10_000, 50
-
-
-def gas_rows() -> list[str]:
-    return [
-        f"| {name} | {figure['items']:,} | {figure['gas']:,} | {round(figure['gas'] / figure['items']):,} |"
-        for name, figure in FIGURES.items()
-    ]
 
 
 def sum_rows() -> list[str]:
@@ -35,10 +28,6 @@ def sum_rows() -> list[str]:
         ("path B, topped up, settled by the root", by_worker("fund, 50 top-ups", "settleBatch, 50 workers")),
     ]
     return [f"| {name} | {gas:,} |" for name, gas in pairs]
-
-
-def test_documented_gas_per_operation() -> None:
-    assert "\n".join(gas_rows()) in DOCUMENT
 
 
 def test_documented_gas_per_task() -> None:

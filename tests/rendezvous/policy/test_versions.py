@@ -33,7 +33,7 @@ def test_incompatible_version_names_side_to_upgrade(theirs: str, who: str) -> No
 
 def test_this_version_is_compatible_with_the_first_in_both_directions() -> None:
     assert check_release("0.1.0", __version__) is None
-    assert check_release(__version__, "0.1.0") is None, "raise only the last number; see docs/upgrading.md"
+    assert check_release(__version__, "0.1.0") is None, "raise only the last number; see docs/reference/releases.md"
 
 
 def test_the_package_has_the_version_that_its_programs_report() -> None:

@@ -92,7 +92,7 @@ def test_warning_for_a_crawl_assumes_that_it_spends_its_budget(
 
 
 def test_gas_estimates_match_measurements() -> None:
-    assert path_b_gas(10_000, workers=50) == pytest.approx(10_000 * 294, rel=0.03)  # see docs/contract.md
+    assert path_b_gas(10_000, workers=50) == pytest.approx(10_000 * 294, rel=0.03)  # see docs/reference/gas-costs.md
 
 
 def test_refetch_estimate_falls_to_one_in_twenty() -> None:
