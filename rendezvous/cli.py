@@ -124,6 +124,8 @@ def init(settings: RootSettings, swarm_of: Path | None) -> None:
 @cli.command(
     name="run",
     option_sections=OPTION_SECTIONS,
+    common_options="--share --tls --bind --public-url --name --data --ledger --max-disk --retention --host-rate "
+    "--contact --allow-private",
     examples=[
         ("run a swarm on this machine only", "swarm-root run"),
         ("let invited machines on the local network join", "swarm-root run --share"),

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 import click
 
 from swarm.cli.flags import add_flags
-from swarm.cli.help import COMMAND_SECTIONS
+from swarm.cli.help import COMMAND_SECTIONS, COMMON_OPTIONS
 from swarm.errors import (
     ApiError,
     ApiUnreachable,
@@ -95,6 +95,8 @@ class LazyGroup(SectionedGroup):
         module, attribute = path.split(":")
         command = getattr(importlib.import_module(module), attribute)
         assert isinstance(command, click.Command)  # noqa: S101 -- our own table, not input
+        if isinstance(command, Command):
+            command.common_options = COMMON_OPTIONS.get(cmd_name, "")
         return command
 
     def resolve_command(

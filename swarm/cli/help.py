@@ -15,6 +15,17 @@ COMMAND_SECTIONS: Final[HelpSections] = {
     "Payments and receipts": ("quote", "receipt", "verify"),
 }
 
+#: The options that ``-h`` lists, for each command that has more than a dozen.
+COMMON_OPTIONS: Final = {
+    "try": "-e --each --auto --example --markdown --jsonld --links --render --wait-for -H --cookie --format",
+    "crawl": "-e --each --auto --markdown -o --next --detail --detail-extract --include --max-pages --render --rate",
+    "submit": "-e --each --auto --markdown -o --url-column --render -H --rate --name --wait --detach",
+    "runspider": "-a -s -o -O -L --python --restart --name --strict --rate --allow-private --contact",
+    "mcp": "--purpose --max-pages --max-time --rate --concurrency --allow-private --contact --label --trusted-only "
+    "--reward --budget --settle",
+    "parse": "-e --each --auto --markdown --jsonld --links --require --schema -o --format --table --no-ids",
+}
+
 #: Parameters that are not job options, but belong in one of their sections.
 _OTHER_PARAMETERS: Final[HelpSections] = {
     "Input": ("pages", "ipfs", "ipfs_timeout_s"),

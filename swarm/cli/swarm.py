@@ -60,7 +60,7 @@ COMMAND_ALIASES: Final = {"replay": "retry"}
 )
 @click.version_option(package_name="task-swarm", message="%(version)s")
 def cli() -> None:
-    """Crawl websites and extract structured data, on one machine or many."""
+    """Run tasks on a peer-to-peer swarm, or crawl websites on one machine or many."""
 
 
 def main() -> None:

@@ -36,6 +36,7 @@ DISK_ERRNOS: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.E
 
 #: The key in a context's ``meta`` of the command's arguments, in their order.
 ARGUMENTS_KEY: Final = "swarm.arguments"
+SHORT_HELP_EXAMPLES: Final = 3
 
 
 class Command(click.Command):
@@ -46,6 +47,7 @@ class Command(click.Command):
         option_sections: The sections to group options into. Unlisted options follow under "Options".
         tables: Extra sections such as exit codes, as title → term → description.
         alternatives: What to do instead, for each flag that users expect but the command lacks.
+        common_options: The space-separated flags that ``-h`` lists. Without them, it is the same as ``--help``.
     """
 
     def __init__(
@@ -55,9 +57,11 @@ class Command(click.Command):
         option_sections: HelpSections | None = None,
         tables: Mapping[str, Mapping[Any, str]] | None = None,
         alternatives: Mapping[str, str] | None = None,
+        common_options: str = "",
         **kwargs: Any,
     ) -> None:
         super().__init__(*args, **kwargs)
+        self.common_options = common_options
         self.alternatives = alternatives or {}
         self.examples = examples
         self.option_sections = option_sections or {}
@@ -84,6 +88,21 @@ class Command(click.Command):
                 raise ConfigurationError(f"{ctx.command_path} has no option {exc.option_name}", hint=hint) from None
             raise
 
+    def format_help(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        if not self.common_options or "-h" not in ctx.meta.get(ARGUMENTS_KEY, ()):
+            super().format_help(ctx, formatter)
+            return
+        self.format_usage(ctx, formatter)
+        formatter.write_paragraph()
+        with formatter.indentation():
+            formatter.write_text((self.help or "").partition("\n\n")[0])
+        _write_examples(formatter, self.examples[:SHORT_HELP_EXAMPLES])
+        rows = {flag: row for param in self.params if (row := param.get_help_record(ctx)) for flag in param.opts}
+        with formatter.section("Common options"):
+            formatter.write_dl([rows[flag] for flag in self.common_options.split()])
+        formatter.write_paragraph()
+        formatter.write_text(f"Run '{ctx.command_path} --help' for details and all options.")
+
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         options = [param for param in self.get_params(ctx) if isinstance(param, click.Option)]
         rows = {option.name: row for option in options if (row := option.get_help_record(ctx)) is not None}
@@ -93,11 +112,7 @@ class Command(click.Command):
         for title, table in self.tables.items():
             with formatter.section(title):
                 formatter.write_dl([(str(term), description) for term, description in table.items()])
-        if self.examples:
-            with formatter.section("Examples"):
-                indent = " " * formatter.current_indent
-                for description, command_line in self.examples:
-                    formatter.write(f"{indent}# {description}\n{indent}{command_line}\n")
+        _write_examples(formatter, self.examples)
 
 
 class SectionedGroup(click.Group):
@@ -114,6 +129,14 @@ class SectionedGroup(click.Group):
             if (command := self.get_command(ctx, name)) is not None and not command.hidden
         }
         _write_sections(formatter, rows, self.command_sections, default_title="Commands")
+
+
+def _write_examples(formatter: click.HelpFormatter, examples: Sequence[tuple[str, str]]) -> None:
+    if examples:
+        with formatter.section("Examples"):
+            indent = " " * formatter.current_indent
+            for description, command_line in examples:
+                formatter.write(f"{indent}# {description}\n{indent}{command_line}\n")
 
 
 def _write_sections(

@@ -100,6 +100,8 @@ def _with_settings(command: Callable[..., None]) -> Callable[..., None]:
 @click.command(
     cls=Command,
     option_sections=OPTION_SECTIONS,
+    common_options="--discover --name --data --concurrency --max-disk --bandwidth --monthly-traffic --hours --render "
+    "--label --contact --payout",
     tables={"Commands": COMMANDS, "Exit codes": EXIT_CODES},
     examples=[
         ("join a swarm", "swarm-worker 'https://root.example/join#INVITE.KEYID'"),
