@@ -1,8 +1,12 @@
-"""Generate docs/reference/ from the code, or check that it is current. Usage: python scripts/docs.py [--check]"""
+"""Generate docs/reference/ from the code, or check that it is current. Usage: python scripts/docs.py [--check]
+
+Pages of that directory that are not in ``PAGES`` are written by hand.
+"""
 
 from __future__ import annotations
 
 import ast
+import html
 import inspect
 import os
 import re
@@ -32,8 +36,10 @@ from swarm.cli.swarm import cli as swarm_cli
 from swarm.cli.worker.money import redeem, release, wallet, withdraw
 from swarm.cli.worker.program import worker as worker_cli
 from swarm.cli.worker.status import status as worker_status
+from swarm.crawler.links import skips
 from swarm.model import RETRYABLE_REASONS, TRANSITIONS, Reason, RefusalCode
 from swarm.process.settings import ENVIRONMENT_PREFIX, Declared, declared
+from swarm.wire import CrawlRules
 from swarm.worker import metrics as worker_metrics
 from swarm.worker.settings import WorkerSettings
 
@@ -193,11 +199,30 @@ def errors() -> Iterator[str]:
     yield "\nA completed task can also have a reason: `duplicate` (another task fetched the same page), `out_of_scope`"
     yield "(it redirected to a URL that the crawl excludes) or `gone` (a page of the `--since` baseline was removed)."
     yield "A row that fails [validation](../selectors.md#validating-rows) has the reason `schema`."
+    yield from _describe_skips()
     yield "\n## Task status transitions\n"
     yield "| Transition | From | To | Actors |\n|---|---|---|---|"
     for move, rule in TRANSITIONS.items():
         sources, targets = sorted(source or "–" for source in rule.sources), sorted(rule.targets)
         yield f"| `{move}` | {', '.join(sources)} | {', '.join(targets)} | {', '.join(sorted(rule.actors))} |"
+
+
+def _describe_skips() -> Iterator[str]:
+    endings = skips.PAGINATION_ENDS | skips.PAGINATION_GAPS
+    yield "\n## Skipped links\n"
+    yield "A crawl's [summary](../scope.md#the-summary) and `swarm why URL` give these reasons for skipping a link.\n"
+    yield from _tabulate_skips([reason for reason in skips.DESCRIPTIONS if reason not in endings])
+    yield "\n## Incomplete pagination\n"
+    yield "These causes make a list [incomplete](pagination.md#incomplete-endings).\n"
+    yield from _tabulate_skips([reason for reason in endings if reason in skips.HEURISTIC_SKIPS])
+
+
+def _tabulate_skips(reasons: list[str]) -> Iterator[str]:
+    yield "| Reason | Meaning | Remedy |\n|---|---|---|"
+    rules = CrawlRules(start=(), include=("*",), exclude=("*",))  # describes an exclusion for both options
+    for reason in reasons:
+        meaning, remedy = skips.explain(reason, rules)
+        yield f"| `{reason}` | {html.escape(meaning, quote=False)} | {remedy or ''} |"
 
 
 def python() -> Iterator[str]:
