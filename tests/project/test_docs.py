@@ -1,4 +1,4 @@
-"""Links between documentation pages, and references to them from the source."""
+"""Links between documentation pages, references to them from the source, and their length."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ import pytest
 ROOT = Path(__file__).parents[2]
 DOCS = ROOT / "docs"
 PAGES = sorted([*ROOT.glob("*.md"), *DOCS.rglob("*.md"), ROOT / "scripts" / "README.md"])
+MAX_GUIDE_WORDS = 40_000
 SOURCE_DIRECTORIES = ("swarm", "rendezvous", "deploy", "scripts")
 #: A path such as ``docs/operator.md#systemd``, or a quoted heading as in ``"Docker" in docs/operator.md``.
 CITATION = re.compile(r'(?:"(?P<heading>[^"\n]+)" in )?(?<![\w/])(?P<target>docs/[\w/-]+\.(?:md|py)(?:#[\w-]+)?)')
@@ -74,3 +75,9 @@ def test_the_contents_list_every_page() -> None:
     listed = {DOCS / target.partition("#")[0] for target in find_links(contents)}
 
     assert set(DOCS.rglob("*.md")) - listed == {contents}
+
+
+def test_the_guides_stay_short() -> None:
+    words = sum(len(page.read_text().split()) for page in DOCS.glob("*.md"))
+
+    assert words <= MAX_GUIDE_WORDS, "remove repetition, or move exact rules to docs/reference/"
