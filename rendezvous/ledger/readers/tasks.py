@@ -102,13 +102,15 @@ class TaskReader(RepairReader):
         Raises:
             MalformedInput: the cursor is invalid.
         """
+        # Without a limit in each branch, PostgreSQL sorts the whole job.
         sql = """
             SELECT page.*, body, NULL AS record FROM (
                 SELECT seq, job, id, status, result, reason, detail, finished_at FROM tasks
                 WHERE job = (SELECT n FROM jobs WHERE id = :job) AND seq > :after ORDER BY seq LIMIT :limit
             ) page JOIN task_bodies ON task_bodies.seq = page.seq
-            UNION ALL SELECT seq, job, id, status, NULL, NULL, NULL, NULL, NULL, record FROM archive
-            WHERE job = (SELECT n FROM jobs WHERE id = :job) AND seq > :after
+            UNION ALL SELECT seq, job, id, status, NULL, NULL, NULL, NULL, NULL, record FROM (
+                SELECT seq, job, id, status, record FROM archive
+                WHERE job = (SELECT n FROM jobs WHERE id = :job) AND seq > :after ORDER BY seq LIMIT :limit) archived
             ORDER BY seq LIMIT :limit
         """
         limit, after = min(limit, MAX_PAGE_SIZE), 0 if cursor is None else parse_cursor(cursor, 2)[1]

@@ -12,13 +12,14 @@ from unittest.mock import Mock
 import psycopg
 
 from rendezvous.ledger.db.writer import Sql, Writer
-from rendezvous.ledger.models.ops import DoneItem, FailedItem, Follow
+from rendezvous.ledger.models.ops import ArchiveTasks, DoneItem, FailedItem, Follow
 from rendezvous.ledger.tasks.cookies import SaveCookies
 from rendezvous.money import journal
+from scripts.bench.query_plans import count_rows_read
 from swarm.content.outlinks import Fingerprint
 from swarm.wire.fetching import Cookie
 from tests.rendezvous.ledger.crawler.test_crawl import CRAWLER, SITE, Crawl
-from tests.rendezvous.ledger_harness import ALICE, CID, World
+from tests.rendezvous.ledger_harness import ALICE, CID, World, new_task
 
 #: The tables with a row for each page, link or site.
 GROWING = {
@@ -145,6 +146,25 @@ def test_no_statement_of_a_crawl_scans_a_table_that_grows(database: str) -> None
     assert {"domain" in read.columns for read in reads if read.table == "job_cookies" and "j.value" in read.sql} == {
         True
     }
+
+
+def test_a_page_of_an_archived_job_does_not_read_the_whole_job(postgres_database: str) -> None:
+    with closing(World(postgres_database)) as world, psycopg.connect(postgres_database) as connection:
+        world.submit(new_task(), job=(job := new_task().id))
+        world.fail(ALICE, *world.claim(ALICE), reason="http_4xx")
+        world.cancel(*world.submit(new_task(), job=job))
+        records, _ = world.reader.records_before(world.now + 1, now=world.now + 10**8, after=0)
+        world.apply(ArchiveTasks(tasks=tuple(records), ended_before=world.now + 1, records=tuple(records.values())))
+        copies = "SELECT n, n, job, status, record FROM archive, generate_series(3, 3000) n"
+        assert connection.execute(f"INSERT INTO archive {copies}").rowcount == 2998
+        connection.execute("ANALYZE archive")
+        connection.commit()
+        queries = world.reader._database._run = Mock(wraps=world.reader._database._run)
+        assert len(world.reader.finished_tasks(job, None, 10).items) == 10
+
+        for statement, values in (call.args for call in queries.call_args_list):
+            ((plan,),) = connection.execute(f"EXPLAIN (ANALYZE, FORMAT JSON) {statement.postgres}", values)
+            assert count_rows_read(plan[0]["Plan"]) < 100, statement.postgres
 
 
 def test_lists_are_the_outer_loop_of_payment_joins(tmp_path: Path) -> None:
