@@ -15,6 +15,8 @@ from swarm.wire import JobView, ResultView
 MIN_INTERVAL_S: Final = 0.05
 MAX_INTERVAL_S: Final = 1.0
 INTERVAL_GROWTH: Final = 1.5
+#: A page with an unfinished task is listed again and again. This limits the average number of its repeated results.
+MAX_REPEATS_PER_POLL: Final = 5 * PAGE_SIZE
 
 
 def poll_job(get_job: Callable[[], JobView], sleep: Callable[[float], None]) -> Iterator[JobView]:
@@ -47,32 +49,33 @@ def poll_finished_tasks(
     A full page of the result list is not fetched again, unless it contains a failed task. Such pages are fetched once
     more at the end, and a failed task that has since been retried successfully is yielded a second time.
     """
-    # Both map the cursor of a full page to the cursor of the next page.
-    final_pages: dict[str | None, str] = {}
-    pages_with_failures: dict[str | None, str] = {}
+    next_cursors: dict[str | None, str] = {}  # of the full pages
+    pages_with_failures: set[str | None] = set()
+    repeats = 0
     seen: DiskSet[TaskId] = DiskSet()
     failed: DiskSet[TaskId] = DiskSet()
     for job in poll_job(get_job, sleep):
-        if job.awaits_repair and not job.done:  # the results may still be replaced
+        repeats = max(0, repeats - MAX_REPEATS_PER_POLL)
+        if (repeats or job.awaits_repair) and not job.done:  # a repair may still replace the results
             yield []
             continue
         cursor: str | None = None
         new_count = 0
         while True:
-            while cursor in final_pages or (cursor in pages_with_failures and not job.done):
-                cursor = final_pages.get(cursor) or pages_with_failures[cursor]
+            while cursor in next_cursors and not (job.done and cursor in pages_with_failures):
+                cursor = next_cursors[cursor]
             views, next_cursor = get_page(cursor)
             retried = {view.task for view in views if view.status == Status.COMPLETED and view.task in failed}
             new = [view for view in views if seen.insert(view.task) or view.task in retried]
             yield new
             new_count += len(new)
+            repeats += len(views) - len(new)
             failed -= retried
             failed |= {view.task for view in new if view.status == Status.FAILED}
             if len(views) == PAGE_SIZE and next_cursor:
-                if failed.isdisjoint(view.task for view in views):
-                    final_pages[cursor] = next_cursor
-                else:
-                    pages_with_failures[cursor] = next_cursor
+                next_cursors[cursor] = next_cursor
+                if not failed.isdisjoint(view.task for view in views):
+                    pages_with_failures.add(cursor)
             cursor = next_cursor
             # Tasks finish roughly in submission order, so the pages after an empty one are probably empty too.
             if cursor is None or not (views or job.done):
