@@ -170,6 +170,10 @@ async def serve(
             addresses = AddressWatch(settings, runner, partial(_announce_urls, root))
             await addresses.check()
             ready(await _ready_info(root))
+            if settings.local:
+                from rendezvous.local import ProgramServer
+
+                await ProgramServer(root.server, settings).start()
             log.info("root_started", door=settings.url, admission=root.charter.admission, p2p=settings.p2p)
             async with _run_in_background(addresses.run(), *([watch(root.server.fleet)] if watch else [])):
                 await stop.wait()

@@ -394,6 +394,9 @@ class RootSettings:
     )
     log_level: str = setting("minimum log level", default="info", parse=choice("debug", "info", "warning", "error"))
     lazy_dashboard: bool = setting("load the dashboard on its first request", default=False, parse=switch, hidden=True)
+    local: bool = setting(
+        "run only while a program is connected to the socket on stdin", default=False, parse=switch, hidden=True
+    )
     #: Not an option: only the program that starts the root can set it.
     recovery_waits: RecoveryWaits = attrs.field(factory=RecoveryWaits)
     #: Set by ``with_sharing``: the root listens on all interfaces because of ``--share``.

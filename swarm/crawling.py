@@ -6,7 +6,7 @@ import logging
 import os
 import warnings
 from collections.abc import AsyncIterator, Callable, Generator, Iterable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
@@ -31,8 +31,6 @@ __all__ = ["acrawl", "crawl", "normalize_start_urls", "start_crawl", "submission
 _END: Final[Any] = object()
 
 _log = logging.getLogger(__name__)
-#: The data directories of the local swarms that iterators are keeping open.
-_open_directories: set[Path] = set()
 
 
 def crawl(
@@ -174,22 +172,10 @@ def crawl(
     return Rows(steps, verdicts)
 
 
-@contextmanager
-def _open_local(job: JobDefinition) -> Iterator[Client]:
-    from swarm.local import LocalSettings, data_directory, open_local
+def _open_local(job: JobDefinition) -> Client:
+    from swarm.local import LocalSettings, open_local
 
-    if (directory := data_directory(os.environ)) in _open_directories:
-        raise SwarmError(
-            "an unfinished crawl in this process is using the local swarm; exhaust its iterator or call its close()"
-        )
-    with open_local(
-        LocalSettings(workers=1, render=bool(job["render"]), **job.select(Part.LOCAL)), os.environ
-    ) as client:
-        _open_directories.add(directory)
-        try:
-            yield client
-        finally:
-            _open_directories.remove(directory)
+    return open_local(LocalSettings(workers=1, render=bool(job["render"]), **job.select(Part.LOCAL)), os.environ)
 
 
 def _learn(job: JobDefinition, request: RequestOptions | None) -> JobDefinition:

@@ -1,19 +1,23 @@
-"""The local swarm: a root and a worker that run for the duration of one command.
+"""The local swarm: one root that a user's programs share, and workers that each program brings for its own jobs.
 
 They are ordinary ``swarm-root`` and ``swarm-worker`` processes with a dedicated data directory, which also holds their
-logs. A later command can therefore resume a job, and other machines can join.
+logs. A later command can therefore resume a job, and other machines can join. Workers exit with their program. The root
+then pauses that program's jobs, and exits after the last program.
 """
 
 from __future__ import annotations
 
+import fcntl
+import itertools
 import os
 import re
 import shutil
 import socket
 import textwrap
+import threading
 import time
-from collections.abc import Iterable, Mapping
-from contextlib import suppress
+from collections.abc import Collection, Iterable, Mapping
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import IO, Any, Final, cast
 
@@ -25,8 +29,11 @@ from swarm.content.manifest import RENDER_LABEL
 from swarm.crawler.browser.program import find_browser
 from swarm.errors import ApiError, SwarmError
 from swarm.model import Address, JobId
-from swarm.process.children import Child, ChildProcesses, can_fork
+from swarm.net.proxy import list_proxy_variables
+from swarm.process.children import Child, ChildProcesses, can_fork, start_detached
 from swarm.process.fast_import import import_lean
+from swarm.protocol.identity import ETH_FILE, is_locked, open_identity, read_address
+from swarm.protocol.membership import Membership, Program, Welcome, listen
 from swarm.web.agent import trusted_cas
 from swarm.web.exposure import EXPOSURE_WARNING
 from swarm.wire import JobView, NewTask
@@ -36,6 +43,10 @@ __all__ = ["LocalClient", "LocalSettings", "local_swarm_exists", "open_local"]
 START_TIMEOUT_S: Final = 60.0
 POLL_INTERVAL_S: Final = 0.01
 SHARED_PORT: Final = 8765
+#: The time that running tasks get when their program ends. They are then released, and run again if it resumes.
+GRACE_S: Final = 0.5
+_READY: Final = "ready.json"
+_SOCKET: Final = "root.sock"
 #: The free space without which the swarm does not start, and the space below which a failure is blamed on the disk.
 MIN_FREE_BYTES: Final = 2 * 1024**2
 LOW_DISK_BYTES: Final = 64 * 1024**2
@@ -44,7 +55,6 @@ _WORKER_VARIABLES: Final = ("SWARM_MAX_BODY", "SWARM_MAX_FILE", "SWARM_FETCH_TIM
 #: Slow modules that both the root and the worker use. They are imported once, before the fork.
 _SHARED_MODULES: Final = (
     "swarm.process.logs",
-    "swarm.protocol.identity",
     "swarm.web.robots_file",
     "eth_hash.backends.pycryptodome",
 )
@@ -79,32 +89,73 @@ class LocalSettings:
     allow_unresolved: bool = False
 
 
-class LocalClient(Client):
-    """A client that stops the local swarm when it is closed.
+@attrs.frozen
+class _Root:
+    """The connection to the root, and its process if this program started it."""
 
-    Its workers run only the jobs that this client queries. Unfinished jobs are paused on exit, because an unrelated
-    command would otherwise fetch their pages with its own options.
+    membership: Membership
+    process: Child | None = None
+
+    def introduce(self, program: Program, directory: Path) -> Welcome | None:
+        """Wait until the root admits the program. Return None if another program's root has stopped instead."""
+        welcome = self.membership.introduce(program)
+        if welcome is None and self.process is not None:
+            log = directory / "root.log"
+            lines = [line for line in log.read_text(errors="replace").splitlines() if line.strip()]
+            raise SwarmError(f"the local swarm failed to start: {' '.join(lines[:2])[:500]}", hint=f"see {log}")
+        if welcome is not None and welcome.conflict:
+            raise _in_use(welcome.conflict)
+        return welcome
+
+    def leave(self) -> None:
+        is_last = self.membership.close()
+        if self.process is None:
+            return
+        if is_last:
+            self.process.wait()
+        else:
+            with suppress(RuntimeError):  # the interpreter is exiting
+                threading.Thread(target=self.process.wait, name="local-swarm-root", daemon=True).start()
+
+
+class LocalClient(Client):
+    """A client that leaves the local swarm when it is closed.
+
+    Its workers run only the jobs that this client submits or queries. The root then pauses those that are unfinished.
 
     Args:
         programs: The processes to stop on close.
         join_link: The link for other machines, or None if there are no workers.
         is_shared: Whether other machines can join.
+        root: The connection that keeps the root running.
+        worker_log: The log of the first worker, which is configured like the others.
     """
 
     def __init__(
-        self, url: str, key: str, programs: ChildProcesses, join_link: str | None, *, is_shared: bool = True
+        self,
+        url: str,
+        key: str,
+        programs: ChildProcesses,
+        join_link: str | None,
+        *,
+        is_shared: bool = True,
+        root: _Root | None = None,
+        worker_log: Path | None = None,
     ) -> None:
         super().__init__(url, key)
         self._is_shared = is_shared
         self._programs = programs
         self.join_link = join_link
-        self._unfinished: set[JobId] = set()
+        self._root = root
+        self._worker_log = worker_log
+        self._resumed: set[JobId] = set()
 
     def submit(self, tasks: Iterable[NewTask], **options: Any) -> Receipt:
         """Submit tasks. Their credentials stay on this machine unless the swarm is shared."""
         receipt = super().submit(tasks, **options)
         if self.join_link is not None:
-            receipt = attrs.evolve(receipt, warnings=(*_list_skipped_plugins(), *receipt.warnings))
+            self._claim(receipt.job)
+            receipt = attrs.evolve(receipt, warnings=(*_list_skipped_plugins(self._read_log()), *receipt.warnings))
         if self._is_shared:
             return receipt
         return attrs.evolve(receipt, warnings=tuple(text for text in receipt.warnings if text != EXPOSURE_WARNING))
@@ -115,34 +166,51 @@ class LocalClient(Client):
         Raises:
             SwarmError: The root or a worker has exited, or the disk is full.
         """
-        _check_running(self._programs)
+        self.check_running()
         view = super().job(job)
         if view.stalls and self.join_link is not None:
             _check_space(data_directory(os.environ), LOW_DISK_BYTES)
         awaits_repair = any(warning.is_paused for warning in view.warnings)
-        if self.join_link is not None and job not in self._unfinished and not awaits_repair:
+        if self.join_link is not None and job not in self._resumed and not awaits_repair:
+            self._claim(job)
             with suppress(ApiError):  # the job was not paused
                 self._connection.call("DELETE", "/v1/rules", dict[str, Any], params={"kind": "pause", "job": job})
-            self._unfinished.add(job)
+            self._resumed.add(job)
         return view
 
     def pause_others(self) -> None:
-        """Pause the jobs that a killed command left running. Call this before any worker joins."""
+        """Pause the jobs that were running when the root was killed. Call this before any worker joins."""
         paused = {rule.get("job") for rule in self._connection.paginate("/v1/rules", dict[str, Any])}
         for job in self.jobs():
             if not job.done and job.id not in paused:
                 self._pause(job.id)
 
+    def check_running(self) -> None:
+        """Raise ``SwarmError`` if the root or one of this client's workers has exited."""
+        if self._programs.any_exited or (self._root is not None and self._root.membership.is_lost):
+            _check_space(data_directory(os.environ), LOW_DISK_BYTES)
+            if error := re.search(r"(?m)^error: (.+)\n((?: +.+\n)*)\Z", self._read_log()):
+                hint = textwrap.dedent(error[2]).strip() or None
+                raise SwarmError(f"the local worker stopped: {error[1]}", hint=hint)
+            hint = f"see the logs in {data_directory(os.environ)}; rerun this command to resume"
+            raise SwarmError("the local swarm stopped unexpectedly", hint=hint)
+
     def close(self) -> None:
-        """Pause unfinished jobs, then stop the workers, which release their tasks, and the root."""
-        with suppress(SwarmError):
-            if self._unfinished:  # on a full disk, the next command pauses them
-                _check_space(data_directory(os.environ), MIN_FREE_BYTES)
-            for job in self._unfinished:
-                if not self.job(job).done:
-                    self._pause(job)
+        """Stop the workers, which release their tasks, and leave the swarm."""
         super().close()
         self._programs.stop()
+        if self._root is not None:
+            self._root.leave()
+            self._root = None
+
+    def _claim(self, job: JobId) -> None:
+        if self._root is not None:
+            self._root.membership.claim(job)
+
+    def _read_log(self) -> str:
+        with suppress(OSError):
+            return self._worker_log.read_text(errors="replace") if self._worker_log else ""
+        return ""
 
     def _pause(self, job: JobId) -> None:
         reason = f"the command that ran this job was stopped; to resume: swarm watch {job}"
@@ -161,92 +229,139 @@ def local_swarm_exists(environment: Mapping[str, str]) -> bool:
 
 
 def open_local(settings: LocalSettings, environment: Mapping[str, str]) -> LocalClient:
-    """Start the local swarm, or connect to the one that another command is running.
+    """Join the local swarm, and start its root if no other program is using it.
 
     Raises:
-        SwarmError: The swarm failed to start, or workers are needed while another command is running it.
+        SwarmError: The swarm failed to start, or cannot be shared with the program that is using it.
         ConfigurationError: Rendering needs a browser, and none is installed.
     """
     if settings.site_ca_file is not None:
         trusted_cas(settings.site_ca_file)  # report a bad file here instead of in a log
-    browser = find_browser(environment.get("SWARM_BROWSER")) if settings.render else None
     directory = data_directory(environment)
+    child_env = _build_environment(settings, directory, environment)
     directory.mkdir(parents=True, exist_ok=True, mode=0o700)
     if settings.workers:
         _check_space(directory, MIN_FREE_BYTES)
-    ready = directory / "ready.json"
-    running = _find_running(ready)
-    if running is not None:
-        if settings.workers:
-            raise SwarmError(
-                "another command is already running the local swarm",
-                hint="wait for it to finish, or run several jobs at once with swarm-root run and swarm-worker LINK",
-            )
-        return LocalClient(_get_local_url(running), _read_operator_key(running), ChildProcesses(), None)
-    ready.unlink(missing_ok=True)
+    deadline = time.monotonic() + START_TIMEOUT_S
+    with (directory / "start.lock").open("a") as lock:
+        while time.monotonic() < deadline:
+            if _try_lock(lock):
+                try:
+                    if (client := _join(settings, directory, child_env)) is not None:
+                        return client
+                finally:
+                    fcntl.flock(lock, fcntl.LOCK_UN)  # forked processes have inherited the file
+            time.sleep(POLL_INTERVAL_S)
+    raise SwarmError(f"the local swarm did not start within {START_TIMEOUT_S:.0f} s", hint=f"see {directory}/root.log")
+
+
+def _try_lock(file: IO[str]) -> bool:
+    with suppress(BlockingIOError):
+        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        return True
+    return False
+
+
+def _build_environment(settings: LocalSettings, directory: Path, environment: Mapping[str, str]) -> dict[str, str]:
     child_env = {name: value for name, value in environment.items() if not name.startswith("SWARM_")}
     child_env |= {name: environment[name] for name in _WORKER_VARIABLES if name in environment}
-    if browser is not None:
-        child_env |= {"SWARM_RENDER": "on", "SWARM_BROWSER": str(browser)}
+    if settings.render:
+        child_env |= {"SWARM_RENDER": "on", "SWARM_BROWSER": str(find_browser(environment.get("SWARM_BROWSER")))}
         child_env |= {name: environment[name] for name in ("SWARM_RENDER_TABS",) if name in environment}
     child_env["SWARM_PROFILE"] = str(directory / "root" / "profile.json")  # keep the root from logging the user in
-    programs, client = ChildProcesses(), None
+    return child_env
+
+
+def _join(settings: LocalSettings, directory: Path, environment: dict[str, str]) -> LocalClient | None:
+    """Connect to the root or start it, and start the workers. Return None if the last root is still stopping."""
     try:
-        _preload(*_SHARED_MODULES)
-        names = [f"worker-{number}" for number in range(1, settings.workers + 1)]
-        trusted = [f"--trusted-worker={_ensure_address(directory / name)}" for name in names]
-        root = programs.start(directory / "root.log", _root_command(settings, directory, ready) + trusted, child_env)
-        _preload("httpx", "httpcore")  # for the client and the workers
+        root = _Root(Membership(directory / _SOCKET, timeout_s=START_TIMEOUT_S))
+    except (FileNotFoundError, ConnectionError):
+        if is_locked(directory / "root"):
+            return _join_earlier_release(settings, directory)
+        root = _start_root(settings, directory, environment)
+    with ExitStack() as cleanup:
+        cleanup.callback(root.leave)
+        programs = ChildProcesses()
+        cleanup.callback(programs.stop)
+        _preload("httpx", "httpcore")
+        homes = _find_unused_directories(directory, settings.workers)
+        addresses = tuple(map(_ensure_address, homes))
         # Workers load their modules while the root starts, then read the join link from stdin.
         workers = [
-            programs.start(
-                directory / f"{name}.log", _worker_command(settings, directory / name), child_env, pipe_stdin=True
-            )
-            for name in names
+            programs.start(home.with_suffix(".log"), _worker_command(settings, home), environment, pipe_stdin=True)
+            for home in homes
         ]
-        info = _wait_until_ready(ready, root, directory / "root.log")
-        link = info["join_link"]
+        if (welcome := root.introduce(_describe_program(settings, addresses, environment), directory)) is None:
+            return None
+        info = orjson.loads((directory / _READY).read_bytes())
         client = LocalClient(
             _get_local_url(info),
             _read_operator_key(info),
             programs,
-            link if workers else None,
+            info["join_link"] if workers else None,
             is_shared=settings.share,
+            root=root,
+            worker_log=homes[0].with_suffix(".log") if homes else None,
         )
-        if workers:
+        cleanup.pop_all()
+        cleanup.callback(client.close)
+        if welcome.is_alone:
             client.pause_others()
         for worker in workers:
             with suppress(BrokenPipeError), cast(IO[bytes], worker.stdin) as stdin:  # the worker may have exited
-                stdin.write(f"{link.replace(info['door'], _get_local_url(info), 1)}\n".encode())
-        if settings.workers:
-            _wait_for_workers(client, programs, settings.workers, renders=browser is not None)
-        return client
-    except BaseException:
-        if client is not None:
-            client.close()
-        programs.stop()
-        raise
+                stdin.write(f"{info['join_link'].replace(info['door'], _get_local_url(info), 1)}\n".encode())
+        _wait_for_workers(client, addresses, renders=settings.render)
+        cleanup.pop_all()
+    return client
 
 
-def _check_running(programs: ChildProcesses) -> None:
-    if programs.any_exited:
-        _check_space(data_directory(os.environ), LOW_DISK_BYTES)
-        if error := re.search(r"(?m)^error: (.+)\n((?: +.+\n)*)\Z", _read_worker_log()):
-            raise SwarmError(f"the local worker stopped: {error[1]}", hint=textwrap.dedent(error[2]).strip() or None)
-        hint = f"see the logs in {data_directory(os.environ)}; rerun this command to resume"
-        raise SwarmError("the local swarm stopped unexpectedly", hint=hint)
+def _join_earlier_release(settings: LocalSettings, directory: Path) -> LocalClient | None:
+    """Connect to a root that cannot be shared. One that is stopping has no ready file."""
+    if (running := _find_running(directory / _READY)) is None:
+        return None
+    if settings.workers:
+        raise _in_use("it is from an earlier release")
+    return LocalClient(_get_local_url(running), _read_operator_key(running), ChildProcesses(), None)
 
 
-def _read_worker_log() -> str:
-    """Return the log of the first worker, which is configured like the others."""
-    try:
-        return (data_directory(os.environ) / "worker-1.log").read_text(errors="replace")
-    except OSError:
-        return ""
+def _in_use(reason: str) -> SwarmError:
+    return SwarmError(
+        f"another program is using the local swarm, and {reason}",
+        hint="wait for it to finish, or set XDG_DATA_HOME to use a separate swarm",
+    )
 
 
-def _list_skipped_plugins() -> list[str]:
-    events = map(orjson.loads, re.findall(r'(?m)^\{.*"event": ?"executor_left_out".*\}$', _read_worker_log()))
+def _start_root(settings: LocalSettings, directory: Path, environment: dict[str, str]) -> _Root:
+    (directory / _READY).unlink(missing_ok=True)
+    _preload(*_SHARED_MODULES)
+    command = _root_command(settings, directory)
+    with listen(directory / _SOCKET) as listener:
+        # Connecting first means that the root exits even if this program is killed while it starts.
+        membership = Membership(directory / _SOCKET, timeout_s=START_TIMEOUT_S)
+        return _Root(membership, start_detached(directory / "root.log", command, environment, stdin=listener))
+
+
+def _find_unused_directories(directory: Path, count: int) -> list[Path]:
+    numbered = (directory / f"worker-{number}" for number in itertools.count(1))
+    return list(itertools.islice((home for home in numbered if not is_locked(home)), count))
+
+
+def _describe_program(settings: LocalSettings, workers: tuple[str, ...], environment: Mapping[str, str]) -> Program:
+    return Program(
+        workers=workers,
+        rate_per_s=settings.rate_per_s,
+        allow_private=settings.allow_private,
+        allow_unresolved=settings.allow_unresolved,
+        contact=settings.contact,
+        site_ca_file=os.path.abspath(settings.site_ca_file) if settings.site_ca_file else None,
+        share=settings.share,
+        proxies={name: environment[name] for name in list_proxy_variables(environment)},
+    )
+
+
+def _list_skipped_plugins(log: str) -> list[str]:
+    events = map(orjson.loads, re.findall(r'(?m)^\{.*"event": ?"executor_left_out".*\}$', log))
     return [f"the plugin for {event['kind']} tasks was skipped: {event['why']}" for event in events]
 
 
@@ -266,16 +381,15 @@ def _preload(*modules: str) -> None:
 
 def _ensure_address(directory: Path) -> Address:
     """Return the address of a local worker, creating its keys on first use."""
-    from swarm.protocol.identity import ETH_FILE, open_identity, read_address
-
-    if (directory / ETH_FILE).exists():  # the worker of a killed command may still hold the lock
+    if (directory / ETH_FILE).exists():
         return read_address(directory)
     with open_identity(directory) as identity:
         return identity.address
 
 
-def _root_command(settings: LocalSettings, directory: Path, ready: Path) -> list[str]:
-    command = ["swarm-root", "run", "--data", str(directory / "root"), "--ready-file", str(ready)]
+def _root_command(settings: LocalSettings, directory: Path) -> list[str]:
+    command = ["swarm-root", "run", "--data", str(directory / "root"), "--ready-file", str(directory / _READY)]
+    command += ["--local", "on"]
     command += ["--host-rate", f"{settings.rate_per_s:g}", "--allow-private", _on(settings.allow_private)]
     if settings.share:
         command += ["--bind", f"0.0.0.0:{_free_port()}", "--share"]
@@ -289,6 +403,7 @@ def _worker_command(settings: LocalSettings, directory: Path) -> list[str]:
     command += ["--p2p", "off", "--keep-results", "off", "--journal", "off"]  # the root is on this machine
     command += ["--log-level", "warning"]  # the ledger already has the history of each task
     command += ["--check-browser", "off"]  # a crawl may never need it, and reports its errors
+    command += ["--grace", str(GRACE_S)]
     limits = {"--concurrency": settings.concurrency, "--host-concurrency": settings.host_concurrency}
     command += [f"{name}={value}" for name, value in limits.items() if value is not None]
     return command + _site_options(settings)
@@ -304,32 +419,20 @@ def _on(is_on: bool) -> str:
     return "on" if is_on else "off"
 
 
-def _wait_until_ready(ready: Path, root: Child, log: Path) -> dict[str, Any]:
-    deadline = time.monotonic() + START_TIMEOUT_S
-    while time.monotonic() < deadline:
-        if ready.exists():
-            info: dict[str, Any] = orjson.loads(ready.read_bytes())
-            return info
-        if root.poll() is not None:
-            lines = [line for line in log.read_text(errors="replace").splitlines() if line.strip()]
-            raise SwarmError(f"the local swarm failed to start: {' '.join(lines[:2])[:500]}", hint=f"see {log}")
-        time.sleep(POLL_INTERVAL_S)
-    raise SwarmError(f"the local swarm did not start within {START_TIMEOUT_S:.0f} s", hint=f"see {log}")
-
-
-def _wait_for_workers(client: LocalClient, programs: ChildProcesses, workers: int, *, renders: bool) -> None:
+def _wait_for_workers(client: LocalClient, addresses: Collection[str], *, renders: bool) -> None:
     """Wait for the workers' first polls, to avoid a "no workers" warning."""
 
     def is_ready(worker: Mapping[str, Any]) -> bool:
         # Until a worker polls, the root lists the capabilities that it had in a past run.
         is_capable = worker.get("kinds") and (not renders or RENDER_LABEL in worker.get("labels", ()))
-        return bool(worker.get("session") and worker.get("status") != "offline" and is_capable)
+        is_online = worker.get("session") and worker.get("status") != "offline"
+        return bool(worker["address"] in addresses and is_online and is_capable)
 
     deadline = time.monotonic() + START_TIMEOUT_S
-    while time.monotonic() < deadline:
-        if sum(map(is_ready, client.workers())) >= workers:
+    while addresses and time.monotonic() < deadline:
+        if sum(map(is_ready, client.workers())) >= len(addresses):
             return
-        _check_running(programs)
+        client.check_running()
         time.sleep(2 * POLL_INTERVAL_S)
 
 

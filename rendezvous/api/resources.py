@@ -39,13 +39,14 @@ from rendezvous.crawler.quality.baselines import Baselines
 from rendezvous.crawler.quality.field_guard import FieldGuard
 from rendezvous.fleet.registry import Fleet
 from rendezvous.ledger.ledger import Ledger
+from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.policy.outputs import AllowedOutput
 from rendezvous.robots.cache import RobotsCache
 from rendezvous.store import RootStore
 from rendezvous.store.cleanup import Cleanup
 from swarm.crawler.outputs.verdict import Evidence
 from swarm.eth.gas import GasPrice
-from swarm.model import Refusal, Wei
+from swarm.model import Address, Refusal, Wei
 
 log = structlog.get_logger()
 
@@ -168,6 +169,12 @@ class ApiServer:
     throughput: ThroughputMeter = attrs.Factory(lambda self: ThroughputMeter(self.wall()), takes_self=True)
     accept_tunnel: Callable[[socket.socket, str], None] | None = None
     tunnels: Sessions = attrs.field(factory=Sessions)
+    #: In a local swarm, copies that contact sites with the settings of another program, by its workers' addresses.
+    by_worker: dict[Address, ApiServer] = attrs.field(factory=dict, repr=False)
+
+    def for_worker(self, worker: WorkerRef | None) -> ApiServer:
+        """Return the server that contacts sites on behalf of a worker."""
+        return self if worker is None else self.by_worker.get(worker.address, self)
 
     def step_down(self, successor: str, *, term: int) -> None:
         """Shut down because a root with a higher term has taken over at the URL ``successor``."""

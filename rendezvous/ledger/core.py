@@ -188,9 +188,10 @@ class LedgerCore:
         self._segment_at: float | None = None
         self._connection: Final = open_writer(engine)
         self._settings: Final = settings or LedgerSettings()
+        self.programs: Final = self._settings.programs
         self._rng: Final = rng or random.Random()  # noqa: S311 -- used only for jitter
         self._shared_limiter: Final = shared_limiter
-        self._fleet = LiveWorkers(self._settings.tier_shares)
+        self._fleet = LiveWorkers(self._settings.tier_shares, self.programs)
         #: The counters read by ``acquire_write_lock``, or None if it has not opened a transaction.
         self._open_counters: dict[str, int] | None = None
         #: The pages that it prepared before taking the lock.
@@ -313,7 +314,8 @@ class LedgerCore:
     def _record_commit(self, tx: Transaction) -> None:
         mark = timeline.get_mark(tx)
         if self.mark is not None and mark.era != self.mark.era:
-            self._fleet = LiveWorkers(self._settings.tier_shares)  # it refers to rows by numbers that may be reused
+            # It refers to rows by numbers that may be reused.
+            self._fleet = LiveWorkers(self._settings.tier_shares, self.programs)
         self.mark = mark
         self.awaits_nonce_check = bool(tx.counter(PAID_WORK_WAITS) & WAITS_FOR_NONCE)
         self._is_new_connection = False

@@ -54,6 +54,7 @@ from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.ledger.state.hosts import apply_default_rate_limit
 from rendezvous.ledger.state.shared_rate_limit import SharedRateLimiter
 from rendezvous.ledger.timeline import Mark
+from rendezvous.policy.programs import LocalPrograms
 from swarm.errors import ClosedError, LedgerUnavailable
 from swarm.model import Status
 
@@ -136,6 +137,11 @@ class Ledger:
         self._watchdog: asyncio.Task[None] | None = None
         self._aborted = False
         self._closed = False
+
+    @property
+    def programs(self) -> LocalPrograms:
+        """The programs that share a local swarm."""
+        return self._core.programs
 
     def now(self) -> float:
         """Return the ledger time in Unix seconds. It jumps when the wall clock does, and the stored timers with it."""

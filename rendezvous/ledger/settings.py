@@ -11,6 +11,7 @@ from rendezvous.policy.budget import NEWCOMER_BUDGET
 from rendezvous.policy.hours import Hours
 from rendezvous.policy.leases import FIRST_LEASE_S
 from rendezvous.policy.order import TIER_SHARES
+from rendezvous.policy.programs import LocalPrograms
 from rendezvous.policy.rate_limit import HOST_BURST, HOST_RATE_PER_S
 from rendezvous.policy.recovery import RecoveryWaits
 from rendezvous.policy.retry import RetryRules
@@ -43,6 +44,7 @@ class LedgerSettings:
         payer: the address that funds and pays rewards, or None in an unpaid swarm.
         trusted_workers: the addresses of the workers that are trusted without an invite (see ``ledger.trust``).
         recovery_waits: the length of a recovery's grace period.
+        programs: the programs that share a local swarm.
     """
 
     host_rate_per_s: float = HOST_RATE_PER_S
@@ -62,3 +64,8 @@ class LedgerSettings:
     payer: Address | None = None
     trusted_workers: frozenset[Address] = frozenset()
     recovery_waits: RecoveryWaits = attrs.field(factory=RecoveryWaits)
+    programs: LocalPrograms = attrs.field(factory=LocalPrograms, eq=False)
+
+    def list_trusted(self) -> frozenset[Address]:
+        """Return the workers that are trusted without an invite, including those of a local swarm's programs."""
+        return self.trusted_workers.union(*(program.workers for program in self.programs.connected))

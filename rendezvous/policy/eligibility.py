@@ -77,6 +77,7 @@ class Requirements:
         disputed: two workers saw different pages, so a trusted worker should fetch it next.
         reserved_for: the only worker that may have the tasks, because it ran them before a restore.
         prepaid: that worker has been paid for them, so they earn no further reward.
+        job: the job of the tasks, if a worker of another program in a local swarm has set them aside.
     """
 
     tier: str
@@ -92,6 +93,7 @@ class Requirements:
     disputed: bool = False
     reserved_for: int | None = None
     prepaid: bool = False
+    job: JobId | None = None
 
     @property
     def has_context(self) -> bool:

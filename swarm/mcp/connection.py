@@ -1,4 +1,4 @@
-"""A client that is open only while it is needed, because one command at a time can run the local swarm."""
+"""A client that is open only while it is needed, so that an idle server keeps no local swarm running."""
 
 from __future__ import annotations
 

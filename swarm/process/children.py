@@ -4,7 +4,7 @@ The ``swarm`` command forks them, which saves importing the same modules three t
 forking is not safe, they are started in a new interpreter.
 
 When the parent dies, its children are killed. Both programs are crash-safe, and a graceful stop would keep their
-directories locked while the user reruns the command.
+directories locked while the user reruns the command. Only ``start_detached`` starts a program that outlives its parent.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ import gc
 import os
 import pkgutil
 import signal
+import socket
 import subprocess
 import sys
 import threading
@@ -21,7 +22,7 @@ import time
 import traceback
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Final, NoReturn
+from typing import IO, Final, NoReturn
 
 from swarm.process.fast_import import is_own_process
 from swarm.process.platform import exit_with_parent, is_fork_safe, set_process_name
@@ -30,24 +31,23 @@ from swarm.process.platform import exit_with_parent, is_fork_safe, set_process_n
 STOP_TIMEOUT_S: Final = 15.0
 _ENTRY_POINTS: Final = {"swarm-root": "rendezvous.cli:main", "swarm-worker": "swarm.cli.worker.program:main"}
 _WAIT_INTERVAL_S: Final = 0.005
+#: The parent's PID for a program that outlives it.
+_DETACHED: Final = 0
 
 
 class _Fork:
     """A forked program, with a subset of the ``subprocess.Popen`` interface."""
 
-    def __init__(self, log: Path, command: list[str], environment: dict[str, str]) -> None:
-        read_end, write_end = os.pipe()
-        self.stdin = open(write_end, "wb")  # noqa: SIM115 -- closed by ChildProcesses.stop
+    def __init__(self, log: Path, command: list[str], environment: dict[str, str], stdin: int, parent_pid: int) -> None:
+        self.stdin: IO[bytes] | None = None
         self.returncode: int | None = None
         self._lock = threading.Lock()
         sys.stdout.flush()
         gc.freeze()  # the child must not finalise the parent's garbage
-        parent_pid = os.getpid()
         with log.open("wb") as file:
             self.pid = os.fork()
             if self.pid == 0:
-                _run_forked(command, environment, parent_pid, stdin=read_end, output=file.fileno())
-        os.close(read_end)
+                _run_forked(command, environment, parent_pid, stdin=stdin, output=file.fileno())
 
     def poll(self) -> int | None:
         with self._lock:
@@ -55,6 +55,10 @@ class _Fork:
                 pid, status = os.waitpid(self.pid, os.WNOHANG)
                 self.returncode = os.waitstatus_to_exitcode(status) if pid else None
         return self.returncode
+
+    def wait(self) -> None:
+        if self.returncode is None:
+            self.returncode = os.waitstatus_to_exitcode(os.waitpid(self.pid, 0)[1])
 
     def send_signal(self, number: int) -> None:
         if self.poll() is None:
@@ -87,10 +91,13 @@ class ChildProcesses:
         """
         process: Child
         if can_fork():
-            process = _Fork(log, command, environment)
+            read_end, write_end = os.pipe()
+            process = _Fork(log, command, environment, read_end, os.getpid())
+            process.stdin = open(write_end, "wb")  # noqa: SIM115 -- closed by stop()
+            os.close(read_end)
         else:
             stdin = subprocess.PIPE if pipe_stdin else subprocess.DEVNULL
-            process = self._thread.submit(_spawn, log, command, environment, stdin).result()
+            process = self._thread.submit(_spawn, log, command, environment, stdin, os.getpid()).result()
         self._processes.append(process)
         return process
 
@@ -108,6 +115,12 @@ class ChildProcesses:
         self._thread.shutdown()
 
 
+def start_detached(log: Path, command: list[str], environment: dict[str, str], *, stdin: socket.socket) -> Child:
+    """Start a program that decides for itself when to exit. Call its ``wait`` method to collect its exit status."""
+    start = _Fork if can_fork() else _spawn
+    return start(log, command, environment, stdin.fileno(), _DETACHED)
+
+
 def can_fork() -> bool:
     """Return whether this is one of our own programs, and forking it is safe."""
     return is_own_process() and is_fork_safe()
@@ -119,11 +132,13 @@ def _wait(process: Child) -> None:
         time.sleep(_WAIT_INTERVAL_S)
 
 
-def _spawn(log: Path, command: list[str], environment: dict[str, str], stdin: int) -> subprocess.Popen[bytes]:
+def _spawn(
+    log: Path, command: list[str], environment: dict[str, str], stdin: int, parent_pid: int
+) -> subprocess.Popen[bytes]:
     # The console scripts are not always next to the interpreter, for example after ``pip install --user``.
     with log.open("wb") as file:
         return subprocess.Popen(
-            [sys.executable, "-P", "-m", __name__, str(os.getpid()), *command],
+            [sys.executable, "-P", "-m", __name__, str(parent_pid), *command],
             stdin=stdin,
             stdout=file,
             stderr=file,
@@ -142,6 +157,8 @@ def _run_forked(
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
         for target, source in enumerate((stdin, output, output)):
             os.dup2(source, target)
+        if stdin > 2:
+            os.close(stdin)
         sys.stdin = os.fdopen(0)
         sys.stdout = sys.stderr = os.fdopen(1, "w", buffering=1, errors="backslashreplace")
         os.environ.clear()
@@ -156,7 +173,8 @@ def _run_forked(
 
 
 def _run_program(command: list[str], parent_pid: int) -> int:
-    exit_with_parent(parent_pid)
+    if parent_pid != _DETACHED:
+        exit_with_parent(parent_pid)
     set_process_name(command[0])
     sys.argv = command
     return pkgutil.resolve_name(_ENTRY_POINTS[command[0]])() or 0

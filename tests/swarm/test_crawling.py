@@ -66,19 +66,6 @@ def test_start_urls_may_be_a_list() -> None:
     assert [task["urls"] for task in tasks] == [["http://site/a"], ["http://site/b"]]
 
 
-def test_an_unfinished_iterator_is_named_as_the_obstacle(monkeypatch) -> None:
-    api = FakeApi()
-    api.on_job_request = lambda job: [api.finish(task, {"title": "one"}) for task in api.tasks]
-    with api.served() as url:
-        monkeypatch.setattr("swarm.local.open_local", lambda *_: Client(url, KEY))
-        first = swarm.crawl("http://site/a", title="h1::text")
-        next(first)
-        with pytest.raises(SwarmError, match=r"call its close\(\)"):
-            next(swarm.crawl("http://site/b", title="h1::text"))
-        first.close()
-        assert next(swarm.crawl("http://site/b", title="h1::text"))["_url"] == "http://site/b"
-
-
 def test_start_url_scheme_is_optional() -> None:
     assert normalize_start_urls(["shop.example", "https://shop.example/", "localhost:8000/a"]) == (
         "https://shop.example/",

@@ -65,8 +65,17 @@ class Waker:
         self._metrics = metrics
         self._rng = rng
         self._woken = asyncio.Event()
+        #: Set when the workers of a local swarm run different jobs, so that one cannot stand in for another.
+        self.wakes_all = False
 
     def ready(self, events: Sequence[LedgerEvent]) -> None:
+        """Wake workers for tasks that became ready."""
+        if self.wakes_all:
+            self.wake_all()
+        else:
+            self._offer(events)
+
+    def _offer(self, events: Sequence[LedgerEvent]) -> None:
         """Wake up to one idle worker for each task that became ready, and each whose filter accepts any of them."""
         if any(event.tier != DEFAULT_TIER for event in events):
             self._fleet.load_meter.record_priority_work()
@@ -148,7 +157,7 @@ class Waker:
         hosts = await self._ledger.read(lambda reader: reader.reopened_hosts(self._ledger.now(), MAX_WAKEUPS_PER_ROUND))
         # Skip workers that polled during the read. They may have taken the tasks, and a poll triggers its own round.
         waiting = self._fleet.wanting_work(since=started_at)
-        for worker in self._choose(waiting, hosts[: len(waiting)]):
+        for worker in waiting if self.wakes_all else self._choose(waiting, hosts[: len(waiting)]):
             self._wake(worker)
         for worker in waiting:  # leftovers do not wake a worker that skips other hosts
             if worker.facts.filter and not worker.woken and not all(map(worker.facts.filter.check_host, hosts)):

@@ -33,4 +33,4 @@ async def login_session(server: ApiServer, call: Posted[SessionRequest]) -> Logi
     if worker is None:
         return _NOT_A_WORKER
     request = RequestSession(worker=worker, task=call.path("id"), fence=body.fence, expired=body.expired)
-    return await server.logins.get_session(request)
+    return await server.for_worker(worker).logins.get_session(request)

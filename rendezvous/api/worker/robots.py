@@ -38,6 +38,7 @@ _MAX_BATCH_CHARS: Final = 1024 * 1024
 
 async def robots(server: ApiServer, call: Call) -> RobotsAnswer | Refusal:
     """Get the robots.txt rules that apply to the swarm's user agent on an origin."""
+    server = server.for_worker(call.identity.worker)
     origin = canonical(call.queries["origin"])
     is_cached = server.robots.get_cached(origin_of(origin))
     refusals, public = await _check_lookups(server, call, [] if is_cached else [origin])
@@ -50,6 +51,7 @@ async def robots(server: ApiServer, call: Call) -> RobotsAnswer | Refusal:
 async def robots_batch(server: ApiServer, call: Posted[RobotsBatchRequest]) -> RobotsBatchResponse | Refusal:
     """Get the robots.txt rules of several origins. Those that are not ready within half a second are left out."""
     worker = call.identity.worker
+    server = server.for_worker(worker)
     is_trusted = worker is not None and worker.address in server.fleet.trusted
     uncached = {}
     for origin in call.body.origins:
@@ -102,6 +104,7 @@ def _may_limit_host(result: RobotsAnswer | Refusal) -> bool:
 async def proxied_robots(server: ApiServer, call: Posted[ProxiedRobotsRequest]) -> RobotsAnswer | Refusal:
     """Get an origin's robots.txt rules through the proxy of a task that you hold."""
     origin, proxy, worker = canonical(call.body.origin), call.body.proxy, call.identity.worker
+    server = server.for_worker(worker)
     if worker is None or not await server.ledger.call(HoldsProxy(worker=worker, proxy=proxy)):
         return Refusal(RefusalCode.FORBIDDEN, "this worker holds no task that uses this proxy")
     refusals, public = await _check_lookups(server, call, [origin])

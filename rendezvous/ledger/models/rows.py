@@ -159,6 +159,8 @@ def encode_requirements(requirements: Requirements) -> str:
         key["reserved_for"] = requirements.reserved_for
     if requirements.prepaid:
         key["prepaid"] = True
+    if requirements.job is not None:
+        key["job"] = requirements.job
     if requirements.declined_by:
         key["declined_by"] = sorted(requirements.declined_by)
     if requirements.pays_below_wei:
@@ -181,6 +183,7 @@ def decode_requirements(key: str) -> Requirements:
         disputed=values.get("disputed", False),
         reserved_for=values.get("reserved_for"),
         prepaid=values.get("prepaid", False),
+        job=values.get("job"),
         declined_by=frozenset(values.get("declined_by", ())),
         pays_below_wei=int(values.get("pays_below_wei", 0)),
     )

@@ -100,7 +100,7 @@ class WorkerReader(Reader):
 
     def trusted_addresses(self) -> frozenset[Address]:
         """Return the addresses of the workers that the operator trusts."""
-        return self._settings.trusted_workers | {invite.address for invite in self.trusted_invites() if invite.address}
+        return self._settings.list_trusted() | {invite.address for invite in self.trusted_invites() if invite.address}
 
     def workers(self, *, seen_since: float = 0.0) -> list[SeenWorker]:
         """Return the saved status of the workers seen since a Unix time, excluding removed workers."""

@@ -19,7 +19,15 @@ from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.ledger.state.context import TransactionContext
 from rendezvous.ledger.state.shared_rate_limit import EVERYWHERE, RETRY_AFTER_S, Tokens
 from rendezvous.policy.eligibility import Requirements
-from rendezvous.policy.rate_limit import Bucket, new_bucket, opens_at, take_tokens, tokens_now, update_in_flight
+from rendezvous.policy.rate_limit import (
+    HOST_BURST,
+    Bucket,
+    new_bucket,
+    opens_at,
+    take_tokens,
+    tokens_now,
+    update_in_flight,
+)
 from swarm.model import Status
 
 if TYPE_CHECKING:
@@ -135,6 +143,16 @@ class HostState:
     def refresh(self, *, now: float) -> None:
         """Recompute the number of available grants."""
         self.left = 0.0 if opens_at(self.bucket, now=now) is not None else tokens_now(self.bucket, now=now)
+
+    def set_default_rate(self, rate_per_s: float, *, now: float) -> None:
+        """Change the rate limit, unless robots.txt has set it. It is saved with the tokens that are then taken."""
+        old = self.bucket
+        if old.rate_per_s == rate_per_s or old.unfinished is not None or old.burst == SLOWED_BURST:
+            return
+        burst = max(HOST_BURST, rate_per_s)
+        tokens = min(tokens_now(old, now=now), burst)
+        self.bucket = attrs.evolve(old, rate_per_s=rate_per_s, burst=burst, tokens=tokens, refilled_at=now)
+        self.left = tokens_now(self.bucket, now=now) - self.taken
 
     def take(self) -> None:
         """Take a token for one grant."""

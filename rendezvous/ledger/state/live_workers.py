@@ -12,6 +12,7 @@ from typing import Final
 from rendezvous.ledger.models.base import WorkerFacts, WorkerRef
 from rendezvous.policy.eligibility import Requirements, check_requirements
 from rendezvous.policy.order import Shares
+from rendezvous.policy.programs import LocalPrograms
 from rendezvous.policy.versions import WORKER
 
 __all__ = ["LIVE_S", "LiveWorkers"]
@@ -25,7 +26,8 @@ MAX_TALLIES: Final = 1_000
 class LiveWorkers:
     """The live workers' capabilities, and the scheduler state that persists between transactions."""
 
-    def __init__(self, tier_shares: Mapping[str, float]) -> None:
+    def __init__(self, tier_shares: Mapping[str, float], programs: LocalPrograms | None = None) -> None:
+        self._programs: Final = programs or LocalPrograms()
         self.shares: Final = Shares(tier_shares)
         #: Each worker's accepted results since its budget last changed or the root started.
         self.accepted: Final[dict[int, int]] = {}
@@ -90,7 +92,7 @@ class LiveWorkers:
         """Return the live workers that meet the requirements."""
         return [
             ref
-            for ref, (facts, at) in self._last_polls.items()
+            for ref, (facts, at) in self._list_interchangeable()
             if now - at <= LIVE_S and not facts.is_off_duty and check_requirements(requirements, facts) is None
         ]
 
@@ -105,5 +107,9 @@ class LiveWorkers:
             and not facts.is_off_duty
             and check_requirements(requirements, facts) is None
             and not (facts.filter and (facts.filter.check_host(host) if host else facts.filter.has_host_rules))
-            for ref, (facts, at) in self._last_polls.items()
+            for ref, (facts, at) in self._list_interchangeable()
         )
+
+    def _list_interchangeable(self) -> Iterable[tuple[WorkerRef, tuple[WorkerFacts, float]]]:
+        """Return the last polls of the workers that can take over each other's tasks."""
+        return () if self._programs.are_separated else self._last_polls.items()

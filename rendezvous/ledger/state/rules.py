@@ -168,7 +168,7 @@ class RuleCache:
     @cached_property
     def trusted(self) -> frozenset[Address]:
         """The addresses of the workers that the operator trusts, through ``--trusted-worker`` or an invite."""
-        return self._tx.settings.trusted_workers | {address for (address,) in self._tx.db.rows(TRUSTED)}
+        return self._tx.settings.list_trusted() | {address for (address,) in self._tx.db.rows(TRUSTED)}
 
     def clear_trusted(self) -> None:
         self.__dict__.pop("trusted", None)

@@ -161,7 +161,8 @@ class Claimants:
         eligible = self._eligibility.get(key)
         if eligible is None:
             eligible = self._eligibility[key] = (
-                self.check(poll, requirements, host, job=None, rate_limited=False) is None
+                self._tx.settings.programs.may_run(poll.worker.ref.address, requirements.job)
+                and self.check(poll, requirements, host, job=None, rate_limited=False) is None
             )
         return eligible
 

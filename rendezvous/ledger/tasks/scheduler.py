@@ -32,6 +32,7 @@ _AWAITS_RECOVERY: Final = Refusal(
     RefusalCode.PAUSED, "paid work waits because the root was restored or its ledger went back; see swarm-root recovery"
 )
 _AWAITS_NONCE: Final = Refusal(RefusalCode.PAUSED, "paid work waits until the root has reached its Ethereum node")
+_OTHER_PROGRAM: Final = Refusal(RefusalCode.REQUIRES_UNMET, "the job does not belong to the program of this worker")
 
 #: A loose index scan: one step per set of requirements, regardless of the number of queues.
 READY_REQUIREMENTS: Final = Sql("""
@@ -66,8 +67,12 @@ class ReadyTasks:
         self._fetch_requirements: Final = tx.db.send_query(READY_REQUIREMENTS)
         self._requirements: list[tuple[int, Requirements]] | None = None
         self._claimants: Final = Claimants(tx, polls, swarm=self._swarm)
+        self._programs: Final = tx.settings.programs
         self._may_park: Final = bool(
-            tx.rule_cache.rules.pauses.jobs or tx.counter(PAID_WORK_WAITS) or tx.counter(FUNDING_HOLDS)
+            tx.rule_cache.rules.pauses.jobs
+            or tx.counter(PAID_WORK_WAITS)
+            or tx.counter(FUNDING_HOLDS)
+            or self._programs.are_separated
         )
         self._queues: Final = HostQueues(tx, self._claimants, wanted=wanted, needs_rows=self._may_park)
         self._parked = 0
@@ -86,6 +91,8 @@ class ReadyTasks:
         refusal = check_reward(int(row.reward_wei), poll.op.facts) or self._claimants.check(
             poll, row.requirements, state, job=row.job_id
         )
+        if refusal is None and not self._programs.may_run(poll.worker.ref.address, row.job_id):
+            return _OTHER_PROGRAM
         if refusal is None and self._swarm is not None and self._swarm.left < 1:
             return Refusal(RefusalCode.SWARM_PACED, "the swarm has reached its rate limit", retry_after_s=1.0)
         if refusal is None and state.left < 1:
@@ -95,6 +102,8 @@ class ReadyTasks:
     def take(self, poll: PollState, seq: int, host: HostState, requirements: Requirements) -> None:
         """Mark a task as granted, and update the tokens, budgets and caches that later picks depend on."""
         self.taken.add(seq)
+        if self._programs.are_separated:
+            host.set_default_rate(self._programs.record_grant(poll.worker.ref.address, host.n), now=self._tx.now)
         host.take()
         self._tx.fleet.shares.served(requirements.tier)
         self._claimants.record_grant(poll, host, requirements)
@@ -143,7 +152,7 @@ class ReadyTasks:
                 self._skipped.append((heap, entry))
                 continue
             self._to_advance = (heap, queue)
-            if seq not in self.taken and not self._park(seq) and not self._set_aside_underpaid(poll, seq):
+            if seq not in self.taken and not self._park(poll, seq) and not self._set_aside_underpaid(poll, seq):
                 self.take(poll, seq, queue.host, requirements)
                 return seq
 
@@ -181,16 +190,19 @@ class ReadyTasks:
 
     # Setting tasks aside
 
-    def _park(self, seq: int) -> bool:
-        """Set a task aside if its job is paused or it cannot be paid now, and return whether it was."""
+    def _park(self, poll: PollState, seq: int) -> bool:
+        """Set aside a task that is paused, cannot be paid now or is another program's, and return whether it was."""
         if not self._may_park:
             return False
         (row,) = self._tx.tasks([seq])
-        if row.job_id not in self._tx.rule_cache.rules.pauses.jobs and self._check_payable(row) is None:
+        if row.job_id in self._tx.rule_cache.rules.pauses.jobs or self._check_payable(row) is not None:
+            self._tx.hosts.place_now(row, parked=True)
+        elif not self._programs.may_run(poll.worker.ref.address, row.job_id):
+            self._tx.hosts.place_now(row, job=row.job_id)
+        else:
             return False
         self._parked += 1
         self.taken.add(seq)
-        self._tx.hosts.place_now(row, parked=True)
         return True
 
     def _check_payable(self, row: TaskRow) -> Refusal | None:

@@ -1,0 +1,143 @@
+"""The connection by which a program keeps the local swarm's root running.
+
+A program connects to a Unix socket and sends one JSON line that describes it, then one for each job that it runs. The
+root answers each line. The kernel closes the connection however the program ends, so nothing has to be cleaned up.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import select
+import socket
+import tempfile
+import threading
+import weakref
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from swarm.errors import SwarmError
+from swarm.model import Address
+
+__all__: list[str] = []
+
+#: The longest socket path on macOS, which has the lowest limit.
+_MAX_PATH_BYTES: Final = 103
+
+
+class Program(msgspec.Struct, frozen=True, kw_only=True):
+    """A program's workers, and the settings that the root applies to its jobs."""
+
+    #: The addresses of its workers.
+    workers: tuple[Address, ...]
+    rate_per_s: float
+    allow_private: bool
+    allow_unresolved: bool
+    contact: str | None
+    site_ca_file: str | None
+    share: bool
+    #: The proxy variables of its environment.
+    proxies: dict[str, str]
+
+
+class Welcome(msgspec.Struct, frozen=True):
+    """The root's answer to a ``Program``."""
+
+    #: No other program has workers.
+    is_alone: bool = False
+    #: The reason why the program cannot run jobs now.
+    conflict: str | None = None
+
+
+class Membership:
+    """A program's end of the connection.
+
+    Raises:
+        OSError: No root listens at the path.
+    """
+
+    def __init__(self, path: Path, *, timeout_s: float) -> None:
+        self._socket = socket.socket(socket.AF_UNIX)
+        self._socket.settimeout(timeout_s)
+        self._lock = threading.Lock()
+        _sockets.add(self._socket)
+        try:
+            with _shorten(path) as address:
+                self._socket.connect(address)
+        except OSError:
+            self._socket.close()
+            raise
+
+    @property
+    def is_lost(self) -> bool:
+        """True if the root has exited."""
+        poller = select.poll()
+        with self._lock:
+            poller.register(self._socket, select.POLLIN)
+            return bool(poller.poll(0))
+
+    def introduce(self, program: Program) -> Welcome | None:
+        """Wait until the root is ready, and return its answer, or None if it has exited."""
+        answer = self._exchange(program)
+        return msgspec.json.decode(answer, type=Welcome) if answer else None
+
+    def claim(self, job: str) -> None:
+        """Have a job run by this program's workers, once no other program runs it."""
+        self._exchange(job)
+
+    def close(self) -> bool:
+        """Leave the swarm, which pauses this program's jobs. If it was the last one, wait and return True."""
+        is_last = False
+        with self._lock, self._socket, contextlib.suppress(OSError):
+            self._socket.shutdown(socket.SHUT_WR)
+            while self._socket.recv(1024):  # a root that is stopping sends a line, and keeps its end until it exits
+                is_last = True
+        return is_last
+
+    def _exchange(self, message: Program | str) -> bytes:
+        answer = b""
+        with self._lock:
+            try:
+                self._socket.sendall(msgspec.json.encode(message) + b"\n")
+                while not answer.endswith(b"\n") and (data := self._socket.recv(1024)):
+                    answer += data
+            except TimeoutError as exc:
+                raise SwarmError("the local swarm does not respond", hint="see its log, root.log") from exc
+            except OSError:
+                return b""
+        return answer
+
+
+def listen(path: Path) -> socket.socket:
+    """Create the socket of a new root, replacing that of an earlier one."""
+    path.unlink(missing_ok=True)
+    listener = socket.socket(socket.AF_UNIX)
+    with _shorten(path) as address:
+        listener.bind(address)
+    listener.listen()
+    return listener
+
+
+@contextlib.contextmanager
+def _shorten(path: Path) -> Iterator[str]:
+    """Yield a name for a path that fits in a socket address."""
+    if len(os.fsencode(path)) <= _MAX_PATH_BYTES:
+        yield str(path)
+        return
+    with tempfile.TemporaryDirectory(dir="/tmp") as temporary:  # TMPDIR may be too long as well
+        link = Path(temporary, "link")
+        link.symlink_to(path.parent.resolve())
+        yield str(link / path.name)
+
+
+def _close_inherited_sockets() -> None:
+    """Keep a forked process from extending its parent's membership."""
+    for inherited in _sockets:
+        inherited.close()
+
+
+_sockets: Final[weakref.WeakSet[socket.socket]] = weakref.WeakSet()
+os.register_at_fork(after_in_child=_close_inherited_sockets)
