@@ -60,26 +60,31 @@ class DiskSet(MutableSet[Key]):
 
     def __init__(self, keys: Iterable[Key] = ()) -> None:
         self._database = ScratchDatabase("member (key PRIMARY KEY) WITHOUT ROWID")
+        self._size = 0
         for key in keys:
             self.add(key)
 
     def __contains__(self, key: object) -> bool:
-        return self._database.execute("SELECT 1 FROM member WHERE key = ?", key) is not None
+        return self._size > 0 and self._database.execute("SELECT 1 FROM member WHERE key = ?", key) is not None
 
     def __iter__(self) -> Iterator[Key]:
         return self._database.select("SELECT key FROM member ORDER BY key")
 
     def __len__(self) -> int:
-        return int(self._database.execute("SELECT count(*) FROM member")[0])
+        return self._size
 
     def add(self, value: Key) -> None:
         self.insert(value)
 
     def discard(self, value: Key) -> None:
-        self._database.execute("DELETE FROM member WHERE key = ?", value)
+        self._size -= self._count_changes("DELETE FROM member WHERE key = ?", value)
 
     def insert(self, key: Key) -> bool:
         """Add a key, and return whether it is new."""
-        changes = self._database.connection.total_changes
-        self._database.execute("INSERT OR IGNORE INTO member VALUES (?)", key)
-        return self._database.connection.total_changes > changes
+        added = self._count_changes("INSERT OR IGNORE INTO member VALUES (?)", key)
+        self._size += added
+        return added > 0
+
+    def _count_changes(self, sql: str, key: Key) -> int:
+        with translate_scratch_errors():
+            return self._database.connection.execute(sql, (key,)).rowcount

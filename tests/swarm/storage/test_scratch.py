@@ -15,6 +15,7 @@ def test_a_disk_set_behaves_like_a_set_in_any_thread():
     with ThreadPoolExecutor(1) as pool:
         assert list(pool.map(keys.insert, ["a", "1", "01", "1"])) == [False, True, True, False]
     keys.discard("b")
+    keys.discard("c")
 
     assert list(keys) == ["01", "1", "a"]
     assert keys == {"01", "1", "a"}
