@@ -17,14 +17,15 @@ from swarm.crawler.jobs.definition import JobDefinition
 from swarm.crawler.jobs.keywords import split_keywords
 from swarm.crawler.jobs.options import OPTIONS, Part, options_of
 from swarm.crawler.jobs.resume import ResumeFile, rules_key
-from swarm.errors import BadRun, IncompleteRun, MalformedInput, SwarmError
+from swarm.errors import MalformedInput, SwarmError
 from swarm.model import DISCARDED, Reason, Settle
 from swarm.web.exposure import EXPOSURE_WARNING
 
 if TYPE_CHECKING:
     from swarm.client import Client, Receipt
-    from swarm.crawler.outputs.verdict import Evidence, Verdict
-    from swarm.wire import AcceptedBy, CrawlRules, FieldWarning, JobView, NewTask, OnDrop, RequestOptions, Submission
+    from swarm.crawler.reports.builder import ReportBuilder
+    from swarm.crawler.reports.verdict import Verdict
+    from swarm.wire import AcceptedBy, CrawlRules, NewTask, OnDrop, RequestOptions, Submission
 
 __all__ = ["acrawl", "crawl", "normalize_start_urls", "start_crawl", "submission_of"]
 
@@ -96,7 +97,8 @@ def crawl(
         MalformedInput: A URL, a selector, the schema or the request options are invalid, or an example is not on the
             first page.
         BadRun: The login expired, or rows from the previous run are missing. Raised after the last row.
-        IncompleteRun: The option ``strict`` is set, and the crawl is incomplete. Raised after the last row.
+        IncompleteRun: The option ``strict`` is set, and the crawl is incomplete or has a broken link. Raised after the
+            last row.
         SwarmError: The swarm failed to start or rejected the job, a result was unreadable, or every page failed.
 
     Example:
@@ -224,9 +226,9 @@ def _run_crawl(
     is_strict: bool,
     on_verdict: Callable[[Verdict], object],
 ) -> Generator[dict[str, Any] | None]:
-    from swarm.crawler.outputs.verdict import Evidence
+    from swarm.crawler.reports.builder import ReportBuilder
+    from swarm.crawler.reports.verdict import Verdict, log_report, raise_for_report
 
-    evidence = Evidence()
     with open_swarm() as client:
         job, is_complete = None if resume_file is None else resume_file.job(client, warn=_log.warning), False
         if job is None:
@@ -234,15 +236,13 @@ def _run_crawl(
         if resume_file is not None:
             resume_file.save(job)
         try:
-            yield from _iter_rows(client, job, evidence, spec)
+            builder = ReportBuilder(client.job(job))
+            yield from _iter_rows(client, job, builder, spec)
             is_complete = True
-            found, view = client.warnings(job), client.job(job)
-            verdict = evidence.judge(view, found)
-            _log_verdict(view, verdict)
-            on_verdict(verdict)
-            _report_warnings(found)
-            if is_strict and not verdict.is_complete:
-                raise IncompleteRun(str(verdict))
+            report = builder.finish(client)
+            log_report(report, _log)
+            on_verdict(Verdict.of(report))
+            raise_for_report(report, strict=is_strict)
         finally:
             if is_complete and resume_file is not None:
                 resume_file.delete()
@@ -251,58 +251,22 @@ def _run_crawl(
                     client.cancel_job(job)
 
 
-def _log_verdict(job: JobView, verdict: Verdict) -> None:
-    from swarm.crawler.links.skips import Skip
-    from swarm.crawler.outputs.verdict import describe_skip, is_gap
-
-    for reason in job.crawl.left_out if job.crawl else ():
-        if job.crawl and not is_gap(reason, job.crawl.rules):
-            level = logging.WARNING if reason in (Skip.NOFOLLOW, Skip.MAX_PAGES) else logging.INFO
-            _log.log(level, "%s", describe_skip(reason, job.crawl))
-    for doubt in verdict.doubts:
-        _log.warning("%s", doubt)
-    for repair in job.repairs:
-        _log.warning("%s", repair.describe(job.id))
-    _log.log(logging.INFO if verdict.is_complete else logging.WARNING, "%s", verdict)
-
-
-def _report_warnings(found: Iterable[FieldWarning]) -> None:
-    """Warn of each broken field, then raise ``BadRun`` if the whole run is bad."""
-    for warning in sorted(found, key=lambda warning: warning.is_bad_run):
-        message = "; ".join(filter(None, (warning.message, f"see {', '.join(warning.pages)}", warning.diagnosis)))
-        if warning.is_bad_run:
-            raise BadRun(f"{message}; {warning.repair}")
-        warnings.warn(message, stacklevel=1)
-
-
 def _iter_rows(
-    client: Client, job: str, evidence: Evidence, spec: Mapping[str, Any]
+    client: Client, job: str, builder: ReportBuilder, spec: Mapping[str, Any]
 ) -> Iterator[dict[str, Any] | None]:
     """Yield a job's rows as its pages finish, and None after each poll."""
     from swarm.api.results import describe_rendering
     from swarm.crawler.outputs.downloads import save_files
-    from swarm.crawler.outputs.render_stats import RenderStats
-    from swarm.crawler.outputs.row_notes import RowNotes
 
-    pages, failure, repeated_rows = 0, None, 0
-    unreadable: list[str] = []
-    rendering, notes = RenderStats(), RowNotes()
     for batch in client.results_together(job):
         yield None
         for result in batch:
-            evidence.record(result)
-            if result.problem is not None:
-                unreadable.append(f"{result.urls[0]}: {result.problem}")
-                continue
+            builder.add(result)
             if result.manifest is None or result.reason == Reason.OPTED_OUT:
-                if result.reason not in DISCARDED:
-                    failure = failure or result
+                if result.reason is not None and result.reason not in DISCARDED:
                     _log.warning("Page failed: %s: %s: %s", result.urls[0], result.reason, result.detail)
                 continue
-            pages += 1
-            rendering.record(result)
-            notes.record(result)
-            repeated_rows += save_files(client, result).repeated_rows
+            save_files(client, result)
             change = result.manifest.change
             base = {"_url": result.urls[0]} | ({"_change": change} if change else {})
             if "extract" in spec:
@@ -312,16 +276,6 @@ def _iter_rows(
                 if outcome.record_count is None:  # otherwise it is a sitemap or feed
                     body = None if outcome.body is None else client.content(outcome.body.cid)
                     yield base | {"_body": body} | describe_rendering(outcome)
-    for level, message in rendering.describe(client, option='options={"render": "auto"}'):
-        _log.log(level, "%s", message)
-    for message in (*notes.describe(), *notes.describe_empty_fields(spec)):
-        _log.warning("%s", message)
-    if repeated_rows:
-        _log.info("Repeated rows removed: %d", repeated_rows)
-    if unreadable:
-        raise SwarmError(f"unreadable results: {len(unreadable)}, such as {unreadable[0]}")
-    if failure is not None and (not pages or evidence.is_blocked_by_opt_out):
-        raise SwarmError(f"no page could be fetched: {failure.urls[0]}: {failure.reason}: {failure.detail}")
 
 
 async def acrawl(*urls: str | Iterable[str], **options: Any) -> AsyncIterator[dict[str, Any]]:

@@ -33,6 +33,7 @@ MOVED: Final = {
     "rendezvous.command": "rendezvous.commands.base",
     "rendezvous.contract_commands": "rendezvous.commands.contract",
     "rendezvous.copies": "rendezvous.store.copies",
+    "rendezvous.dashboard.verdicts": "rendezvous.api.reports",
     "rendezvous.deliveries": "rendezvous.schedules.deliveries",
     "rendezvous.door": "rendezvous.api",
     "rendezvous.door.account": "rendezvous.api.requester.account",

@@ -33,5 +33,10 @@ class AsyncCache(Generic[T]):
             self._entries[key] = now + self._ttl_s, asyncio.create_task(make())
         return await asyncio.shield(self._entries[key][1])
 
+    def expire(self, key: Hashable, *, after_s: float = 0.0) -> None:
+        """Shorten the lifetime of a value, for example because it is an error."""
+        if key in self._entries:
+            self._entries[key] = self._clock() + after_s, self._entries[key][1]
+
     def clear(self) -> None:
         self._entries.clear()

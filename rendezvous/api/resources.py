@@ -32,6 +32,7 @@ from rendezvous.api.key_directory import KeyDirectory
 from rendezvous.api.metrics import Metrics, Values
 from rendezvous.api.money import MoneyReports
 from rendezvous.api.readiness import Readiness
+from rendezvous.api.reports import JobReports
 from rendezvous.api.throughput import ThroughputMeter
 from rendezvous.crawler.logins import Logins
 from rendezvous.crawler.preview import Previews
@@ -44,7 +45,7 @@ from rendezvous.policy.outputs import AllowedOutput
 from rendezvous.robots.cache import RobotsCache
 from rendezvous.store import RootStore
 from rendezvous.store.cleanup import Cleanup
-from swarm.crawler.outputs.verdict import Evidence
+from swarm.crawler.reports.report import JobReport
 from swarm.eth.gas import GasPrice
 from swarm.model import Address, Refusal, Wei
 
@@ -52,7 +53,8 @@ log = structlog.get_logger()
 
 #: Cache lifetime of the ledger and store gauges.
 GAUGE_TTL_S: Final = 1.0
-EVIDENCE_TTL_S: Final = 600.0
+#: Counted from the start of a report, which takes many minutes for a million results.
+REPORT_TTL_S: Final = 3600.0
 
 
 class ChainSeen(Protocol):
@@ -116,7 +118,8 @@ class ApiServer:
         webhook: posts alerts, or None if there is no ``--alert-webhook``.
         uploads: holds request bodies that arrive in parts.
         descriptors: tells whether the root is short of file descriptors.
-        evidence: caches what the results of finished jobs say about their completeness.
+        evidence: the cache of ``reports``.
+        reports: tells whether the data of jobs is complete.
         baselines: extracts the rows of an older release again for ``--since``.
         money: reports costs and earnings.
         accept_tunnel: passes a socket and the client's IP address to the peer, or is None if there is no peer.
@@ -163,7 +166,10 @@ class ApiServer:
     uploads: PendingUploads = attrs.field(factory=PendingUploads)
     logins: Logins = attrs.Factory(lambda self: Logins(self.ledger, self.robots), takes_self=True)
     descriptors: DescriptorReserve = attrs.field(factory=DescriptorReserve)
-    evidence: AsyncCache[Evidence] = attrs.field(factory=lambda: AsyncCache(ttl_s=EVIDENCE_TTL_S, clock=time.monotonic))
+    evidence: AsyncCache[JobReport] = attrs.field(factory=lambda: AsyncCache(ttl_s=REPORT_TTL_S, clock=time.monotonic))
+    reports: JobReports = attrs.Factory(
+        lambda self: JobReports(self.ledger, self.store, self.fields, self.evidence), takes_self=True
+    )
     baselines: Baselines = attrs.Factory(lambda self: Baselines(self.ledger, self.store), takes_self=True)
     money: MoneyReports = attrs.Factory(lambda self: MoneyReports(self.ledger, self.publisher), takes_self=True)
     throughput: ThroughputMeter = attrs.Factory(lambda self: ThroughputMeter(self.wall()), takes_self=True)

@@ -17,13 +17,13 @@ from rendezvous.dashboard.failures import EXPLANATIONS
 from rendezvous.dashboard.page import Page, PageRequest
 from rendezvous.dashboard.progress import forecasts
 from rendezvous.dashboard.submissions import read_submission
-from rendezvous.dashboard.verdicts import find_verdict
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.ledger.readers.jobs import slowest_s
 from rendezvous.policy.pauses import Scope
 from swarm.crawler.jobs.crawls import format_command, submission_of
 from swarm.crawler.links.skips import explain
-from swarm.crawler.outputs.verdict import MAX_JUDGED_TASKS
+from swarm.crawler.reports.builder import MAX_JUDGED_TASKS
+from swarm.crawler.reports.remedies import format_remedy
 from swarm.formatting.forecast import Forecast
 from swarm.model import Refusal, RefusalCode
 from swarm.wire import AcceptedBy, CrawlRules, JobView, OnDrop
@@ -34,6 +34,8 @@ MAX_SCANNED_JOBS: Final = 1_000
 #: Number of sites for which the page explains why the next task is waiting.
 MAX_EXPLAINED_SITES: Final = 3
 MAX_SITES: Final = 20
+#: If that is not enough for a job's report, one of the page's next updates has it.
+REPORT_WAIT_S: Final = 0.1
 STATES: Final = {"": "All", "running": "Running", "ended": "Finished"}
 
 
@@ -108,8 +110,8 @@ async def job(server: ApiServer, request: PageRequest) -> Page | Refusal:
             },
             "cost": (await server.money.read_costs([job_id], wait=False)).get(job_id),
             "stalls": await find_job_stalls(server, view),
-            "verdict": await find_verdict(server, view),
-            "is_judged": view.total <= MAX_JUDGED_TASKS,
+            "report": await server.reports.get(view, wait_s=REPORT_WAIT_S) if view.total <= MAX_JUDGED_TASKS else None,
+            "format_remedy": format_remedy,
             "explanations": EXPLANATIONS,
             "explain_skip": explain,
         },

@@ -17,23 +17,18 @@ from typing import Any, Final, TypeVar
 
 import attrs
 
-from rendezvous.api.http.envelope import copy_as
+from rendezvous.api.stored_results import read_batches, read_results
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.store import RootStore
-from rendezvous.store.manifests import load_manifests
-from swarm.api.joins import Joiner
-from swarm.api.results import MAX_CONTENT_BYTES, Result, result_of
+from swarm.api.results import Result
 from swarm.content.steps import JOIN_KEY
 from swarm.crawler.outputs.formats import FORMATS
 from swarm.crawler.outputs.rows import rows_of
-from swarm.errors import ClosedError, ContentMismatch, MalformedInput, SwarmError
-from swarm.model import TERMINAL, Cid, JobId, Status, TaskId
-from swarm.wire import ResultView
+from swarm.errors import ClosedError, SwarmError
+from swarm.model import JobId, Status, TaskId
 
 __all__ = ["RowCursor", "Rows", "read_rows", "write_rows"]
 
-#: Results read per batch.
-BATCH_SIZE: Final = 25
 #: Maximum number of results scanned to fill one page of rows.
 MAX_SCANNED_RESULTS: Final = 500
 #: Chunk size for downloads.
@@ -102,7 +97,7 @@ async def _result_batches(
     first = await ledger.read(lambda reader: reader.tasks(None, job, None, None, 1))
     if not any(JOIN_KEY in view.meta for view in first.items):
         cursor = None if at is None else await ledger.read(lambda reader: reader.cursor_at(at.task))
-        async for batch in _read_batches(ledger, store, job, Status.COMPLETED, cursor):
+        async for batch in read_batches(ledger, store, job, Status.COMPLETED, cursor):
             yield batch
         return
 
@@ -111,50 +106,6 @@ async def _result_batches(
     async for batch in read_results(ledger, store, job):
         pages = (result for result in batch if result.role == "list" and result.position >= position)
         yield [result for result in pages if result.records or result.problem]
-
-
-async def read_results(ledger: Ledger, store: RootStore, job: JobId) -> AsyncGenerator[list[Result]]:
-    """Yield all of a job's finished tasks in batches, with their rows joined."""
-    joiner = Joiner()
-    async for batch in _read_batches(ledger, store, job, None, None):
-        yield await asyncio.to_thread(joiner.add, batch)
-    yield await asyncio.to_thread(joiner.finish)
-
-
-async def _read_batches(
-    ledger: Ledger, store: RootStore, job: JobId, status: Status | None, cursor: str | None
-) -> AsyncGenerator[list[Result]]:
-    while True:
-        page = await ledger.read(
-            lambda reader, cursor=cursor: reader.tasks(None, job, status, cursor, BATCH_SIZE)  # type: ignore[misc]
-        )
-        views = [copy_as(ResultView, view, task=view.id) for view in page.items if view.status in TERMINAL]
-        views = list(await ledger.read(lambda reader: reader.use_repaired_results(views)))  # noqa: B023 -- awaited at once
-        contents = await _load_contents(store, [view.result for view in views if view.result is not None])
-        yield await asyncio.to_thread(lambda: [result_of(view, partial(_get_content, contents)) for view in views])  # noqa: B023 -- awaited at once
-        cursor = page.next
-        if cursor is None:
-            return
-
-
-async def _load_contents(store: RootStore, results: Sequence[Cid]) -> dict[Cid, bytes]:
-    """Load the results' manifests and the records that they reference."""
-    contents, manifests = await load_manifests(store, results, recover=True)  # result_of reports invalid ones
-    records = [one.records.cid for manifest in manifests.values() for one in manifest.outcomes if one.records]
-    for cid in records:
-        try:
-            content = await store.read(cid, MAX_CONTENT_BYTES, recover=True)
-        except (ContentMismatch, MalformedInput):
-            continue
-        if content is not None:
-            contents[cid] = content
-    return contents
-
-
-def _get_content(contents: Mapping[Cid, bytes], cid: Cid, _max_bytes: int) -> bytes:
-    if cid not in contents:
-        raise ContentMismatch(cid, "the content is missing from the store")
-    return contents[cid]
 
 
 # ── files ─────────────────────────────────────────────────────────────────────────────────────────────────────────

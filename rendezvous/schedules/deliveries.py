@@ -50,6 +50,7 @@ EXPORT_TIMEOUT_S: Final = 6 * 3600.0
 _COMMAND: Final = (sys.executable, "-P", "-m", "swarm.cli.crawling.export_process")
 _HINTS: Final = {
     DeliveryState.FAILED: "fix the cause; the root keeps retrying, or retry now: swarm schedule deliver {run}",
+    DeliveryState.DELIVERED: "if the site has outgrown the limit, add the schedule again with a higher --max-pages",
     DeliveryState.INCOMPLETE: "inspect it: swarm results {job} --failed; once fixed: swarm schedule deliver {run}",
     DeliveryState.WITHHELD: "check the rows: swarm results {job}; to write them: swarm schedule deliver {run} --force",
 }

@@ -14,13 +14,13 @@ import msgspec
 import orjson
 
 from swarm.cli.base import is_logged_in
-from swarm.crawler.outputs.advice import ADVICE, find_advice
 from swarm.formatting.counts import number_of
 from swarm.formatting.durations import age
 from swarm.formatting.terminal import wrap
-from swarm.model import Reason, Status
+from swarm.model import Status
 
 if TYPE_CHECKING:
+    from swarm.crawler.reports.remedies import Remedy
     from swarm.wire import JobView
 
 __all__ = [
@@ -84,16 +84,21 @@ def format_size(size_bytes: int | None) -> str | None:
 
 def failure_text(reason: str, url: str, detail: str | None) -> str:
     """Format a failure reason with an example URL, its detail and any hint."""
-    suffix = f": {detail.removeprefix(f'{url} ')}" if detail else ""
-    advice = find_advice(reason, detail)
-    return f"{reason}, such as {url}{suffix}" + (f"; {adapt_advice(advice)}" if advice else "")
+    from swarm.crawler.reports.failures import PageFailure
+    from swarm.crawler.reports.remedies import build_remedy
+
+    failure = PageFailure.read(url, reason, detail)
+    advice = format_advice(build_remedy(failure.advice))
+    return f"{reason}, such as {failure.example}" + (advice and f"; {advice}")
 
 
-def adapt_advice(advice: str) -> str:
-    """Reword advice for local crawls if the job runs in a swarm."""
-    if advice == ADVICE[Reason.ADDRESS_REFUSED] and is_logged_in():
+def format_advice(remedy: Remedy) -> str:
+    """Word a remedy for the command line. In a swarm, only the operator can allow private addresses."""
+    from swarm.crawler.reports.remedies import RemedyStep, format_remedy
+
+    if is_logged_in() and any(isinstance(step, RemedyStep) and "allow-private" in step.options for step in remedy):
         return "start the root and workers with --allow-private on to crawl localhost and private networks"
-    return advice
+    return format_remedy(remedy)
 
 
 def format_time(at: float) -> str:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
@@ -10,10 +9,16 @@ import attrs
 import orjson
 
 from swarm.client import Client, Result
+from swarm.crawler.jobs.options import OPTIONS
 from swarm.crawler.links.skips import Skip
-from swarm.crawler.outputs.row_notes import RowNotes
-from swarm.crawler.outputs.verdict import Evidence, Verdict, describe_skip, is_gap
+from swarm.crawler.reports.builder import ReportBuilder
+from swarm.crawler.reports.catalog import UNINSPECTED, UNREADABLE
+from swarm.crawler.reports.remedies import RemedyStep, format_flags, format_options, format_remedy
+from swarm.crawler.reports.report import JobFinding, JobReport, Severity
+from swarm.crawler.reports.status import DEFAULT_MAX_PAGES
+from swarm.errors import SwarmError
 from swarm.mcp.paging import PagedText
+from swarm.mcp.policy import CRAWL_OPTIONS
 from swarm.model import TERMINAL, Status
 from swarm.wire import JobView
 
@@ -22,62 +27,44 @@ __all__: list[str] = []
 #: Messages quote URLs and errors that a site controls.
 MAX_MESSAGE_CHARS: Final = 600
 MAX_MESSAGES: Final = 10
-#: Replacements for the commands and options in shared messages, which a model cannot use.
-_REWORDINGS: Final = {
-    r"swarm try": "try_fields",
-    r"run the command again, or: swarm retry \S+": "start the job again",
-    r"try again with: swarm results \S+": "call the tool again",
-    r"swarm why URL has each reason": "the _error column has each reason",
-    r" \(to skip them: --purpose \S+\)": "",
-    r"--purpose": "this use",
-}
+#: The tool that does the work of each command.
+_TOOLS: Final = {"try": "try_fields", "retry": "start_job", "results": "get_rows", "watch": "get_status"}
+_ARGUMENTS: Final = frozenset(OPTIONS[name].key for name in CRAWL_OPTIONS)
 
 
-class JobResults:
-    """The rows and the verdict of a finished job. Creating it downloads all results.
+@attrs.frozen(kw_only=True)
+class JobRows:
+    """The rows of a finished job, and its report."""
 
-    Args:
-        client: A client for the swarm.
-        job: The job's final status.
-        max_pages: The server's limit. The model did not choose it, so a crawl that reaches it is incomplete.
-    """
+    report: JobReport
+    row_count: int
+    first_result: Result | None
+    _rows: PagedText
 
-    def __init__(self, client: Client, job: JobView, *, max_pages: int | None = None) -> None:
-        self.row_count = 0
-        self.first_result: Result | None = None
-        evidence, notes = Evidence(), RowNotes()
-
-        def encode_rows() -> Iterator[bytes]:
-            for result in client.results(job.id):
-                self.first_result = self.first_result or result
-                evidence.record(result)
-                notes.record(result)
-                for row in ({"_url": result.urls[0]} | record for record in result.records):
-                    self.row_count += 1
-                    yield orjson.dumps(row, option=orjson.OPT_APPEND_NEWLINE)
-
-        self._rows = PagedText(encode_rows())
-        self.verdict: Verdict = evidence.judge(job, client.warnings(job.id))
-        spec = next((task.spec for task in client.tasks(job=job.id)), {})
-        self.notes = [*map(str, self.verdict.dead_links), *notes.describe(), *notes.describe_empty_fields(spec)]
-        if crawl := job.crawl:
-            for reason in (reason for reason in crawl.left_out if not is_gap(reason, crawl.rules)):
-                gap = describe_skip(reason, crawl)
-                if reason == Skip.MAX_PAGES and crawl.rules.max_pages == max_pages:
-                    gap = attrs.evolve(gap, remedy="narrow the crawl, or ask the user to raise swarm mcp --max-pages")
-                    self.verdict = attrs.evolve(self.verdict, gaps=(*self.verdict.gaps, gap))
-                elif crawl.rules.scope != "page":
-                    self.notes.append(str(gap))
+    @property
+    def is_cacheable(self) -> bool:
+        """False if another attempt may read more."""
+        return not (self.report.find(UNREADABLE.code) or self.report.find(UNINSPECTED.code))
 
     def describe(self) -> dict[str, Any]:
-        """Return the verdict, with the causes of any gaps."""
-        is_complete = self.verdict.is_complete
+        """Return the verdict, with the findings."""
+        report = self.report
+        is_one_page = report.job.crawl is not None and report.job.crawl.rules.scope == "page"
+        notes = [note for note in report.select(Severity.NOTE) if not (is_one_page and note.source == "skip")]
+        doubts = report.select(Severity.DOUBT)
         return {
-            "complete": is_complete,
-            "verdict": str(self.verdict) if is_complete else "Incomplete",
-            "gaps": shorten(self.verdict.gaps),
-            "notes": shorten(self.notes),
+            "complete": report.is_complete,
+            "verdict": report.headline + (", unless a doubt applies" if doubts and report.is_complete else ""),
+            "gaps": shorten(map(_describe, report.gaps)),
+            "doubts": shorten(map(_describe, doubts)),
+            "notes": shorten(map(_describe, notes)),
         }
+
+    def raise_for_failure(self) -> None:
+        """Raise ``SwarmError`` if a page failed."""
+        for finding in self.report.findings:
+            if finding.source == "failure":
+                raise SwarmError(finding.describe(remedy=""))
 
     def read_rows(self, cursor: str | None) -> dict[str, Any]:
         """Return the rows at a cursor, or a fragment of a row that does not fit in a response."""
@@ -85,6 +72,48 @@ class JobResults:
         rows = [] if part.is_fragment else [orjson.loads(line) for line in part.text.encode().splitlines()]
         fragment = {"row_fragment": part.text} if part.is_fragment else {}
         return {"rows": rows, **fragment, "total_rows": self.row_count, "next_cursor": part.next_cursor}
+
+
+def load_rows(client: Client, job: JobView, *, max_pages: int = DEFAULT_MAX_PAGES) -> JobRows:
+    """Download a finished job's results. ``max_pages`` is the server's limit, which the model did not choose."""
+    builder = ReportBuilder(job)
+    first_result = None
+    row_count = 0
+
+    def encode_rows() -> Iterator[bytes]:
+        nonlocal first_result, row_count
+        for result in client.results(job.id):
+            first_result = first_result or result
+            row_count += len(result.records)
+            builder.add(result)
+            for record in result.records:
+                yield orjson.dumps({"_url": result.urls[0]} | record, option=orjson.OPT_APPEND_NEWLINE)
+
+    rows = PagedText(encode_rows())
+    report = builder.finish(client, imposed_max_pages=max_pages)
+    return JobRows(report=report, row_count=row_count, first_result=first_result, rows=rows)
+
+
+def _describe(finding: JobFinding) -> str:
+    """Describe a finding for a model. A note loses a remedy that no tool can apply."""
+    if finding.code == Skip.MAX_PAGES and finding.severity is Severity.GAP:
+        return finding.describe("narrow the crawl, or ask the user to raise swarm mcp --max-pages")
+    is_available = all(_is_available(part) for part in finding.remedy if isinstance(part, RemedyStep))
+    if finding.severity is Severity.NOTE and not is_available:
+        return finding.describe("")
+    return finding.describe(format_remedy(finding.remedy, _format_step))
+
+
+def _is_available(step: RemedyStep) -> bool:
+    return step.command[0] in _TOOLS if step.command else step.options.keys() <= _ARGUMENTS
+
+
+def _format_step(step: RemedyStep) -> str:
+    if not _is_available(step):
+        return f"{format_flags(step)} (user only)"
+    if step.command:
+        return _TOOLS[step.command[0]]
+    return format_options(step) if all(step.options.values()) else f'"{next(iter(step.options))}"'
 
 
 def count_finished(job: JobView) -> int:
@@ -105,13 +134,6 @@ def explain_wait(client: Client, job: JobView) -> list[str]:
 
 
 def shorten(messages: Iterable[object]) -> list[str]:
-    """Reword messages for a model, and limit their number and length."""
-    texts = list(map(_reword, messages))
+    """Limit the number and the length of messages."""
+    texts = [text if len(text) <= MAX_MESSAGE_CHARS else f"{text[:MAX_MESSAGE_CHARS]}…" for text in map(str, messages)]
     return texts if len(texts) <= MAX_MESSAGES else [*texts[:MAX_MESSAGES], f"and {len(texts) - MAX_MESSAGES} more"]
-
-
-def _reword(message: object) -> str:
-    text = str(message)
-    for pattern, replacement in _REWORDINGS.items():
-        text = re.sub(pattern, replacement, text)
-    return text if len(text) <= MAX_MESSAGE_CHARS else f"{text[:MAX_MESSAGE_CHARS]}…"

@@ -14,13 +14,12 @@ from cachetools import LRUCache
 from msgspec.structs import replace
 
 from swarm.client import Client, Result
-from swarm.crawler.outputs.verdict import UNREADABLE
 from swarm.errors import ApiError, SwarmError
 from swarm.mcp.budget import submit_within_budget
 from swarm.mcp.connection import Connection
 from swarm.mcp.paging import PagedText
 from swarm.mcp.policy import Policy, is_mcp_job
-from swarm.mcp.results import JobResults, count_finished, explain_wait, shorten
+from swarm.mcp.results import JobRows, count_finished, explain_wait, load_rows
 from swarm.wire import JobView
 
 __all__: list[str] = []
@@ -50,7 +49,7 @@ class Tools:
     _policy: Policy
     _connection: Connection
     _pages: LRUCache[str, tuple[PagedText, Response]] = attrs.field(factory=lambda: LRUCache(CACHE_SIZE))
-    _results: LRUCache[str, JobResults] = attrs.field(factory=lambda: LRUCache(CACHE_SIZE))
+    _results: LRUCache[str, JobRows] = attrs.field(factory=lambda: LRUCache(CACHE_SIZE))
 
     async def read_page(self, report: ReportProgress, url: str, cursor: str | None = None, **options: Any) -> Response:
         """Read the main text of a web page or PDF as Markdown.
@@ -113,7 +112,7 @@ class Tools:
             if not view.done:
                 raise SwarmError("the job is not done", hint="wait with get_status, or stop it with cancel_job")
             results = await self._load_results(client, view)
-        return results.read_rows(cursor) | {"complete": results.verdict.is_complete}
+        return results.read_rows(cursor) | {"complete": results.report.is_complete}
 
     async def cancel_job(self, report: ReportProgress, job: str) -> Response:
         """Cancel a job. The rows of its finished pages remain available."""
@@ -130,15 +129,15 @@ class Tools:
             raise SwarmError(f"job {job} was not started with start_job", hint="only the user can access other jobs")
         return view
 
-    async def _load_results(self, client: Client, job: JobView) -> JobResults:
+    async def _load_results(self, client: Client, job: JobView) -> JobRows:
         key = repr((job.id, job.counts, job.size_bytes))  # swarm retry can change a finished job
         results = self._results.get(key)
-        if results is None or any(gap.reason == UNREADABLE for gap in results.verdict.gaps):
-            load = partial(JobResults, client, job, max_pages=self._policy.max_pages)
+        if results is None or not results.is_cacheable:
+            load = partial(load_rows, client, job, max_pages=self._policy.max_pages)
             results = self._results[key] = await run_sync(load)
         return results
 
-    async def _fetch_page(self, report: ReportProgress, url: str, options: dict[str, Any]) -> JobResults:
+    async def _fetch_page(self, report: ReportProgress, url: str, options: dict[str, Any]) -> JobRows:
         """Run a job of one page. Raise ``SwarmError`` if the page could not be fetched."""
         submission = await self._policy.build_submission([url], options | {"scope": "page", "max-pages": 1})
         tasks = tuple(replace(task, priority=PAGE_PRIORITY, max_attempts=1) for task in submission.tasks)
@@ -149,12 +148,11 @@ class Tools:
                 if not view.done:
                     reasons = await run_sync(explain_wait, client, view)
                     raise SwarmError(f"the page was not fetched within {MAX_WAIT_S} s", hint="; ".join(reasons))
-                results = await run_sync(JobResults, client, view)
+                results = await run_sync(load_rows, client, view)
             finally:
                 with anyio.CancelScope(shield=True):
                     await run_sync(_discard_job, client, job, submission.budget_wei is not None)
-        if failures := [gap for gap in (*results.verdict.gaps, *results.verdict.dead_links) if gap.is_failure]:
-            raise SwarmError(shorten([attrs.evolve(failures[0], remedy="")])[0])
+        results.raise_for_failure()
         return results
 
 

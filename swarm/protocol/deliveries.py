@@ -58,9 +58,10 @@ class DeliveryView(Response, frozen=True):
     location: str
     #: The number of rows written, or of pages for a web archive.
     rows: int | None = None
-    #: What is missing, or why the run was not written.
+    #: What is or may be missing, or why the run was not written.
     detail: str | None = None
     #: The error from the file system, bucket or database. Only operators see it, because it can name their accounts.
+    #: For a delivered run, the reason for an alert.
     error: str | None = None
 
     @property

@@ -162,7 +162,7 @@ def test_every_tool_works_over_stdio_with_the_local_swarm(tmp_path):
         status, rows = session.crawl(site.url, extract=TITLE)
         assert [row["title"] for row in rows] == ["Teas", "Green"]
         assert (status["complete"], status["total_rows"]) == (True, 2)
-        assert status["notes"][0].startswith("1 page skipped, with any links: opted out of this use")
+        assert status["notes"][0].startswith("1 page skipped, with any links: opted out of the job's purpose")
         assert status["notes"][1] == "1 page opted out of search"
         assert session.progress[-1] == (3, 3)
         assert session.call("cancel_job", job=status["job"]) == status
@@ -197,7 +197,7 @@ def test_a_page_without_the_requested_data_is_not_reported_as_complete(session, 
     assert (nothing["rows"], nothing["complete"]) == ([], False)
     assert nothing["gaps"] == ["no page yielded a row; test the fields on one page with try_fields"]
     some = session.call("try_fields", url=site.url, extract=TITLE | {"price": ".price::text"})
-    assert some["notes"] == ["no row has a value for price; check the selector with try_fields"]
+    assert some["doubts"] == ["no row has a value for price; check the selector with try_fields"]
 
 
 def test_each_row_is_read_once_across_restarts(root, site, pages):

@@ -18,8 +18,9 @@ from swarm.api.results import Result as TaskResult
 from swarm.content.manifest import ResponseHead
 from swarm.crawler.executors.crawl import Crawl
 from swarm.crawler.extract.pagination import parse_link_selector
-from swarm.crawler.outputs.verdict import Evidence, Verdict
 from swarm.crawler.parsing.parser import Parser
+from swarm.crawler.reports.builder import ReportBuilder
+from swarm.crawler.reports.verdict import Verdict
 from swarm.executors.base import Capture, TaskFailed, Tools
 from swarm.model import Status
 from swarm.wire import ROWS_LOST, CrawlRules, FieldWarning, JobView, RequestOptions
@@ -83,7 +84,8 @@ class Crawler:
         rules = CrawlRules(start=start, max_pages=MAX_PAGES, has_steps=True)
         self.world.apply(Submit(owner="owner", job=job, job_named=False, name=None, tasks=tasks, crawl=rules))
         request = RequestOptions(method="POST", body=body) if body else None
-        numbers, evidence = [], Evidence()
+        numbers = []
+        builder = ReportBuilder(self.world.reader.job(job))
         while grants := self.world.poll(ALICE, facts=facts(kinds=frozenset({KIND})), want=1, partial=True).granted:
             (grant,) = grants
             try:
@@ -92,13 +94,14 @@ class Crawler:
                 lease = LeaseRef(grant.task.id, grant.fence)
                 if self.world.fail(ALICE, lease, exc.reason, detail=exc.detail, retryable=exc.retryable) == "failed":
                     failure = {"status": Status.FAILED, "reason": exc.reason, "detail": exc.detail}
-                    evidence.record(TaskResult(task=lease.task, urls=grant.task.urls, **failure))
+                    builder.add(TaskResult(task=lease.task, urls=grant.task.urls, **failure))
                 self.world.advance(RETRY_S)
         view = self.world.reader.job(job)
         # The root's review of a finished job does this.
         has_failed_page = self.world.reader.find_failed_page(self.world.value("SELECT max(n) FROM jobs"))
         warnings = [FieldWarning(field=ROWS_LOST, message="a page failed", hint="")] if has_failed_page else []
-        return Result(numbers, view, evidence.judge(view, warnings))
+        builder.job = replace(view, warnings=tuple(warnings))
+        return Result(numbers, view, Verdict.of(builder.build()))
 
     async def _run(self, grant: Granted, site: Site, request: RequestOptions | None, *, is_old: bool) -> list[int]:
         async def fetch(url: str, options: RequestOptions | None = request) -> Capture:

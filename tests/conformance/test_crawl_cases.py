@@ -13,11 +13,15 @@ import attrs
 import httpx
 import pytest
 
-from swarm.cli.crawling.crawl_summary import CrawlStats, check_strict, print_summary
+from swarm.cli.crawling.crawl_summary import print_crawl_summary
+from swarm.cli.crawling.link_graph import LinkGraph
 from swarm.cli.output import counts_text
 from swarm.client import Client
 from swarm.crawler.outputs.rows import rows_of
-from swarm.crawler.outputs.saving import save
+from swarm.crawler.outputs.saving import default_rows, save
+from swarm.crawler.reports.builder import read_report
+from swarm.crawler.reports.decisions import exit_code
+from swarm.crawler.reports.report import JobReport
 from swarm.crawling import crawl as crawl_from_python
 from swarm.crawling import normalize_start_urls, start_crawl
 from swarm.errors import SwarmError
@@ -40,7 +44,7 @@ class Run:
     client: Client
     job: str
     served: RunningSite
-    tally: CrawlStats
+    report: JobReport
     rows: list[str]
     summary: str
 
@@ -58,7 +62,7 @@ class Run:
 
     @property
     def passes_strict(self):
-        return check_strict(self.client.job(self.job), self.tally)
+        return not exit_code(self.report, "crawl", strict=True)
 
     def why(self, path):
         return self.client.address(self.served.origin + path).message
@@ -90,10 +94,14 @@ def crawl(swarm, site, capsys):
             rules = CrawlRules(start=normalize_start_urls([served.origin + start]), **{"max_pages": 1_000, **rules})
             job = start_crawl(client, rules, {"extract": {"t": selector}, **dict(spec)}, request=request)
             root.api.wait_done(job)
-            tally = CrawlStats(no_ids=True, client=client)
-            rows = [row["t"] for row in tally.rows(client.results(job))]
-            print_summary(client, client.job(job), tally, has_fields=True)
-            return Run(client, job, served, tally, rows, capsys.readouterr().err.replace(served.origin, ""))
+            rows = []
+            graph = LinkGraph(client)
+            for result in client.results(job):
+                graph.add(result)
+                rows += [row["t"] for row in default_rows(result)]
+            report = read_report(client, job)
+            print_crawl_summary(client, report, graph)
+            return Run(client, job, served, report, rows, capsys.readouterr().err.replace(served.origin, ""))
 
         yield run
 
@@ -143,7 +151,7 @@ def test_a_crawl_whose_pages_all_opt_out_is_incomplete(site, crawl):
 
     run = crawl(spec={"purpose": "ai-input"})
 
-    assert "Incomplete:\n  every page opted out of --purpose" in run.summary
+    assert "Incomplete:\n  every page opted out of the job's purpose" in run.summary
     assert not run.passes_strict
 
 
@@ -160,9 +168,9 @@ def test_sitemaps_are_read_if_the_start_page_opts_out_unless_the_whole_site_does
 
         assert run.rows == site.titles[1 : 1 + rows]
         assert (run.passes_strict, run.client.job(run.job).total) == (bool(rows), tasks)
-        assert run.tally.pages == rows
+        assert run.report.pages == rows
         assert "Content-Signal: search=no" in run.why("/")
-        assert "skipped, with any links: opted out of --purpose\n    such as /: " in run.summary
+        assert "skipped, with any links: opted out of the job's purpose\n    such as /: " in run.summary
         assert "/" not in run.served.requests
 
 
@@ -179,7 +187,9 @@ def test_a_crawl_fails_if_the_start_page_and_all_pages_of_its_sitemap_opt_out(sw
     with open_sites({"site": site}) as served:
         url = served["site"].origin
         process = run_command("swarm", "crawl", url, "-e", "t=h1::text", "--purpose", "ai-input", env=env)
-        with pytest.raises(SwarmError, match=f"no page could be fetched: {url}/: opted_out"):
+        with pytest.raises(
+            SwarmError, match=f"no page could be fetched: 2 pages skipped.* opted out .* such as {url}/: "
+        ):
             list(crawl_from_python(url, t="h1::text", options={"purpose": "ai-input"}, client=client))
 
     assert process.returncode == 1
@@ -217,7 +227,7 @@ def test_a_sitemap_is_not_counted_as_a_page_that_opts_out(site, crawl):
 def test_an_xml_document_without_rows_is_a_page_if_there_is_no_other(site, crawl):
     site.xml("/", "<catalogue><tea>Assam</tea></catalogue>")
 
-    assert crawl().tally.pages == 1
+    assert crawl().report.pages == 1
 
 
 def test_a_markdown_export_counts_changes_and_opt_outs(swarm, site, crawl, tmp_path):
@@ -231,7 +241,7 @@ def test_a_markdown_export_counts_changes_and_opt_outs(swarm, site, crawl, tmp_p
 
     assert "2 unchanged, 1 gone" in run_command("swarm", *command, env=env).stderr
     notices = run_command("swarm", "results", env=env).stderr
-    assert "1 page skipped, with any links: opted out of --purpose" in notices
+    assert "1 page skipped, with any links: opted out of the job's purpose" in notices
     assert "failed" not in notices
 
 
@@ -262,7 +272,7 @@ def test_a_purpose_skips_pages_that_opt_out_and_the_crawl_is_complete(site, craw
 
     assert run.rows == [site.titles[1]]
     assert run.passes_strict
-    assert "2 pages skipped, with any links: opted out of --purpose" in run.summary
+    assert "2 pages skipped, with any links: opted out of the job's purpose" in run.summary
     assert counts_text(run.client.job(run.job)) == "2 completed, 2 opted out"
     assert "Content-Signal: ai-train=no" in run.why("/news/1")
     assert run.why("/reserved").endswith("because it opts out of --purpose: the response has tdm-reservation: 1")

@@ -309,7 +309,7 @@ def test_scheduled_run_passes_spot_checks_and_is_exported_with_its_details(root,
     job, output = last_job(client).id, ScheduleOutput(location=str(Path.cwd() / "delivered.csv"))
     options = {"name": "delivered.csv", "force": False, "is_truncated": False}
     delivery = export(ExportRequest(url=root.url, key=root.operator_key, job=job, output=output, **options))
-    assert "pagination ended because the site rejected the page number" in delivery.detail
+    assert delivery.detail.startswith(f"pagination ended at {site.url}/?page=2: the site rejected the page number")
 
 
 def test_crawl_without_pagination_options_warns_of_further_pages(swarm, site):

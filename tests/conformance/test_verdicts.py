@@ -1,25 +1,294 @@
-"""The verdict on real crawls, and the outputs that it protects."""
+"""The report on real crawls, which every interface gives alike, and the outputs that it protects."""
 
 import json
 import sqlite3
 from contextlib import closing
 from pathlib import Path
+from typing import NamedTuple
 
+import anyio
 import httpx
 import pytest
+from markupsafe import escape
 
 from swarm import crawl
+from swarm.cli.crawling import crawl_summary
 from swarm.cli.crawling.export_process import export
+from swarm.client import Client
 from swarm.errors import IncompleteRun
-from swarm.outputs import read_verdict
+from swarm.mcp.connection import Connection
+from swarm.mcp.policy import JOB_PREFIX, Policy
+from swarm.mcp.tools import Tools
+from swarm.outputs import read_verdict, save
 from swarm.protocol.deliveries import ExportRequest, ScheduleOutput
-from tests.acceptance.harness import until
-from tests.conformance.test_steps import client, root, site, swarm  # noqa: F401 -- fixtures
+from swarm.web.guard import Guard
+from tests.acceptance.harness import Scene, until
+from tests.conformance.test_steps import client, site, swarm  # noqa: F401 -- fixtures
 from tests.patience import TEST_TIMEOUT_S
+from tests.preloaded import run
 
 # ruff: noqa: F811 -- the fixtures are imported
 
-pytestmark = [pytest.mark.acceptance, pytest.mark.xdist_group("steps")]
+pytestmark = [pytest.mark.acceptance, pytest.mark.xdist_group("verdicts")]
+
+PATHS = [f"/{number}" for number in range(1, 7)]
+SITE = {path: f"<h1>Tea {path}</h1>" for path in PATHS}
+SITE["/"] = "<h1>Teas</h1>" + "".join(f"<a href={path}>x</a>" for path in PATHS)
+SHELL = '<div id="root"></div><script src="{}/app.js"></script>'
+
+
+class Scenario(NamedTuple):
+    pages: dict = {}  # noqa: RUF012
+    fields: dict = {"t": "h1::text"}  # noqa: RUF012
+    options: dict = {}  # noqa: RUF012
+    #: The code, the severity and the count of the only finding.
+    finding: tuple = ()
+    message: str = ""
+    #: The remedy for the command line, Python and MCP.
+    remedies: tuple = ("", "", "")
+    verdict: str = "Complete."
+    rows: int = 7
+    strict_code: int = 0
+    submit_code: int = 0
+
+    @property
+    def severity(self):
+        return self.finding[1] if self.finding else None
+
+    @property
+    def is_complete(self):
+        return self.severity != "gap"
+
+    @property
+    def extract(self):
+        return [word for name, selector in self.fields.items() for word in ("-e", f"{name}={selector}")]
+
+
+SCENARIOS = {
+    "healthy": Scenario(),
+    "forbidden page": Scenario(
+        pages={"/3": 403},
+        finding=("forbidden", "gap", 1),
+        message="1 page failed: forbidden",
+        remedies=("log in with --login, --cookie", 'options["login"], request["cookies"]', "--login (user only)"),
+        verdict="Incomplete:",
+        rows=6,
+        strict_code=4,
+        submit_code=4,
+    ),
+    "script shells": Scenario(
+        pages={path: SHELL.format(path) for path in PATHS[:3]},
+        finding=("script_pages", "doubt", 1),
+        message="some pages appear to be built by JavaScript",
+        remedies=("use --render auto", 'use options={"render": "auto"}', 'use {"render": "auto"}'),
+        verdict="Complete, unless a warning above applies.",
+        rows=4,
+    ),
+    "empty field": Scenario(
+        fields={"t": "h1::text", "p": ".nope::text"},
+        finding=("empty_fields", "doubt", 1),
+        message="no row has a value for p",
+        remedies=("with swarm try", "with swarm try", "with try_fields"),
+        verdict="Complete, unless a warning above applies.",
+    ),
+    "broken link": Scenario(
+        pages={"/3": 404},
+        finding=("http_4xx", "note", 1),
+        message="1 page failed: http_4xx",
+        rows=6,
+        strict_code=4,
+        submit_code=4,
+    ),
+    "page limit": Scenario(
+        options={"max-pages": 3},
+        finding=("max_pages", "note", 4),
+        message="up to --max-pages 3",
+        verdict="Complete, up to --max-pages 3.",
+        rows=3,
+    ),
+}
+
+
+@pytest.fixture(scope="module")
+def root(tmp_path_factory):
+    with Scene(tmp_path_factory.mktemp("verdicts")) as scene:
+        limits = ("--host-rate", "0", "--newcomer-budget", "0", "--first-lease", f"{TEST_TIMEOUT_S:g}")
+        (exports := tmp_path_factory.getbasetemp() / "verdict-exports").mkdir(exist_ok=True)
+        root = scene.root("--p2p", "off", "--allow-private", "on", "--allow-output", str(exports), *limits)
+        scene.worker(root, "--p2p", "off", "--allow-private", "on", name="alice")
+        yield root
+
+
+@pytest.fixture
+def browser(root):
+    with httpx.Client(base_url=root.url, headers={"Origin": root.url}, timeout=TEST_TIMEOUT_S) as browser:
+        assert browser.post("/login", data={"key": root.operator_key}).is_redirect
+        yield browser
+
+
+@pytest.mark.parametrize("case", SCENARIOS.values(), ids=SCENARIOS)
+def test_every_interface_gives_the_same_report(case, *, swarm, client, root, site, browser):
+    site.pages |= SITE | case.pages
+    options = [word for name, value in case.options.items() for word in (f"--{name}", str(value))]
+    result = swarm("crawl", site.url, *case.extract, *options, "--strict", "--name", f"{JOB_PREFIX}teas")
+    job = next(client.jobs()).id
+
+    assert (result.code, len(result.out.splitlines())) == (case.strict_code, case.rows)
+    assert ("error: --strict does not accept broken links" in result.err) == (case.is_complete and result.code == 4)
+    check_printed(case, result)
+    check_commands(case, swarm, job)
+    check_outputs(case, swarm, job)
+    check_json(case, swarm, root, job)
+    check_python(case, client, site, job)
+    check_mcp(case, root, job)
+    check_schedule(case, root, job)
+    check_dashboard(case, browser, job)
+    if not case.options:
+        check_list(case, swarm, site)
+
+
+def check_printed(case, result, *, is_quiet=False):
+    assert case.message in result.err
+    assert case.remedies[0] in result.err
+    assert ("warning:" in result.err) == (case.severity == "doubt")
+    verdicts = [line for line in result.err.splitlines() if line.startswith(("Complete", "Incomplete"))]
+    assert verdicts == ([] if is_quiet and case.verdict == "Complete." else [case.verdict])
+
+
+def check_commands(case, swarm, job):
+    for command in (["watch", job], ["results", job], ["parse", job, *case.extract]):
+        result = swarm(*command)
+        assert result.code == 0, command
+        check_printed(case, result, is_quiet=command[0] != "watch")
+    assert case.verdict in swarm("show", job).err.splitlines()
+
+
+def check_outputs(case, swarm, job):
+    """Only a complete run may replace a file of seven rows with fewer."""
+    full = "t\n" + "Tea\n" * 7
+    for command in (["results", job], ["parse", job, *case.extract]):
+        output = Path(f"{command[0]}.csv")
+        output.write_text(full)
+        result = swarm(*command, "-o", output.name)
+        check_printed(case, result, is_quiet=True)
+        assert (result.code, output.read_text() == full) == ((0, False) if case.is_complete else (6, True)), command
+    for _ in range(2):  # the second export skips the results that the table has
+        check_printed(case, swarm("results", job, "-o", "teas.sqlite"), is_quiet=True)
+
+
+def check_json(case, swarm, root, job):
+    response = httpx.get(f"{root.url}/v1/jobs/{job}/report", headers={"Authorization": f"Bearer {root.operator_key}"})
+    for report in (response.json()["data"], json.loads(swarm("show", job, "--json").out)):
+        findings = [(finding["code"], finding["severity"], finding["count"]) for finding in report["findings"]]
+        assert findings == ([case.finding] if case.finding else [])
+        assert report["verdict"] == ("complete" if case.is_complete else "incomplete")
+
+
+def check_python(case, client, site, job):
+    rows = crawl(site.url, client=client, extract=case.fields, options=case.options | {"strict": True})
+    assert rows.verdict is None
+    if case.strict_code:
+        with pytest.raises(IncompleteRun, match=case.message):
+            list(rows)
+    else:
+        assert len(list(rows)) == case.rows
+    for verdict in (rows.verdict, read_verdict(client, job)):
+        groups = {"gap": verdict.gaps, "doubt": verdict.doubts, "note": verdict.dead_links}
+        findings = [(gap.reason, severity) for severity, gaps in groups.items() for gap in gaps]
+        assert findings == ([case.finding[:2]] if case.finding and not case.options else [])
+        assert verdict.limits == tuple(f"--{name} {value}" for name, value in case.options.items())
+        assert case.remedies[1] in " ".join(gap.remedy for gaps in groups.values() for gap in gaps)
+
+
+def check_mcp(case, root, job):
+    async def ignore_progress(*_):
+        pass
+
+    with Client(root.url, root.operator_key) as client:
+        tools = Tools(Policy({"max_pages": 100}, Guard()), Connection(lambda: client))
+        status = anyio.run(tools.get_status, ignore_progress, job)
+
+    assert status["complete"] == case.is_complete
+    assert [key for key in ("gap", "doubt", "note") if status[f"{key}s"]] == [*case.finding[1:2]]
+    text = " ".join([status["verdict"], *status["gaps"], *status["doubts"], *status["notes"]])
+    assert case.message in text
+    assert case.remedies[2] in text
+
+
+def check_schedule(case, root, job):
+    output = ScheduleOutput(str(Path("run.csv").resolve()))
+    delivery = export(
+        ExportRequest(
+            url=root.url, key=root.operator_key, job=job, output=output, name="run.csv", force=False, is_truncated=False
+        )
+    )
+
+    assert (delivery.state, delivery.rows) == ("delivered" if case.is_complete else "incomplete", case.rows)
+    assert delivery.detail == (case.message or None)
+
+
+def check_dashboard(case, browser, job):
+    def read_page():
+        page = browser.get(f"/jobs/{job}").text
+        return "Checking whether" not in page and page
+
+    page = until(read_page, "the dashboard's verdict")
+    assert ("No data is known to be missing" in page) == case.is_complete
+    assert escape(case.message) in page
+
+
+def check_list(case, swarm, site):
+    """A list has no dead links, because the user chose each URL."""
+    result = swarm("submit", *(site.url + path for path in SITE), *case.extract, "-o", "list.csv")
+
+    assert result.code == case.submit_code
+    check_printed(case._replace(verdict="Incomplete:") if case.submit_code else case, result, is_quiet=True)
+
+
+def test_a_schedule_that_reaches_its_page_limit_is_delivered_with_an_alert(swarm, client, site, tmp_path_factory):
+    site.pages |= SITE
+    output = tmp_path_factory.getbasetemp() / "verdict-exports" / "teas.csv"
+    command = ("crawl", site.url, "-e", "t=h1::text", "--max-pages", "3", "-o", str(output))
+    assert swarm("schedule", "add", "teas", "@yearly", *command).code == 0
+    assert swarm("schedule", "run", "teas").code == 0
+
+    until(lambda: "teas.csv (up to --max-pages 3)" in str(client.status().get("alerts")), "the alert")
+    assert next(client.schedule_runs("teas")).delivery.state == "delivered"
+
+
+def test_a_report_is_visible_only_to_those_who_may_read_the_results(swarm, client, root, site):
+    site.pages |= SITE
+    swarm("crawl", site.url, "--scope", "page")
+    job = next(client.jobs()).id
+    other_key = run("swarm-root", "keys", "add", "requester", "bob", "--data", str(root.data)).stdout.strip()
+
+    for key, status in ((root.operator_key, 200), (other_key, 404), ("unknown", 401)):
+        for name in ("results", "report"):
+            response = httpx.get(f"{root.url}/v1/jobs/{job}/{name}", headers={"Authorization": f"Bearer {key}"})
+            assert response.status_code == status
+
+
+def test_a_kept_output_is_not_blamed_on_the_selectors(swarm, site):
+    site.pages |= SITE
+    swarm("crawl", site.url, "-e", "t=h1::text", "-o", "a.csv")
+    site.pages["/3"] = 403
+    result = swarm("crawl", site.url, "-e", "t=h1::text", "-o", "a.csv")
+
+    assert result.code == 6
+    assert "no selector matched" not in result.err
+
+
+def test_the_released_summary_functions_still_work(swarm, client, site, capsys):
+    site.pages |= SITE | {"/3": 403}
+    assert swarm("crawl", site.url, "-e", "t=h1::text").code == 0
+    job = next(client.jobs())
+    stats = crawl_summary.CrawlStats(no_ids=True)
+
+    assert save(client, job.id, "a.csv", rows=stats.rows_in, each=stats.count, evidence=stats.evidence) == 6
+    assert not crawl_summary.print_summary(client, job, stats, has_fields=True).is_complete
+    assert not crawl_summary.check_strict(job, stats)
+    assert "1 page failed: forbidden" in capsys.readouterr().err
+
 
 FIELDS = ("--each", "li", "-e", "name=b::text")
 PYTHON = {"each": "li", "name": "b::text"}
@@ -31,49 +300,6 @@ def fill(site, *names, links=("/a", "/b")):
         [*(f"<li><b>{name}</b></li>" for name in names), *(f"<a href={url}>x</a>" for url in links)]
     )
     site.pages |= {"/a": "<li><b>Ash</b>", "/b": "<li><b>Beech</b>"}
-
-
-def test_every_interface_gives_the_same_verdict(swarm, client, root, site, tmp_path):
-    fill(site, "Oak")
-    site.pages["/b"] = 403
-    cause = "1 page failed: forbidden"
-
-    result = swarm("crawl", site.url, *FIELDS)
-    job = next(client.jobs()).id
-    rows = crawl(site.url, client=client, **PYTHON)
-
-    assert result.code == 0
-    assert f"Incomplete:\n  {cause}\n      such as {site.url}/b" in result.err
-    assert result.err.endswith("--login, --cookie or --header\n")
-    assert swarm("crawl", site.url, *FIELDS, "--strict").code == 4
-    assert f"Incomplete:\n  {cause}" in swarm("results", job).err
-    assert rows.verdict is None
-    assert {row["name"] for row in rows} == {"Oak", "Ash"}
-    assert [gap.cause for gap in rows.verdict.gaps] == [gap.cause for gap in read_verdict(client, job).gaps] == [cause]
-    with pytest.raises(IncompleteRun, match=cause):
-        list(crawl(site.url, client=client, options={"strict": True}, **PYTHON))
-    output = ScheduleOutput(str(tmp_path / "out.csv"))
-    request = ExportRequest(
-        url=root.url, key=root.operator_key, job=job, output=output, name="out.csv", force=False, is_truncated=False
-    )
-    assert export(request).summary == f"incomplete: {cause}; 2 rows in out.csv"
-    with httpx.Client(base_url=root.url, headers={"Origin": root.url}, timeout=TEST_TIMEOUT_S) as browser:
-        assert browser.post("/login", data={"key": root.operator_key}).is_redirect
-        until(lambda: cause in browser.get(f"/jobs/{job}").text, "the dashboard's verdict")
-
-
-def test_dead_links_and_the_users_limits_leave_a_crawl_complete(swarm, site):
-    fill(site, "Oak", links=("/a", "/private", "/b"))
-    assert swarm("crawl", site.url, *FIELDS, "--strict").err.endswith("\nComplete.\n")
-
-    limited = swarm("crawl", site.url, *FIELDS, "--strict", "--max-pages", "2")
-    assert (limited.code, limited.err.splitlines()[-1]) == (0, "Complete, up to --max-pages 2.")
-
-    site.pages["/b"] = 404
-    broken = swarm("crawl", site.url, *FIELDS, "--strict")
-    assert broken.code == 4
-    assert "1 page failed: http_4xx" in broken.err
-    assert "Complete.\nerror: --strict does not accept broken links" in broken.err
 
 
 def test_a_missing_start_page_or_a_crawl_without_rows_is_incomplete(client, site):
@@ -102,14 +328,6 @@ def test_a_list_with_an_unpressed_button_is_incomplete(client, site, control, ga
 
     assert len(list(rows)) == 5
     assert [gap.reason for gap in rows.verdict.gaps] == gaps
-
-
-def test_a_field_without_any_value_is_a_warning(swarm, site):
-    fill(site, "Oak")
-    lines = swarm("crawl", site.url, *FIELDS, "-e", "price=.prize::text").err.splitlines()
-
-    assert lines[-2].startswith("warning: no row has a value for price;")
-    assert lines[-1] == "Complete, unless a warning above applies."
 
 
 def test_detail_pages_can_be_limited_or_dropped(swarm, site):
@@ -177,16 +395,6 @@ def test_a_page_that_needs_authentication_is_not_a_dead_link(client, site):
     assert [row["name"] for row in rows] == ["Oak"]
     assert [gap.example for gap in rows.verdict.gaps] == [f"{site.url}/b: returned HTTP 401"]
     assert [gap.example for gap in rows.verdict.dead_links] == [f"{site.url}/a: returned HTTP 404"]
-
-
-def test_a_kept_output_is_not_blamed_on_the_selectors(swarm, site):
-    fill(site, "Oak")
-    swarm("crawl", site.url, *FIELDS, "-o", "a.csv")
-    site.pages["/b"] = 403
-    result = swarm("crawl", site.url, *FIELDS, "-o", "a.csv")
-
-    assert result.code == 6
-    assert "no selector matched" not in result.err
 
 
 def test_a_repeated_export_to_a_table_keeps_its_verdict(swarm, site):

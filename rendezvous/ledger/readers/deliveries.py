@@ -37,7 +37,7 @@ class DeliveryReader(JobReader):
         return [row.job for row in self._database.rows(sql, now=now, limit=limit)]
 
     def list_delivery_problems(self) -> list[DeliveryProblem]:
-        """Return each schedule's oldest failing delivery, and its latest finished one if that lacks rows."""
+        """Return each schedule's oldest failing delivery, and its latest finished one if that may lack rows."""
         sql = f"""
             SELECT schedules.owner, schedules.name, jobs.id, {_VIEW}
             FROM schedules JOIN deliveries ON deliveries.job IN (
@@ -46,7 +46,9 @@ class DeliveryReader(JobReader):
                 (SELECT max(job) FROM deliveries WHERE schedule = schedules.n AND wake_at IS NULL))
             JOIN jobs ON jobs.n = deliveries.job
             WHERE schedules.output IS NOT NULL
-                AND (state = 'failed' OR state IN ('incomplete', 'withheld') AND paused_at IS NULL)
+                AND (state = 'failed'
+                    OR (state IN ('incomplete', 'withheld') OR state = 'delivered' AND error IS NOT NULL)
+                    AND paused_at IS NULL)
             ORDER BY deliveries.job LIMIT :limit
         """  # noqa: S608 -- only constants are interpolated
         return [

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import os
-import sys
-import time
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -13,8 +11,6 @@ import click
 from swarm.cli.base import (
     EXIT_FIELD_DROPPED,
     EXIT_INTERRUPTED,
-    EXIT_REFUSED,
-    EXIT_TASKS_FAILED,
     Command,
     is_logged_in,
     print_error,
@@ -29,16 +25,12 @@ from swarm.cli.options.payment import check_account, check_budget
 from swarm.cli.options.requests import RequestArguments
 from swarm.cli.options.sources import is_file
 from swarm.cli.payments.costs import print_cost
-from swarm.cli.results.archives import report_archive
-from swarm.cli.results.bad_runs import report_kept_output
 from swarm.cli.results.fields import announce_held_rows
 from swarm.crawler.jobs.options import Part
-from swarm.crawler.outputs.formats import write_rows
-from swarm.errors import BadRun, ConfigurationError, JobPaused
+from swarm.errors import ConfigurationError, JobPaused
 from swarm.formatting import shell
 
 if TYPE_CHECKING:
-    from swarm.cli.crawling.crawl_summary import CrawlStats
     from swarm.crawler.jobs.definition import JobDefinition
     from swarm.crawler.jobs.resume import ResumeFile
     from swarm.wire import CrawlRules, RequestOptions
@@ -101,16 +93,12 @@ def crawl(definition: JobDefinition) -> int:
     If you are not logged in to a swarm, the crawl runs locally. Press Ctrl-C to pause it, and rerun the command to
     resume. If you are logged in, the operator controls the settings under "Local crawls".
     """
-    from swarm.cli.crawling.crawl_summary import CrawlStats, check_strict, print_summary
+    from swarm.cli.crawling.crawl_output import write_crawl
     from swarm.cli.options.submission_recorder import active_recorder
     from swarm.cli.output import number_of
-    from swarm.cli.progress import progress_shown, show_progress
     from swarm.crawler.jobs.crawls import build_rules, build_submission
-    from swarm.crawler.outputs.downloads import save_files
-    from swarm.crawler.outputs.saving import save
-    from swarm.crawler.outputs.target import MARKDOWN_FORMATS, describe_bare_name, has_markdown_field
+    from swarm.crawler.outputs.target import describe_bare_name, has_markdown_field
     from swarm.crawling import submit_crawl
-    from swarm.storage.outfile import clean_up_on_signals
 
     _reject_files(definition.urls)
     crawl_rules, strict = build_rules(definition), definition["strict"]
@@ -156,30 +144,8 @@ def crawl(definition: JobDefinition) -> int:
             click.echo("resuming the crawl", err=True)
         if submission.on_drop == "repair":
             announce_held_rows()
-        started = time.monotonic()
-        stats = CrawlStats(no_ids=no_ids, client=client if draft["extract"] else None)
-        output_existed = target is not None and (target.has_content or Path(target.location).is_dir())
-        rejection, chosen = None, "no-ids" * no_ids
         try:
-            to_terminal = target is None and sys.stdout.isatty()
-            if to_terminal and output_format not in (None, "jsonl"):
-                show_progress(client, job)  # this format is printed only after the crawl has finished
-            # A progress bar is redundant while rows stream to the terminal.
-            with progress_shown(client, job, only_problems=to_terminal), clean_up_on_signals():
-                if target is None:
-                    results = (save_files(client, result) for result in client.results(job, follow=True))
-                    written = write_rows(stats.rows(results), output_format or "jsonl", None)
-                else:
-                    written = save(
-                        client,
-                        job,
-                        target,
-                        rows=stats.rows_in,
-                        chosen=chosen,
-                        each=stats.count,
-                        on_archive=report_archive,
-                        evidence=stats.evidence,
-                    )
+            code = write_crawl(client, job, definition, target)
         except KeyboardInterrupt:
             done = client.job(job).counts.get("completed", 0)
             state, action = ("the crawl is still running", "reattach") if is_logged_in() else ("paused", "resume")
@@ -188,48 +154,10 @@ def crawl(definition: JobDefinition) -> int:
         except JobPaused as exc:
             print_error(str(exc), f"{exc.hint}\nthen rerun this command to resume")
             return EXIT_FIELD_DROPPED
-        except BadRun as exc:
-            rejection, written = exc, 0
         resume_file.delete()
-        destination = " written" if rejection else f" in {target.name}" if target else ""
-        pages = f"{number_of(stats.pages, 'page')} in {time.monotonic() - started:.0f} s"
-        click.echo(f"{number_of(written, target.item_noun if target else 'row')}{destination}, from {pages}", err=True)
-        warnings = client.warnings(job)
-        is_bad = any(warning.is_bad_run for warning in warnings)
-        if not is_bad:
-            _print_changes(stats, written=written, omits_gone=target is not None and target.format in MARKDOWN_FORMATS)
-        view = client.job(job)
-        extract = definition["extract"]
-        if target and output_existed and stats.failed and not (stats.pages or stats.discarded):
-            click.echo(f"{target.name} was left unchanged", err=True)
-        has_nofollow = view.crawl is not None and "nofollow" in view.crawl.left_out  # the likelier cause
-        has_pages = stats.pages and not stats.evidence.is_blocked_by_opt_out  # sitemaps may count as pages
-        if extract and not written and has_pages and not (stats.broken or is_bad or rejection or has_nofollow):
-            _suggest_try(definition, crawl_rules.start[0])
-        print_summary(client, view, stats, has_fields=bool(draft["extract"]), spec=definition.spec)
-        if rejection and target:
-            report_kept_output(rejection, job, target, output_format=output_format, chosen=chosen)
         if definition["reward"]:
             print_cost(client, job)
-    if stats.problems or (stats.failed and not has_pages):
-        return EXIT_REFUSED
-    if warnings or rejection:
-        return EXIT_FIELD_DROPPED
-    is_cut_short = view.crawl is not None and "budget" in view.crawl.left_out
-    return EXIT_TASKS_FAILED if (strict and not check_strict(view, stats)) or is_cut_short else 0
-
-
-def _suggest_try(job: JobDefinition, url: str) -> None:
-    """Explain a crawl without rows, and print the command that tests its first field."""
-    from swarm.crawler.jobs.definition import format_arguments
-
-    values = {name: job.values.get(name) for name in ("auto", "each", "render", "wait_for", "scroll", "click")}
-    if not job["auto"]:
-        values["extract"] = dict([next(iter(job["extract"].items()))])
-    arguments = format_arguments({name: value for name, value in values.items() if value})
-    problem = f"no {job['auto']} found" if job["auto"] else "no selector matched"
-    limit = f" on pages that match --extract-from {shell.join(job['extract_from'])}" if job["extract_from"] else ""
-    click.echo(f"{problem}{limit}; debug it with: {shell.join(['swarm', 'try', url, *arguments])}", err=True)
+    return code
 
 
 def _check_payment(job: JobDefinition, rules: CrawlRules) -> None:
@@ -259,20 +187,6 @@ def _find_resume_file(job: JobDefinition, rules: CrawlRules, request: RequestOpt
     if job["trusted_only"]:
         key.append("trusted-only")
     return ResumeFile.of(key, os.environ)
-
-
-def _print_changes(stats: CrawlStats, *, written: int, omits_gone: bool) -> None:
-    from swarm.cli.output import number_of
-
-    # After a resume the counts are incomplete, because rows that were already written are not read again.
-    if stats.changes and stats.changes.total() == written + (stats.changes["gone"] if omits_gone else 0):
-        click.echo(", ".join(f"{count} {change}" for change, count in stats.changes.most_common()), err=True)
-    if stats.assumed:
-        pages = number_of(stats.assumed, "page")
-        click.echo(
-            f"{pages} not fetched: unchanged according to the sitemap's lastmod; omit --since to fetch every page",
-            err=True,
-        )
 
 
 def _reject_files(urls: tuple[str, ...]) -> None:

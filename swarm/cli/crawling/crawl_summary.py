@@ -2,23 +2,13 @@
 
 from __future__ import annotations
 
-import logging
-import sys
-from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Iterator, Mapping
+from typing import TYPE_CHECKING, Final
 
 import attrs
-import click
 
-from swarm.cli.crawling.link_graph import LinkGraph
-from swarm.cli.options.extraction import valid_rows
-from swarm.cli.options.output import without_ids
-from swarm.cli.output import number_of
-from swarm.cli.results.fields import print_repairs, print_warnings
-from swarm.cli.results.joins import JoinStats
-from swarm.cli.results.verdicts import format_gap, print_verdict
-from swarm.crawler.links.skips import Skip
+from swarm.cli.base import print_notice
+from swarm.cli.results.verdicts import print_notes, print_verdict
 from swarm.crawler.links.suggestions import (
     CrawledPage,
     find_page_sources,
@@ -26,149 +16,37 @@ from swarm.crawler.links.suggestions import (
     suggest_options,
     suggest_required_field,
 )
-from swarm.crawler.outputs.render_stats import RenderStats
-from swarm.crawler.outputs.row_notes import RowNotes
-from swarm.crawler.outputs.rows import rows_of
-from swarm.crawler.outputs.verdict import Evidence, Verdict, describe_skip, is_gap
+from swarm.crawler.reports import catalog
+from swarm.crawler.reports.report import JobReport, Severity
 from swarm.errors import ApiError
 from swarm.formatting import shell
-from swarm.formatting.terminal import fit
-from swarm.model import DISCARDED, DUPLICATE, OUT_OF_SCOPE, Reason
-from swarm.wire import LAST, RECHECK_KEY
+from swarm.formatting.counts import number_of
+from swarm.wire import LAST
 
 if TYPE_CHECKING:
-    from swarm.client import Client, Result
-    from swarm.wire import CrawlView, JobView
+    from swarm.cli.crawling.link_graph import LinkGraph
+    from swarm.client import Client
+    from swarm.wire import CrawlView
 
 _PATTERNS_SHOWN: Final = 8
-_FEW_PAGES: Final = 5
 #: The rules that decide which pages a crawl reaches.
 _LIMITS: Final = ("scope", "include", "exclude", "depth", "max_pages", "follow_nofollow")
-_NOT_DOWNLOADED: Final = "not_downloaded"
-_DISCARDED: Final = {
-    DUPLICATE: ("duplicate page", "dropped (override: --disable-guard duplicates)"),
-    OUT_OF_SCOPE: ("page", "dropped: redirected to a URL that --scope or --exclude rejects"),
-    _NOT_DOWNLOADED: ("file", "not downloaded: the selectors cannot read the content type"),
-}
 
 
-class CrawlStats:
-    """Counts of a crawl's results, collected while its rows are written.
-
-    With a ``client``, the links for the summary are downloaded meanwhile too.
-    """
-
-    def __init__(self, *, no_ids: bool, client: Client | None = None) -> None:
-        self.link_graph = LinkGraph(client)
-        self._no_ids = no_ids
-        self.changes: Counter[str] = Counter()
-        #: XML documents without rows, such as sitemaps, count as pages only if no other page exists or has opted out.
-        self.pages = 0
-        self._xml_documents = self._other_documents = 0
-        self._has_opt_outs = False
-        self.assumed = 0
-        self.joins = JoinStats()
-        self.rendering = RenderStats()
-        self.notes = RowNotes()
-        self.evidence = Evidence()
-        #: Completed tasks whose pages were dropped, and one of their URLs, by reason.
-        self.discarded: Counter[str] = Counter()
-        self.examples: dict[str, str] = {}
-        self.failed: dict[str, Result] = {}
-        self.problems: list[str] = []
-        self.broken: list[str] = []
-
-    def rows(self, results: Iterable[Result]) -> Iterator[dict[str, Any]]:
-        """Count results and yield their rows."""
-        for result in results:
-            self.record(result)
-            if result.manifest is not None:
-                yield from self.rows_in(result)
-
-    def rows_in(self, result: Result) -> Iterator[dict[str, Any]]:
-        """Yield the rows of one result."""
-        for row in without_ids(valid_rows(rows_of(result), self.broken), self._no_ids):
-            if "_change" in row:
-                self.changes[row["_change"]] += 1
-            yield row
-
-    def record(self, result: Result) -> None:
-        """Count one result, and record it for the verdict."""
-        self.evidence.record(result)
-        self.count(result)
-
-    def count(self, result: Result) -> None:
-        self.joins.record(result)
-        self.rendering.record(result)
-        self.notes.record(result)
-        self.failed.pop(result.task, None)  # the task was retried manually
-        if result.problem is not None:
-            self.problems.append(f"{result.urls[0]}: {result.problem}")
-        elif RECHECK_KEY in result.meta:
-            return  # a recheck of a page that has been counted
-        elif result.cid is None or result.reason == Reason.OPTED_OUT:
-            self.failed[result.task] = result
-            self._has_opt_outs |= result.reason == Reason.OPTED_OUT
-        else:
-            outcomes = result.manifest.outcomes if result.manifest else ()
-            if result.reason in DISCARDED:
-                self._discard(result.reason, result.urls[0])
-            elif any(outcome.is_sitemap_or_feed for outcome in outcomes):
-                self._xml_documents += 1
-            else:
-                self._other_documents += 1
-            for outcome in outcomes:
-                self.assumed += outcome.is_assumed
-                if outcome.body is None and outcome.change != "gone" and (outcome.status or 0) < 400:
-                    self._discard(_NOT_DOWNLOADED, outcome.url)
-            if not self.joins.is_joined:
-                self.link_graph.add(result)
-        self.pages = self._other_documents or (0 if self._has_opt_outs else self._xml_documents)
-
-    def _discard(self, reason: str, url: str) -> None:
-        self.discarded[reason] += 1
-        self.examples.setdefault(reason, url)
-
-
-def print_summary(
-    client: Client, job: JobView, stats: CrawlStats, *, has_fields: bool, spec: Mapping[str, Any] | None = None
-) -> Verdict:
+def print_crawl_summary(client: Client, report: JobReport, graph: LinkGraph | None) -> None:
     """Print where the rows came from, what was skipped and why, options for a better crawl, and the verdict."""
-    warnings = client.warnings(job.id)
-    verdict = stats.evidence.judge(job, warnings)
-    pages = stats.link_graph.load(client) if has_fields and not stats.joins.is_joined else {}
-    lines = [*_describe_baseline(client, job.crawl), *_describe_rows(pages)]
-    lines += [line for gap in verdict.dead_links for line in format_gap(gap)]
-    lines += [*_describe_discarded(stats), *stats.joins.describe()]
-    advice = [*stats.rendering.describe(client)]
-    doubts = [message for level, message in advice if level >= logging.WARNING]
-    doubts += stats.notes.describe_empty_fields(spec or {})
-    lines += [*(message for _, message in advice if message not in doubts), *stats.notes.describe()]
-    if job.crawl is not None:
-        lines += _describe_skips(job.crawl)
-        # Sites mostly use nofollow for edit forms and sort orders. It is worth overriding if it ended the crawl early.
-        results = sum(bool(page.rows) for page in pages.values()) if pages else stats.pages
-        if Skip.NOFOLLOW in job.crawl.left_out and results < _FEW_PAGES:
-            lines.append("Suggested options: --follow-nofollow")
-            doubts.append("the crawl may have ended early, because links are marked nofollow")
-        else:
-            lines += _suggest(job.crawl, pages)
-    lines += ["Run 'swarm why URL' to see what happened to a URL,", f"or 'swarm results {job.id}' to print the rows."]
-    lines += [f"warning: {doubt}" for doubt in doubts]
-    click.echo(fit("\n".join(lines), sys.stderr), err=True)
-    print_repairs(job)
-    print_warnings(warnings)
-    print_verdict(verdict, has_doubts=bool(doubts))
-    return verdict
-
-
-def check_strict(job: JobView, stats: CrawlStats) -> bool:
-    """Return whether a crawl passes ``--strict``. If a complete crawl does not, print why."""
-    verdict = stats.evidence.judge(job, job.warnings)
-    has_broken_links = any(gap.reason not in (Reason.ROBOTS, Reason.OPTED_OUT) for gap in verdict.dead_links)
-    if verdict.is_complete and has_broken_links:
-        click.echo("error: --strict does not accept broken links; --exclude skips them", err=True)
-    return verdict.is_complete and not has_broken_links
+    job = report.job
+    pages = {} if graph is None else graph.load(client)
+    for line in (*_describe_baseline(client, job.crawl), *_describe_rows(pages)):
+        print_notice(line)
+    print_notes(report.select(Severity.NOTE))
+    if report.find(catalog.ENDED_EARLY.code):
+        print_notice("Suggested options: --follow-nofollow")
+    elif job.crawl is not None:
+        for line in _suggest(job.crawl, pages):
+            print_notice(line)
+    print_notice(f"Run 'swarm why URL' to see what happened to a URL,\nor 'swarm results {job.id}' to print the rows.")
+    print_verdict(report)
 
 
 def _describe_baseline(client: Client, crawl: CrawlView | None) -> Iterator[str]:
@@ -209,21 +87,6 @@ def _describe_rows(pages: Mapping[str, CrawledPage]) -> Iterator[str]:
         table[_PATTERNS_SHOWN:] = [(sum(count for count, _ in rest), f"{len(rest)} other patterns")]
     yield "Rows by URL pattern:"
     yield from (f"{count:>8}  {text}" for count, text in table)
-
-
-def _describe_discarded(stats: CrawlStats) -> Iterator[str]:
-    for reason, count in stats.discarded.most_common():
-        noun, description = _DISCARDED[reason]
-        yield f"{number_of(count, noun)} {description}"
-        yield f"    such as {stats.examples[reason]}"
-
-
-def _describe_skips(crawl: CrawlView) -> Iterator[str]:
-    for reason, _ in Counter(crawl.left_out).most_common():
-        if not is_gap(reason, crawl.rules):
-            skip = describe_skip(reason, crawl)
-            yield skip.cause + (skip.remedy and f" (override: {skip.remedy.removeprefix('use ')})")
-            yield from [f"    such as {skip.example}"] if skip.example else []
 
 
 def _suggest(crawl: CrawlView, pages: Mapping[str, CrawledPage]) -> Iterator[str]:

@@ -22,7 +22,7 @@ def apply_examples(
         return job
     from swarm.crawler.by_example.evidence import PageUnavailable
     from swarm.crawler.by_example.job import learn_selectors
-    from swarm.crawler.outputs.advice import find_advice
+    from swarm.crawler.reports.failures import find_advice
 
     try:
         learned = learn_selectors(job, urls, request, check=check)

@@ -15,19 +15,22 @@ from typing import Any, Final
 import attrs
 
 from swarm.cli.options.output import without_ids
-from swarm.cli.output import number_of
 from swarm.client import Client, Result
-from swarm.crawler.links.skips import PAGINATION_ENDS
+from swarm.crawler.links.skips import PAGINATION_ENDS, Skip
 from swarm.crawler.outputs.guard import has_values
 from swarm.crawler.outputs.saving import default_rows, save
 from swarm.crawler.outputs.target import ARCHIVE_FORMATS, Target, read_target
-from swarm.crawler.outputs.verdict import NO_ROWS, Evidence, is_gap
+from swarm.crawler.reports import catalog
+from swarm.crawler.reports.builder import ReportBuilder
+from swarm.crawler.reports.decisions import PendingOutput, Replacement, may_replace
+from swarm.crawler.reports.report import JobReport, Severity
 from swarm.errors import BadRun, SwarmError
+from swarm.formatting.counts import number_of
 from swarm.model import Status
 from swarm.process.platform import exit_with_parent
 from swarm.protocol.deliveries import DeliveryState, DeliveryView, ExportRequest
 from swarm.storage.outfile import clean_up_on_signals
-from swarm.wire import JobView, decode, encode
+from swarm.wire import decode, encode
 
 __all__: list[str] = []
 
@@ -41,17 +44,28 @@ class _Unreadable(Exception):
 
 def export(request: ExportRequest) -> DeliveryView:
     """Write a finished run, and return the outcome."""
-    outcome, output = partial(DeliveryView, location=request.name), request.output
+    outcome = partial(DeliveryView, location=request.name)
+    output = request.output
+
+    def select_rows(result: Result) -> Iterator[dict[str, Any]]:
+        return without_ids(default_rows(result), output.no_ids)
+
     try:
         target = attrs.evolve(read_target(output.location, output.format, table=output.table), name=request.name)
         with Client(request.url, request.key) as client:
-            if not request.force and (flaw := _find_flaw(client, request.job, target)):
-                return outcome(state=DeliveryState.WITHHELD, detail=flaw)
-            gaps = _Gaps(request)
-            write = partial(save, rows=gaps.select_rows, each=gaps.record, force=request.force, save_downloads=False)
-            rows = write(client, request.job, target)
+            builder = ReportBuilder(client.job(request.job))
+            write = partial(save, client, request.job, target, rows=select_rows, save_downloads=False, builder=builder)
+            if request.force:
+                rows = write(force=True)
+            else:
+                _check_run(client, builder, target)
+                rows = write(each=_check_readable)
             _sync(target)
-            missing, notes = gaps.describe(client.job(request.job))
+            if files := builder.build().find(catalog.FILES.code):
+                builder.count(catalog.UNWRITTEN_FILES, count=files.count)
+            if request.is_truncated:
+                builder.count(catalog.TRUNCATED_LIST)
+            report = builder.finish(client)
     except BadRun as exc:
         return outcome(state=DeliveryState.WITHHELD, detail=str(exc))
     except _Unreadable as exc:
@@ -59,8 +73,24 @@ def export(request: ExportRequest) -> DeliveryView:
     except (SwarmError, OSError) as exc:
         detail = f"cannot write {request.name}; the operator can see the error"
         return outcome(state=DeliveryState.FAILED, detail=detail, error=str(exc))
-    state = DeliveryState.INCOMPLETE if missing else DeliveryState.DELIVERED
-    return outcome(state=state, rows=rows, detail=", ".join([*missing, *notes]) or None)
+    return _describe_delivery(report, request.name, rows)
+
+
+def _describe_delivery(report: JobReport, location: str, rows: int) -> DeliveryView:
+    # A run without rows is written only by force.
+    gaps = [gap for gap in report.gaps if gap.code != catalog.NO_ROWS.code]
+    ends = [note for note in report.select(Severity.NOTE) if note.source == "skip" and note.code in PAGINATION_ENDS]
+    details = [finding.message for finding in (*gaps, *report.select(Severity.DOUBT), *report.dead_links, *ends)]
+    details += [f"up to {limit}" for limit in report.limits]
+    # A site can outgrow a limit long after the schedule was made, so the operator is alerted.
+    page_limit = report.find(Skip.MAX_PAGES)
+    return DeliveryView(
+        state=DeliveryState.INCOMPLETE if gaps else DeliveryState.DELIVERED,
+        location=location,
+        rows=rows,
+        detail=", ".join(details) or None,
+        error=page_limit.message if page_limit and not gaps else None,
+    )
 
 
 def _sync(target: Target) -> None:
@@ -74,62 +104,31 @@ def _sync(target: Target) -> None:
                 os.close(descriptor)
 
 
-def _find_flaw(client: Client, job: str, target: Target) -> str | None:
-    """Return the reason not to write a run, if there is one."""
-    if cancelled := client.job(job).counts.get(Status.CANCELLED):
-        return f"the run was cancelled with {number_of(cancelled, 'task')} left"
-    for warning in client.warnings(job):
-        if warning.is_bad_run:
-            return warning.message.removeprefix("bad run: ")
+def _check_run(client: Client, builder: ReportBuilder, target: Target) -> None:
+    """Raise ``BadRun`` if a run must not be written at all. A new table gets rows at once, so this comes first."""
+    builder.refresh(client)
+    report = builder.build()
     has_data = partial(_has_data, is_archive=target.format in ARCHIVE_FORMATS)
-    return None if any(map(has_data, client.results(job))) else "the run produced no rows"
+    output = PendingOutput(has_new_data=any(map(has_data, client.results(report.job.id))), is_unattended=True)
+    match may_replace(report, output):
+        case Replacement.CANCELLED:
+            raise BadRun(f"the run was cancelled with {number_of(report.job.counts[Status.CANCELLED], 'task')} left")
+        case Replacement.BAD_RUN:
+            raise BadRun(report.select(Severity.BAD)[0].message.removeprefix("bad run: "))
+        case Replacement.EMPTY:
+            raise BadRun("the run produced no rows")
 
 
 def _has_data(result: Result, *, is_archive: bool) -> bool:
-    if result.problem is not None:
-        raise _Unreadable(_describe_problem(result))
+    _check_readable(result)
     if is_archive:
         return result.manifest is not None
     return has_values(result.records) if result.records else any(default_rows(result))
 
 
-def _describe_problem(result: Result) -> str:
-    return f"cannot read the result of task {result.task}: {result.problem}"
-
-
-class _Gaps:
-    """A row filter that also records what is missing from a delivery."""
-
-    def __init__(self, request: ExportRequest) -> None:
-        self._request = request
-        self._evidence = Evidence()
-        self._files: set[str] = set()
-
-    def select_rows(self, result: Result) -> Iterator[dict[str, Any]]:
-        return without_ids(default_rows(result), self._request.output.no_ids)
-
-    def record(self, result: Result) -> None:
-        if result.problem is not None and not self._request.force:
-            raise _Unreadable(_describe_problem(result))
-        self._evidence.record(result)
-        self._files.update(result.files)
-
-    def describe(self, job: JobView) -> tuple[list[str], list[str]]:
-        """Return the gaps that make the delivery incomplete, and those that do not."""
-        verdict = self._evidence.judge(job, job.warnings)
-        # A run without rows is written only by force.
-        missing = [gap.cause for gap in verdict.gaps if gap.reason != NO_ROWS]
-        # A site can outgrow a limit long after the schedule was made.
-        missing += [f"the crawl reached {limit}" for limit in verdict.limits if limit.startswith("--max-pages")]
-        if self._files:
-            missing.append(f"{number_of(len(self._files), 'file')} not written to the output")
-        if self._request.is_truncated:
-            missing.append("part of the URL list was not submitted")
-        notes = [gap.cause for gap in verdict.dead_links]
-        if crawl := job.crawl:
-            ends = (end for end in crawl.left_out if end in PAGINATION_ENDS and not is_gap(end, crawl.rules))
-            notes += [f"pagination ended because {PAGINATION_ENDS[end]}" for end in ends]
-        return missing, notes
+def _check_readable(result: Result) -> None:
+    if result.problem is not None:
+        raise _Unreadable(f"cannot read the result of task {result.task}: {result.problem}")
 
 
 def main() -> None:

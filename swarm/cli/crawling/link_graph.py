@@ -13,8 +13,8 @@ from swarm.content.outlinks import Outlinks
 from swarm.crawler.links.suggestions import CrawledPage
 from swarm.crawler.outputs.guard import has_values
 from swarm.errors import SwarmError
-from swarm.model import DISCARDED, Cid
-from swarm.wire import decode
+from swarm.model import DISCARDED, Cid, Reason
+from swarm.wire import RECHECK_KEY, decode
 
 if TYPE_CHECKING:
     from swarm.client import Client, Result
@@ -53,8 +53,10 @@ class LinkGraph:
         self._is_abandoned = False
 
     def add(self, result: Result) -> None:
+        if result.problem is not None or result.reason == Reason.OPTED_OUT or RECHECK_KEY in result.meta:
+            return
         self._result_count += 1
-        if self._result_count > MAX_ANALYSED_PAGES:
+        if self._result_count > MAX_ANALYSED_PAGES or result.role is not None:  # joined rows belong to no one page
             self._abandon()
         if self._is_abandoned or result.cid is None:
             return

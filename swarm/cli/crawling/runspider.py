@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from swarm.cli.base import EXIT_INTERRUPTED, EXIT_REFUSED, EXIT_TASKS_FAILED, Command, print_warning
+from swarm.cli.base import EXIT_INTERRUPTED, EXIT_REFUSED, Command, print_warning
 from swarm.cli.flags import add_flags
 from swarm.cli.help import OPTION_SECTIONS
 from swarm.cli.local import local_options, open_swarm
@@ -79,6 +79,8 @@ def runspider(
     no page is fetched twice.
     """
     from swarm.crawler.jobs.resume import ResumeFile
+    from swarm.crawler.reports.decisions import exit_code
+    from swarm.crawler.reports.failures import report_requests
     from swarm.crawler.spiders.bridge import Bridge, read_messages
     from swarm.crawler.spiders.process import find_python, start_spider
     from swarm.eth.amounts import parse_wei
@@ -125,9 +127,8 @@ def runspider(
         if not client.close_job(job).done:
             client.cancel_job(job)  # requests of an earlier run that this one did not repeat
         resume_file.delete()
-    if totals.failures and not totals.responses:
-        return code or EXIT_REFUSED
-    return code or (EXIT_TASKS_FAILED if strict and totals.failures else 0)
+        report = report_requests(client.job(job), totals.responses, totals.failures, totals.examples)
+    return code or exit_code(report, "runspider", strict=strict)
 
 
 def _build_arguments(spider: str, values: Mapping[str, Sequence[str]], others: Sequence[str]) -> list[str]:

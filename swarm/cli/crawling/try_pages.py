@@ -126,9 +126,9 @@ async def _try_all(
 ) -> tuple[list[dict[str, Any]], int]:
     """Return the rows of all pages, and the number of pages that failed."""
     from swarm.crawler.executors.direct import open_direct_site
-    from swarm.crawler.outputs.advice import find_advice
     from swarm.crawler.outputs.columns import merge_columns
     from swarm.crawler.parsing.parser import open_parser
+    from swarm.crawler.reports.failures import find_advice
 
     rows: list[dict[str, Any]] = []
     failures = 0

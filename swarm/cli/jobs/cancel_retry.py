@@ -7,7 +7,7 @@ from typing import Any
 
 import click
 
-from swarm.cli.base import Command, as_json, connect, print_notice
+from swarm.cli.base import Command, as_json, connect, is_logged_in, print_notice
 from swarm.cli.references import find_job
 from swarm.errors import ApiError
 
@@ -34,6 +34,10 @@ def retry(id_: str, as_json: bool) -> None:
     with connect() as client:
         id_ = find_job(client, id_, is_change=True)
         _print_response(_apply_to_job_or_task(id_, client.retry_job, client.retry), "requeued", as_json)
+    if not is_logged_in():
+        print_notice(
+            "to fetch the pages, run: swarm watch JOB\nrepeat any local options, such as --rate or --allow-private"
+        )
 
 
 def _apply_to_job_or_task(

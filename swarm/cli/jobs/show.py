@@ -25,6 +25,7 @@ from swarm.model import Status
 
 if TYPE_CHECKING:
     from swarm.client import Client
+    from swarm.crawler.reports.report import JobReport
     from swarm.wire import EventView, JobView, TaskView
     from swarm.wire.payments import PaymentStep
 
@@ -124,14 +125,14 @@ def _print_tasks(tasks: Sequence[TaskView]) -> None:
 @click.argument("id_", required=False, metavar="[JOB|TASK]")
 @as_json
 def show(id_: str | None, as_json: bool) -> None:
-    """Show a job, or a task with its history.
+    """Show a job with the verdict on its data, or a task with its history.
 
     Defaults to the latest job.
     """
     import msgspec
 
     from swarm.cli.output import counts_text, format_size, print_json
-    from swarm.cli.results.fields import print_repairs
+    from swarm.cli.results.verdicts import print_verdict
     from swarm.eth.descriptions import describe_budget, describe_cost
 
     with connect() as client:
@@ -146,8 +147,10 @@ def show(id_: str | None, as_json: bool) -> None:
             _show_task(client, task, as_json)
             return
         job = msgspec.structs.replace(job, cost=find_cost(client, job.id))
+        report = _fetch_report(client, job)
         if as_json:
-            print_json(job)
+            findings = {"verdict": report.verdict, "findings": report.findings}
+            print_json(msgspec.to_builtins(job) | findings)
             return
         pairs: list[tuple[str, object]] = [("job", job.id), ("name", job.name), ("owner", job.owner)]
         pairs += [("created", format_time(job.created_at)), ("tasks", job.total), ("status", counts_text(job))]
@@ -156,17 +159,24 @@ def show(id_: str | None, as_json: bool) -> None:
         if job.cost is not None:
             pairs += [("cost", describe_cost(job.cost)), ("budget", describe_budget(job.cost))]
         print_pairs([*pairs, ("size", format_size(job.size_bytes))])
-        print_repairs(job)
-        _print_warnings(job)
+        print_verdict(report)
+        for stall in job.stalls:
+            print_notice(f"warning: {stall.message}; {stall.hint}")
 
 
-def _print_warnings(job: JobView) -> None:
-    from swarm.cli.results.fields import warning_lines
+def _fetch_report(client: Client, job: JobView) -> JobReport:
+    """Return the root's report on a job, or only the job's status if the root is too old."""
+    from swarm.api.connection import UNSUPPORTED_STATUSES
+    from swarm.crawler.reports.report import JobReport
+    from swarm.crawler.reports.status import report_status
 
-    for line in warning_lines(job.warnings):
-        print_notice(line)
-    for stall in job.stalls:
-        print_notice(f"warning: {stall.message}; {stall.hint}")
+    try:
+        if job.done:
+            return client._connection.call("GET", f"/v1/jobs/{job.id}/report", JobReport)
+    except ApiError as exc:
+        if exc.status not in UNSUPPORTED_STATUSES:
+            raise
+    return report_status(job)
 
 
 def _describe_unknown(id_: str) -> SwarmError:

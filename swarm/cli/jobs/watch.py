@@ -9,11 +9,11 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING, Any
 
 import click
+from msgspec.structs import replace
 
 from swarm.cli.base import (
     EXIT_FIELD_DROPPED,
     EXIT_INTERRUPTED,
-    EXIT_TASKS_FAILED,
     Command,
     as_json,
     expect_job,
@@ -28,8 +28,11 @@ from swarm.cli.output import counts_text, failure_text, number_of
 from swarm.cli.payments.costs import print_cost
 from swarm.cli.progress import MAX_INSPECTED_TASKS, show_progress
 from swarm.cli.references import latest_job
-from swarm.cli.results.bad_runs import report_budget_stop
-from swarm.cli.results.fields import print_repairs, report_warnings
+from swarm.cli.results.verdicts import print_report
+from swarm.crawler.reports.builder import MAX_JUDGED_TASKS, read_report
+from swarm.crawler.reports.decisions import exit_code
+from swarm.crawler.reports.report import UNCHECKED, JobReport
+from swarm.crawler.reports.status import report_status
 from swarm.errors import JobPaused, UnreachableError
 from swarm.model import Status
 
@@ -107,55 +110,37 @@ def watch_job(
         raise
     duration = f" in {time.monotonic() - started:.1f} s" if is_timed else ""
     print_notice(f"done{duration}: {counts_text(view)}")
-    if not export:
-        _report_failures(client, view)
+    if export:  # it has printed the report
+        print_cost(client, job)
+        return export_code or _choose_exit_code(report_status(view), strict=strict)
+    report = _read_report(client, view)
+    _print_failures(client, report)
     print_cost(client, job)
-    if export_code:
-        return export_code
-    has_dropped = report_warnings(client, job)
-    if not export and view.counts.get(Status.COMPLETED, 0):  # an export has reported this already
-        if view.repairs or view.awaits_repair:
-            print_repairs(client.job(job))
-        _report_verdict(client, job)
+    print_report(report)
+    if view.counts.get(Status.COMPLETED):
         print_notice(f"to print the results: swarm results {job}")
-    completed = view.counts.get(Status.COMPLETED, 0)
-    if strict and completed + (view.opted_out if completed else 0) < view.total:
-        return EXIT_TASKS_FAILED
-    return EXIT_FIELD_DROPPED if strict and has_dropped else 0
+    return _choose_exit_code(report, strict=strict)
 
 
-def _report_failures(client: Client, view: JobView) -> None:
-    """Print one example per failure reason, based on the first failed tasks, unless the verdict will do so."""
-    from swarm.crawler.outputs.verdict import MAX_JUDGED_TASKS
+def _choose_exit_code(report: JobReport, *, strict: bool) -> int:
+    return exit_code(report, "submit") if strict else 0
 
-    if not (failed := view.counts.get(Status.FAILED, 0)):
-        return
-    examples: dict[str, str] = {}  # by reason
-    if not view.counts.get(Status.COMPLETED) or view.total > MAX_JUDGED_TASKS:
-        for task in islice(client.tasks(job=view.id, status=Status.FAILED), MAX_INSPECTED_TASKS):
+
+def _read_report(client: Client, job: JobView) -> JobReport:
+    if job.total <= MAX_JUDGED_TASKS:
+        return read_report(client, job.id)
+    warnings = client.warnings(job.id)
+    return report_status(replace(client.job(job.id), warnings=warnings))
+
+
+def _print_failures(client: Client, report: JobReport) -> None:
+    """Print how to list the failures. If the report lacks them, first print an example for each reason."""
+    job = report.job
+    if job.counts.get(Status.FAILED) and report.find(UNCHECKED):
+        examples: dict[str, str] = {}  # by reason
+        for task in islice(client.tasks(job=job.id, status=Status.FAILED), MAX_INSPECTED_TASKS):
             reason = task.reason or task.status
             examples.setdefault(reason, failure_text(reason, task.urls[0] if task.urls else task.id, task.detail))
-    for example in examples.values():
-        print_notice(example)
-    if (failures := failed - view.opted_out) > 1:
-        print_notice(f"to list all {number_of(failures, 'failure')}: swarm ls {view.id} --status failed")
-
-
-def _report_verdict(client: Client, job: str) -> None:
-    """Read a finished job's results, and print the number of rendered pages and the verdict."""
-    from swarm.cli.results.verdicts import print_verdict
-    from swarm.crawler.outputs.render_stats import RenderStats
-    from swarm.crawler.outputs.verdict import MAX_JUDGED_TASKS, Evidence
-
-    view = client.job(job)
-    if view.total > MAX_JUDGED_TASKS:
-        report_budget_stop(view)
-        print_notice("swarm results reports whether the results are complete")
-        return
-    stats, evidence = RenderStats(), Evidence()
-    for result in client.results(job):
-        stats.record(result)
-        evidence.record(result)
-    for _, message in stats.describe(client):
-        print_notice(message)
-    print_verdict(evidence.judge(view, view.warnings))
+        print_notice("\n".join(examples.values()))
+    if (failures := job.counts.get(Status.FAILED, 0) - job.opted_out) > 1:
+        print_notice(f"to list all {number_of(failures, 'failure')}: swarm ls {job.id} --status failed")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from swarm.cli.base import print_error
@@ -11,21 +12,12 @@ from swarm.formatting import shell
 if TYPE_CHECKING:
     from swarm.client import Client
     from swarm.errors import BadRun
-    from swarm.wire import JobView
 
 __all__: list[str] = []
 
 
-def report_budget_stop(job: JobView) -> bool:
-    """Print the one part of a verdict that needs no results, and return whether a crawl ran out of budget."""
-    from swarm.cli.results.verdicts import print_verdict
-    from swarm.crawler.links.skips import Skip
-    from swarm.crawler.outputs.verdict import Verdict, describe_skip
-
-    if not job.crawl or Skip.BUDGET not in job.crawl.left_out:
-        return False
-    print_verdict(Verdict((describe_skip(Skip.BUDGET, job.crawl),)))
-    return True
+def has_content(target: Target) -> bool:
+    return target.has_content or Path(target.location).is_dir()
 
 
 def accept_run(client: Client, job: str) -> None:

@@ -8,17 +8,15 @@ import re
 import sys
 import time
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import click
 
 from swarm.cli.base import (
-    EXIT_FIELD_DROPPED,
     EXIT_INTERRUPTED,
-    EXIT_REFUSED,
     Command,
     connect,
     expect_job,
@@ -28,9 +26,9 @@ from swarm.cli.base import (
     print_warning,
 )
 from swarm.cli.help import OPTION_SECTIONS
-from swarm.cli.options.extraction import valid_rows
 from swarm.cli.options.output import output_options, target_of, without_ids
 from swarm.cli.output import show_live
+from swarm.cli.progress import progress_shown
 from swarm.cli.results.archives import (
     DEFAULT_NODE,
     DEFAULT_TIMEOUT_S,
@@ -39,25 +37,29 @@ from swarm.cli.results.archives import (
     open_job,
     report_archive,
 )
-from swarm.cli.results.bad_runs import accept_run, report_kept_output
-from swarm.cli.results.fields import print_repairs, print_warnings
-from swarm.cli.results.joins import JoinStats
+from swarm.cli.results.bad_runs import accept_run, has_content, report_kept_output
+from swarm.cli.results.verdicts import print_report, print_verdict
 from swarm.crawler.outputs.downloads import save_files
 from swarm.crawler.outputs.formats import write_rows
 from swarm.crawler.outputs.rows import rows_of
-from swarm.crawler.outputs.target import DATABASES
+from swarm.crawler.outputs.saving import default_rows, has_markdown, save, stream_rows
+from swarm.crawler.outputs.target import DATABASES, MARKDOWN_FORMATS, describe_bare_name
+from swarm.crawler.reports import catalog
+from swarm.crawler.reports.builder import ReportBuilder
+from swarm.crawler.reports.decisions import exit_code
 from swarm.errors import ApiError, ApiUnreachable, BadRun, ConfigurationError, PeerError, SwarmError
 from swarm.formatting import shell
+from swarm.formatting.counts import number_of
 from swarm.formatting.terminal import unwrap
-from swarm.model import DISCARDED
+from swarm.model import DISCARDED, Status
 from swarm.storage.outfile import clean_up_on_signals, open_outfile
 
 if TYPE_CHECKING:
     from swarm.client import Client, Result
     from swarm.content.manifest import UrlOutcome
     from swarm.crawler.outputs.target import Target
+    from swarm.crawler.reports.report import JobReport
     from swarm.protocol.schedules import RunView
-    from swarm.wire import JobView
 
 __all__: list[str] = []
 
@@ -206,104 +208,134 @@ def write_job(
 
     ``name`` is the ``JOB`` argument of suggested commands, if that is not the job's ID.
     """
-    from swarm.cli.output import number_of
-    from swarm.cli.results.verdicts import print_verdict
-    from swarm.crawler.outputs.saving import has_markdown
-    from swarm.crawler.outputs.target import MARKDOWN_FORMATS, describe_bare_name
-    from swarm.model import Reason, Status
-
-    name = name or job
-    argument = shell.join([name])
     with expect_job(client, job):
         view = client.job(job)
+    name = name or job
+    target = _check_markdown(client, job, target, output_format, no_ids=no_ids)
+    if accept:
+        accept_run(client, job)
+    builder = ReportBuilder(view, is_snapshot=target is None and not view.done)
+    rows = _RowFilter(failed=failed, changed=changed, no_ids=no_ids)
+    on_result = partial(_handle_result, client, builder, bodies, by_url=by_url)
+    if target is None:
+        _print_rows(client, builder, rows, on_result, output_format)
+    else:
+        try:
+            if not _save(client, builder, target, rows, on_result, force=accept):
+                return EXIT_INTERRUPTED
+        except BadRun as exc:
+            print_verdict(report := builder.finish(client))
+            report_kept_output(exc, name, target, output_format=output_format, chosen=rows.label)
+            return exit_code(report, "results", output="kept")
+    report = builder.finish(client)
+    _print_summary(client, report, name, lists_failures=failed)
+    return exit_code(report, "results", output="none" if target is None else "written")
+
+
+def _check_markdown(
+    client: Client, job: str, target: Target | None, output_format: str | None, *, no_ids: bool
+) -> Target | None:
+    """Return the target to use, which is a Markdown output only if the job has Markdown."""
     if target is not None and target.format in MARKDOWN_FORMATS and not has_markdown(client, job):
         target = target_of(target.location, output_format, target.table, no_ids=no_ids)
     if (warning := describe_bare_name(target, output_format)) and has_markdown(client, job):
         print_warning(warning)
-    if accept:
-        accept_run(client, job)
-    save_body = partial(save_bodies, client, directory=Path(bodies), by_url=by_url) if bodies else None
-    collector = _ResultCollector(save_body, failed=failed, changed=changed, no_ids=no_ids)
-    if target is None:
-        saved = (save_files(client, result) for result in client.results(job))
-        write_rows(collector.collect_rows(saved), output_format or "jsonl", None)
-    else:
-        output_existed = target.has_content or Path(target.location).is_dir()
+    return target
+
+
+class _RowFilter(NamedTuple):
+    """The options ``--failed``, ``--changed`` and ``--no-ids``."""
+
+    failed: bool
+    changed: bool
+    no_ids: bool
+
+    @property
+    def label(self) -> str:
+        """The active flags, which distinguish exports of the same job."""
+        return "+".join(name.replace("_", "-") for name, is_on in self._asdict().items() if is_on)
+
+    def select(self, result: Result) -> Iterator[dict[str, Any]]:
+        rows = rows_of(result) if self.failed else default_rows(result)
+        if self.changed:
+            rows = (row for row in rows if row.get("_change") != "unchanged")
+        return without_ids(rows, self.no_ids)
+
+
+def _handle_result(client: Client, builder: ReportBuilder, bodies: str | None, result: Result, *, by_url: bool) -> None:
+    """Save a result's bodies, or print why it is unreadable."""
+    task = f"task {result.task} ({result.urls[0]})"
+    if result.problem is not None:
+        print_notice(f"error: {task}: {result.problem}; omitted from the output")
+    elif bodies and result.cid is not None and result.reason not in DISCARDED:
         try:
-            written = _save(client, job, view, target, collector, force=accept)
-        except BadRun as exc:
-            print_warnings(warnings := client.warnings(job))
-            print_verdict(collector.evidence.judge(client.job(job), warnings))
-            report_kept_output(exc, name, target, output_format=output_format, chosen=collector.chosen)
-            return collector.report_problems() or EXIT_FIELD_DROPPED
-        if written is None:
-            return EXIT_INTERRUPTED
-        if accept and not view.done:  # the verdict came while we waited
-            accept_run(client, job)
-        print_notice(f"{number_of(written, target.item_noun)} in {target.name}")
-        view = client.job(job)
-        if output_existed and not (written or accept) and view.counts.get(Status.FAILED) == view.total:
-            print_notice(f"{target.name} was left unchanged")
+            save_bodies(client, result, Path(bodies), by_url=by_url)
+        except (PeerError, ApiError) as exc:  # an unreachable root or a full disk aborts the export instead
+            print_notice(f"error: {task}: cannot save the body: {exc}")
+            builder.count(catalog.UNSAVED_BODIES, result.urls[0])
+
+
+def _print_rows(
+    client: Client, builder: ReportBuilder, rows: _RowFilter, each: Callable[[Result], None], output_format: str | None
+) -> None:
+    def record(result: Result) -> None:
+        each(save_files(client, result))
+        builder.add(result)
+
+    write_rows(stream_rows(client.results(builder.job.id), record, rows.select), output_format or "jsonl", None)
+
+
+def _print_summary(client: Client, report: JobReport, name: str, *, lists_failures: bool) -> None:
     if client.has_recovered:
         print_notice("the root had lost some results and recovered them from workers")
-    if collector.empty_urls:
-        print_notice(f"{number_of(len(collector.empty_urls), 'page')} had 0 rows, such as {collector.empty_urls[0]}")
-    for line in (*collector.joins.describe(), *collector.notes.describe()):
-        print_notice(line)
-    for _, message in collector.rendering.describe(client):
-        print_notice(message)
-    warnings = client.warnings(job) if view.done else ()
-    if view.repairs or view.awaits_repair:
-        print_repairs(client.job(job))
-    print_warnings(warnings)
-    verdict = collector.evidence.judge(view, warnings)
-    for gap in verdict.dead_links:
-        if gap.reason == Reason.OPTED_OUT:
-            print_notice(gap.cause)
-    if (failed_count := view.counts.get(Status.FAILED, 0) - view.opted_out) and not failed:
-        print_notice(f"{number_of(failed_count, 'task')} failed; to see why, run: swarm results {argument} --failed")
-    if verdict.gaps or verdict.limits or verdict.doubts:
-        print_verdict(verdict)
-    is_bad = any(warning.is_bad_run for warning in warnings)
-    return collector.report_problems() or (EXIT_FIELD_DROPPED if is_bad and target is not None else 0)
+    failures = report.job.counts.get(Status.FAILED, 0) - report.job.opted_out
+    if failures and not lists_failures:
+        command = shell.join(["swarm", "results", name, "--failed"])
+        print_notice(f"{number_of(failures, 'task')} failed; to see why, run: {command}")
+    print_report(report, is_quiet=True)
 
 
 def _save(
-    client: Client, job: str, view: JobView, target: Target, collector: _ResultCollector, *, force: bool
-) -> int | None:
-    """Save a job's rows while showing progress. Return their number, or None if interrupted."""
-    from swarm.cli.progress import progress_shown
-    from swarm.crawler.outputs.saving import save
-
-    write = partial(
-        save,
-        client,
-        job,
-        target,
-        rows=collector.rows_in,
-        chosen=collector.chosen,
-        force=force,
-        on_archive=report_archive,
-        evidence=collector.evidence,
-    )
-    if view.done:
-        with _progress(view.total) as step:
+    client: Client,
+    builder: ReportBuilder,
+    target: Target,
+    rows: _RowFilter,
+    each: Callable[[Result], None],
+    *,
+    force: bool,
+) -> bool:
+    """Save a job's rows while showing progress. Return False if interrupted."""
+    job = builder.job
+    had_content = has_content(target)
+    options: dict[str, Any] = {"chosen": rows.label, "force": force, "on_archive": report_archive, "builder": builder}
+    write = partial(save, client, job.id, target, rows=rows.select, **options)
+    if job.done:
+        with _progress(job.total) as step:
 
             def on_result(result: Result) -> None:
-                collector.record(result)
+                each(result)
                 step()
 
-            return write(each=on_result)
-    is_database = target.format in DATABASES and not view.awaits_repair
-    when = "as rows arrive, or at the end if it has earlier rows" if is_database else "when the job finishes"
-    print_notice(f"{target.name} will be written {when}; Ctrl-C stops waiting but does not cancel the job")
-    try:
-        with progress_shown(client, view.id):
-            return write(each=collector.record)
-    except KeyboardInterrupt:
-        state = f"{target.name} does not have all rows yet" if is_database else f"nothing was written to {target.name}"
-        print_notice(f"\n{state}; the job was not cancelled")
-        return None
+            written = write(each=on_result)
+    else:
+        is_database = target.format in DATABASES and not job.awaits_repair
+        when = "as rows arrive, or at the end if it has earlier rows" if is_database else "when the job finishes"
+        print_notice(f"{target.name} will be written {when}; Ctrl-C stops waiting but does not cancel the job")
+        try:
+            with progress_shown(client, job.id):
+                written = write(each=each)
+        except KeyboardInterrupt:
+            state = (
+                f"{target.name} does not have all rows yet" if is_database else f"nothing was written to {target.name}"
+            )
+            print_notice(f"\n{state}; the job was not cancelled")
+            return False
+        if force:  # the root judged the run while we waited
+            accept_run(client, job.id)
+    print_notice(f"{number_of(written, target.item_noun)} in {target.name}")
+    if had_content and not (written or force) and builder.job.counts.get(Status.FAILED) == builder.job.total:
+        print_notice(f"{target.name} was left unchanged")
+    return True
 
 
 @contextlib.contextmanager
@@ -320,75 +352,6 @@ def _progress(total: int) -> Iterator[Callable[[], None]]:
     with show_live(progress):
         bar = progress.add_task("results verified", total=total)
         yield lambda: progress.update(bar, advance=1)
-
-
-class _ResultCollector:
-    """A row filter that also collects the problems to report afterwards.
-
-    Args:
-        save: Saves a result's response bodies, or None to skip them.
-        failed: Include rows for failures.
-        changed: Omit unchanged pages.
-        no_ids: Omit the ID columns.
-    """
-
-    def __init__(self, save: Callable[[Result], None] | None, *, failed: bool, changed: bool, no_ids: bool) -> None:
-        from swarm.crawler.outputs.render_stats import RenderStats
-        from swarm.crawler.outputs.row_notes import RowNotes
-        from swarm.crawler.outputs.verdict import Evidence
-
-        self._save = save
-        self._failed, self._changed, self._no_ids = failed, changed, no_ids
-        choices = {"failed": failed, "changed": changed, "no-ids": no_ids}
-        #: The active filters, which distinguish exports of the same job.
-        self.chosen = "+".join(name for name, is_on in choices.items() if is_on)
-        #: A message for each result that could not be read or verified.
-        self.problems: list[str] = []
-        #: Pages where no selector matched.
-        self.empty_urls: list[str] = []
-        #: A message for each row that failed schema validation.
-        self.broken: list[str] = []
-        self.joins = JoinStats()
-        self.rendering = RenderStats()
-        self.notes = RowNotes()
-        self.evidence = Evidence()
-
-    def collect_rows(self, results: Iterable[Result]) -> Iterator[dict[str, Any]]:
-        """Record each result and yield its rows."""
-        for result in results:
-            self.evidence.record(result)
-            self.record(result)
-            if result.problem is None:
-                yield from self.rows_in(result)
-
-    def rows_in(self, result: Result) -> Iterator[dict[str, Any]]:
-        """Return the filtered rows of one result."""
-        rows = rows_of(result)
-        if self._changed:
-            rows = (row for row in rows if row.get("_change") != "unchanged")
-        return without_ids(rows if self._failed else valid_rows(rows, self.broken), self._no_ids)
-
-    def report_problems(self) -> int:
-        """Print the results that could not be read, and return the exit code."""
-        for problem in self.problems:
-            print_notice(f"error: {problem}")
-        return EXIT_REFUSED if self.problems else 0
-
-    def record(self, result: Result) -> None:
-        """Record a result's problems and save its bodies."""
-        if result.problem is not None:
-            self.problems.append(f"task {result.task} ({result.urls[0]}): {result.problem}; omitted from the output")
-            return
-        self.joins.record(result)
-        self.rendering.record(result)
-        self.notes.record(result)
-        if self._save is not None and result.cid is not None and result.reason not in DISCARDED:
-            try:
-                self._save(result)
-            except (PeerError, ApiError) as exc:  # an unreachable root or a full disk aborts the export instead
-                self.problems.append(f"task {result.task} ({result.urls[0]}): cannot save the body: {exc}")
-        outcomes = result.manifest.outcomes if result.manifest else ()
-        self.empty_urls += [one.url for one in outcomes if one.record_count == 0 and not (one.reason or one.is_skipped)]
 
 
 def save_bodies(client: Client, result: Result, directory: Path, *, by_url: bool = False) -> None:

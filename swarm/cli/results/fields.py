@@ -15,10 +15,9 @@ from swarm.formatting.terminal import fit
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from swarm.client import Client
     from swarm.wire import FieldWarning, JobView
 
-__all__ = ["fields", "on_drop_option", "report_warnings", "warning_lines"]
+__all__ = ["fields", "on_drop_option", "warning_lines"]
 
 on_drop_option = add_flags(["on_drop"])
 
@@ -100,10 +99,3 @@ def print_repairs(job: JobView) -> None:
 def announce_held_rows() -> None:
     """Explain why a job with ``--on-drop repair`` prints no rows while it runs."""
     print_notice("rows are written when the job has finished, because a repair may change them")
-
-
-def report_warnings(client: Client, job: str) -> bool:
-    """Print a finished job's warnings, and return whether there are any."""
-    warnings = client.warnings(job)
-    print_warnings(warnings)
-    return bool(warnings)

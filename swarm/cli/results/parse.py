@@ -7,28 +7,46 @@ import itertools
 import os
 import sys
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
-from itertools import groupby
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 import orjson
+from attrs import evolve
+from msgspec.structs import replace
 
-from swarm.cli.base import EXIT_REFUSED, Command, expect_job, job_argument, print_error, print_notice
+from swarm.api.results import WARNING, describe_rendering
+from swarm.cli.base import Command, expect_job, job_argument, print_error, print_notice
 from swarm.cli.help import OPTION_SECTIONS
-from swarm.cli.options.extraction import extraction_options, report_invalid_rows, task_spec, valid_rows
+from swarm.cli.options.extraction import extraction_options, task_spec
 from swarm.cli.options.output import output_options, target_of, without_ids
-from swarm.cli.results.archives import DEFAULT_NODE, DEFAULT_TIMEOUT_S, ipfs_options, open_job
+from swarm.cli.results.archives import DEFAULT_NODE, DEFAULT_TIMEOUT_S, Source, ipfs_options, open_job
+from swarm.cli.results.verdicts import print_report, print_verdict
+from swarm.content.steps import JOIN_KEY
 from swarm.crawler.outputs.formats import write_rows
-from swarm.errors import ConfigurationError
+from swarm.crawler.outputs.markdown.documents import build_entries, describe_page
+from swarm.crawler.outputs.saving import describe_selection, stream_rows, write_output
+from swarm.crawler.outputs.target import ARCHIVE_FORMATS, MARKDOWN_FORMATS, Target, has_markdown_field
+from swarm.crawler.reports import catalog
+from swarm.crawler.reports.builder import ReportBuilder
+from swarm.crawler.reports.decisions import exit_code
+from swarm.errors import BadRun, ConfigurationError
+from swarm.formatting.counts import number_of
 from swarm.formatting.terminal import unwrap
+from swarm.storage.outfile import clean_up_on_signals
+from swarm.wire import ACCESS_LOST, ROWS_LOST
 
 if TYPE_CHECKING:
     from swarm.api.results import Result
     from swarm.client import Client, Page
+    from swarm.content.manifest import UrlOutcome
     from swarm.wire import FieldWarning
 
-#: A task, its rows, and the URLs of its pages that have none.
-_TaskRows = tuple["Result", list[dict[str, Any]], list[str]]
+
+class _Parsed(NamedTuple):
+    """A page's new rows, or why it could not be parsed."""
+
+    rows: Sequence[dict[str, Any]] = ()
+    problem: str | None = None
 
 
 @click.command(
@@ -69,16 +87,6 @@ def parse(
     No requests are sent to the sites. Pages are read from the swarm's store, or from an archive if JOB is FILE.car or
     ipfs://CID, and parsed locally on all cores. Pages where no selector matches produce no row.
     """
-    from swarm.cli.output import number_of
-    from swarm.content.steps import JOIN_KEY
-    from swarm.crawler.outputs.guard import check_empty_run, check_verdict
-    from swarm.crawler.outputs.markdown.documents import build_entries
-    from swarm.crawler.outputs.output import open_output
-    from swarm.crawler.outputs.saving import describe_selection
-    from swarm.crawler.outputs.target import ARCHIVE_FORMATS, MARKDOWN_FORMATS, has_markdown_field
-    from swarm.storage.outfile import clean_up_on_signals
-    from swarm.wire import ACCESS_LOST
-
     if not extract:
         raise ConfigurationError("--extract or --auto is required", hint="example: --extract title=h1::text")
     spec = task_spec(extract, each, require, None, schema, here=True)
@@ -87,63 +95,91 @@ def parse(
         raise ConfigurationError(
             f"{target.name}: this format stores pages, not extracted fields", hint="use swarm results to write it"
         )
-    errors: list[str] = []
-    broken: list[str] = []
     with open_job(job, ipfs, ipfs_timeout_s) as source, clean_up_on_signals():
-        client, job = source.client, source.job
-        with expect_job(client, job):
-            client.job(job)
-        if any(JOIN_KEY in task.meta for task in itertools.islice(client.tasks(job=job), 1)):
-            raise ConfigurationError(
-                f"{source.name} used --detail, --download or --unique, whose rows cannot be rebuilt page by page",
-                hint="run the crawl again with the new selectors",
-            )
-        warnings = client.warnings(job)
-        repairs = _RepairTracker(
-            warnings if source.archive is None else (), spec["extract"]
-        )  # an archive cannot change
-        if target is None or target.is_stream:
-            parsed = repairs.watch(_parse_job(client, job, spec, errors))
-            rows = (row for _, task_rows, _ in parsed for row in task_rows)
-            written = write_rows(
-                without_ids(valid_rows(rows, broken), no_ids),
-                target.format if target else output_format or "jsonl",
-                output,
-            )
-        else:
-            run = f"{job}+{hashlib.sha256(orjson.dumps(spec, option=orjson.OPT_SORT_KEYS)).hexdigest()[:16]}"
-            run += "+no-ids" * no_ids
-            is_markdown = target.format in MARKDOWN_FORMATS
-            selection = describe_selection(client, job, "+".join(require)) if is_markdown else ""
-            with open_output(target, run, selection=selection) as writer:
-                has_data, pages = bool(writer.known), 0
-                parsed = _parse_job(client, job, spec, errors, known=writer.known, is_markdown=is_markdown)
-                for result, task_rows, emptied in repairs.watch(parsed):
-                    valid = [*without_ids(valid_rows(task_rows, broken), no_ids)]
-                    writer.add(result.task, valid, is_final=bool(valid), emptied=emptied, position=result.position)
-                    has_data, pages = has_data or bool(valid), pages + 1
-                for result in client.results(job) if is_markdown else ():
-                    if entries := build_entries(result, (), ()):  # links may lead to a duplicate
-                        writer.add(result.task, entries, is_final=False, position=result.position)
-                if writer.has_previous:
-                    # New selectors can recover lost rows, but not pages that the site never served.
-                    check_verdict(target, [warning for warning in warnings if warning.field == ACCESS_LOST])
-                    if not has_data:
-                        check_empty_run(target, pages=pages)
-                written = writer.finish()
+        client = source.client
+        builder, warnings = _start_report(source, spec)
+        # An archive cannot change.
+        repairs = _RepairTracker(warnings if source.archive is None else (), spec["extract"])
+        try:
+            written = _write(client, builder, spec, repairs, target, output_format=output_format, no_ids=no_ids)
+        except BadRun as exc:
+            print_verdict(report := builder.finish(client))
+            print_error(str(exc), "to write the rows anyway, choose another output")
+            return exit_code(report, "parse", output="kept")
         if repairs.done:
-            client.end_warnings(job, repairs.done)
-    print_notice(f"{number_of(written, target.item_noun if target else 'row')}{f' in {target.name}' if target else ''}")
-    if not (written or broken or errors):
+            client.end_warnings(source.job, repairs.done)
+        report = builder.finish(client)
+    _print_summary(source, target, written, repairs.done)
+    if not (written or report.find(catalog.INVALID_ROWS.code) or report.find(catalog.UNREADABLE.code)):
         print_notice(f"no selector matched in job {source.name}; to select another job, run: swarm parse JOB")
-    report_invalid_rows(broken)
-    for field in repairs.done:
+    print_report(report, is_quiet=True)
+    return exit_code(report, "parse")
+
+
+def _start_report(source: Source, spec: Mapping[str, Any]) -> tuple[ReportBuilder, Sequence[FieldWarning]]:
+    """Return the builder of the report on the new rows, and the root's warnings about the original ones."""
+    client = source.client
+    with expect_job(client, source.job):
+        job = client.job(source.job)
+    if any(JOIN_KEY in task.meta for task in itertools.islice(client.tasks(job=job.id), 1)):
+        raise ConfigurationError(
+            f"{source.name} used --detail, --download or --unique, whose rows cannot be rebuilt page by page",
+            hint="run the crawl again with the new selectors",
+        )
+    warnings = client.warnings(job.id)
+    # New selectors can recover the rows of broken fields, but not pages that the site never served.
+    access_lost = tuple(warning for warning in warnings if warning.field == ACCESS_LOST)
+    builder = ReportBuilder(
+        replace(job, warnings=access_lost, repairs=(), awaits_repair=False), is_snapshot=True, spec=spec
+    )
+    if [warning.field for warning in warnings] == [ROWS_LOST]:
+        builder.count(catalog.LOST_ROWS)
+    return builder, warnings
+
+
+def _write(
+    client: Client,
+    builder: ReportBuilder,
+    spec: Mapping[str, Any],
+    repairs: _RepairTracker,
+    target: Target | None,
+    *,
+    output_format: str | None,
+    no_ids: bool,
+) -> int:
+    """Parse a job's pages, write the rows, and return their number."""
+    job = builder.job.id
+    is_markdown = target is not None and not target.is_stream and target.format in MARKDOWN_FORMATS
+
+    def select_rows(result: Result) -> list[Mapping[str, Any]]:
+        repairs.add(result)
+        rows = without_ids(result.records, no_ids)
+        return build_entries(result, rows, ()) if is_markdown else [*rows]  # links may lead to a duplicate
+
+    def read_batches(known: Container[str]) -> Iterator[list[tuple[Result, Sequence[Any]]]]:
+        for batch in _parse_job(client, job, spec, known=known, is_markdown=is_markdown):
+            yield [(result, select_rows(result)) for result in batch]
+
+    if target is None or target.is_stream:
+        rows = stream_rows(itertools.chain.from_iterable(_parse_job(client, job, spec)), builder.add, select_rows)
+        if target is None:
+            return write_rows(rows, output_format or "jsonl", None)
+        return write_rows(rows, target.format, target.location)
+    digest = hashlib.sha256(orjson.dumps(spec, option=orjson.OPT_SORT_KEYS)).hexdigest()[:16]
+    run = f"{job}+{digest}+no-ids" if no_ids else f"{job}+{digest}"
+    selection = describe_selection(client, job, "+".join(spec.get("require", ()))) if is_markdown else ""
+    written = write_output(client, builder, target, read_batches, run=run, selection=selection)
+    if written is None:
+        raise BadRun(f"{target.name} was not changed because this run extracted nothing")
+    return written
+
+
+def _print_summary(source: Source, target: Target | None, written: int, repaired: Sequence[str]) -> None:
+    print_notice(f"{number_of(written, target.item_noun)} in {target.name}" if target else number_of(written, "row"))
+    for field in repaired:
         print_notice(f"{field} was found again, so its warning is cleared")
-    if repairs.done:
-        print_notice(f"only this output was repaired: swarm results {job} still returns the original rows")
-    for error in errors:
-        print_error(error)
-    return EXIT_REFUSED if errors else 0
+    if repaired:
+        print_notice(f"only this output was repaired: swarm results {source.job} still returns the original rows")
 
 
 class _RepairTracker:
@@ -157,104 +193,107 @@ class _RepairTracker:
         """The fields that were found on all of those pages."""
         return [field for field, pages in self._missing.items() if not pages]
 
-    def watch(self, parsed: Iterable[_TaskRows]) -> Iterator[_TaskRows]:
-        """Yield the rows unchanged, recording the fields that they contain."""
-        for result, rows, emptied in parsed:
-            for field, pages in self._missing.items():
-                pages.difference_update(row["_url"] for row in rows if row.get(field) not in (None, "", []))
-            yield result, rows, emptied
+    def add(self, result: Result) -> None:
+        """Record the fields that a result's new rows contain."""
+        for field, pages in self._missing.items():
+            pages.difference_update(row["_url"] for row in result.records if row.get(field) not in (None, "", []))
 
 
 def _parse_job(
-    client: Client,
-    job: str,
-    spec: Mapping[str, Any],
-    errors: list[str],
-    *,
-    known: Container[str] = (),
-    is_markdown: bool = False,
-) -> Iterator[_TaskRows]:
-    """Yield the rows of each task that is not in ``known``. The pages of a batch are parsed concurrently."""
+    client: Client, job: str, spec: Mapping[str, Any], *, known: Container[str] = (), is_markdown: bool = False
+) -> Iterator[list[Result]]:
+    """Yield batches of a job's results with new rows. The ``known`` tasks are not parsed, and have no content."""
     from anyio.from_thread import start_blocking_portal
 
     from swarm.api.content import measure_result, prefetch
     from swarm.crawler.links.scope import matches
     from swarm.crawler.parsing.parser import open_parser
 
-    show_progress = sys.stderr.isatty()
+    globs = next((task.spec.get("extract_from", ()) for task in client.tasks(job=job)), ())
+
+    def is_selected(page: UrlOutcome) -> bool:
+        return not page.is_sitemap_or_feed and (not globs or matches(page.final_url or page.url, tuple(globs)))
+
+    def download(batch: Sequence[Result]) -> tuple[Sequence[Result], list[Page]]:
+        return batch, [page for page in client.pages_of(batch) if is_selected(page.outcome)]
+
+    results = (evolve(one, manifest=None, records=()) if one.task in known else one for one in client.results(job))
     done = 0
-    globs: tuple[str, ...] | None = None  # the crawl's --extract-from
     with (
         start_blocking_portal("trio") as portal,
         portal.wrap_async_context_manager(open_parser(max_processes=os.cpu_count() or 1)) as parser,
     ):
-        for pages in prefetch(_list_readable(client, job, errors), client.pages_of, measure_result):
-            selected = [page for page in pages if not page.outcome.is_sitemap_or_feed and page.result.task not in known]
-            if selected and globs is None:
-                globs = tuple(client.task(selected[0].result.task).spec.get("extract_from", ()))
-            if globs:
-                selected = [page for page in selected if matches(page.outcome.final_url or page.outcome.url, globs)]
-            yield from portal.call(_parse_batch, parser, selected, spec, errors, is_markdown)
+        for batch, pages in prefetch(results, download, measure_result):
+            parsed = portal.call(_parse_pages, parser, pages, spec, is_markdown)
+            yield [_replace_rows(result, parsed.get(result.task, {})) for result in batch]
             done += len(pages)
-            if show_progress:
+            if sys.stderr.isatty():
                 click.echo(f"\r{done} pages", nl=False, file=unwrap(sys.stderr))
-    if show_progress:
+    if sys.stderr.isatty():
         click.echo(err=True)
 
 
-def _list_readable(client: Client, job: str, errors: list[str]) -> Iterator[Result]:
-    """Yield a job's results, and record those that cannot be read, whose pages are therefore unknown."""
-    for result in client.results(job):
-        if result.problem is None:
-            yield result
-        else:
-            errors.append(f"task {result.task} ({result.urls[0]}): {result.problem}")
+def _replace_rows(result: Result, pages: Mapping[str, _Parsed]) -> Result:
+    """Return a result as if the new selectors had produced it. A page that cannot be parsed makes it unreadable."""
+    if problem := next((page.problem for page in pages.values() if page.problem), result.problem):
+        print_error(f"task {result.task} ({result.urls[0]}): {problem}")
+        return evolve(result, problem=problem, records=(), broken=())
+    if result.manifest is None:
+        return result
+    outcomes = []
+    rows: list[dict[str, Any]] = []
+    for outcome in result.manifest.outcomes:
+        page = pages.get(outcome.url, _Parsed())
+        outcomes.append(replace(outcome, record_count=len(page.rows)))
+        rows += page.rows
+    return evolve(
+        result,
+        manifest=replace(result.manifest, outcomes=tuple(outcomes)),
+        records=tuple(row for row in rows if "_reason" not in row),
+        broken=tuple(row for row in rows if "_reason" in row),
+        files={},
+    )
 
 
-async def _parse_batch(
-    parser: Any, pages: Sequence[Page], spec: Mapping[str, Any], errors: list[str], is_markdown: bool
-) -> list[_TaskRows]:
+async def _parse_pages(
+    parser: Any, pages: Sequence[Page], spec: Mapping[str, Any], is_markdown: bool
+) -> dict[str, dict[str, _Parsed]]:
+    """Parse pages concurrently, and return the outcomes by task and URL."""
     import trio
 
-    from swarm.api.results import WARNING, describe_rendering
-    from swarm.crawler.outputs.markdown.documents import describe_page
+    parsed: dict[str, dict[str, _Parsed]] = {}
+
+    async def parse_page(page: Page) -> None:
+        outcome = _Parsed(problem=page.problem) if page.problem else await _parse_page(parser, page, spec, is_markdown)
+        parsed.setdefault(page.result.task, {})[page.outcome.url] = outcome
+
+    async with trio.open_nursery() as nursery:
+        for page in pages:
+            nursery.start_soon(parse_page, page)
+    return parsed
+
+
+async def _parse_page(parser: Any, page: Page, spec: Mapping[str, Any], is_markdown: bool) -> _Parsed:
     from swarm.web.capture import Capture, TaskFailed
     from swarm.web.encodings import charset_of
 
-    rows: dict[int, list[dict[str, Any]]] = {}
-
-    async def parse_page(number: int, page: Page) -> None:
-        outcome = page.outcome
-        if page.problem is not None:
-            errors.append(f"{outcome.url}: {page.problem}")
-            return
-        capture = Capture(
-            url=outcome.url,
-            final_url=outcome.final_url or outcome.url,
-            status=outcome.status or 200,
-            headers=dict(outcome.headers),
-            body=page.body,
-            charset=charset_of(outcome.headers.get("content-type", "")),
-            took_s=0.0,
-        )
-        try:
-            parsed = await parser.extract(capture, spec["extract"], each=spec.get("each"), schema=spec.get("schema"))
-        except TaskFailed as exc:
-            errors.append(f"{outcome.url}: {exc}")
-            return
-        rows[number] = []
-        if parsed.found and parsed.found.issuperset(spec.get("require", ())):
-            ids = {"_url": outcome.url, "_task": page.result.task, "_cid": page.result.cid}
-            ids |= describe_page(page.result, page.outcome, page.body) if is_markdown else {}
-            warning = {name: text for name, text in describe_rendering(outcome).items() if name == WARNING}
-            rows[number] = [ids | orjson.loads(line) | warning for line in parsed.records.splitlines()]
-
-    async with trio.open_nursery() as nursery:
-        for number, page in enumerate(pages):
-            nursery.start_soon(parse_page, number, page)
-    task_rows: list[_TaskRows] = []
-    for _, group in groupby(sorted(rows), lambda number: pages[number].result.task):
-        numbers = list(group)
-        emptied = [pages[number].outcome.url for number in numbers if not rows[number]]
-        task_rows.append((pages[numbers[0]].result, [row for number in numbers for row in rows[number]], emptied))
-    return task_rows
+    outcome = page.outcome
+    capture = Capture(
+        url=outcome.url,
+        final_url=outcome.final_url or outcome.url,
+        status=outcome.status or 200,
+        headers=dict(outcome.headers),
+        body=page.body,
+        charset=charset_of(outcome.headers.get("content-type", "")),
+        took_s=0.0,
+    )
+    try:
+        parsed = await parser.extract(capture, spec["extract"], each=spec.get("each"), schema=spec.get("schema"))
+    except TaskFailed as exc:
+        return _Parsed(problem=str(exc))
+    if not (parsed.found and parsed.found.issuperset(spec.get("require", ()))):
+        return _Parsed()
+    ids = {"_url": outcome.url, "_task": page.result.task, "_cid": page.result.cid}
+    ids |= describe_page(page.result, outcome, page.body) if is_markdown else {}
+    warning = {name: text for name, text in describe_rendering(outcome).items() if name == WARNING}
+    return _Parsed([ids | orjson.loads(line) | warning for line in parsed.records.splitlines()])

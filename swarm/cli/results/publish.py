@@ -41,8 +41,8 @@ def publish(*, job: str, yes: bool, allow_secrets: bool, ipfs: str, ipfs_timeout
     options and cookies are never included. Nothing is sent to the node before you confirm.
     """
     from swarm.cli.output import counts_text, format_size, number_of
-    from swarm.cli.results.bad_runs import report_budget_stop
     from swarm.cli.results.fields import print_warnings
+    from swarm.cli.results.verdicts import print_budget_stop
     from swarm.crawler.outputs.spool import spool_directory
     from swarm.storage.outfile import translate_write_errors
 
@@ -65,7 +65,7 @@ def publish(*, job: str, yes: bool, allow_secrets: bool, ipfs: str, ipfs_timeout
         print_notice(f"job {archive.job.name or archive.job.id}: {counts_text(archive.job)}; {contents}")
         report_archive(archive)
         print_warnings(archive.job.warnings)
-        report_budget_stop(archive.job)
+        print_budget_stop(archive.job)
         if source.archive is None:  # open_job reports those of an archive
             report_gaps(archive.job)
         for finding in findings:

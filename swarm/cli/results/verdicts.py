@@ -1,40 +1,72 @@
-"""Printing of a job's verdict."""
+"""Printing of a job's report."""
 
 from __future__ import annotations
 
-import re
-from collections.abc import Iterator
-from typing import TYPE_CHECKING
+from collections.abc import Iterable, Iterator
+from typing import TYPE_CHECKING, Final
 
 from swarm.cli.base import print_notice, print_warning
-from swarm.cli.output import adapt_advice
-from swarm.crawler.outputs.verdict import BAD_RUN, BROKEN_FIELD
+from swarm.cli.output import format_advice
+from swarm.cli.results.fields import print_repairs, print_warnings
+from swarm.crawler.links.skips import Skip
+from swarm.crawler.reports import catalog
+from swarm.crawler.reports.report import JobFinding, JobReport, Severity
+from swarm.crawler.reports.status import report_status
 
 if TYPE_CHECKING:
-    from swarm.crawler.outputs.verdict import Gap, Verdict
+    from swarm.wire import JobView
 
 __all__: list[str] = []
 
-_WARNED = (BAD_RUN, BROKEN_FIELD)
+#: The root's warnings are printed in full before the verdict, which only refers to them.
+_REFERENCES: Final = {
+    catalog.BAD_RUN.code: "the run is bad (see the warning above)",
+    catalog.BROKEN_FIELD.code: "a field broke (see the warning above)",
+}
 
 
-def format_gap(gap: Gap) -> Iterator[str]:
-    """Yield a gap's cause, and then its example and remedy, indented."""
-    yield gap.cause
+def print_report(report: JobReport, *, is_quiet: bool = False) -> None:
+    """Print a report, except the notes on skipped links. ``is_quiet`` omits a verdict without any reservation."""
+    print_notes(note for note in report.select(Severity.NOTE) if note.source != "skip")
+    print_verdict(report, is_quiet=is_quiet)
+
+
+def print_notes(notes: Iterable[JobFinding]) -> None:
+    for note in notes:
+        remedy = f" ({format_advice(note.remedy)})" if note.remedy else ""
+        print_notice(note.message + remedy + (note.example and f"\n    such as {note.example}"))
+
+
+def print_verdict(report: JobReport, *, is_quiet: bool = False) -> None:
+    """Print a report's doubts, the root's repairs and warnings, and the verdict."""
+    doubts = report.select(Severity.DOUBT)
+    for doubt in doubts:
+        print_warning(f"{doubt.describe(remedy='')}\n    {format_advice(doubt.remedy)}")
+    print_repairs(report.job)
+    print_warnings(report.job.warnings)
+    if report.gaps:
+        _print_gaps(report.gaps)
+    elif report.is_complete and (doubts or report.limits or not is_quiet):
+        print_notice(f"{report.headline}{', unless a warning above applies' if doubts else ''}.")
+
+
+def print_budget_stop(job: JobView) -> None:
+    """Print that a crawl ran out of budget, if it did. This needs no results."""
+    if stop := report_status(job).find(Skip.BUDGET):
+        _print_gaps([stop])
+
+
+def _print_gaps(gaps: Iterable[JobFinding]) -> None:
+    blocks = dict.fromkeys("\n  ".join(_format_gap(gap)) for gap in gaps)
+    print_notice("\n  ".join(["Incomplete:", *blocks]))
+
+
+def _format_gap(gap: JobFinding) -> Iterator[str]:
+    if gap.source == "results" and gap.code in _REFERENCES:
+        yield _REFERENCES[gap.code]
+        return
+    yield gap.message
     if gap.example:
         yield f"    such as {gap.example}"
     if gap.remedy:
-        yield f"    {adapt_advice(gap.remedy)}"
-
-
-def print_verdict(verdict: Verdict, *, has_doubts: bool = False) -> None:
-    """Print a verdict to stderr, after the job's warnings. ``has_doubts`` means that a warning has questioned it."""
-    for doubt in verdict.doubts:
-        print_warning("\n".join(format_gap(doubt)))
-    if verdict.is_complete:
-        print_notice(f"{verdict}{', unless a warning above applies' if has_doubts or verdict.doubts else ''}.")
-        return
-    lines: list[str] = []
-    for gap in verdict.gaps:  # a warning has the examples and the remedy, so its first clause is enough
-        lines += [re.split(r"[;(]|: \d", gap.cause)[0].strip()] if gap.reason in _WARNED else format_gap(gap)
-    print_notice("\n  ".join(["Incomplete:", *lines]))
+        yield f"    {format_advice(gap.remedy)}"

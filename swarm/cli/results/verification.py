@@ -52,8 +52,8 @@ def verify_archive(argument: str, signer: str | None, ipfs: str, timeout_s: floa
         SwarmError: The archive is invalid, unsigned, or signed with another key than ``signer``.
     """
     from swarm.cli.output import counts_text
-    from swarm.cli.results.bad_runs import report_budget_stop
     from swarm.cli.results.fields import print_repairs, print_warnings
+    from swarm.cli.results.verdicts import print_budget_stop
     from swarm.cli.tables import print_pairs
     from swarm.crawler.outputs.car.transport import connect_archive
     from swarm.crawler.outputs.car.writer import write_archive
@@ -81,7 +81,7 @@ def verify_archive(argument: str, signer: str | None, ipfs: str, timeout_s: floa
     print_pairs([*pairs.items(), *counts.items(), ("signed by", signature.key), *totals.describe()])
     print_repairs(job)
     print_warnings(job.warnings)
-    report_budget_stop(job)
+    print_budget_stop(job)
     report_gaps(job)
     print_notice("every block and the signature are valid")
     if signer is None:

@@ -104,42 +104,49 @@ DESCRIPTIONS: Final[dict[str, str]] = {
     **PAGINATION_GAPS,
     **PAGINATION_ENDS,
 }
+#: Options and commands are in backticks, for ``build_remedy``.
 _OVERRIDES: Final[dict[str, str]] = {
-    Skip.SCOPE: "a wider --scope, or another start URL",
-    Skip.DEPTH: "a higher --depth",
-    Skip.MAX_PAGES: "a higher --max-pages",
-    Skip.BUDGET: "a higher --budget or a lower --reward",
-    Skip.NOFOLLOW: "--follow-nofollow",
-    Skip.MEDIA: "--disable-guard file-types",
-    Skip.FILE_TYPE: "--disable-guard file-types",
-    Skip.TRAP: "--disable-guard traps",
-    Skip.VIEW: "--disable-guard traps",
-    Skip.ACTION: "--disable-guard actions",
-    Skip.LOGOUT: "--disable-guard logout --disable-guard actions",
-    Skip.REWRITTEN: "--disable-guard parameters",
-    Skip.ROUTE: "--render auto",
-    Skip.PAGINATED: "--next with a selector that finds the next URL on every page, or --next-param",
-    Skip.NO_NEXT_PAGE: "a selector that matches in swarm try",
-    Skip.BAD_NEXT_LINK: "--next-param for a cursor or a form (see docs/recipes.md), or --click for a button",
-    Skip.EMPTY_PAGE: "a lower --rate, or selectors that also match on that page",
+    Skip.SCOPE: "a wider `--scope`, or another start URL",
+    Skip.DEPTH: "a higher `--depth`",
+    Skip.MAX_PAGES: "a higher `--max-pages`",
+    Skip.BUDGET: "a higher `--budget` or a lower `--reward`",
+    Skip.NOFOLLOW: "`--follow-nofollow`",
+    Skip.MEDIA: "`--disable-guard file-types`",
+    Skip.FILE_TYPE: "`--disable-guard file-types`",
+    Skip.TRAP: "`--disable-guard traps`",
+    Skip.VIEW: "`--disable-guard traps`",
+    Skip.ACTION: "`--disable-guard actions`",
+    Skip.LOGOUT: "`--disable-guard logout --disable-guard actions`",
+    Skip.REWRITTEN: "`--disable-guard parameters`",
+    Skip.ROUTE: "`--render auto`",
+    Skip.PAGINATED: "`--next` with a selector that finds the next URL on every page, or `--next-param`",
+    Skip.NO_NEXT_PAGE: "a selector that matches in `swarm try`",
+    Skip.BAD_NEXT_LINK: "`--next-param` for a cursor or a form (see docs/recipes.md), or `--click` for a button",
+    Skip.EMPTY_PAGE: "a lower `--rate`, or selectors that also match on that page",
     Skip.STUCK_PAGE: "the parameter or link that the site's own Next button uses",
     Skip.PAGE_LOOP: "a selector that matches only the Next link or cursor",
-    Skip.UNPRESSED_BUTTON: "--render auto and --click with the selector that swarm try suggests",
+    Skip.UNPRESSED_BUTTON: "`--render auto` and `--click` with the selector that `swarm try` suggests",
     Skip.SHARED_PAGE: "a separate crawl for each start URL",
     Skip.MISSING_ROWS: "narrower queries or the API's cursor, because the site may limit how far a list goes",
     Skip.WRONG_INCREMENT: "the number of rows on a page as the increment",
-    Skip.PARTIAL_PAGE: "a query without the fields that fail, or a lower --rate",
+    Skip.PARTIAL_PAGE: "a query without the fields that fail, or a lower `--rate`",
     Skip.RETRIED_PAGE: "a new crawl",
-    Skip.SKIPPED_PAGE: "--next with a selector that matches only the Next link, or +1 as a page number's increment",
-    Skip.BLANK_PAGE: "a lower --rate, or selectors that also match on that page",
+    Skip.SKIPPED_PAGE: "`--next` with a selector that matches only the Next link, or +1 as a page number's increment",
+    Skip.BLANK_PAGE: "a lower `--rate`, or selectors that also match on that page",
     Skip.CUT_PAGE: "a new crawl",
 }
 
 
 def explain(reason: str, rules: CrawlRules) -> tuple[str, str | None]:
     """Return the description of a reason, and the option that overrides it, if any."""
+    description, override = explain_with_markup(reason, rules)
+    return description, override and override.replace("`", "")
+
+
+def explain_with_markup(reason: str, rules: CrawlRules) -> tuple[str, str | None]:
     if reason != Skip.EXCLUDED:
         return DESCRIPTIONS.get(reason, reason), _OVERRIDES.get(reason)
     if not rules.include:
         return "excluded by --exclude", None
-    return DESCRIPTIONS[reason] if rules.exclude else "excluded by --include", "--extract-from instead of --include"
+    description = DESCRIPTIONS[reason] if rules.exclude else "excluded by --include"
+    return description, "`--extract-from` instead of `--include`"

@@ -3,18 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
+from swarm.crawler.outputs.incomplete import Identify, is_marked_incomplete
 from swarm.crawler.outputs.target import DATABASES, Target
+from swarm.crawler.reports.decisions import PendingOutput, Replacement, may_replace
+from swarm.crawler.reports.report import Severity
 from swarm.errors import BadRun
 
 if TYPE_CHECKING:
-    from swarm.wire import FieldWarning
+    from swarm.crawler.reports.report import JobReport
 
 __all__: list[str] = []
-
-#: A table is updated page by page, and this many pages can really become empty at once.
-MAX_EMPTIED_PAGES: Final = 4
 
 
 def has_values(records: Iterable[Mapping[str, Any]]) -> bool:
@@ -22,14 +22,18 @@ def has_values(records: Iterable[Mapping[str, Any]]) -> bool:
     return any(value not in (None, "", []) for record in records for name, value in record.items() if name[:1] != "_")
 
 
-def check_verdict(target: Target, warnings: Iterable[FieldWarning]) -> None:
-    """Raise ``BadRun`` if the root judged the run bad."""
-    for warning in warnings:
-        if warning.is_bad_run:
-            raise BadRun(f"{target.name} was not changed because this run looks broken", hint=warning.message)
-
-
-def check_empty_run(target: Target, *, pages: int) -> None:
-    """Raise ``BadRun`` if a run that extracted nothing from its pages must not be written."""
-    if target.format not in DATABASES or pages > MAX_EMPTIED_PAGES:
+def check_replacement(report: JobReport, target: Target, identify: Identify, *, has_new_data: bool) -> Replacement:
+    """Return whether a run may replace an output's data, or raise ``BadRun`` if the run is bad or empty."""
+    output = PendingOutput(
+        has_new_data=has_new_data,
+        has_previous_data=True,
+        is_previous_incomplete=not report.is_complete and is_marked_incomplete(target, identify),
+        is_table=target.format in DATABASES,
+    )
+    decision = may_replace(report, output)
+    if decision is Replacement.BAD_RUN:
+        hint = report.select(Severity.BAD)[0].message
+        raise BadRun(f"{target.name} was not changed because this run looks broken", hint=hint)
+    if decision is Replacement.EMPTY:
         raise BadRun(f"{target.name} was not changed because this run extracted nothing")
+    return decision

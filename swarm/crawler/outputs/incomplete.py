@@ -22,7 +22,7 @@ from swarm.formatting.counts import number_of
 
 if TYPE_CHECKING:
     from swarm.crawler.outputs.target import Target
-    from swarm.crawler.outputs.verdict import Verdict
+    from swarm.crawler.reports.report import JobReport
     from swarm.model import TaskId
 
 __all__: list[str] = []
@@ -30,14 +30,6 @@ __all__: list[str] = []
 
 #: Returns a value that changes when anything replaces an output's content, or None if the content cannot be read.
 Identify = Callable[[], str | None]
-
-
-def may_shrink(target: Target, verdict: Verdict, identify: Identify) -> bool:
-    """Return whether a run may replace an output with fewer rows."""
-    # A table keeps the rows of pages that failed.
-    if all(gap.is_failure and target.format in DATABASES for gap in verdict.gaps):
-        return True
-    return is_marked_incomplete(target, identify)
 
 
 def is_marked_incomplete(target: Target, identify: Identify) -> bool:
@@ -89,10 +81,10 @@ def describe_kept_output(name: str, reason: str) -> BadRun:
     return BadRun(f"{name} was not changed because this run is incomplete, and {reason}")
 
 
-def record_verdict(target: Target, verdict: Verdict, identify: Identify) -> None:
+def record_verdict(target: Target, report: JobReport, identify: Identify) -> None:
     """Remember whether an output that has just been written is complete."""
     with contextlib.suppress(OSError):  # the state directory may be read-only, and an unmarked output is protected
-        if verdict.is_complete or (identity := identify()) is None:
+        if report.is_complete or (identity := identify()) is None:
             _locate_marker(target).unlink()
         else:
             _locate_marker(target).write_text(identity)

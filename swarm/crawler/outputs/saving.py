@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -12,10 +12,10 @@ from msgspec.structs import replace
 
 from swarm.crawler.outputs.downloads import save_files
 from swarm.crawler.outputs.formats import write_rows
-from swarm.crawler.outputs.guard import check_empty_run, check_verdict, has_values
-from swarm.crawler.outputs.incomplete import list_skippable_tasks, may_shrink, record_verdict
+from swarm.crawler.outputs.guard import check_replacement, has_values
+from swarm.crawler.outputs.incomplete import list_skippable_tasks, record_verdict
 from swarm.crawler.outputs.markdown.documents import TEXT, build_entries, needs_page
-from swarm.crawler.outputs.output import open_output
+from swarm.crawler.outputs.output import Output, open_output
 from swarm.crawler.outputs.rows import rows_of
 from swarm.crawler.outputs.target import (
     ARCHIVE_FORMATS,
@@ -27,8 +27,9 @@ from swarm.crawler.outputs.target import (
     has_markdown_field,
     read_target,
 )
-from swarm.crawler.outputs.verdict import Evidence
-from swarm.model import DISCARDED, Reason, Status
+from swarm.crawler.reports.builder import ReportBuilder
+from swarm.crawler.reports.decisions import Replacement
+from swarm.model import DISCARDED, Reason
 from swarm.wire import RECHECK_KEY
 
 if TYPE_CHECKING:
@@ -39,6 +40,9 @@ __all__ = ["save"]
 
 #: Limits the number of page bodies in memory.
 PAGE_BATCH_SIZE: Final = 25
+
+#: Yields batches of results with the rows or pages to write for each. It need not read the tasks that it is given.
+ReadBatches = Callable[[Container[str]], Iterable[Iterable[tuple["Result", Sequence[Any]]]]]
 
 
 def default_rows(result: Result) -> Iterator[dict[str, Any]]:
@@ -58,7 +62,7 @@ def save(
     force: bool = False,
     save_downloads: bool = True,
     on_archive: Callable[[WrittenArchive], object] = lambda archive: None,
-    evidence: Evidence | None = None,
+    builder: ReportBuilder | None = None,
 ) -> int:
     """Export a job's rows or pages, waiting for the job to finish.
 
@@ -80,7 +84,7 @@ def save(
             is a file, and otherwise in the current directory.
         on_archive: Called after a ``.car`` output is written, with an object that has its ``cid`` and its ``signer``.
             The signer is None if the root is too old to sign.
-        evidence: Records every result, for a caller that needs the verdict too.
+        builder: Receives every result, for a caller that needs the job's report too.
 
     Returns:
         The total number of rows, or of pages for an archive. It is 0 if every task failed.
@@ -97,64 +101,102 @@ def save(
 
             save(client, job, "pages.parquet")
     """
-    target = output if isinstance(output, Target) else read_target(output, table=table, markdown=True)
-    if target.format in MARKDOWN_FORMATS and not has_markdown(client, job):
-        target = read_target(target.location, table=table)
-    is_file = not (target.is_stream or "://" in target.location)
-    directory = Path(target.location).parent if is_file else Path()
-    evidence = evidence or Evidence()
+    target = _resolve_target(client, job, output, table)
+    directory = Path() if target.is_stream or "://" in target.location else Path(target.location).parent
+    builder = builder or ReportBuilder(client.job(job))
 
-    def on_result(result: Result) -> bool:
+    def on_result(result: Result) -> None:
         if save_downloads:
             save_files(client, result, directory)
         each(result)
-        return evidence.record(result)
+
+    def record(result: Result) -> None:
+        on_result(result)
+        builder.add(result)
 
     if target.format == "car":
         from swarm.crawler.outputs.car.saving import save_archive
 
-        if (archive := save_archive(client, job, target, each=on_result, force=force)) is None:
+        if (archive := save_archive(client, builder, target, each=record, force=force)) is None:
             return 0
         on_archive(archive)
         return archive.pages
     if target.is_stream:
-        return write_rows(_stream_rows(client, job, on_result, rows), target.format, target.location)
+        return write_rows(stream_rows(client.results(job, follow=True), record, rows), target.format, target.location)
 
     load = partial(_with_pages, client) if target.format in ARCHIVE_FORMATS else partial(_with_rows, rows)
-    if is_markdown := target.format in MARKDOWN_FORMATS:
+    if target.format in MARKDOWN_FORMATS:
         load = partial(_with_documents, client, rows)
+
+    def read_batches(known: Container[str]) -> Iterator[Iterable[tuple[Result, Sequence[Any]]]]:
+        return map(load, client.results_together(job, known=known))
+
     selection = describe_selection(client, job, chosen) if target.format == MARKDOWN_FOLDER else ""
     run = f"{job}+{chosen}" if chosen else job
+    written = write_output(
+        client, builder, target, read_batches, run=run, selection=selection, each=on_result, force=force
+    )
+    return written or 0
+
+
+def _resolve_target(client: Client, job: str, output: str | Target, table: str) -> Target:
+    target = output if isinstance(output, Target) else read_target(output, table=table, markdown=True)
+    if target.format in MARKDOWN_FORMATS and not has_markdown(client, job):
+        return read_target(target.location, table=table)
+    return target
+
+
+def write_output(
+    client: Client,
+    builder: ReportBuilder,
+    target: Target,
+    read_batches: ReadBatches,
+    *,
+    run: str,
+    selection: str,
+    each: Callable[[Result], object] = lambda result: None,
+    force: bool = False,
+) -> int | None:
+    """Write a run to a resumable output. Return the number of rows or pages, or None if every task failed.
+
+    Raises:
+        BadRun: The run's report does not allow replacing the output.
+    """
     with open_output(target, run, selection=selection, force=force) as writer:
-        has_data, pages = bool(writer.known), 0
-        skipped = list_skippable_tasks(target, run, writer.known, writer.identify)
-        for batch in client.results_together(job, known=skipped):
-            for result, items in load(batch):
-                is_whole = on_result(result)
-                pages += result.status != Status.FAILED
+        has_data = bool(writer.known)
+        for batch in read_batches(list_skippable_tasks(target, run, writer.known, writer.identify)):
+            for result, items in batch:
+                each(result)
+                is_whole = builder.add(result)
                 # Joined rows are written again, because a detail page may have been retried since.
                 if result.problem is None and (result.task not in writer.known or result.role):
-                    is_extracted = is_markdown or (result.records and target.format not in ARCHIVE_FORMATS)
-                    has_data = has_data or (has_values(result.records) if is_extracted else bool(items))
+                    has_data = has_data or _has_data(target, result, items)
                     # Nothing is final before there is data, so a known task proves that the run is not empty.
-                    # Nor is a result with a gap, which the verdict needs to see.
-                    is_final = has_data and bool(items) and result.manifest is not None and is_whole
-                    emptied = _list_emptied_urls(result) if target.format in DATABASES else ()
-                    if items or emptied:
-                        writer.add(result.task, items, is_final=is_final, emptied=emptied, position=result.position)
+                    # Nor is a result with a gap, which the report needs to see.
+                    _add_result(writer, target, result, items, is_final=has_data and is_whole)
             writer.flush()
-        is_guarded, warnings = not force and writer.has_previous, client.warnings(job)
-        if is_guarded:
-            if not (has_data or pages):
-                return 0
-            check_verdict(target, warnings)
-            if not has_data:
-                check_empty_run(target, pages=pages)
-        # This raises an error if the job was deleted meanwhile, in which case rows may be missing.
-        verdict = evidence.judge(client.job(job), warnings)
-        written = writer.finish(may_shrink=not is_guarded or may_shrink(target, verdict, writer.identify))
-        record_verdict(target, verdict, writer.identify)
+        builder.refresh(client)  # rows may be missing if the job was deleted meanwhile
+        report = builder.build()
+        decision = Replacement.ALLOWED
+        if writer.has_previous and not force:
+            decision = check_replacement(report, target, writer.identify, has_new_data=has_data)
+        if decision is Replacement.ALL_FAILED:
+            return None
+        written = writer.finish(may_shrink=decision is Replacement.ALLOWED)
+        record_verdict(target, report, writer.identify)
     return written
+
+
+def _has_data(target: Target, result: Result, items: Sequence[Any]) -> bool:
+    is_extracted = target.format in MARKDOWN_FORMATS or (result.records and target.format not in ARCHIVE_FORMATS)
+    return has_values(result.records) if is_extracted else bool(items)
+
+
+def _add_result(writer: Output, target: Target, result: Result, items: Sequence[Any], *, is_final: bool) -> None:
+    emptied = _list_emptied_urls(result) if target.format in DATABASES else ()
+    if items or emptied:
+        is_final = is_final and bool(items) and result.manifest is not None
+        writer.add(result.task, items, is_final=is_final, emptied=emptied, position=result.position)
 
 
 def describe_selection(client: Client, job: str, chosen: str) -> str:
@@ -216,13 +258,11 @@ def _with_pages(
             yield evolve(result, problem=problem), items
 
 
-def _stream_rows(
-    client: Client,
-    job: str,
-    each: Callable[[Result], object],
-    rows: Callable[[Result], Iterable[Mapping[str, Any]]],
+def stream_rows(
+    results: Iterable[Result], each: Callable[[Result], object], rows: Callable[[Result], Iterable[Mapping[str, Any]]]
 ) -> Iterator[Mapping[str, Any]]:
-    for result in client.results(job, follow=True):
+    """Pass each result to ``each``, and yield the rows of those that could be read."""
+    for result in results:
         each(result)
         if result.problem is None:
             yield from rows(result)

@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING
 
 from swarm.api.job_polling import check_paused
 from swarm.crawler.outputs.car.writer import WrittenArchive, write_archive
 from swarm.crawler.outputs.destination import Destination
-from swarm.crawler.outputs.guard import check_empty_run, check_verdict
-from swarm.crawler.outputs.incomplete import may_shrink, record_verdict
-from swarm.crawler.outputs.verdict import Evidence
+from swarm.crawler.outputs.guard import check_replacement
+from swarm.crawler.outputs.incomplete import record_verdict
+from swarm.crawler.reports.decisions import Replacement
 from swarm.errors import ConfigurationError
 from swarm.model import Status
 from swarm.storage.car_file import CarWriter
@@ -19,45 +20,41 @@ from swarm.storage.car_file import CarWriter
 if TYPE_CHECKING:
     from swarm.client import Client, Result
     from swarm.crawler.outputs.target import Target
+    from swarm.crawler.reports.builder import ReportBuilder
     from swarm.wire import JobView
 
 __all__: list[str] = []
 
 
 def save_archive(
-    client: Client, job: str, target: Target, *, each: Callable[[Result], object], force: bool
+    client: Client, builder: ReportBuilder, target: Target, *, each: Callable[[Result], object], force: bool
 ) -> WrittenArchive | None:
     """Wait for a job to finish, and write its archive. Return None if all tasks failed and an earlier file was kept.
+
+    ``each`` must add the results to ``builder``.
 
     Raises:
         BadRun: An earlier file was kept because the run is bad, has no pages, or is incomplete and smaller.
     """
     destination = Destination(target)
-    view = wait_until_final(client, job)
-    is_guarded, evidence = not force and destination.read_size() != 0, Evidence()
-
-    def record(result: Result) -> None:
-        evidence.record(result)
-        each(result)
-
-    if is_guarded:
-        if view.counts.get(Status.FAILED, 0) == view.total:
-            for result in client.results(job):
-                each(result)
-            return None
-        check_verdict(target, client.warnings(job))
+    builder.job = job = wait_until_final(client, builder.job.id)
+    is_guarded = not force and destination.read_size() != 0
+    check = partial(check_replacement, target=target, identify=destination.identify)
+    has_pages = job.counts.get(Status.FAILED, 0) < job.total
+    if is_guarded and not has_pages and check(builder.build(), has_new_data=False) is Replacement.ALL_FAILED:
+        for result in client.results(job.id):
+            each(result)
+        return None
     with destination.open(None) as file:
         if not file.seekable():
             raise ConfigurationError(f"{target.name}: an archive cannot be written to a pipe", hint="use a file")
         with contextlib.closing(CarWriter(file)) as car:
-            archive = write_archive(client, job, car.put, each=record)
+            archive = write_archive(client, job.id, car.put, each=each)
             car.finish(archive.cid)
-        if is_guarded and not (archive.pages or archive.rows):
-            check_empty_run(target, pages=view.total)
-        verdict = evidence.judge(view, view.warnings)
-        if is_guarded and not may_shrink(target, verdict, destination.identify):
+        report = builder.build()
+        if is_guarded and check(report, has_new_data=bool(archive.pages or archive.rows)) is Replacement.UNLESS_SMALLER:
             destination.check_size(file)
-    record_verdict(target, verdict, destination.identify)
+    record_verdict(target, report, destination.identify)
     return archive
 
 

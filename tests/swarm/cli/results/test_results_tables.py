@@ -114,7 +114,7 @@ def test_pages_without_rows_are_reported(swarm: Swarm, api: FakeApi) -> None:
     result = swarm("results")
 
     assert [row["name"] for row in result.rows] == ["a", "b"]
-    assert "1 page had 0 rows, such as http://site/2" in result.err
+    assert "1 page had 0 rows\n    such as http://site/2" in result.err
 
 
 # ── spreadsheets ──────────────────────────────────────────────────────────────────────────────────────────────────

@@ -3,17 +3,22 @@
 import pytest
 from moto.server import DomainDispatcherApplication
 
-from swarm.crawler.outputs.incomplete import may_shrink, record_verdict
+from swarm.crawler.outputs.guard import check_replacement
+from swarm.crawler.outputs.incomplete import record_verdict
 from swarm.crawler.outputs.output import open_output
 from swarm.crawler.outputs.s3 import Bucket
 from swarm.crawler.outputs.target import read_target
-from swarm.crawler.outputs.verdict import Gap, Verdict
+from swarm.crawler.reports.catalog import PARTIAL_ROWS
+from swarm.crawler.reports.decisions import Replacement
+from swarm.crawler.reports.report import JobReport
 from swarm.errors import BadRun
 from tests.swarm.crawler.outputs.test_outputs import bucket  # noqa: F401 -- a fixture
+from tests.swarm.crawler.reports.jobs import JOB
 
 # ruff: noqa: F811 -- the fixture is imported
 
-COMPLETE, INCOMPLETE = Verdict(), Verdict((Gap("partial_rows", "1 row without a detail page"),))
+COMPLETE = JobReport(job=JOB, findings=())
+INCOMPLETE = JobReport(job=JOB, findings=(PARTIAL_ROWS.create(),))
 OAK, ELM, FIR = ({"_url": "https://trees.example/", "name": name} for name in ("Oak", "Elm", "Fir"))
 
 
@@ -30,12 +35,13 @@ def output(request):
     return request.getfixturevalue("postgres_database") if request.param == "postgresql" else request.param
 
 
-def write(output, run, rows, verdict):
+def write(output, run, rows, report):
     target = read_target(output)
     with open_output(target, run) as writer:
         writer.add(run, [row | {"_task": run} for row in rows])
-        written = writer.finish(may_shrink=verdict.is_complete or may_shrink(target, verdict, writer.identify))
-        record_verdict(target, verdict, writer.identify)
+        decision = check_replacement(report, target, writer.identify, has_new_data=True)
+        written = writer.finish(may_shrink=decision is Replacement.ALLOWED)
+        record_verdict(target, report, writer.identify)
     return written
 
 

@@ -1,14 +1,10 @@
 """The summary of rendering, and the suggestion to use it."""
 
-from types import SimpleNamespace
-
 import pytest
 
-from swarm.api.results import Result
-from swarm.content.manifest import ContentRef, Manifest, Rendering, UrlOutcome
-from swarm.crawler.outputs.render_stats import RenderStats
-from swarm.crawler.outputs.row_notes import RowNotes
-from swarm.model import Status
+from swarm.content.manifest import ContentRef, Rendering, UrlOutcome
+from swarm.crawler.reports.builder import ReportBuilder
+from tests.swarm.crawler.reports.jobs import JOB, build_result
 
 SCRIPT = '<script src="/site.js"></script>'
 ARTICLE = f"<h1>Tea</h1><p>{'A long description. ' * 20}</p>{SCRIPT}"
@@ -17,17 +13,14 @@ SHELL = f'<nav><a href="/">Home</a></nav><div id="view"></div><footer>{"Terms. "
 
 def summarize(*pages, spec=None):
     """Each page is its HTML, its row or rows, and the warnings of its rendering."""
-    stats = RenderStats()
+    builder = ReportBuilder(JOB)
     for number, (html, row, *warnings) in enumerate(pages):
         url, body = f"https://shop.example/{number}", ContentRef(html, len(html))
         outcome = UrlOutcome(url, body=body, rendering=Rendering(body, warnings=warnings[0]) if warnings else None)
-        manifest = Manifest(task="task", worker="worker", kind="scrape", outcomes=(outcome,))
         records = tuple(row) if isinstance(row, list) else (row,) if row else ()
-        stats.record(Result(task="task", urls=(url,), status=Status.COMPLETED, manifest=manifest, records=records))
-    client = SimpleNamespace(
-        task=lambda _: SimpleNamespace(spec=spec or {}), contents=lambda cids: map(str.encode, cids)
-    )
-    return "\n".join(message for _, message in stats.describe(client))
+        builder.add(build_result(url, page=outcome, records=records))
+    builder.inspect(spec or {}, {html: html.encode() for html in builder.samples.list_bodies()})
+    return "\n".join(finding.describe() for finding in builder.build().select("note", "doubt"))
 
 
 @pytest.mark.parametrize("page", [(SHELL, None), (f"{ARTICLE}<b>{{{{ price }}}}</b>", {"price": "{{ price }}"})])
@@ -70,18 +63,9 @@ def test_button_that_is_not_clicked_is_suggested(button, selector):
 
 def test_job_that_renders_reports_counts_instead():
     assert summarize((SHELL, None), spec={"render": "auto"}) == (
-        "0 of 1 HTML pages rendered in a browser; 1 did not appear to need it (override: --render always)"
+        "0 of 1 HTML pages rendered in a browser; 1 did not appear to need it; override: --render always"
     )
     pages = (ARTICLE, None, ()), (ARTICLE, None, ("a request failed",))
     assert summarize(*pages, spec={"render": "always"}).splitlines() == [
         "2 of 2 HTML pages rendered in a browser",
-    ]
-
-
-def test_guesses_are_counted():
-    notes, manifest = RowNotes(), Manifest(task="task", worker="worker", kind="scrape")
-    rows = ({"_guessed": ["brand", "price"]}, {"_guessed": ["price"], "_warning": "page 2 is scanned"}, {})
-    notes.record(Result(task="task", urls=("a.pdf",), status=Status.COMPLETED, manifest=manifest, records=rows))
-    assert list(notes.describe()) == [
-        "inferred from the page layout: price in 2 rows, brand in 1 row (see the _guessed column)",
     ]

@@ -1,0 +1,6 @@
+"""The report on a job: what its data may lack, and what to do about it. Start reading at ``report.py``.
+
+To add a finding, define it in ``catalog.py`` and count it in ``builder.py``. It may import ``extract`` and ``links``.
+"""
+
+__all__: list[str] = []

@@ -1,0 +1,279 @@
+"""The single pass over a job's results that builds its report. Its memory does not grow with the job."""
+
+from __future__ import annotations
+
+import hashlib
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from functools import cached_property
+from http import HTTPStatus
+from typing import TYPE_CHECKING, Any, Final
+
+import attrs
+from msgspec.structs import replace
+
+from swarm.api.joins import ERROR
+from swarm.api.results import WARNING, describe_rendering
+from swarm.crawler.extract.auto.page_types import GUESSED
+from swarm.crawler.links.skips import Skip
+from swarm.crawler.reports import catalog
+from swarm.crawler.reports.catalog import FindingType
+from swarm.crawler.reports.failures import FailureLog, PageFailure
+from swarm.crawler.reports.report import JobFinding, JobReport, Severity
+from swarm.crawler.reports.samples import PageSamples
+from swarm.crawler.reports.status import DEFAULT_MAX_PAGES, list_status_findings
+from swarm.errors import SwarmError
+from swarm.formatting.counts import number_of
+from swarm.model import DISCARDED, DUPLICATE, PURPOSES, Reason, Status
+from swarm.storage.scratch import DiskSet
+from swarm.wire import RECHECK_KEY
+
+if TYPE_CHECKING:
+    from swarm.api.results import Result
+    from swarm.client import Client
+    from swarm.content.manifest import UrlOutcome
+    from swarm.model import Cid
+    from swarm.wire import JobView
+
+__all__: list[str] = []
+
+#: The largest job whose results a command reads only for a report.
+MAX_JUDGED_TASKS: Final = 20_000
+#: Sites mostly use nofollow for edit forms and sort orders. It is worth overriding if it left fewer pages than this.
+_FEW_PAGES: Final = 5
+
+
+@attrs.define
+class _Totals:
+    pages: int = 0
+    pages_with_rows: int = 0
+    sitemaps: int = 0
+    #: Tasks that failed, were cancelled or opted out.
+    failures: int = 0
+    gaps: int = 0
+    has_opt_outs: bool = False
+    is_start_skipped: bool = False
+    #: An interrupted export had written some results, so they came without their content.
+    is_resumed: bool = False
+
+
+class ReportBuilder:
+    """A collector of findings. Pass it every result of a job, in any order, and then call ``finish``.
+
+    Args:
+        job: The job's status before its results are read.
+        is_snapshot: The reader does not wait for the job, so that status describes what it has read.
+        spec: The spec that produced the rows, if it is not that of the job's tasks.
+    """
+
+    def __init__(self, job: JobView, *, is_snapshot: bool = False, spec: Mapping[str, Any] | None = None) -> None:
+        self.job = job
+        self.samples = PageSamples()
+        self._is_snapshot = is_snapshot
+        self._spec = spec
+        self._counts: dict[FindingType, tuple[int, str]] = {}
+        self._totals = _Totals()
+        self._failures = FailureLog(job)
+        self._opt_outs: Counter[str] = Counter()
+        self._guesses: Counter[str] = Counter()
+        self._fields_with_values: set[str] = set()
+        self._inspected: list[JobFinding] = []
+
+    @cached_property
+    def _seen(self) -> DiskSet[Any]:
+        """The names of files, and the digests of joined rows."""
+        return DiskSet()
+
+    def count(self, kind: FindingType, example: str = "", count: int = 1) -> None:
+        """Count a finding, and keep its first example."""
+        if count:
+            total, first = self._counts.get(kind, (0, example))
+            self._counts[kind] = total + count, first
+            self._totals.gaps += kind.severity is Severity.GAP
+
+    def add(self, result: Result) -> bool:
+        """Take one result into account. Return whether it has no gap, so that a later pass need not read it."""
+        totals, url = self._totals, result.urls[0]
+        gaps_before = totals.gaps
+        if RECHECK_KEY in result.meta:  # a second request for a page that has been counted
+            return True
+        self._add_failures(result)
+        if result.problem is not None:
+            self.count(catalog.UNREADABLE, f"{url}: {result.problem}")
+        elif result.cid is None or result.reason == Reason.OPTED_OUT:
+            totals.failures += 1
+            totals.has_opt_outs |= result.reason == Reason.OPTED_OUT
+        elif result.reason in DISCARDED:
+            self.count(catalog.DUPLICATES if result.reason == DUPLICATE else catalog.OUT_OF_SCOPE, url)
+        elif result.manifest is None:
+            totals.is_resumed = True
+            totals.pages += 1
+            totals.pages_with_rows += 1
+        else:
+            self._add_pages(result, result.manifest.outcomes)
+            self._add_rows(result)
+            self._add_joins(result)
+        return totals.gaps == gaps_before
+
+    def _add_failures(self, result: Result) -> None:
+        self._failures.withdraw(result.task)
+        failures = []
+        if result.status == Status.FAILED or result.reason == Reason.OPTED_OUT:
+            failures.append(PageFailure.read(result.urls[0], result.reason or result.status, result.detail))
+        for page in result.manifest.outcomes if result.manifest else ():
+            self._totals.is_start_skipped |= page.is_skipped
+            if page.reason is not None:
+                failures.append(PageFailure.read(page.url, page.reason, page.detail))
+        for failure in failures:
+            self._failures.add(result.task, failure)
+            self._totals.gaps += 1
+
+    def _add_pages(self, result: Result, pages: Sequence[UrlOutcome]) -> None:
+        is_sitemap = any(page.is_sitemap_or_feed for page in pages)
+        self._totals.sitemaps += is_sitemap
+        self._totals.pages += not is_sitemap
+        # Without fields, each page is a row.
+        self._totals.pages_with_rows += bool(result.records) or any(page.record_count is None for page in pages)
+        for page in pages:
+            self._add_page(page)
+            self.samples.add(result, page)
+        rows = (*map(describe_rendering, pages), *result.records)
+        if warning := next((row[WARNING] for row in rows if row.get(WARNING)), None):
+            self.count(catalog.PARTIAL_PAGES, f"{result.urls[0]}: {warning}")
+
+    def _add_page(self, page: UrlOutcome) -> None:
+        if not page.is_sitemap_or_feed:
+            self._opt_outs.update(page.opt_outs)
+        if page.is_assumed:
+            self.count(catalog.ASSUMED_PAGES)
+        if page.rendering and page.rendering.is_limited:
+            self.count(catalog.SCROLL_LIMIT, page.url)
+        if self.job.crawl is None:  # in a crawl, many pages only lead to others
+            if page.record_count == 0 and not (page.reason or page.is_skipped):
+                self.count(catalog.EMPTY_PAGES, page.url)
+        elif page.body is None and page.change != "gone" and (page.status or 0) < HTTPStatus.BAD_REQUEST:
+            self.count(catalog.NOT_DOWNLOADED, page.url)
+
+    def _add_rows(self, result: Result) -> None:
+        for row in result.broken:
+            self.count(catalog.INVALID_ROWS, f"{result.urls[0]}: {row.get('_detail')}")
+        for row in result.records:
+            self._add_values(row)
+            if isinstance(guessed := row.get(GUESSED), list):
+                self._guesses.update(map(str, guessed))
+        for name in [name for name in result.files if self._seen.insert(name)]:
+            self.count(catalog.FILES)
+            if name.endswith(".html"):
+                self.count(catalog.HTML_FILES, name)
+
+    def _add_values(self, row: Mapping[str, Any]) -> None:
+        names = row.keys() - self._fields_with_values
+        self._fields_with_values.update(name for name in names if row[name] not in (None, "", []))
+
+    def _add_joins(self, result: Result) -> None:
+        if result.role is None:
+            return
+        self.count(catalog.REPEATED_ROWS, count=result.repeated_rows)
+        self.count(catalog.ROWS_WITHOUT_KEY, count=result.rows_without_key)
+        for row in result.records:
+            # A detail URL often differs only in the list page that it returns to.
+            values = repr([value for name, value in row.items() if not name.startswith("_")])
+            if not self._seen.insert(hashlib.blake2b(values.encode(), digest_size=12).digest()):
+                self.count(catalog.IDENTICAL_ROWS)
+            reasons = read_error_reasons(row)
+            if any(reason != Reason.OPTED_OUT for reason in reasons):
+                kind = catalog.UNFETCHED_PARTS if reasons[0] == catalog.UNFETCHED_PARTS.code else catalog.PARTIAL_ROWS
+                self.count(kind, row[ERROR])
+
+    def finish(self, client: Client, *, imposed_max_pages: int = DEFAULT_MAX_PAGES) -> JobReport:
+        """Return the report. ``imposed_max_pages`` is a page limit that the job's author could not raise."""
+        self.refresh(client)
+        try:
+            spec = self._spec or next((task.spec for task in client.tasks(job=self.job.id)), {})
+            if self._totals.is_resumed:
+                spec = self._find_written_values(client, spec)
+            bodies = self.samples.list_bodies()
+            self.inspect(spec, dict(zip(bodies, client.contents(bodies), strict=True)))
+        except SwarmError as exc:  # the rows have been delivered, so this is no reason to fail
+            self._inspected = [catalog.UNINSPECTED.create(error=exc, job=self.job.id)]
+        return self.build(imposed_max_pages=imposed_max_pages)
+
+    def refresh(self, client: Client) -> None:
+        """Wait for the root's review of the job, and read its status. Raise ``ApiError`` if it has been deleted."""
+        warnings = () if self._is_snapshot else client.warnings(self.job.id)
+        job = client.job(self.job.id)
+        if not self._is_snapshot:
+            self.job = replace(job, warnings=warnings)
+
+    def _find_written_values(self, client: Client, spec: Mapping[str, Any]) -> Mapping[str, Any]:
+        """Look for values of the fields that seem empty in the results that an interrupted export has written."""
+        if self._spec is not None:  # the job has other rows, so the fields cannot be checked
+            return {}
+        results = client.results(self.job.id)
+        while self._list_empty_fields(spec) and (result := next(results, None)):
+            for row in result.records:
+                self._add_values(row)
+        return spec
+
+    def _list_empty_fields(self, spec: Mapping[str, Any]) -> list[str]:
+        groups = (spec.get("extract"), spec.get("detail_extract"))
+        fields = [field for group in groups if isinstance(group, dict) for field in group.items()]
+        return [
+            name for name, text in fields if name not in self._fields_with_values and not str(text).startswith("auto:")
+        ]
+
+    def inspect(self, spec: Mapping[str, Any], bodies: Mapping[Cid, bytes]) -> None:
+        """Check the job's fields and the pages of ``samples``, once all results have been added."""
+        has_values = bool(self._fields_with_values)
+        self._inspected = [*self.samples.inspect(spec, bodies, has_values=has_values or self._totals.is_resumed)]
+        if has_values and (empty := self._list_empty_fields(spec)):
+            self._inspected.append(catalog.EMPTY_FIELDS.create(len(empty), fields=", ".join(empty)))
+
+    def build(self, *, imposed_max_pages: int = DEFAULT_MAX_PAGES) -> JobReport:
+        """Return the report on what has been added and inspected so far."""
+        totals = self._totals
+        status = [*list_status_findings(self.job, imposed_max_pages=imposed_max_pages)]
+        is_limited = any(finding.code in (Skip.MAX_PAGES, Skip.DEPTH) for finding in status)
+        findings = [*self._failures.list_findings(), *self._list_counted(is_limited=is_limited)]
+        findings += [*self._inspected, *self._list_row_notes(), *status]
+        report = JobReport(job=self.job, findings=tuple(findings))
+        if not (report.gaps or totals.pages_with_rows):
+            if totals.has_opt_outs:
+                findings.append(catalog.ALL_OPTED_OUT.create())
+            elif totals.pages or totals.sitemaps:
+                findings.append(catalog.NO_ROWS.create())
+        if report.find(Skip.NOFOLLOW) and totals.pages_with_rows < _FEW_PAGES:
+            findings.append(catalog.ENDED_EARLY.create())
+        pages = totals.pages or (0 if totals.has_opt_outs else totals.sitemaps)
+        is_blocked = not pages or (totals.is_start_skipped and not totals.pages_with_rows)
+        return replace(
+            report, findings=tuple(findings), pages=pages, has_only_failures=is_blocked and totals.failures > 0
+        )
+
+    def _list_counted(self, *, is_limited: bool) -> Iterator[JobFinding]:
+        counts = dict(self._counts)
+        if is_limited:  # the limit skipped them, and has its own finding
+            counts.pop(catalog.UNFETCHED_PARTS, None)
+        if catalog.FILES in counts and counts[catalog.FILES][0] == counts.get(catalog.HTML_FILES, (0, ""))[0]:
+            del counts[catalog.HTML_FILES]  # the user wanted pages
+        return (kind.create(count, example, job=self.job.id) for kind, (count, example) in counts.items())
+
+    def _list_row_notes(self) -> Iterator[JobFinding]:
+        for purpose in filter(self._opt_outs.get, PURPOSES):
+            yield catalog.OPT_OUTS.create(self._opt_outs[purpose], purpose=purpose)
+        if self._guesses:
+            columns = ", ".join(f"{name} in {number_of(count, 'row')}" for name, count in self._guesses.most_common())
+            yield catalog.GUESSES.create(self._guesses.total(), columns=columns)
+
+
+def read_error_reasons(row: Mapping[str, Any]) -> list[str]:
+    """Return the codes in a joined row's ``_error``, whose format is ``CODE: DETAIL; CODE: DETAIL``."""
+    return [part.partition(":")[0] for part in str(row[ERROR]).split("; ")] if row.get(ERROR) else []
+
+
+def read_report(client: Client, job: str) -> JobReport:
+    """Wait for a job to finish, read its results, and return its report."""
+    builder = ReportBuilder(client.job(job))
+    for result in client.results(job, follow=True):
+        builder.add(result)
+    return builder.finish(client)

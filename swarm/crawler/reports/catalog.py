@@ -1,0 +1,126 @@
+"""The definitions of findings, other than failed pages and skipped links. ``docs/reference/findings.md`` lists them."""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from swarm.content.login import UNVERIFIED_CAUSE
+from swarm.crawler.reports.remedies import build_remedy
+from swarm.crawler.reports.report import UNCHECKED as UNCHECKED_CODE
+from swarm.crawler.reports.report import JobFinding, Severity
+from swarm.formatting.counts import number_of
+
+__all__: list[str] = []
+
+
+class FindingType(NamedTuple):
+    """A kind of finding. In ``message``, ``{count}`` is a number of ``noun``. ``remedy`` is for ``build_remedy``."""
+
+    code: str
+    severity: Severity
+    message: str
+    remedy: str = ""
+    noun: str = "page"
+    limit: str = ""
+
+    def create(self, count: int = 1, example: str = "", **values: object) -> JobFinding:
+        """Create a finding. ``values`` fill in the message and the remedy."""
+        return JobFinding(
+            code=self.code,
+            severity=self.severity,
+            count=count,
+            message=self.message.format(count=number_of(count, self.noun), **values),
+            example=example,
+            remedy=build_remedy(self.remedy, **values),
+            limit=self.limit,
+        )
+
+
+def _note(code: str, message: str, remedy: str = "", noun: str = "page", limit: str = "") -> FindingType:
+    return FindingType(code, Severity.NOTE, message, remedy, noun, limit)
+
+
+def _doubt(code: str, message: str, remedy: str) -> FindingType:
+    return FindingType(code, Severity.DOUBT, message, remedy)
+
+
+def _gap(code: str, message: str, remedy: str = "", noun: str = "page") -> FindingType:
+    return FindingType(code, Severity.GAP, message, remedy, noun)
+
+
+BAD_RUN: Final = FindingType("bad_run", Severity.BAD, "{warning}", "{repair}")
+
+BROKEN_FIELD: Final = _gap("broken_field", "{warning}", "{repair}")
+CANCELLED: Final = _gap("unfinished", "{count} cancelled", noun="task")
+UNFINISHED: Final = _gap("unfinished", "{progress}", "follow progress with: `swarm watch {job}`")
+NO_ROWS: Final = _gap("no_rows", "no page yielded a row", "test the fields on one page with `swarm try`")
+ALL_OPTED_OUT: Final = _gap(
+    "no_rows", "every page opted out of the job's purpose or yielded no row", "ask the site's owner for permission"
+)
+UNREADABLE: Final = _gap("unreadable", "{count} could not be read", "try again with: `swarm results {job}`", "result")
+INVALID_ROWS: Final = _gap(
+    "schema", "{count} failed schema validation", "list them with: `swarm results {job} --failed`", "row"
+)
+PARTIAL_ROWS: Final = _gap(
+    "partial_rows", "{count} without a detail page or file", "the _error column has each reason", "row"
+)
+UNFETCHED_PARTS: Final = _gap(
+    "not_fetched", "{count} with a detail page or file that was skipped", "`swarm why URL` has each reason", "row"
+)
+PARTIAL_PAGES: Final = _gap("partial_pages", "{count} may lack content", "the _warning column has each reason")
+LOST_ROWS: Final = _gap("lost_rows", "the job lost rows although no field broke", "for details: `swarm show {job}`")
+UNWRITTEN_FILES: Final = _gap("unwritten_files", "{count} not written to the output", noun="file")
+TRUNCATED_LIST: Final = _gap("truncated_list", "part of the URL list was not submitted")
+
+UNCHECKED: Final = _doubt(
+    UNCHECKED_CODE, "the results have not been checked", "`swarm results {job}` reports whether they are complete"
+)
+UNINSPECTED: Final = _doubt(
+    "uninspected", "fields and scripts could not be checked: {error}", "try again with: `swarm results {job}`"
+)
+LOGIN_UNVERIFIED: Final = _doubt(
+    "login_unverified", UNVERIFIED_CAUSE, "use `--login-check SELECTOR`, with an element that only members see"
+)
+EMPTY_FIELDS: Final = _doubt("empty_fields", "no row has a value for {fields}", "check the selector with `swarm try`")
+SCRIPT_PAGES: Final = _doubt(
+    "script_pages",
+    "some pages appear to be built by JavaScript",
+    "to run the scripts in a browser, use `--render auto`",
+)
+LOAD_MORE: Final = _doubt(
+    "load_more", "a button may load more rows on {url}", "to click it, use `--render {mode} --click {selector}`"
+)
+ENDED_EARLY: Final = _doubt(
+    "ended_early", "the crawl may have ended early, because links are marked nofollow", "use `--follow-nofollow`"
+)
+
+DUPLICATES: Final = _note("duplicate", "{count} dropped", "override: `--disable-guard duplicates`", "duplicate page")
+OUT_OF_SCOPE: Final = _note("out_of_scope", "{count} dropped: redirected to a URL that --scope or --exclude rejects")
+NOT_DOWNLOADED: Final = _note(
+    "not_downloaded", "{count} not downloaded: the selectors cannot read the content type", noun="file"
+)
+ASSUMED_PAGES: Final = _note(
+    "assumed_unchanged",
+    "{count} not fetched: unchanged according to the sitemap's lastmod",
+    "omit `--since` to fetch every page",
+)
+EMPTY_PAGES: Final = _note("empty_pages", "{count} had 0 rows")
+SCROLL_LIMIT: Final = _note(
+    "scroll_limit", "{count} reached a limit on scrolls or clicks", limit="--scroll or --max-clicks"
+)
+RENDERED: Final = _note("rendered", "{rendered} of {total} HTML pages rendered in a browser")
+PARTLY_RENDERED: Final = _note(
+    "rendered", RENDERED.message + "; {others} did not appear to need it", "override: `--render always`"
+)
+FILES: Final = _note("files", "{count} in files/", noun="file")
+HTML_FILES: Final = _note("html_files", "{count} among the files may be error pages", noun="HTML page")
+UNSAVED_BODIES: Final = _note("unsaved_bodies", "the bodies of {count} could not be saved", noun="result")
+REPEATED_ROWS: Final = _note("repeated_rows", "{count} removed by --unique", noun="repeated row")
+IDENTICAL_ROWS: Final = _note(
+    "identical_rows", "{count} identical to an earlier one", "`--unique FIELD` removes these", "row"
+)
+ROWS_WITHOUT_KEY: Final = _note(
+    "rows_without_key", "{count} not checked for duplicates: the unique field is empty or missing", noun="row"
+)
+OPT_OUTS: Final = _note("opt_outs", "{count} opted out of {purpose}", "to skip them: `--purpose {purpose}`")
+GUESSES: Final = _note("guessed", "inferred from the page layout: {columns}", "see the _guessed column")

@@ -1,0 +1,106 @@
+"""The two decisions that follow from a report: a command's exit code, and whether an output may be replaced."""
+
+from __future__ import annotations
+
+from enum import Enum, IntEnum, auto
+from typing import TYPE_CHECKING, Final, Literal, NamedTuple
+
+from swarm.crawler.links.skips import Skip
+from swarm.crawler.reports import catalog
+from swarm.crawler.reports.report import Severity
+from swarm.model import Reason, Status
+
+if TYPE_CHECKING:
+    from swarm.crawler.reports.report import JobReport
+
+__all__: list[str] = []
+
+#: A table is updated page by page, and this many pages can really become empty at once.
+MAX_EMPTIED_PAGES: Final = 4
+
+CommandName = Literal["crawl", "submit", "runspider", "results", "parse"]
+#: Whether a command had an output, and left its earlier content in place.
+OutputOutcome = Literal["none", "written", "kept"]
+
+
+class ExitCode(IntEnum):
+    OK = 0
+    UNAVAILABLE = 1
+    INCOMPLETE = 4
+    BROKEN = 6
+
+
+def exit_code(report: JobReport, command: CommandName, *, strict: bool = False, output: OutputOutcome = "none") -> int:
+    """Return a command's exit code. ``submit`` stands for ``submit --wait``, and ``strict`` for ``--strict``."""
+    is_unreadable = report.find(catalog.UNREADABLE.code) or report.find(catalog.UNSAVED_BODIES.code)
+    if is_unreadable or (report.has_only_failures and command in ("crawl", "runspider")):
+        return ExitCode.UNAVAILABLE
+    if output == "kept" or (output == "written" and report.select(Severity.BAD)):
+        return ExitCode.BROKEN
+    if command == "crawl":
+        return _judge_crawl(report, strict=strict)
+    if command == "submit":
+        return _judge_tasks(report)
+    return ExitCode.INCOMPLETE if command == "runspider" and strict and report.findings else ExitCode.OK
+
+
+def _judge_tasks(report: JobReport) -> int:
+    job = report.job
+    completed = job.counts.get(Status.COMPLETED, 0)
+    if completed + (job.opted_out if completed else 0) < job.total:
+        return ExitCode.INCOMPLETE
+    return ExitCode.BROKEN if job.warnings else ExitCode.OK
+
+
+def _judge_crawl(report: JobReport, *, strict: bool) -> int:
+    if report.job.warnings:
+        return ExitCode.BROKEN
+    has_broken_links = any(link.code not in (Reason.ROBOTS, Reason.OPTED_OUT) for link in report.dead_links)
+    if report.find(Skip.BUDGET) or (strict and (report.gaps or has_broken_links)):
+        return ExitCode.INCOMPLETE
+    return ExitCode.OK
+
+
+class PendingOutput(NamedTuple):
+    """What is known about an output just before a run is written to it."""
+
+    #: The run has a value, or a page for an archive.
+    has_new_data: bool
+    has_previous_data: bool = False
+    is_previous_incomplete: bool = False
+    is_table: bool = False
+    #: Nobody watches the export, so a bad run in a new file would pass for a good one.
+    is_unattended: bool = False
+
+
+class Replacement(Enum):
+    """Whether a run may be written. The last four are reasons why not."""
+
+    ALLOWED = auto()
+    UNLESS_SMALLER = auto()
+    ALL_FAILED = auto()
+    CANCELLED = auto()
+    BAD_RUN = auto()
+    EMPTY = auto()
+
+
+def may_replace(report: JobReport, output: PendingOutput) -> Replacement:
+    """Return whether a run may be written to an output, unless the user forces it."""
+    if not (output.has_previous_data or output.is_unattended):
+        return Replacement.ALLOWED
+    job = report.job
+    pages = job.total - job.counts.get(Status.FAILED, 0)
+    if output.is_unattended and job.counts.get(Status.CANCELLED):
+        return Replacement.CANCELLED
+    if not (output.has_new_data or pages or output.is_unattended):
+        return Replacement.ALL_FAILED
+    if report.select(Severity.BAD):
+        return Replacement.BAD_RUN
+    if not output.has_new_data and not (output.is_table and pages <= MAX_EMPTIED_PAGES):
+        return Replacement.EMPTY
+    return Replacement.ALLOWED if _may_shrink(report, output) else Replacement.UNLESS_SMALLER
+
+
+def _may_shrink(report: JobReport, output: PendingOutput) -> bool:
+    # A table keeps the rows of pages that failed.
+    return output.is_previous_incomplete or all(output.is_table and gap.source == "failure" for gap in report.gaps)

@@ -1,0 +1,139 @@
+"""Findings about pages that failed, and the remedy for each reason."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping
+from http import HTTPStatus
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from swarm.crawler.reports.remedies import build_remedy, format_remedy
+from swarm.crawler.reports.report import JobFinding, JobReport, Severity
+from swarm.formatting.counts import number_of
+from swarm.model import Reason
+from swarm.storage.scratch import ScratchDatabase
+
+if TYPE_CHECKING:
+    from swarm.wire import JobView
+
+__all__: list[str] = []
+
+#: Remedies for the failure reasons that need an explanation.
+ADVICE: Final = {
+    "address_refused": "pass `--allow-private on` to crawl localhost and private networks",
+    "blocked": "the site is blocking or rate-limiting the crawler",
+    "forbidden": "`--exclude` pages that are not public, or log in with `--login`, `--cookie` or `--header`",
+    "login_failed": "once the cause is fixed, run the command again",
+    "login_required": "log in with `--login`, or pass a current session with `--cookie` or `--header`",
+    "render_crash": "check the worker's log and free memory; fewer --render-tabs need less",
+    "render_incomplete": "a request that the page's scripts need was refused or failed",
+    "render_memory": "lower `--scroll` or `--max-clicks`, or `--exclude` the page",
+    "render_timeout": "the page's scripts never finished; try it without `--render`, or `--exclude` it",
+    "no_pdf": "to leave PDFs out of a crawl, pass `--exclude *.pdf`",
+    "no_route": "add a worker whose network has the IP version that the site needs",
+    "opted_out": "the site does not want this page to be used for the given `--purpose`",
+    "robots_unavailable": "a site is not crawled while its robots.txt is unreadable",
+    "robots": "workers always obey robots.txt",
+}
+#: Most sites link to pages that do not exist or are closed to crawlers.
+_DEAD_LINKS: Final = (Reason.HTTP_4XX, Reason.ROBOTS)
+_STORED_STATUS: Final = re.compile(r" returned HTTP (\d{3})")
+
+
+class PageFailure(NamedTuple):
+    """A page that failed."""
+
+    url: str
+    reason: str
+    detail: str
+    status: int | None
+    is_unresolved: bool
+
+    @classmethod
+    def read(cls, url: str, reason: str, detail: str | None) -> PageFailure:
+        """Read a stored failure. Workers report its status and cause only in the detail, which is parsed here."""
+        detail = detail or ""
+        status = _STORED_STATUS.search(detail)
+        return cls(url, reason, detail, int(status[1]) if status else None, "--allow-unresolved" in detail)
+
+    @property
+    def example(self) -> str:
+        detail = self.detail.removeprefix(f"{self.url} ")
+        return f"{self.url}: {detail}" if detail else self.url
+
+    @property
+    def needs_login(self) -> bool:
+        return self.reason == Reason.HTTP_4XX and self.status == HTTPStatus.UNAUTHORIZED
+
+    @property
+    def advice(self) -> str:
+        """The template of the remedy, or an empty string."""
+        if self.reason == Reason.ADDRESS_REFUSED and self.is_unresolved:
+            return "if the name is right and the proxy is safe, use `--allow-unresolved on`"
+        return ADVICE.get(Reason.FORBIDDEN if self.needs_login else self.reason, "")
+
+
+def find_advice(reason: str, detail: str | None) -> str | None:
+    """Return the command line's hint for a failure, if there is one."""
+    return format_remedy(build_remedy(PageFailure.read("", reason, detail).advice)) or None
+
+
+class FailureLog:
+    """A job's failed pages. They are kept in a temporary database, because a retry withdraws a task's failures."""
+
+    def __init__(self, job: JobView) -> None:
+        self._job = job
+        self._start = frozenset(job.crawl.rules.start if job.crawl else ())
+        self._database: ScratchDatabase | None = None
+
+    def add(self, task: str, failure: PageFailure, count: int = 1) -> None:
+        is_link = self._job.crawl is not None and failure.url not in self._start
+        is_dead_link = is_link and failure.reason in _DEAD_LINKS and not failure.needs_login
+        severity = Severity.NOTE if is_dead_link or failure.reason == Reason.OPTED_OUT else Severity.GAP
+        if self._database is None:
+            self._database = ScratchDatabase("failure (task, url, reason, detail, severity, count, UNIQUE (task, url))")
+        values = (task, failure.url, failure.reason, failure.detail, severity, count)
+        self._database.execute("REPLACE INTO failure VALUES (?, ?, ?, ?, ?, ?)", *values)
+
+    def withdraw(self, task: str) -> None:
+        if self._database is not None:
+            self._database.execute("DELETE FROM failure WHERE task = ?", task)
+
+    def list_findings(self) -> Iterator[JobFinding]:
+        """Yield a finding for each reason and severity, with its first page as the example."""
+        if self._database is None:
+            return
+        sql = "SELECT url, reason, detail, severity, sum(count), min(rowid) FROM failure GROUP BY reason, severity"
+        for url, reason, detail, severity, count, _ in self._database.connection.execute(sql).fetchall():
+            outcome, example, remedy = self._describe(PageFailure.read(url, reason, detail))
+            yield JobFinding(
+                code=reason,
+                severity=Severity(severity),
+                count=count,
+                message=f"{number_of(count, 'page')} {outcome}",
+                example=example,
+                remedy=build_remedy(remedy, job=self._job.id) if severity == Severity.GAP else (),
+                source="failure",
+            )
+
+    def _describe(self, failure: PageFailure) -> tuple[str, str, str]:
+        """Return what happened to a page, the page as an example, and the template of the remedy."""
+        if failure.reason == Reason.ROBOTS:
+            return "disallowed by robots.txt", failure.url, ""
+        if failure.reason == Reason.OPTED_OUT:
+            skipped = "skipped, with any links" if self._job.crawl else "skipped"
+            return f"{skipped}: opted out of the job's purpose", failure.example, ""
+        usual = "check the URL" if failure.reason in _DEAD_LINKS else "run the job again, or use `swarm retry {job}`"
+        return f"failed: {failure.reason}", failure.example, failure.advice or usual
+
+
+def report_requests(
+    job: JobView, responses: int, failures: Mapping[str, int], examples: Mapping[str, tuple[str, str]]
+) -> JobReport:
+    """Report on a spider's run, whose job also has the requests of earlier runs. Examples are a URL and a detail."""
+    log = FailureLog(job)
+    for reason, count in failures.items():
+        url, detail = examples[reason]
+        log.add(reason, PageFailure.read(url, reason, detail), count)
+    findings = tuple(log.list_findings())
+    return JobReport(job=job, findings=findings, pages=responses, has_only_failures=bool(findings) and not responses)

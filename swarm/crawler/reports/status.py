@@ -1,0 +1,84 @@
+"""The findings that follow from a job's status alone: unfinished tasks, the root's warnings and skipped links."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Final
+
+from swarm.crawler.links.skips import HEURISTIC_SKIPS, PAGINATION_ENDS, PAGINATION_GAPS, Skip, explain_with_markup
+from swarm.crawler.reports import catalog
+from swarm.crawler.reports.remedies import build_remedy
+from swarm.crawler.reports.report import JobFinding, JobReport, Severity
+from swarm.formatting.counts import number_of
+from swarm.model import TERMINAL, Status
+from swarm.wire import CrawlRules
+
+if TYPE_CHECKING:
+    from swarm.wire import CrawlView, JobView
+
+__all__: list[str] = []
+
+DEFAULT_MAX_PAGES: Final = CrawlRules(start=()).max_pages
+
+
+def report_status(job: JobView) -> JobReport:
+    """Report on a job without reading its results. The verdict is never ``complete``."""
+    unchecked = [catalog.UNCHECKED.create(job=job.id)] if job.done else []
+    return JobReport(job=job, findings=(*unchecked, *list_status_findings(job)))
+
+
+def list_status_findings(job: JobView, *, imposed_max_pages: int = DEFAULT_MAX_PAGES) -> Iterator[JobFinding]:
+    """Yield the findings of a job's status. Reaching a page limit that the user did not choose is a gap."""
+    if cancelled := job.counts.get(Status.CANCELLED):
+        yield catalog.CANCELLED.create(cancelled)
+    if not job.done:
+        left = job.total - sum(job.counts.get(status, 0) for status in TERMINAL)
+        progress = f"{left} of {job.total} tasks are unfinished" if left else "the job has not finished"
+        yield catalog.UNFINISHED.create(left, progress=progress, job=job.id)
+    for warning in job.warnings:
+        kind = catalog.BAD_RUN if warning.is_bad_run else catalog.BROKEN_FIELD
+        yield kind.create(example=next(iter(warning.pages), ""), warning=warning.message, repair=warning.repair)
+    if job.has_unverified_login:
+        yield catalog.LOGIN_UNVERIFIED.create()
+    if crawl := job.crawl:
+        is_imposed = crawl.rules.max_pages in (imposed_max_pages, DEFAULT_MAX_PAGES)
+        for reason in sorted(crawl.left_out, key=crawl.left_out.__getitem__, reverse=True):
+            yield _describe_skip(reason, crawl, is_gap=is_gap(reason) or (reason == Skip.MAX_PAGES and is_imposed))
+
+
+def is_gap(skip: str) -> bool:
+    """Return whether a reason for skipping links always makes a crawl incomplete."""
+    return skip in HEURISTIC_SKIPS or skip == Skip.BUDGET
+
+
+def _describe_skip(reason: str, crawl: CrawlView, *, is_gap: bool) -> JobFinding:
+    description, override = explain_with_markup(reason, crawl.rules)
+    limits: dict[str, str] = {
+        Skip.MAX_PAGES: f"--max-pages {crawl.rules.max_pages}",
+        Skip.DEPTH: f"--depth {crawl.rules.depth}",
+    }
+    verb = "use" if is_gap else "override:"
+    return JobFinding(
+        code=reason,
+        severity=Severity.GAP if is_gap else Severity.NOTE,
+        count=crawl.left_out[reason],
+        message=_format_skip(reason, description, crawl),
+        example="" if reason in PAGINATION_ENDS else crawl.examples.get(reason, ""),
+        remedy=build_remedy(f"{verb} {override}") if override else (),
+        source="skip",
+        limit="" if is_gap else limits.get(reason, ""),
+    )
+
+
+def _format_skip(reason: str, description: str, crawl: CrawlView) -> str:
+    count = crawl.left_out[reason]
+    if reason in PAGINATION_ENDS:
+        place = f" at {crawl.examples[reason]}" if crawl.examples.get(reason) else ""
+        progress = f" after {crawl.details[reason]}" if reason in crawl.details else ""
+        others = f" and {number_of(count - 1, 'other page')}" if count > 1 else ""
+        return f"pagination ended{place}{progress}{others}: {description}"
+    if reason == Skip.INCOMPLETE:
+        return f"{number_of(count, 'link list')} {description}"
+    if reason in PAGINATION_GAPS:  # these concern pages, not links
+        return description
+    return f"{number_of(count, 'link')} not followed: {description}"

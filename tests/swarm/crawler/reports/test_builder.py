@@ -1,0 +1,95 @@
+"""The findings that a pass over a job's results yields."""
+
+import gc
+import tracemalloc
+
+import attrs
+
+from swarm.api.joins import Joiner
+from swarm.api.results import Result
+from swarm.crawler.reports.builder import ReportBuilder
+from swarm.crawler.reports.report import JobReport
+from swarm.crawler.reports.status import report_status
+from swarm.model import Status
+from swarm.wire import decode, encode
+from tests.swarm.crawler.reports.jobs import JOB, build_result
+
+
+def build_report(*results):
+    builder = ReportBuilder(JOB)
+    for result in results:
+        builder.add(result)
+    return builder.build()
+
+
+def fail(url, reason="http_5xx"):
+    return Result(task=url, urls=(url,), status=Status.FAILED, reason=reason, detail=f"{url} returned HTTP 503")
+
+
+def test_rows_without_the_unique_field_are_kept_and_reported():
+    joiner = Joiner()
+    page = build_result(
+        meta={"_join": {"unique": ["sku"]}}, records=({"sku": 1}, {"sku": 1}, {"sku": None}, {"SKU": 2})
+    )
+
+    [joined] = joiner.add([page]) + joiner.finish()
+
+    assert len(joined.records) == 3
+    assert [finding.message for finding in build_report(joined).findings] == [
+        "1 repeated row removed by --unique",
+        "2 rows not checked for duplicates: the unique field is empty or missing",
+    ]
+
+
+def test_guesses_are_counted():
+    report = build_report(build_result(records=({"_guessed": ["brand", "price"]}, {"_guessed": ["price"]}, {})))
+
+    assert [finding.describe() for finding in report.findings] == [
+        "inferred from the page layout: price in 2 rows, brand in 1 row; see the _guessed column"
+    ]
+
+
+def test_a_retry_withdraws_a_failure_and_its_example():
+    first, second, third = (f"https://shop.example/{number}" for number in range(3))
+
+    report = build_report(fail(first), fail(second), fail(third), build_result(first, records=({"name": "Tea"},)))
+
+    assert [(gap.code, gap.count, gap.example) for gap in report.gaps] == [
+        ("http_5xx", 2, f"{second}: returned HTTP 503")
+    ]
+    assert decode(encode(report), JobReport) == report
+
+
+def test_a_plugins_reason_is_not_taken_for_another_finding():
+    report = build_report(fail("https://shop.example/", "unreadable"))
+
+    assert [gap.code for gap in report.gaps] == ["unreadable"]
+    assert report.find("unreadable") is None
+
+
+def test_unread_results_are_never_complete():
+    assert report_status(JOB).verdict == "unchecked"
+    assert not report_status(JOB).is_complete
+
+
+def test_memory_does_not_grow_with_the_job():
+    builder = ReportBuilder(JOB)
+
+    def add(numbers):
+        for number in numbers:
+            url = f"https://shop.example/{number}"
+            page = build_result(url, role="list", records=({"n": number},), broken=({},), files={url: "cid"})
+            for result in (page, fail(f"{url}/failed"), attrs.evolve(page, task=f"{url}/lost", problem="lost")):
+                builder.add(result)
+        gc.collect()
+        return tracemalloc.get_traced_memory()[0]
+
+    tracemalloc.start()
+    try:
+        before = add(range(500))
+        growth = add(range(500, 1500)) - before
+    finally:
+        tracemalloc.stop()
+
+    assert growth < 20 * 1000, "less than any object for each result"
+    assert {finding.count for finding in builder.build().findings} == {1500}
