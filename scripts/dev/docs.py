@@ -32,6 +32,7 @@ from rendezvous.api.routes import ROUTES
 from rendezvous.cli import cli as root_cli
 from rendezvous.commands.base import ENV_PREFIX as ROOT_VARIABLES
 from rendezvous.settings import RootSettings
+from scripts.dev.findings_page import findings
 from swarm.cli.swarm import cli as swarm_cli
 from swarm.cli.worker.money import redeem, release, wallet, withdraw
 from swarm.cli.worker.program import worker as worker_cli
@@ -294,6 +295,7 @@ PAGES: dict[str, Callable[[], Iterator[str]]] = {
     "http.md": http,
     "metrics.md": metrics,
     "errors.md": errors,
+    "findings.md": findings,
     "python.md": python,
 }
 
