@@ -46,6 +46,7 @@ LIBRARY_LEVELS: Final[Mapping[str, int]] = {
     "libp2p.host.basic_host": logging.CRITICAL,
     "libp2p.network.auto_connector": logging.CRITICAL,
     "libp2p.network.health.monitor": logging.CRITICAL,
+    "libp2p.network.swarm": logging.CRITICAL,
     "libp2p.protocol_muxer.multiselect_client": logging.CRITICAL,
     "libp2p.relay": logging.CRITICAL,
     "libp2p.stream_muxer.yamux.yamux": logging.CRITICAL,
