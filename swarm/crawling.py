@@ -5,31 +5,34 @@ from __future__ import annotations
 import logging
 import os
 import warnings
-from collections.abc import AsyncIterator, Callable, Generator, Iterable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, nullcontext, suppress
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import Any
 
 import msgspec
 
-from swarm.crawler.jobs.crawls import MAX_TIME_S, build_rules, build_submission, normalize_start_urls, submission_of
+from swarm._compat import resume_keys
+from swarm.api.results import describe_rendering
+from swarm.client import Client, Result
+from swarm.crawler.extract.fields import check_dependencies
+from swarm.crawler.jobs.crawls import MAX_TIME_S, build_submission, normalize_start_urls, submission_of
 from swarm.crawler.jobs.definition import JobDefinition
+from swarm.crawler.jobs.iterators import AsyncRows, CrawlState, Row, Rows
 from swarm.crawler.jobs.keywords import split_keywords
 from swarm.crawler.jobs.options import OPTIONS, Part, options_of
-from swarm.crawler.jobs.resume import ResumeFile, rules_key
-from swarm.errors import MalformedInput, SwarmError
-from swarm.model import DISCARDED, Reason, Settle
+from swarm.crawler.jobs.resume import ResumeFile, compute_key
+from swarm.crawler.jobs.runner import list_job_options, open_run
+from swarm.crawler.outputs.downloads import save_files
+from swarm.crawler.reports.builder import ReportBuilder
+from swarm.crawler.reports.verdict import Verdict, log_report, raise_for_report
+from swarm.errors import MalformedInput
+from swarm.model import DISCARDED, Reason
 from swarm.web.exposure import EXPOSURE_WARNING
-
-if TYPE_CHECKING:
-    from swarm.client import Client, Receipt
-    from swarm.crawler.reports.builder import ReportBuilder
-    from swarm.crawler.reports.verdict import Verdict
-    from swarm.wire import AcceptedBy, CrawlRules, NewTask, OnDrop, RequestOptions, Submission
+from swarm.web.own_request import read_options
+from swarm.wire import AcceptedBy, CrawlRules, OnDrop, RequestOptions, Submission
 
 __all__ = ["acrawl", "crawl", "normalize_start_urls", "start_crawl", "submission_of"]
-
-_END: Final[Any] = object()
 
 _log = logging.getLogger(__name__)
 
@@ -57,8 +60,8 @@ def crawl(
 ) -> Rows:
     """Crawl a site and yield the extracted rows as pages finish.
 
-    Without ``client``, a local swarm runs until the iterator is exhausted, closed or discarded. ``rate_per_s``,
-    ``allow_private``, ``contact``, ``site_ca_file`` and the concurrency limits apply only to that local swarm.
+    The crawl runs until the iterator is exhausted, closed or discarded. Without ``client``, it runs on the local swarm,
+    to which alone ``rate_per_s``, ``allow_private``, ``contact``, ``site_ca_file`` and the concurrency limits apply.
 
     Args:
         urls: The start URLs, or lists of them.
@@ -71,8 +74,7 @@ def crawl(
         allow_private: Allow requests to localhost and private networks.
         contact: A URL or email address for site owners, sent in the ``User-Agent`` header.
         max_time_s: The number of seconds after which no more pages are fetched. At most 30 days.
-        rules: Fields of ``swarm.wire.CrawlRules``: ``scope``, ``include``, ``exclude``, ``depth``, ``max_pages``,
-            ``follow_nofollow``, ``disabled_guards``, and ``since`` to compare with an earlier crawl.
+        rules: An older way to pass ``scope``, ``depth`` and the other crawl rules. Use ``options``.
         request: HTTP options: ``headers`` and ``cookies``, which are dictionaries sent only to the sites of ``urls``,
             and ``proxy``. With the ``next-param`` option, also ``method`` and ``body``.
         resumable: If iteration stops early or the program crashes, let an identical call resume the crawl. That call
@@ -81,12 +83,11 @@ def crawl(
         extract_from: Globs for the pages to extract rows from. Other pages are only crawled for links.
         concurrency: The maximum number of requests in flight across all sites: 256 by default, and at most.
         host_concurrency: The same for one site, 16 by default. It is lowered while the site slows down.
-        options: Other options of ``swarm crawl``, named as in a job file: ``{"name": "shop", "on-drop": "pause"}``.
+        options: The options of ``swarm crawl``, named as in a job file: ``{"scope": "prefix", "max-pages": 100}``.
             They take precedence over the arguments above. Output and request options are not accepted here.
             ``{"example": {"price": "12.50"}}`` learns selectors from values on the first page, and logs them.
         fields: Field names and their selectors. ``markdown=True``, ``jsonld=True`` and ``links=True`` need none.
-            Keywords such as ``auto="product"`` and ``render="auto"``, whose value is one of an option's choices, set
-            that option.
+            A value that is one of an option's choices, as in ``auto="product"``, sets that option instead.
 
     Returns:
         An iterator of dictionaries with ``_url`` and the extracted fields. Pages where no selector matches produce no
@@ -107,23 +108,16 @@ def crawl(
             for row in crawl("https://shop.example/", title="h1::text", price=".price::text"):
                 print(row["title"], row["price"])
     """
-    from swarm.crawler.extract.fields import check_dependencies
-    from swarm.web.own_request import read_options
-
     # These parameters are newer than fields of the same name.
     newer: dict[str, Any] = {"concurrency": concurrency, "host_concurrency": host_concurrency, "options": options}
     fields |= {name: newer.pop(name) for name, value in list(newer.items()) if isinstance(value, str)}
-    other_options = newer.pop("options", None) or {}
-    rule_names = [option.name for option in options_of("crawl", Part.RULES)]
-    selectors, keyword_options = split_keywords(fields, crawl.__kwdefaults__ or ())
-    other_options = {**keyword_options, **other_options}
-    if unknown := [name for name in rules or () if name not in rule_names]:
-        raise MalformedInput(f"unknown rule {unknown[0]}; valid rules are {', '.join(rule_names)}")
+    selectors, other_options = split_keywords(fields, crawl.__kwdefaults__ or ())
+    other_options |= newer.pop("options", None) or {}
     if (each or schema) and not (extract or selectors or other_options):  # released versions accept this
         warnings.warn("each and schema are ignored without fields", stacklevel=2)
         each = schema = None
     values = {
-        "extract": {**(extract or {}), **selectors},
+        "extract": dict(extract or {}, **selectors),
         "each": each,
         "require": require,
         "schema": schema,
@@ -134,44 +128,88 @@ def crawl(
         "contact": contact,
         "site_ca_file": site_ca_file and str(site_ca_file),
     }
+    job = _define_crawl(urls, {**values, **newer, **_check_rules(rules), **other_options})
+    request_options = _check_crawl(job, request, is_local=client is None)
+    resume = None
+    if resumable:
+        key = compute_key(job, request_options, "crawl()")
+        resume = ResumeFile.of_key(key, resume_keys.find_call(job, rules, request))
+    return Rows(partial(_run_crawl, job, request_options, client, resume))
+
+
+def acrawl(*urls: str | Iterable[str], **options: Any) -> AsyncRows:
+    """Crawl a site asynchronously, under asyncio or trio.
+
+    The crawl runs in a thread, so it does not block the event loop. It stops when the loop is left or its task is
+    cancelled. If you keep a reference to the iterator, await its ``aclose()``. It raises the same errors as ``crawl``.
+
+    Args:
+        urls: The start URLs.
+        options: The keyword arguments of ``crawl``.
+
+    Returns:
+        An asynchronous iterator of the same rows as ``crawl``, with the same ``verdict``.
+
+    Example:
+        ::
+
+            async for row in acrawl("https://shop.example/", title="h1::text"):
+                print(row["title"])
+    """
+    return AsyncRows(crawl(*urls, **options))
+
+
+def _check_rules(rules: Mapping[str, Any] | None) -> Mapping[str, Any]:
+    names = [option.name for option in options_of("crawl", Part.RULES)]
+    if unknown := [name for name in rules or () if name not in names]:
+        raise MalformedInput(f"unknown rule {unknown[0]}; valid rules are {', '.join(names)}")
+    return rules or {}
+
+
+def _define_crawl(urls: Iterable[str | Iterable[str]], values: Mapping[str, Any]) -> JobDefinition:
     starts = [url for item in urls for url in ([item] if isinstance(item, str) else item)]
-    job = JobDefinition("crawl", starts, {**values, **newer, **(rules or {}), **other_options}, interface="python")
+    job = JobDefinition("crawl", starts, values, interface="python")
     if unsupported := [name for name in (*job.select(Part.COMMAND), *job.select(Part.REQUEST)) if name != "strict"]:
         hint = "pass it in request=" if OPTIONS[unsupported[0]].part is Part.REQUEST else "use swarm crawl"
         raise MalformedInput(f"the option {unsupported[0]} is not accepted in options=; {hint}")
-    if client is None:
+    return job
+
+
+def _check_crawl(job: JobDefinition, request: Mapping[str, Any] | None, *, is_local: bool) -> RequestOptions | None:
+    """Validate a crawl before anything is fetched, and return its request options."""
+    if is_local:
         check_dependencies(job["extract"].values())
-    request_options, draft = read_options(request) if request else None, job
+    request_options = read_options(request) if request else None
     if job["example"]:
         from swarm.crawler.by_example.job import draft_job
 
-        draft = draft_job(job, interface="python")
-    submission = build_submission(draft, request_options)
+        job = draft_job(job, interface="python")
+    build_submission(job, request_options)
+    return request_options
 
-    def prepare() -> Submission:
-        if submission.on_drop == "repair":
-            _log.info("Rows are yielded when the crawl has finished, because a repair may change them")
-        return build_submission(_learn(job, request_options), request_options) if job["example"] else submission
 
-    def open_swarm() -> AbstractContextManager[Client]:
-        if client is not None:
-            return nullcontext(client)
-        return _open_local(job)
-
-    # The key has the rules as they were passed: lists stay lists.
-    key = (
-        "crawl()",
-        rules_key(msgspec.structs.replace(build_rules(job), **rules or {})),
-        repr(job.spec),
-        repr(request),
-        *filter(None, [job["example"], job["trusted_only"]]),
-    )
-    resume_file = ResumeFile.of(key, os.environ) if resumable else None
-    verdicts: list[Verdict] = []  # a reference to the iterator would keep a discarded crawl running
-    steps = _run_crawl(
-        open_swarm, prepare, resume_file, spec=draft.spec, is_strict=job["strict"], on_verdict=verdicts.append
-    )
-    return Rows(steps, verdicts)
+def _run_crawl(
+    job: JobDefinition,
+    request: RequestOptions | None,
+    client: Client | None,
+    resume: ResumeFile | None,
+    state: CrawlState,
+) -> Iterator[Row | None]:
+    """Yield a crawl's rows as its pages finish, and None after each poll."""
+    client = client or state.enter(partial(_open_local, job))
+    run = state.enter(partial(open_run, client, job, build=partial(_learn_and_build, request), resume=resume))
+    if job["on_drop"] == "repair":
+        _log.info("Rows are yielded when the crawl has finished, because a repair may change them")
+    builder = ReportBuilder(client.job(run.job))
+    for batch in run.follow():
+        yield None
+        for result in batch:
+            builder.add(result)
+            yield from _read_rows(client, result, has_fields=bool("extract" in job.spec or job["example"]))
+    report = builder.finish(client)
+    log_report(report, _log)
+    state.verdict = Verdict.of(report)
+    raise_for_report(report, strict=job["strict"])
 
 
 def _open_local(job: JobDefinition) -> Client:
@@ -180,155 +218,37 @@ def _open_local(job: JobDefinition) -> Client:
     return open_local(LocalSettings(workers=1, render=bool(job["render"]), **job.select(Part.LOCAL)), os.environ)
 
 
-def _learn(job: JobDefinition, request: RequestOptions | None) -> JobDefinition:
-    from swarm.crawler.by_example.job import learn_selectors
+def _learn_and_build(request: RequestOptions | None, job: JobDefinition) -> Submission:
+    if job["example"]:
+        from swarm.crawler.by_example.job import learn_selectors
 
-    learned = learn_selectors(job, job.urls, request, interface="python")
-    _log.info("%s", "\n".join(learned.report))
-    for warning in learned.warnings:
-        _log.warning("%s", warning)
-    return learned.job
-
-
-class Rows(Iterator[dict[str, Any]]):
-    """An iterator over a crawl's rows.
-
-    Args:
-        steps: A generator of rows. It also yields None after each poll, so that ``acrawl`` can be cancelled.
-        verdicts: A list to which the generator appends the verdict.
-    """
-
-    def __init__(self, steps: Generator[dict[str, Any] | None], verdicts: Sequence[Verdict] = ()) -> None:
-        self.steps = steps
-        self._verdicts = verdicts
-
-    @property
-    def verdict(self) -> Verdict | None:
-        """Whether the crawl is complete. None until the iterator is exhausted."""
-        return next(iter(self._verdicts), None)
-
-    def __next__(self) -> dict[str, Any]:
-        while (row := next(self.steps)) is None:
-            pass
-        return row
-
-    def close(self) -> None:
-        """Stop the crawl."""
-        self.steps.close()
+        learned = learn_selectors(job, job.urls, request, interface="python")
+        _log.info("%s", "\n".join(learned.report))
+        for warning in learned.warnings:
+            _log.warning("%s", warning)
+        job = learned.job
+    return build_submission(job, request)
 
 
-def _run_crawl(
-    open_swarm: Callable[[], AbstractContextManager[Client]],
-    prepare: Callable[[], Submission],
-    resume_file: ResumeFile | None,
-    *,
-    spec: Mapping[str, Any],
-    is_strict: bool,
-    on_verdict: Callable[[Verdict], object],
-) -> Generator[dict[str, Any] | None]:
-    from swarm.crawler.reports.builder import ReportBuilder
-    from swarm.crawler.reports.verdict import Verdict, log_report, raise_for_report
-
-    with open_swarm() as client:
-        job, is_complete = None if resume_file is None else resume_file.job(client, warn=_log.warning), False
-        if job is None:
-            job = submit_crawl(client, prepare())
-        if resume_file is not None:
-            resume_file.save(job)
-        try:
-            builder = ReportBuilder(client.job(job))
-            yield from _iter_rows(client, job, builder, spec)
-            is_complete = True
-            report = builder.finish(client)
-            log_report(report, _log)
-            on_verdict(Verdict.of(report))
-            raise_for_report(report, strict=is_strict)
-        finally:
-            if is_complete and resume_file is not None:
-                resume_file.delete()
-            elif not is_complete and resume_file is None:  # the crawl cannot be resumed
-                with suppress(SwarmError):  # do not mask the original error
-                    client.cancel_job(job)
-
-
-def _iter_rows(
-    client: Client, job: str, builder: ReportBuilder, spec: Mapping[str, Any]
-) -> Iterator[dict[str, Any] | None]:
-    """Yield a job's rows as its pages finish, and None after each poll."""
-    from swarm.api.results import describe_rendering
-    from swarm.crawler.outputs.downloads import save_files
-
-    for batch in client.results_together(job):
-        yield None
-        for result in batch:
-            builder.add(result)
-            if result.manifest is None or result.reason == Reason.OPTED_OUT:
-                if result.reason is not None and result.reason not in DISCARDED:
-                    _log.warning("Page failed: %s: %s: %s", result.urls[0], result.reason, result.detail)
-                continue
-            save_files(client, result)
-            change = result.manifest.change
-            base = {"_url": result.urls[0]} | ({"_change": change} if change else {})
-            if "extract" in spec:
-                yield from (base | record for record in result.records)
-                continue
-            for outcome in result.manifest.outcomes:
-                if outcome.record_count is None:  # otherwise it is a sitemap or feed
-                    body = None if outcome.body is None else client.content(outcome.body.cid)
-                    yield base | {"_body": body} | describe_rendering(outcome)
-
-
-async def acrawl(*urls: str | Iterable[str], **options: Any) -> AsyncIterator[dict[str, Any]]:
-    """Crawl a site asynchronously, under asyncio or trio.
-
-    The crawl runs in a thread, so it does not block the event loop. It raises the same errors as ``crawl``.
-
-    Args:
-        urls: The start URLs.
-        options: The keyword arguments of ``crawl``.
-
-    Yields:
-        The same rows as ``crawl``.
-
-    Example:
-        ::
-
-            async for row in acrawl("https://shop.example/", title="h1::text"):
-                print(row["title"])
-    """
-    import anyio
-
-    steps = crawl(*urls, **options).steps
-    try:
-        while (row := await anyio.to_thread.run_sync(next, steps, _END)) is not _END:
-            if row is not None:
-                yield row
-    finally:
-        with anyio.CancelScope(shield=True):
-            await anyio.to_thread.run_sync(steps.close)
-
-
-class Submitter(Protocol):
-    """A receiver of jobs: a client, or the recorder that ``swarm schedule`` uses."""
-
-    def submit(
-        self,
-        tasks: Iterable[NewTask],
-        *,
-        name: str | None = None,
-        crawl: CrawlRules | None = None,
-        request: RequestOptions | None = None,
-        on_drop: OnDrop | None = None,
-        acceptance: AcceptedBy | None = None,
-        budget_wei: int | None = None,
-        settle: Settle | None = None,
-        trusted_only: bool = False,
-    ) -> Receipt:
-        """Submit tasks as one job."""
+def _read_rows(client: Client, result: Result, *, has_fields: bool) -> Iterator[Row]:
+    if result.manifest is None or result.reason == Reason.OPTED_OUT:
+        if result.reason is not None and result.reason not in DISCARDED:
+            _log.warning("Page failed: %s: %s: %s", result.urls[0], result.reason, result.detail)
+        return
+    save_files(client, result)
+    change = result.manifest.change
+    base = {"_url": result.urls[0]} | ({"_change": change} if change else {})
+    if has_fields:
+        yield from (base | record for record in result.records)
+        return
+    for outcome in result.manifest.outcomes:
+        if outcome.record_count is None:  # otherwise it is a sitemap or feed
+            body = None if outcome.body is None else client.content(outcome.body.cid)
+            yield base | {"_body": body} | describe_rendering(outcome)
 
 
 def start_crawl(
-    client: Submitter,
+    client: Client,
     rules: CrawlRules,
     spec: Mapping[str, Any],
     *,
@@ -340,17 +260,8 @@ def start_crawl(
 ) -> str:
     """Submit a crawl's start URLs and return the job ID."""
     submission = submission_of(rules, spec, name=name, max_time_s=max_time_s, request=request)
-    return submit_crawl(client, msgspec.structs.replace(submission, on_drop=on_drop, acceptance=acceptance))
-
-
-def submit_crawl(client: Submitter, submission: Submission, *, warn: Callable[[str], object] = _log.warning) -> str:
-    """Submit a crawl and return the job ID. ``warn`` is called if any worker can read its credentials."""
-    options = {name: getattr(submission, name) for name in ("name", "crawl", "request", "on_drop", "acceptance")}
-    if int(submission.tasks[0].reward_wei):
-        options |= {"budget_wei": submission.budget_wei and int(submission.budget_wei), "settle": submission.settle}
-    if submission.trusted_only:
-        options["trusted_only"] = True
-    receipt = client.submit(submission.tasks, **options)
+    options = list_job_options(msgspec.structs.replace(submission, on_drop=on_drop, acceptance=acceptance))
+    receipt = client.submit(submission.tasks, name=submission.name, **options)
     if EXPOSURE_WARNING in receipt.warnings:
-        warn(EXPOSURE_WARNING)
+        _log.warning("%s", EXPOSURE_WARNING)
     return receipt.job

@@ -41,7 +41,7 @@ def local_options(command: Decorated) -> Callable[..., Any]:
 
 
 def open_swarm(local_settings: Mapping[str, Any], *, render: bool | None = False) -> Client:
-    """Connect to the configured root, or start a local swarm with one worker.
+    """Connect to the configured root, or join the local swarm with one worker.
 
     Args:
         local_settings: The local crawl options that were given.
@@ -51,16 +51,7 @@ def open_swarm(local_settings: Mapping[str, Any], *, render: bool | None = False
         ConfigurationError: Local crawl options were given while logged in, or no browser is installed.
     """
     if is_logged_in():
-        if local_settings:
-            from swarm.api.profile import read_profile
-
-            command, flags = click.get_current_context().command_path, ", ".join(map(_flag, local_settings))
-            verb, noun = ("applies", "this setting") if len(local_settings) == 1 else ("apply", "these settings")
-            raise ConfigurationError(
-                f"{flags} {verb} only to local crawls",
-                hint=f"you are logged in to {read_profile(os.environ).url}, whose operator controls {noun}\n"
-                f"omit {flags}, or crawl locally with: SWARM_PROFILE=none {command} …",
-            )
+        refuse_local_settings(local_settings)
         return connect()
     from swarm.local import LocalSettings, open_local
 
@@ -73,6 +64,21 @@ def open_swarm(local_settings: Mapping[str, Any], *, render: bool | None = False
         click.echo(f"to add another machine, run: swarm-worker '{client.join_link}'{options}", err=True)
         _warn_of_exposure(client.join_link or "")
     return client
+
+
+def refuse_local_settings(local_settings: Mapping[str, Any], command: str | None = None) -> None:
+    """Raise ``ConfigurationError`` if a command that is logged in was given local crawl options."""
+    from swarm.api.profile import read_profile
+
+    if local_settings:
+        command = command or click.get_current_context().command_path
+        flags = ", ".join(map(_flag, local_settings))
+        verb, noun = ("applies", "this setting") if len(local_settings) == 1 else ("apply", "these settings")
+        raise ConfigurationError(
+            f"{flags} {verb} only to local crawls",
+            hint=f"you are logged in to {read_profile(os.environ).url}, whose operator controls {noun}\n"
+            f"omit {flags}, or crawl locally with: SWARM_PROFILE=none {command} …",
+        )
 
 
 def _warn_of_exposure(link: str) -> None:

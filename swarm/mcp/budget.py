@@ -5,14 +5,18 @@ The total is read from the root, so it holds across restarts. The root enforces 
 
 from __future__ import annotations
 
+import contextlib
 import threading
 import time
-from typing import Final
+from collections.abc import Iterator
+from typing import Any, Final
 
 from msgspec.structs import replace
 
 from swarm.client import Client
-from swarm.crawling import submit_crawl
+from swarm.crawler.jobs.crawls import build_submission
+from swarm.crawler.jobs.definition import JobDefinition
+from swarm.crawler.jobs.runner import Run, open_run
 from swarm.errors import SwarmError
 from swarm.eth.amounts import show_wei
 from swarm.mcp.policy import is_mcp_job
@@ -29,27 +33,40 @@ LATE_RESULT_S: Final = 900.0
 _SUBMITTING: Final = threading.Lock()
 
 
-def submit_within_budget(client: Client, submission: Submission) -> str:
-    """Submit a crawl whose budget is shared with all of the API key's MCP jobs, and return its ID.
+@contextlib.contextmanager
+def open_run_within_budget(
+    client: Client, definition: JobDefinition, *, detach: bool = False, **task_fields: Any
+) -> Iterator[Run]:
+    """Open a crawl whose budget is shared with all of the API key's MCP jobs. Its first tasks get ``task_fields``.
 
     Raises:
         SwarmError: The rest of the budget does not cover the start URLs.
     """
+
+    def build(job: JobDefinition) -> Submission:
+        submission = _limit_budget(client, build_submission(job))
+        return replace(submission, tasks=tuple(replace(task, **task_fields) for task in submission.tasks))
+
+    with contextlib.ExitStack() as stack:
+        with _SUBMITTING:
+            run = stack.enter_context(open_run(client, definition, build=build, detach=detach))
+        yield run
+
+
+def _limit_budget(client: Client, submission: Submission) -> Submission:
     if submission.budget_wei is None or (rules := submission.crawl) is None:
-        return submit_crawl(client, submission)
+        return submission
     total_wei, reward_wei = int(submission.budget_wei), int(submission.tasks[0].reward_wei)
     max_tasks = rules.max_pages + (0 if rules.scope == "page" else SITEMAPS_PER_JOB)
     owner = client.account().owner
-    with _SUBMITTING:
-        committed_wei = sum(_read_committed_wei(client, job) for job in client.jobs() if is_mcp_job(job, owner))
-        left_wei, needed_wei = max(total_wei - committed_wei, 0), reward_wei * len(submission.tasks)
-        if left_wei < needed_wei:
-            raise SwarmError(
-                f"this needs {show_wei(needed_wei)}, but the budget has {show_wei(left_wei)} left of "
-                f"{show_wei(total_wei)}",
-                hint="running jobs return what they do not spend; only the user can raise swarm mcp --budget",
-            )
-        return submit_crawl(client, replace(submission, budget_wei=str(min(left_wei, reward_wei * max_tasks))))
+    committed_wei = sum(_read_committed_wei(client, job) for job in client.jobs() if is_mcp_job(job, owner))
+    left_wei, needed_wei = max(total_wei - committed_wei, 0), reward_wei * len(submission.tasks)
+    if left_wei < needed_wei:
+        raise SwarmError(
+            f"this needs {show_wei(needed_wei)}, but the budget has {show_wei(left_wei)} left of {show_wei(total_wei)}",
+            hint="running jobs return what they do not spend; only the user can raise swarm mcp --budget",
+        )
+    return replace(submission, budget_wei=str(min(left_wei, reward_wei * max_tasks)))
 
 
 def _read_committed_wei(client: Client, job: JobView) -> int:

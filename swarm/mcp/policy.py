@@ -10,7 +10,6 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 import attrs
-from msgspec.structs import replace
 
 from swarm.crawler.jobs.crawls import build_submission
 from swarm.crawler.jobs.definition import JobDefinition
@@ -19,7 +18,7 @@ from swarm.errors import MalformedInput
 from swarm.web.capture import HostUnreachable
 from swarm.web.guard import Guard
 from swarm.web.transfer import host_and_port
-from swarm.wire import JobView, Submission
+from swarm.wire import JobView
 from swarm.wire.tasks import PUBLIC_ONLY_LABEL
 
 __all__: list[str] = []
@@ -65,8 +64,8 @@ class Policy:
             schemas["max-pages"] |= {"default": self.max_pages, "maximum": self.max_pages}
         return schemas
 
-    async def build_submission(self, urls: Sequence[str], arguments: Mapping[str, Any]) -> Submission:
-        """Build a crawl from arguments that match ``describe_options``. Without fields, it extracts Markdown.
+    async def define_job(self, urls: Sequence[str], arguments: Mapping[str, Any]) -> JobDefinition:
+        """Define a crawl from arguments that match ``describe_options``. Without fields, it extracts Markdown.
 
         Raises:
             MalformedInput: An argument is invalid, or a URL has a forbidden address.
@@ -88,7 +87,7 @@ class Policy:
             except HostUnreachable as exc:
                 hint = "only the user can allow private addresses, with: swarm mcp --allow-private on"
                 raise MalformedInput(exc.detail, hint=hint) from exc
-        return replace(submission, name=f"{JOB_PREFIX}{submission.name}"[:64])
+        return JobDefinition("crawl", urls, values | {"name": f"{JOB_PREFIX}{submission.name}"}, interface="form")
 
 
 def is_mcp_job(job: JobView, owner: str) -> bool:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from functools import partial
 from typing import Any, Final
 
@@ -11,11 +11,12 @@ import anyio
 import attrs
 from anyio.to_thread import run_sync
 from cachetools import LRUCache
-from msgspec.structs import replace
 
 from swarm.client import Client, Result
+from swarm.crawler.jobs.definition import JobDefinition
+from swarm.crawler.jobs.runner import Run
 from swarm.errors import ApiError, SwarmError
-from swarm.mcp.budget import submit_within_budget
+from swarm.mcp.budget import open_run_within_budget
 from swarm.mcp.connection import Connection
 from swarm.mcp.paging import PagedText
 from swarm.mcp.policy import Policy, is_mcp_job
@@ -80,12 +81,13 @@ class Tools:
 
         Without fields, each page gives a row with its Markdown. To fetch only the given URLs, set scope to page.
         """
-        submission = await self._policy.build_submission(urls, options)
-        async with self._connection.use() as client:
-            job = await run_sync(submit_within_budget, client, submission)
-            self._connection.jobs.add(job)
-            await run_sync(client.job, job)
-        return {"job": job}
+        definition = await self._policy.define_job(urls, options)
+        async with (
+            self._connection.use() as client,
+            _enter_in_thread(open_run_within_budget(client, definition, detach=True)) as run,
+        ):
+            self._connection.jobs.add(run.job)
+        return {"job": run.job}
 
     async def get_status(self, report: ReportProgress, job: str, wait: int = 0) -> Response:
         """Get a job's progress and, once it is done, the verdict on whether its rows are complete.
@@ -139,19 +141,14 @@ class Tools:
 
     async def _fetch_page(self, report: ReportProgress, url: str, options: dict[str, Any]) -> JobRows:
         """Run a job of one page. Raise ``SwarmError`` if the page could not be fetched."""
-        submission = await self._policy.build_submission([url], options | {"scope": "page", "max-pages": 1})
-        tasks = tuple(replace(task, priority=PAGE_PRIORITY, max_attempts=1) for task in submission.tasks)
-        async with self._connection.use() as client:
-            job = await run_sync(submit_within_budget, client, replace(submission, tasks=tasks))
-            try:
-                view = await _wait_for(partial(Client.job, client, job), MAX_WAIT_S, report)
-                if not view.done:
-                    reasons = await run_sync(explain_wait, client, view)
-                    raise SwarmError(f"the page was not fetched within {MAX_WAIT_S} s", hint="; ".join(reasons))
-                results = await run_sync(load_rows, client, view)
-            finally:
-                with anyio.CancelScope(shield=True):
-                    await run_sync(_discard_job, client, job, submission.budget_wei is not None)
+        definition = await self._policy.define_job([url], options | {"scope": "page", "max-pages": 1})
+        async with self._connection.use() as client, _enter_in_thread(_open_page(client, definition)) as run:
+            view = await _wait_for(partial(Client.job, client, run.job), MAX_WAIT_S, report)
+            if not view.done:
+                reasons = await run_sync(explain_wait, client, view)
+                raise SwarmError(f"the page was not fetched within {MAX_WAIT_S} s", hint="; ".join(reasons))
+            results = await run_sync(load_rows, client, view)
+            run.is_finished = True
         results.raise_for_failure()
         return results
 
@@ -184,12 +181,27 @@ def _read_markdown(result: Result | None) -> tuple[str, str]:
     return outcome.final_url or outcome.url, str(result.records[0]["markdown"])
 
 
-def _discard_job(client: Client, job: str, is_paid: bool) -> None:
-    """Delete a job of one page, which would otherwise become the baseline of the user's ``--since last``.
+@contextlib.contextmanager
+def _open_page(client: Client, definition: JobDefinition) -> Iterator[Run]:
+    """Run a job of one page, and then delete it, or it would become the baseline of the user's ``--since last``.
 
-    A paid job is only cancelled, because it counts towards the budget.
+    A paid job is kept, because it counts towards the budget.
     """
-    with contextlib.suppress(ApiError):
-        client.cancel_job(job)
-        if not is_paid:
-            client.delete_job(job)
+    run = None
+    try:
+        with open_run_within_budget(client, definition, priority=PAGE_PRIORITY, max_attempts=1) as run:
+            yield run
+    finally:
+        if run is not None and definition["budget"] is None:
+            with contextlib.suppress(ApiError):
+                client.delete_job(run.job)
+
+
+@contextlib.asynccontextmanager
+async def _enter_in_thread(context: contextlib.AbstractContextManager[Run]) -> AsyncIterator[Run]:
+    stack = contextlib.ExitStack()
+    try:
+        yield await run_sync(stack.enter_context, context)
+    finally:
+        with anyio.CancelScope(shield=True):
+            await run_sync(stack.close)

@@ -149,7 +149,6 @@ with open_local(LocalSettings(workers=1), os.environ):  # the root starts withou
         next(run("b"))
     except SwarmError as error:
         print(error)
-    allowed.close()
 """
     program = start(scene, "program", sys.executable, "-c", code)
 
@@ -171,3 +170,25 @@ def test_each_program_has_its_own_rate_limit(scene: Scene, site: Site) -> None:
 
     assert fast.wait(TEST_TIMEOUT_S) == 0, fast.tail()
     assert len(site.list_agents("/a/")) <= 5  # the burst
+
+
+@pytest.mark.parametrize(
+    "code",
+    [
+        "async def main():\n async for row in acrawl(URL, **OPTIONS): break\nasyncio.run(main())",
+        "rows = crawl(URL, **OPTIONS); next(rows)",
+    ],
+    ids=["break", "retained until exit"],
+)
+def test_program_that_leaves_its_crawl_cancels_it_and_leaves_no_process(scene: Scene, site: Site, code: str) -> None:
+    setup = f"import asyncio; from swarm import acrawl, crawl; URL = '{site.url}/a/'"
+    options = "OPTIONS = dict(t='h1::text', rate_per_s=0, allow_private=True)"
+
+    program = start(scene, "program", sys.executable, "-c", f"{setup}\n{options}\n{code}")
+
+    assert program.wait(TEST_TIMEOUT_S) == 0, program.tail()
+    assert program.log.read_text() == ""
+    assert not list_processes(scene)
+    (job,) = list_jobs(scene)
+    assert job["done"]
+    assert job["counts"]["cancelled"] >= PAGES

@@ -2,8 +2,13 @@
 
 from __future__ import annotations
 
+import threading
+from collections.abc import Iterator
+from contextlib import suppress
+from functools import partial
 from typing import Any
 
+import anyio
 import pytest
 import trio
 
@@ -12,6 +17,8 @@ from swarm.client import Client
 from swarm.crawling import normalize_start_urls
 from swarm.errors import MalformedInput, SwarmError
 from tests.fake_api import KEY, FakeApi
+
+URLS = ("http://site/a", "http://site/b")
 
 
 def test_arguments_are_validated_before_starting() -> None:
@@ -24,8 +31,8 @@ def test_arguments_are_validated_before_starting() -> None:
 @pytest.mark.parametrize(
     ("options", "spelling"),
     [
-        ({"scope": "page"}, "rules={'scope': 'page'}"),
-        ({"max_pages": 3}, "rules={'max_pages': 3}"),
+        ({"scope": "page"}, "options={'scope': 'page'}"),
+        ({"max_pages": 3}, "options={'max_pages': 3}"),
         ({"rate": 50}, "rate_per_s=50"),
         ({"max_time": 60}, "max_time_s=60"),
         ({"strict": True}, "options={'strict': True}"),
@@ -81,6 +88,91 @@ async def test_acrawl_can_be_cancelled_between_rows() -> None:
 
     assert limit.cancelled_caught
     assert [task["status"] for task in api.tasks.values()] == ["cancelled"]
+
+
+@pytest.fixture
+def endless(tmp_path, monkeypatch) -> Iterator[tuple[FakeApi, dict[str, Any]]]:
+    """Yield an API whose crawls finish only their first page, and the arguments for such a crawl."""
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    api = FakeApi()
+    api.on_submit = lambda count: api.finish(next(iter(api.tasks)), {"title": "one"})
+    with api.served() as url, Client(url, KEY) as client:
+        yield api, {"title": "h1::text", "client": client}
+
+
+def leave_by_break(**arguments: Any) -> None:
+    for _ in swarm.crawl(*URLS, **arguments):
+        break
+
+
+def leave_by_exception(**arguments: Any) -> None:
+    with suppress(KeyError):
+        for row in swarm.crawl(*URLS, **arguments):
+            row.pop("missing")
+
+
+def leave_by_close(**arguments: Any) -> None:
+    rows = swarm.crawl(*URLS, **arguments)
+    next(rows)
+    rows.close()
+    assert list(rows) == []
+    assert rows.verdict is None
+
+
+async def leave_async(way: str, arguments: dict[str, Any]) -> None:
+    if way == "aclose":
+        rows = swarm.acrawl(*URLS, **arguments)
+        await anext(rows)
+        await rows.aclose()
+        assert [row async for row in rows] == []
+        return
+    with suppress(KeyError), anyio.CancelScope() as scope:
+        async for row in swarm.acrawl(*URLS, **arguments):
+            if way == "break":
+                break
+            if way == "exception":
+                row.pop("missing")
+            scope.cancel()
+
+
+def leave_under(backend: str, way: str, **arguments: Any) -> None:
+    anyio.run(leave_async, way, arguments, backend=backend)
+    for thread in threading.enumerate():
+        if thread.name == "stop-crawl":  # a program waits for it at exit
+            thread.join()
+
+
+WAYS_TO_LEAVE = {"break": leave_by_break, "exception": leave_by_exception, "close": leave_by_close} | {
+    f"{backend} {way}": partial(leave_under, backend, way)
+    for backend in ("asyncio", "trio")
+    for way in ("break", "exception", "cancel", "aclose")
+}
+
+
+@pytest.mark.parametrize("resumable", [False, True])
+@pytest.mark.parametrize("way", WAYS_TO_LEAVE)
+def test_leaving_early_cancels_the_job_unless_it_is_resumable(endless, way: str, resumable: bool) -> None:
+    api, arguments = endless
+
+    WAYS_TO_LEAVE[way](resumable=resumable, **arguments)
+
+    _, unfinished = api.tasks
+    assert api.tasks[unfinished]["status"] == ("pending" if resumable else "cancelled")
+    if resumable:
+        api.finish(unfinished, {"title": "two"})
+        assert [row["title"] for row in swarm.crawl(*URLS, resumable=True, **arguments)] == ["one", "two"]
+        assert len(api.jobs) == 1
+
+
+def test_leaving_names_a_job_that_could_not_be_cancelled(endless, caplog) -> None:
+    api, arguments = endless
+    rows = swarm.crawl(*URLS, **arguments)
+    next(rows)
+    api.errors.append((403, {"code": "forbidden", "message": "not now"}))
+
+    rows.close()
+
+    assert f"swarm cancel {next(iter(api.jobs))}" in caplog.text
 
 
 def test_unreadable_result_raises_after_rows() -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 import itertools
 from collections.abc import Callable, Mapping
+from contextlib import nullcontext
 from datetime import datetime
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, TypeVar
@@ -15,7 +16,7 @@ import click
 from swarm.cli.base import Command, LazyGroup, as_json, connect, is_logged_in
 from swarm.cli.flags import add_flags
 from swarm.cli.options.job import is_job_file
-from swarm.cli.options.submission_recorder import NO_OUTPUT, SubmissionRecorder, run_recorded
+from swarm.cli.options.output import NO_OUTPUT
 from swarm.cli.references import find_job
 from swarm.cli.tables import Short
 from swarm.crawler.outputs.target import DATABASES
@@ -155,6 +156,8 @@ def add_(name: str, cron: str, job: tuple[str, ...], timing: dict[str, Any], **o
     @weekly, @monthly and @yearly. Follow it with a `crawl`, `submit` or `run` command and its options. A URL list or
     job file is read once, when the schedule is created.
     """
+    from swarm.cli.crawling.scheduled_job import list_schedule_options, open_scheduled_job
+
     if not job:
         raise ConfigurationError("no job specified", hint="end the command with: crawl URL …, or submit FILE …")
     if not is_logged_in():
@@ -164,15 +167,12 @@ def add_(name: str, cron: str, job: tuple[str, ...], timing: dict[str, Any], **o
             "to your crontab: swarm " + " ".join(job[:2]),
         )
     timing.setdefault("timezone", _local_timezone())
-    with connect() as client:
-
-        def save(tasks: Any, **job_options: Any) -> None:
-            view = client.add_schedule(name, cron, tasks, output=_build_output(output), **timing, **job_options)
-            _warn_of_exposure(job_options)
-            _print_next_run(view)
-            _print_output(view)
-
-        _record_job(job, SubmissionRecorder(name, save, output))
+    with open_scheduled_job(name, job, output) as submission, connect() as client:
+        view = client.add_schedule(
+            name, cron, output=_build_output(output), **timing, **list_schedule_options(submission)
+        )
+    _print_next_run(view)
+    _print_output(view)
 
 
 @click.command("list", cls=Command, examples=[("list your schedules", "swarm schedule list")])
@@ -300,27 +300,20 @@ def change_(
     name: str, job: tuple[str, ...], cron: str | None, timing: dict[str, Any], no_output: bool = False, **output: Any
 ) -> None:
     """Change a schedule's timing or output, or replace its job. Omitted settings are unchanged."""
+    from swarm.cli.crawling.scheduled_job import list_schedule_options, open_scheduled_job
+
     if cron:
         timing["cron"] = cron
     if not (timing or job or no_output or output != NO_OUTPUT):
         raise ConfigurationError("no changes specified", hint="example: --cron '0 7 * * 1'")
-    with connect() as client:
+    with connect() as client, open_scheduled_job(name, job, output) if job else nullcontext() as submission:
         abandoned = client.schedule(name).undelivered if no_output else 0
-
-        def save(tasks: Any = None, **job_options: Any) -> None:
-            new_output = _build_output(output)
-            view = client.change_schedule(
-                name, tasks=tasks, output=new_output, no_output=no_output, **timing, **job_options
-            )
-            _warn_of_exposure(job_options)
-            _print_next_run(view)
-            if new_output or no_output:
-                _print_output(view)
-
-        if job:
-            _record_job(job, SubmissionRecorder(name, save, output))
-        else:
-            save()
+        job_options = list_schedule_options(submission) if submission else {}
+        new_output = _build_output(output)
+        view = client.change_schedule(name, output=new_output, no_output=no_output, **timing, **job_options)
+    _print_next_run(view)
+    if new_output or no_output:
+        _print_output(view)
     _warn_of_abandoned_runs(abandoned)
 
 
@@ -348,29 +341,6 @@ def _warn_of_abandoned_runs(count: int) -> None:
     if count:
         runs = number_of(count, "run")
         click.echo(f"warning: {runs} will not be delivered; to export one, run: swarm results JOB -o FILE", err=True)
-
-
-def _warn_of_exposure(job_options: dict[str, Any]) -> None:
-    from swarm.web.exposure import EXPOSURE_WARNING, has_secrets
-
-    if has_secrets(job_options.get("request")) and not job_options.get("trusted_only"):
-        click.echo(f"warning: {EXPOSURE_WARNING}", err=True)
-
-
-def _record_job(job: tuple[str, ...], recorder: SubmissionRecorder) -> None:
-    from swarm.cli.crawling.run import expand_job_file
-    from swarm.cli.swarm import cli
-
-    word, *arguments = job
-    command = cli.get_command(click.get_current_context(), word) if word in JOB_COMMANDS else None
-    if word == "run" or is_job_file(word):
-        command, arguments = expand_job_file(arguments if word == "run" else job, schedule=recorder)
-    if command is None:
-        raise ConfigurationError(
-            f"{word} cannot be scheduled",
-            hint="use crawl URL … or submit FILE …, and quote the cron expression, as in '0 6 * * 1'",
-        )
-    run_recorded(command, arguments, recorder)
 
 
 def _local_timezone() -> str:

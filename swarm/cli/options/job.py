@@ -41,9 +41,7 @@ def job_options(name: str) -> Callable[[Callable[..., Any]], Callable[..., Any]]
     def decorate(command: Callable[..., Any]) -> Callable[..., Any]:
         @functools.wraps(command)
         def with_job(*, save: Path | None = None, **parameters: Any) -> Any:
-            context = click.get_current_context()
-            check_quotes(context.meta.get(ARGUMENTS_KEY, ()), parameters["urls"], options)
-            job = _define_job(name, given_values(context))
+            job = define_job(name, read_flags(name, click.get_current_context()))
             if save is not None:
                 _save_job(job, save)
             return command(job, **{key: value for key, value in parameters.items() if key not in names})
@@ -62,6 +60,12 @@ def given_values(context: click.Context) -> dict[str, Any]:
     """Return the job options and ``urls`` that are on the command line, in their order there."""
     given = (name for name in context.params if context.get_parameter_source(name) is ParameterSource.COMMANDLINE)
     return {name: context.params[name] for name in given if name in OPTIONS or name == "urls"}
+
+
+def read_flags(command: str, context: click.Context) -> dict[str, Any]:
+    """Return ``given_values``, after checking that no selector lacks its quotes."""
+    check_quotes(context.meta.get(ARGUMENTS_KEY, ()), context.params["urls"], options_of(command))
+    return given_values(context)
 
 
 def open_job_file(path: Path) -> JobFile:
@@ -84,17 +88,11 @@ def warn_of_unmatchable_globs(job: JobDefinition) -> None:
                 print_warning(f"{option.flag} {glob} matches nothing: {hint}")
 
 
-def _define_job(command: str, values: dict[str, Any]) -> JobDefinition:
-    from swarm.crawler.extract.fields import check_dependencies
+def define_job(command: str, values: dict[str, Any]) -> JobDefinition:
+    """Return the job that a command's flags and ``urls`` describe."""
     from swarm.crawler.jobs.definition import JobDefinition
 
     first, *others = urls = values.pop("urls")
-    # A name is not accepted: when the command is rerun to resume the crawl, it could mean that crawl.
-    if PART_OF_ID.fullmatch(since := values.get("since") or "") and not FULL_ID.fullmatch(since):
-        with connect() as client:
-            values["since"] = find_job(client, since)
-        if values["since"] == since:
-            raise ConfigurationError(f"--since: job {since} not found", hint="list your jobs with: swarm ls")
     if not (is_job_file(first) and os.path.isfile(first)):
         job = JobDefinition(command, urls, values)
     elif command == "try":
@@ -108,18 +106,30 @@ def _define_job(command: str, values: dict[str, Any]) -> JobDefinition:
             print_notice(f"note: try does not test {', '.join(untested)}; for a short crawl, run: {hint}")
     else:
         raise ConfigurationError(f"{first} is a job file", hint=f"run it with: swarm run {shell.quote(first)}")
+    return check_job(job)
+
+
+def check_job(job: JobDefinition) -> JobDefinition:
+    """Check a job against this machine and its swarm, and return it with the full ID in ``--since``."""
+    from swarm.crawler.extract.fields import check_dependencies
+    from swarm.crawler.jobs.definition import JobDefinition
+
+    # A name is not accepted: when the command is rerun to resume the crawl, it could mean that crawl.
+    if PART_OF_ID.fullmatch(since := job.values.get("since") or "") and not FULL_ID.fullmatch(since):
+        with connect() as client:
+            found = find_job(client, since)
+        if found == since:
+            raise ConfigurationError(f"--since: job {since} not found", hint="list your jobs with: swarm ls")
+        job = JobDefinition(job.command, job.urls, job.values | {"since": found})
     warn_of_unmatchable_globs(job)
-    if command == "try" or not is_logged_in():
+    if job.command == "try" or not is_logged_in():
         check_dependencies(job["extract"].values())
     return job
 
 
 def _save_job(job: JobDefinition, path: Path) -> None:
-    from swarm.cli.options.submission_recorder import active_recorder
     from swarm.crawler.jobs.files import write_job_file
 
-    if (recorder := active_recorder()) is not None:
-        recorder.refuse(save=path)
     if not is_job_file(path.name):
         raise ConfigurationError(
             f"--save {path}: the name of a job file must end in .toml", hint="to save the rows, use -o"

@@ -3,14 +3,24 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Iterable, Iterator
-from typing import Any, Final, TypeVar
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from swarm.cli.base import print_warning
 from swarm.cli.flags import add_flags
 from swarm.crawler.outputs.formats import FORMATS
-from swarm.crawler.outputs.target import DATABASES, Target, describe_unknown_extension, read_target
+from swarm.crawler.outputs.target import (
+    DATABASES,
+    TABLE,
+    Target,
+    describe_unknown_extension,
+    has_markdown_field,
+    read_target,
+)
 from swarm.errors import ConfigurationError
+
+if TYPE_CHECKING:
+    from swarm.crawler.jobs.definition import JobDefinition
 
 __all__ = ["output_options", "target_of", "without_ids"]
 
@@ -18,6 +28,8 @@ Decorated = TypeVar("Decorated", bound=Callable[..., Any])
 
 #: The columns that link a row to its task and result.
 ID_COLUMNS: Final = frozenset({"_task", "_cid"})
+#: The output options with their defaults.
+NO_OUTPUT: Final[Mapping[str, Any]] = {"output": None, "output_format": None, "table": TABLE, "no_ids": False}
 
 
 def output_options(command: Decorated) -> Decorated:
@@ -53,6 +65,12 @@ def target_of(
             f"--format {output_format} cannot be printed", hint=f"write it to a file: -o pages.{output_format}"
         )
     return None
+
+
+def read_job_target(job: JobDefinition) -> Target | None:
+    """Validate a job's output options, as ``target_of`` does."""
+    markdown = has_markdown_field(job["extract"])
+    return target_of(job["output"], job["output_format"], job["table"], no_ids=job["no_ids"], markdown=markdown)
 
 
 def without_ids(rows: Iterable[dict[str, Any]], no_ids: bool) -> Iterator[dict[str, Any]]:

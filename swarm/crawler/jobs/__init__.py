@@ -1,4 +1,4 @@
-"""The job definition that the command line, job files, Python, schedules and the dashboard share.
+"""The job definition and the runner that the command line, job files, Python, schedules and the dashboard share.
 
 It may import ``swarm.client``, ``outputs`` and the lower layers.
 """

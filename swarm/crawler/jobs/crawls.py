@@ -1,9 +1,9 @@
-"""Conversion between a crawl's definition and its submission."""
+"""Conversion between a job's definition and its submission."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, Final
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Any, Final, Protocol, cast
 
 import msgspec
 
@@ -16,8 +16,10 @@ from swarm.crawler.jobs.options.types import Affects
 from swarm.crawler.jobs.steps import build_meta, check_steps, list_selectors
 from swarm.errors import ConfigurationError, MalformedInput
 from swarm.formatting import shell
+from swarm.model import PURPOSE_KINDS
 from swarm.wire import (
     LOGIN_LABEL,
+    MAX_META_BYTES,
     REQUEST_DIGEST_KEY,
     REQUESTS_LABEL,
     CrawlRules,
@@ -25,12 +27,23 @@ from swarm.wire import (
     RequestOptions,
     Requires,
     Submission,
+    encode,
 )
 
 #: The default time limit for a crawl.
 MAX_TIME_S: Final[float] = JobDefinition("crawl", (), {})["max_time"]
 #: A rendered page waits for a tab, and for the rate limit on each of its requests. A large file takes as long.
 RENDER_MAX_RUN_S: Final = 900.0
+MAX_NAME_CHARS: Final = 64
+
+
+class UrlList(Protocol):
+    """A list of URLs with their extra columns. It may not fit in memory."""
+
+    def __iter__(self) -> Iterator[tuple[str, list[dict[str, str]]]]: ...
+
+    def texts(self) -> Iterator[tuple[str, str]]:
+        """Yield each URL with its columns as text."""
 
 
 def normalize_start_urls(urls: Iterable[str], *, keep_routes: bool = False) -> tuple[str, ...]:
@@ -60,22 +73,28 @@ def build_rules(job: JobDefinition) -> CrawlRules:
 
 
 def build_submission(
-    job: JobDefinition, request: RequestOptions | None = None, *, default_name: str | None = None
+    job: JobDefinition,
+    request: RequestOptions | None = None,
+    *,
+    default_name: str | None = None,
+    urls: UrlList | None = None,
 ) -> Submission:
-    """Build the submission that starts a crawl, or raise ``InvalidOption``."""
-    if not job["reward"] and (job["budget"] is not None or job["settle"]):
+    """Build the submission of a crawl, a list or an open job, or raise ``InvalidOption``.
+
+    The tasks of a list are an iterator over ``urls``, so that only ``Client.submit`` and schedules can send them. A job
+    that is neither a crawl nor a list, such as a spider's, is open and starts without tasks.
+    """
+    if urls is None and not job["reward"] and (job["budget"] is not None or job["settle"]):
         budget, settle, reward = (job.spell(OPTIONS[name]) for name in ("budget", "settle", "reward"))
         raise InvalidOption("reward", f"{budget} and {settle} require {reward}", hint=f"example: {reward} 20gwei")
-    check_steps(job, request)
-    submission = submission_of(
-        build_rules(job),
-        job.spec,
-        name=job["name"] or default_name,
-        max_time_s=job["max_time"],
-        request=request,
-        labels=job["label"],
-        reward_wei=job["reward"] or 0,
-    )
+    name = job["name"] or default_name
+    if job.command == "crawl":
+        check_steps(job, request)
+        options = {"max_time_s": job["max_time"], "labels": job["label"], "reward_wei": job["reward"] or 0}
+        submission = submission_of(build_rules(job), job.spec, name=name, request=request, **options)
+    else:
+        tasks = () if urls is None else cast("tuple[NewTask, ...]", _iter_tasks(job, urls))
+        submission = Submission(tasks=tasks, name=name and name[:MAX_NAME_CHARS], request=request)
     return msgspec.structs.replace(
         submission,
         on_drop=job["on_drop"],
@@ -84,6 +103,36 @@ def build_submission(
         budget_wei=None if job["budget"] is None else str(job["budget"]),
         settle=job["settle"],
     )
+
+
+def _iter_tasks(job: JobDefinition, urls: UrlList) -> Iterator[NewTask]:
+    from swarm.crawler.outputs.columns import with_columns
+
+    template = build_template(job)
+    metadata = template.pop("meta")
+    for url, rows in urls:
+        yield NewTask(urls=(url,), meta=with_columns(metadata, rows), **template)
+
+
+def build_template(job: JobDefinition) -> dict[str, Any]:
+    """Return the fields that all tasks of a list share. Their order is part of the released resume keys."""
+    kind = job["kind"] or ("scrape" if job["extract"] else "fetch")
+    if job["purpose"] and kind not in PURPOSE_KINDS:
+        raise ConfigurationError(f"--purpose cannot be used with --kind {kind}", hint="use --kind fetch or scrape")
+    if len(encode(job["meta"])) > MAX_META_BYTES:
+        raise ConfigurationError(f"--meta can be at most {MAX_META_BYTES} bytes in total")
+    # The keys of --spec belong to the task kind, even if they have the names of options.
+    labels = list_worker_labels(job.spec if job["extract"] else job.select(Part.SPEC))
+    return {
+        "kind": kind,
+        "spec": job.spec,
+        "meta": job["meta"],
+        "priority": job["priority"],
+        "tier": job["tier"],
+        "requires": Requires(labels=(*job["label"], *labels)),
+        **({"reward_wei": str(job["reward"])} if job["reward"] else {}),
+        **({"max_run_s": RENDER_MAX_RUN_S} if job["render"] else {}),
+    }
 
 
 def submission_of(
@@ -111,7 +160,7 @@ def submission_of(
         request = msgspec.structs.replace(request, sites=rules.start)
     return Submission(
         tasks=tuple(NewTask(kind="crawl-page", urls=(url,), **template) for url in rules.start),
-        name=(name or host_of(rules.start[0]))[:64],
+        name=(name or host_of(rules.start[0]))[:MAX_NAME_CHARS],
         crawl=rules,
         request=request,
     )

@@ -69,4 +69,4 @@ def _spell(option: Option, value: Any, parameters: Collection[str]) -> str:
         return f"swarm crawl {option.flag}, or swarm.outputs.save"
     if option.part is Part.REQUEST:
         return f"request={{{option.name!r}: …}}"  # the value may be a secret
-    return f"{'rules' if option.part is Part.RULES else 'options'}={{{option.name!r}: {value!r}}}"
+    return f"options={{{option.name!r}: {value!r}}}"

@@ -3,38 +3,55 @@
 from __future__ import annotations
 
 import hashlib
+import os
 import re
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from swarm.crawler.jobs.crawls import UrlList, build_rules
+from swarm.crawler.jobs.definition import JobDefinition
+from swarm.crawler.jobs.options import Part
 from swarm.errors import ApiError
 from swarm.model import RefusalCode
+from swarm.wire import RequestOptions, encode
 
 if TYPE_CHECKING:
     from swarm.client import Client
-    from swarm.wire import CrawlRules
 
 __all__ = ["ResumeFile"]
 
-#: Existing resume keys contain these rules even at their defaults. Never extend this list.
-_ORIGINAL_RULES: Final = ("start", "scope", "include", "exclude", "depth", "max_pages", "since")
+#: With the spec and the rules, these make a job what it is. Others, such as the rate limit, may change on resuming.
+_IDENTIFYING_OPTIONS: Final = (
+    *("example", "kind", "meta", "priority", "tier"),
+    *("label", "trusted_only", "reward", "budget", "settle"),
+)
 #: The suffix of a file whose job was reported as missing and replaced. It can be resumed, but is not reported again.
 _REPLACED: Final = ".replaced"
 _JOB_ID: Final = re.compile(r"[0-9a-f-]{36}")
 
 
-def rules_key(rules: CrawlRules) -> str:
-    """Serialize crawl rules for a resume key that stays the same across releases.
+def compute_key(job: JobDefinition, request: RequestOptions | None, *scope: object, urls: UrlList | None = None) -> str:
+    """Return the key by which a repeated run finds its job. ``scope`` separates runs whose options are the same.
 
-    Newer rules count only when they differ from their defaults, so adding one does not orphan paused crawls.
+    Options count only if they differ from their defaults, so adding one does not orphan paused jobs.
     """
-    defaults = type(rules)(start=rules.start)
-    changed = {name for name in rules.__struct_fields__ if getattr(rules, name) != getattr(defaults, name)}
-    names = [*_ORIGINAL_RULES, *sorted(changed.difference(_ORIGINAL_RULES))]
-    arguments = ", ".join(f"{name}={getattr(rules, name)!r}" for name in names)
-    return f"CrawlRules({arguments})"
+    names = {*_IDENTIFYING_OPTIONS, *job.select(Part.RULES)}
+    if not job.urls:  # each run of an open job submits its own tasks
+        names.remove("reward")
+    defaults = JobDefinition(job.command, (), {})
+    options = [(name, job[name]) for name in sorted(names) if job[name] != defaults[name]]
+    start = build_rules(job).start if job.command == "crawl" else ()
+    digest = hashlib.sha256(repr((scope, start, job.spec, options, request and encode(request))).encode())
+    for url, columns in urls.texts() if urls is not None else ():
+        digest.update(f"\n{url} {columns}".encode())
+    return digest.hexdigest()[:32]
+
+
+def state_directory(environment: Mapping[str, str]) -> Path:
+    """Return the directory that holds the records of unfinished runs."""
+    return Path(environment.get("XDG_STATE_HOME") or "~/.local/state").expanduser() / "swarm"
 
 
 def _read_job(path: Path) -> str | None:
@@ -68,6 +85,14 @@ class ResumeFile:
         self.path = path
         self.missing: dict[Path, str] = {}
         self._key = key or path.name
+        self._released: ResumeFile | None = None
+
+    @classmethod
+    def of_key(cls, key: object, released: ResumeFile | None) -> ResumeFile:
+        """Return the resume file for a key. It takes over the job of ``released``, the file of an earlier release."""
+        file = cls.of([key], os.environ)
+        file._released = released
+        return file
 
     @classmethod
     def of(
@@ -82,8 +107,7 @@ class ResumeFile:
             hashlib.sha256(repr(values).encode()).hexdigest()[:32]
             for values in ((None, *parts), (environment.get("SWARM_URL"), *(legacy_parts or parts)))
         )
-        base = Path(environment.get("XDG_STATE_HOME") or "~/.local/state").expanduser()
-        return cls(base / "swarm" / "crawls" / legacy_key, key)
+        return cls(state_directory(environment) / "crawls" / legacy_key, key)
 
     def job(
         self,
@@ -103,7 +127,7 @@ class ResumeFile:
             ApiError: The root did not say whether it has the job, so a new one might be a duplicate.
         """
         missing = {}
-        for path in dict.fromkeys([self.path, *sorted(self.path.parent.glob(f"{self._key}*"), reverse=True)]):
+        for path in dict.fromkeys(self._list_paths()):
             if not (job := read(path)) or not _JOB_ID.fullmatch(job):  # no file, or a corrupt one
                 continue
             if _has_job(client, job):
@@ -135,3 +159,7 @@ class ResumeFile:
     def delete(self) -> None:
         """Delete the file, so that the same command starts a new crawl."""
         self.path.unlink(missing_ok=True)
+
+    def _list_paths(self) -> list[Path]:
+        paths = [self.path, *sorted(self.path.parent.glob(f"{self._key}*"), reverse=True)]
+        return paths + self._released._list_paths() if self._released else paths

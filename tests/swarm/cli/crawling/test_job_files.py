@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from swarm.cli.crawling.run import expand_job_file
-from swarm.crawler.jobs.definition import JobDefinition, format_arguments
+from swarm.cli.crawling.job_arguments import read_job_file
+from swarm.crawler.jobs.definition import JobDefinition
 from swarm.crawler.jobs.files import JobFile, write_job_file
 from swarm.crawler.jobs.options import Kind, Part, options_of
 from swarm.crawler.jobs.toml import MAX_BYTES, MAX_ENTRIES
@@ -48,7 +48,8 @@ def test_every_option_survives_a_job_file(command, omitted):
     )
     write_job_file(job, Path("job.toml"))
 
-    assert expand_job_file(["job.toml"])[1] == [*job.urls, *format_arguments(job.values)]
+    loaded, _ = read_job_file(["job.toml"])
+    assert (loaded.urls, loaded.values) == (job.urls, job.values)
 
 
 def test_declared_defaults_equal_those_of_the_api():

@@ -1,0 +1,85 @@
+"""The resume keys of earlier releases, each of which built its own. Never change what these functions hash."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
+from itertools import chain
+from pathlib import Path
+from typing import Any, Final
+
+import msgspec
+
+from swarm.crawler.jobs.crawls import UrlList, build_rules, build_template
+from swarm.crawler.jobs.definition import JobDefinition
+from swarm.crawler.jobs.resume import ResumeFile
+from swarm.wire import CrawlRules, RequestOptions, encode
+
+__all__: list[str] = []
+
+#: The keys contain these rules even at their defaults, and newer ones only if they are set.
+_ORIGINAL_RULES: Final = ("start", "scope", "include", "exclude", "depth", "max_pages", "since")
+
+
+def rules_key(rules: CrawlRules) -> str:
+    defaults = type(rules)(start=rules.start)
+    changed = {name for name in rules.__struct_fields__ if getattr(rules, name) != getattr(defaults, name)}
+    names = [*_ORIGINAL_RULES, *sorted(changed.difference(_ORIGINAL_RULES))]
+    arguments = ", ".join(f"{name}={getattr(rules, name)!r}" for name in names)
+    return f"CrawlRules({arguments})"
+
+
+def find_crawl(job: JobDefinition, request: RequestOptions | None) -> ResumeFile:
+    """Return the file of ``swarm crawl``."""
+    key: list[object] = [rules_key(build_rules(job)), repr(job.spec)]
+    if request is not None:
+        key.append(encode(request))
+    if job["label"] or job["reward"]:
+        key.append(encode((job["label"], str(job["reward"] or 0), str(job["budget"]), job["settle"])))
+    if job["example"]:
+        key.append(job["example"])
+    if job["trusted_only"]:
+        key.append("trusted-only")
+    return ResumeFile.of(key, os.environ)
+
+
+def find_call(job: JobDefinition, rules: Mapping[str, Any] | None, request: Mapping[str, Any] | None) -> ResumeFile:
+    """Return the file of ``crawl()``. Its key has the arguments as they were passed: lists stay lists."""
+    passed = msgspec.structs.replace(build_rules(job), **rules or {})
+    key = ["crawl()", rules_key(passed), repr(job.spec), repr(request)]
+    return ResumeFile.of([*key, *filter(None, [job["example"], job["trusted_only"]])], os.environ)
+
+
+def find_spider(job: JobDefinition, arguments: Sequence[str]) -> ResumeFile:
+    """Return the file of ``swarm runspider``."""
+    key = ["runspider", os.getcwd(), list(arguments), job["label"], *map(job.values.get, ("budget", "settle"))]
+    return ResumeFile.of([*key, *filter(None, [job["trusted_only"]])], os.environ)
+
+
+def adopt_list(
+    job: JobDefinition, request: RequestOptions | None, urls: UrlList, name: str | None, token_file: Path
+) -> ResumeFile | None:
+    """Move the token of ``swarm submit`` to ``token_file``, and return its resume file."""
+    if not any(token_file.parent.parent.glob("*/*")):  # nothing is unfinished, so do not read the list again
+        return None
+    choices = [repr(build_template(job)).replace(", trusted=False)", ")"), str(job["budget"])]
+    choices += filter(None, [job["settle"], job["trusted_only"] and "trusted-only"])
+    if request is not None:
+        choices.append(encode(request).decode())
+    fingerprints = (f"{url} {rows}" if rows else url for url, rows in urls.texts())
+    token, first_token = name_tokens(name, chain(fingerprints, choices), os.environ)
+    for file_name in (token, first_token):
+        with suppress(FileNotFoundError):
+            token_file.with_name(file_name).replace(token_file)
+    return ResumeFile.of((token, job["output"]), os.environ, legacy_parts=(first_token, job["output"]))
+
+
+def name_tokens(name: str | None, parts: Iterable[str], environment: Mapping[str, str]) -> list[str]:
+    """Return a token's file name, and the one of the first releases, which depended on ``SWARM_URL``."""
+    digests = [hashlib.sha256(f"{url}\n{name}\n".encode()) for url in (None, environment.get("SWARM_URL"))]
+    for part in parts:
+        for digest in digests:
+            digest.update(part.encode() + b"\n")
+    return [digest.hexdigest()[:32] for digest in digests]

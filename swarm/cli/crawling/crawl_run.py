@@ -1,0 +1,107 @@
+"""The implementation of ``swarm crawl``."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import click
+
+from swarm._compat import resume_keys
+from swarm.cli.base import EXIT_FIELD_DROPPED, EXIT_INTERRUPTED, is_logged_in, print_error, print_warning
+from swarm.cli.crawling.crawl_output import write_crawl
+from swarm.cli.crawling.examples import apply_examples
+from swarm.cli.local import open_swarm
+from swarm.cli.options.output import read_job_target
+from swarm.cli.options.payment import check_account, check_budget
+from swarm.cli.options.requests import RequestArguments
+from swarm.cli.options.sources import is_file
+from swarm.cli.payments.costs import print_cost
+from swarm.cli.results.fields import announce_held_rows
+from swarm.crawler.jobs.crawls import build_rules, build_submission
+from swarm.crawler.jobs.definition import JobDefinition
+from swarm.crawler.jobs.options import Part
+from swarm.crawler.jobs.resume import ResumeFile, compute_key
+from swarm.crawler.jobs.runner import open_run
+from swarm.crawler.outputs.target import describe_bare_name, has_markdown_field
+from swarm.errors import ConfigurationError, JobPaused
+from swarm.eth.amounts import show_wei
+from swarm.formatting import shell
+from swarm.formatting.counts import number_of
+from swarm.wire import RequestOptions, Submission
+
+__all__: list[str] = []
+
+
+def run_crawl(definition: JobDefinition) -> int:
+    """Run or resume a crawl, write its rows, and return the exit code."""
+    target = read_job_target(definition)
+    if has_markdown_field(definition["extract"]) and (
+        warning := describe_bare_name(target, definition["output_format"])
+    ):
+        print_warning(warning)
+    request = check_crawl(definition)
+    rules = build_rules(definition)
+    resume = ResumeFile.of_key(compute_key(definition, request), resume_keys.find_crawl(definition, request))
+
+    def build(job: JobDefinition) -> Submission:
+        nonlocal definition
+        definition = apply_examples(job, rules.start, request)  # a resumed job keeps its selectors
+        if job["reward"]:
+            check_account(job, client.account(), len(rules.start), max_pages=rules.max_pages)
+        return build_submission(definition, request)
+
+    with (
+        open_swarm(select_local_settings(definition), render=bool(definition["render"])) as client,
+        open_run(client, definition, build=build, resume=resume, warn=print_warning) as run,
+    ):
+        if run.receipt is None:
+            click.echo("resuming the crawl", err=True)
+        if definition["on_drop"] == "repair":
+            announce_held_rows()
+        try:
+            code = write_crawl(client, run.job, definition, target)
+        except KeyboardInterrupt:
+            pages = number_of(client.job(run.job).counts.get("completed", 0), "page")
+            state, action = ("the crawl is still running", "reattach") if is_logged_in() else ("paused", "resume")
+            click.echo(f"\n{state} after {pages}; rerun this command to {action}", err=True)
+            return EXIT_INTERRUPTED
+        except JobPaused as exc:
+            print_error(str(exc), f"{exc.hint}\nthen rerun this command to resume")
+            return EXIT_FIELD_DROPPED
+        run.is_finished = True
+        if definition["reward"]:
+            print_cost(client, run.job)
+        return code
+
+
+def check_crawl(job: JobDefinition) -> RequestOptions | None:
+    """Validate a crawl before anything is fetched, and return its request options."""
+    if files := [url for url in job.urls if is_file(url) and Path(url).is_file()]:
+        raise ConfigurationError(
+            f"{files[0]} is a file, but a crawl starts from URLs",
+            hint=f"to fetch the URLs in it, run: swarm submit {shell.quote(files[0])}",
+        )
+    rules = build_rules(job)
+    request = RequestArguments(**job.select(Part.REQUEST)).for_urls(lambda: rules.start)
+    if job["example"]:
+        from swarm.crawler.by_example.job import draft_job
+
+        job = draft_job(job)
+    build_submission(job, request)
+    check_budget(job, len(rules.start))
+    if job["reward"] and job["budget"] is None:
+        cost = show_wei(rules.max_pages * job["reward"])
+        warning = f"without --budget, this crawl may pay for {rules.max_pages:,} pages, which would cost {cost}"
+        click.echo(f"warning: {warning}", err=True)
+    return request
+
+
+def select_local_settings(job: JobDefinition) -> dict[str, Any]:
+    """Return the settings for the local swarm. When logged in, some apply only to learning from examples."""
+    settings = job.select(Part.LOCAL)
+    if job["example"] and is_logged_in():
+        from swarm.crawler.by_example.site import FETCH_SETTINGS
+
+        return {name: value for name, value in settings.items() if name not in FETCH_SETTINGS}
+    return settings

@@ -1,0 +1,158 @@
+"""The one way to run a job: submit or resume it, follow it, and clean up. It prints nothing."""
+
+from __future__ import annotations
+
+import logging
+import threading
+import uuid
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Any, Final, Protocol
+
+import attrs
+
+from swarm.client import Client, Receipt, Result
+from swarm.crawler.jobs.crawls import build_submission
+from swarm.crawler.jobs.definition import JobDefinition
+from swarm.errors import SwarmError
+from swarm.model import JobId
+from swarm.web.exposure import EXPOSURE_WARNING
+from swarm.wire import Submission
+
+__all__: list[str] = []
+
+#: The longest that a program which is ending waits for the root to cancel its job.
+CANCEL_TIMEOUT_S: Final = 2.0
+
+Warn = Callable[[str], object]
+
+_log = logging.getLogger("swarm.crawling")
+
+
+class ResumePoint(Protocol):
+    """A record of an unfinished job, such as a ``ResumeFile``."""
+
+    def job(self, client: Client, *, warn: Warn) -> JobId | None: ...
+
+    def save(self, job: JobId) -> None: ...
+
+    def delete(self) -> None: ...
+
+
+@attrs.define(eq=False)
+class Run:
+    """A job that has been submitted or resumed.
+
+    Attributes:
+        receipt: The outcome of the submission, or None if the job was resumed.
+        is_finished: The caller has all that it needs, so the job is neither cancelled nor resumed. ``follow`` sets it.
+    """
+
+    client: Client
+    job: JobId
+    receipt: Receipt | None
+    is_finished: bool = False
+
+    def follow(self) -> Iterator[list[Result]]:
+        """Yield the job's results in batches, which are empty while it waits, until it has finished."""
+        yield from self.client.results_together(self.job)
+        self.is_finished = True
+
+
+@contextmanager
+def open_run(
+    client: Client,
+    definition: JobDefinition,
+    *,
+    build: Callable[[JobDefinition], Submission] = build_submission,
+    resume: ResumePoint | None = None,
+    token_file: Path | None = None,
+    detach: bool = False,
+    warn: Warn = _log.warning,
+    on_progress: Callable[[int], None] | None = None,
+) -> Iterator[Run]:
+    """Submit or resume a job. If the context ends before the run has finished, cancel it unless it can be resumed.
+
+    Args:
+        client: A client for the swarm.
+        definition: The job.
+        build: Builds the submission. It is not called for a job that is resumed.
+        resume: Where the job is recorded until it has finished.
+        token_file: Where the idempotency token is kept, so that an interrupted submission continues.
+        detach: Leave the job running even without ``resume``.
+        warn: Called with each warning.
+        on_progress: Called with the number of tasks submitted so far.
+    """
+    receipt = None
+    job = resume.job(client, warn=warn) if resume else None
+    if job is None:
+        submission = build(definition)
+        receipt = _submit(client, submission, token_file, on_progress)
+        job = receipt.job
+        if resume is not None:
+            resume.save(job)
+        for warning in receipt.warnings:
+            if submission.crawl is None or warning == EXPOSURE_WARNING:  # a crawl's progress shows the others
+                warn(warning)
+    if token_file is not None:
+        token_file.unlink(missing_ok=True)
+    run = Run(client, job, receipt)
+    try:
+        yield run
+    finally:
+        if resume is not None and run.is_finished:
+            resume.delete()
+        elif resume is None and not (run.is_finished or detach) and not _cancel(client, job):
+            warn(f"job {job} may still be running; to cancel it: swarm cancel {job}")
+
+
+def list_job_options(submission: Submission) -> dict[str, Any]:
+    """Return the job's settings, other than its name, as keyword arguments of ``Client.submit``."""
+    names = ("crawl", "request", "on_drop", "acceptance", "settle", "trusted_only")
+    options = {name: value for name in names if (value := getattr(submission, name))}
+    if submission.budget_wei is not None:
+        options["budget_wei"] = int(submission.budget_wei)
+    return options
+
+
+def _submit(
+    client: Client, submission: Submission, token_file: Path | None, on_progress: Callable[[int], None] | None
+) -> Receipt:
+    options = list_job_options(submission)
+    if not submission.tasks:
+        job = client.open_job(submission.name, **options)
+        client.job(job)  # the local swarm runs the jobs that its client has queried
+        return Receipt(job=job, created=0, duplicates=0)
+    token = None if token_file is None else _ensure_token(token_file)
+    return client.submit(
+        submission.tasks, name=submission.name, token=token, on_progress=on_progress, with_task_ids=False, **options
+    )
+
+
+def _ensure_token(path: Path) -> str:
+    with suppress(FileNotFoundError):
+        return path.read_text()
+    token = uuid.uuid4().hex
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(token)
+    return token
+
+
+def _cancel(client: Client, job: JobId) -> bool:
+    """Cancel a job, and return whether the root confirmed it in time. The client alone would retry for a minute."""
+    is_cancelled = threading.Event()
+
+    def cancel() -> None:
+        with suppress(SwarmError, RuntimeError):  # the latter once the client is closed
+            client.cancel_job(job)
+            is_cancelled.set()
+
+    thread = threading.Thread(target=cancel, name="cancel-job", daemon=True)
+    try:
+        thread.start()
+    except RuntimeError:  # the interpreter is exiting
+        cancel()
+    else:
+        thread.join(CANCEL_TIMEOUT_S)
+    return is_cancelled.is_set()
