@@ -7,11 +7,16 @@ import contextlib
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+import msgspec
+
 from rendezvous.api.cache import AsyncCache
 from rendezvous.api.stored_results import load_files, read_results
+from rendezvous.crawler.page_parser import PageParser
 from rendezvous.ledger.reader import LedgerReader
+from swarm.crawler.extract.page_hints import PageHints, has_scripts
+from swarm.crawler.parsing.parser_client import PageSource
 from swarm.crawler.reports.builder import MAX_JUDGED_TASKS, ReportBuilder
-from swarm.crawler.reports.catalog import UNREADABLE
+from swarm.crawler.reports.catalog import UNINSPECTED, UNREADABLE
 from swarm.crawler.reports.samples import MAX_SAMPLE_BYTES
 from swarm.crawler.reports.status import report_status
 from swarm.errors import SwarmError
@@ -23,12 +28,13 @@ if TYPE_CHECKING:
     from rendezvous.store import RootStore
     from swarm.api.results import Result
     from swarm.crawler.reports.report import JobReport
+    from swarm.model import Cid
     from swarm.wire import JobView
 
 __all__: list[str] = []
 
 #: A lost block may be recovered from a worker.
-UNREADABLE_TTL_S: Final = 30.0
+UNREADABLE_TTL_S: Final = 60.0
 
 
 class JobReports:
@@ -41,6 +47,7 @@ class JobReports:
         self._cache: Final = cache
         #: Large jobs are read one at a time.
         self._large_job_lock: Final = asyncio.Lock()
+        self._parser_lock: Final = asyncio.Lock()
 
     async def get(self, job: JobView, *, wait_s: float) -> JobReport:
         """Return a job's report. It has only the job's status while the job runs or its results are being read."""
@@ -59,7 +66,7 @@ class JobReports:
         except SwarmError:
             self._cache.expire(key)
             raise
-        if report.find(UNREADABLE.code):
+        if report.find(UNREADABLE.code) or report.find(UNINSPECTED.code):
             self._cache.expire(key, after_s=UNREADABLE_TTL_S)
         return report
 
@@ -71,9 +78,21 @@ class JobReports:
             await asyncio.to_thread(_add_all, builder, batch)
         await self._read_job(job.id)  # results may be missing if it was deleted meanwhile
         first = await self._ledger.read(lambda reader: reader.tasks(None, job.id, limit=1))
-        bodies = await load_files(self._store, builder.samples.list_bodies(), MAX_SAMPLE_BYTES)
-        await asyncio.to_thread(builder.inspect, first.items[0].spec if first.items else {}, bodies)
+        builder.inspect(
+            first.items[0].spec if first.items else {}, await self._read_hints(builder.samples.list_bodies())
+        )
         return await asyncio.to_thread(builder.build)
+
+    async def _read_hints(self, samples: list[Cid]) -> dict[Cid, PageHints]:
+        """Inspect pages in a parser process, because a page can take minutes. Those that fail are left out."""
+        async with self._parser_lock, contextlib.aclosing(PageParser()) as parser:
+            bodies = await load_files(self._store, samples, MAX_SAMPLE_BYTES)
+            hints = {cid: PageHints() for cid, body in bodies.items() if not has_scripts(body)}
+            scripted = [cid for cid in bodies if cid not in hints]
+            sources = [PageSource("", bodies[cid], None, "text/html") for cid in scripted]
+            if sources and (response := await parser.analyze("page_hints.list_hints", sources, {})):
+                hints.update(zip(scripted, msgspec.json.decode(response, type=list[PageHints]), strict=True))
+            return hints
 
     async def _read_job(self, job: str) -> JobView:
         if (view := await self._ledger.read(partial(LedgerReader.job, job=job))) is None:

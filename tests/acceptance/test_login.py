@@ -114,4 +114,4 @@ def test_unverified_login_is_a_notice_in_every_interface(scene: Scene, capsys, c
         for password, price, is_unverified in (("hunter2", "8.00", False), ("guess", "10.00", True)):
             request = {"login": {"url": login, "fields": {"user": "ada", "pw": password}}}
             assert [row["price"] for row in crawl(url, client=client, request=request, price=".price::text")] == [price]
-            assert ("--login-check" in caplog.text) == is_unverified
+            assert ('request["login"]["check"]' in caplog.text) == is_unverified

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
@@ -15,6 +16,7 @@ from msgspec.structs import replace
 from swarm.api.joins import ERROR
 from swarm.api.results import WARNING, describe_rendering
 from swarm.crawler.extract.auto.page_types import GUESSED
+from swarm.crawler.extract.page_hints import PageHints, read_hints
 from swarm.crawler.links.skips import Skip
 from swarm.crawler.reports import catalog
 from swarm.crawler.reports.catalog import FindingType
@@ -188,14 +190,14 @@ class ReportBuilder:
     def finish(self, client: Client, *, imposed_max_pages: int = DEFAULT_MAX_PAGES) -> JobReport:
         """Return the report. ``imposed_max_pages`` is a page limit that the job's author could not raise."""
         self.refresh(client)
-        try:
-            spec = self._spec or next((task.spec for task in client.tasks(job=self.job.id)), {})
-            if self._totals.is_resumed:
-                spec = self._find_written_values(client, spec)
+        spec = self._spec or next((task.spec for task in client.tasks(job=self.job.id)), {})
+        if self._totals.is_resumed:
+            spec = self._find_written_values(client, spec)
+        hints: dict[Cid, PageHints] = {}
+        with contextlib.suppress(SwarmError):  # the rows have been delivered, so a missing page is only a doubt
             bodies = self.samples.list_bodies()
-            self.inspect(spec, dict(zip(bodies, client.contents(bodies), strict=True)))
-        except SwarmError as exc:  # the rows have been delivered, so this is no reason to fail
-            self._inspected = [catalog.UNINSPECTED.create(error=exc, job=self.job.id)]
+            hints.update(zip(bodies, map(read_hints, client.contents(bodies)), strict=True))
+        self.inspect(spec, hints)
         return self.build(imposed_max_pages=imposed_max_pages)
 
     def refresh(self, client: Client) -> None:
@@ -222,10 +224,12 @@ class ReportBuilder:
             name for name, text in fields if name not in self._fields_with_values and not str(text).startswith("auto:")
         ]
 
-    def inspect(self, spec: Mapping[str, Any], bodies: Mapping[Cid, bytes]) -> None:
+    def inspect(self, spec: Mapping[str, Any], hints: Mapping[Cid, PageHints]) -> None:
         """Check the job's fields and the pages of ``samples``, once all results have been added."""
         has_values = bool(self._fields_with_values)
-        self._inspected = [*self.samples.inspect(spec, bodies, has_values=has_values or self._totals.is_resumed)]
+        self._inspected = [*self.samples.inspect(spec, hints, has_values=has_values or self._totals.is_resumed)]
+        if not hints.keys() >= set(self.samples.list_bodies()):
+            self._inspected.append(catalog.UNINSPECTED.create(job=self.job.id))
         if has_values and (empty := self._list_empty_fields(spec)):
             self._inspected.append(catalog.EMPTY_FIELDS.create(len(empty), fields=", ".join(empty)))
 

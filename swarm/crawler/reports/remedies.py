@@ -12,7 +12,12 @@ from swarm.wire import Response
 __all__: list[str] = []
 
 #: The options that ``crawl()`` takes in its ``request`` argument.
-_REQUEST_KEYS: Final = {"cookie": "cookies", "header": "headers"}
+_REQUEST_KEYS: Final = {
+    "cookie": 'request["cookies"]',
+    "header": 'request["headers"]',
+    "login": 'request["login"]',
+    "login-check": 'request["login"]["check"]',
+}
 
 
 class RemedyStep(Response, frozen=True):
@@ -61,10 +66,10 @@ def format_keywords(step: RemedyStep) -> str:
     """Word a step for a caller of ``crawl()``."""
     if step.command:
         return format_flags(step)
-    if all(step.options.values()):
-        return f"options={format_options(step)}"
     name = next(iter(step.options))
-    return f'request["{_REQUEST_KEYS[name]}"]' if name in _REQUEST_KEYS else f'options["{name}"]'
+    if name in _REQUEST_KEYS:
+        return _REQUEST_KEYS[name]
+    return f"options={format_options(step)}" if all(step.options.values()) else f'options["{name}"]'
 
 
 def format_options(step: RemedyStep) -> str:

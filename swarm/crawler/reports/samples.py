@@ -5,24 +5,24 @@ Only a sample of the stored pages is inspected, once, so the workers of a job th
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from swarm.crawler.extract.load_more import MIN_ROWS, find_button
+from swarm.crawler.extract.load_more import MIN_ROWS
+from swarm.crawler.extract.page_hints import PageHints
 from swarm.crawler.extract.render_policy import NO_ROWS, generalize_url, list_row_doubts
 from swarm.crawler.reports import catalog
 
 if TYPE_CHECKING:
     from swarm.api.results import Result
     from swarm.content.manifest import UrlOutcome
-    from swarm.crawler.extract.html_tree import HtmlPage
     from swarm.crawler.reports.report import JobFinding
     from swarm.model import Cid
 
 __all__: list[str] = []
 
 MAX_SAMPLES: Final = 30
-#: Samples are parsed in this process, without a time limit.
+#: A client parses its samples in its own process, without a time limit.
 MAX_SAMPLE_BYTES: Final = 512 * 1024
 
 
@@ -57,42 +57,31 @@ class PageSamples:
                 self._pages.setdefault(key, _Sample(page.url, page.body.cid, doubts))
 
     def list_bodies(self) -> list[Cid]:
-        """Return the stored pages that ``inspect`` needs."""
+        """Return the stored pages whose hints ``inspect`` needs."""
         return list({sample.body for sample in (*self._pages.values(), *self._lists.values())})
 
     def inspect(
-        self, spec: Mapping[str, Any], bodies: Mapping[Cid, bytes], *, has_values: bool
+        self, spec: Mapping[str, Any], hints: Mapping[Cid, PageHints], *, has_values: bool
     ) -> Iterator[JobFinding]:
         """Yield the findings. ``has_values`` is whether any selector matched on any page of the job."""
-        mode, others = spec.get("render"), self._total - self._rendered
+        mode = spec.get("render")
         if mode and self._total:
+            others = self._total - self._rendered
             kind = catalog.PARTLY_RENDERED if mode == "auto" and others else catalog.RENDERED
             yield kind.create(self._rendered, rendered=self._rendered, total=self._total, others=others)
-        elif url := self._find_script_built_page(bodies, has_values=has_values):
+        elif url := self._find_script_built_page(hints, has_values=has_values):
             yield catalog.SCRIPT_PAGES.create(example=url)
         if not any(spec.get(name) for name in ("click", "next", "next_param")):
-            for sample, page in _parse_pages(self._lists.values(), bodies):
-                if selector := find_button(page):
+            for sample in self._lists.values():
+                if selector := hints.get(sample.body, PageHints()).button:
                     yield catalog.LOAD_MORE.create(url=sample.url, mode=mode or "auto", selector=selector)
                     break
 
-    def _find_script_built_page(self, bodies: Mapping[Cid, bytes], *, has_values: bool) -> str | None:
-        for sample, page in _parse_pages(self._pages.values(), bodies):
-            from swarm.crawler.extract.script_signs import find_signs
-
-            signs = find_signs(page)
+    def _find_script_built_page(self, hints: Mapping[Cid, PageHints], *, has_values: bool) -> str | None:
+        for sample in self._pages.values():
+            page = hints.get(sample.body, PageHints())
             # In a job that finds rows, a page without any is usually an index.
             lacks_data = bool(sample.doubts - {NO_ROWS}) or not has_values
-            if signs.is_shell or (signs.is_unfinished and lacks_data):
+            if page.is_shell or (page.is_unfinished and lacks_data):
                 return sample.url
         return None
-
-
-def _parse_pages(samples: Iterable[_Sample], bodies: Mapping[Cid, bytes]) -> Iterator[tuple[_Sample, HtmlPage]]:
-    """Yield the samples that have scripts. The HTML parser is imported only if there are any."""
-    for sample in samples:
-        if b"<script" in (body := bodies.get(sample.body, b"")).lower():
-            from swarm.crawler.extract.html_tree import HtmlPage
-            from swarm.web.encodings import decode
-
-            yield sample, HtmlPage(decode(body, None))

@@ -6,7 +6,7 @@ import pytest
 
 from swarm.cli.swarm import cli
 from swarm.crawler.jobs.definition import JobDefinition
-from swarm.crawler.jobs.options import OPTIONS
+from swarm.crawler.jobs.options import OPTIONS, Part
 from swarm.crawler.links.skips import Skip, explain_with_markup
 from swarm.crawler.reports import catalog
 from swarm.crawler.reports.failures import ADVICE
@@ -46,7 +46,9 @@ def test_remedies_name_real_commands_and_valid_options():
 
     assert {step.command[0] for step in steps if step.command} <= set(cli.lazy)
     assert {name for step in steps for name in step.options} <= {option.key for option in OPTIONS.values()}
+    request_options = {option.key for option in OPTIONS.values() if option.part is Part.REQUEST}
     for step in steps:
+        assert format_keywords(step).startswith("request[") == bool(step.options.keys() & request_options)
         options = ast.literal_eval(format_options(step)) if all(step.options.values()) else {}
         if not options.keys() & {"login-check", "unique"}:  # these need other options
             JobDefinition("crawl", ["https://shop.example/"], options, interface="python")

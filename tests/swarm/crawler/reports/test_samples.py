@@ -3,6 +3,7 @@
 import pytest
 
 from swarm.content.manifest import ContentRef, Rendering, UrlOutcome
+from swarm.crawler.extract.page_hints import read_hints
 from swarm.crawler.reports.builder import ReportBuilder
 from tests.swarm.crawler.reports.jobs import JOB, build_result
 
@@ -19,7 +20,7 @@ def summarize(*pages, spec=None):
         outcome = UrlOutcome(url, body=body, rendering=Rendering(body, warnings=warnings[0]) if warnings else None)
         records = tuple(row) if isinstance(row, list) else (row,) if row else ()
         builder.add(build_result(url, page=outcome, records=records))
-    builder.inspect(spec or {}, {html: html.encode() for html in builder.samples.list_bodies()})
+    builder.inspect(spec or {}, {html: read_hints(html.encode()) for html in builder.samples.list_bodies()})
     return "\n".join(finding.describe() for finding in builder.build().select("note", "doubt"))
 
 
@@ -69,3 +70,11 @@ def test_job_that_renders_reports_counts_instead():
     assert summarize(*pages, spec={"render": "always"}).splitlines() == [
         "2 of 2 HTML pages rendered in a browser",
     ]
+
+
+def test_a_sample_that_cannot_be_read_is_a_doubt():
+    builder = ReportBuilder(JOB)
+    builder.add(build_result(page=UrlOutcome("https://shop.example/", body=ContentRef("lost", 100))))
+    builder.inspect({}, {})
+
+    assert [(finding.code, finding.severity) for finding in builder.build().findings] == [("uninspected", "doubt")]
