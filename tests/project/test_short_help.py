@@ -7,11 +7,11 @@ from collections.abc import Iterator
 
 import click
 import pytest
-from click.testing import CliRunner
 
 from rendezvous.cli import cli as root_cli
 from swarm.cli.swarm import cli
 from swarm.cli.worker.program import worker
+from tests.preloaded import run
 
 PROGRAMS = {"swarm": cli, "swarm-root": root_cli, "swarm-worker": worker}
 DOZEN = 12
@@ -34,9 +34,10 @@ def count_options(text: str) -> int:
 @pytest.mark.parametrize("program", PROGRAMS)
 def test_short_help_has_examples_and_a_dozen_options_and_long_help_has_all(program: str) -> None:
     def show(*arguments: str) -> str:
-        result = CliRunner().invoke(PROGRAMS[program], arguments, prog_name=program, terminal_width=78)
-        assert result.exit_code == 0, (arguments, result.exception)
-        return result.output
+        # A new process, because click keeps the help flags of the first context that any test gives to a command.
+        result = run(program, *arguments, env={"COLUMNS": "80"})
+        assert result.returncode == 0, (arguments, result.stderr)
+        return result.stdout
 
     for path, options in list_commands(PROGRAMS[program]):
         if options <= DOZEN:
