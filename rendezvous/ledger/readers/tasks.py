@@ -102,12 +102,12 @@ class TaskReader(RepairReader):
         Raises:
             MalformedInput: the cursor is invalid.
         """
-        # Without a limit in each branch, PostgreSQL sorts the whole job.
+        # Without a limit in each branch, PostgreSQL sorts the whole job. With a join, it may read every body.
         sql = """
-            SELECT page.*, body, NULL AS record FROM (
+            SELECT page.*, (SELECT body FROM task_bodies WHERE seq = page.seq) AS body, NULL AS record FROM (
                 SELECT seq, job, id, status, result, reason, detail, finished_at FROM tasks
                 WHERE job = (SELECT n FROM jobs WHERE id = :job) AND seq > :after ORDER BY seq LIMIT :limit
-            ) page JOIN task_bodies ON task_bodies.seq = page.seq
+            ) page
             UNION ALL SELECT seq, job, id, status, NULL, NULL, NULL, NULL, NULL, record FROM (
                 SELECT seq, job, id, status, record FROM archive
                 WHERE job = (SELECT n FROM jobs WHERE id = :job) AND seq > :after ORDER BY seq LIMIT :limit) archived
