@@ -10,7 +10,7 @@ import pytest
 
 ROOT = Path(__file__).parents[2]
 DOCS = ROOT / "docs"
-PAGES = sorted([*ROOT.glob("*.md"), *DOCS.rglob("*.md"), ROOT / "scripts" / "README.md"])
+PAGES = sorted([*ROOT.glob("*.md"), *DOCS.rglob("*.md"), *(ROOT / "scripts").rglob("README.md")])
 MAX_GUIDE_WORDS = 40_000
 SOURCE_DIRECTORIES = ("swarm", "rendezvous", "deploy", "scripts")
 #: A path such as ``docs/operator.md#systemd``, or a quoted heading as in ``"Docker" in docs/operator.md``.
