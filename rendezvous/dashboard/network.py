@@ -72,9 +72,9 @@ class Line:
 async def network(server: ApiServer, request: PageRequest) -> Page:
     """Show the map, and list the workers on it."""
     roots = [Node(name=root.url, status="root", peer_id=root.peer_id) for root in server.ledger.cluster.roots()]
-    order, now = list(STATUSES), server.clock()
+    order = list(STATUSES)
     workers = sorted(
-        (describe_worker(worker, now=now) for worker in server.fleet.all()),
+        (describe_worker(worker, is_online=server.fleet.is_live(worker)) for worker in server.fleet.all()),
         key=lambda node: (order.index(node.status), node.name),
     )
     nodes = [*roots, *workers]

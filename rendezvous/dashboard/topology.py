@@ -12,7 +12,6 @@ from typing import Final
 import attrs
 
 from rendezvous.fleet.worker import Worker
-from rendezvous.ledger.state.live_workers import LIVE_S
 from swarm.formatting.ids import shorten_address
 from swarm.wire.network import (
     BOOTSTRAP,
@@ -28,9 +27,6 @@ from swarm.wire.network import (
 )
 
 __all__: list[str] = []
-
-#: The page is cached and refreshed periodically, so it needs this head start to show a failure within ``LIVE_S``.
-OFFLINE_AFTER_S: Final = LIVE_S - 5.0
 
 UNKNOWN: Final = "unknown"
 #: The labels of the ways in which a connection was found. If its two ends disagree, the earlier one is shown.
@@ -90,9 +86,7 @@ class Node:
 Connections = dict[tuple[int, int], str]
 
 
-def describe_worker(worker: Worker, *, now: float) -> Node:
-    """Describe a worker at the monotonic time ``now``."""
-    is_online = worker.last_poll is not None and now - worker.last_poll <= OFFLINE_AFTER_S
+def describe_worker(worker: Worker, *, is_online: bool) -> Node:
     return Node(
         name=worker.facts.name or shorten_address(worker.ref.address),
         status=_classify(worker) if is_online else "offline",

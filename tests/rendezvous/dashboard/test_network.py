@@ -10,10 +10,10 @@ import msgspec
 import pytest
 from playwright.sync_api import Page, expect
 
-from rendezvous.dashboard.topology import OFFLINE_AFTER_S
 from rendezvous.fleet.worker import NetworkStatus
 from rendezvous.fleet.worker import Worker as FleetWorker
 from rendezvous.ledger.models.base import WorkerRef
+from rendezvous.ledger.state.live_workers import LIVE_S
 from swarm.protocol.poll import Stats
 from swarm.protocol.signing import peer_id_from_seed
 from swarm.wire.network import HOLE_PUNCH, MAX_REPORTED_PEERS, Arrivals
@@ -76,7 +76,7 @@ def test_map_shows_confirmed_connections_and_a_silent_worker_as_offline(dashboar
     ]
     assert lines.all_text_contents() == ["<b>liar to old: Not reported", "alice to hub: mDNS", "bob to hub: DHT"]
 
-    get_entry(root, bob).last_poll = root.stage.server.clock() - OFFLINE_AFTER_S
+    get_entry(root, bob).last_poll = root.stage.server.clock() - LIVE_S
     expect(nodes.nth(2)).to_have_text("bob: Offline")
     assert lines.all_text_contents() == ["<b>liar to old: Not reported", "alice to hub: mDNS"]
 
