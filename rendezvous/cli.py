@@ -108,7 +108,7 @@ def init(settings: RootSettings, swarm_of: Path | None) -> None:
     """Create a data directory and a swarm key.
 
     This step is optional: `run` creates both if needed. With --swarm-of, the key is copied from another root. The roots
-    of a swarm must share one PostgreSQL ledger and one Kubo node.
+    of a swarm must share one PostgreSQL ledger, and one S3 bucket or Kubo node.
     """
     from rendezvous.directory import adopt_swarm, open_directory
 
