@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
+from swarm.api.profile import KEY_VARIABLE, URL_VARIABLE, profile_path, read_profile, roots_path
 from swarm.cli.flags import add_flags
 from swarm.cli.help import COMMAND_SECTIONS, COMMON_OPTIONS
 from swarm.errors import (
@@ -157,15 +158,11 @@ def print_warning(message: str) -> None:
 
 def is_logged_in() -> bool:
     """Return whether a profile or the environment configures a root."""
-    from swarm.api.profile import KEY_VARIABLE, URL_VARIABLE, profile_path
-
     return bool(os.environ.get(URL_VARIABLE) or os.environ.get(KEY_VARIABLE)) or profile_path(os.environ).exists()
 
 
 def _uses_saved_login() -> bool:
     """Return whether the root's URL comes from the profile rather than the environment."""
-    from swarm.api.profile import URL_VARIABLE, profile_path
-
     return not os.environ.get(URL_VARIABLE) and profile_path(os.environ).exists()
 
 
@@ -175,7 +172,6 @@ def connect(*, timeout_s: float = 30.0) -> Client:
     Raises:
         ConfigurationError: The user is not logged in and has never run a local crawl.
     """
-    from swarm.api.profile import read_profile, roots_path
     from swarm.client import Client
 
     if not is_logged_in():

@@ -14,13 +14,14 @@ import msgspec
 import orjson
 
 from swarm.cli.base import is_logged_in
+from swarm.crawler.reports.failures import PageFailure
+from swarm.crawler.reports.remedies import Remedy, RemedyStep, build_remedy, format_remedy
 from swarm.formatting.counts import number_of
 from swarm.formatting.durations import age
 from swarm.formatting.terminal import wrap
 from swarm.model import Status
 
 if TYPE_CHECKING:
-    from swarm.crawler.reports.remedies import Remedy
     from swarm.wire import JobView
 
 __all__ = [
@@ -84,9 +85,6 @@ def format_size(size_bytes: int | None) -> str | None:
 
 def failure_text(reason: str, url: str, detail: str | None) -> str:
     """Format a failure reason with an example URL, its detail and any hint."""
-    from swarm.crawler.reports.failures import PageFailure
-    from swarm.crawler.reports.remedies import build_remedy
-
     failure = PageFailure.read(url, reason, detail)
     advice = format_advice(build_remedy(failure.advice))
     return f"{reason}, such as {failure.example}" + (advice and f"; {advice}")
@@ -94,8 +92,6 @@ def failure_text(reason: str, url: str, detail: str | None) -> str:
 
 def format_advice(remedy: Remedy) -> str:
     """Word a remedy for the command line. In a swarm, only the operator can allow private addresses."""
-    from swarm.crawler.reports.remedies import RemedyStep, format_remedy
-
     if is_logged_in() and any(isinstance(step, RemedyStep) and "allow-private" in step.options for step in remedy):
         return "start the root and workers with --allow-private on to crawl localhost and private networks"
     return format_remedy(remedy)

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import secrets
 import shutil
 import sqlite3
 import tempfile
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 from swarm.errors import ConfigurationError
 from swarm.process.extras import explain_missing_libp2p
 from swarm.protocol.identity import read_private
+from swarm.protocol.signing import peer_id_from_seed
 
 __all__ = ["successor_of"]
 
@@ -39,14 +42,10 @@ def successor_of(path: Path, url: str) -> str | None:
 
 def _search(seed: bytes, peers_file: Path, url: str) -> tuple[str, int] | None:
     """Look up the root's URL and term in the DHT."""
-    import secrets
-    from functools import partial
-
     import trio
 
     from swarm.peer.root_search import search_root
     from swarm.process.logs import configure_fallback, quieten_libraries
-    from swarm.protocol.signing import peer_id_from_seed
     from swarm.worker.p2p import listen_by_default
 
     configure_fallback("error")  # keep log lines out of the findings

@@ -16,6 +16,10 @@ from http import HTTPStatus
 from types import TracebackType
 from typing import Final, Self
 
+import ipfshttpclient
+import ipfshttpclient.exceptions
+import requests
+
 from swarm.content.car import CAR_TYPE, encode_car
 from swarm.content.cid import Codec, parse_cid, verify_block
 from swarm.content.walk import FileWalk
@@ -71,8 +75,6 @@ class IpfsUploader:
         path: str = "",
         key_id: str | None = None,
     ) -> None:
-        import ipfshttpclient
-
         self.address = multiaddr
         self._timeout_s = timeout_s
         #: Roots before 0.2 have no ``dag/import``, and a Kubo operator may forbid it.
@@ -137,8 +139,6 @@ class IpfsUploader:
 
     def _import(self, blocks: Sequence[tuple[Cid, bytes]]) -> bool:
         """Upload blocks in one request. Return False if the endpoint does not support that."""
-        import ipfshttpclient.exceptions
-
         body, content_type = b"".join(encode_car(blocks)), CAR_TYPE
         if self._use_multipart:
             body = b"%b%b\r\n--%b--\r\n" % (self._part_head, body, self._boundary.encode())
@@ -212,9 +212,6 @@ class IpfsUploader:
     @contextmanager
     def _translate_errors(self, cid: Cid) -> Iterator[None]:
         """Convert the client library's exceptions to ``IpfsUnreachable`` or ``BlockNotFound``."""
-        import ipfshttpclient.exceptions
-        import requests
-
         try:
             yield
         except ipfshttpclient.exceptions.TimeoutError as exc:

@@ -33,7 +33,7 @@ from swarm.content.cid import MAX_BLOCK_BYTES, FileBuilder, dag_pb_cid, parse_ci
 from swarm.content.walk import FileWalk
 from swarm.errors import PeerError, StoreFull, UnreachableError
 from swarm.model import AGENT, Cid
-from swarm.storage.ipfs import NOT_FOUND
+from swarm.storage.kubo_rpc import NOT_FOUND
 
 log = structlog.get_logger()
 

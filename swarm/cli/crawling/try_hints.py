@@ -10,15 +10,23 @@ import attrs
 import click
 import orjson
 
+from swarm.cli.output import number_of
+from swarm.crawler.extract.fields import ALL, AUTO, JSONLD, MARKDOWN, read_field, selector_of, source_of
+from swarm.crawler.extract.hints import list_row_traps, near_selectors, needs_javascript
+from swarm.crawler.extract.load_more import MIN_ROWS, format_advice
+from swarm.crawler.extract.page_data import is_pdf
+from swarm.crawler.extract.pagination import read_bare_path
+from swarm.crawler.extract.parse import check_selectors, is_found
+from swarm.crawler.extract.pdf import wants_pdf
 from swarm.crawler.jobs.definition import format_arguments
+from swarm.errors import MalformedInput
 from swarm.formatting import shell
-from swarm.web.capture import TaskFailed
+from swarm.web.capture import Capture, TaskFailed
 from swarm.web.encodings import decode
 
 if TYPE_CHECKING:
     from swarm.crawler.executors.render import RenderedCapture
     from swarm.crawler.parsing.parser import Parser
-    from swarm.web.capture import Capture
 
 __all__: list[str] = []
 
@@ -29,11 +37,6 @@ Rows = Sequence[Mapping[str, Any]]
 
 async def explain_fields(capture: Capture, parser: Parser, spec: Mapping[str, Any], records: Rows) -> None:
     """Report the fields that have no value, or probably the wrong one."""
-    from swarm.crawler.extract.fields import AUTO, MARKDOWN, read_field, selector_of, source_of
-    from swarm.crawler.extract.page_data import is_pdf
-    from swarm.crawler.extract.parse import is_found
-    from swarm.crawler.extract.pdf import wants_pdf
-
     url, page, fields, each = capture.url, decode(capture.body, capture.charset), spec["extract"], spec.get("each")
     if is_pdf(page):
         if not wants_pdf(fields.values(), each):
@@ -71,8 +74,6 @@ async def explain_fields(capture: Capture, parser: Parser, spec: Mapping[str, An
 
 async def suggest_page_types(capture: Capture, parser: Parser, spec: Mapping[str, Any]) -> None:
     """Print the command for each page type that fits."""
-    from swarm.cli.output import number_of
-
     rendering = ["--render", spec["render"]] if spec.get("render") else []
     with contextlib.suppress(TaskFailed):  # the suggestion is optional
         for page_type, count in await parser.analyze("auto.suggest.suggest_types", [capture]):
@@ -82,8 +83,6 @@ async def suggest_page_types(capture: Capture, parser: Parser, spec: Mapping[str
 
 async def suggest_click(capture: Capture, parser: Parser, spec: Mapping[str, Any], records: Rows) -> None:
     """Name the button that would load more rows, if the job clicks none."""
-    from swarm.crawler.extract.load_more import MIN_ROWS, format_advice
-
     if len(records) < MIN_ROWS or spec.get("click"):
         return
     with contextlib.suppress(TaskFailed):  # the suggestion is optional
@@ -130,8 +129,6 @@ async def _explain_column(capture: Capture, parser: Parser, column: str, *, each
 
 async def _warn_of_row_traps(capture: Capture, parser: Parser, fields: Mapping[str, str], each: str) -> None:
     """Warn about fields that have a value, but probably from the wrong element."""
-    from swarm.crawler.extract.fields import selector_of, source_of
-    from swarm.crawler.extract.hints import list_row_traps
     from swarm.crawler.extract.selectors import MAX_SELECTOR_CHARACTERS
 
     probes = {
@@ -151,8 +148,6 @@ async def _report_further_matches(
     capture: Capture, parser: Parser, fields: Mapping[str, str], each: str | None
 ) -> None:
     """Report the fields whose selector has different matches, of which only the first is extracted."""
-    from swarm.crawler.extract.fields import ALL, read_field, selector_of
-
     parsed = {name: read_field(name, text) for name, text in fields.items()}
     for name in (name for name, field in parsed.items() if field.selector is not None and not field.is_list):
         with contextlib.suppress(TaskFailed):  # all matches together may exceed the parser's limits
@@ -165,8 +160,6 @@ async def _report_further_matches(
 
 def warn_if_javascript(capture: Capture, spec: Mapping[str, Any]) -> None:
     """Suggest rendering if the job does not ask for it and the page has almost no text."""
-    from swarm.crawler.extract.hints import needs_javascript
-
     if not spec.get("render") and needs_javascript(page := decode(capture.body, capture.charset)):
         click.echo(f"{capture.url}: the content is rendered by JavaScript; add --render auto", err=True)
         if "application/ld+json" in page:
@@ -187,8 +180,6 @@ async def _extract(
 
 async def print_keys(capture: Capture, parser: Parser, source: str, *, each: str | None) -> None:
     """Print the top-level keys of a page's structured data."""
-    from swarm.crawler.extract.fields import JSONLD
-
     records = await _extract(capture, {"names": f"{source}:keys(@)"}, parser, each=each)
     names = next((record["names"] for record in records if record["names"]), None)
     if names:
@@ -212,11 +203,6 @@ async def _suggest(
     capture: Capture, page: str, parser: Parser, selector: str, option: str, *, each: str | None, filters: str = ""
 ) -> None:
     """Suggest a similar selector that does match, followed by the field's filters."""
-    from swarm.crawler.extract.hints import near_selectors
-    from swarm.crawler.extract.pagination import read_bare_path
-    from swarm.crawler.extract.parse import check_selectors, is_found
-    from swarm.errors import MalformedInput
-
     if "json" in capture.headers.get("content-type", "") and not selector.lstrip().startswith("json:"):
         if (keys := read_bare_path(selector)) and f'"{keys[-1]}"' in page:
             example = shell.quote(f"json:{selector}{filters}")

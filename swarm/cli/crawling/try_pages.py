@@ -14,7 +14,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import click
+import orjson
 
+from swarm.api.results import SCREENSHOT, WARNING, name_screenshot
 from swarm.cli.base import EXIT_REFUSED, Command, is_logged_in, print_error, print_warning
 from swarm.cli.crawling.examples import apply_examples
 from swarm.cli.help import OPTION_SECTIONS
@@ -23,15 +25,20 @@ from swarm.cli.options.extraction import report_invalid_rows, valid_rows
 from swarm.cli.options.job import job_options
 from swarm.cli.options.requests import RequestArguments
 from swarm.cli.options.sources import InputOptions, is_file, open_urls
+from swarm.cli.tables import print_pairs
 from swarm.crawler.jobs.definition import JobDefinition, format_arguments
 from swarm.crawler.jobs.options import OPTIONS, Part
+from swarm.crawler.outputs.columns import merge_columns
+from swarm.crawler.outputs.formats import write_rows
+from swarm.crawler.outputs.rows import URL_FIELDS
+from swarm.crawler.reports.failures import find_advice
 from swarm.formatting import shell
-from swarm.web.capture import TaskDeferred, TaskFailed
+from swarm.storage.outfile import open_outfile
+from swarm.web.capture import Capture, TaskDeferred, TaskFailed
 
 if TYPE_CHECKING:
     from swarm.crawler.parsing.parser import Parser
     from swarm.executors.base import Renderer
-    from swarm.web.capture import Capture
     from swarm.web.gate import Gate
     from swarm.wire import RequestOptions
 
@@ -75,8 +82,6 @@ def try_pages(job: JobDefinition, *, pages: int, row_format: str | None) -> int:
     import trio
 
     from swarm.crawler.executors.direct import RateGate
-    from swarm.crawler.outputs.formats import write_rows
-    from swarm.crawler.outputs.rows import URL_FIELDS
     from swarm.web.fetcher import FetchSettings
     from swarm.web.own_request import PLAIN
 
@@ -126,9 +131,7 @@ async def _try_all(
 ) -> tuple[list[dict[str, Any]], int]:
     """Return the rows of all pages, and the number of pages that failed."""
     from swarm.crawler.executors.direct import open_direct_site
-    from swarm.crawler.outputs.columns import merge_columns
     from swarm.crawler.parsing.parser import open_parser
-    from swarm.crawler.reports.failures import find_advice
 
     rows: list[dict[str, Any]] = []
     failures = 0
@@ -170,9 +173,6 @@ async def _try_one(
     response: Capture, spec: Mapping[str, Any], parser: Parser, renderer: Renderer | None
 ) -> list[dict[str, Any]]:
     """Return a page's records, and print diagnostics to stderr."""
-    import orjson
-
-    from swarm.api.results import SCREENSHOT, WARNING
     from swarm.cli.crawling import try_hints
     from swarm.crawler.executors.each_url import check_status
     from swarm.crawler.executors.render import RenderedCapture, RenderSpec, read_page
@@ -219,9 +219,7 @@ async def _try_one(
 
 
 def _save_screenshot(url: str, image: bytes) -> str:
-    from swarm.api.results import name_screenshot
     from swarm.content.cid import raw_cid
-    from swarm.storage.outfile import open_outfile
 
     name = name_screenshot(url, raw_cid(image))
     Path(name).parent.mkdir(exist_ok=True)
@@ -233,7 +231,6 @@ def _save_screenshot(url: str, image: bytes) -> str:
 def _print_rows(rows: Sequence[Mapping[str, Any]]) -> None:
     """Print each row as a block of names and values."""
     from swarm.cli.crawling.try_hints import abbreviate
-    from swarm.cli.tables import print_pairs
 
     for number, row in enumerate(rows):
         if number:

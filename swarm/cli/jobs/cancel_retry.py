@@ -8,6 +8,7 @@ from typing import Any
 import click
 
 from swarm.cli.base import Command, as_json, connect, is_logged_in, print_notice
+from swarm.cli.output import number_of, print_json
 from swarm.cli.references import find_job
 from swarm.errors import ApiError
 
@@ -58,8 +59,6 @@ def _apply_to_job_or_task(
 
 
 def _print_response(response: dict[str, Any], verb: str, as_json: bool) -> None:
-    from swarm.cli.output import number_of, print_json
-
     if as_json:
         print_json(response)
     elif "task" in response:

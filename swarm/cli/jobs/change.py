@@ -6,11 +6,14 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final, TypeVar
 
 import click
+import msgspec
 
 from swarm.cli.base import Command, connect, expect_job, job_argument
 from swarm.cli.flags import add_flags
 from swarm.cli.options.job import warn_of_unmatchable_globs
+from swarm.cli.output import number_of
 from swarm.cli.references import latest_job
+from swarm.crawler.jobs.definition import JobDefinition
 from swarm.crawler.jobs.options import SECTIONS, Part
 from swarm.errors import ConfigurationError
 
@@ -45,11 +48,6 @@ def change(job: str | None, **options: Any) -> None:
     Omitted options keep their values. Skipped pages that the new rules allow are fetched. Pages that are already queued
     stay queued.
     """
-    import msgspec
-
-    from swarm.cli.output import number_of
-    from swarm.crawler.jobs.definition import JobDefinition
-
     definition = JobDefinition("crawl", (), options)
     warn_of_unmatchable_globs(definition)
     changes = definition.select(Part.RULES)

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from swarm.cli.base import EXIT_REFUSED, Command, connect, expect_job, is_logged_in, print_error, print_notice
+from swarm.cli.output import format_size, number_of
 from swarm.cli.references import find_job
 from swarm.errors import ApiError, ConfigurationError, SwarmError
 from swarm.model import RefusalCode
@@ -57,8 +58,6 @@ def _load_job(client: Client, job: str) -> JobView:
 
 
 def _describe(view: JobView) -> str:
-    from swarm.cli.output import format_size, number_of
-
     details = (view.name, number_of(view.total, "task"), format_size(view.size_bytes))
     return f"{view.id} ({', '.join(filter(None, details))})"
 

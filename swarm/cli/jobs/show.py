@@ -11,22 +11,28 @@ from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import unquote
 
 import click
+import msgspec
 
 from swarm.cli.base import Command, as_json, connect, expect_job, expect_task, explain_not_found, print_notice
-from swarm.cli.output import format_time
+from swarm.cli.output import age, broken_text, counts_text, format_size, format_time, print_json, print_json_lines
 from swarm.cli.payments.costs import find_cost
 from swarm.cli.references import find_task, latest_job
+from swarm.cli.results.verdicts import print_verdict
 from swarm.cli.tables import Short, print_pairs, print_table
+from swarm.content.manifest import decode_manifest
+from swarm.crawler.reports.report import JobReport
+from swarm.crawler.reports.status import report_status
 from swarm.errors import ApiError, ConfigurationError, SwarmError
+from swarm.eth.amounts import format_eth
+from swarm.eth.descriptions import describe_budget, describe_cost, describe_step, merge_steps
 from swarm.executors.details import split_traceback
 from swarm.formatting.ids import shorten_address, shorten_id
 from swarm.formatting.terminal import fit
 from swarm.model import Status
+from swarm.wire import EventView, JobView, TaskView
 
 if TYPE_CHECKING:
     from swarm.client import Client
-    from swarm.crawler.reports.report import JobReport
-    from swarm.wire import EventView, JobView, TaskView
     from swarm.wire.payments import PaymentStep
 
 DEFAULT_LIMIT: Final = 20
@@ -57,8 +63,6 @@ def ls(job: str | None, status: str | None, limit: int, everything: bool, as_jso
 
     Sizes are uncompressed, and include pages that are shared with other jobs.
     """
-    from swarm.cli.output import print_json_lines
-
     now = time.time()
     count = None if everything else limit
     with connect() as client:
@@ -89,9 +93,6 @@ def ls(job: str | None, status: str | None, limit: int, everything: bool, as_jso
 
 
 def _job_row(job: JobView, now: float, *, has_costs: bool) -> tuple[object, ...]:
-    from swarm.cli.output import age, broken_text, counts_text, format_size
-    from swarm.eth.amounts import format_eth
-
     status = counts_text(job) + broken_text(job)
     return (
         Short(job.id, shorten_id(job.id)),
@@ -129,12 +130,6 @@ def show(id_: str | None, as_json: bool) -> None:
 
     Defaults to the latest job.
     """
-    import msgspec
-
-    from swarm.cli.output import counts_text, format_size, print_json
-    from swarm.cli.results.verdicts import print_verdict
-    from swarm.eth.descriptions import describe_budget, describe_cost
-
     with connect() as client:
         id_ = latest_job(client, id_)
         try:
@@ -167,8 +162,6 @@ def show(id_: str | None, as_json: bool) -> None:
 def _fetch_report(client: Client, job: JobView) -> JobReport:
     """Return the root's report on a job, or only the job's status if the root is too old."""
     from swarm.api.connection import UNSUPPORTED_STATUSES
-    from swarm.crawler.reports.report import JobReport
-    from swarm.crawler.reports.status import report_status
 
     try:
         if job.done:
@@ -186,9 +179,6 @@ def _describe_unknown(id_: str) -> SwarmError:
 
 
 def _show_task(client: Client, task: TaskView, as_json: bool) -> None:
-    from swarm.cli.output import print_json
-    from swarm.eth.descriptions import merge_steps
-
     history = list(client.history(task.id))
     if as_json:
         print_json({"task": task, "history": history})
@@ -217,9 +207,6 @@ def _load_worker_names(client: Client) -> dict[str, str | None]:
 
 
 def _list_payments(task: TaskView) -> Iterator[tuple[str, object]]:
-    from swarm.eth.amounts import format_eth
-    from swarm.eth.descriptions import describe_step
-
     if task.reward_wei != "0":
         yield "reward", format_eth(task.reward_wei)
     yield "accepted", task.accepted and format_time(task.accepted)
@@ -233,8 +220,6 @@ def _list_payments(task: TaskView) -> Iterator[tuple[str, object]]:
 
 
 def _timeline_row(entry: EventView | PaymentStep, names: Mapping[str, str | None]) -> tuple[object, ...]:
-    from swarm.wire import EventView
-
     at = format_time(entry.at) if entry.at else ""
     if isinstance(entry, EventView):
         return at, entry.move, entry.to, _format_actor(entry.who or entry.by, names), entry.fence, entry.reason
@@ -246,8 +231,6 @@ def _format_actor(actor: str, names: Mapping[str, str | None]) -> object:
 
 
 def _load_render_warnings(client: Client, result: str) -> list[str]:
-    from swarm.content.manifest import decode_manifest
-
     try:
         outcomes = decode_manifest(client.content(result)).outcomes
     except SwarmError as exc:
@@ -270,8 +253,6 @@ def why(task: str, as_json: bool) -> None:
 
     For a task, shows rate limits, pauses, and each online worker's unmet requirements.
     """
-    from swarm.cli.output import print_json
-
     if task.startswith("/"):
         raise ConfigurationError(f"{task} is a path", hint="pass a full URL or a task ID")
     if "://" in task:

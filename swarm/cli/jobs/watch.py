@@ -24,7 +24,7 @@ from swarm.cli.base import (
 )
 from swarm.cli.help import OPTION_SECTIONS
 from swarm.cli.local import format_options, local_options, open_swarm
-from swarm.cli.output import counts_text, failure_text, number_of
+from swarm.cli.output import counts_text, failure_text, number_of, print_json_lines
 from swarm.cli.payments.costs import print_cost
 from swarm.cli.progress import MAX_INSPECTED_TASKS, show_progress
 from swarm.cli.references import latest_job
@@ -65,8 +65,6 @@ def watch(job: str | None, local_settings: Mapping[str, Any], as_json: bool) -> 
         job = latest_job(client, job)
         with expect_job(client, job):
             if as_json:
-                from swarm.cli.output import print_json_lines
-
                 print_json_lines(client.watch(job))
                 return 0
             return watch_job(client, job, local_settings, is_timed=False)

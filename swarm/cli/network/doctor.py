@@ -14,11 +14,15 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
+from swarm.api.address import normalize_root_url
+from swarm.api.profile import profile_path, read_profile
 from swarm.cli.base import EXIT_REFUSED, Command, as_json, is_logged_in
+from swarm.cli.output import print_json_lines
+from swarm.doctor.finding import Finding, Verdict, from_error, warning, wrong
+from swarm.errors import ConfigurationError, SwarmError
 from swarm.formatting.terminal import escape_line, fit, unwrap
 
 if TYPE_CHECKING:
-    from swarm.doctor.finding import Finding
     from swarm.doctor.plan import Check
 
 #: The time limit for all checks together. Each request has a much shorter timeout.
@@ -47,12 +51,7 @@ def doctor(url: str | None, data: Path | None, as_json: bool) -> int:
     Checks the root that you are logged in to, your account and jobs, and any root or worker on this machine. Exits with
     code 1 if a check fails. Warnings (!) do not affect the exit code.
     """
-    from swarm.api.address import normalize_root_url
-    from swarm.api.profile import profile_path, read_profile
-    from swarm.cli.output import print_json_lines
-    from swarm.doctor.finding import Verdict, from_error, warning
     from swarm.doctor.plan import check_browser, plan
-    from swarm.errors import ConfigurationError
 
     login, findings = None, []
     if data is None and is_logged_in():
@@ -115,8 +114,6 @@ def _run_checks(checks: Mapping[str, Check]) -> Iterator[Finding]:
     from multiprocessing import TimeoutError as PoolTimeoutError
     from multiprocessing.pool import ThreadPool  # its threads do not block the program's exit
 
-    from swarm.doctor.finding import wrong
-
     if not checks:
         return
     deadline = time.monotonic() + TIMEOUT_S
@@ -131,9 +128,6 @@ def _run_checks(checks: Mapping[str, Check]) -> Iterator[Finding]:
 
 def _run_check(check: Check) -> list[Finding]:
     """Collect a check's findings. An unhandled error becomes the last finding."""
-    from swarm.doctor.finding import from_error
-    from swarm.errors import SwarmError
-
     findings: list[Finding] = []
     try:
         findings.extend(check())

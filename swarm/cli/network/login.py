@@ -9,6 +9,7 @@ from pathlib import Path
 import click
 
 from swarm.api.address import is_same_root, normalize_root_url, parse_api_key
+from swarm.api.profile import KEY_VARIABLE, URL_VARIABLE, Profile, is_plain, profile_path, roots_path, write_profile
 from swarm.cli.base import Command, print_warning
 from swarm.errors import ConfigurationError
 
@@ -30,7 +31,6 @@ from swarm.errors import ConfigurationError
 @click.option("--key-file", metavar="FILE", help="Read the API key from FILE (- for stdin) instead of prompting.")
 def login(url: str, key_file: str | None) -> None:
     """Save a root's URL and your API key for other commands to use."""
-    from swarm.api.profile import Profile, is_plain, roots_path, write_profile
     from swarm.client import Client
 
     url = normalize_root_url(url)
@@ -53,8 +53,6 @@ def logout() -> None:
 
     Afterwards, crawl and submit run locally. The key stays valid until the operator revokes it.
     """
-    from swarm.api.profile import KEY_VARIABLE, URL_VARIABLE, profile_path, roots_path
-
     path = profile_path(os.environ)
     existed = path.exists()
     path.unlink(missing_ok=True)

@@ -9,8 +9,9 @@ from typing import Any, Final
 import click
 
 from swarm.cli.base import Command, as_json, connect, print_notice
-from swarm.cli.output import format_time, number_of
+from swarm.cli.output import format_time, number_of, print_json, print_json_lines
 from swarm.cli.tables import Short, print_pairs, print_table
+from swarm.eth.amounts import format_eth
 from swarm.formatting.durations import age
 from swarm.formatting.ids import shorten_address, shorten_id
 from swarm.formatting.sizes import format_bytes
@@ -24,8 +25,6 @@ __all__: list[str] = []
 @as_json
 def status(as_json: bool) -> None:
     """Summarise the swarm (operators only). --json has more details."""
-    from swarm.cli.output import print_json
-
     with connect() as client:
         response = client.status()
     if as_json:
@@ -93,8 +92,6 @@ _LIST_FIELDS: Final = (
 @as_json
 def workers(as_json: bool) -> None:
     """List the swarm's workers (operators only)."""
-    from swarm.cli.output import print_json_lines
-
     with connect() as client:
         views = list(client.workers())
     if as_json:
@@ -123,8 +120,6 @@ def workers(as_json: bool) -> None:
 
 
 def _list_earnings(worker: Mapping[str, Any]) -> tuple[str, str]:
-    from swarm.eth.amounts import format_eth
-
     return format_eth(worker["earnings"]["paid_wei"]), format_eth(worker["earnings"]["pending_wei"])
 
 

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from swarm.cli.base import print_notice
 from swarm.errors import ApiError
+from swarm.eth.descriptions import describe_budget, describe_cost
 
 if TYPE_CHECKING:
     from swarm.client import Client
@@ -31,7 +32,5 @@ def print_cost(client: Client, job: str) -> None:
     """Print a paid job's cost and remaining budget to stderr."""
     if (cost := find_cost(client, job)) is None:
         return
-    from swarm.eth.descriptions import describe_budget, describe_cost
-
     budget = f" Budget: {text}." if (text := describe_budget(cost)) else ""
     print_notice(f"Cost: {describe_cost(cost)}.{budget}")

@@ -8,11 +8,17 @@ import click
 
 from swarm.cli.base import Command, acceptance_option, as_json, connect, print_notice
 from swarm.cli.flags import add_flags
+from swarm.cli.options.gas_costs import PaidJob, read_gas_price, warn_of_funds, warn_of_gas
 from swarm.cli.options.payment import check_paid
 from swarm.cli.options.sources import InputOptions, encoding_option, open_urls, url_column_option
+from swarm.cli.output import print_json
+from swarm.cli.tables import print_pairs
+from swarm.eth.amounts import format_eth, parse_wei, show_wei
+from swarm.formatting.counts import number_of
+from swarm.model import Settle
+from swarm.protocol.refetches import estimate_refetches
 
 if TYPE_CHECKING:
-    from swarm.cli.options.gas_costs import PaidJob
     from swarm.wire import AccountView
 
 
@@ -63,12 +69,6 @@ def quote(
 
     Nothing is submitted or reserved. Exits with code 1 if the rewards exceed your remaining allowance.
     """
-    from swarm.cli.options.gas_costs import PaidJob, warn_of_funds, warn_of_gas
-    from swarm.cli.output import print_json
-    from swarm.cli.tables import print_pairs
-    from swarm.eth.amounts import parse_wei, show_wei
-    from swarm.protocol.refetches import estimate_refetches
-
     reward_wei = parse_wei(reward)
     with open_urls(
         sources, InputOptions(url_column=url_column, columns="none", sheet=sheet, encoding=encoding)
@@ -109,8 +109,6 @@ def quote(
 
 
 def _list_fees(job: PaidJob, account: AccountView) -> dict[str, int | None]:
-    from swarm.cli.options.gas_costs import read_gas_price
-
     price, usage = read_gas_price(account), job.estimate_usage(account)
     if price is None:
         return dict.fromkeys(["base_fee_wei", "tip_wei", "l1_fees_wei", "gas_wei"])
@@ -123,11 +121,6 @@ def _list_fees(job: PaidJob, account: AccountView) -> dict[str, int | None]:
 
 
 def _describe_gas(job: PaidJob, account: AccountView) -> list[tuple[str, str]]:
-    from swarm.cli.options.gas_costs import read_gas_price
-    from swarm.eth.amounts import format_eth, show_wei
-    from swarm.formatting.counts import number_of
-    from swarm.model import Settle
-
     price, usage = read_gas_price(account), job.estimate_usage(account)
     if job.settle == Settle.CHANNEL:
         gas = f"about {usage.gas:,} for the channels of {number_of(job.count_workers(account), 'worker')}"

@@ -4,16 +4,21 @@ from __future__ import annotations
 
 import contextlib
 import sys
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
+import msgspec
 
 from swarm.cli.base import Command, connect, expect_job, expect_task, explain_not_found, print_error, print_notice
+from swarm.cli.output import print_json
 from swarm.cli.references import find_task, latest_job
 from swarm.cli.results.archives import DEFAULT_NODE, DEFAULT_TIMEOUT_S, explain_piped_archive, ipfs_options, is_archive
 from swarm.cli.results.verification import verify_archive
-from swarm.errors import ApiError, ConfigurationError, SwarmError
+from swarm.cli.tables import Short, print_pairs, print_table
+from swarm.errors import ApiError, ConfigurationError, ContentMismatch, MalformedInput, SwarmError
+from swarm.eth.amounts import show_wei
 from swarm.formatting.ids import shorten_address
 from swarm.formatting.terminal import unwrap
 from swarm.model import MAX_TIMESTAMP, RefusalCode, Status
@@ -44,8 +49,6 @@ def receipt(task: str | None, job: str | None, output: Path | None) -> None:
 
     A receipt is signed by the worker and the root, and can be verified later without either of them.
     """
-    from swarm.cli.output import print_json
-
     if (task is None) == (job is None):
         raise ConfigurationError(
             "specify either a task or a job", hint="swarm receipt TASK, or swarm receipt --job JOB"
@@ -68,16 +71,12 @@ def receipt(task: str | None, job: str | None, output: Path | None) -> None:
     if output is None:
         print_json(signed_receipt)
         return
-    import msgspec
-
     with open_outfile(str(output), "wb") as file:
         file.write(msgspec.json.format(msgspec.json.encode(signed_receipt)) + b"\n")
     print_notice(f"wrote {output}")
 
 
 def _write_all(client: Client, job: str, output: Path | None) -> None:
-    import msgspec
-
     with expect_job(client, job):
         completed = client.job(job).counts.get(Status.COMPLETED, 0)
     missing = 0
@@ -141,10 +140,7 @@ def verify(
             raise ConfigurationError("--manifest requires a receipt, but the input is an archive")
         verify_archive(file, signer, ipfs, ipfs_timeout_s)
         return 0
-    from swarm.cli.tables import print_pairs
     from swarm.content.cid import verify_block
-    from swarm.errors import ContentMismatch
-    from swarm.eth.amounts import show_wei
     from swarm.eth.vouchers import chain_task_id
     from swarm.protocol.receipts import check_receipt, read_receipt
 
@@ -190,11 +186,6 @@ def _read_receipts(file: str) -> bytes:
 
 def _verify_all(lines: list[bytes], signer: str | None) -> int:
     """Verify receipts and print the totals per worker."""
-    from datetime import UTC, datetime
-
-    from swarm.cli.tables import Short, print_table
-    from swarm.errors import MalformedInput
-    from swarm.eth.amounts import show_wei
     from swarm.protocol.receipts import accepted_work, check_receipt, read_receipt
 
     def day(at: int) -> str:

@@ -16,6 +16,7 @@ import orjson
 
 from swarm.crawler.outputs.csv_file import count_csv, write_csv, write_excel, write_tsv
 from swarm.crawler.outputs.markdown.documents import count_documents, is_document, write_documents
+from swarm.crawler.outputs.parquet import count_parquet, write_parquet
 from swarm.formatting.terminal import wrap
 from swarm.storage.outfile import open_outfile
 
@@ -78,18 +79,6 @@ def _write_json(rows: Iterable[Row], file: IO[str]) -> int:
     return written
 
 
-def _write_parquet(rows: Iterable[Row], file: IO[bytes]) -> int:
-    from swarm.crawler.outputs.parquet import write_parquet
-
-    return write_parquet(rows, file)
-
-
-def _count_parquet(path: str) -> int:
-    from swarm.crawler.outputs.parquet import count_parquet
-
-    return count_parquet(path)
-
-
 def _count_json(path: str) -> int:
     """Count the lines that start an object. Both JSON formats have one row per line."""
     with open(path, "rb") as file:
@@ -103,6 +92,6 @@ FORMATS: Final[Mapping[str, Format]] = {
     "json": Format(_write_json, count=_count_json),
     # Excel recognises UTF-16 in every locale, but UTF-8 only with a byte order mark.
     "excel": Format(write_excel, "utf-16-le", partial(count_csv, encoding="utf-16-le")),
-    "parquet": Format(_write_parquet, None, _count_parquet),
+    "parquet": Format(write_parquet, None, count_parquet),
     "markdown": Format(write_documents, count=count_documents, writes=is_document),
 }

@@ -10,6 +10,10 @@ from functools import partial
 from pathlib import Path
 from typing import IO, Any, Final
 
+import boto3
+from botocore.config import Config
+from botocore.exceptions import BotoCoreError, ClientError
+
 from swarm.crawler.outputs.incomplete import describe_kept_output
 from swarm.crawler.outputs.target import Target
 from swarm.errors import ConfigurationError, SwarmError
@@ -32,10 +36,6 @@ class Bucket:
     """
 
     def __init__(self, target: Target) -> None:
-        import boto3
-        from botocore.config import Config
-        from botocore.exceptions import BotoCoreError, ClientError
-
         self.may_replace = True
         self._name = target.name
         self._bucket, _, self._key = target.location.removeprefix("s3://").partition("/")
@@ -72,8 +72,6 @@ class Bucket:
 
     def read_size(self) -> int | None:
         """Return the object's size in bytes: 0 if it does not exist, None if the keys do not allow reading it."""
-        from botocore.exceptions import ClientError
-
         with self._translate_errors():
             try:
                 return int(self._client.head_object(Bucket=self._bucket, Key=self._key)["ContentLength"])
@@ -119,8 +117,6 @@ class Bucket:
 
     def _enforces_conditions(self) -> bool:
         """Return whether the service refuses to create an object twice. Some ignore the condition."""
-        from botocore.exceptions import ClientError
-
         directory, slash, _ = self._key.rpartition("/")
         key = f"{directory}{slash}{_PROBE_NAME}"
         try:
@@ -134,8 +130,6 @@ class Bucket:
 
     def _put_if_absent(self, key: str, body: IO[bytes] | bytes) -> bool:
         """Create an object, or return False if the service says that it exists."""
-        from botocore.exceptions import ClientError
-
         try:
             self._client.put_object(Bucket=self._bucket, Key=key, Body=body, IfNoneMatch="*")
         except ClientError as exc:

@@ -51,7 +51,7 @@ async def send_bundle(api: ApiClient, bundle: bytes, *, via_session: bool) -> bo
 
 def open_uploader(api: ApiClient) -> PutBlocks:
     """Create an uploader for the current endpoint."""
-    from swarm.storage.ipfs import IpfsUploader
+    from swarm.storage.ipfs import IpfsUploader  # slow to import
 
     address, is_root = ipfs_address(api.settings, api.url)
     api_key = api.api_key if is_root else None

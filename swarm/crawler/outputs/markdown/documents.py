@@ -11,6 +11,7 @@ from typing import IO, TYPE_CHECKING, Any, Final
 import orjson
 
 from swarm.model import DUPLICATE
+from swarm.web.encodings import charset_of, decode
 
 if TYPE_CHECKING:
     from swarm.client import Page, Result
@@ -68,8 +69,6 @@ def _is_html(outcome: UrlOutcome) -> bool:
 
 def describe_page(result: Result, outcome: UrlOutcome, body: bytes) -> dict[str, Any]:
     """Return the fields that a stored page adds to its rows."""
-    from swarm.web.encodings import charset_of, decode
-
     title = ""
     if _is_html(outcome):
         matches = _HTML_TITLE.finditer(decode(body, charset_of(outcome.headers.get("content-type", ""))))
