@@ -39,9 +39,8 @@ from swarm.process.logs import configure_fallback
 from swarm.protocol.identity import Identity, open_identity
 from swarm.protocol.poll import Grant, Held, PollRequest, PollResponse
 from swarm.protocol.signing import JoinLink, parse_join_link
-from swarm.queue.messages import parse_lines
-from swarm.queue.port import ClosingMixin, Delivery, Gate, QueueStats, as_task, export_line, lost
-from swarm.wire import MAX_INLINE_MANIFEST_BYTES, Hello, JobView, NewTask, TaskView, encode
+from swarm.queue.port import Delivery, Gate, PollingQueue, QueueStats, as_task, export_line, lost
+from swarm.wire import MAX_INLINE_MANIFEST_BYTES, Hello, NewTask, TaskView, encode
 from swarm.worker.leasing.lease_table import MAX_HELD
 from swarm.worker.leasing.reports import STALE
 
@@ -159,7 +158,7 @@ class _Consumer:
             return Refusal(RefusalCode(exc.code), str(exc))
 
 
-class ApiQueue(ClosingMixin):
+class ApiQueue(PollingQueue):
     """A ``Queue`` backed by a root. Create one with ``open_api_queue``.
 
     It holds its connections, and the lock on the worker directory, until it is closed.
@@ -169,14 +168,11 @@ class ApiQueue(ClosingMixin):
         self._client: Final = client
         self._consumer: Final = consumer
         self._name: Final = name
-        self._gate: Final = Gate(f"at {url}", release=self._close_resources)
+        self._gate = Gate(f"at {url}", release=self._close_resources)
         self._push_lock: Final = threading.Lock()
         #: The job that receives all tasks, created by the first push.
         self.job: str | None = None
         self._resources: Final = contextlib.ExitStack()
-
-    def close(self) -> None:
-        self._gate.close()
 
     def _close_resources(self) -> None:
         if self._client is not None:
@@ -215,21 +211,11 @@ class ApiQueue(ClosingMixin):
             self.job = receipt.job
         return list(receipt.tasks)
 
-    def _job_view(self) -> JobView | None:
-        with self._gate.call():
-            client = self._requester()
-            return None if self.job is None else client.job(self.job)
-
-    def __len__(self) -> int:
-        return self.stats().pending
-
-    def in_flight(self) -> int:
-        return self.stats().in_flight
-
     def stats(self) -> QueueStats:
         """Return the job's task counts. Tasks that are waiting for a retry count as pending."""
-        view = self._job_view()
-        counts = {} if view is None else view.counts
+        with self._gate.call():
+            client = self._requester()
+            counts = {} if self.job is None else client.job(self.job).counts
         return QueueStats(
             pending=counts.get(Status.PENDING, 0) + counts.get(Status.WAITING, 0),
             in_flight=counts.get(Status.ACTIVE, 0),
@@ -246,13 +232,6 @@ class ApiQueue(ClosingMixin):
         views.sort(key=lambda view: -view.priority)
         return (export_line(view.id, _to_new_task(view)) for view in views)
 
-    def import_(self, lines: Iterable[bytes | str]) -> int:
-        count = 0
-        for message in parse_lines(lines):
-            self.push(message.task, task_id=message.id)
-            count += 1
-        return count
-
     # Consumer
 
     def _worker(self) -> _Consumer:
@@ -261,9 +240,6 @@ class ApiQueue(ClosingMixin):
                 "this queue has no worker keys", hint="to pop, use open_queue(link, worker=DIRECTORY)"
             )
         return self._consumer
-
-    def pop(self, wait_s: float = 0.0) -> Delivery | None:
-        return self._gate.until(self._take, wait_s)
 
     def _take(self) -> Delivery | None:
         with self._gate.call():

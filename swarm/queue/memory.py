@@ -14,13 +14,12 @@ from typing import Final
 import attrs
 
 from swarm.model import Refusal, TaskId
-from swarm.queue.messages import parse_lines
 from swarm.queue.port import (
     MAX_DELIVERIES,
     VISIBLE_S,
-    ClosingMixin,
     Delivery,
     Gate,
+    PollingQueue,
     QueueStats,
     as_task,
     export_line,
@@ -55,7 +54,7 @@ class _Entry:
     visible_until: float = NEVER
 
 
-class MemoryQueue(ClosingMixin):
+class MemoryQueue(PollingQueue):
     """A ``Queue`` held in memory.
 
     Args:
@@ -74,7 +73,7 @@ class MemoryQueue(ClosingMixin):
         self._visible_s: Final = visible_s
         self._max_deliveries: Final = max_deliveries
         self._clock: Final = clock
-        self._gate: Final = Gate("in memory")
+        self._gate = Gate("in memory")
         self._lock: Final = threading.Lock()
         self._tasks: Final[dict[TaskId, _Entry]] = {}
         #: A heap of (is a retry, negated priority, sequence number, ID).
@@ -85,9 +84,6 @@ class MemoryQueue(ClosingMixin):
         self._dead: Final[list[DeadTask]] = []
         self._pushed = 0
         self._done = 0
-
-    def close(self) -> None:
-        self._gate.close()
 
     def push(self, task: NewTask | str, *, task_id: TaskId | None = None) -> TaskId:
         self._gate.check()
@@ -107,9 +103,6 @@ class MemoryQueue(ClosingMixin):
     def _enqueue(self, entry: _Entry, *, retry: bool) -> None:
         self._pushed += 1
         heapq.heappush(self._waiting, (retry, -entry.task.priority, self._pushed, entry.id))
-
-    def pop(self, wait_s: float = 0.0) -> Delivery | None:
-        return self._gate.until(self._take, wait_s)
 
     def _take(self) -> Delivery | None:
         with self._lock:
@@ -182,12 +175,6 @@ class MemoryQueue(ClosingMixin):
             entry.visible_until = self._clock() + self._visible_s
         return None
 
-    def __len__(self) -> int:
-        return self.stats().pending
-
-    def in_flight(self) -> int:
-        return self.stats().in_flight
-
     def batch_submit(self, tasks: Iterable[NewTask | str]) -> list[TaskId]:
         return [self.push(task) for task in tasks]
 
@@ -197,13 +184,6 @@ class MemoryQueue(ClosingMixin):
             self._reap()
             pending = [self._tasks[item[-1]] for item in sorted(self._waiting)]
         return (export_line(entry.id, entry.task) for entry in pending)
-
-    def import_(self, lines: Iterable[bytes | str]) -> int:
-        count = 0
-        for message in parse_lines(lines):
-            self.push(message.task, task_id=message.id)
-            count += 1
-        return count
 
     def stats(self) -> QueueStats:
         self._gate.check()

@@ -21,6 +21,7 @@ from uuid_utils import uuid7
 from swarm.errors import QueueClosed
 from swarm.model import Refusal, RefusalCode, TaskId
 from swarm.net.backoff import backoff
+from swarm.queue.messages import parse_lines
 from swarm.wire import NewTask, encode
 
 __all__ = [
@@ -187,6 +188,41 @@ class ClosingMixin(abc.ABC):
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self.close()
+
+
+class PollingQueue(ClosingMixin):
+    """The base of the backends, which derives the rest of ``Queue`` from ``push``, ``stats`` and ``_take``."""
+
+    _gate: Gate
+
+    @abc.abstractmethod
+    def push(self, task: NewTask | str, *, task_id: TaskId | None = None) -> TaskId: ...
+
+    @abc.abstractmethod
+    def stats(self) -> QueueStats: ...
+
+    @abc.abstractmethod
+    def _take(self) -> Delivery | None:
+        """Take the next task without waiting."""
+
+    def pop(self, wait_s: float = 0.0) -> Delivery | None:
+        return self._gate.until(self._take, wait_s)
+
+    def __len__(self) -> int:
+        return self.stats().pending
+
+    def in_flight(self) -> int:
+        return self.stats().in_flight
+
+    def import_(self, lines: Iterable[bytes | str]) -> int:
+        count = 0
+        for message in parse_lines(lines):
+            self.push(message.task, task_id=message.id)
+            count += 1
+        return count
+
+    def close(self) -> None:
+        self._gate.close()
 
 
 class Gate:

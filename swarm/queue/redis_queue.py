@@ -13,9 +13,9 @@ from __future__ import annotations
 import itertools
 import json
 import uuid
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 import attrs
 import structlog
@@ -27,9 +27,9 @@ from swarm.queue.messages import DEFAULT_KIND, parse_lines, parse_message
 from swarm.queue.port import (
     MAX_DELIVERIES,
     VISIBLE_S,
-    ClosingMixin,
     Delivery,
     Gate,
+    PollingQueue,
     QueueStats,
     as_task,
     export_line,
@@ -37,6 +37,7 @@ from swarm.queue.port import (
     new_id,
 )
 from swarm.queue.redis_link import RedisUrl, TimeoutExecutor, connect, translate_errors
+from swarm.storage.pack_index import batched
 from swarm.wire import NewTask, encode
 
 if TYPE_CHECKING:
@@ -57,8 +58,6 @@ MAX_CONCURRENT_CALLS: Final = 16
 MALFORMED: Final = "malformed"
 #: The dead-letter reason for a task whose metadata is corrupt. The scripts append details.
 DAMAGED: Final = "damaged"
-
-T = TypeVar("T")
 
 
 @attrs.frozen(kw_only=True)
@@ -90,7 +89,7 @@ class DeadLetter:
     at: float
 
 
-class RedisQueue(ClosingMixin):
+class RedisQueue(PollingQueue):
     """A ``Queue`` backed by Redis. Use it as a context manager, or call ``close``.
 
     Args:
@@ -127,24 +126,23 @@ class RedisQueue(ClosingMixin):
         self._keys: Final = [name, *(f"{{{name}}}:{key}" for key in redis_scripts.KEYS)]
         self._redis: Final = connect(where)
         self._calls: Final = TimeoutExecutor(self._redis, where, limit_s=call_s, at_once=MAX_CONCURRENT_CALLS)
-        self._gate: Final = Gate(f"{name} at {where.shown}", release=self._calls.close)
+        self._gate = Gate(f"{name} at {where.shown}", release=self._calls.close)
         self._scripts: Final[dict[str, Script]] = {}
         #: The number of tasks with corrupt metadata reported to this consumer. They have become dead letters.
         self.damaged = 0
-
-    def close(self) -> None:
-        self._gate.close()
 
     def check(self) -> None:
         """Raise ``QueueUnreachable`` if Redis does not respond or rejects the credentials."""
         self._run(redis_scripts.STATS)
 
     def _run(self, script: str, *arguments: Any) -> Any:
+        if script not in self._scripts:
+            self._scripts[script] = self._redis.register_script(script)
+        return self._call(self._scripts[script], keys=self._keys, args=[*self._common_args, *arguments])
+
+    def _call(self, command: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
         with self._gate.call(), translate_errors(self.where):
-            registered = self._scripts.get(script)
-            if registered is None:
-                registered = self._scripts[script] = self._redis.register_script(script)
-            return self._calls.run(lambda: registered(keys=self._keys, args=[*self._common_args, *arguments]))
+            return self._calls.run(partial(command, *args, **kwargs))
 
     # Push
 
@@ -154,7 +152,7 @@ class RedisQueue(ClosingMixin):
 
     def batch_submit(self, tasks: Iterable[NewTask | str]) -> list[TaskId]:
         ids: list[TaskId] = []
-        for batch in _batches((new_id(), as_task(task)) for task in tasks):
+        for batch in batched(((new_id(), as_task(task)) for task in tasks), BATCH_SIZE):
             ids += self._push(batch)
         return ids
 
@@ -167,9 +165,6 @@ class RedisQueue(ClosingMixin):
             return [stored_id.decode() for stored_id in self._run(redis_scripts.PUSH, *arguments)]
 
     # Pop
-
-    def pop(self, wait_s: float = 0.0) -> Delivery | None:
-        return self._gate.until(self._take, wait_s)
 
     def _take(self) -> Delivery | None:
         while True:
@@ -214,7 +209,7 @@ class RedisQueue(ClosingMixin):
 
     def ack_all(self, deliveries: Iterable[Delivery | RawDelivery]) -> None:
         """Acknowledge several deliveries, ignoring any that were lost."""
-        for batch in _batches(deliveries):
+        for batch in batched(deliveries, BATCH_SIZE):
             self._run(redis_scripts.ACK, *itertools.chain.from_iterable((item.id, item.token) for item in batch))
 
     def nack(self, delivery: Delivery, *, reason: str | None = None) -> Refusal | None:
@@ -222,7 +217,7 @@ class RedisQueue(ClosingMixin):
 
     def nack_all(self, deliveries: Iterable[Delivery | RawDelivery]) -> None:
         """Requeue several deliveries without using up an attempt, ignoring any that were lost."""
-        for batch in _batches(deliveries):
+        for batch in batched(deliveries, BATCH_SIZE):
             self._run(redis_scripts.NACK, "", *itertools.chain.from_iterable((item.id, item.token) for item in batch))
 
     def bury(self, delivery: Delivery | RawDelivery, reason: str) -> Refusal | None:
@@ -240,12 +235,6 @@ class RedisQueue(ClosingMixin):
 
     # Inspection and maintenance
 
-    def __len__(self) -> int:
-        return self.stats().pending
-
-    def in_flight(self) -> int:
-        return self.stats().in_flight
-
     def stats(self) -> QueueStats:
         """Return the task counts. Messages in the inbox count as pending."""
         with translate_errors(self.where):
@@ -254,8 +243,7 @@ class RedisQueue(ClosingMixin):
 
     def dead(self, limit: int = 100) -> list[DeadLetter]:
         """Return the newest dead letters."""
-        with self._gate.call(), translate_errors(self.where):
-            rows: Any = self._calls.run(lambda: self._redis.lrange(self._key("dead"), 0, limit - 1))
+        rows = self._call(self._redis.lrange, self._key("dead"), 0, limit - 1)
         return [_parse_dead_letter(row) for row in rows]
 
     def revive(self, limit: int = 100) -> int:
@@ -273,11 +261,9 @@ class RedisQueue(ClosingMixin):
 
     def _export(self) -> Iterator[bytes]:
         for bucket in ("fresh", "retry"):
-            with self._gate.call(), translate_errors(self.where):
-                ids: Any = self._calls.run(partial(self._redis.zrange, self._key(bucket), 0, -1))
-            for page in _batches(ids):
-                with self._gate.call(), translate_errors(self.where):
-                    messages: Any = self._calls.run(partial(self._redis.hmget, self._key("tasks"), page))
+            ids = self._call(self._redis.zrange, self._key(bucket), 0, -1)
+            for page in batched(ids, BATCH_SIZE):
+                messages = self._call(self._redis.hmget, self._key("tasks"), page)
                 yield from _export_lines(zip(page, messages, strict=True), self.kind)
         yield from _export_lines(((None, message) for message in self._inbox()), self.kind)
 
@@ -336,9 +322,3 @@ def _export_lines(messages: Iterable[tuple[bytes | None, bytes | None]], kind: s
             except MalformedInput:
                 continue
             yield export_line(task_id.decode() if task_id is not None else new_id(), task)
-
-
-def _batches(items: Iterable[T]) -> Iterator[list[T]]:
-    rest = iter(items)
-    while batch := list(itertools.islice(rest, BATCH_SIZE)):
-        yield batch
