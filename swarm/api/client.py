@@ -219,6 +219,9 @@ class ApiClient(ApiMember):
             self._uploading_bytes -= len(bundle)
         return True
 
+    async def _call(self, method: str, path: str, **options: Any) -> bytes:
+        return await call(self._http, method, self.url + path, api_key=self.api_key, **options)
+
     async def _post(
         self, path: str, body: bytes, *, timeout_s: float = REQUEST_TIMEOUT_S, content_type: str = "application/json"
     ) -> bytes:
@@ -249,7 +252,8 @@ class ApiClient(ApiMember):
         except ApiError as exc:
             if exc.code in FATAL_REFUSALS:
                 raise
-            return PollRejected(n=request.n, error=_error_body(exc))
+            error = ErrorBody(exc.code, str(exc), retry_after_s=exc.retry_after_s, details=exc.details or None)
+            return PollRejected(n=request.n, error=error)
         return self._decode(body, PollResponse)
 
     async def robots(self, origin: str) -> RobotsAnswer:
@@ -259,14 +263,7 @@ class ApiClient(ApiMember):
             ApiError: The site's robots.txt could not be fetched (``robots_unavailable``).
             ApiUnreachable: The root did not respond.
         """
-        body = await call(
-            self._http,
-            "GET",
-            f"{self.url}/v1/robots",
-            api_key=self.api_key,
-            params={"origin": origin},
-            timeout_s=ROBOTS_TIMEOUT_S,
-        )
+        body = await self._call("GET", "/v1/robots", params={"origin": origin}, timeout_s=ROBOTS_TIMEOUT_S)
         return self._decode(body, RobotsAnswer)
 
     async def robots_batch(self, origins: tuple[str, ...], **downloads: Any) -> RobotsBatchResponse:
@@ -278,9 +275,7 @@ class ApiClient(ApiMember):
     async def proxied_robots(self, origin: str, proxy: str) -> RobotsAnswer:
         """Get an origin's rules like ``robots``, fetched through a job's proxy."""
         request = encode(ProxiedRobotsRequest(origin=origin, proxy=proxy))
-        body = await call(
-            self._http, "POST", f"{self.url}/v1/robots", api_key=self.api_key, body=request, timeout_s=ROBOTS_TIMEOUT_S
-        )
+        body = await self._call("POST", "/v1/robots", body=request, timeout_s=ROBOTS_TIMEOUT_S)
         return self._decode(body, RobotsAnswer)
 
     async def save_cookies(self, task: str, update: CookieUpdate) -> None:
@@ -317,9 +312,7 @@ class ApiClient(ApiMember):
             ApiError: The root is too old to report them, or cannot read them now.
             ApiUnreachable: The root did not respond.
         """
-        return self._decode(
-            await call(self._http, "GET", f"{self.url}/v1/earnings", api_key=self.api_key), EarningsView
-        )
+        return self._decode(await self._call("GET", "/v1/earnings"), EarningsView)
 
     async def publish_signing_key(self, key: SigningKey) -> None:
         """Ask the root to publish the public key that verifies this worker's requests to sites.
@@ -328,7 +321,7 @@ class ApiClient(ApiMember):
             ApiError: The root declined to publish the key.
             ApiUnreachable: The root did not respond.
         """
-        await call(self._http, "PUT", f"{self.url}/v1/signing-key", api_key=self.api_key, body=encode(key))
+        await self._call("PUT", "/v1/signing-key", body=encode(key))
 
     def on_announcement(self, announcement: Announcement) -> None:
         """Check a gossiped root URL if there is no session or the announcement has a newer term."""
@@ -458,10 +451,6 @@ class ApiClient(ApiMember):
         self._closing = True
         if self._session is not None:
             self._session.ending.set()
-
-
-def _error_body(exc: ApiError) -> ErrorBody:
-    return ErrorBody(code=exc.code, message=str(exc), retry_after_s=exc.retry_after_s, details=exc.details or None)
 
 
 @contextlib.asynccontextmanager
