@@ -10,7 +10,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import click
 
@@ -91,9 +91,9 @@ def _open_display(client: Client, job: str, *, only_problems: bool = False) -> I
     """
     is_interactive = sys.stderr.isatty() and os.environ.get("TERM") != "dumb"  # Emacs' shell is a dumb terminal
     with contextlib.ExitStack() as stack:
-        display = None if only_problems else (_LiveDisplay if is_interactive else _LogDisplay)(client, job)
-        if display is not None:
-            stack.enter_context(display)
+        display: _LiveDisplay | _LogDisplay | None = None
+        if not only_problems:
+            display = _LiveDisplay(client, job, stack) if is_interactive else _LogDisplay(client, job)
         notices, errors = stack.enter_context(open_notices(job)), FirstError(client)
 
         def update(view: JobView) -> None:
@@ -126,12 +126,6 @@ class _LogDisplay:
         self._last = ""
         self._reported: set[str] = set()
 
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        pass
-
     def update(self, view: JobView) -> None:
         """Print the job's progress. If it has stalled, print each cause once."""
         now = time.monotonic()
@@ -159,9 +153,9 @@ class _LogDisplay:
 
 
 class _LiveDisplay:
-    """A progress display for terminals that updates in place and disappears on exit."""
+    """A progress display for terminals that updates in place and disappears when ``stack`` closes."""
 
-    def __init__(self, client: Client, job: str) -> None:
+    def __init__(self, client: Client, job: str, stack: contextlib.ExitStack) -> None:
         from rich.console import Console
         from rich.live import Live
 
@@ -173,16 +167,8 @@ class _LiveDisplay:
         self._latest_reasons: list[str] = []
         self._next_check_at = time.monotonic() + HOST_CHECK_INTERVAL_S
         console = Console(file=unwrap(sys.stderr), highlight=False)
-        self._live = show_live(
-            Live(console=console, get_renderable=self._render, transient=True, redirect_stdout=False)
-        )
-
-    def __enter__(self) -> Self:
-        self._live.__enter__()
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._live.__exit__(None, None, None)
+        live = Live(console=console, get_renderable=self._render, transient=True, redirect_stdout=False)
+        stack.enter_context(show_live(live))
 
     def update(self, view: JobView) -> None:
         """Update the progress, and periodically check which hosts the job is waiting for."""
@@ -196,13 +182,10 @@ class _LiveDisplay:
             sites = find_waiting_hosts(self._client, self._job, self._forecast)
             is_stalled = view.counts == self._counts and not view.counts.get(Status.ACTIVE)
             self._counts = dict(view.counts)
-            before, self._latest_reasons = (
-                self._latest_reasons,
-                [site.why for site in sites if site.is_held or is_stalled],
-            )
-            self._shown_reasons = (
-                self._latest_reasons or before
-            )  # avoid flicker when a rate-limited host is briefly free
+            reasons = [site.why for site in sites if site.is_held or is_stalled]
+            # Avoid flicker when a rate-limited host is briefly free.
+            self._shown_reasons = reasons or self._latest_reasons
+            self._latest_reasons = reasons
 
     def _render(self) -> RenderableType:
         from rich.console import Group
