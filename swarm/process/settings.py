@@ -10,11 +10,12 @@ existing data directory.
 
 from __future__ import annotations
 
+import contextlib
 import difflib
 import math
 import os
 import re
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
@@ -190,29 +191,20 @@ def setting(
 
 def declared(section: type, *, prefix: str = ENVIRONMENT_PREFIX) -> tuple[Declared, ...]:
     """Return a section's settings in declaration order."""
-    return tuple(_declared(section, prefix))
+    return tuple(_declare(field, prefix) for field in attrs.fields(section) if _METADATA in field.metadata)
 
 
-def _declared(section: type, prefix: str) -> Iterator[Declared]:
-    for field in attrs.fields(section):
-        metadata = field.metadata.get(_METADATA)
-        if metadata is None:
-            continue
-        option = metadata["option"] or field.name.replace("_", "-")
-        yield Declared(
-            field=field.name,
-            option=option,
-            variable=prefix + option.replace("-", "_").upper(),
-            default=field.default,
-            unit=metadata["unit"],
-            help=metadata["help"],
-            parse=metadata["parse"],
-            many=metadata["many"],
-            secret=metadata["secret"],
-            hidden=metadata["hidden"],
-            choices=getattr(metadata["parse"], "choices", ()),
-            in_data_home=metadata["in_data_home"],
-        )
+def _declare(field: attrs.Attribute[Any], prefix: str) -> Declared:
+    arguments = dict(field.metadata[_METADATA])
+    option = arguments.pop("option") or field.name.replace("_", "-")
+    return Declared(
+        field=field.name,
+        option=option,
+        variable=prefix + option.replace("-", "_").upper(),
+        default=field.default,
+        choices=getattr(arguments["parse"], "choices", ()),
+        **arguments,
+    )
 
 
 def load(
@@ -325,13 +317,10 @@ def count(minimum: int, maximum: int) -> Callable[[str], int]:
     """Return a parser for integers in an inclusive range."""
 
     def parse(raw: str) -> int:
-        try:
-            value = int(raw)
-        except ValueError:
-            raise ValueError(f"a whole number from {minimum} to {maximum}") from None
-        if not minimum <= value <= maximum:
-            raise ValueError(f"a whole number from {minimum} to {maximum}")
-        return value
+        with contextlib.suppress(ValueError):
+            if minimum <= (value := int(raw)) <= maximum:
+                return value
+        raise ValueError(f"a whole number from {minimum} to {maximum}")
 
     return parse
 
@@ -340,13 +329,10 @@ def number(minimum: float, maximum: float = math.inf) -> Callable[[str], float]:
     """Return a parser for numbers in an inclusive range."""
 
     def parse(raw: str) -> float:
-        try:
-            value = float(raw)
-        except ValueError:
-            value = math.nan
-        if not minimum <= value <= maximum:
-            raise ValueError(f"a number from {minimum:g} to {maximum:g}")
-        return value
+        with contextlib.suppress(ValueError):
+            if minimum <= (value := float(raw)) <= maximum:
+                return value
+        raise ValueError(f"a number from {minimum:g} to {maximum:g}")
 
     return parse
 
