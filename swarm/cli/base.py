@@ -57,8 +57,6 @@ __all__ = [
 #: The root rejected the request, or some of the requested data is unavailable.
 EXIT_REFUSED: Final = 1
 EXIT_UNREACHABLE: Final = 3
-#: The job finished, but some of its tasks have no result.
-EXIT_TASKS_FAILED: Final = 4
 #: The API key is unknown or revoked.
 EXIT_KEY: Final = 5
 #: The job finished, but a field broke or the run is bad.

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import click
 
 from swarm.crawler.jobs.options import OPTIONS, Kind, Option
-
-Decorated = TypeVar("Decorated", bound=Callable[..., Any])
+from swarm.process.command_line import Decorated
 
 _TYPES: Final = {Kind.INTEGER: click.INT, Kind.NUMBER: click.FLOAT, Kind.SWITCH: click.BOOL}
 

@@ -8,13 +8,12 @@ from typing import Annotated, Final
 from msgspec import Meta
 
 from swarm.content.manifest import RENDER_LABEL
-from swarm.doctor.duplicates import check_identity
 from swarm.doctor.finding import Finding, ok, warning, wrong
 from swarm.formatting.counts import number_of
 from swarm.formatting.durations import age
 from swarm.model import RefusalCode
 from swarm.wire import ErrorBody, Response
-from swarm.wire.workers import Stall
+from swarm.wire.workers import DUPLICATE_IDENTITY, Stall
 
 __all__ = ["WorkerDiagnostics", "check_diagnostics"]
 
@@ -56,7 +55,8 @@ class WorkerDiagnostics(Response, frozen=True):
 
 def check_diagnostics(diagnostics: WorkerDiagnostics) -> Iterator[Finding]:
     """Check the root's diagnostics for a running worker."""
-    yield from check_identity(is_duplicated=diagnostics.is_duplicated)
+    if diagnostics.is_duplicated:
+        yield wrong("identity", DUPLICATE_IDENTITY.message, DUPLICATE_IDENTITY.hint)
     worker = diagnostics.worker
     if worker.last_seen_s is None:
         yield warning("session", "the root has not seen this worker yet", "retry in a minute, then check its log")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import click
 import msgspec
@@ -16,10 +16,10 @@ from swarm.cli.references import latest_job
 from swarm.crawler.jobs.definition import JobDefinition
 from swarm.crawler.jobs.options import SECTIONS, Part
 from swarm.errors import ConfigurationError
+from swarm.process.command_line import Decorated
 
 __all__ = ["DEFAULTS", "change", "rules_options"]
 
-Decorated = TypeVar("Decorated", bound=Callable[..., Any])
 
 _OPTIONS: Final = SECTIONS["Link following"]
 #: The defaults of ``swarm crawl``. ``swarm change`` has none.
