@@ -2,12 +2,8 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
+from rendezvous.ledger.reader import LedgerReader
 from swarm.model import Address, Refusal, RefusalCode
-
-if TYPE_CHECKING:
-    from rendezvous.ledger.reader import LedgerReader
 
 
 def uncovered_tasks(reader: LedgerReader, payer: Address | None) -> dict[Address, int]:

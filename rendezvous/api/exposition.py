@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Iterator
 from functools import partial
 from itertools import product
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from prometheus_client import CollectorRegistry, GCCollector, ProcessCollector
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
@@ -21,13 +21,11 @@ from prometheus_client.exposition import choose_encoder
 from prometheus_client.registry import Collector
 
 from rendezvous.api.metrics import METRICS, Metric, Metrics, Values, known_reason
+from rendezvous.api.resources import ApiServer
 from rendezvous.ledger.histogram import Histogram
+from rendezvous.ledger.reader import LedgerReader
 from swarm import __version__
 from swarm.errors import SwarmError
-
-if TYPE_CHECKING:
-    from rendezvous.api.resources import ApiServer
-    from rendezvous.ledger.reader import LedgerReader
 
 WEI: Final = 10**18
 #: The ledger is reported as down after this long. Prometheus's own timeout is ten seconds.

@@ -8,17 +8,15 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from rendezvous.api.cache import AsyncCache
 from rendezvous.api.http.envelope import or_refusal
 from rendezvous.errors import refusal_of
+from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.ops import Probe
 from swarm.errors import LedgerUnavailable
 from swarm.model import Refusal
-
-if TYPE_CHECKING:
-    from rendezvous.ledger.ledger import Ledger
 
 #: Cache lifetime of the result. Supervisors typically probe every five to ten seconds.
 CACHE_TTL_S: Final = 5.0

@@ -5,31 +5,28 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
 from rendezvous.api.cache import AsyncCache
 from rendezvous.api.stored_results import load_files, read_results
 from rendezvous.crawler.page_parser import PageParser
+from rendezvous.crawler.quality.field_guard import FieldGuard
+from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.reader import LedgerReader
+from rendezvous.store import RootStore
+from swarm.api.results import Result
 from swarm.crawler.extract.page_hints import PageHints, has_scripts
 from swarm.crawler.parsing.parser_client import PageSource
 from swarm.crawler.reports.builder import MAX_JUDGED_TASKS, ReportBuilder
 from swarm.crawler.reports.catalog import UNINSPECTED, UNREADABLE
+from swarm.crawler.reports.report import JobReport
 from swarm.crawler.reports.samples import MAX_SAMPLE_BYTES
 from swarm.crawler.reports.status import report_status
 from swarm.errors import SwarmError
-from swarm.wire import encode
-
-if TYPE_CHECKING:
-    from rendezvous.crawler.quality.field_guard import FieldGuard
-    from rendezvous.ledger.ledger import Ledger
-    from rendezvous.store import RootStore
-    from swarm.api.results import Result
-    from swarm.crawler.reports.report import JobReport
-    from swarm.model import Cid
-    from swarm.wire import JobView
+from swarm.model import Cid
+from swarm.wire import JobView, encode
 
 __all__: list[str] = []
 

@@ -13,6 +13,7 @@ from typing import Final
 from urllib.parse import urlsplit
 
 import attrs
+import idna
 import structlog
 from aiohttp import web
 
@@ -195,8 +196,6 @@ def add_public_address(addrs: tuple[str, ...], public_url: str | None) -> tuple[
 
 def _fits_multiaddr(host: str) -> bool:
     """Return whether libp2p accepts a host. A name such as ``swarm_root`` would make released workers exit."""
-    import idna
-
     try:
         return get_host_scope(host) is not None or bool(idna.encode(host, uts46=True))
     except idna.IDNAError:

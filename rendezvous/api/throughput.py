@@ -8,13 +8,11 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from rendezvous.ledger.models.ops import LedgerEvent
 from rendezvous.ledger.readers.activity import Finished
 from swarm.model import Status
-
-if TYPE_CHECKING:
-    from rendezvous.ledger.models.ops import LedgerEvent
 
 __all__: list[str] = []
 

@@ -9,6 +9,7 @@ import contextlib
 import functools
 import os
 import sys
+import time
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
@@ -189,8 +190,6 @@ def apply(settings: RootSettings, *ops: Op) -> Any:
     Raises:
         ConfigurationError: An operation was rejected.
     """
-    import time
-
     from rendezvous.ledger.core import LedgerCore
 
     with open_ledger_engine(settings) as engine:

@@ -10,6 +10,7 @@ import sys
 from typing import TYPE_CHECKING
 
 import click
+import orjson
 
 from rendezvous.commands.base import apply, open_payer, options, payer_of, print_text, read_money
 from rendezvous.commands.help import Group
@@ -48,8 +49,6 @@ def list_channels(settings: RootSettings, as_json: bool) -> None:
     rows = _read_channels(settings)
     tasks = read_money(settings, lambda money: money.count_tasks(payer_of(settings)))
     if as_json:
-        import orjson
-
         entries = [
             {
                 "worker": row.payee,

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 import attrs
 import click
 import msgspec
+import orjson
 
 from rendezvous.commands.base import (
     contract_of,
@@ -162,8 +163,6 @@ def show(settings: RootSettings, chain_id: int | None, as_json: bool) -> None:
 def _print_fields(fields: dict[str, Any], *, as_json: bool) -> None:
     """Print one field per line, or a JSON object with wei amounts as decimal strings."""
     if as_json:
-        import orjson
-
         document = {name: str(value) if _is_wei(name, value) else value for name, value in fields.items()}
         click.echo(orjson.dumps(document, option=orjson.OPT_INDENT_2).decode())
         return

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import uuid
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import click
 
@@ -29,9 +28,7 @@ from rendezvous.commands.help import Command, Group
 from rendezvous.settings import RootSettings
 from swarm.errors import ConfigurationError, SwarmError
 from swarm.eth.amounts import parse_wei, show_wei
-
-if TYPE_CHECKING:
-    from swarm.model import Address, Wei
+from swarm.model import Address, Wei
 
 
 @click.group(cls=Group)

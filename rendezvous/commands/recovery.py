@@ -11,12 +11,15 @@ from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Final
 
 import click
+import msgspec
+import orjson
 
 from rendezvous.commands.base import apply, options, print_text, read_money
 from rendezvous.commands.help import Group
+from rendezvous.policy.recovery import MAX_GRACE_S
 from rendezvous.settings import RootSettings
 from swarm.errors import ConfigurationError
-from swarm.eth.amounts import show_wei
+from swarm.eth.amounts import parse_wei, show_wei
 from swarm.formatting.counts import number_of
 from swarm.formatting.durations import age
 
@@ -81,7 +84,6 @@ def resume(settings: RootSettings, max_cost: str | None, yes: bool) -> None:
     before you run this.
     """
     from rendezvous.money.recovery.report import ResumePaidWork
-    from swarm.eth.amounts import parse_wei
 
     max_wei = None if max_cost is None else parse_wei(max_cost)
     report = _read_report(settings)
@@ -174,8 +176,6 @@ def _describe_cause(report: Report) -> str:
 
 
 def _describe_state(report: Report) -> str:
-    from rendezvous.policy.recovery import MAX_GRACE_S
-
     if report.is_in_grace:
         return f"All work is waiting for workers, for up to {MAX_GRACE_S:g} s after the first returns."
     if report.paid_work_waits:
@@ -275,9 +275,6 @@ def _format_command(settings: RootSettings, command: str) -> str:
 
 def _format_json(report: Report) -> str:
     """Encode a report with its amounts as decimal strings, because they overflow JSON numbers."""
-    import msgspec
-    import orjson
-
     fields = msgspec.to_builtins(report)
     for name, value in fields.items():
         if name.endswith("_wei"):

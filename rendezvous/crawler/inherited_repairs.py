@@ -13,6 +13,7 @@ from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.ops import PreparedTask, Submit
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.policy.crawler.repairs import apply_repairs
+from swarm.crawler.extract.fields import labels_of
 from swarm.wire import MAX_REQUIRED_LABELS, SelectorRepair, encode
 
 __all__: list[str] = []
@@ -41,8 +42,6 @@ async def inherit_repairs(op: Submit, *, ledger: Ledger, review: Review | None) 
 
 def _repair_task(task: PreparedTask, repairs: Sequence[SelectorRepair]) -> PreparedTask:
     """Apply repairs, and require the workers to support the filters of the new selectors."""
-    from swarm.crawler.extract.fields import labels_of
-
     spec = apply_repairs(task.spec, repairs)
     if spec == task.spec:
         return task

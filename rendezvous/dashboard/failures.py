@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from rendezvous.api.resources import ApiServer
 from rendezvous.dashboard.page import Page, PageRequest, PageRoute, Redirect, page_url
 from rendezvous.ledger.models.ops import Replay
+from rendezvous.ledger.reader import LedgerReader
 from swarm.model import Reason, Refusal, TaskId
 from swarm.web.capture import NO_ROUTE
-
-if TYPE_CHECKING:
-    from rendezvous.ledger.reader import LedgerReader
 
 PAGE_SIZE: Final = 50
 MAX_SITES: Final = 12

@@ -4,18 +4,16 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from rendezvous.alerts.funding import uncovered_tasks
 from rendezvous.api.http.integers import whole_number
 from rendezvous.api.resources import ApiServer
 from rendezvous.dashboard.page import Page, PageRequest, PageRoute
+from rendezvous.ledger.reader import LedgerReader
 from swarm.eth.amounts import format_eth
 from swarm.model import Refusal, RefusalCode, Wei
 from swarm.wire import MAX_INT
-
-if TYPE_CHECKING:
-    from rendezvous.ledger.reader import LedgerReader
 
 PAGE_SIZE: Final = 50
 #: Per transaction.

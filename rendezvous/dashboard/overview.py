@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import heapq
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from rendezvous.api.operator import workers as workers_api
 from rendezvous.api.resources import ApiServer
@@ -14,12 +14,10 @@ from rendezvous.dashboard.charts import build_swarm_chart, measure_rates
 from rendezvous.dashboard.page import Page, PageRequest
 from rendezvous.dashboard.progress import forecasts
 from rendezvous.dashboard.sites import list_active_sites
+from rendezvous.ledger.reader import LedgerReader
 from rendezvous.policy.pauses import Scope
 from swarm.model import TERMINAL, Status
-
-if TYPE_CHECKING:
-    from rendezvous.ledger.reader import LedgerReader
-    from swarm.wire import JobView
+from swarm.wire import JobView
 
 MAX_JOBS: Final = 8
 MAX_SITES: Final = 8

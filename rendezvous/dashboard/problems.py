@@ -3,21 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import attrs
 
-from rendezvous.alerts import watch
+from rendezvous.alerts import Alert, watch
 from rendezvous.api.stalls import WORKER_STALLED
 from rendezvous.dashboard.page import page_url
 from rendezvous.dashboard.rendering import counted, number, sentence
-from rendezvous.policy.pauses import Scope
+from rendezvous.ledger.readers.hosts import DeadLetters
+from rendezvous.policy.pauses import Pause, Scope
 from swarm.wire.workers import DUPLICATE_IDENTITY
-
-if TYPE_CHECKING:
-    from rendezvous.alerts import Alert
-    from rendezvous.ledger.readers.hosts import DeadLetters
-    from rendezvous.policy.pauses import Pause
 
 
 @attrs.frozen

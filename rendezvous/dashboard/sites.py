@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import attrs
 
@@ -10,13 +10,11 @@ from rendezvous.api.operator.rules import host_named
 from rendezvous.api.operator.workers import id_of
 from rendezvous.api.resources import ApiServer
 from rendezvous.dashboard.page import Page, PageRequest, PageRoute
+from rendezvous.ledger.reader import LedgerReader
 from rendezvous.ledger.readers.hosts import HostStatus
 from rendezvous.policy.pauses import Scope
 from rendezvous.policy.rate_limit import Bucket, check_host, effective_rate
 from swarm.model import Refusal, RefusalCode
-
-if TYPE_CHECKING:
-    from rendezvous.ledger.reader import LedgerReader
 
 MAX_ACTIVE_SITES: Final = 50
 PAGE_SIZE: Final = 100

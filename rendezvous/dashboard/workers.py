@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from rendezvous.api.operator import workers as workers_api
 from rendezvous.api.resources import ApiServer
 from rendezvous.dashboard.page import Page, PageRequest, PageRoute
+from rendezvous.fleet.worker import Worker
+from rendezvous.ledger.reader import LedgerReader
 from swarm.model import Refusal, Transition
-
-if TYPE_CHECKING:
-    from rendezvous.fleet.worker import Worker
-    from rendezvous.ledger.reader import LedgerReader
 
 PAGE_SIZE: Final = 100
 MAX_RECENT_TASKS: Final = 15

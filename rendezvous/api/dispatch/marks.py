@@ -8,13 +8,11 @@ from __future__ import annotations
 import base64
 import hmac
 import struct
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.rollback import CheckMark
 from rendezvous.ledger.timeline import Mark
-
-if TYPE_CHECKING:
-    from rendezvous.ledger.ledger import Ledger
 
 __all__: list[str] = []
 

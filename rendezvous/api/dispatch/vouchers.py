@@ -8,10 +8,12 @@ lookup, and an unpaid swarm has no overhead.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import structlog
 
+from rendezvous.api.dispatch.acceptance import DigestSigner
+from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.rollback import CheckVoucher
 from rendezvous.money.ops import AdoptVoucher
 from rendezvous.money.reader import MoneyReader, VoucherPage, read_money
@@ -20,10 +22,6 @@ from swarm.eth.vouchers import Escrow, Voucher, compact_signature, voucher_diges
 from swarm.model import Address, Wei
 from swarm.protocol.poll import SignedVoucher, VoucherTask
 from swarm.wire import EthereumSettings
-
-if TYPE_CHECKING:
-    from rendezvous.api.dispatch.acceptance import DigestSigner
-    from rendezvous.ledger.ledger import Ledger
 
 log = structlog.get_logger()
 

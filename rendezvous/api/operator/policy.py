@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import base64
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import msgspec
 from msgspec import Meta
@@ -13,11 +13,9 @@ from rendezvous.api.http.request import Call
 from rendezvous.api.operator.workers import id_of
 from rendezvous.api.resources import ApiServer
 from rendezvous.ledger.models.admin_ops import QuarantineView
+from rendezvous.ledger.reader import LedgerReader
 from swarm.errors import MalformedInput
 from swarm.wire import Response, check_storable, decode, encode
-
-if TYPE_CHECKING:
-    from rendezvous.ledger.reader import LedgerReader
 
 
 class KeptOff(Response, frozen=True):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import structlog
 from aiohttp import web
@@ -17,15 +17,13 @@ from rendezvous.api.operator.admin import ActView, Approved, PauseView, Quaranti
 from rendezvous.api.operator.trust import find_trust_stalls
 from rendezvous.api.operator.workers import id_of
 from rendezvous.api.resources import ApiServer
+from rendezvous.ledger.reader import LedgerReader
 from swarm import __version__
 from swarm.model import Refusal, RefusalCode, Status
 from swarm.protocol.poll import Stats
 from swarm.protocol.readiness import LEDGER_TIME_HEADER
 from swarm.wire import Page, Response
 from swarm.wire.workers import Stall
-
-if TYPE_CHECKING:
-    from rendezvous.ledger.reader import LedgerReader
 
 log = structlog.get_logger()
 

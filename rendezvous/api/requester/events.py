@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from aiohttp import web
 
@@ -18,11 +18,9 @@ from rendezvous.api.dispatch.event_buffer import BufferedEvent
 from rendezvous.api.http.integers import whole_number
 from rendezvous.api.http.request import Call, Caller
 from rendezvous.api.resources import ApiServer
+from rendezvous.ledger.reader import LedgerReader
 from swarm.model import Refusal, RefusalCode, Role
 from swarm.wire import MAX_INT, EventView
-
-if TYPE_CHECKING:
-    from rendezvous.ledger.reader import LedgerReader
 
 BATCH_INTERVAL_S: Final = 0.05
 #: A client that does not accept a chunk within this time is disconnected.

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import hashlib
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 from uuid_utils import uuid7
@@ -16,12 +16,10 @@ from rendezvous.api.requester.tasks import LIMIT
 from rendezvous.api.resources import ApiServer
 from rendezvous.ledger.jobs.open_jobs import CloseJob
 from rendezvous.ledger.models.ops import Submit
+from rendezvous.ledger.reader import LedgerReader
 from swarm.model import TERMINAL, JobId, Refusal, RefusalCode, Settle
 from swarm.wire import MAX_INT, JobView
 from swarm.wire.tasks import Completions, NewJob
-
-if TYPE_CHECKING:
-    from rendezvous.ledger.reader import LedgerReader
 
 QUERIES: Final = (
     Query(name="cursor", help="The `cursor` value of the previous response.", at_most=MAX_INT),

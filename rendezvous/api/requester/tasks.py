@@ -5,7 +5,7 @@ Another requester's task or job is reported as ``not_found``. Lists use keyset p
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
@@ -18,6 +18,7 @@ from rendezvous.api.stalls import explain_stall, find_job_stalls, find_outages, 
 from rendezvous.crawler.links import check_start
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import Cancel, ChangeRules, Replay, TaskOutcome
+from rendezvous.ledger.reader import LedgerReader
 from rendezvous.ledger.readers.jobs import slowest_s
 from rendezvous.policy.eligibility import NOT_TRUSTED
 from rendezvous.policy.pauses import check_paused, pauses_of
@@ -39,9 +40,6 @@ from swarm.wire import (
     TaskView,
 )
 from swarm.wire.payments import JobCost
-
-if TYPE_CHECKING:
-    from rendezvous.ledger.reader import LedgerReader
 
 MAX_PAGE: Final = 500
 LIMIT: Final = Query(name="limit", help="Maximum number of items per page.", default=100, at_least=1, at_most=MAX_PAGE)

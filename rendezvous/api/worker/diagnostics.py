@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from rendezvous.api.http.envelope import error_body
 from rendezvous.api.http.request import Call
 from rendezvous.api.operator.workers import WorkerView, view
 from rendezvous.api.resources import ApiServer
+from rendezvous.ledger.reader import LedgerReader
 from swarm.model import Refusal, RefusalCode
 from swarm.wire import ErrorBody, Response
-
-if TYPE_CHECKING:
-    from rendezvous.ledger.reader import LedgerReader
 
 #: Number of tasks to check. Each costs as much as one ``why`` request.
 MAX_CHECKED_TASKS: Final = 10
