@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from rendezvous.api.resources import ApiServer
-from rendezvous.dashboard.page import Page, PageRequest, PageRoute, Redirect, page_url
+from rendezvous.dashboard.page import Page, PageRequest, Redirect, page_url
 from rendezvous.ledger.models.ops import Replay
 from rendezvous.ledger.reader import LedgerReader
 from swarm.model import Reason, Refusal, TaskId
@@ -105,10 +105,3 @@ async def retry(server: ApiServer, request: PageRequest) -> Page | Redirect | Re
                 notice += f"; {counts['refused']} rejected because a newer task replaced them or they cannot be funded"
             return Redirect(page_url("failed"), notice)
     return Page("retrying.html", {"reason": reason, "host": host, "after": after, **counts})
-
-
-FAILURES: Final[tuple[PageRoute, ...]] = (
-    PageRoute(path="/failed", handler=failed, live=True, tab="Failed"),
-    PageRoute(path="/failed/{reason}", handler=failed_for),
-    PageRoute(path="/failed/{reason}", method="POST", handler=retry),
-)

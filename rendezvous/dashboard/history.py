@@ -6,7 +6,7 @@ from typing import Final
 
 from rendezvous.api.http.integers import whole_number
 from rendezvous.api.resources import ApiServer
-from rendezvous.dashboard.page import Page, PageRequest, PageRoute
+from rendezvous.dashboard.page import Page, PageRequest
 from swarm.wire import MAX_INT
 
 PAGE_SIZE: Final = 100
@@ -18,6 +18,3 @@ async def history(server: ApiServer, request: PageRequest) -> Page:
     operations = await server.ledger.read(lambda reader: reader.operations(before=before, limit=PAGE_SIZE + 1))
     cursor = operations[PAGE_SIZE - 1].n if len(operations) > PAGE_SIZE else None
     return Page("history.html", {"operations": operations[:PAGE_SIZE], "next": cursor})
-
-
-HISTORY: Final[tuple[PageRoute, ...]] = (PageRoute(path="/history", handler=history, live=True, tab="Audit log"),)

@@ -10,7 +10,7 @@ import msgspec
 from rendezvous.api.http.auth import new_invite
 from rendezvous.api.pages import format_join_steps
 from rendezvous.api.resources import ApiServer
-from rendezvous.dashboard.page import Page, PageRequest, PageRoute
+from rendezvous.dashboard.page import Page, PageRequest
 from swarm.protocol.signing import JoinLink, format_join_link
 from swarm.urls.canonical import is_this_machine
 
@@ -60,9 +60,3 @@ def _build_page(server: ApiServer, form: InviteForm, *, secret: str | None) -> P
             "is_local": is_this_machine(urlsplit(url).hostname or ""),
         },
     )
-
-
-INVITES: Final[tuple[PageRoute, ...]] = (
-    PageRoute(path="/workers/add", handler=show_form),
-    PageRoute(path="/workers/add", method="POST", handler=create_invite),
-)

@@ -1,4 +1,4 @@
-"""Routes and actions for jobs and tasks."""
+"""Actions that cancel and retry jobs and tasks."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from functools import partial
 from typing import Any, Final
 
 from rendezvous.api.resources import ApiServer
-from rendezvous.dashboard import jobs, rows, start, tasks
+from rendezvous.dashboard import jobs
 from rendezvous.dashboard.confirmation import Action, action_routes
 from rendezvous.dashboard.page import PageRequest, PageRoute
 from rendezvous.ledger.models.ops import Cancel, Replay
@@ -54,23 +54,11 @@ def _actions(noun: str, cancel_text: str, retry_text: str) -> tuple[Action, Acti
     return cancel, retry
 
 
-JOBS: Final[tuple[PageRoute, ...]] = (
-    PageRoute(path="/jobs", handler=jobs.jobs, live=True, tab="Jobs"),
-    PageRoute(path="/jobs/{id}", handler=jobs.job, live=True),
-    PageRoute(path="/jobs/{id}/rows", handler=rows.rows),
-    PageRoute(path="/jobs/{id}/rows/{shape}", handler=rows.download),
-    PageRoute(path="/jobs/{id}/rules", handler=start.rules_form),
-    PageRoute(path="/jobs/{id}/rules", handler=start.change_rules, method="POST"),
-    PageRoute(path="/tasks", handler=tasks.tasks),
-    PageRoute(path="/tasks/{id}", handler=tasks.task, live=True),
-    PageRoute(path="/start", handler=start.form),
-    PageRoute(path="/start", handler=start.start, method="POST"),
-    *action_routes(
-        *_actions(
-            "job",
-            "All unfinished tasks will be cancelled. This cannot be undone. Existing results are kept.",
-            "The job's failed tasks will be requeued",
-        ),
-        *_actions("task", "This cannot be undone.", "The task will be requeued"),
+JOB_ACTIONS: Final[tuple[PageRoute, ...]] = action_routes(
+    *_actions(
+        "job",
+        "All unfinished tasks will be cancelled. This cannot be undone. Existing results are kept.",
+        "The job's failed tasks will be requeued",
     ),
+    *_actions("task", "This cannot be undone.", "The task will be requeued"),
 )

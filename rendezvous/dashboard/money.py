@@ -9,7 +9,7 @@ from typing import Any, Final
 from rendezvous.alerts.funding import uncovered_tasks
 from rendezvous.api.http.integers import whole_number
 from rendezvous.api.resources import ApiServer
-from rendezvous.dashboard.page import Page, PageRequest, PageRoute
+from rendezvous.dashboard.page import Page, PageRequest
 from rendezvous.ledger.reader import LedgerReader
 from swarm.eth.amounts import format_eth
 from swarm.model import Refusal, RefusalCode, Wei
@@ -94,6 +94,3 @@ def _describe_amounts(amounts_wei: Mapping[str, Wei]) -> str:
     return ", ".join(
         f"{'up to ' * (kind in _CUMULATIVE_KINDS)}{format_eth(wei)}" for kind, wei in amounts_wei.items() if wei
     )
-
-
-MONEY: Final[tuple[PageRoute, ...]] = (PageRoute(path="/money", handler=money, live=True, tab="Money", is_paid=True),)

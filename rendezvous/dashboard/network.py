@@ -13,7 +13,7 @@ import attrs
 from rendezvous.alerts.watch import STORE_UNAVAILABLE
 from rendezvous.api.operator.workers import id_of
 from rendezvous.api.resources import ApiServer
-from rendezvous.dashboard.page import Page, PageRequest, PageRoute
+from rendezvous.dashboard.page import Page, PageRequest
 from rendezvous.dashboard.topology import (
     METHODS,
     STATUSES,
@@ -214,6 +214,3 @@ async def _describe_store(server: ApiServer) -> dict[str, Any]:
         "peer_ids": server.publisher.charter.stores,
         "free": format_bytes(capacity.free_bytes) if capacity else None,
     }
-
-
-NETWORK: Final[tuple[PageRoute, ...]] = (PageRoute(path="/network", handler=network, live=True, tab="Network"),)

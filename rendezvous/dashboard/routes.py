@@ -4,30 +4,53 @@ from __future__ import annotations
 
 from typing import Final
 
-from rendezvous.dashboard import overview
-from rendezvous.dashboard.failures import FAILURES
-from rendezvous.dashboard.history import HISTORY
-from rendezvous.dashboard.invites import INVITES
-from rendezvous.dashboard.job_routes import JOBS
-from rendezvous.dashboard.money import MONEY
-from rendezvous.dashboard.network import NETWORK
+from rendezvous.dashboard import (
+    failures,
+    history,
+    invites,
+    jobs,
+    money,
+    network,
+    overview,
+    rows,
+    schedules,
+    sites,
+    start,
+    tasks,
+    workers,
+)
+from rendezvous.dashboard.job_routes import JOB_ACTIONS
 from rendezvous.dashboard.operator_actions import OPERATOR_ACTIONS
 from rendezvous.dashboard.page import PageRoute
-from rendezvous.dashboard.schedules import SCHEDULES
-from rendezvous.dashboard.sites import SITES
-from rendezvous.dashboard.workers import WORKERS
 
 #: In navigation order.
 PAGES: Final[tuple[PageRoute, ...]] = (
     PageRoute(path="/", handler=overview.overview, live=True, tab="Overview"),
-    *JOBS,
-    *SCHEDULES,
-    *FAILURES,
-    *SITES,
-    *INVITES,
-    *WORKERS,
-    *NETWORK,
-    *MONEY,
-    *HISTORY,
+    PageRoute(path="/jobs", handler=jobs.jobs, live=True, tab="Jobs"),
+    PageRoute(path="/jobs/{id}", handler=jobs.job, live=True),
+    PageRoute(path="/jobs/{id}/rows", handler=rows.rows),
+    PageRoute(path="/jobs/{id}/rows/{shape}", handler=rows.download),
+    PageRoute(path="/jobs/{id}/rules", handler=start.rules_form),
+    PageRoute(path="/jobs/{id}/rules", handler=start.change_rules, method="POST"),
+    PageRoute(path="/tasks", handler=tasks.tasks),
+    PageRoute(path="/tasks/{id}", handler=tasks.task, live=True),
+    PageRoute(path="/start", handler=start.form),
+    PageRoute(path="/start", handler=start.start, method="POST"),
+    *JOB_ACTIONS,
+    PageRoute(path="/schedules", handler=schedules.schedules, live=True, tab="Schedules"),
+    PageRoute(path="/schedules/{id}", handler=schedules.schedule, live=True),
+    *schedules.SCHEDULE_ACTIONS,
+    PageRoute(path="/failed", handler=failures.failed, live=True, tab="Failed"),
+    PageRoute(path="/failed/{reason}", handler=failures.failed_for),
+    PageRoute(path="/failed/{reason}", handler=failures.retry, method="POST"),
+    PageRoute(path="/sites", handler=sites.sites, live=True, tab="Sites"),
+    PageRoute(path="/sites/{host}", handler=sites.site, live=True),
+    PageRoute(path="/workers/add", handler=invites.show_form),
+    PageRoute(path="/workers/add", handler=invites.create_invite, method="POST"),
+    PageRoute(path="/workers", handler=workers.workers, live=True, tab="Workers"),
+    PageRoute(path="/workers/{id}", handler=workers.worker, live=True),
+    PageRoute(path="/network", handler=network.network, live=True, tab="Network"),
+    PageRoute(path="/money", handler=money.money, live=True, tab="Money", is_paid=True),
+    PageRoute(path="/history", handler=history.history, live=True, tab="Audit log"),
     *OPERATOR_ACTIONS,
 )

@@ -94,35 +94,31 @@ async def _run(server: ApiServer, request: PageRequest) -> str | Refusal:
     return result if isinstance(result, Refusal) else f"{entry[1].name} has started"
 
 
-SCHEDULES: Final[tuple[PageRoute, ...]] = (
-    PageRoute(path="/schedules", handler=schedules, live=True, tab="Schedules"),
-    PageRoute(path="/schedules/{id}", handler=schedule, live=True),
-    *action_routes(
-        Action(
-            name="pause-schedule",
-            fields=("schedule", "name"),
-            button="Pause",
-            title="Pause {name}?",
-            description="No new runs will start. A run in progress will continue.",
-            run=partial(_pause, True),
-        ),
-        Action(
-            name="resume-schedule",
-            fields=("schedule", "name"),
-            button="Resume",
-            title="Resume {name}?",
-            description="The next run will start when it is due. Runs missed during the pause are skipped.",
-            run=partial(_pause, False),
-            requires_reason=False,
-        ),
-        Action(
-            name="run-schedule",
-            fields=("schedule", "name"),
-            button="Run now",
-            title="Run {name} now?",
-            description="An extra run will start immediately. Scheduled runs are not affected.",
-            run=_run,
-            requires_reason=False,
-        ),
+SCHEDULE_ACTIONS: Final[tuple[PageRoute, ...]] = action_routes(
+    Action(
+        name="pause-schedule",
+        fields=("schedule", "name"),
+        button="Pause",
+        title="Pause {name}?",
+        description="No new runs will start. A run in progress will continue.",
+        run=partial(_pause, True),
+    ),
+    Action(
+        name="resume-schedule",
+        fields=("schedule", "name"),
+        button="Resume",
+        title="Resume {name}?",
+        description="The next run will start when it is due. Runs missed during the pause are skipped.",
+        run=partial(_pause, False),
+        requires_reason=False,
+    ),
+    Action(
+        name="run-schedule",
+        fields=("schedule", "name"),
+        button="Run now",
+        title="Run {name} now?",
+        description="An extra run will start immediately. Scheduled runs are not affected.",
+        run=_run,
+        requires_reason=False,
     ),
 )

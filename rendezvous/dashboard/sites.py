@@ -9,7 +9,7 @@ import attrs
 from rendezvous.api.operator.rules import host_named
 from rendezvous.api.operator.workers import id_of
 from rendezvous.api.resources import ApiServer
-from rendezvous.dashboard.page import Page, PageRequest, PageRoute
+from rendezvous.dashboard.page import Page, PageRequest
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.ledger.readers.hosts import HostStatus
 from rendezvous.policy.pauses import Scope
@@ -108,9 +108,3 @@ async def site(server: ApiServer, request: PageRequest) -> Page | Refusal:
     return Page(
         "site.html", {**context, "rate_limit": format_rate_limit(context["site"].bucket, now=now), "robots": robots}
     )
-
-
-SITES: Final[tuple[PageRoute, ...]] = (
-    PageRoute(path="/sites", handler=sites, live=True, tab="Sites"),
-    PageRoute(path="/sites/{host}", handler=site, live=True),
-)

@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from rendezvous.api.operator import workers as workers_api
 from rendezvous.api.resources import ApiServer
-from rendezvous.dashboard.page import Page, PageRequest, PageRoute
+from rendezvous.dashboard.page import Page, PageRequest
 from rendezvous.fleet.worker import Worker
 from rendezvous.ledger.reader import LedgerReader
 from swarm.model import Refusal, Transition
@@ -73,9 +73,3 @@ async def worker(server: ApiServer, request: PageRequest) -> Page | Refusal:
     (context["worker"],) = await workers_api.add_earnings(server, [context["worker"]], wait=False)
     context["is_shared"] = sum(other.payout == entry.payout for other in server.fleet.all()) > 1
     return Page("worker.html", context)
-
-
-WORKERS: Final[tuple[PageRoute, ...]] = (
-    PageRoute(path="/workers", handler=workers, live=True, tab="Workers"),
-    PageRoute(path="/workers/{id}", handler=worker, live=True),
-)
