@@ -1,4 +1,4 @@
-"""Conversion of expected exceptions to refusals."""
+"""The refusals for expected exceptions, and for jobs and tasks that do not exist."""
 
 from __future__ import annotations
 
@@ -46,3 +46,11 @@ def refusal_of(exc: SwarmError) -> Refusal | None:
     if isinstance(exc, ClosedError):
         return Refusal(RefusalCode.SHUTTING_DOWN, "the root is shutting down; retry shortly", RETRY_AFTER_OUTAGE_S)
     return None
+
+
+def job_not_found(job: str) -> Refusal:
+    return Refusal(RefusalCode.NOT_FOUND, f"job {job[:40]} not found")
+
+
+def task_not_found(task: str) -> Refusal:
+    return Refusal(RefusalCode.NOT_FOUND, f"task {task[:40]} not found")

@@ -493,7 +493,7 @@ RENAMED: Final = {
     "rendezvous.dashboard.history:history(door)": "server",
     "rendezvous.dashboard.jobs:job(door)": "server",
     "rendezvous.dashboard.jobs:jobs(door)": "server",
-    "rendezvous.dashboard.jobs:no_job": "rendezvous.dashboard.jobs:job_not_found",
+    "rendezvous.dashboard.jobs:no_job": "rendezvous.errors:job_not_found",
     "rendezvous.dashboard.login:comes_from_us": "rendezvous.dashboard.login:is_same_origin",
     "rendezvous.dashboard.login:comes_over_tls": "rendezvous.dashboard.login:is_https",
     "rendezvous.dashboard.login:is_same_origin(doors)": "root_urls",

@@ -7,9 +7,9 @@ from functools import partial
 from typing import Any, Final
 
 from rendezvous.api.resources import ApiServer
-from rendezvous.dashboard import jobs
 from rendezvous.dashboard.confirmation import Action, action_routes
 from rendezvous.dashboard.page import PageRequest, PageRoute
+from rendezvous.errors import job_not_found
 from rendezvous.ledger.models.ops import Cancel, Replay
 from swarm.model import Refusal
 
@@ -20,7 +20,7 @@ async def _cancel_or_retry(
     form = request.form
     target: dict[str, Any] = {"job": form["job"]} if "job" in form else {"tasks": (form["task"],)}
     if "job" in form and not await server.ledger.read(lambda reader: reader.has_job(form["job"])):
-        return jobs.job_not_found(form["job"])
+        return job_not_found(form["job"])
     results = await server.ledger.call(op(owner=None, who=request.caller.owner, **target))
     refusals = [result.outcome for result in results if isinstance(result.outcome, Refusal)]
     if refusals and len(refusals) == len(results):

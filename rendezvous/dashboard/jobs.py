@@ -17,6 +17,7 @@ from rendezvous.dashboard.failures import EXPLANATIONS
 from rendezvous.dashboard.page import Page, PageRequest
 from rendezvous.dashboard.progress import forecasts
 from rendezvous.dashboard.submissions import read_submission
+from rendezvous.errors import job_not_found
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.ledger.readers.jobs import slowest_s
 from rendezvous.policy.pauses import Scope
@@ -37,10 +38,6 @@ MAX_SITES: Final = 20
 #: If that is not enough for a job's report, one of the page's next updates has it.
 REPORT_WAIT_S: Final = 0.1
 STATES: Final = {"": "All", "running": "Running", "ended": "Finished"}
-
-
-def job_not_found(job: str) -> Refusal:
-    return Refusal(RefusalCode.NOT_FOUND, f"job {job[:40]} not found")
 
 
 async def jobs(server: ApiServer, request: PageRequest) -> Page:

@@ -11,9 +11,9 @@ import structlog
 from aiohttp import web
 
 from rendezvous.api.resources import ApiServer
-from rendezvous.dashboard.jobs import job_not_found
 from rendezvous.dashboard.page import Page, PageRequest
 from rendezvous.dashboard.stored_rows import RowCursor, read_rows, write_rows
+from rendezvous.errors import job_not_found
 from swarm.errors import MalformedInput
 from swarm.model import Refusal
 

@@ -16,10 +16,10 @@ from rendezvous.api.requester.submit import submit
 from rendezvous.api.requester.tasks import change_rules as change
 from rendezvous.api.resources import ApiServer
 from rendezvous.crawler.preview import Preview
-from rendezvous.dashboard.jobs import job_not_found
 from rendezvous.dashboard.page import Page, PageRequest, Redirect, page_url
 from rendezvous.dashboard.schedules import schedule_crawl
 from rendezvous.dashboard.submissions import read_submission
+from rendezvous.errors import job_not_found
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.policy.pauses import check_paused, pauses_of
 from rendezvous.policy.rate_limit import check_host

@@ -10,13 +10,14 @@ from rendezvous.api.resources import ApiServer
 from rendezvous.dashboard.page import Page, PageRequest
 from rendezvous.dashboard.rows import columns_of
 from rendezvous.dashboard.stored_rows import RowCursor, read_rows
+from rendezvous.errors import task_not_found
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.store.manifests import load_manifest
 from swarm import wire
 from swarm.content.manifest import Rendering
 from swarm.errors import ContentMismatch, MalformedInput
 from swarm.eth.descriptions import describe_step, merge_steps
-from swarm.model import TERMINAL, Cid, Refusal, RefusalCode, Status, Transition, Via
+from swarm.model import TERMINAL, Cid, Refusal, Status, Transition, Via
 
 PAGE_SIZE = 50
 MAX_ROWS = 20
@@ -34,7 +35,7 @@ async def task(server: ApiServer, request: PageRequest) -> Page | Refusal:
 
     view, history = await server.ledger.read(lambda reader: (reader.task(task_id, now=now), reader.history(task_id)))
     if view is None:
-        return Refusal(RefusalCode.NOT_FOUND, f"task {task_id[:40]} not found")
+        return task_not_found(task_id)
     view = await server.money.add_steps(view)
     diagnosis = None if Status(view.status) in TERMINAL else await explain_task(server, task_id, None)
     rows, renderings = [], []

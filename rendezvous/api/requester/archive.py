@@ -14,6 +14,7 @@ import msgspec
 
 from rendezvous.api.http.request import Call, Query
 from rendezvous.api.resources import ApiServer
+from rendezvous.errors import job_not_found
 from rendezvous.ledger.db.reading import MAX_PAGE_SIZE
 from rendezvous.ledger.reader import LedgerReader
 from swarm.model import TERMINAL, JobId, Refusal, RefusalCode
@@ -48,7 +49,7 @@ async def archive(server: ApiServer, call: Call) -> ArchivePage | Refusal:
 
     tasks, following, view = await server.ledger.read(read)
     if view is None:
-        return Refusal(RefusalCode.NOT_FOUND, f"job {job[:40]} not found")
+        return job_not_found(job)
     if not view.done or view.awaits_repair or any(task.status not in TERMINAL for task in tasks):
         return Refusal(RefusalCode.WRONG_STATUS, f"job {job} has not finished; only a finished job can be archived")
     lines = [encode(task) for task in tasks]

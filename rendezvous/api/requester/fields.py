@@ -11,11 +11,12 @@ from msgspec.structs import replace
 from rendezvous.api.http.request import Call, Posted
 from rendezvous.api.resources import ApiServer
 from rendezvous.crawler.quality.field_guard import GUARD
+from rendezvous.errors import job_not_found
 from rendezvous.ledger.crawler.field_stats import EndWarnings
 from rendezvous.ledger.models.admin_ops import Resume
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.policy.pauses import Scope, pauses_of
-from swarm.model import JobId, Refusal, RefusalCode
+from swarm.model import JobId, Refusal
 from swarm.wire import FieldsView, Request
 
 
@@ -61,4 +62,4 @@ async def end_warnings(server: ApiServer, call: Posted[EndWarningsCall]) -> Fiel
 
 async def _read_fields(server: ApiServer, job: JobId, owner: str | None) -> FieldsView | Refusal:
     view = await server.ledger.read(partial(LedgerReader.fields, job=job, owner=owner))
-    return view or Refusal(RefusalCode.NOT_FOUND, f"job {job[:40]} not found")
+    return view or job_not_found(job)

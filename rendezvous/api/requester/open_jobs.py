@@ -12,8 +12,9 @@ from uuid_utils import uuid7
 
 from rendezvous.api.http.request import Call, Posted, Query
 from rendezvous.api.requester.submit import idempotency_key
-from rendezvous.api.requester.tasks import LIMIT
+from rendezvous.api.requester.tasks import LIMIT, find_job
 from rendezvous.api.resources import ApiServer
+from rendezvous.errors import job_not_found
 from rendezvous.ledger.jobs.open_jobs import CloseJob
 from rendezvous.ledger.models.ops import Submit
 from rendezvous.ledger.reader import LedgerReader
@@ -55,7 +56,7 @@ async def open_job(server: ApiServer, call: Posted[NewJob]) -> JobView | Refusal
             body_digest=hashlib.sha256(call.raw).digest(),
         )
     )
-    return result if isinstance(result, Refusal) else await _find_job(server, call, result.job)
+    return result if isinstance(result, Refusal) else await find_job(server, call, result.job)
 
 
 async def close_job(server: ApiServer, call: Call) -> JobView | Refusal:
@@ -64,7 +65,7 @@ async def close_job(server: ApiServer, call: Call) -> JobView | Refusal:
     It is done as soon as its remaining tasks have finished. Closing a job again has no effect.
     """
     await server.ledger.call(CloseJob(job=call.path("id"), owner=call.identity.owner_filter))
-    return await _find_job(server, call, call.path("id"))
+    return await find_job(server, call, call.path("id"))
 
 
 async def completions(server: ApiServer, call: Call) -> Completions | Refusal:
@@ -101,7 +102,7 @@ async def _read_completions(server: ApiServer, call: Call, cursor: int | None) -
     def read(reader: LedgerReader) -> Completions | Refusal:
         view = reader.job(job, owner)  # read first, so that the last result cannot be missed
         if view is None:
-            return _job_not_found(job)
+            return job_not_found(job)
         newest = reader.last_event_id()
         start = reader.first_completion_cursor(job, newest=newest) if cursor is None else cursor
         if start is None:
@@ -112,12 +113,3 @@ async def _read_completions(server: ApiServer, call: Call, cursor: int | None) -
 
     is_brief = cursor is not None and server.stream.last_id - cursor < _BRIEF_EVENTS
     return await server.ledger.read(read, brief=is_brief)
-
-
-async def _find_job(server: ApiServer, call: Call, job: JobId) -> JobView | Refusal:
-    owner = call.identity.owner_filter
-    return await server.ledger.read(lambda reader: reader.job(job, owner), brief=True) or _job_not_found(job)
-
-
-def _job_not_found(job: JobId) -> Refusal:
-    return Refusal(RefusalCode.NOT_FOUND, f"job {job[:40]} not found")

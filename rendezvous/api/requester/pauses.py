@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from rendezvous.api.http.request import Call
+from rendezvous.api.requester.tasks import find_job
 from rendezvous.api.resources import ApiServer
 from rendezvous.ledger.models.admin_ops import Pause, Resume
 from rendezvous.policy.pauses import Scope
@@ -15,7 +16,7 @@ async def pause_job(server: ApiServer, call: Call) -> JobView | Refusal:
 
     Running tasks finish, and no others start. Tasks still expire at their deadlines.
     """
-    job = await _find_job(server, call)
+    job = await find_job(server, call, call.path("id"))
     if isinstance(job, Refusal):
         return job
     if job.done:
@@ -29,7 +30,7 @@ async def resume_job(server: ApiServer, call: Call) -> JobView | Refusal:
 
     Requesters cannot lift a pause that an operator or a field warning imposed.
     """
-    job = await _find_job(server, call)
+    job = await find_job(server, call, call.path("id"))
     if isinstance(job, Refusal):
         return job
     who, own_only = call.identity.owner, call.identity.role is not Role.OPERATOR
@@ -38,9 +39,3 @@ async def resume_job(server: ApiServer, call: Call) -> JobView | Refusal:
         server.waker.wake_all()
         return job
     return Refusal(RefusalCode.WRONG_STATUS, refusal.message) if refusal.code is RefusalCode.NOT_FOUND else refusal
-
-
-async def _find_job(server: ApiServer, call: Call) -> JobView | Refusal:
-    job, owner = call.path("id"), call.identity.owner_filter
-    view = await server.ledger.read(lambda reader: reader.job(job, owner))
-    return view or Refusal(RefusalCode.NOT_FOUND, f"job {job[:40]} not found")

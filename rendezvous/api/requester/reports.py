@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from functools import partial
 from typing import Final
 
 from rendezvous.api.http.request import Call
+from rendezvous.api.requester.tasks import find_job
 from rendezvous.api.resources import ApiServer
-from rendezvous.ledger.reader import LedgerReader
 from swarm.crawler.reports.report import JobReport
-from swarm.model import Refusal, RefusalCode
+from swarm.model import Refusal
 
 __all__: list[str] = []
 
@@ -23,8 +22,5 @@ async def report(server: ApiServer, call: Call) -> JobReport | Refusal:
     The root reads a finished job's results in the background. If that takes more than ten seconds, the report has
     the finding ``unchecked``, and you should repeat the request. The results of a running job are not read.
     """
-    job_id = call.path("id")
-    job = await server.ledger.read(partial(LedgerReader.job, job=job_id, owner=call.identity.owner_filter))
-    if job is None:
-        return Refusal(RefusalCode.NOT_FOUND, f"job {job_id[:40]} not found")
-    return await server.reports.get(job, wait_s=WAIT_S)
+    job = await find_job(server, call, call.path("id"))
+    return job if isinstance(job, Refusal) else await server.reports.get(job, wait_s=WAIT_S)

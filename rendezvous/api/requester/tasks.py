@@ -16,15 +16,16 @@ from rendezvous.api.operator.trust import TRUST_HINT
 from rendezvous.api.resources import ApiServer
 from rendezvous.api.stalls import explain_stall, find_job_stalls, find_outages, read_funding_stall
 from rendezvous.crawler.links import check_start
+from rendezvous.errors import job_not_found, task_not_found
 from rendezvous.ledger.models.base import WorkerRef
-from rendezvous.ledger.models.ops import Cancel, ChangeRules, Replay, TaskOutcome
+from rendezvous.ledger.models.ops import Cancel, ChangeRules, Replay
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.ledger.readers.jobs import slowest_s
 from rendezvous.policy.eligibility import NOT_TRUSTED
 from rendezvous.policy.pauses import check_paused, pauses_of
 from swarm.formatting.counts import number_of
 from swarm.formatting.forecast import Forecast
-from swarm.model import TERMINAL, Refusal, RefusalCode, Status, TaskId
+from swarm.model import TERMINAL, JobId, Refusal, RefusalCode, Status, TaskId
 from swarm.protocol.poll import Outcome
 from swarm.wire import (
     MAX_INT,
@@ -77,19 +78,11 @@ class JobChanged(Response, frozen=True):
     faults: tuple[Outcome, ...] = ()
 
 
-def _task_not_found(task_id: str) -> Refusal:
-    return Refusal(RefusalCode.NOT_FOUND, f"task {task_id[:40]} not found")
-
-
-def _job_not_found(job_id: str) -> Refusal:
-    return Refusal(RefusalCode.NOT_FOUND, f"job {job_id[:40]} not found")
-
-
 async def task(server: ApiServer, call: Call) -> TaskView | Refusal:
     """Get a task."""
     task_id, owner, now = call.path("id"), call.identity.owner_filter, server.wall()
     view = await server.ledger.read(lambda reader: reader.task(task_id, owner, now=now), brief=True)
-    return _task_not_found(task_id) if view is None else await server.money.add_steps(view)
+    return task_not_found(task_id) if view is None else await server.money.add_steps(view)
 
 
 async def tasks(server: ApiServer, call: Call) -> Page | Refusal:
@@ -106,7 +99,7 @@ async def tasks(server: ApiServer, call: Call) -> Page | Refusal:
             )
         page = reader.tasks(owner, job_id, status, cursor, params["limit"], now=now)
         was_deleted = job_id and cursor and not reader.has_job(job_id, owner)
-        return _job_not_found(job_id) if was_deleted else page
+        return job_not_found(job_id) if was_deleted else page
 
     return await server.ledger.read(read)
 
@@ -121,7 +114,7 @@ async def task_events(server: ApiServer, call: Call) -> Page | Refusal:
 
     history = await server.ledger.read(read)
     if history is None:
-        return _task_not_found(task_id)
+        return task_not_found(task_id)
     limit = call.queries["limit"]
     remaining = [event for event in history if event.seq > after]
     return Page(items=tuple(remaining[:limit]), next=str(remaining[limit - 1].seq) if len(remaining) > limit else None)
@@ -162,7 +155,7 @@ async def explain_task(server: ApiServer, task_id: TaskId, owner: str | None) ->
 
     result = await server.ledger.read(read)
     if result is None:
-        return _task_not_found(task_id)
+        return task_not_found(task_id)
     view, refusals, paused, active = result
     refusals = [(ref, explain_stall(workers[ref], refusal)) for ref, refusal in refusals]
     holder = workers.get(WorkerRef(view.assignee or "", view.instance or ""))
@@ -254,40 +247,41 @@ async def cancel_task(server: ApiServer, call: Call) -> Outcome | Refusal:
 
     If the task is running, its worker is notified immediately.
     """
-    outcomes = await server.ledger.call(
-        Cancel(owner=call.identity.owner_filter, who=call.identity.owner, tasks=(call.path("id"),))
-    )
-    return _single_outcome(outcomes, call.path("id"))
+    return await _change_task(server, call, Cancel)
 
 
 async def replay_task(server: ApiServer, call: Call) -> Outcome | Refusal:
     """Requeue a failed task."""
-    outcomes = await server.ledger.call(
-        Replay(owner=call.identity.owner_filter, who=call.identity.owner, tasks=(call.path("id"),))
-    )
-    return _single_outcome(outcomes, call.path("id"))
+    return await _change_task(server, call, Replay)
 
 
-def _single_outcome(outcomes: tuple[TaskOutcome, ...], task_id: str) -> Outcome | Refusal:
+async def _change_task(server: ApiServer, call: Call, op: type[Cancel | Replay]) -> Outcome | Refusal:
+    task_id = call.path("id")
+    outcomes = await server.ledger.call(op(owner=call.identity.owner_filter, who=call.identity.owner, tasks=(task_id,)))
     if not outcomes:
-        return _task_not_found(task_id)
+        return task_not_found(task_id)
     return outcomes[0].outcome if isinstance(outcomes[0].outcome, Refusal) else outcome_of(outcomes[0])
+
+
+async def find_job(server: ApiServer, call: Call, job_id: JobId) -> JobView | Refusal:
+    """Return a job if the caller may see it."""
+    owner = call.identity.owner_filter
+    return await server.ledger.read(lambda reader: reader.job(job_id, owner), brief=True) or job_not_found(job_id)
 
 
 async def job(server: ApiServer, call: Call) -> JobView | Refusal:
     """Get a job and its task counts."""
-    job_id, owner = call.path("id"), call.identity.owner_filter
-    view = await server.ledger.read(lambda reader: reader.job(job_id, owner), brief=True)
-    if view is None:
-        return _job_not_found(job_id)
-    return view if view.done else msgspec.structs.replace(view, stalls=await find_job_stalls(server, view))
+    view = await find_job(server, call, call.path("id"))
+    if isinstance(view, Refusal) or view.done:
+        return view
+    return msgspec.structs.replace(view, stalls=await find_job_stalls(server, view))
 
 
 async def cost(server: ApiServer, call: Call) -> JobCost | Refusal:
     """Get a job's cost and the rest of its budget."""
     job_id, owner = call.path("id"), call.identity.owner_filter
     if not await server.ledger.read(lambda reader: reader.has_job(job_id, owner), brief=True):
-        return _job_not_found(job_id)
+        return job_not_found(job_id)
     return (await server.money.read_costs([job_id], is_fresh=True)).get(job_id, JobCost(cost_wei="0", rewards=0))
 
 
@@ -312,7 +306,7 @@ async def progress(server: ApiServer, call: Call) -> JobProgress | Refusal:
             most_s=max_s,
         )
 
-    return await server.ledger.read(read) or _job_not_found(job_id)
+    return await server.ledger.read(read) or job_not_found(job_id)
 
 
 async def jobs(server: ApiServer, call: Call) -> Page | Refusal:
@@ -347,7 +341,7 @@ async def results(server: ApiServer, call: Call) -> Page | Refusal:
         return page if reader.has_job(job_id, owner) else None
 
     page = await server.ledger.read(read)
-    return _job_not_found(job_id) if page is None else page
+    return job_not_found(job_id) if page is None else page
 
 
 async def address(server: ApiServer, call: Call) -> AddressView | Refusal:
@@ -355,7 +349,7 @@ async def address(server: ApiServer, call: Call) -> AddressView | Refusal:
     url, job_id, owner = call.queries["url"], call.queries["job"], call.identity.owner_filter
     result = await server.ledger.read(lambda reader: reader.explain_url(url, owner, job_id))
     message = "you have no crawls, and URLs can only be looked up in a crawl"
-    return result or (_job_not_found(job_id) if job_id else Refusal(RefusalCode.NOT_FOUND, message))
+    return result or (job_not_found(job_id) if job_id else Refusal(RefusalCode.NOT_FOUND, message))
 
 
 async def change_rules(server: ApiServer, call: Posted[CrawlRules]) -> JobChanged | Refusal:
@@ -380,22 +374,18 @@ async def change_rules(server: ApiServer, call: Posted[CrawlRules]) -> JobChange
 
 async def cancel_job(server: ApiServer, call: Call) -> JobChanged | Refusal:
     """Cancel a job's unfinished tasks."""
-    return await _change_job(
-        server, call, Cancel(owner=call.identity.owner_filter, who=call.identity.owner, job=call.path("id"))
-    )
+    return await _change_job(server, call, Cancel)
 
 
 async def replay_job(server: ApiServer, call: Call) -> JobChanged | Refusal:
     """Requeue a job's failed tasks."""
-    return await _change_job(
-        server, call, Replay(owner=call.identity.owner_filter, who=call.identity.owner, job=call.path("id"))
-    )
+    return await _change_job(server, call, Replay)
 
 
-async def _change_job(server: ApiServer, call: Call, op: Cancel | Replay) -> JobChanged | Refusal:
+async def _change_job(server: ApiServer, call: Call, op: type[Cancel | Replay]) -> JobChanged | Refusal:
     job_id, owner = call.path("id"), call.identity.owner_filter
     if await server.ledger.read(lambda reader: reader.job(job_id, owner)) is None:
-        return _job_not_found(job_id)
-    outcomes: tuple[TaskOutcome, ...] = await server.ledger.call(op)
+        return job_not_found(job_id)
+    outcomes = await server.ledger.call(op(owner=owner, who=call.identity.owner, job=job_id))
     errors = [outcome_of(entry) for entry in outcomes if isinstance(entry.outcome, Refusal)]
     return JobChanged(job=job_id, changed=len(outcomes) - len(errors), faults=tuple(errors[:MAX_LISTED_ERRORS]))

@@ -17,11 +17,12 @@ from rendezvous.api.operator.workers import get_calling_worker
 from rendezvous.api.resources import ApiServer
 from rendezvous.crawler.links import follow_all
 from rendezvous.crawler.since import attach_baseline
+from rendezvous.errors import task_not_found
 from rendezvous.fleet.worker import Worker
 from rendezvous.ledger.models.base import WorkerFacts
 from rendezvous.ledger.models.ops import FailedItem, LeaseRef, PollResult, ProcessPoll
 from rendezvous.store.verify import verify_all
-from swarm.model import Refusal, RefusalCode
+from swarm.model import Refusal
 from swarm.protocol.poll import CompletionProof, Done, Grant, Outcome
 from swarm.wire import MAX_INLINE_MANIFEST_BYTES, CidText, DetailText, Fence, Hello, ReasonText, Request, Seconds
 
@@ -81,7 +82,7 @@ async def claim(server: ApiServer, call: Posted[Claim]) -> Grant | Refusal:
             result.granted, store=server.store, ledger=server.ledger, baselines=server.baselines, versions=versions
         )
         return grant_of(granted)
-    return result.refused.get(task_id) or _task_not_found(task_id)
+    return result.refused.get(task_id) or task_not_found(task_id)
 
 
 async def complete(server: ApiServer, call: Posted[Complete]) -> Outcome | Refusal:
@@ -94,7 +95,7 @@ async def complete(server: ApiServer, call: Posted[Complete]) -> Outcome | Refus
         return worker
     task_id = call.path("id")
     if len(task_id) != 36:
-        return _task_not_found(task_id)
+        return task_not_found(task_id)
     checked = await verify_all(
         (copy_as(Done, call.body, task=task_id),),
         worker=worker.ref,
@@ -139,7 +140,3 @@ async def _partial_poll(server: ApiServer, worker: Worker, **fields: Any) -> Pol
     for grant in result.granted:
         server.metrics.count("swarm_grants_total", via=grant.via.value)
     return result
-
-
-def _task_not_found(task_id: str) -> Refusal:
-    return Refusal(RefusalCode.NOT_FOUND, f"task {task_id[:40]} not found")

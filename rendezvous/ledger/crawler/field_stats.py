@@ -14,6 +14,7 @@ import attrs
 import msgspec
 import orjson
 
+from rendezvous.errors import job_not_found
 from rendezvous.ledger.crawler.repairs import RepairReader
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.base import Operation, Value
@@ -21,7 +22,7 @@ from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.submit import dedupe_digest, jobs_by_id
 from rendezvous.policy.crawler.field_counts import FieldCount, FieldCounts
 from rendezvous.policy.crawler.fields import EMPTY, TYPES
-from swarm.model import Cid, JobId, Refusal, RefusalCode, TaskId
+from swarm.model import Cid, JobId, Refusal, TaskId
 from swarm.wire import RUN_WARNINGS, CrawlRules, FieldSeen, FieldsView, FieldView, FieldWarning, decode
 
 __all__ = [
@@ -119,7 +120,7 @@ def end_warnings(tx: Transaction, op: EndWarnings) -> int | Refusal:
     """Resolve warnings as repaired or accepted. A bad run can only be accepted, which also accepts its fields."""
     job = jobs_by_id(tx, [op.job]).get(op.job)
     if job is None or op.owner not in (None, job.owner):
-        return Refusal(RefusalCode.NOT_FOUND, f"job {op.job[:40]} not found")
+        return job_not_found(op.job)
     fields = [field for field in dict.fromkeys(op.fields) if op.how == ACCEPTED or field not in RUN_WARNINGS]
     resolved = [field for field in fields if tx.db.run(END_WARNING, how=op.how, job=job.n, field=field)]
     if any(field in RUN_WARNINGS for field in resolved):

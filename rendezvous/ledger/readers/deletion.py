@@ -6,6 +6,7 @@ from typing import Final
 
 import attrs
 
+from rendezvous.errors import job_not_found
 from rendezvous.ledger.crawler.run_reader import FinishedJob
 from rendezvous.ledger.db.reading import MAX_PAGE_SIZE
 from rendezvous.ledger.jobs.deletion import DeletedJob, DeleteJob
@@ -31,7 +32,7 @@ class DeletionReader(ScheduleReader):
         changed_at = self._database.row(sql, job=job).at or 0.0
         view = self.job(job, owner)
         if view is None:
-            return Refusal(RefusalCode.NOT_FOUND, f"job {job[:40]} not found")
+            return job_not_found(job)
         if not view.done:
             reason = f"has not finished; to stop it, run: swarm cancel {job}"
         elif schedule := self._find_undelivered_schedule(job):
