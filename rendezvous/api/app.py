@@ -115,11 +115,9 @@ async def _send(request: web.Request, response: web.StreamResponse) -> None:
         async with asyncio.timeout(SEND_TIMEOUT_S):
             await response.prepare(request)
             await response.write_eof()
-    except ConnectionError:  # the client disconnected
-        if request.transport is not None:
-            request.transport.abort()
-    except TimeoutError:
-        log.info("slow_client_cut", path=request.path)
+    except (ConnectionError, TimeoutError) as exc:  # the client disconnected or is too slow
+        if isinstance(exc, TimeoutError):
+            log.info("slow_client_cut", path=request.path)
         if request.transport is not None:
             request.transport.abort()
 
@@ -144,7 +142,9 @@ async def _handle_request(route: Route, server: ApiServer, request: web.Request)
         else:
             payload = await _read_body(request, route.max_body_bytes)
         if isinstance(payload, Refusal):
-            return _close_connection(error_response(payload))
+            response = error_response(payload)
+            response.force_close()  # instead of reading the rest of the body
+            return response
         raw = payload
     if route.body is not None:
         if route.body_optional and not raw:
@@ -272,9 +272,3 @@ def _decode_body(raw: bytes, struct_type: type[msgspec.Struct]) -> msgspec.Struc
 def _parse_number(text: str) -> int | float:
     number = float(text)
     return int(number) if number.is_integer() else number
-
-
-def _close_connection(response: web.Response) -> web.Response:
-    """Close the connection after this response instead of reading the rest of a rejected body."""
-    response.force_close()
-    return response

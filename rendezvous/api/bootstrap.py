@@ -157,6 +157,11 @@ class SettingsPublisher:
         return tuple(dict.fromkeys((self.charter.peer_id, *others)))
 
     @property
+    def is_paid(self) -> bool:
+        """True if the swarm has an escrow contract."""
+        return self.charter.ethereum is not None
+
+    @property
     def payer(self) -> Address | None:
         """The account that pays rewards, or None in an unpaid swarm."""
         return self.charter.ethereum.payer if self.charter.ethereum is not None else None

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from itertools import islice
 from typing import Final
 
@@ -52,18 +53,13 @@ async def find_job_stalls(server: ApiServer, job: JobView) -> tuple[Stall, ...]:
     stalls = (*find_stalls(server), *((_NO_RENDERER,) if await _lacks_renderer(server, job) else ()))
     if job.trusted_only and job.counts.get(Status.PENDING) and await lacks_trusted_worker(server, job.id):
         return (*stalls, describe_trust_stall("this job"))
-    return (*stalls, *await _find_holds(server, job))
-
-
-async def _find_holds(server: ApiServer, job: JobView) -> tuple[Stall, ...]:
-    if not _may_be_held(server, job):
-        return ()
-    stall = await server.ledger.read(lambda reader: read_funding_stall(server, reader, job))
-    return () if stall is None else (stall,)
+    if _may_be_held(server, job) and (hold := await server.ledger.read(partial(read_funding_stall, server, job=job))):
+        return (*stalls, hold)
+    return stalls
 
 
 def _may_be_held(server: ApiServer, job: JobView) -> bool:
-    return server.publisher.charter.ethereum is not None and bool(job.counts.get(Status.PENDING))
+    return server.publisher.is_paid and bool(job.counts.get(Status.PENDING))
 
 
 def read_funding_stall(server: ApiServer, reader: LedgerReader, job: JobView) -> Stall | None:

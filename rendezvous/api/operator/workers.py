@@ -11,6 +11,7 @@ from typing import Final
 import msgspec
 import structlog
 
+from rendezvous.api.http.envelope import copy_as
 from rendezvous.api.http.rate_limit import client_address
 from rendezvous.api.http.request import Call
 from rendezvous.api.resources import ApiServer
@@ -215,8 +216,7 @@ async def worker(server: ApiServer, call: Call) -> WorkerDetail | Refusal:
         lambda reader: (reader.leases_of(ref), reader.spot_checks(now=now).get(ref))
     )
     (item,) = await add_earnings(server, [view(server, worker, len(leases), checked)])
-    fields = msgspec.structs.asdict(item)
-    return WorkerDetail(**fields, tasks=tuple(lease.task for lease in leases))
+    return copy_as(WorkerDetail, item, tasks=tuple(lease.task for lease in leases))
 
 
 async def remove_worker(server: ApiServer, call: Call) -> Removed | Refusal:

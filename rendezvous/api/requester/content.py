@@ -41,10 +41,7 @@ class Wanted(Request, frozen=True):
 
 async def content(server: ApiServer, call: Call) -> web.Response | Refusal:
     """Download a raw block by its CID."""
-    try:
-        parse_cid(call.path("cid"))
-    except MalformedInput as exc:
-        return Refusal(RefusalCode.BAD_REQUEST, str(exc))
+    parse_cid(call.path("cid"))  # raises if it is invalid
     available, headers = await _read_blocks(server, call.identity.owner_filter, [call.path("cid")])
     block = available.get(call.path("cid"))
     if block is None:
@@ -58,17 +55,14 @@ async def content(server: ApiServer, call: Call) -> web.Response | Refusal:
     )
 
 
-async def contents(server: ApiServer, call: Posted[Wanted]) -> web.Response | Refusal:
+async def contents(server: ApiServer, call: Posted[Wanted]) -> web.Response:
     """Download several blocks as a CAR file.
 
     The response is limited in size and time, so it may be partial. Request any missing blocks again.
     """
     body = call.body
-    try:
-        for cid in body.cids:
-            parse_cid(cid)
-    except MalformedInput as exc:
-        return Refusal(RefusalCode.BAD_REQUEST, str(exc))
+    for cid in body.cids:
+        parse_cid(cid)
     available: dict[Cid, bytes] = {}
     headers: dict[str, str] = {}
     size_bytes, started_at = 0, server.clock()

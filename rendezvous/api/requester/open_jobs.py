@@ -40,7 +40,6 @@ async def open_job(server: ApiServer, call: Posted[NewJob]) -> JobView | Refusal
     key, job = idempotency_key(call), call.body
     if isinstance(key, Refusal):
         return key
-    paid = server.publisher.charter.ethereum is not None
     result = await server.ledger.call(
         Submit(
             owner=call.identity.owner,
@@ -48,7 +47,7 @@ async def open_job(server: ApiServer, call: Posted[NewJob]) -> JobView | Refusal
             job_named=False,
             name=job.name,
             tasks=(),
-            budget_wei=int(job.budget_wei) if paid and job.budget_wei is not None else None,
+            budget_wei=int(job.budget_wei) if server.publisher.is_paid and job.budget_wei is not None else None,
             settle=job.settle or Settle.TASK,
             is_open=True,
             trusted_only=job.trusted_only,

@@ -158,7 +158,7 @@ async def import_queue(server: ApiServer, call: Call) -> Imported | Refusal:
     lines = [(number, line) for number, line in enumerate(call.raw.split(b"\n"), 1) if line.strip()]
     if len(lines) > MAX_LINES:
         return Refusal(RefusalCode.BODY_TOO_LARGE, f"the import has {len(lines)} lines; the limit is {MAX_LINES}")
-    default_job, paid = str(uuid7()), server.publisher.charter.ethereum is not None
+    default_job, paid = str(uuid7()), server.publisher.is_paid
     parsed: list[_Line] = []
     errors: list[ImportFault] = []
     original_ids: dict[int, TaskId] = {}

@@ -78,7 +78,7 @@ async def add(server: ApiServer, call: Posted[NewSchedule]) -> ScheduleView | Re
             owner=call.identity.owner,
             name=body.name,
             timing=timing,
-            charged=server.publisher.charter.ethereum is not None and call.identity.role is Role.REQUESTER,
+            charged=server.publisher.is_paid and call.identity.role is Role.REQUESTER,
             paused=body.paused,
             submission=prepared[0],
             request=prepared[1],
@@ -181,7 +181,7 @@ async def start_now(
         who: the operator to record in the audit log, if the schedule belongs to someone else.
         why: the reason to record.
     """
-    key, paid = key or str(uuid7()), server.publisher.charter.ethereum is not None
+    key, paid = key or str(uuid7()), server.publisher.is_paid
     while run := await server.ledger.read(partial(LedgerReader.manual_run, schedule=schedule)):
         result = await start_run(
             server.ledger, run, paid=paid, by_hand=key, who=who, why=why, review=server.fields.review
@@ -238,9 +238,8 @@ async def _prepare_submission(
     marked = mark_request(submission, key=call.request.headers.get("Authorization", ""))
     if isinstance(marked, Refusal):
         return marked
-    paid = server.publisher.charter.ethereum is not None
     refusal = await validate_submission(
-        marked[0], owner=call.identity.owner, charged=False, paid=paid, ledger=server.ledger
+        marked[0], owner=call.identity.owner, charged=False, paid=server.publisher.is_paid, ledger=server.ledger
     )
     if isinstance(refusal, Refusal):
         return refusal

@@ -81,16 +81,9 @@ async def submit(
     key = key or idempotency_key(call)  # internal callers pass the key instead of the header
     if isinstance(key, Refusal):
         return key
-    if submission.budget_wei is not None and submission.job is not None:
-        return Refusal(RefusalCode.BAD_REQUEST, "budget_wei can only be set when a job is created")
-    if submission.settle is not None and submission.job is not None:
-        return Refusal(RefusalCode.BAD_REQUEST, "settle can only be set when a job is created")
-    if submission.crawl is not None and submission.job is not None:
-        return Refusal(RefusalCode.BAD_REQUEST, "crawl can only be set when a job is created")
-    if submission.acceptance is not None and submission.job is not None:
-        return Refusal(RefusalCode.BAD_REQUEST, "acceptance can only be set when a job is created")
-    paid = server.publisher.charter.ethereum is not None
-    charged = paid and call.identity.role is Role.REQUESTER
+    for name in ("budget_wei", "settle", "crawl", "acceptance"):
+        if submission.job is not None and getattr(submission, name) is not None:
+            return Refusal(RefusalCode.BAD_REQUEST, f"{name} can only be set when a job is created")
     api_key = call.request.headers.get("Authorization", "")
     marked = mark_request(submission, key=api_key)
     if isinstance(marked, Refusal):
@@ -99,8 +92,8 @@ async def submit(
     op = await validate_submission(
         submission,
         owner=call.identity.owner,
-        charged=charged,
-        paid=paid,
+        charged=server.publisher.is_paid and call.identity.role is Role.REQUESTER,
+        paid=server.publisher.is_paid,
         ledger=server.ledger,
         review=server.fields.review,
         key=api_key,

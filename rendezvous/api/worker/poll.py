@@ -151,7 +151,8 @@ async def _serve_session(
                     return
                 response: Frame = PollRejected(n=0, error=error_body(Refusal(RefusalCode.BAD_REQUEST, str(exc))))
             else:
-                response = await _handle_poll(server, session, worker, poll)
+                reply = await _handle_poll(server, session, worker, poll)
+                response = PollRejected(n=poll.n, error=error_body(reply)) if isinstance(reply, Refusal) else reply
             session.busy_since = math.inf
             try:
                 await session.send(response)
@@ -193,20 +194,21 @@ def _parse_poll(message: WSMessage) -> PollRequest:
     return poll
 
 
-async def _handle_poll(server: ApiServer, session: Session, worker: Worker, poll: PollRequest) -> Frame:
+async def _handle_poll(
+    server: ApiServer, session: Session, worker: Worker, poll: PollRequest
+) -> PollResponse | Refusal:
     if server.is_stopping():
-        stopping = Refusal(RefusalCode.SHUTTING_DOWN, "the root is shutting down; retry shortly", 2.0)
-        return PollRejected(n=poll.n, error=error_body(stopping))
+        return Refusal(RefusalCode.SHUTTING_DOWN, "the root is shutting down; retry shortly", 2.0)
     refusal = server.limiter.charge_key(session.caller.digest)
     if refusal is not None:
-        return PollRejected(n=poll.n, error=error_body(refusal))
+        return refusal
     if not server.fleet.admit_poll(worker, poll):
-        return PollRejected(n=poll.n, error=error_body(_DUPLICATE))
+        return _DUPLICATE
     if session.is_standby:
         _activate(session, worker)
     received = session.take_received() if poll.done else NOTHING_RECEIVED
     try:
-        response = await or_refusal(
+        return await or_refusal(
             server.polls.handle(
                 worker.ref, worker.payout, poll, seen_at=server.wall(), transport="session", received=received
             )
@@ -214,10 +216,7 @@ async def _handle_poll(server: ApiServer, session: Session, worker: Worker, poll
     except Exception:
         # Supervision boundary: a bug in one poll must not close the session.
         log.exception("turn_failed", n=poll.n)
-        response = Refusal(RefusalCode.INTERNAL, "internal server error (see the root's log); retry the poll", 1.0)
-    if isinstance(response, Refusal):
-        return PollRejected(n=poll.n, error=error_body(response))
-    return response
+        return Refusal(RefusalCode.INTERNAL, "internal server error (see the root's log); retry the poll", 1.0)
 
 
 async def turns(server: ApiServer, call: Posted[PollRequest]) -> PollResponse | Refusal:
