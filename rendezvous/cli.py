@@ -22,11 +22,13 @@ from urllib.parse import urlsplit
 import attrs
 import click
 
-from rendezvous.commands.base import apply, duration_of, find_data_directory, open_ledger_engine, options, print_text
+from rendezvous.commands.base import apply, duration_of, find_data_directory, options, print_text, read_ledger
 from rendezvous.commands.help import OPTION_SECTIONS, Sections
 from rendezvous.policy.recovery import RecoveryWaits
 from rendezvous.settings import RootSettings
+from swarm.api.address import add_key_id, split_key_id
 from swarm.errors import ConfigurationError, DirectoryLocked, SwarmError, UnreachableError
+from swarm.model import Role
 from swarm.process.command_line import EXIT_USAGE
 from swarm.process.command_line import run as run_program
 from swarm.process.fast_import import configure_process, import_lean
@@ -111,12 +113,11 @@ def init(settings: RootSettings, swarm_of: Path | None) -> None:
     of a swarm must share one PostgreSQL ledger, and one S3 bucket or Kubo node.
     """
     from rendezvous.directory import adopt_swarm, open_directory
+    from swarm.protocol.signing import peer_id_from_seed
 
     if swarm_of is not None:
         adopt_swarm(settings.data, swarm_of)
     with open_directory(settings.data, name=settings.name) as directory:
-        from swarm.protocol.signing import peer_id_from_seed
-
         print_text(f"swarm {directory.swarm.name} is in {directory.path}, key ID {peer_id_from_seed(directory.seed)}")
         print_text("back up swarm.key: the swarm cannot be recovered without it")
 
@@ -272,7 +273,6 @@ def _create_profile(info: Any, environment: Mapping[str, str], *, key_id: str | 
     """Log the local user in unless a profile already exists. Return a message to print, if any."""
     import msgspec
 
-    from swarm.api.address import add_key_id
     from swarm.api.profile import profile_path
 
     path = profile_path(environment)
@@ -329,7 +329,6 @@ def invite(settings: RootSettings, uses: int, expires_in: str, url: str | None, 
     from rendezvous.api.tls import find_certificate_key
     from rendezvous.ledger.trust import format_invite_id
     from rendezvous.wiring import new_trusted_invite
-    from swarm.api.address import split_key_id
     from swarm.protocol.signing import JoinLink, format_join_link, peer_id_from_seed
 
     if trusted and uses != 1:
@@ -384,7 +383,6 @@ def add_key(settings: RootSettings, role: str, name: str, allowance: str | None)
     from rendezvous.ledger.models.admin_ops import PutKey, SetAllowance
     from rendezvous.ledger.models.ops import Op
     from swarm.eth.amounts import parse_wei
-    from swarm.model import Role
 
     if not (name.isprintable() and 0 < len(name) <= 64):
         raise ConfigurationError("NAME must be 1 to 64 printable characters")
@@ -444,15 +442,8 @@ def change_allowance(settings: RootSettings, name: str, amount: str | None, gas:
     amounts = (show_wei(view.granted_wei), show_wei(view.spent_wei), show_wei(view.left_wei))
     print_text("{}\tallowance {}\tspent or reserved {}\tleft {}".format(name, *amounts))
     print_text(f"the gas for {name}'s tasks is limited to {show_wei(view.daily_gas_wei)} a day", err=True)
-    _warn_if_unknown(settings, name)
-
-
-def _warn_if_unknown(settings: RootSettings, name: str) -> None:
-    from rendezvous.ledger.reader import LedgerReader
-
-    with open_ledger_engine(settings) as engine:
-        if all(key.owner != name for key in LedgerReader(engine).api_keys()):
-            print_text(f"warning: {name} has no key; check the name with: swarm-root keys list", err=True)
+    if all(key.owner != name for key in read_ledger(settings, lambda reader: reader.api_keys())):
+        print_text(f"warning: {name} has no key; check the name with: swarm-root keys list", err=True)
 
 
 @keys.command(name="list", examples=[("list all keys", "swarm-root keys list")])
@@ -462,12 +453,9 @@ def list_keys(settings: RootSettings) -> None:
 
     The keys themselves cannot be shown, because only their hashes are stored.
     """
-    from rendezvous.ledger.reader import LedgerReader
-
     find_data_directory(settings)
-    with open_ledger_engine(settings) as engine:
-        for key in LedgerReader(engine).api_keys():
-            print_text(f"{key.role}\t{key.owner}\t{'revoked' if key.revoked else 'active'}")
+    for key in read_ledger(settings, lambda reader: reader.api_keys()):
+        print_text(f"{key.role}\t{key.owner}\t{'revoked' if key.revoked else 'active'}")
 
 
 @keys.command(name="revoke", examples=[("revoke alice's keys", 'swarm-root keys revoke alice --why "left the team"')])

@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from rendezvous.directory import RootDirectory
     from rendezvous.ledger.db.engine import LedgerEngine
     from rendezvous.ledger.models.ops import Op
+    from rendezvous.ledger.reader import LedgerReader
     from rendezvous.money.reader import MoneyReader
     from swarm.eth.chain_reader import ChainReader
     from swarm.model import Address
@@ -137,6 +138,13 @@ def print_text(message: str, *, err: bool = False) -> None:
     click.echo(fit(message, sys.stderr if err else sys.stdout), err=err)
 
 
+def confirm(question: str, *, hint: str) -> None:
+    """Ask for confirmation, and abort unless it is given. Without a terminal, raise an error with this hint."""
+    if not sys.stdin.isatty():
+        raise ConfigurationError("cannot ask for confirmation without a terminal", hint=hint)
+    click.confirm(question, abort=True, err=True)
+
+
 def print_fields(facts: Mapping[str, str]) -> None:
     """Print names and values in two aligned columns."""
     width = max(map(len, facts))
@@ -175,13 +183,19 @@ def open_ledger_engine(settings: RootSettings, *, migrates: bool = True) -> Iter
         engine.dispose()
 
 
-def read_money(settings: RootSettings, query: Callable[[MoneyReader], T]) -> T:
-    """Run a query on the ledger's payment tables."""
+def read_ledger(settings: RootSettings, query: Callable[[LedgerReader], T]) -> T:
+    """Run a query on the ledger."""
     from rendezvous.ledger.reader import LedgerReader
-    from rendezvous.money.reader import MoneyReader
 
     with open_ledger_engine(settings) as engine:
-        return query(MoneyReader(LedgerReader(engine)))
+        return query(LedgerReader(engine))
+
+
+def read_money(settings: RootSettings, query: Callable[[MoneyReader], T]) -> T:
+    """Run a query on the ledger's payment tables."""
+    from rendezvous.money.reader import MoneyReader
+
+    return read_ledger(settings, lambda reader: query(MoneyReader(reader)))
 
 
 def apply(settings: RootSettings, *ops: Op) -> Any:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 import click
 import orjson
 
-from rendezvous.commands.base import apply, open_payer, options, payer_of, print_text, read_money
+from rendezvous.commands.base import apply, confirm, open_payer, options, payer_of, print_text, read_money
 from rendezvous.commands.help import Group
 from rendezvous.settings import RootSettings
 from swarm.errors import ConfigurationError
@@ -155,13 +155,8 @@ def _confirm(settings: RootSettings, rows: list[ChannelRow], *, yes: bool) -> No
     print_text(f"{show_wei(due_wei)} for {number_of(len(rows), 'worker')}; {cost}", err=True)
     if plans[0].balance_wei < cost_wei:
         raise ConfigurationError(f"{payer} has only {show_wei(plans[0].balance_wei)}", hint="send it ether first")
-    if yes:
-        return
-    if not sys.stdin.isatty():
-        raise ConfigurationError(
-            "cannot ask for confirmation without a terminal", hint="pass --yes; nothing was queued"
-        )
-    click.confirm("Pay these workers?", abort=True, err=True)
+    if not yes:
+        confirm("Pay these workers?", hint="pass --yes; nothing was queued")
 
 
 @channel.command(

@@ -6,7 +6,6 @@ nonces would conflict.
 
 from __future__ import annotations
 
-import sys
 from typing import TYPE_CHECKING, Any, Final
 
 import attrs
@@ -15,6 +14,7 @@ import msgspec
 import orjson
 
 from rendezvous.commands.base import (
+    confirm,
     contract_of,
     duration_of,
     find_data_directory,
@@ -83,10 +83,9 @@ def deploy(settings: RootSettings, exit_delay: str, chain_id: int | None, yes: b
 
     from rendezvous.chain import deploy as chains
     from rendezvous.chain.keys import open_signer
-    from rendezvous.chain.keystore import keystore_address
     from rendezvous.directory import ContractFile
 
-    payer = keystore_address(keystore)
+    payer = payer_of(settings)
     _check_key_unused(settings, payer)
     chain = chains.open_chain(url, chain_id=chain_id)
     max_fee_wei = int(settings.max_fee * GWEI)
@@ -108,11 +107,8 @@ def _confirm(plan: DeployPlan, *, yes: bool) -> None:
         f"{plan.max_fee_wei / GWEI:g} gwei, {show_wei(plan.cost_wei)}; exit delay {plan.exit_delay_s:,} s",
         err=True,
     )
-    if yes:
-        return
-    if not sys.stdin.isatty():
-        raise ConfigurationError("cannot ask for confirmation without a terminal", hint="pass --yes; nothing was sent")
-    click.confirm("Deploy the contract?", abort=True, err=True)
+    if not yes:
+        confirm("Deploy the contract?", hint="pass --yes; nothing was sent")
 
 
 def _check_key_unused(settings: RootSettings, payer: str) -> None:

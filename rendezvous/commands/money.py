@@ -15,13 +15,13 @@ from rendezvous.commands.base import (
     apply,
     find_data_directory,
     keystore_of,
-    open_ledger_engine,
     open_node,
     open_payer,
     options,
     payer_of,
     print_fields,
     print_text,
+    read_ledger,
     read_money,
 )
 from rendezvous.commands.help import Command, Group
@@ -112,12 +112,10 @@ def show_wallet(settings: RootSettings) -> None:
 
 
 def _describe_reserved(settings: RootSettings, payer: Address) -> str:
-    from rendezvous.ledger.reader import LedgerReader
     from rendezvous.money.totals import read_totals
 
     try:
-        with open_ledger_engine(settings) as engine:
-            reserved_wei = read_totals(LedgerReader(engine), payer).reserved_wei
+        reserved_wei = read_ledger(settings, lambda reader: read_totals(reader, payer)).reserved_wei
     except SwarmError as exc:  # the other balances need no ledger
         return f"unknown: {exc}"
     return f"{show_wei(reserved_wei)} in the contract, for tasks and channels"

@@ -79,10 +79,6 @@ def _request(api: ApiHttp, method: str, path: str, body: bytes | None = None) ->
     return decode_data(api.send(method, path, body=body), dict[str, Any])
 
 
-def _get(api: ApiHttp, path: str) -> dict[str, Any]:
-    return _request(api, "GET", path)
-
-
 def _post_action(api: ApiHttp, action: str, **body: Any) -> dict[str, Any]:
     return _request(api, "POST", f"/v1/admin/{action}", orjson.dumps(body))
 
@@ -235,15 +231,11 @@ def rules(api: ApiHttp) -> None:
 
     Rules are pauses, approved versions, per-network limits and quarantines.
     """
-    cursor: str | None = ""
-    while cursor is not None:
-        page = _get(api, f"/v1/rules{cursor}")
-        for rule in page["items"]:
-            targets = [rule[field] for field in ("worker", "host", "job", "name", "version") if field in rule]
-            remaining = age(rule["left_s"]) if "left_s" in rule else ""
-            columns = [rule["kind"], " ".join(targets) or "swarm", remaining, rule.get("who", ""), rule.get("why", "")]
-            print_text("\t".join(columns))
-        cursor = f"?cursor={page['next']}" if "next" in page else None
+    for rule in _list(api, "/v1/rules", dict[str, Any]):
+        targets = [rule[field] for field in ("worker", "host", "job", "name", "version") if field in rule]
+        remaining = age(rule["left_s"]) if "left_s" in rule else ""
+        columns = [rule["kind"], " ".join(targets) or "swarm", remaining, rule.get("who", ""), rule.get("why", "")]
+        print_text("\t".join(columns))
 
 
 @_command(("show the current state", "swarm-root policy"))
@@ -252,10 +244,10 @@ def policy(api: ApiHttp) -> None:
 
     Success rates are grouped by worker and executor version.
     """
-    report = _get(api, "/v1/admin/policy")
+    report = _request(api, "GET", "/v1/admin/policy")
     page = report
     while page.get("next") is not None:
-        page = _get(api, f"/v1/admin/policy?cursor={page['next']}")
+        page = _request(api, "GET", f"/v1/admin/policy?cursor={page['next']}")
         for name in ("quarantines", "profiles", "versions"):
             report[name] += page[name]
     for entry in report["quarantines"]:
@@ -354,7 +346,7 @@ def admit(api: ApiHttp, address: str, why: str) -> None:
 @click.option("--limit", type=click.IntRange(1, 500), default=20, show_default=True, help="Maximum number of entries.")
 def history(api: ApiHttp, limit: int) -> None:
     """Show the audit log of operator actions, newest first."""
-    items = _get(api, f"/v1/admin/acts?limit={limit}")["items"]
+    items = _request(api, "GET", f"/v1/admin/acts?limit={limit}")["items"]
     if not items:
         print_text("No operator actions yet.", err=True)
     for entry in items:
@@ -374,7 +366,7 @@ def alerts(api: ApiHttp, test: bool = False) -> None:
             raise SwarmError(f"the test alert was not delivered: {response['message']}", hint="check --alert-webhook")
         print_text(f"sent a test alert; {response['message']}")
         return
-    active = _get(api, "/v1/alerts")["items"]
+    active = _request(api, "GET", "/v1/alerts")["items"]
     for alert in active:
         print_text(f"{_format_time(alert['since'])}\t{alert['code']}\t{alert.get('subject', '')}\t{alert['message']}")
         print_text(f"\t{alert['hint']}")
@@ -406,15 +398,10 @@ def _fetch_fingerprint(api: ApiHttp) -> str:
     return hashlib.sha256(certificate).hexdigest()
 
 
-@click.group()
-def queue() -> None:
-    """Inspect, export and import queued tasks."""
-
-
 @_command(("summarise the queue", "swarm-root queue show"), name="show")
 def show_queue(api: ApiHttp) -> None:
     """Show the queue's size, age and hosts."""
-    response = _get(api, "/v1/queue")
+    response = _request(api, "GET", "/v1/queue")
     for name in ("pending", "waiting", "active", "oldest_ready_s"):
         if response.get(name) is not None:
             print_text(f"{name}\t{response[name]}")
@@ -457,8 +444,9 @@ def import_queue(api: ApiHttp, file: Any) -> int:
     return 1 if rejected else 0
 
 
-for _command in (show_queue, export_queue, import_queue):
-    queue.add_command(_command)
+@click.group(commands=[show_queue, export_queue, import_queue])
+def queue() -> None:
+    """Inspect, export and import queued tasks."""
 
 
 def _batch_lines(file: Iterable[bytes]) -> Iterator[list[bytes]]:

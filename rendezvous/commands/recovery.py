@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import getpass
 import shlex
-import sys
 import textwrap
 import time
 from collections.abc import Iterator, Mapping
@@ -14,7 +13,7 @@ import click
 import msgspec
 import orjson
 
-from rendezvous.commands.base import apply, options, print_text, read_money
+from rendezvous.commands.base import apply, confirm, options, print_text, read_money
 from rendezvous.commands.help import Group
 from rendezvous.policy.recovery import MAX_GRACE_S
 from rendezvous.settings import RootSettings
@@ -92,11 +91,7 @@ def resume(settings: RootSettings, max_cost: str | None, yes: bool) -> None:
         return
     _print_report(report)
     if max_wei is None and not yes:
-        if not sys.stdin.isatty():
-            raise ConfigurationError(
-                "cannot ask for confirmation without a terminal", hint="pass --max-cost or --yes; nothing was changed"
-            )
-        click.confirm("Resume paid work?", abort=True, err=True)
+        confirm("Resume paid work?", hint="pass --max-cost or --yes; nothing was changed")
     apply(settings, ResumePaidWork(who=getpass.getuser(), max_wei=report.cost_wei if max_wei is None else max_wei))
     print_text("resumed paid work")
 

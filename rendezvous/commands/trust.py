@@ -6,7 +6,7 @@ import time
 
 import click
 
-from rendezvous.commands.base import apply, find_data_directory, open_ledger_engine, options, print_text
+from rendezvous.commands.base import apply, find_data_directory, options, print_text, read_ledger
 from rendezvous.commands.help import Group
 from rendezvous.settings import RootSettings
 from swarm.errors import ConfigurationError
@@ -28,12 +28,8 @@ def trust() -> None:
 @options("data", "ledger")
 def list_invites(settings: RootSettings) -> None:
     """List the ID and status of each trusted invite."""
-    from rendezvous.ledger.reader import LedgerReader
-
     find_data_directory(settings)
-    with open_ledger_engine(settings) as engine:
-        invites = LedgerReader(engine).trusted_invites()
-    for invite in invites:
+    for invite in read_ledger(settings, lambda reader: reader.trusted_invites()):
         left_s = invite.expires_at - time.time()
         status = f"unused, expires in {age(left_s)}" if left_s > 0 else "expired"
         print_text(f"{invite.id}\t{status if invite.address is None else f'used by {invite.address}'}")
