@@ -190,18 +190,12 @@ class RunReader(CrawlReader, FieldReader):
     def find_failed_page(self, job: int) -> FinishedTask | None:
         """Return the first page of an explicit pagination that failed, so that the pages after it were not fetched."""
         sql = """
-            SELECT tasks.seq, reason, detail, body FROM tasks JOIN task_bodies ON task_bodies.seq = tasks.seq
+            SELECT tasks.seq, NULL AS result, reason, detail, body, NULL AS record
+            FROM tasks JOIN task_bodies ON task_bodies.seq = tasks.seq
             WHERE job = :job AND status = 'failed' AND tasks.seq > :after ORDER BY tasks.seq LIMIT :limit
         """
-        after = 0
-        while rows := self._database.rows(sql, job=job, after=after, limit=SAMPLE_PAGES):
-            for row in rows:
-                body = orjson.loads(row.body)
-                if is_paginated(spec := body.get("spec", {})):
-                    url, detail = body["urls"][0], row.detail or ""
-                    return FinishedTask(url=url, spec=spec, result=None, reason=row.reason, detail=detail)
-            after = rows[-1].seq
-        return None
+        tasks = (_read_task(row)[0] for row in self._database.scan(sql, job=job, after=0))
+        return next((task for task in tasks if is_paginated(task.spec)), None)
 
     def sample_tasks(self, job: int) -> list[FinishedTask]:
         """Return a repeatable sample of a job's pages, archived or not, in the order in which they were queued."""

@@ -12,7 +12,7 @@ from __future__ import annotations
 import contextlib
 import functools
 from collections import namedtuple
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from rendezvous.ledger.db.errors import list_error_types, name_of, unavailable
@@ -87,6 +87,12 @@ class ReadingDatabase:
         """Run a query and return its first row, or None."""
         rows = self.rows(sql, **values)
         return rows[0] if rows else None
+
+    def scan(self, sql: str, *, after: int | str, **values: object) -> Iterator[Any]:
+        """Yield all rows of a query that takes ``:after`` and ``:limit``, and is ordered by its first column."""
+        while rows := self.rows(sql, after=after, limit=MAX_PAGE_SIZE, **values):
+            yield from rows
+            after = rows[-1][0]
 
 
 class Reader:

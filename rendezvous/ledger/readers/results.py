@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from rendezvous.ledger.db.reading import MAX_PAGE_SIZE, Reader
+from rendezvous.ledger.db.reading import Reader
 from rendezvous.ledger.models.ops import SignedReceipt
 from rendezvous.ledger.models.views import unpack
 from swarm.model import Address, Cid, TaskId
@@ -66,36 +66,18 @@ class ResultReader(Reader):
 
         Results move in the same order, so one that moves during the scan is not missed. Deleted jobs are skipped.
         """
-        after = 0
-        while rows := self._database.rows(
-            """
+        sql = """
             SELECT seq, result FROM tasks WHERE seq > :after AND result IS NOT NULL
                 AND job NOT IN (SELECT n FROM deleted_jobs) ORDER BY seq LIMIT :limit
-            """,
-            after=after,
-            limit=MAX_PAGE_SIZE,
-        ):
-            yield from (row.result for row in rows)
-            after = rows[-1].seq
-        after = 0
-        while rows := self._database.rows(
-            """
+        """
+        yield from (row.result for row in self._database.scan(sql, after=0))
+        sql = """
             SELECT seq, record FROM archive WHERE seq > :after AND status = 'completed'
                 AND job NOT IN (SELECT n FROM deleted_jobs) ORDER BY seq LIMIT :limit
-            """,
-            after=after,
-            limit=MAX_PAGE_SIZE,
-        ):
-            yield from (unpack(row.record)[0].result for row in rows)
-            after = rows[-1].seq
-        original = ""
-        while rows := self._database.rows(
-            """
+        """
+        yield from (unpack(row.record)[0].result for row in self._database.scan(sql, after=0))
+        sql = """
             SELECT original, result FROM repaired_results WHERE original > :after
                 AND job NOT IN (SELECT n FROM deleted_jobs) ORDER BY original LIMIT :limit
-            """,
-            after=original,
-            limit=MAX_PAGE_SIZE,
-        ):
-            yield from (row.result for row in rows)
-            original = rows[-1].original
+        """
+        yield from (row.result for row in self._database.scan(sql, after=""))
