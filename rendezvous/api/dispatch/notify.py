@@ -9,6 +9,8 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Sequence
 from typing import Final
 
+import attrs
+
 from rendezvous.api.dispatch.event_buffer import EventStream
 from rendezvous.api.metrics import OTHER, Metrics, known_reason
 from rendezvous.fleet.registry import Fleet
@@ -24,6 +26,7 @@ _FAILED: Final = frozenset({Transition.RETRY, Transition.FAIL, Transition.EXPIRE
 _QUIET: Final = frozenset({Transition.GRANT, Transition.RENEW, Transition.COMPLETE})
 
 
+@attrs.define(kw_only=True, eq=False)
 class Notifier:
     """The subscriber that forwards ledger events to sessions, streams and metrics.
 
@@ -32,20 +35,11 @@ class Notifier:
         tiers: the names of the configured tiers.
     """
 
-    def __init__(
-        self,
-        *,
-        fleet: Fleet,
-        stream: EventStream,
-        metrics: Metrics,
-        ready: Callable[[Sequence[LedgerEvent]], None],
-        tiers: Collection[str] = (),
-    ) -> None:
-        self._tiers = tiers
-        self._on_ready = ready
-        self._fleet = fleet
-        self._stream = stream
-        self._metrics = metrics
+    _fleet: Fleet
+    _stream: EventStream
+    _metrics: Metrics
+    _on_ready: Callable[[Sequence[LedgerEvent]], None] = attrs.field(alias="ready")
+    _tiers: Collection[str] = ()
 
     def publish(self, events: Sequence[LedgerEvent]) -> None:
         """Handle a batch of newly committed events."""

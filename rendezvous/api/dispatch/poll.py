@@ -67,6 +67,7 @@ class _PollState:
     mark: str | None = None
 
 
+@attrs.define(kw_only=True, eq=False)
 class PollHandler:
     """The handler for worker polls.
 
@@ -82,39 +83,21 @@ class PollHandler:
         marks: signs and checks marks, or None to exchange none.
     """
 
-    def __init__(
-        self,
-        *,
-        ledger: Ledger,
-        store: RootStore,
-        fleet: Fleet,
-        metrics: Metrics,
-        rules_of: Callable[[str], str | None],
-        on_free_slots: Callable[[], None],
-        pushes: bool = False,
-        roots: Callable[[], tuple[str, ...]],
-        network_id: str,
-        checks: SpotChecks,
-        vouchers: Vouchers | None = None,
-        grants_from: float = 0.0,
-        baselines: Baselines | None = None,
-        marks: Marks | None = None,
-    ) -> None:
-        self._marks = marks
-        self._baselines = baselines
-        self._checks = checks
-        self._vouchers = vouchers
-        self._grants_from = grants_from
-        self._ledger = ledger
-        self._store = store
-        self._fleet = fleet
-        self._metrics = metrics
-        self._get_robots_rules = rules_of
-        self._on_free_slots = on_free_slots
-        self._pushes = pushes
-        self._roots = roots
-        self._network_id = network_id
-        self._states: dict[WorkerRef, _PollState] = {}
+    _ledger: Ledger
+    _store: RootStore
+    _fleet: Fleet
+    _metrics: Metrics
+    _get_robots_rules: Callable[[str], str | None] = attrs.field(alias="rules_of")
+    _on_free_slots: Callable[[], None]
+    _pushes: bool = False
+    _roots: Callable[[], tuple[str, ...]]
+    _network_id: str
+    _checks: SpotChecks
+    _vouchers: Vouchers | None = None
+    _grants_from: float = 0.0
+    _baselines: Baselines | None = None
+    _marks: Marks | None = None
+    _states: dict[WorkerRef, _PollState] = attrs.field(factory=dict, init=False)
 
     async def handle(
         self,
