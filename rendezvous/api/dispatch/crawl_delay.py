@@ -13,6 +13,7 @@ from typing import Final
 
 import attrs
 import structlog
+from cachetools import LRUCache
 
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.ops import HoldHost, SetHostPace
@@ -40,8 +41,8 @@ class CrawlDelays:
         self._ledger = ledger
         self._rate_per_s = rate_per_s
         self._clock = clock
-        self._delays: dict[str, float] = {}
-        self._held_until: dict[str, float] = {}
+        self._delays: LRUCache[str, float] = LRUCache(MAX_CACHED_HOSTS)
+        self._held_until: LRUCache[str, float] = LRUCache(MAX_CACHED_HOSTS)
 
     async def apply(self, host: str, answer: RobotsAnswer | Refusal) -> RobotsAnswer | Refusal:
         """Apply the result of a robots.txt lookup to a host.
@@ -69,8 +70,6 @@ class CrawlDelays:
         for_s = refusal.retry_after_s or 0.0
         if self._held_until.get(host, 0.0) >= self._clock() + for_s - 1.0:
             return held
-        if len(self._held_until) >= MAX_CACHED_HOSTS:
-            self._held_until.clear()
         self._held_until[host] = self._clock() + for_s
         await self._ledger.call(HoldHost(host=host, for_s=for_s, why=refusal.message))
         log.info("host_held", host=host, for_s=round(for_s, 1), reason=details.get("reason"))
@@ -82,8 +81,6 @@ class CrawlDelays:
         rate_per_s = 1.0 / delay_s
         if self._rate_per_s > 0:
             rate_per_s = min(rate_per_s, self._rate_per_s)
-        if len(self._delays) >= MAX_CACHED_HOSTS:
-            self._delays.clear()
         self._delays[host] = delay_s
         await self._ledger.call(SetHostPace(host=host, rate_per_s=rate_per_s, burst=1.0, one_at_a_time=True))
         log.info("host_slowed", host=host, crawl_delay_s=delay_s)

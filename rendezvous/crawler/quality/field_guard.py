@@ -19,6 +19,7 @@ import attrs
 import msgspec
 import orjson
 import structlog
+from cachetools import LRUCache
 
 from rendezvous.alerts.board import Alerts
 from rendezvous.alerts.watch import DROPPED
@@ -112,7 +113,7 @@ class FieldGuard:
         #: The last event checked. It runs ahead of the saved position while there is nothing to save.
         self._position = 0
         #: The statistics of each job's last good run, by job number.
-        self._baselines: Final[dict[int, FieldCounts | None]] = {}
+        self._baselines: Final[LRUCache[int, FieldCounts | None]] = LRUCache(MAX_CACHED_BASELINES)
         self._earlier_runs: Final = Baselines(ledger, store)
         self._reviewer: Final = RunReviewer(ledger, store, self.wait_until_checked, self._earlier_runs)
         self._repairer: Final = Repairer(ledger, store, self._reviewer.review, self._earlier_runs)
@@ -232,8 +233,6 @@ class FieldGuard:
     async def _load_baseline(self, run: FieldRun) -> FieldCounts | None:
         """Return the statistics of the last good run. They cannot change during this run, so they are cached."""
         if run.n not in self._baselines:
-            if len(self._baselines) >= MAX_CACHED_BASELINES:
-                self._baselines.clear()
             previous = await self._ledger.read(partial(LedgerReader.fields_before, job=run.n, run=run.run))
             if previous is not None:
                 await self._earlier_runs.discard_outdated_series(previous[1])

@@ -15,6 +15,7 @@ from weakref import WeakValueDictionary
 
 import attrs
 import structlog
+from cachetools import LRUCache
 
 from rendezvous.crawler.quality.baselines import Baselines
 from rendezvous.crawler.quality.field_warnings import build_warnings
@@ -53,7 +54,7 @@ class RunReviewer:
         self._store: Final = store
         self._wait_for_counts: Final = wait_for_counts
         #: The state of each job at its last review.
-        self._reviewed: Final[dict[JobId, FinishedJob]] = {}
+        self._reviewed: Final[LRUCache[JobId, FinishedJob]] = LRUCache(MAX_CACHED_REVIEWS)
         #: A verdict on unrepaired rows must not overwrite the one that follows their repair.
         self._locks: Final[WeakValueDictionary[JobId, asyncio.Lock]] = WeakValueDictionary()
         self._running: set[int] = set()
@@ -99,8 +100,6 @@ class RunReviewer:
             fields = (await self._ledger.read(lambda reader: reader.field_runs([job.n]))).get(job.n)
             if fields is not None and (fields.is_crawl or fields.counts.pages or job.failed):
                 await self._judge(job, fields)
-        if len(self._reviewed) >= MAX_CACHED_REVIEWS:
-            self._reviewed.clear()
         self._reviewed[job_id] = job
 
     async def _judge(self, job: FinishedJob, fields: FieldRun) -> None:
