@@ -28,7 +28,6 @@ HEADERS: Final = {
 
 async def join(server: ApiServer, call: Call) -> web.Response:
     """Show instructions for using a join link."""
-    del call
     body = (
         f"<p>Run a worker for the task swarm <b>{html.escape(server.publisher.charter.name)}</b>.</p>"
         f"{format_join_steps(None)}"
@@ -62,7 +61,6 @@ async def settings(server: ApiServer, call: Call) -> CustomResponse[SignedSettin
     The settings contain everything that a worker needs to join. The response has a ``signature`` field next to
     ``data``.
     """
-    del call
     return CustomResponse(
         value=server.publisher.signed(), headers={"Cache-Control": f"public, max-age={CACHE_S:.0f}"}, enveloped=True
     )

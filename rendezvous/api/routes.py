@@ -73,7 +73,6 @@ MAX_CID_LIST_BYTES: Final = 128 * 1024
 
 async def openapi_json(server: ApiServer, call: Call) -> web.Response:
     """Get the OpenAPI document."""
-    del server, call
     return web.Response(body=_openapi_document(), content_type="application/json")
 
 
@@ -85,7 +84,6 @@ def _openapi_document() -> bytes:
 
 async def docs(server: ApiServer, call: Call) -> web.Response:
     """Show the API reference as HTML."""
-    del call
     text = docs_page(ROUTES, url=server.publisher.charter.root_urls[0])
     return web.Response(text=text, content_type=_HTML, headers=pages.HEADERS)
 

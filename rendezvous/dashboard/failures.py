@@ -57,7 +57,6 @@ EXPLANATIONS: Final[Mapping[str, str]] = {
 
 async def failed(server: ApiServer, request: PageRequest) -> Page:
     """Show the number of failed tasks per reason."""
-    del request
 
     def load(reader: LedgerReader) -> list[Any]:
         return [(group, reader.dead_letters_by_site(group.reason, 3)) for group in reader.dead_letters()]

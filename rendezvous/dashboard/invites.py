@@ -31,7 +31,6 @@ class InviteForm(msgspec.Struct, frozen=True):
 
 async def show_form(server: ApiServer, request: PageRequest) -> Page:
     """Ask for the invite's limits. A swarm that needs no invite shows the commands at once."""
-    del request
     return _build_page(server, InviteForm(), secret=None)
 
 

@@ -96,7 +96,6 @@ class Health(Response, frozen=True):
 
 async def status(server: ApiServer, call: Call) -> StatusView:
     """Get a summary of the swarm's tasks, workers and alerts."""
-    del call
     counts = await server.ledger.read(lambda reader: reader.counts())
     operator_state = await server.ledger.read(partial(_read_operator_state, now=server.wall()))
     uncovered = await server.ledger.read(lambda reader: uncovered_tasks(reader, server.publisher.payer))
@@ -135,7 +134,6 @@ async def alerts(server: ApiServer, call: Call) -> Page:
 
     There are at most a few hundred, so the list is not paginated.
     """
-    del call
     return Page(items=_alert_views(server))
 
 
@@ -174,7 +172,6 @@ def _count_worker_states(server: ApiServer) -> dict[str, int]:
 
 async def healthz(server: ApiServer, call: Call) -> Health:
     """Check that the root is running (liveness probe)."""
-    del server, call
     return Health(status="ok")
 
 
@@ -183,7 +180,6 @@ async def readyz(server: ApiServer, call: Call) -> CustomResponse[Health] | Refu
 
     The check fails if the root is shutting down or its ledger is not writable.
     """
-    del call
     if server.is_stopping():
         return Refusal(RefusalCode.SHUTTING_DOWN, "the root is shutting down")
     if refusal := await server.readiness.check():

@@ -106,7 +106,6 @@ class _Line:
 
 async def queue(server: ApiServer, call: Call) -> QueueView:
     """Get the queue's length, the age of its oldest task and its busiest hosts."""
-    del call
     counts = await server.ledger.read(lambda reader: reader.counts())
     since = await server.ledger.read(lambda reader: reader.oldest_ready_since())
     hosts = await server.ledger.read(lambda reader: reader.ready_by_host(MAX_LISTED_HOSTS))

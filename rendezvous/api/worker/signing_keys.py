@@ -23,7 +23,6 @@ _SIGNING_DISABLED: Final = Refusal(
 
 async def directory(server: ApiServer, call: Call) -> web.Response | Refusal:
     """List the public keys that sign the swarm's requests to sites (Web Bot Auth)."""
-    del call
     return _SIGNING_DISABLED if server.key_directory is None else await server.key_directory.serve()
 
 
