@@ -8,6 +8,7 @@ import random
 import secrets
 import time
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import attrs
@@ -187,7 +188,7 @@ async def build_server(
             LEDGER_UNAVAILABLE: readiness.outage,
         },
     )
-    rules_of = _cached_rules_lookup(robots)
+    rules_of = partial(_get_cached_rules, robots)
     baselines = Baselines(ledger, store)
     if settings.mode == "assign":
         waker: Waker = Assigner(
@@ -286,20 +287,16 @@ def fits(facts: WorkerFacts, kind: str, requires: Requires) -> bool:
     return check_requirements(Requirements(tier="", kind=kind, requires=requires), facts) is None
 
 
-def _cached_rules_lookup(robots: RobotsCache) -> Callable[[str], str | None]:
-    """Return a function that looks up the robots.txt rules to attach to a grant.
+def _get_cached_rules(robots: RobotsCache, url: str) -> str | None:
+    """Return the robots.txt rules to attach to a grant.
 
     Rules with a crawl delay are never attached. The task may have been granted before the delay took effect, so the
     worker must request the rules and be told whether to wait.
     """
-
-    def rules_of(url: str) -> str | None:
-        cached = robots.get_cached(origin_of(url))
-        if cached is None or cached.crawl_delay_s or len(cached.rules) > MAX_GRANTED_RULES_CHARS:
-            return None
-        return cached.rules
-
-    return rules_of
+    cached = robots.get_cached(origin_of(url))
+    if cached is None or cached.crawl_delay_s or len(cached.rules) > MAX_GRANTED_RULES_CHARS:
+        return None
+    return cached.rules
 
 
 @contextlib.contextmanager

@@ -15,6 +15,7 @@ from aiohttp import web
 from rendezvous.api.exposition import expose
 from rendezvous.api.resources import ApiServer
 from swarm.errors import ConfigurationError
+from swarm.net.bind import Bind
 
 log = structlog.get_logger()
 
@@ -55,8 +56,7 @@ async def serve_metrics(server: ApiServer, host: str, port: int) -> AsyncIterato
                 hint="stop the process that is using this port, or choose another --metrics-bind",
             ) from exc
         bound = runner.addresses[0]
-        url_host = f"[{bound[0]}]" if ":" in bound[0] else bound[0]
-        url = f"http://{url_host}:{bound[1]}/metrics"
+        url = f"http://{Bind(host=bound[0], port=bound[1])}/metrics"
         log.info("metrics_served", url=url)
         yield url
     finally:

@@ -203,11 +203,9 @@ async def start(server: ApiServer, request: PageRequest) -> Page | Redirect | Re
             scheduled = await schedule_crawl(
                 server, request, submission, cron=crawl_form.cron, timezone=crawl_form.timezone
             )
-            return (
-                _start_page(crawl_form, error=scheduled.message, status=400)
-                if isinstance(scheduled, Refusal)
-                else scheduled
-            )
+            if isinstance(scheduled, Refusal):
+                return _start_page(crawl_form, error=scheduled.message, status=400)
+            return scheduled
         if request.form.get("do") != "start":
             return await _preview_page(server, crawl_form, submission, preview)
     except MalformedInput as exc:
