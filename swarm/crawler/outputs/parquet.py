@@ -33,7 +33,7 @@ _ROW_BYTES: Final = 16 * 1024 * 1024
 #: A row group is buffered in memory. Its size starts at DuckDB's default and shrinks for large rows, down to DuckDB's
 #: minimum.
 _MAX_GROUP_ROWS: Final = 122_880
-_GROUP_BYTES: Final = 64 * 1024 * 1024
+_GROUP_BYTES: Final = 16 * 1024 * 1024
 _MIN_GROUP_ROWS: Final = 2_048
 _FULL_DISK_HINT: Final = "Parquet needs temporary space there; set XDG_STATE_HOME to use another directory"
 _TYPES: Final = {bool: "BOOLEAN", int: "BIGINT", float: "DOUBLE", str: "VARCHAR"}
@@ -57,7 +57,8 @@ def write_parquet(rows: Iterable[Mapping[str, Any]], file: IO[bytes]) -> int:
         group = min(_MAX_GROUP_ROWS, max(_MIN_GROUP_ROWS, _GROUP_BYTES * written // max(1, size_bytes)))
 
         def convert(**limits: str) -> None:
-            with duckdb.connect(config={**limits, "temp_directory": directory}) as connection:
+            # Each thread would buffer a row group of its own.
+            with duckdb.connect(config={**limits, "threads": 1, "temp_directory": directory}) as connection:
                 relation = connection.read_json(
                     jsonl_path,
                     format="newline_delimited",
