@@ -87,10 +87,6 @@ class Joiner:
         while pages := self._take_pages(wait=False):
             yield pages
 
-    def finish(self) -> list[Result]:
-        """Return all remaining list pages."""
-        return [page for pages in self.drain() for page in pages]
-
     def _take_pages(self, *, wait: bool) -> list[Result]:
         """Join one batch of pages in the order in which they were queued. ``wait`` ends it at one that is not ready."""
         pages, rows = [], 0

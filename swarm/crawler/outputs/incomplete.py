@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import hashlib
 import os
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Set
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -40,7 +40,7 @@ def is_marked_incomplete(target: Target, identify: Identify) -> bool:
         return False
 
 
-def list_skippable_tasks(target: Target, run: str, known: frozenset[TaskId], identify: Identify) -> frozenset[TaskId]:
+def list_skippable_tasks(target: Target, run: str, known: Set[TaskId], identify: Identify) -> Set[TaskId]:
     """Return those of an output's ``known`` tasks that have no gap, so that the verdict need not see their results.
 
     A table can have the rows of results with gaps: if the run has finished, or if an earlier release wrote them. Rows

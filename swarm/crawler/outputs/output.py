@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import io
 import os
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence, Set
 from functools import partial
 from typing import IO, TYPE_CHECKING, Any, Protocol
 
@@ -36,7 +36,7 @@ class Output(Protocol):
     """A destination for a job's rows or pages."""
 
     #: The tasks that an interrupted command already added.
-    known: frozenset[TaskId]
+    known: Set[TaskId]
 
     @property
     def has_previous(self) -> bool:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Final, TypeVar
 
 import orjson
@@ -88,10 +88,13 @@ class Postgres(Database):
 
         self._transact(alter)
 
-    def _select(self, query: str, parameter: str) -> list[Any]:
-        return self._transact(
-            lambda connection: [value for (value,) in connection.execute(query.encode(), (parameter,))]
-        )
+    def _select(self, query: str, parameter: str, collect: Callable[[Iterable[Any]], T]) -> T:
+        def read(connection: psycopg.Connection[Any]) -> T:
+            rows: Any = connection.cursor().stream(query.encode(), (parameter,))
+            with contextlib.closing(rows):  # an unfinished stream would block the rollback
+                return collect(value for (value,) in rows)
+
+        return self._transact(read)
 
     def _replace(self, run: str, tasks: list[TaskId], urls: list[str], columns: Sequence[str], rows: Rows) -> None:
         delete = f"""

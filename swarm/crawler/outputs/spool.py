@@ -16,12 +16,12 @@ import os
 import shutil
 import tempfile
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence, Set
 from pathlib import Path
 from typing import IO, Final
 
 from swarm.model import TaskId
-from swarm.storage.scratch import ScratchDatabase
+from swarm.storage.scratch import DiskSet, ScratchDatabase
 
 __all__ = ["Spool", "spool_directory"]
 
@@ -60,13 +60,13 @@ class Spool:
         # Only the ID identifies a task: its position changes from 0 when an older root is upgraded.
         self._index = ScratchDatabase("entry (task PRIMARY KEY, position, start) WITHOUT ROWID")
         self._has_entries = False
-        self._known: set[TaskId] = set()
+        self._known: DiskSet[TaskId] = DiskSet()
         self._end = self._recover()
 
     @property
-    def known(self) -> frozenset[TaskId]:
+    def known(self) -> Set[TaskId]:
         """The tasks for which an earlier command wrote final entries."""
-        return frozenset(self._known)
+        return self._known
 
     def add(self, task: TaskId, piece: bytes, *, is_final: bool = True, position: int = 0) -> None:
         """Append a task's entry. Unless it is final, the next command downloads the task again."""

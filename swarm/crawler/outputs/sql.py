@@ -5,12 +5,14 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Sequence
-from typing import Any, ClassVar
+from collections.abc import Callable, Iterable, Sequence, Set
+from typing import Any, ClassVar, TypeVar
 
 from swarm.model import TaskId
+from swarm.storage.scratch import DiskSet
 
 Rows = Sequence[Sequence[Any]]
+T = TypeVar("T")
 
 
 class Database(ABC):
@@ -36,28 +38,28 @@ class Database(ABC):
     @abstractmethod
     def close(self) -> None: ...
 
-    def known(self, run: str) -> frozenset[TaskId]:
+    def known(self, run: str) -> Set[TaskId]:
         """Return the tasks whose rows this run has already written."""
         query = f"SELECT DISTINCT _task FROM {self._table} WHERE _run = {self._placeholder} AND _cid IS NOT NULL"
-        return frozenset(self._select(query, run))
+        return self._select(query, run, DiskSet[TaskId])
 
     def count(self, run: str) -> int:
         """Return the number of rows that this run has written."""
-        return int(self._select(f"SELECT count(*) FROM {self._table} WHERE _run = {self._placeholder}", run)[0])
+        return self._select(f"SELECT count(*) FROM {self._table} WHERE _run = {self._placeholder}", run, sum)
 
     def count_at(self, url: str) -> int:
         """Return the number of rows of a URL."""
-        return int(self._select(f"SELECT count(*) FROM {self._table} WHERE _url = {self._placeholder}", url)[0])
+        return self._select(f"SELECT count(*) FROM {self._table} WHERE _url = {self._placeholder}", url, sum)
 
     def count_runs(self) -> list[str]:
         """Return each run's name and number of rows."""
         query = f"SELECT _run || ' ' || count(*) FROM {self._table} WHERE _run <> {self._placeholder} GROUP BY _run"
-        return sorted(self._select(query, ""))
+        return self._select(query, "", sorted)
 
     def has_other_runs(self, run: str) -> bool:
         """Return whether the table has rows that this run did not write."""
         query = f"SELECT 1 FROM {self._table} WHERE _run IS NULL OR _run <> {self._placeholder} LIMIT 1"
-        return bool(self._select(query, run))
+        return bool(self._select(query, run, list))
 
     def replace(
         self, run: str, tasks: Sequence[TaskId], columns: Sequence[str], rows: Rows, *, urls: Sequence[str] = ()
@@ -69,8 +71,8 @@ class Database(ABC):
         self._replace(run, list(tasks), [*urls, *(row[0] for row in rows)], columns, rows)
 
     @abstractmethod
-    def _select(self, query: str, parameter: str) -> list[Any]:
-        """Run a single-column query and return its values."""
+    def _select(self, query: str, parameter: str, collect: Callable[[Iterable[Any]], T]) -> T:
+        """Run a single-column query, and stream its values into ``collect``."""
 
     @abstractmethod
     def _replace(self, run: str, tasks: list[TaskId], urls: list[str], columns: Sequence[str], rows: Rows) -> None:

@@ -5,13 +5,13 @@ from __future__ import annotations
 import contextlib
 import json
 import sqlite3
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Final
 
 import orjson
 
 from swarm.crawler.outputs.identifiers import hash_suffix, quote_identifier
-from swarm.crawler.outputs.sql import Database, Rows
+from swarm.crawler.outputs.sql import Database, Rows, T
 from swarm.crawler.outputs.target import Target
 from swarm.errors import SwarmError
 from swarm.model import TaskId
@@ -52,9 +52,9 @@ class Sqlite(Database):
             for column in columns:
                 self._connection.execute(f"ALTER TABLE {self._table} ADD COLUMN {quote_identifier(column)}")
 
-    def _select(self, query: str, parameter: str) -> list[Any]:
+    def _select(self, query: str, parameter: str, collect: Callable[[Iterable[Any]], T]) -> T:
         with self._translate_errors():
-            return [value for (value,) in self._connection.execute(query, (parameter,))]
+            return collect(value for (value,) in self._connection.execute(query, (parameter,)))
 
     def _replace(self, run: str, tasks: list[TaskId], urls: list[str], columns: Sequence[str], rows: Rows) -> None:
         delete = f"""

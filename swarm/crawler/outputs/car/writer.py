@@ -158,7 +158,8 @@ class _Builder:
         job = decode(bytes(summary.data), JobSummary).job
         if self._statuses != Counter(job.counts) or not job.done:
             raise SwarmError(f"job {job.id} changed during the export", hint="try again when it has finished")
-        self._add_rows(self._joiner.finish())
+        for pages in self._joiner.drain():
+            self._add_rows(pages)
         if self._lines:
             self._finish_part()
         entries = {

@@ -47,3 +47,20 @@ def test_entries_are_sorted_without_being_listed_in_memory(tmp_path: Path) -> No
         finally:
             tracemalloc.stop()
     assert peak_bytes < count * len(FIRST)
+
+
+def test_a_resumed_spool_does_not_list_its_tasks_in_memory(tmp_path: Path) -> None:
+    count = 5_000
+    with closing(Spool(tmp_path, ["run"])) as spool:
+        for number in range(count):
+            spool.add(f"{number:036}", b"row")
+
+    tracemalloc.start()
+    try:
+        with closing(Spool(tmp_path, ["run"])) as spool:
+            assert len(spool.known) == count
+            assert f"{7:036}" in spool.known
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak_bytes < count * len(FIRST)

@@ -32,7 +32,7 @@ def test_rows_without_the_unique_field_are_kept_and_reported():
         meta={"_join": {"unique": ["sku"]}}, records=({"sku": 1}, {"sku": 1}, {"sku": None}, {"SKU": 2})
     )
 
-    [joined] = joiner.add([page]) + joiner.finish()
+    [joined] = joiner.add([page]) + next(joiner.drain())
 
     assert len(joined.records) == 3
     assert [finding.message for finding in build_report(joined).findings] == [
