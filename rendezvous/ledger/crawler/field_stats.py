@@ -205,8 +205,9 @@ class FieldReader(RepairReader):
 
     def done_after(self, after: int, up_to: int, limit: int) -> list[tuple[int, int, int]]:
         """Return (event ID, task number, job number) for each event in a range that produced a ``DonePage``."""
+        # With a join, PostgreSQL may read every task.
         sql = """
-            SELECT events.id, events.seq, tasks.job FROM events JOIN tasks ON tasks.seq = events.seq
+            SELECT events.id, events.seq, (SELECT job FROM tasks WHERE seq = events.seq) AS job FROM events
             WHERE events.id > :after AND events.id <= :up_to
                 AND (move = 'completed' OR move = 'failed' AND events.reason = 'selector_missing')
             ORDER BY events.id LIMIT :limit
