@@ -64,3 +64,16 @@ def address_word(address: Address) -> bytes:
     if not is_address(address):
         raise MalformedInput(f"{address!r} is not an Ethereum address with a valid EIP-55 checksum")
     return bytes.fromhex(address[2:]).rjust(WORD_BYTES, b"\0")
+
+
+@functools.lru_cache(maxsize=16)
+def hash_domain(name: bytes, contract: tuple[int, Address] | None = None) -> bytes:
+    """Return the separator of version 1 of an EIP-712 domain. ``contract`` is a chain ID and an address."""
+    values = keccak(name) + keccak(b"1")
+    if contract is None:
+        return keccak(keccak(b"EIP712Domain(string name,string version)") + values)
+    chain_id, address = contract
+    values += uint_word(chain_id, bits=256) + address_word(address)
+    return keccak(
+        keccak(b"EIP712Domain(string name,string version,uint256 chainId,address verifyingContract)") + values
+    )

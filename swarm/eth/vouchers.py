@@ -16,7 +16,7 @@ from uuid import UUID
 import attrs
 
 from swarm.errors import MalformedInput
-from swarm.eth.abi import WORD_BYTES, address_word, keccak, uint_word, word
+from swarm.eth.abi import WORD_BYTES, address_word, hash_domain, keccak, uint_word, word
 from swarm.model import Address, TaskId, Wei
 
 __all__ = [
@@ -42,9 +42,6 @@ EMPTY_TASKS_ROOT: Final = bytes(WORD_BYTES)
 #: r and vs (EIP-2098).
 SIGNATURE_BYTES: Final = 64
 
-_DOMAIN_TYPE: Final = b"EIP712Domain(string name,string version,uint256 chainId,address verifyingContract)"
-_DOMAIN_NAME: Final = b"TaskEscrow"
-_DOMAIN_VERSION: Final = b"1"
 _VOUCHER_TYPE: Final = b"Voucher(address requester,address worker,uint96 cumulative,bytes32 tasksRoot)"
 #: EIP-2098: the top bit of vs is the parity of y.
 _PARITY_SHIFT: Final = 255
@@ -144,13 +141,7 @@ def voucher_digest(escrow: Escrow, voucher: Voucher) -> bytes:
     Raises:
         MalformedInput: An address, the amount or the tasks root is invalid.
     """
-    domain = keccak(
-        keccak(_DOMAIN_TYPE)
-        + keccak(_DOMAIN_NAME)
-        + keccak(_DOMAIN_VERSION)
-        + uint_word(escrow.chain_id, bits=256)
-        + address_word(escrow.address)
-    )
+    domain = hash_domain(b"TaskEscrow", (escrow.chain_id, escrow.address))
     struct = keccak(
         keccak(_VOUCHER_TYPE)
         + address_word(voucher.requester)

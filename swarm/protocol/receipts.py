@@ -23,10 +23,10 @@ import msgspec
 
 from swarm.content.cid import parse_cid
 from swarm.errors import MalformedInput
-from swarm.eth.abi import WORD_BYTES, address_word, keccak, uint_word, word
+from swarm.eth.abi import WORD_BYTES, address_word, hash_domain, keccak, uint_word, word
 from swarm.model import Address, Wei
-from swarm.protocol.signing import recover, sign, sign_digest, verify
-from swarm.wire import Acceptance, Completion, PaidBy, Receipt, decode
+from swarm.protocol.signing import DOMAIN_NAME, recover, sign, sign_digest, verify
+from swarm.wire import Acceptance, Completion, Receipt, decode
 
 __all__ = [
     "MAX_RECEIPT_BYTES",
@@ -44,9 +44,6 @@ __all__ = [
 
 #: A typical receipt is 1 kB.
 MAX_RECEIPT_BYTES: Final = 16 * 1024
-_NAME, _VERSION = b"task-swarm", b"1"
-_DOMAIN_TYPE: Final = b"EIP712Domain(string name,string version)"
-_PAID_DOMAIN_TYPE: Final = b"EIP712Domain(string name,string version,uint256 chainId,address verifyingContract)"
 _COMPLETION_TYPE: Final = (
     b"Completion(string network,bytes16 task,uint256 generation,bytes32 result,uint64 fence,"
     b"address worker,address payout)"
@@ -79,7 +76,7 @@ def completion_digest(completion: Completion) -> bytes:
         + address_word(completion.worker)
         + address_word(completion.payout)
     )
-    return keccak(b"\x19\x01" + _domain(None) + struct)
+    return keccak(b"\x19\x01" + hash_domain(DOMAIN_NAME) + struct)
 
 
 def acceptance_digest(completion: Completion, acceptance: Acceptance) -> bytes:
@@ -94,20 +91,13 @@ def acceptance_digest(completion: Completion, acceptance: Acceptance) -> bytes:
         + uint_word(int(acceptance.reward_wei), bits=256)
         + uint_word(acceptance.accepted_at, bits=64)
     )
-    return keccak(b"\x19\x01" + _domain(acceptance.ethereum) + struct)
+    paid_by = acceptance.ethereum
+    domain = hash_domain(DOMAIN_NAME, None if paid_by is None else (paid_by.chain_id, paid_by.contract))
+    return keccak(b"\x19\x01" + domain + struct)
 
 
 #: For type strings and network IDs, which rarely vary.
 _cached_keccak: Final = functools.lru_cache(maxsize=64)(keccak)
-
-
-@functools.lru_cache(maxsize=16)
-def _domain(paid_by: PaidBy | None) -> bytes:
-    name_and_version = keccak(_NAME) + keccak(_VERSION)
-    if paid_by is None:
-        return keccak(keccak(_DOMAIN_TYPE) + name_and_version)
-    chain_and_contract = uint_word(paid_by.chain_id, bits=256) + address_word(paid_by.contract)
-    return keccak(keccak(_PAID_DOMAIN_TYPE) + name_and_version + chain_and_contract)
 
 
 # ── signing ───────────────────────────────────────────────────────────────────────────────────────────────────────

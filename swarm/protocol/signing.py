@@ -21,7 +21,7 @@ from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 
 from swarm.errors import MalformedInput, UntrustedSettings
-from swarm.eth.abi import address_word, checksummed, is_address, keccak
+from swarm.eth.abi import address_word, checksummed, hash_domain, is_address, keccak
 from swarm.protocol import secp256k1
 from swarm.wire import Enrolment, Settings, Signature, SignedSettings, decode
 
@@ -57,8 +57,8 @@ _ENROLMENT_CONTEXT: Final = b"task-swarm enrolment\0"
 _ENROLMENT_TYPE: Final = (
     b"Enrolment(string challenge,string network,string rootPeer,address worker,address payout,string instance)"
 )
-_DOMAIN_TYPE: Final = b"EIP712Domain(string name,string version)"
-_DOMAIN: Final = (b"task-swarm", b"1")
+#: The name of the EIP-712 domain of enrolments and receipts.
+DOMAIN_NAME: Final = b"task-swarm"
 _INVITE: Final = re.compile(r"[A-Za-z0-9_-]{1,128}")
 _JOIN_PATH: Final = "/join"
 #: Marks an invite that confers trust. A worker redeems such an invite even if it is already enrolled.
@@ -180,11 +180,10 @@ def enrolment_digest(
     """
     if not is_address(address) or not is_address(payout):
         raise MalformedInput("address and payout must be Ethereum addresses with their EIP-55 checksum")
-    domain = keccak(b"".join(map(keccak, (_DOMAIN_TYPE, *_DOMAIN))))
     texts = (_ENROLMENT_TYPE, challenge.encode(), network_id.encode(), root_peer.encode())
     addresses = address_word(address) + address_word(payout)
     struct = keccak(b"".join(map(keccak, texts)) + addresses + keccak(instance.encode()))
-    return keccak(b"\x19\x01" + domain + struct)
+    return keccak(b"\x19\x01" + hash_domain(DOMAIN_NAME) + struct)
 
 
 def sign_enrolment(eth_key: bytes, peer_seed: bytes, digest: bytes) -> tuple[str, bytes]:
