@@ -10,20 +10,20 @@ import asyncio
 import contextlib
 import socket
 import threading
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import attrs
 import structlog
+import trio
 
 from swarm.errors import ClosedError, ConfigurationError
 from swarm.model import Cid
 from swarm.peer.config import Advertised, PeerConfig
+from swarm.process.logs import quieten_libraries
 
 if TYPE_CHECKING:
-    import trio
-
     from swarm.peer.node import Peer
 
 __all__ = ["Advertised", "PeerConfig", "PeerThread"]
@@ -112,25 +112,14 @@ class PeerThread:
 
     def accept_tunnel(self, sock: socket.socket, client_ip: str) -> None:
         """Serve an inbound libp2p connection on a socket. The socket is closed if the peer is not running."""
-
-        def start() -> None:
-            if self._nursery is None or self._peer is None:
-                sock.close()
-            else:
-                self._nursery.start_soon(self._peer.serve_tunnel, sock, client_ip)
-
-        if not self._in_trio(start):
-            sock.close()
+        self._start_task(lambda peer: peer.serve_tunnel(sock, client_ip), otherwise=sock.close)
 
     async def find_blocks(self, cids: Collection[Cid]) -> Mapping[Cid, bytes]:
         """Fetch blocks from connected peers and DHT providers, and return those that were found."""
-        if self._token is None:
-            return {}
-        future: asyncio.Future[Mapping[Cid, bytes]] = self._loop.create_future()
+        results: asyncio.Queue[Mapping[Cid, bytes]] = asyncio.Queue()
 
         def resolve(blocks: Mapping[Cid, bytes]) -> None:
-            if not future.done():
-                future.set_result(blocks)
+            self._in_asyncio(lambda: results.put_nowait(blocks))
 
         async def find(peer: Peer) -> None:
             blocks: Mapping[Cid, bytes] = {}
@@ -139,18 +128,12 @@ class PeerThread:
             except Exception as exc:  # noqa: BLE001 -- supervision boundary: a failed search must not stop the peer
                 log.warning("search_failed", blocks=len(cids), error=repr(exc))
             finally:
-                self._in_asyncio(lambda: resolve(blocks))
+                resolve(blocks)
 
-        def start() -> None:
-            if self._nursery is None:
-                self._in_asyncio(lambda: resolve({}))
-            else:
-                self._nursery.start_soon(find, self._peer)
-
-        self._in_trio(start)
+        self._start_task(find, otherwise=lambda: resolve({}))
         with contextlib.suppress(TimeoutError):  # the thread exited during the search
             async with asyncio.timeout(FIND_TIMEOUT_S + 1.0):
-                return await future
+                return await results.get()
         return {}
 
     async def stop(self) -> None:
@@ -168,15 +151,11 @@ class PeerThread:
     # ── in the thread ─────────────────────────────────────────────────────────────────────────────────────────────
 
     def _send(self, message: bytes) -> None:
-        import trio
-
         if self._outbox is not None:
             with contextlib.suppress(trio.WouldBlock, trio.BrokenResourceError, trio.ClosedResourceError):
                 self._outbox.send_nowait(message)
 
     async def _ask_is_member(self, peer_id: str) -> bool:
-        import trio
-
         send, answers = trio.open_memory_channel[bool](1)
 
         def ask() -> None:
@@ -186,13 +165,23 @@ class PeerThread:
         self._in_asyncio(ask)
         return await answers.receive()
 
+    def _start_task(self, task: Callable[[Peer], Awaitable[None]], *, otherwise: Callable[[], None]) -> None:
+        """Start a task in the thread. If the peer is not running, call ``otherwise``, in either thread."""
+
+        def start() -> None:
+            if self._nursery is None or self._peer is None:
+                otherwise()
+            else:
+                self._nursery.start_soon(task, self._peer)
+
+        if not self._in_trio(start):
+            otherwise()
+
     def _in_trio(self, call: Callable[[], None]) -> bool:
         """Schedule a call in the thread. Return False if the thread is not running."""
         token = self._token
         if token is None:
             return False
-        import trio
-
         try:
             token.run_sync_soon(call)
         except trio.RunFinishedError:
@@ -204,8 +193,6 @@ class PeerThread:
             self._loop.call_soon_threadsafe(call)
 
     def _run(self) -> None:
-        import trio
-
         error: BaseException | None = None
         try:
             trio.run(self._main)
@@ -223,11 +210,8 @@ class PeerThread:
         self._stopped.set()
 
     async def _main(self) -> None:
-        import trio
-
         from swarm.peer.node import open_peer
         from swarm.peer.psk import read_swarm_key
-        from swarm.process.logs import quieten_libraries
 
         quieten_libraries()
         config = self._config if self._psk is None else attrs.evolve(self._config, psk=read_swarm_key(self._psk))
@@ -250,8 +234,6 @@ class PeerThread:
 
     async def _watch(self, peer: Peer) -> None:
         """Report address changes and any successor root to the asyncio side."""
-        import trio
-
         reported: tuple[str, ...] | None = None
         while True:
             addrs = peer.addrs
