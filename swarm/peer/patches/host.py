@@ -7,7 +7,6 @@ this package use private names, so ``swarm.peer`` checks the exact version. Each
 
 from __future__ import annotations
 
-import functools
 import logging
 import math
 from collections import Counter
@@ -52,7 +51,7 @@ from libp2p.utils.varint import read_varint_prefixed_bytes_limited
 from swarm.errors import MalformedInput
 from swarm.net.interfaces import IpAddress
 from swarm.peer.addresses import Multiaddr
-from swarm.peer.patches.overhead import CachingHost, EagerLock, patch_overhead
+from swarm.peer.patches.overhead import EagerLock, patch_overhead
 from swarm.peer.patches.peerstore import HardenedPeerStore
 from swarm.peer.patches.tcp import Tcp, patch_tcp
 from swarm.peer.psk import patch_psk
@@ -342,17 +341,20 @@ class HardenedSwarm(Swarm):
         await super()._notify(method, *args)
 
 
-class _Host(CachingHost):
+class _Host(BasicHost):
+    """A host that builds its addresses only when they change. 0.8.1 parses them again for every message."""
+
+    _built_from: tuple[Sequence[Multiaddr], IpAddress | None] = ((), None)
+    _addresses: Sequence[Multiaddr] = ()
+
     def get_addrs(self) -> list[Multiaddr]:
         """Return the listen addresses, and the router's with port 0."""
-        router_ip = get_swarm(self).router_ip
-        addresses = super().get_addrs()
-        return addresses if router_ip is None else [*addresses, _format_router(router_ip, self.get_id())]
-
-
-@functools.lru_cache(maxsize=1)  # every message lists the addresses
-def _format_router(ip: IpAddress, peer: ID) -> Multiaddr:
-    return Multiaddr(f"/ip{ip.version}/{ip}/tcp/0/p2p/{peer}")
+        ip = get_swarm(self).router_ip
+        if (sources := (self.get_transport_addrs(), ip)) != self._built_from:
+            router = [] if ip is None else [Multiaddr(f"/ip{ip.version}/{ip}/tcp/0/p2p/{self.get_id()}")]
+            self._built_from = sources
+            self._addresses = super().get_addrs() + router
+        return list(self._addresses)
 
 
 def get_swarm(host: IHost) -> HardenedSwarm:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import functools
 import struct
-from collections.abc import Sequence
 from typing import Any, Final
 
 import libp2p.kad_dht.utils
@@ -19,7 +18,6 @@ import libp2p.stream_muxer.yamux.yamux
 import libp2p.transport.tcp.tcp
 import trio
 from libp2p.abc import INetConn
-from libp2p.host.basic_host import BasicHost
 from libp2p.io.trio import TrioTCPStream
 from libp2p.network.health.ping_probe import ConnectionPingResult
 from libp2p.network.stream.net_stream import NetStream
@@ -27,7 +25,6 @@ from libp2p.peer.envelope import Envelope, consume_envelope
 from libp2p.peer.peer_record import PeerRecord
 from libp2p.stream_muxer.yamux.yamux import FLAG_SYN, TYPE_PING, YAMUX_HEADER_FORMAT, YamuxStream
 
-from swarm.peer.addresses import Multiaddr
 from swarm.peer.patches.peerstore import MAX_RECORD_BYTES
 
 __all__: list[str] = []
@@ -89,18 +86,6 @@ class _TcpStream(TrioTCPStream):
         data = self._unread[:n]
         self._unread = self._unread[len(data) :]
         return data
-
-
-class CachingHost(BasicHost):
-    """A host that builds its addresses only when its listeners change. 0.8.1 parses them again for every message."""
-
-    _bound: Sequence[Multiaddr] = ()
-    _addresses: Sequence[Multiaddr] = ()
-
-    def get_addrs(self) -> list[Multiaddr]:
-        if (bound := self.get_transport_addrs()) != self._bound:
-            self._bound, self._addresses = bound, super().get_addrs()
-        return list(self._addresses)
 
 
 async def _ping(connection: INetConn, *, ping_timeout: float, **_: object) -> ConnectionPingResult:
