@@ -209,36 +209,6 @@ class _Providers(ProviderStore):
         providers = super().get_providers(key)
         return random.sample(providers, MAX_PROVIDERS_SENT) if len(providers) > MAX_PROVIDERS_SENT else providers
 
-    async def provide_nearby(self, key: bytes) -> bool:
-        """Advertise a key to a few of the closest known servers. Return True if any received it.
-
-        0.8.1 runs a full lookup and then notifies twenty servers. That costs 100 ms of CPU in a swarm of seven, too
-        much for every result. A lookup still finds the record, on the closest servers or on this peer.
-        """
-        closest = self.peer_routing.routing_table.find_local_closest_peers(key, MAX_CLOSER)
-        servers = [peer for peer in closest if peer != self.local_peer_id and speaks_dht(self.host, peer)]
-        return bool(await self.provide_to(key, servers[:PROVIDE_FANOUT]))
-
-    async def provide_to(self, key: bytes, peers: Iterable[ID]) -> set[ID]:
-        """Send a provider record to these peers, and return those that received it."""
-        self.providing_keys.add(key)
-        self.add_provider(key, PeerInfo(self.local_peer_id, self.host.get_addrs()))
-        notified: set[ID] = set()
-
-        async def notify(peer: ID) -> None:
-            with trio.move_on_after(PROVIDE_TIMEOUT_S):
-                if await self._send_add_provider(peer, key):
-                    notified.add(peer)
-
-        async with trio.open_nursery() as nursery:
-            for peer in peers:
-                nursery.start_soon(notify, peer)
-        return notified
-
-    def stop_providing(self, key: bytes) -> None:
-        self.providing_keys.discard(key)
-        self.providers.get(key, {}).pop(str(self.local_peer_id), None)
-
     def remove_departed(self, key: bytes) -> None:
         """Remove a key's disconnected providers. Use this only if they advertise it again when they reconnect."""
         records = self.providers.get(key, {})
@@ -310,16 +280,35 @@ class HardenedDht(KadDHT):
             del values[value_key]
 
     async def provide_nearby(self, key: bytes) -> bool:
-        """Advertise a key without a full lookup. Return True if any server received it."""
-        return await self.provider_store.provide_nearby(key)
+        """Advertise a key to a few of the closest known servers. Return True if any received it.
+
+        0.8.1 runs a full lookup and then notifies twenty servers. That costs 100 ms of CPU in a swarm of seven, too
+        much for every result. A lookup still finds the record, on the closest servers or on this peer.
+        """
+        closest = self.routing_table.find_local_closest_peers(key, MAX_CLOSER)
+        servers = [peer for peer in closest if peer != self.local_peer_id and speaks_dht(self.host, peer)]
+        return bool(await self.provide_to(key, servers[:PROVIDE_FANOUT]))
 
     async def provide_to(self, key: bytes, peers: Iterable[ID]) -> set[ID]:
         """Send a provider record to these peers, and return those that received it."""
-        return await self.provider_store.provide_to(key, peers)
+        self.provider_store.providing_keys.add(key)
+        self.provider_store.add_provider(key, PeerInfo(self.local_peer_id, self.host.get_addrs()))
+        notified: set[ID] = set()
+
+        async def notify(peer: ID) -> None:
+            with trio.move_on_after(PROVIDE_TIMEOUT_S):
+                if await self.provider_store._send_add_provider(peer, key):
+                    notified.add(peer)
+
+        async with trio.open_nursery() as nursery:
+            for peer in peers:
+                nursery.start_soon(notify, peer)
+        return notified
 
     def stop_providing(self, key: bytes) -> None:
         """Stop providing a key. Remote records are left to expire."""
-        self.provider_store.stop_providing(key)
+        self.provider_store.providing_keys.discard(key)
+        self.provider_store.providers.get(key, {}).pop(str(self.local_peer_id), None)
 
 
 def build_dht(host: BasicHost, *, is_server: bool = True, pinned_keys: frozenset[bytes] = frozenset()) -> HardenedDht:
