@@ -95,21 +95,16 @@ def parse_address(text: str | Multiaddr) -> PeerAddress:
         shown = text.to_bytes().hex() if isinstance(text, Multiaddr) else text
         raise MalformedInput(f"not a multiaddr: {shown!s:.80}") from exc
     names = [name for name, _ in parts]
-    if names not in (shape := [names[:1][0] if names else "", "tcp"], [*shape, "p2p"]):
-        raise MalformedInput(f"not a plain TCP address: {_format_parts(parts)}")
+    if names[1:] not in (["tcp"], ["tcp", "p2p"]) or names[0] not in {"ip4", "ip6", "dns", "dns4", "dns6"}:
+        shown = "".join(f"/{name}" if value is None else f"/{name}/{value}" for name, value in parts)
+        raise MalformedInput(f"not a plain TCP address: {shown}")
     host, port = parts[0], parts[1][1]
-    if host[0] not in {"ip4", "ip6", "dns", "dns4", "dns6"}:
-        raise MalformedInput(f"not a plain TCP address: {_format_parts(parts)}")
     return PeerAddress(
         transport=f"/{host[0]}/{host[1]}/tcp/{port}",
         port=int(port or 0),
         ip=ipaddress.ip_address(str(host[1])) if host[0] in {"ip4", "ip6"} else None,
         peer_id=str(parse_peer_id(str(parts[2][1]))) if len(parts) == 3 else None,
     )
-
-
-def _format_parts(parts: Iterable[tuple[str, object]]) -> str:
-    return "".join(f"/{name}" if value is None else f"/{name}/{value}" for name, value in parts)
 
 
 def expand_listen(addresses: Sequence[str], *, check_ports: bool = True) -> tuple[Multiaddr, ...]:

@@ -31,12 +31,13 @@ class Listeners:
         self._expanded = expand_listen(configured)
         self._own = OwnAddresses(global_ipv6=True)
         self._main = self._own.find()
-        self._bound: list[Multiaddr] = []
+        #: The addresses that the latest node has bound.
+        self.bound: Sequence[Multiaddr] = ()
 
     @property
     def addresses(self) -> tuple[Multiaddr, ...]:
         """One address for each interface."""
-        unused = list(self._bound)
+        unused = list(self.bound)
         addresses = []
         for wanted in self._expanded:
             previous = next((bound for bound in unused if _satisfies(bound, wanted)), None)
@@ -44,9 +45,6 @@ class Listeners:
                 unused.remove(previous)
             addresses.append(previous or wanted)
         return tuple(addresses)
-
-    def record_bound(self, bound: Sequence[Multiaddr]) -> None:
-        self._bound = list(bound)
 
     async def wait_for_change(self) -> None:
         """Return once the machine's main address has changed, if that changes the addresses to listen on.

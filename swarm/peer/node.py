@@ -56,8 +56,6 @@ __all__ = ["Peer", "PeerConfig", "open_peer"]
 
 log = structlog.get_logger(__name__)
 
-#: The time budget for closing connections, listeners and services.
-SHUTDOWN_BUDGET_S: Final = 6.0
 #: The backoff for restarting a crashed node.
 RESTART_S: Final = 1.0
 RESTART_MAX_S: Final = 60.0
@@ -384,7 +382,7 @@ class Peer:
             bound = host.get_transport_addrs()
             if len(bound) != len(listen) and not self._started.is_set():
                 raise ConfigurationError(f"could listen on only {len(bound)} of {len(listen)} addresses")
-            self._listeners.record_bound(bound)
+            self._listeners.bound = bound
             await stack.enter_async_context(background_trio_service(pubsub))
             await stack.enter_async_context(background_trio_service(router))
             rendezvous: Rendezvous | None = None

@@ -412,12 +412,10 @@ class Fetcher:
         async with origin.lock:
             if (rules := origin.get_fresh_rules()) is None:
                 response = await self._robots.load(name, proxy)
-                is_long = len(response.rules) > LONG_RULES_CHARS
-                rules = (
-                    await anyio.to_thread.run_sync(RobotsRules, response.rules)
-                    if is_long
-                    else RobotsRules(response.rules)
-                )
+                if len(response.rules) > LONG_RULES_CHARS:
+                    rules = await anyio.to_thread.run_sync(RobotsRules, response.rules)
+                else:
+                    rules = RobotsRules(response.rules)
                 origin.set_rules(rules, response.crawl_delay_s, response.fresh_s)
             return rules
 

@@ -24,7 +24,7 @@ from swarm.errors import MalformedInput
 from swarm.model import Reason
 from swarm.net.certificates import speaks_plain_http
 from swarm.net.proxy import Proxy
-from swarm.urls.canonical import canonical, join_url, keep_spelling
+from swarm.urls.canonical import DEFAULT_PORTS, canonical, join_url, keep_spelling
 from swarm.web.capture import HostUnreachable, TaskFailed
 from swarm.web.connection import Connection, dial
 from swarm.web.cookies import Cookies
@@ -46,7 +46,6 @@ MAX_PHRASE_BYTES: Final = 100
 #: Enough of a body to recognise its format.
 _SIGNATURE_BYTES: Final = 64
 _REDIRECTS: Final = frozenset({301, 302, 303, 307, 308})
-_DEFAULT_PORTS: Final = {"http": 80, "https": 443}
 _REQUEST_TIMEOUT: Final = 408
 _PROXY_AUTHENTICATION_REQUIRED: Final = 407
 _ANY_STATUS: Final = range(100, 1000)
@@ -113,11 +112,9 @@ def host_and_port(url: str) -> tuple[str, int]:
     """Return the host and port of a canonical URL."""
     scheme, _, authority = url.split("/", 3)[:3]
     host, _, port = authority.rpartition(":")
-    return (
-        (host.strip("[]"), int(port))
-        if host and port.isdigit()
-        else (authority.strip("[]"), _DEFAULT_PORTS[scheme[:-1]])
-    )
+    if host and port.isdigit():
+        return host.strip("[]"), int(port)
+    return authority.strip("[]"), DEFAULT_PORTS[scheme[:-1]]
 
 
 def origin_of(url: str) -> str:

@@ -131,7 +131,6 @@ class _Tree:
                     del body.attrs[_TBODY_MARKER.strip()]
                 else:
                     body.unwrap()
-        self._copy: _LxmlCopy | None = None
 
     @property
     def page(self) -> _Context:
@@ -142,11 +141,9 @@ class _Tree:
             return [_Context(self, None, node) for node in nodes_of(self.copy.page, each.html, each, "each")]
         return [_Context(self, node, None) for node in self.lexbor.css(each.css)]
 
-    @property
+    @cached_property
     def copy(self) -> _LxmlCopy:
-        if self._copy is None:
-            self._copy = _LxmlCopy(self.lexbor, has_templates=self.has_templates)
-        return self._copy
+        return _LxmlCopy(self.lexbor, has_templates=self.has_templates)
 
     @cached_property
     def divided(self) -> dict[etree._Element, etree._Element]:

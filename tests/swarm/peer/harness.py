@@ -35,6 +35,8 @@ from tests.patience import TEST_TIMEOUT_S
 
 TOPIC = "/swarm/test/tasks/1"
 TAG = "/swarm/test"
+#: The time budget for closing connections, listeners and services.
+SHUTDOWN_BUDGET_S = 6.0
 LOOPBACK = (Multiaddr("/ip4/127.0.0.1/tcp/0"),)
 POLL_S = 0.01
 

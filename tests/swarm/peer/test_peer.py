@@ -9,10 +9,10 @@ import trio
 
 from swarm.errors import ClosedError, ConfigurationError, MalformedInput
 from swarm.peer.dialer import ROOT_BACKOFF_MAX_S
-from swarm.peer.node import SHUTDOWN_BUDGET_S, Peer, PeerConfig, open_peer
+from swarm.peer.node import Peer, PeerConfig, open_peer
 from tests.patience import TEST_TIMEOUT_S
 from tests.process_state import Baseline
-from tests.swarm.peer.harness import announcement, config, eventually, seed_of
+from tests.swarm.peer.harness import SHUTDOWN_BUDGET_S, announcement, config, eventually, seed_of
 
 
 def worker_config(root: Peer, **changes: object) -> PeerConfig:
