@@ -6,7 +6,7 @@ hash. Kubo does not publish it, but still discovers and dials these peers.
 
 py-libp2p's mDNS module blocks the event loop for 1.7 s, keeps only one address per peer, and publishes additional ones
 where go-libp2p does not read them. This module runs python-zeroconf in threads, and passes results to trio through a
-bounded channel. Dialling is left to the caller.
+bounded channel.
 """
 
 from __future__ import annotations
@@ -19,12 +19,14 @@ from typing import Final, TypeVar
 
 import structlog
 import trio
+from libp2p.host.basic_host import BasicHost
 from zeroconf import EventLoopBlocked, ServiceBrowser, ServiceInfo, ServiceStateChange, Zeroconf
 
 from swarm.errors import MalformedInput
 from swarm.peer.addresses import MAX_ADDRESS_CHARS, parse_address
 from swarm.peer.advertised import service_of
-from swarm.peer.config import Advertised
+from swarm.peer.config import Advertised, PeerConfig
+from swarm.peer.dialer import Dialer
 
 __all__ = ["SERVICE", "encode_txt", "parse_txt", "run_mdns", "scope_of"]
 
@@ -46,6 +48,9 @@ RESOLVE_TIMEOUT_S: Final = 1.0
 MAX_CONCURRENT_RESOLVES: Final = 4
 #: Closing sends goodbye packets, which usually takes 0.25 s.
 CLOSE_TIMEOUT_S: Final = 3.0
+#: The most mDNS peers queued for dialling.
+MAX_QUEUED_MDNS_PEERS: Final = 16
+MAX_CONCURRENT_MDNS_DIALS: Final = 4
 
 
 def scope_of(rendezvous_tag: str) -> str:
@@ -84,6 +89,24 @@ def _strings(record: bytes) -> Iterator[bytes]:
         length = record[0]
         yield record[1 : 1 + length]
         record = record[1 + length :]
+
+
+async def discover_by_mdns(host: BasicHost, dialer: Dialer, config: PeerConfig, addresses: Sequence[str]) -> None:
+    """Announce these addresses on the local network, and dial the swarm's peers there, until cancelled."""
+    send, found = trio.open_memory_channel[tuple[str, ...]](MAX_QUEUED_MDNS_PEERS)
+
+    async def dial() -> None:
+        async for peer in found:
+            await dialer.dial_mdns_peer(host, peer)
+
+    async with trio.open_nursery() as nursery:
+        for _ in range(MAX_CONCURRENT_MDNS_DIALS):
+            nursery.start_soon(dial)
+        try:
+            scope = scope_of(config.rendezvous_tag)
+            await run_mdns(str(host.get_id()), addresses, send, scope=scope, advertisement=config.advertisement)
+        except OSError as exc:  # without multicast, the DHT and the roots still work
+            log.warning("mdns_unavailable", reason=str(exc))
 
 
 async def run_mdns(
@@ -125,16 +148,16 @@ async def run_mdns(
             async with trio.open_nursery() as nursery:
                 for _ in range(MAX_CONCURRENT_RESOLVES):
                     nursery.start_soon(_resolve, zeroconf, names.clone(), found, peer_id, scope)
-                await _in_thread(functools.partial(_register, zeroconf, peer_id, usable, scope, advertisement))
+                await _in_thread(_register, zeroconf, peer_id, usable, scope, advertisement)
                 log.info("mdns_announced", addresses=usable)
         finally:
             with trio.CancelScope(shield=True), trio.move_on_after(CLOSE_TIMEOUT_S):
                 await _in_thread(zeroconf.close)
 
 
-async def _in_thread(call: Callable[[], T]) -> T:
+async def _in_thread(call: Callable[..., T], *args: object) -> T:
     """Run a blocking call in a thread. If cancelled, the thread continues until zeroconf is closed."""
-    return await trio.to_thread.run_sync(call, abandon_on_cancel=True)  # type: ignore[call-arg]  # outdated stubs
+    return await trio.to_thread.run_sync(call, *args, abandon_on_cancel=True)  # type: ignore[call-arg]  # outdated stubs
 
 
 def _enqueue_name(send: trio.MemorySendChannel[str], name: str) -> None:
@@ -179,9 +202,7 @@ async def _resolve(
 ) -> None:
     async with names:
         async for name in names:
-            info = await _in_thread(
-                functools.partial(zeroconf.get_service_info, SERVICE, name, int(RESOLVE_TIMEOUT_S * 1000))
-            )
+            info = await _in_thread(zeroconf.get_service_info, SERVICE, name, int(RESOLVE_TIMEOUT_S * 1000))
             if info is None:
                 continue
             addresses = parse_txt(info.text or b"", scope=scope)

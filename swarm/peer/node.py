@@ -35,7 +35,7 @@ from swarm.peer.gossip import Gossip
 from swarm.peer.hole_punching import HolePuncher
 from swarm.peer.known import KnownPeers
 from swarm.peer.listeners import Listeners
-from swarm.peer.local_discovery import discover_by_mdns
+from swarm.peer.mdns import discover_by_mdns
 from swarm.peer.patches.dht import build_dht
 from swarm.peer.patches.host import build_host, get_swarm, hang_up, is_circuit, is_tunnel
 from swarm.peer.patches.pubsub import HardenedGossipSub, HardenedPubsub, build_pubsub
