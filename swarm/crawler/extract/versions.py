@@ -7,10 +7,9 @@ baseline again before it compares runs, and its spot checks correct the rows of 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-if TYPE_CHECKING:
-    from swarm.content.manifest import Manifest
+from swarm.content.manifest import Manifest
 
 __all__: list[str] = []
 

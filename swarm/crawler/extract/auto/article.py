@@ -5,22 +5,20 @@ from __future__ import annotations
 import re
 from functools import cached_property
 from itertools import dropwhile, pairwise
-from typing import TYPE_CHECKING, Final
+from typing import Final
 from urllib.parse import SplitResult, unquote, urljoin, urlsplit
 
+from selectolax.lexbor import LexborNode
+
 from swarm.crawler.extract.auto.article_date import ArticleDates
+from swarm.crawler.extract.auto.body.layout import Layout
 from swarm.crawler.extract.auto.byline import MAX_LINE_CHARS, Byline, clean_name
 from swarm.crawler.extract.auto.dates import find_dates
 from swarm.crawler.extract.auto.markup import Item, get_text, get_values, read_meta, read_microdata, read_text
 from swarm.crawler.extract.auto.outline import Outline
 from swarm.crawler.extract.auto.rows import AutoRow
-
-if TYPE_CHECKING:
-    from selectolax.lexbor import LexborNode
-
-    from swarm.crawler.extract.auto.body.layout import Layout
-    from swarm.crawler.extract.html_tree import HtmlPage
-    from swarm.crawler.extract.page_data import PageData
+from swarm.crawler.extract.html_tree import HtmlPage
+from swarm.crawler.extract.page_data import PageData
 
 _ARTICLE_TYPES: Final = (
     *("NewsArticle", "BlogPosting", "Article", "ReportageNewsArticle", "AnalysisNewsArticle", "OpinionNewsArticle"),

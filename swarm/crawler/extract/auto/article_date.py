@@ -6,16 +6,14 @@ import datetime
 import itertools
 import re
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 from urllib.parse import urlsplit
 
 from swarm.crawler.extract.auto.byline import AFTER, MAX_LINE_CHARS, Byline
 from swarm.crawler.extract.auto.dates import find_dates
 from swarm.crawler.extract.auto.markup import Item, get_text, read_text
-
-if TYPE_CHECKING:
-    from swarm.crawler.extract.html_tree import HtmlPage
-    from swarm.crawler.extract.page_data import PageData
+from swarm.crawler.extract.html_tree import HtmlPage
+from swarm.crawler.extract.page_data import PageData
 
 #: Other items whose dates are those of the page, unlike the date of a reviewed book.
 _PAGE_TYPES: Final = ("WebPage", "MedicalWebPage", "Recipe")

@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from selectolax.lexbor import LexborNode
 
 from swarm.crawler.extract.visible_text import iter_runs, join_text
-
-if TYPE_CHECKING:
-    from selectolax.lexbor import LexborNode
 
 
 def read_text(element: LexborNode, *, with_labels: bool = False, with_controls: bool = True) -> str:

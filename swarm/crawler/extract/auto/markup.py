@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
-if TYPE_CHECKING:
-    from selectolax.lexbor import LexborNode
+from selectolax.lexbor import LexborNode
 
-    from swarm.crawler.extract.html_tree import HtmlPage
+from swarm.crawler.extract.html_tree import HtmlPage
 
 Item = dict[str, Any]
 

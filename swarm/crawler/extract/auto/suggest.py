@@ -4,14 +4,11 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 from swarm.crawler.extract.auto.page_types import PAGE_TYPES, find_rows
 from swarm.crawler.extract.html_tree import HtmlPage
-
-if TYPE_CHECKING:
-    from swarm.crawler.extract.page_data import PageData
-    from swarm.crawler.extract.xml_tree import XmlPage
+from swarm.crawler.extract.page_data import PageData
+from swarm.crawler.extract.xml_tree import XmlPage
 
 
 def suggest_types(pages: Sequence[tuple[HtmlPage | XmlPage, PageData]]) -> list[tuple[str, int]]:

@@ -10,19 +10,17 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import pairwise
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
+
+from selectolax.lexbor import LexborNode
 
 from swarm.crawler.extract.auto.element_text import read_text
 from swarm.crawler.extract.auto.lists.boxes import HEADINGS
 from swarm.crawler.extract.auto.rows import AutoRow
 from swarm.crawler.extract.errors import ExtractionError
+from swarm.crawler.extract.html_tree import HtmlPage
+from swarm.crawler.extract.page_data import PageData
 from swarm.crawler.extract.visible_text import is_hidden
-
-if TYPE_CHECKING:
-    from selectolax.lexbor import LexborNode
-
-    from swarm.crawler.extract.html_tree import HtmlPage
-    from swarm.crawler.extract.page_data import PageData
 
 __all__ = ["find_table_rows"]
 

@@ -6,16 +6,14 @@ import contextlib
 import re
 from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
 from swarm.crawler.extract.errors import ExtractionError
 from swarm.crawler.extract.learning.locate import walk_json
+from swarm.crawler.extract.page_data import PageData
 from swarm.crawler.extract.values import number_in
-
-if TYPE_CHECKING:
-    from swarm.crawler.extract.page_data import PageData
 
 #: A number with at most a short unit or currency, such as "12,50 €".
 _AMOUNT: Final = re.compile(r"\D{0,4}\d[\d\s.,']*\D{0,4}")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from swarm.crawler.extract.errors import ExtractionError
 from swarm.crawler.extract.fields import read_field
@@ -21,13 +21,10 @@ from swarm.crawler.extract.learning.locate import (
 )
 from swarm.crawler.extract.learning.repeats import find_row_selector
 from swarm.crawler.extract.links import extract_links
-from swarm.crawler.extract.page_data import absolute
+from swarm.crawler.extract.page_data import PageData, absolute
 from swarm.crawler.extract.parse import records_of
+from swarm.crawler.extract.xml_tree import XmlPage
 from swarm.urls.canonical import host_of
-
-if TYPE_CHECKING:
-    from swarm.crawler.extract.page_data import PageData
-    from swarm.crawler.extract.xml_tree import XmlPage
 
 #: Each candidate is run on this many rows, so that learning from a long table stays within the time limit.
 MAX_ROWS: Final = 100

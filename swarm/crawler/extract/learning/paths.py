@@ -5,12 +5,11 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 from itertools import islice
-from typing import TYPE_CHECKING, Final
+from typing import Final
+
+from selectolax.lexbor import LexborNode
 
 from swarm.crawler.extract.learning.locate import Match, fold
-
-if TYPE_CHECKING:
-    from selectolax.lexbor import LexborNode
 
 SEMANTIC_COST: Final = 1.0
 CLASS_COST: Final = 2.0

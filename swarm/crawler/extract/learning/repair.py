@@ -15,9 +15,10 @@ import re
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import chain, islice, repeat
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import attrs
+from selectolax.lexbor import LexborNode
 
 from swarm.crawler.extract.fields import AUTO, selector_of, source_of
 from swarm.crawler.extract.html_tree import HtmlPage
@@ -26,15 +27,11 @@ from swarm.crawler.extract.learning.learn import Sample, list_rows, propose_expr
 from swarm.crawler.extract.learning.locate import find_matches, fold
 from swarm.crawler.extract.learning.paths import iter_ancestors, list_css
 from swarm.crawler.extract.learning.surroundings import find_successors, read_surroundings
+from swarm.crawler.extract.page_data import PageData
 from swarm.crawler.extract.parse import is_found, records_of
+from swarm.crawler.extract.xml_tree import XmlPage
 from swarm.errors import MalformedInput
 from swarm.wire import ROW_SELECTOR
-
-if TYPE_CHECKING:
-    from selectolax.lexbor import LexborNode
-
-    from swarm.crawler.extract.page_data import PageData
-    from swarm.crawler.extract.xml_tree import XmlPage
 
 #: A selector must give at least this many earlier values, and this share of them.
 MIN_MATCHES: Final = 3

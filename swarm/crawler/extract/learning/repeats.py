@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
+
+from selectolax.lexbor import LexborNode
 
 from swarm.crawler.extract.auto.lists.find import is_plausible_list
+from swarm.crawler.extract.html_tree import HtmlPage
 from swarm.crawler.extract.learning.learn import MAX_MATCHES, is_boilerplate, list_rows
 from swarm.crawler.extract.learning.locate import REGEX_COST, Match, Value, find_matches, query_json, walk_json
 from swarm.crawler.extract.learning.paths import (
@@ -16,14 +19,9 @@ from swarm.crawler.extract.learning.paths import (
     list_css,
     list_labelled,
 )
+from swarm.crawler.extract.page_data import PageData
 from swarm.crawler.extract.selectors import read_selector
 from swarm.errors import MalformedInput
-
-if TYPE_CHECKING:
-    from selectolax.lexbor import LexborNode
-
-    from swarm.crawler.extract.html_tree import HtmlPage
-    from swarm.crawler.extract.page_data import PageData
 
 #: One value repeats by chance more easily than several do together.
 MIN_ROWS: Final = 2

@@ -8,14 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from itertools import islice
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from selectolax.lexbor import LexborNode
+
+from swarm.crawler.extract.html_tree import HtmlPage
 from swarm.crawler.extract.learning.locate import Value, find_matches, fold
-
-if TYPE_CHECKING:
-    from selectolax.lexbor import LexborNode
-
-    from swarm.crawler.extract.html_tree import HtmlPage
 
 #: The number of pieces of text that are compared on each side.
 NEIGHBOURS: Final = 2

@@ -6,14 +6,12 @@ import re
 from collections import defaultdict
 from collections.abc import Iterator
 from functools import cached_property, lru_cache
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import attrs
+from selectolax.lexbor import LexborNode
 
 from swarm.crawler.extract.visible_text import BLOCK, SUPERSCRIPT, is_hidden_markup, separate_superscripts
-
-if TYPE_CHECKING:
-    from selectolax.lexbor import LexborNode
 
 HEADINGS: Final = frozenset({"h1", "h2", "h3", "h4", "h5", "h6"})
 TITLE_NAMES: Final = frozenset({"title", "headline", "heading", "name"})

@@ -5,16 +5,14 @@ from __future__ import annotations
 import enum
 import itertools
 import re
-from typing import TYPE_CHECKING, Final
+from typing import Final
+
+from selectolax.lexbor import LexborNode
 
 from swarm.crawler.extract.auto.lists.boxes import Box, Layout
 from swarm.crawler.extract.auto.lists.columns import MAX_LABEL_CHARACTERS
-
-if TYPE_CHECKING:
-    from selectolax.lexbor import LexborNode
-
-    from swarm.crawler.extract.html_tree import HtmlPage
-    from swarm.crawler.extract.page_data import PageData
+from swarm.crawler.extract.html_tree import HtmlPage
+from swarm.crawler.extract.page_data import PageData
 
 __all__: list[str] = []
 

@@ -10,7 +10,9 @@ import json
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
+
+from selectolax.lexbor import LexborNode
 
 from swarm.crawler.extract.auto.lists.boxes import Box
 from swarm.crawler.extract.auto.lists.candidates import build_records, group_boxes
@@ -21,12 +23,8 @@ from swarm.crawler.extract.auto.lists.links import find_own_links
 from swarm.crawler.extract.auto.lists.lone import find_lone_record
 from swarm.crawler.extract.auto.lists.siblings import find_siblings
 from swarm.crawler.extract.auto.rows import AutoRow
-
-if TYPE_CHECKING:
-    from selectolax.lexbor import LexborNode
-
-    from swarm.crawler.extract.html_tree import HtmlPage
-    from swarm.crawler.extract.page_data import PageData
+from swarm.crawler.extract.html_tree import HtmlPage
+from swarm.crawler.extract.page_data import PageData
 
 __all__ = ["find_records"]
 

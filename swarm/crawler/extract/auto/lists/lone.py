@@ -2,15 +2,10 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from swarm.crawler.extract.auto.lists.boxes import HEADINGS, Box
 from swarm.crawler.extract.auto.lists.context import Context, Place
 from swarm.crawler.extract.auto.lists.links import rate_title
-from swarm.crawler.extract.page_data import absolute
-
-if TYPE_CHECKING:
-    from swarm.crawler.extract.page_data import PageData
+from swarm.crawler.extract.page_data import PageData, absolute
 
 __all__: list[str] = []
 

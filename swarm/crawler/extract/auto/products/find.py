@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 from urllib.parse import urlsplit
 
 from swarm.crawler.extract.auto.element_text import read_text
@@ -14,11 +14,8 @@ from swarm.crawler.extract.auto.products.currencies import guess_code, list_code
 from swarm.crawler.extract.auto.products.markup import list_products, read_product_meta, read_products
 from swarm.crawler.extract.auto.products.printed_prices import Price, find_prices
 from swarm.crawler.extract.auto.rows import AutoRow
-from swarm.crawler.extract.page_data import absolute
-
-if TYPE_CHECKING:
-    from swarm.crawler.extract.html_tree import HtmlPage
-    from swarm.crawler.extract.page_data import PageData
+from swarm.crawler.extract.html_tree import HtmlPage
+from swarm.crawler.extract.page_data import PageData, absolute
 
 #: The evidence that a page offers one product.
 WEIGHTS: Final = {

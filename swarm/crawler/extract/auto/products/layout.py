@@ -5,14 +5,12 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
+from selectolax.lexbor import LexborNode
+
+from swarm.crawler.extract.html_tree import HtmlPage
 from swarm.crawler.extract.visible_text import is_hidden_markup
-
-if TYPE_CHECKING:
-    from selectolax.lexbor import LexborNode
-
-    from swarm.crawler.extract.html_tree import HtmlPage
 
 #: How many texts before and after the heading are read. This bounds the time per page.
 TEXTS_BEFORE: Final = 25

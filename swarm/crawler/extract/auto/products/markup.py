@@ -4,17 +4,15 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 from urllib.parse import parse_qsl
 
 from swarm.crawler.extract.auto.markup import Item, get_text, get_values, read_microdata
 from swarm.crawler.extract.auto.products.currencies import read_code
+from swarm.crawler.extract.html_tree import HtmlPage
+from swarm.crawler.extract.page_data import PageData
 from swarm.crawler.extract.values import number_in_data
 from swarm.crawler.extract.visible_text import decode_entities
-
-if TYPE_CHECKING:
-    from swarm.crawler.extract.html_tree import HtmlPage
-    from swarm.crawler.extract.page_data import PageData
 
 _TYPES: Final = ("ProductGroup", "Product", "IndividualProduct", "ProductModel", "Vehicle", "Car", "Book")
 #: The values of the ``availability`` column, by the endings of schema.org's and OpenGraph's names.

@@ -5,16 +5,14 @@ from __future__ import annotations
 import re
 from collections import defaultdict
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import attrs
+from selectolax.lexbor import LexborNode
 
 from swarm.crawler.extract.auto.products.currencies import MONEY
 from swarm.crawler.extract.auto.products.layout import MAX_LABEL_CHARS, Text, describe, list_ancestors
 from swarm.crawler.extract.values import number_in_html
-
-if TYPE_CHECKING:
-    from selectolax.lexbor import LexborNode
 
 #: The evidence that an amount is the product's price. A "name" is a class or an ID.
 WEIGHTS: Final = {
