@@ -205,7 +205,7 @@ def _parse_binary(binary: bytes) -> ParsedCid:
 class _Child:
     """A finished subtree: its CID, its file size, and the total size of its blocks (Tsize in dag-pb)."""
 
-    binary: bytes
+    cid: Cid
     size_bytes: int
     total_bytes: int
 
@@ -240,27 +240,27 @@ class FileBuilder:
             yield from self._finish_leaf()
         depth = 0
         while depth < len(self._levels) - 1 or len(self._levels[depth]) > 1:
-            cid, block, child = _encode_node(self._levels[depth])
-            yield cid, block
+            child, block = _encode_node(self._levels[depth])
+            yield child.cid, block
             depth += 1
             yield from self._push(depth, child)
         (top,) = self._levels[depth]
-        self.root, self.total_bytes = cid_from_bytes(top.binary), top.total_bytes
+        self.root, self.total_bytes = top.cid, top.total_bytes
 
     def _finish_leaf(self) -> Iterator[tuple[Cid, bytes]]:
         leaf = bytes(self._leaf)
         self._leaf.clear()
         cid = raw_cid(leaf)
         yield cid, leaf
-        yield from self._push(0, _Child(cid_bytes(cid), len(leaf), len(leaf)))
+        yield from self._push(0, _Child(cid, len(leaf), len(leaf)))
 
     def _push(self, depth: int, child: _Child) -> Iterator[tuple[Cid, bytes]]:
         """Add a child to the unfinished node at ``depth``, first emitting that node if it is full."""
         levels = self._levels
         while depth < len(levels) and len(levels[depth]) == MAX_LINKS:
             full, levels[depth] = levels[depth], [child]
-            cid, block, child = _encode_node(full)
-            yield cid, block
+            child, block = _encode_node(full)
+            yield child.cid, block
             depth += 1
         if depth == len(levels):
             levels.append([])
@@ -286,23 +286,20 @@ def build(data: bytes) -> Dag:
     return Dag(builder.root, blocks)
 
 
-def _encode_node(children: list[_Child]) -> tuple[Cid, bytes, _Child]:
+def encode_link(cid: Cid, total_bytes: int, *, name: str = "") -> bytes:
+    """Encode a link of a dag-pb node. ``total_bytes`` is the size of all blocks below it."""
+    link = encode_field(LINK_HASH, cid_bytes(cid)) + encode_field(LINK_NAME, name.encode())
+    return encode_field(NODE_LINK, link + encode_field(LINK_TOTAL, total_bytes))
+
+
+def _encode_node(children: list[_Child]) -> tuple[_Child, bytes]:
     size_bytes = sum(child.size_bytes for child in children)
-    encoded_links = b"".join(
-        encode_field(
-            NODE_LINK,
-            encode_field(LINK_HASH, child.binary)
-            + encode_field(LINK_NAME, b"")
-            + encode_field(LINK_TOTAL, child.total_bytes),
-        )
-        for child in children
-    )
+    encoded_links = b"".join(encode_link(child.cid, child.total_bytes) for child in children)
     file = encode_field(FILE_TYPE, TYPE_FILE) + encode_field(FILE_SIZE, size_bytes)
     file += b"".join(encode_field(FILE_BLOCK_SIZE, child.size_bytes) for child in children)
     block = encoded_links + encode_field(NODE_DATA, file)
-    cid = dag_pb_cid(block)
     total_bytes = len(block) + sum(child.total_bytes for child in children)
-    return cid, block, _Child(cid_bytes(cid), size_bytes, total_bytes)
+    return _Child(dag_pb_cid(block), size_bytes, total_bytes), block
 
 
 # ── parsing blocks  ───────────────────────────────────────────────────────────────────────────────────────────────

@@ -9,12 +9,11 @@ from swarm.content.cid import (
     FILE_TYPE,
     LINK_HASH,
     LINK_NAME,
-    LINK_TOTAL,
     NODE_DATA,
     NODE_LINK,
-    cid_bytes,
     cid_from_bytes,
     dag_pb_cid,
+    encode_link,
 )
 from swarm.content.protobuf import encode_field, read_fields
 from swarm.errors import MalformedInput
@@ -35,13 +34,8 @@ class Entry(NamedTuple):
 
 def encode_directory(entries: Mapping[str, Entry]) -> tuple[Entry, bytes]:
     """Return a directory's own entry and its block."""
-    links = (
-        encode_field(LINK_HASH, cid_bytes(entry.cid))
-        + encode_field(LINK_NAME, name.encode())
-        + encode_field(LINK_TOTAL, entry.total_bytes)
-        for name, entry in sorted(entries.items())
-    )
-    block = b"".join(encode_field(NODE_LINK, link) for link in links) + encode_field(NODE_DATA, _DATA)
+    links = (encode_link(entry.cid, entry.total_bytes, name=name) for name, entry in sorted(entries.items()))
+    block = b"".join(links) + encode_field(NODE_DATA, _DATA)
     return Entry(dag_pb_cid(block), len(block) + sum(entry.total_bytes for entry in entries.values())), block
 
 
