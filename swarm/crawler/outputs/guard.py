@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any
 
-from swarm.crawler.outputs.incomplete import Identify, is_marked_incomplete
+from swarm.crawler.outputs.incomplete import Identify, list_repeated_gaps
 from swarm.crawler.outputs.target import DATABASES, Target
 from swarm.crawler.reports.decisions import PendingOutput, Replacement, may_replace
 from swarm.crawler.reports.report import Severity
@@ -27,7 +27,7 @@ def check_replacement(report: JobReport, target: Target, identify: Identify, *, 
     output = PendingOutput(
         has_new_data=has_new_data,
         has_previous_data=True,
-        is_previous_incomplete=not report.is_complete and is_marked_incomplete(target, identify),
+        repeated_gaps=list_repeated_gaps(target, report, identify) if report.gaps else (),
         is_table=target.format in DATABASES,
     )
     decision = may_replace(report, output)

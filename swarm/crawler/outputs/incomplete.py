@@ -1,14 +1,16 @@
-"""The rule that an incomplete run must not replace a complete output with fewer whole rows.
+"""The rule that an incomplete run must not replace an output with fewer whole rows, unless its gaps are not new.
 
-Outputs have no place for a verdict, so this machine keeps a marker for each output that an incomplete run wrote. Any
-other output is assumed to be complete.
+Outputs have no place for a verdict, so this machine keeps a marker for each output that an incomplete run wrote. It has
+a line that identifies the content, and a line with the run's gaps. Any other output is assumed to be complete.
 """
 
 from __future__ import annotations
 
 import contextlib
 import hashlib
+import json
 import os
+from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Set
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -17,12 +19,13 @@ from swarm.api.joins import ERROR
 from swarm.api.results import WARNING
 from swarm.crawler.outputs.spool import spool_directory
 from swarm.crawler.outputs.target import DATABASES
+from swarm.crawler.reports.catalog import UNFINISHED
 from swarm.errors import BadRun
 from swarm.formatting.counts import number_of
 
 if TYPE_CHECKING:
     from swarm.crawler.outputs.target import Target
-    from swarm.crawler.reports.report import JobReport
+    from swarm.crawler.reports.report import JobFinding, JobReport
     from swarm.model import TaskId
 
 __all__: list[str] = []
@@ -32,12 +35,32 @@ __all__: list[str] = []
 Identify = Callable[[], str | None]
 
 
-def is_marked_incomplete(target: Target, identify: Identify) -> bool:
-    """Return whether an incomplete run wrote an output's current content."""
+def list_repeated_gaps(target: Target, report: JobReport, identify: Identify) -> list[JobFinding]:
+    """Return a run's gaps that the run which wrote an output had too, with at least the same count."""
+    before, after = Counter(_read_gaps(target, identify)), _count_gaps(report)
+    return [gap for gap in report.gaps if after[_name_gap(gap)] <= before[_name_gap(gap)]]
+
+
+def _count_gaps(report: JobReport) -> Counter[str]:
+    counts: Counter[str] = Counter()
+    for gap in report.gaps:
+        counts[_name_gap(gap)] += max(gap.count, 1)
+    return counts
+
+
+def _name_gap(gap: JobFinding) -> str:
+    # A crawl can stop anywhere, so the count of such a gap does not measure the loss. It must be identical.
+    is_early_end = gap.source == "skip" or gap.code == UNFINISHED.code
+    return gap.message if is_early_end else f"{gap.source}:{gap.code}"
+
+
+def _read_gaps(target: Target, identify: Identify) -> dict[str, int] | None:
+    """Return the gaps of an output's current content, or None if it has no marker. Earlier releases recorded none."""
     try:
-        return _locate_marker(target).read_text() == identify()
-    except OSError:
-        return False
+        identity, _, gaps = _locate_marker(target).read_text().partition("\n")
+        return json.loads(gaps or "{}") if identity == identify() else None
+    except (OSError, ValueError):
+        return None
 
 
 def list_skippable_tasks(target: Target, run: str, known: Set[TaskId], identify: Identify) -> Set[TaskId]:
@@ -54,7 +77,7 @@ def list_skippable_tasks(target: Target, run: str, known: Set[TaskId], identify:
             started.touch()
     except OSError:  # without the marker, every result is read again
         return frozenset()
-    if started.exists() and not is_marked_incomplete(target, identify):
+    if started.exists() and _read_gaps(target, identify) is None:
         return known
     return frozenset()
 
@@ -82,12 +105,12 @@ def describe_kept_output(name: str, reason: str) -> BadRun:
 
 
 def record_verdict(target: Target, report: JobReport, identify: Identify) -> None:
-    """Remember whether an output that has just been written is complete."""
+    """Remember the gaps of an output that has just been written."""
     with contextlib.suppress(OSError):  # the state directory may be read-only, and an unmarked output is protected
         if report.is_complete or (identity := identify()) is None:
             _locate_marker(target).unlink()
         else:
-            _locate_marker(target).write_text(identity)
+            _locate_marker(target).write_text(f"{identity}\n{json.dumps(_count_gaps(report))}")
 
 
 def _locate_marker(target: Target) -> Path:

@@ -67,7 +67,7 @@ def save(
     """Export a job's rows or pages, waiting for the job to finish.
 
     Repeat the call to resume after an interruption. Existing data is kept if the run is bad, extracted nothing or had
-    only failures, or if it is incomplete and would replace a complete output with fewer rows.
+    only failures, or if it has fewer rows and a gap that the output's previous run did not have.
 
     Args:
         client: A client for the job's swarm.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from enum import Enum, IntEnum, auto
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
@@ -11,7 +12,7 @@ from swarm.crawler.reports.report import Severity
 from swarm.model import Reason, Status
 
 if TYPE_CHECKING:
-    from swarm.crawler.reports.report import JobReport
+    from swarm.crawler.reports.report import JobFinding, JobReport
 
 __all__: list[str] = []
 
@@ -67,7 +68,8 @@ class PendingOutput(NamedTuple):
     #: The run has a value, or a page for an archive.
     has_new_data: bool
     has_previous_data: bool = False
-    is_previous_incomplete: bool = False
+    #: The run's gaps that the previous data has too.
+    repeated_gaps: Sequence[JobFinding] = ()
     is_table: bool = False
     #: Nobody watches the export, so a bad run in a new file would pass for a good one.
     is_unattended: bool = False
@@ -102,5 +104,6 @@ def may_replace(report: JobReport, output: PendingOutput) -> Replacement:
 
 
 def _may_shrink(report: JobReport, output: PendingOutput) -> bool:
+    new_gaps = [gap for gap in report.gaps if gap not in output.repeated_gaps]
     # A table keeps the rows of pages that failed.
-    return output.is_previous_incomplete or all(output.is_table and gap.source == "failure" for gap in report.gaps)
+    return all(output.is_table and gap.source == "failure" for gap in new_gaps)

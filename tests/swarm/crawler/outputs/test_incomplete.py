@@ -1,4 +1,4 @@
-"""The protection of complete outputs from incomplete runs."""
+"""The protection of outputs from runs with new gaps."""
 
 import pytest
 from moto.server import DomainDispatcherApplication
@@ -8,9 +8,9 @@ from swarm.crawler.outputs.incomplete import record_verdict
 from swarm.crawler.outputs.output import open_output
 from swarm.crawler.outputs.s3 import Bucket
 from swarm.crawler.outputs.target import read_target
-from swarm.crawler.reports.catalog import PARTIAL_ROWS
+from swarm.crawler.reports.catalog import CANCELLED, PARTIAL_PAGES, PARTIAL_ROWS
 from swarm.crawler.reports.decisions import Replacement
-from swarm.crawler.reports.report import JobReport
+from swarm.crawler.reports.report import JobFinding, JobReport, Severity
 from swarm.errors import BadRun
 from tests.swarm.crawler.outputs.test_outputs import bucket  # noqa: F401 -- a fixture
 from tests.swarm.crawler.reports.jobs import JOB
@@ -58,6 +58,47 @@ def test_only_whole_rows_count_and_only_incomplete_content_is_unprotected(output
         write(output, "4", [OAK, ELM, FIR], COMPLETE)
     with pytest.raises(BadRun, match="replace 3 rows with 1"):
         write(output, "5", [OAK], INCOMPLETE)
+
+
+def report_gaps(*gaps):
+    return JobReport(job=JOB, findings=gaps)
+
+
+def test_an_output_is_protected_from_gaps_that_its_previous_run_did_not_have(output):
+    write(output, "1", [OAK, ELM, FIR], report_gaps(PARTIAL_ROWS.create(2)))
+    for gaps in ([PARTIAL_ROWS.create(3)], [PARTIAL_ROWS.create(2), PARTIAL_PAGES.create()], [PARTIAL_PAGES.create()]):
+        with pytest.raises(BadRun, match="replace 3 rows with 2"):
+            write(output, "2", [OAK, ELM], report_gaps(*gaps))
+    with pytest.raises(BadRun, match="of which 3 may lack values"):
+        write(output, "3", [row | {"_error": "gone"} for row in (OAK, ELM, FIR)], report_gaps(PARTIAL_ROWS.create(3)))
+
+    assert write(output, "4", [OAK, ELM], report_gaps(PARTIAL_ROWS.create(2))) == 2
+    assert write(output, "5", [OAK], report_gaps(PARTIAL_ROWS.create(1))) == 1
+
+
+def end_pagination(page):
+    message = f"pagination ended at /{page}"
+    return JobFinding(code="repeated_page", severity=Severity.GAP, count=1, message=message, source="skip")
+
+
+@pytest.mark.parametrize("create_gap", [end_pagination, CANCELLED.create])
+def test_a_crawl_that_stops_elsewhere_has_a_new_gap(create_gap):
+    write("trees.csv", "1", [OAK, ELM, FIR], report_gaps(create_gap(9)))
+    with pytest.raises(BadRun, match="replace 3 rows with 1"):
+        write("trees.csv", "2", [OAK], report_gaps(create_gap(2)))
+    assert write("trees.csv", "3", [OAK, ELM], report_gaps(create_gap(9))) == 2
+
+
+@pytest.mark.parametrize("rest", ["", '\n{"results:par'], ids=["earlier release", "truncated"])
+def test_a_marker_without_gaps_protects_the_output_until_the_next_write(rest, tmp_path):
+    write("trees.csv", "1", [OAK, ELM], INCOMPLETE)
+    (marker,) = tmp_path.rglob("*.incomplete")
+    marker.write_text(f"{(tmp_path / 'trees.csv').stat().st_size}{rest}")
+
+    with pytest.raises(BadRun, match="replace 2 rows with 1"):
+        write("trees.csv", "2", [OAK], INCOMPLETE)
+    assert write("trees.csv", "3", [OAK, FIR], INCOMPLETE) == 2
+    assert write("trees.csv", "4", [OAK], INCOMPLETE) == 1
 
 
 def test_an_incomplete_run_may_create_but_not_replace_an_unreadable_object(bucket, monkeypatch):
