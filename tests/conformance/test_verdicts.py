@@ -384,7 +384,21 @@ def test_other_runs_replace_an_output(swarm, site):
     status = 403
     assert run("Oak") == (6, {"Oak", "Elm"})
     assert run("Oak", "Fir") == (0, {"Oak", "Fir"}), "an incomplete run has as many rows"
-    assert run("Oak") == (0, {"Oak"}), "the output is incomplete too"
+    assert run("Oak") == (0, {"Oak"}), "the output has the same gap"
+
+
+def test_one_forbidden_page_does_not_let_more_of_them_shrink_an_output(swarm, client, root, site):
+    def run(*forbidden):
+        site.pages |= SITE | dict.fromkeys(forbidden, 403)
+        code = swarm("crawl", site.url, "-e", "t=h1::text", "-o", "a.csv").code
+        request = {"url": root.url, "key": root.operator_key, "job": next(client.jobs()).id, "name": "run.csv"}
+        output = ScheduleOutput(str(Path("run.csv").resolve()))
+        delivery = export(ExportRequest(**request, output=output, force=False, is_truncated=False))
+        return code, delivery.state, [Path(name).read_text().count("Tea") for name in ("a.csv", "run.csv")]
+
+    assert run("/3") == (0, "incomplete", [6, 6])
+    assert run("/3", "/4") == (6, "withheld", [6, 6])
+    assert run("/3") == (0, "incomplete", [6, 6])
 
 
 def test_a_page_that_needs_authentication_is_not_a_dead_link(client, site):
