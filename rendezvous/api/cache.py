@@ -12,7 +12,7 @@ T = TypeVar("T")
 
 
 class AsyncCache(Generic[T]):
-    """A cache in which concurrent requests for a key share one computation.
+    """A cache in which concurrent requests for a key share one computation. An exception is not cached.
 
     Args:
         ttl_s: The lifetime of a value, measured from the start of its computation.
@@ -27,14 +27,15 @@ class AsyncCache(Generic[T]):
     async def get(self, key: Hashable, make: Callable[[], Coroutine[Any, Any, T]]) -> T:
         """Return the cached or pending value for a key, calling ``make`` if there is none."""
         now = self._clock()
-        for expired in [cached for cached, (expiry, task) in self._entries.items() if expiry <= now and task.done()]:
-            del self._entries[expired]
+        for cached, (expiry, task) in list(self._entries.items()):
+            if task.done() and (expiry <= now or task.cancelled() or task.exception()):
+                del self._entries[cached]
         if key not in self._entries:
             self._entries[key] = now + self._ttl_s, asyncio.create_task(make())
         return await asyncio.shield(self._entries[key][1])
 
-    def expire(self, key: Hashable, *, after_s: float = 0.0) -> None:
-        """Shorten the lifetime of a value, for example because it is an error."""
+    def expire(self, key: Hashable, *, after_s: float) -> None:
+        """Shorten the lifetime of a value, for example because it is provisional."""
         if key in self._entries:
             self._entries[key] = self._clock() + after_s, self._entries[key][1]
 

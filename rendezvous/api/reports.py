@@ -8,6 +8,7 @@ from functools import partial
 from typing import Final
 
 import msgspec
+import structlog
 
 from rendezvous.api.cache import AsyncCache
 from rendezvous.api.stored_results import load_files, read_results
@@ -33,6 +34,8 @@ __all__: list[str] = []
 #: A lost block may be recovered from a worker.
 UNREADABLE_TTL_S: Final = 60.0
 
+log = structlog.get_logger()
+
 
 class JobReports:
     """Reports that are built in the background. Threads do the work in small batches, so the event loop stays free."""
@@ -48,21 +51,22 @@ class JobReports:
 
     async def get(self, job: JobView, *, wait_s: float) -> JobReport:
         """Return a job's report. It has only the job's status while the job runs or its results are being read."""
-        if job.done:
-            # An outage is reported elsewhere, and leaves the results unchecked.
-            with contextlib.suppress(TimeoutError, SwarmError):
-                async with asyncio.timeout(wait_s):
-                    key = encode(job)
-                    return await self._cache.get(key, partial(self._build, job, key))
-        return report_status(job)
+        if not job.done:
+            return report_status(job)
+        try:
+            async with asyncio.timeout(wait_s):
+                # A retried task may fail for another reason, which leaves the job's status as it was.
+                key = encode([job, await self._ledger.read(partial(LedgerReader.find_last_change, job=job.id))])
+                return await self._cache.get(key, partial(self._build, job, key))
+        except (TimeoutError, SwarmError):  # an outage is reported elsewhere
+            return report_status(job)
+        except OSError as exc:
+            log.warning("report_failed", job=job.id, error=str(exc))
+            return report_status(job)
 
     async def _build(self, job: JobView, key: bytes) -> JobReport:
-        try:
-            async with self._large_job_lock if job.total > MAX_JUDGED_TASKS else contextlib.nullcontext():
-                report = await self._read(job)
-        except SwarmError:
-            self._cache.expire(key)
-            raise
+        async with self._large_job_lock if job.total > MAX_JUDGED_TASKS else contextlib.nullcontext():
+            report = await self._read(job)
         if report.find(UNREADABLE.code) or report.find(UNINSPECTED.code):
             self._cache.expire(key, after_s=UNREADABLE_TTL_S)
         return report

@@ -28,8 +28,7 @@ class DeletionReader(ScheduleReader):
 
         These checks scan the job's tasks, so they run outside the write lock.
         """
-        sql = "SELECT max(changed_at) AS at FROM jobs JOIN job_counts ON job = n WHERE id = :job"
-        changed_at = self._database.row(sql, job=job).at or 0.0
+        changed_at = self.find_last_change(job)
         view = self.job(job, owner)
         if view is None:
             return job_not_found(job)

@@ -70,6 +70,11 @@ class JobReader(RunReader):
         row = self._database.row("SELECT owner FROM jobs WHERE id = :job", job=job)
         return row is not None and owner in (None, row.owner)
 
+    def find_last_change(self, job: JobId) -> float:
+        """Return the time at which a task of a job last changed its status, or 0 if there is none."""
+        sql = "SELECT max(changed_at) AS at FROM jobs JOIN job_counts ON job = n WHERE id = :job"
+        return float(self._database.row(sql, job=job).at or 0.0)
+
     def is_repair_pending(self, job: JobId, owner: str | None = None) -> bool:
         """Return True if a job has finished and its rows may still be repaired."""
         row = self._database.row("SELECT n FROM jobs JOIN job_repairs ON job = n WHERE id = :job", job=job)
