@@ -7,26 +7,21 @@ import contextlib
 from functools import partial
 from typing import Final
 
-import msgspec
 import structlog
 
 from rendezvous.api.cache import AsyncCache
 from rendezvous.api.stored_results import load_files, read_results
-from rendezvous.crawler.page_parser import PageParser
 from rendezvous.crawler.quality.field_guard import FieldGuard
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.store import RootStore
 from swarm.api.results import Result
-from swarm.crawler.extract.page_hints import PageHints, has_scripts
-from swarm.crawler.parsing.parser_client import PageSource
 from swarm.crawler.reports.builder import MAX_JUDGED_TASKS, ReportBuilder
 from swarm.crawler.reports.catalog import UNINSPECTED, UNREADABLE
 from swarm.crawler.reports.report import JobReport
-from swarm.crawler.reports.samples import MAX_SAMPLE_BYTES
+from swarm.crawler.reports.samples import MAX_SAMPLE_BYTES, read_hints
 from swarm.crawler.reports.status import report_status
 from swarm.errors import SwarmError
-from swarm.model import Cid
 from swarm.wire import JobView, encode
 
 __all__: list[str] = []
@@ -79,21 +74,11 @@ class JobReports:
             await asyncio.to_thread(_add_all, builder, batch)
         await self._read_job(job.id)  # results may be missing if it was deleted meanwhile
         first = await self._ledger.read(lambda reader: reader.tasks(None, job.id, limit=1))
-        builder.inspect(
-            first.items[0].spec if first.items else {}, await self._read_hints(builder.samples.list_bodies())
-        )
+        async with self._parser_lock:
+            bodies = await load_files(self._store, builder.samples.urls, MAX_SAMPLE_BYTES)
+            hints = await asyncio.to_thread(read_hints, bodies)
+        builder.inspect(first.items[0].spec if first.items else {}, hints)
         return await asyncio.to_thread(builder.build)
-
-    async def _read_hints(self, samples: list[Cid]) -> dict[Cid, PageHints]:
-        """Inspect pages in a parser process, because a page can take minutes. Those that fail are left out."""
-        async with self._parser_lock, contextlib.aclosing(PageParser()) as parser:
-            bodies = await load_files(self._store, samples, MAX_SAMPLE_BYTES)
-            hints = {cid: PageHints() for cid, body in bodies.items() if not has_scripts(body)}
-            scripted = [cid for cid in bodies if cid not in hints]
-            sources = [PageSource("", bodies[cid], None, "text/html") for cid in scripted]
-            if sources and (response := await parser.analyze("page_hints.list_hints", sources, {})):
-                hints.update(zip(scripted, msgspec.json.decode(response, type=list[PageHints]), strict=True))
-            return hints
 
     async def _read_job(self, job: str) -> JobView:
         if (view := await self._ledger.read(partial(LedgerReader.job, job=job))) is None:

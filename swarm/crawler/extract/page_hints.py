@@ -16,21 +16,8 @@ class PageHints(NamedTuple):
     button: str | None = None
 
 
-def has_scripts(body: bytes) -> bool:
-    return b"<script" in body.lower()
-
-
-def read_hints(body: bytes) -> PageHints:
-    """Parse a page in this process. The HTML parser is imported only if the page has scripts."""
-    if not has_scripts(body):
-        return PageHints()
-    from swarm.crawler.extract.parse import open_page
-
-    return list_hints([open_page(body, None, "text/html")])[0]
-
-
 def list_hints(pages: Sequence[tuple[object, object]]) -> list[PageHints]:
-    """Return the hints of parsed pages. The root runs this in a parser process."""
+    """Return the hints of parsed pages. This runs in a parser process."""
     from swarm.crawler.extract.html_tree import HtmlPage
     from swarm.crawler.extract.load_more import find_button
     from swarm.crawler.extract.script_signs import find_signs

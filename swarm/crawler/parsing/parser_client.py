@@ -6,13 +6,15 @@ It uses anyio because workers run on trio and the root runs on asyncio.
 from __future__ import annotations
 
 import contextlib
+import io
 import math
 import os
 import socket
 import sys
 from collections.abc import Mapping, Sequence
+from functools import partial
 from pathlib import Path
-from subprocess import DEVNULL, Popen, TimeoutExpired
+from subprocess import DEVNULL, PIPE, Popen, TimeoutExpired, run
 from typing import Final, NamedTuple
 
 import anyio
@@ -21,7 +23,7 @@ import orjson
 import structlog
 
 import swarm
-from swarm.crawler.parsing.frames import LENGTHS, encode_frame
+from swarm.crawler.parsing.frames import LENGTHS, encode_frame, read_frame
 from swarm.process.platform import read_resident_bytes, schedule_as_batch
 
 #: The slowest real 1 MB page seen takes a second. Much longer means a hostile page or a runaway selector.
@@ -72,6 +74,24 @@ def encode_analysis(function: str, pages: Sequence[PageSource], arguments: Mappi
     sources = [(page.url, len(page.body), page.charset, page.content_type) for page in pages]
     head = orjson.dumps({"function": function, "pages": sources, "arguments": arguments})
     return head, b"".join(page.body for page in pages)
+
+
+def analyze_each(function: str, pages: Sequence[PageSource], *, timeout_s: float) -> list[bytes]:
+    """Call a function on one page at a time in a new parser process, and block until it exits.
+
+    Return the JSON results in order. They end early if the process fails, or takes more than ``timeout_s`` in all.
+    The result for a page that cannot be parsed is empty.
+    """
+    requests = b"".join(encode_frame(*encode_analysis(function, [page], {})) for page in pages)
+    try:
+        output = run(
+            _COMMAND, input=requests, stdout=PIPE, stderr=DEVNULL, env=_ENVIRONMENT, timeout=timeout_s, check=False
+        ).stdout
+    except TimeoutExpired as exc:
+        output = exc.stdout or b""
+    except OSError:  # the process cannot start
+        return []
+    return [body for _, body in iter(partial(read_frame, io.BytesIO(output)), None)]
 
 
 @attrs.define(eq=False)

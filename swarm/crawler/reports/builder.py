@@ -16,13 +16,13 @@ from msgspec.structs import replace
 from swarm.api.joins import ERROR
 from swarm.api.results import WARNING, describe_rendering
 from swarm.crawler.extract.auto.page_types import GUESSED
-from swarm.crawler.extract.page_hints import PageHints, read_hints
+from swarm.crawler.extract.page_hints import PageHints
 from swarm.crawler.links.skips import Skip
 from swarm.crawler.reports import catalog
 from swarm.crawler.reports.catalog import FindingType
 from swarm.crawler.reports.failures import FailureLog, PageFailure
 from swarm.crawler.reports.report import JobFinding, JobReport, Severity
-from swarm.crawler.reports.samples import PageSamples
+from swarm.crawler.reports.samples import PageSamples, read_hints
 from swarm.crawler.reports.status import DEFAULT_MAX_PAGES, list_status_findings
 from swarm.errors import SwarmError
 from swarm.formatting.counts import number_of
@@ -193,11 +193,11 @@ class ReportBuilder:
         spec = self._spec or next((task.spec for task in client.tasks(job=self.job.id)), {})
         if self._totals.is_resumed:
             spec = self._find_written_values(client, spec)
-        hints: dict[Cid, PageHints] = {}
+        samples = list(self.samples.urls)
+        bodies: dict[Cid, bytes] = {}
         with contextlib.suppress(SwarmError):  # the rows have been delivered, so a missing page is only a doubt
-            bodies = self.samples.list_bodies()
-            hints.update(zip(bodies, map(read_hints, client.contents(bodies)), strict=True))
-        self.inspect(spec, hints)
+            bodies.update(zip(samples, client.contents(samples), strict=True))
+        self.inspect(spec, read_hints(bodies))
         return self.build(imposed_max_pages=imposed_max_pages)
 
     def refresh(self, client: Client) -> None:
@@ -228,8 +228,6 @@ class ReportBuilder:
         """Check the job's fields and the pages of ``samples``, once all results have been added."""
         has_values = bool(self._fields_with_values)
         self._inspected = [*self.samples.inspect(spec, hints, has_values=has_values or self._totals.is_resumed)]
-        if not hints.keys() >= set(self.samples.list_bodies()):
-            self._inspected.append(catalog.UNINSPECTED.create(job=self.job.id))
         if has_values and (empty := self._list_empty_fields(spec)):
             self._inspected.append(catalog.EMPTY_FIELDS.create(len(empty), fields=", ".join(empty)))
 

@@ -76,7 +76,7 @@ UNCHECKED: Final = _doubt(
     UNCHECKED_CODE, "the results have not been checked", "`swarm results {job}` reports whether they are complete"
 )
 UNINSPECTED: Final = _doubt(
-    "uninspected", "the stored pages could not be checked for scripts", "try again with: `swarm results {job}`"
+    "uninspected", "{count} could not be checked for scripts", "check the page's rows with `swarm try`"
 )
 LOGIN_UNVERIFIED: Final = _doubt(
     "login_unverified", UNVERIFIED_CAUSE, "use `--login-check SELECTOR`, with an element that only members see"

@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+import msgspec
+
 from swarm.crawler.extract.load_more import MIN_ROWS
 from swarm.crawler.extract.page_hints import PageHints
 from swarm.crawler.extract.render_policy import NO_ROWS, generalize_url, list_row_doubts
@@ -22,8 +24,25 @@ if TYPE_CHECKING:
 __all__: list[str] = []
 
 MAX_SAMPLES: Final = 30
-#: A client parses its samples in its own process, without a time limit.
+#: All samples are held in memory at once.
 MAX_SAMPLE_BYTES: Final = 512 * 1024
+#: For all samples together. Real pages take a few seconds at most, but one deeply nested page can take minutes.
+INSPECTION_TIMEOUT_S: Final = 20.0
+
+
+def read_hints(bodies: Mapping[Cid, bytes], *, timeout_s: float = INSPECTION_TIMEOUT_S) -> dict[Cid, PageHints]:
+    """Inspect pages in a parser process, if they have scripts. Those that fail or exceed the time limit are omitted."""
+    hints = {cid: PageHints() for cid, body in bodies.items() if b"<script" not in body.lower()}
+    # Slow pages are large, so they delay few others.
+    if scripted := sorted(bodies.keys() - hints.keys(), key=lambda cid: len(bodies[cid])):
+        from swarm.crawler.parsing.parser_client import PageSource, analyze_each
+
+        pages = [PageSource("", bodies[cid], None, "text/html") for cid in scripted]
+        results = analyze_each("page_hints.list_hints", pages, timeout_s=timeout_s)
+        for cid, result in zip(scripted, results, strict=False):
+            if result:
+                (hints[cid],) = msgspec.json.decode(result, type=list[PageHints])
+    return hints
 
 
 class _Sample(NamedTuple):
@@ -56,14 +75,17 @@ class PageSamples:
                 key = (generalize_url(page.url), page.body.size_bytes.bit_length(), frozenset(doubts))
                 self._pages.setdefault(key, _Sample(page.url, page.body.cid, doubts))
 
-    def list_bodies(self) -> list[Cid]:
-        """Return the stored pages whose hints ``inspect`` needs."""
-        return list({sample.body for sample in (*self._pages.values(), *self._lists.values())})
+    @property
+    def urls(self) -> dict[Cid, str]:
+        """The URLs of the stored pages whose hints ``inspect`` needs."""
+        return {sample.body: sample.url for sample in (*self._pages.values(), *self._lists.values())}
 
     def inspect(
         self, spec: Mapping[str, Any], hints: Mapping[Cid, PageHints], *, has_values: bool
     ) -> Iterator[JobFinding]:
         """Yield the findings. ``has_values`` is whether any selector matched on any page of the job."""
+        if missing := [url for body, url in self.urls.items() if body not in hints]:
+            yield catalog.UNINSPECTED.create(len(missing), missing[0])
         mode = spec.get("render")
         if mode and self._total:
             others = self._total - self._rendered

@@ -3,8 +3,11 @@
 import pytest
 
 from swarm.content.manifest import ContentRef, Rendering, UrlOutcome
-from swarm.crawler.extract.page_hints import read_hints
+from swarm.crawler.extract.page_hints import PageHints, list_hints
+from swarm.crawler.extract.parse import open_page
 from swarm.crawler.reports.builder import ReportBuilder
+from swarm.crawler.reports.samples import read_hints
+from tests.patience import TEST_TIMEOUT_S
 from tests.swarm.crawler.reports.jobs import JOB, build_result
 
 SCRIPT = '<script src="/site.js"></script>'
@@ -20,7 +23,8 @@ def summarize(*pages, spec=None):
         outcome = UrlOutcome(url, body=body, rendering=Rendering(body, warnings=warnings[0]) if warnings else None)
         records = tuple(row) if isinstance(row, list) else (row,) if row else ()
         builder.add(build_result(url, page=outcome, records=records))
-    builder.inspect(spec or {}, {html: read_hints(html.encode()) for html in builder.samples.list_bodies()})
+    hints = list_hints([open_page(html.encode(), None, "text/html") for html in builder.samples.urls])
+    builder.inspect(spec or {}, dict(zip(builder.samples.urls, hints, strict=True)))
     return "\n".join(finding.describe() for finding in builder.build().select("note", "doubt"))
 
 
@@ -72,9 +76,21 @@ def test_job_that_renders_reports_counts_instead():
     ]
 
 
-def test_a_sample_that_cannot_be_read_is_a_doubt():
-    builder = ReportBuilder(JOB)
-    builder.add(build_result(page=UrlOutcome("https://shop.example/", body=ContentRef("lost", 100))))
-    builder.inspect({}, {})
+def test_samples_are_inspected_in_a_parser_process():
+    hints = read_hints({"article": ARTICLE.encode(), "shell": SHELL.encode()}, timeout_s=TEST_TIMEOUT_S)
 
-    assert [(finding.code, finding.severity) for finding in builder.build().findings] == [("uninspected", "doubt")]
+    assert {name: page.is_shell for name, page in hints.items()} == {"article": False, "shell": True}
+
+
+def test_a_sample_that_takes_too_long_is_reported():
+    bodies = {"static": b"<h1>Tea</h1>", "nested": (SCRIPT + "<div>" * 100_000).encode()}
+    builder = ReportBuilder(JOB)
+    for name, body in bodies.items():
+        builder.add(build_result(page=UrlOutcome(f"https://shop.example/{name}", body=ContentRef(name, len(body)))))
+    hints = read_hints(bodies, timeout_s=0.5)
+    builder.inspect({}, hints)
+
+    assert hints == {"static": PageHints()}
+    assert [(one.code, one.severity, one.count, one.example) for one in builder.build().findings] == [
+        ("uninspected", "doubt", 1, "https://shop.example/nested")
+    ]
