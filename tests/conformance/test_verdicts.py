@@ -2,6 +2,7 @@
 
 import json
 import sqlite3
+import sys
 from contextlib import closing
 from pathlib import Path
 from typing import NamedTuple
@@ -35,6 +36,16 @@ PATHS = [f"/{number}" for number in range(1, 7)]
 SITE = {path: f"<h1>Tea {path}</h1>" for path in PATHS}
 SITE["/"] = "<h1>Teas</h1>" + "".join(f"<a href={path}>x</a>" for path in PATHS)
 SHELL = '<div id="root"></div><script src="{}/app.js"></script>'
+SPIDER = """
+import scrapy
+
+class Teas(scrapy.Spider):
+    name = "teas"
+    start_urls = {urls}
+
+    def parse(self, response):
+        yield {{"t": response.css("h1::text").get()}}
+"""
 
 
 class Scenario(NamedTuple):
@@ -50,6 +61,7 @@ class Scenario(NamedTuple):
     rows: int = 7
     strict_code: int = 0
     submit_code: int = 0
+    spider_code: int = 0
 
     @property
     def severity(self):
@@ -99,6 +111,13 @@ SCENARIOS = {
         strict_code=4,
         submit_code=4,
     ),
+    "disallowed link": Scenario(
+        pages={"/": SITE["/"] + "<a href=/private>x</a>", "/private": "<h1>Secret tea</h1>"},
+        finding=("robots", "note", 1),
+        message="1 page disallowed by robots.txt",
+        submit_code=4,
+        spider_code=4,
+    ),
     "page limit": Scenario(
         options={"max-pages": 3},
         finding=("max_pages", "note", 4),
@@ -130,7 +149,8 @@ def browser(root):
 def test_every_interface_gives_the_same_report(case, *, swarm, client, root, site, browser):
     site.pages |= SITE | case.pages
     options = [word for name, value in case.options.items() for word in (f"--{name}", str(value))]
-    result = swarm("crawl", site.url, *case.extract, *options, "--strict", "--name", f"{JOB_PREFIX}teas")
+    options += ["--strict", "--name", f"{JOB_PREFIX}teas", "--save", "teas.toml"]
+    result = swarm("crawl", site.url, *case.extract, *options)
     job = next(client.jobs()).id
 
     assert (result.code, len(result.out.splitlines())) == (case.strict_code, case.rows)
@@ -143,8 +163,11 @@ def test_every_interface_gives_the_same_report(case, *, swarm, client, root, sit
     check_mcp(case, root, job)
     check_schedule(case, root, job)
     check_dashboard(case, browser, job)
+    check_job_file(case, swarm)
     if not case.options:
         check_list(case, swarm, site)
+    if case.severity != "doubt" and not case.options:  # a spider has its own fields and limits
+        check_spider(case, swarm, site)
 
 
 def check_printed(case, result, *, is_quiet=False):
@@ -237,9 +260,25 @@ def check_dashboard(case, browser, job):
     assert escape(case.message) in page
 
 
+def check_job_file(case, swarm):
+    result = swarm("run", "teas.toml")
+
+    assert (result.code, len(result.out.splitlines())) == (case.strict_code, case.rows)
+    check_printed(case, result)
+
+
+def check_spider(case, swarm, site):
+    """A spider receives every response, whatever its status, so only a request without one is a gap."""
+    Path("teas.py").write_text(SPIDER.format(urls=[site.url + path for path in SITE | case.pages]))
+    result = swarm("runspider", "teas.py", "-O", "teas.jsonl", "--strict", "--python", sys.executable)
+
+    assert (result.code, len(Path("teas.jsonl").read_text().splitlines())) == (case.spider_code, case.rows)
+    assert json.loads(swarm("show", "--json").out)["verdict"] == ("incomplete" if case.spider_code else "complete")
+
+
 def check_list(case, swarm, site):
     """A list has no dead links, because the user chose each URL."""
-    result = swarm("submit", *(site.url + path for path in SITE), *case.extract, "-o", "list.csv")
+    result = swarm("submit", *(site.url + path for path in SITE | case.pages), *case.extract, "-o", "list.csv")
 
     assert result.code == case.submit_code
     check_printed(case._replace(verdict="Incomplete:") if case.submit_code else case, result, is_quiet=True)
