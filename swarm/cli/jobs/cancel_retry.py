@@ -34,11 +34,12 @@ def retry(id_: str, as_json: bool) -> None:
     """Requeue a job's failed tasks, or a single task, and reset their attempt counts."""
     with connect() as client:
         id_ = find_job(client, id_, is_change=True)
-        _print_response(_apply_to_job_or_task(id_, client.retry_job, client.retry), "requeued", as_json)
-    if not is_logged_in():
-        print_notice(
-            "to fetch the pages, run: swarm watch JOB\nrepeat any local options, such as --rate or --allow-private"
-        )
+        response = _apply_to_job_or_task(id_, client.retry_job, client.retry)
+        _print_response(response, "requeued", as_json)
+        if not is_logged_in():
+            job = client.task(id_).job if "task" in response else id_
+            print_notice(f"to fetch the pages, run: swarm watch {job}")
+            print_notice("repeat any local options, such as --rate or --allow-private")
 
 
 def _apply_to_job_or_task(
