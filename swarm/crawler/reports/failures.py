@@ -86,14 +86,14 @@ class FailureLog:
         self._start = frozenset(job.crawl.rules.start if job.crawl else ())
         self._database: ScratchDatabase | None = None
 
-    def add(self, task: str, failure: PageFailure, count: int = 1) -> None:
+    def add(self, task: str, failure: PageFailure) -> None:
         is_link = self._job.crawl is not None and failure.url not in self._start
         is_dead_link = is_link and failure.reason in _DEAD_LINKS and not failure.needs_login
         severity = Severity.NOTE if is_dead_link or failure.reason == Reason.OPTED_OUT else Severity.GAP
         if self._database is None:
-            self._database = ScratchDatabase("failure (task, url, reason, detail, severity, count, UNIQUE (task, url))")
-        values = (task, failure.url, failure.reason, failure.detail, severity, count)
-        self._database.execute("REPLACE INTO failure VALUES (?, ?, ?, ?, ?, ?)", *values)
+            self._database = ScratchDatabase("failure (task, url, reason, detail, severity, UNIQUE (task, url))")
+        values = (task, failure.url, failure.reason, failure.detail, severity)
+        self._database.execute("REPLACE INTO failure VALUES (?, ?, ?, ?, ?)", *values)
 
     def withdraw(self, task: str) -> None:
         if self._database is not None:
@@ -103,37 +103,37 @@ class FailureLog:
         """Yield a finding for each reason and severity, with its first page as the example."""
         if self._database is None:
             return
-        sql = "SELECT url, reason, detail, severity, sum(count), min(rowid) FROM failure GROUP BY reason, severity"
+        sql = "SELECT url, reason, detail, severity, count(*), min(rowid) FROM failure GROUP BY reason, severity"
         for url, reason, detail, severity, count, _ in self._database.connection.execute(sql).fetchall():
-            outcome, example, remedy = self._describe(PageFailure.read(url, reason, detail))
-            yield JobFinding(
-                code=reason,
-                severity=Severity(severity),
-                count=count,
-                message=f"{number_of(count, 'page')} {outcome}",
-                example=example,
-                remedy=build_remedy(remedy, job=self._job.id) if severity == Severity.GAP else (),
-                source="failure",
-            )
+            yield _build_finding(self._job, PageFailure.read(url, reason, detail), Severity(severity), count)
 
-    def _describe(self, failure: PageFailure) -> tuple[str, str, str]:
-        """Return what happened to a page, the page as an example, and the template of the remedy."""
-        if failure.reason == Reason.ROBOTS:
-            return "disallowed by robots.txt", failure.url, ""
-        if failure.reason == Reason.OPTED_OUT:
-            skipped = "skipped, with any links" if self._job.crawl else "skipped"
-            return f"{skipped}: opted out of the job's purpose", failure.example, ""
-        usual = "check the URL" if failure.reason in _DEAD_LINKS else "run the job again, or use `swarm retry {job}`"
-        return f"failed: {failure.reason}", failure.example, failure.advice or usual
+
+def _build_finding(job: JobView, failure: PageFailure, severity: Severity, count: int) -> JobFinding:
+    outcome = f"failed: {failure.reason}"
+    usual = "check the URL" if failure.reason in _DEAD_LINKS else "run the job again, or use `swarm retry {job}`"
+    remedy = (failure.advice or usual) if severity is Severity.GAP else ""
+    if failure.reason == Reason.ROBOTS:
+        outcome = "disallowed by robots.txt"
+        remedy = ""
+    elif failure.reason == Reason.OPTED_OUT:
+        outcome = f"skipped{', with any links' if job.crawl else ''}: opted out of the job's purpose"
+    return JobFinding(
+        code=failure.reason,
+        severity=severity,
+        count=count,
+        message=f"{number_of(count, 'page')} {outcome}",
+        example=failure.url if failure.reason == Reason.ROBOTS else failure.example,
+        remedy=build_remedy(remedy, job=job.id),
+        source="failure",
+    )
 
 
 def report_requests(
     job: JobView, responses: int, failures: Mapping[str, int], examples: Mapping[str, tuple[str, str]]
 ) -> JobReport:
     """Report on a spider's run, whose job also has the requests of earlier runs. Examples are a URL and a detail."""
-    log = FailureLog(job)
-    for reason, count in failures.items():
-        url, detail = examples[reason]
-        log.add(reason, PageFailure.read(url, reason, detail), count)
-    findings = tuple(log.list_findings())
+    findings = tuple(
+        _build_finding(job, PageFailure.read(url, reason, detail), Severity.GAP, failures[reason])
+        for reason, (url, detail) in examples.items()
+    )
     return JobReport(job=job, findings=findings, pages=responses, has_only_failures=bool(findings) and not responses)
