@@ -1,7 +1,6 @@
 """Paginated and streamed access to a job's extracted rows, including while the job is running.
 
-The rows are the same as those of ``swarm results``, in task order. Memory use does not grow with the size of the job,
-unless its rows need joining.
+The rows are the same as those of ``swarm results``, in task order. Memory use does not grow with the size of the job.
 """
 
 from __future__ import annotations

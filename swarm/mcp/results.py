@@ -62,9 +62,8 @@ class JobRows:
 
     def raise_for_failure(self) -> None:
         """Raise ``SwarmError`` if a page failed."""
-        for finding in self.report.findings:
-            if finding.source == "failure":
-                raise SwarmError(finding.describe(remedy=""))
+        if failures := self.report.failures:
+            raise SwarmError(failures[0].describe(remedy=""))
 
     def read_rows(self, cursor: str | None) -> dict[str, Any]:
         """Return the rows at a cursor, or a fragment of a row that does not fit in a response."""

@@ -114,7 +114,7 @@ def _check_run(client: Client, builder: ReportBuilder, target: Target) -> None:
         case Replacement.CANCELLED:
             raise BadRun(f"the run was cancelled with {number_of(report.job.counts[Status.CANCELLED], 'task')} left")
         case Replacement.BAD_RUN:
-            raise BadRun(report.select(Severity.BAD)[0].message.removeprefix("bad run: "))
+            raise BadRun(report.select(Severity.BAD)[0].message)
         case Replacement.EMPTY:
             raise BadRun("the run produced no rows")
 

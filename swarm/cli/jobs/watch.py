@@ -110,18 +110,11 @@ def watch_job(
     print_notice(f"done{duration}: {counts_text(view)}")
     if export:  # it has printed the report
         print_cost(client, job)
-        return export_code or _choose_exit_code(report_status(view), strict=strict)
-    report = _read_report(client, view)
-    _print_failures(client, report)
-    print_cost(client, job)
-    print_report(report)
-    if view.counts.get(Status.COMPLETED):
-        print_notice(f"to print the results: swarm results {job}")
-    return _choose_exit_code(report, strict=strict)
-
-
-def _choose_exit_code(report: JobReport, *, strict: bool) -> int:
-    return exit_code(report, "submit") if strict else 0
+        report = report_status(view)
+    else:
+        report = _read_report(client, view)
+        _print_summary(client, report)
+    return exit_code(report, "wait") if strict and not export_code else export_code
 
 
 def _read_report(client: Client, job: JobView) -> JobReport:
@@ -131,8 +124,8 @@ def _read_report(client: Client, job: JobView) -> JobReport:
     return report_status(replace(client.job(job.id), warnings=warnings))
 
 
-def _print_failures(client: Client, report: JobReport) -> None:
-    """Print how to list the failures. If the report lacks them, first print an example for each reason."""
+def _print_summary(client: Client, report: JobReport) -> None:
+    """Print a job's cost and report. If the report lacks the failures, first print an example for each reason."""
     job = report.job
     if job.counts.get(Status.FAILED) and report.find(UNCHECKED):
         examples: dict[str, str] = {}  # by reason
@@ -142,3 +135,7 @@ def _print_failures(client: Client, report: JobReport) -> None:
         print_notice("\n".join(examples.values()))
     if (failures := job.counts.get(Status.FAILED, 0) - job.opted_out) > 1:
         print_notice(f"to list all {number_of(failures, 'failure')}: swarm ls {job.id} --status failed")
+    print_cost(client, job.id)
+    print_report(report)
+    if job.counts.get(Status.COMPLETED):
+        print_notice(f"to print the results: swarm results {job.id}")

@@ -19,7 +19,7 @@ __all__: list[str] = []
 #: A table is updated page by page, and this many pages can really become empty at once.
 MAX_EMPTIED_PAGES: Final = 4
 
-CommandName = Literal["crawl", "submit", "runspider", "results", "parse"]
+CommandName = Literal["crawl", "wait", "runspider", "results", "parse"]
 #: Whether a command had an output, and left its earlier content in place.
 OutputOutcome = Literal["none", "written", "kept"]
 
@@ -32,7 +32,7 @@ class ExitCode(IntEnum):
 
 
 def exit_code(report: JobReport, command: CommandName, *, strict: bool = False, output: OutputOutcome = "none") -> int:
-    """Return a command's exit code. ``submit`` stands for ``submit --wait``, and ``strict`` for ``--strict``."""
+    """Return a command's exit code. ``wait`` stands for ``submit --wait``, and ``strict`` for ``--strict``."""
     is_unreadable = report.find(catalog.UNREADABLE.code) or report.find(catalog.UNSAVED_BODIES.code)
     if is_unreadable or (report.has_only_failures and command in ("crawl", "runspider")):
         return ExitCode.UNAVAILABLE
@@ -40,7 +40,7 @@ def exit_code(report: JobReport, command: CommandName, *, strict: bool = False, 
         return ExitCode.BROKEN
     if command == "crawl":
         return _judge_crawl(report, strict=strict)
-    if command == "submit":
+    if command == "wait":
         return _judge_tasks(report)
     return ExitCode.INCOMPLETE if command == "runspider" and strict and report.findings else ExitCode.OK
 

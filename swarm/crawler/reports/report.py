@@ -81,6 +81,11 @@ class JobReport(Response, frozen=True, kw_only=True):
         return self.select(Severity.GAP, Severity.BAD)
 
     @property
+    def failures(self) -> list[JobFinding]:
+        """The findings on pages that failed, starting with the gaps."""
+        return [gap for gap in self.gaps if gap.source == "failure"] + self.dead_links
+
+    @property
     def dead_links(self) -> list[JobFinding]:
         """The failures that leave the job complete."""
         return [note for note in self.select(Severity.NOTE) if note.source == "failure"]

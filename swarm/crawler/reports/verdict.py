@@ -120,7 +120,8 @@ def raise_for_report(report: JobReport, *, strict: bool) -> None:
     if unreadable := report.find(catalog.UNREADABLE.code):
         raise SwarmError(f"unreadable results: {unreadable.count}, such as {unreadable.example}")
     if code == ExitCode.UNAVAILABLE:
-        raise SwarmError(f"no page could be fetched: {_describe(next(iter(report.findings)))}")
+        causes = report.failures or report.gaps  # cancelled tasks are not failures
+        raise SwarmError(f"no page could be fetched: {_describe(causes[0])}")
     for warning in sorted(report.job.warnings, key=lambda warning: warning.is_bad_run):
         message = "; ".join(filter(None, (warning.message, f"see {', '.join(warning.pages)}", warning.diagnosis)))
         if warning.is_bad_run:

@@ -234,7 +234,7 @@ async def test_empty_run_raises_alert_and_can_be_forced(swarm: Commands, stage: 
     [
         ("failed", "incomplete: 1 page failed: http_4xx; 9 rows in out.csv"),
         ("broken", "incomplete: price .*; 10 rows in out.csv"),
-        ("bad", "not delivered: (no rows|every selector)"),
+        ("bad", "not delivered: bad run: (no rows|every selector)"),
         ("cancelled", "not delivered: the run was cancelled with 1 task left"),
     ],
 )

@@ -4,14 +4,18 @@ import gc
 import tracemalloc
 
 import attrs
+import pytest
+from msgspec.structs import replace
 
 from swarm.api.joins import Joiner
 from swarm.api.results import Result
 from swarm.crawler.reports.builder import ReportBuilder
 from swarm.crawler.reports.report import JobReport
 from swarm.crawler.reports.status import report_status
+from swarm.crawler.reports.verdict import raise_for_report
+from swarm.errors import SwarmError
 from swarm.model import Status
-from swarm.wire import decode, encode
+from swarm.wire import CrawlRules, CrawlView, decode, encode
 from tests.swarm.crawler.reports.jobs import JOB, build_result
 
 
@@ -93,3 +97,13 @@ def test_memory_does_not_grow_with_the_job():
 
     assert growth < 20 * 1000, "less than any object for each result"
     assert {finding.count for finding in builder.build().findings} == {1500}
+
+
+def test_a_job_without_pages_raises_its_failure_instead_of_a_dead_link():
+    start = "https://shop.example/"
+    builder = ReportBuilder(replace(JOB, crawl=CrawlView(rules=CrawlRules(start=(start,)))))
+    builder.add(fail(f"{start}old", "http_4xx"))
+    builder.add(fail(start))
+
+    with pytest.raises(SwarmError, match="no page could be fetched: 1 page failed: http_5xx"):
+        raise_for_report(builder.build(), strict=False)
