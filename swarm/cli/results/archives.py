@@ -13,8 +13,11 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import click
 
 from swarm.cli.base import Decorated, connect, print_warning
+from swarm.cli.output import number_of
 from swarm.cli.references import latest_job
+from swarm.crawler.links.skips import DESCRIPTIONS, HEURISTIC_SKIPS, Skip
 from swarm.errors import ConfigurationError, MalformedInput
+from swarm.model import Status
 
 if TYPE_CHECKING:
     from swarm.client import Client
@@ -149,10 +152,6 @@ def report_archive(archive: WrittenArchive) -> None:
 
 def report_gaps(job: JobView) -> None:
     """Warn about cancelled tasks and skipped pages. An archive's reader has not seen the summary of the crawl."""
-    from swarm.cli.output import number_of
-    from swarm.crawler.links.skips import DESCRIPTIONS, HEURISTIC_SKIPS, Skip
-    from swarm.model import Status
-
     gaps = [f"{number_of(count, 'task')} cancelled"] if (count := job.counts.get(Status.CANCELLED)) else []
     for reason, count in job.crawl.left_out.items() if job.crawl else ():
         if reason == Skip.MAX_PAGES or reason in HEURISTIC_SKIPS:

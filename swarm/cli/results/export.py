@@ -9,9 +9,11 @@ import sys
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
+from datetime import datetime
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from zoneinfo import ZoneInfo
 
 import click
 
@@ -39,11 +41,12 @@ from swarm.cli.results.archives import (
 )
 from swarm.cli.results.bad_runs import accept_run, has_content, report_kept_output
 from swarm.cli.results.verdicts import print_report, print_verdict
+from swarm.content.manifest import UrlOutcome, decode_manifest
 from swarm.crawler.outputs.downloads import save_files
 from swarm.crawler.outputs.formats import write_rows
 from swarm.crawler.outputs.rows import rows_of
 from swarm.crawler.outputs.saving import default_rows, has_markdown, save, stream_rows
-from swarm.crawler.outputs.target import DATABASES, MARKDOWN_FORMATS, describe_bare_name
+from swarm.crawler.outputs.target import DATABASES, MARKDOWN_FORMATS, Target, describe_bare_name
 from swarm.crawler.reports import catalog
 from swarm.crawler.reports.builder import ReportBuilder
 from swarm.crawler.reports.decisions import exit_code
@@ -52,12 +55,11 @@ from swarm.formatting import shell
 from swarm.formatting.counts import number_of
 from swarm.formatting.terminal import unwrap
 from swarm.model import DISCARDED, Status
+from swarm.protocol.deliveries import expand_placeholders
 from swarm.storage.outfile import clean_up_on_signals, open_outfile
 
 if TYPE_CHECKING:
     from swarm.client import Client, Result
-    from swarm.content.manifest import UrlOutcome
-    from swarm.crawler.outputs.target import Target
     from swarm.crawler.reports.report import JobReport
     from swarm.protocol.schedules import RunView
 
@@ -165,11 +167,6 @@ def _follow(client: Client, schedule: str, output: str, write: Callable[[str, st
 
 def _new_runs(client: Client, schedule: str, output: str, *, since: float) -> list[tuple[RunView, str]]:
     """Return the runs after ``since`` with their output names, oldest first. If it is 0, return only the latest."""
-    from datetime import datetime
-    from zoneinfo import ZoneInfo
-
-    from swarm.protocol.deliveries import expand_placeholders
-
     hint = "for a job, omit --follow: -o already waits for it to finish"
     with explain_not_found(lambda _: SwarmError(f"--follow requires a schedule, and {schedule} is not one", hint=hint)):
         zone = ZoneInfo(client.schedule(schedule).timezone)
@@ -356,8 +353,6 @@ def _progress(total: int) -> Iterator[Callable[[], None]]:
 
 def save_bodies(client: Client, result: Result, directory: Path, *, by_url: bool = False) -> None:
     """Save a result's response bodies to files named after their CIDs or URLs. Existing files are kept."""
-    from swarm.content.manifest import decode_manifest
-
     manifest = result.manifest
     if manifest is None and result.cid is not None:  # its rows were written by an earlier command
         manifest = decode_manifest(client.content(result.cid))

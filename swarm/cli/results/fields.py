@@ -3,19 +3,17 @@
 from __future__ import annotations
 
 import sys
-from typing import TYPE_CHECKING
+from collections.abc import Iterable
 
 import click
 
 from swarm.cli.base import Command, as_json, connect, expect_job, job_argument, print_notice
 from swarm.cli.flags import add_flags
+from swarm.cli.output import number_of, print_json
 from swarm.cli.references import latest_job
+from swarm.cli.tables import print_table
 from swarm.formatting.terminal import fit
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from swarm.wire import FieldWarning, JobView
+from swarm.wire import ACCESS_LOST, FieldWarning, JobView
 
 __all__ = ["fields", "on_drop_option", "warning_lines"]
 
@@ -44,9 +42,6 @@ def fields(job: str | None, accept: tuple[str, ...], as_json: bool) -> None:
     Coverage is compared with the last good run of the same crawl or URL list. For fast jobs, it is based on a sample of
     the pages.
     """
-    from swarm.cli.output import number_of, print_json
-    from swarm.cli.tables import print_table
-
     with connect() as client:
         job = latest_job(client, job)
         with expect_job(client, job):
@@ -69,8 +64,6 @@ def fields(job: str | None, accept: tuple[str, ...], as_json: bool) -> None:
 
 def warning_lines(warnings: Iterable[FieldWarning]) -> list[str]:
     """Format warnings with their example URLs and remedies."""
-    from swarm.wire import ACCESS_LOST
-
     shown = [*warnings]
     # Fields also go missing when the site locks a run out, but new selectors would not help then.
     shown = [warning for warning in shown if warning.field == ACCESS_LOST] or shown

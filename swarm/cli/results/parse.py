@@ -14,7 +14,7 @@ import orjson
 from attrs import evolve
 from msgspec.structs import replace
 
-from swarm.api.results import WARNING, describe_rendering
+from swarm.api.results import WARNING, Result, describe_rendering
 from swarm.cli.base import Command, expect_job, job_argument, print_error, print_notice
 from swarm.cli.help import OPTION_SECTIONS
 from swarm.cli.options.extraction import extraction_options, task_spec
@@ -22,6 +22,7 @@ from swarm.cli.options.output import output_options, target_of, without_ids
 from swarm.cli.results.archives import DEFAULT_NODE, DEFAULT_TIMEOUT_S, Source, ipfs_options, open_job
 from swarm.cli.results.verdicts import print_report, print_verdict
 from swarm.content.steps import JOIN_KEY
+from swarm.crawler.links.scope import matches
 from swarm.crawler.outputs.formats import write_rows
 from swarm.crawler.outputs.markdown.documents import build_entries, describe_page
 from swarm.crawler.outputs.saving import describe_selection, stream_rows, write_output
@@ -33,13 +34,13 @@ from swarm.errors import BadRun, ConfigurationError
 from swarm.formatting.counts import number_of
 from swarm.formatting.terminal import unwrap
 from swarm.storage.outfile import clean_up_on_signals
-from swarm.wire import ACCESS_LOST, ROWS_LOST
+from swarm.web.capture import Capture, TaskFailed
+from swarm.web.encodings import charset_of
+from swarm.wire import ACCESS_LOST, ROWS_LOST, FieldWarning
 
 if TYPE_CHECKING:
-    from swarm.api.results import Result
     from swarm.client import Client, Page
     from swarm.content.manifest import UrlOutcome
-    from swarm.wire import FieldWarning
 
 
 class _Parsed(NamedTuple):
@@ -206,7 +207,6 @@ def _parse_job(
     from anyio.from_thread import start_blocking_portal
 
     from swarm.api.content import measure_result, prefetch
-    from swarm.crawler.links.scope import matches
     from swarm.crawler.parsing.parser import open_parser
 
     globs = next((task.spec.get("extract_from", ()) for task in client.tasks(job=job)), ())
@@ -274,9 +274,6 @@ async def _parse_pages(
 
 
 async def _parse_page(parser: Any, page: Page, spec: Mapping[str, Any], is_markdown: bool) -> _Parsed:
-    from swarm.web.capture import Capture, TaskFailed
-    from swarm.web.encodings import charset_of
-
     outcome = page.outcome
     capture = Capture(
         url=outcome.url,

@@ -11,9 +11,15 @@ from typing import IO, TYPE_CHECKING
 import click
 
 from swarm.cli.base import Command, expect_job, print_notice, print_warning
+from swarm.cli.output import counts_text, format_size, number_of
 from swarm.cli.results.archives import Source, ipfs_options, open_job, open_node, report_archive, report_gaps
+from swarm.cli.results.fields import print_warnings
+from swarm.cli.results.verdicts import print_budget_stop
+from swarm.cli.results.verification import check_rebuilt
+from swarm.crawler.outputs.spool import spool_directory
 from swarm.errors import ConfigurationError, SwarmError
 from swarm.formatting import shell
+from swarm.storage.outfile import translate_write_errors
 
 if TYPE_CHECKING:
     from swarm.api.results import Result
@@ -40,12 +46,6 @@ def publish(*, job: str, yes: bool, allow_secrets: bool, ipfs: str, ipfs_timeout
     This cannot be undone: anyone who can reach the node can copy the job's URLs, metadata, pages and rows. Request
     options and cookies are never included. Nothing is sent to the node before you confirm.
     """
-    from swarm.cli.output import counts_text, format_size, number_of
-    from swarm.cli.results.fields import print_warnings
-    from swarm.cli.results.verdicts import print_budget_stop
-    from swarm.crawler.outputs.spool import spool_directory
-    from swarm.storage.outfile import translate_write_errors
-
     if not yes and not sys.stdin.isatty():
         raise ConfigurationError(
             "cannot ask for confirmation without a terminal", hint="pass --yes; nothing was published"
@@ -80,7 +80,6 @@ def publish(*, job: str, yes: bool, allow_secrets: bool, ipfs: str, ipfs_timeout
 def _write(source: Source, file: IO[bytes]) -> tuple[WrittenArchive, list[str]]:
     """Write a job's archive, and return it with the possible secrets in it."""
     from swarm.cli.results.secret_scan import SecretScan
-    from swarm.cli.results.verification import check_rebuilt
     from swarm.crawler.outputs.car.saving import wait_until_final
     from swarm.crawler.outputs.car.writer import write_archive
     from swarm.storage.car_file import CarWriter

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from swarm.cli.base import print_notice, print_warning
 from swarm.cli.output import format_advice
@@ -12,9 +12,7 @@ from swarm.crawler.links.skips import Skip
 from swarm.crawler.reports import catalog
 from swarm.crawler.reports.report import JobFinding, JobReport, Severity
 from swarm.crawler.reports.status import report_status
-
-if TYPE_CHECKING:
-    from swarm.wire import JobView
+from swarm.wire import JobView
 
 __all__: list[str] = []
 

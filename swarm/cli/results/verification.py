@@ -8,7 +8,11 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from swarm.cli.base import print_notice, print_warning
+from swarm.cli.output import counts_text, number_of
 from swarm.cli.results.archives import open_archive, report_gaps
+from swarm.cli.results.fields import print_repairs, print_warnings
+from swarm.cli.results.verdicts import print_budget_stop
+from swarm.cli.tables import print_pairs
 from swarm.errors import InvalidArchive
 
 if TYPE_CHECKING:
@@ -37,8 +41,6 @@ class WorkerTotals:
 
     def describe(self) -> Iterator[tuple[str, str]]:
         """Yield two labelled lines per worker. An address and two times do not fit in 80 columns."""
-        from swarm.cli.output import number_of
-
         for worker, count in sorted(self._results.items()):
             first, last = (time.strftime("%Y-%m-%d %H:%M:%S", time.gmtime(at)) for at in self._times[worker])
             yield "worker", worker
@@ -51,10 +53,6 @@ def verify_archive(argument: str, signer: str | None, ipfs: str, timeout_s: floa
     Raises:
         SwarmError: The archive is invalid, unsigned, or signed with another key than ``signer``.
     """
-    from swarm.cli.output import counts_text
-    from swarm.cli.results.fields import print_repairs, print_warnings
-    from swarm.cli.results.verdicts import print_budget_stop
-    from swarm.cli.tables import print_pairs
     from swarm.crawler.outputs.car.transport import connect_archive
     from swarm.crawler.outputs.car.writer import write_archive
 

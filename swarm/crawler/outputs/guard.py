@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from swarm.crawler.outputs.incomplete import Identify, list_repeated_gaps
 from swarm.crawler.outputs.target import DATABASES, Target
 from swarm.crawler.reports.decisions import PendingOutput, Replacement, may_replace
-from swarm.crawler.reports.report import Severity
+from swarm.crawler.reports.report import JobReport, Severity
 from swarm.errors import BadRun
-
-if TYPE_CHECKING:
-    from swarm.crawler.reports.report import JobReport
 
 __all__: list[str] = []
 

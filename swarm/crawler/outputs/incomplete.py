@@ -13,20 +13,17 @@ import os
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Set
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from swarm.api.joins import ERROR
 from swarm.api.results import WARNING
 from swarm.crawler.outputs.spool import spool_directory
-from swarm.crawler.outputs.target import DATABASES
+from swarm.crawler.outputs.target import DATABASES, Target
 from swarm.crawler.reports.catalog import UNFINISHED
+from swarm.crawler.reports.report import JobFinding, JobReport
 from swarm.errors import BadRun
 from swarm.formatting.counts import number_of
-
-if TYPE_CHECKING:
-    from swarm.crawler.outputs.target import Target
-    from swarm.crawler.reports.report import JobFinding, JobReport
-    from swarm.model import TaskId
+from swarm.model import TaskId
 
 __all__: list[str] = []
 

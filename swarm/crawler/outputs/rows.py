@@ -7,13 +7,10 @@ Each record becomes a row. For task kinds without records, each URL does. Metada
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
-from swarm.api.results import describe_rendering
+from swarm.api.results import Result, describe_rendering
 from swarm.crawler.outputs.columns import columns_of, merge_columns
-
-if TYPE_CHECKING:
-    from swarm.api.results import Result
 
 __all__ = ["URL_FIELDS", "rows_of"]
 

@@ -4,15 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from enum import Enum, IntEnum, auto
-from typing import TYPE_CHECKING, Final, Literal, NamedTuple
+from typing import Final, Literal, NamedTuple
 
 from swarm.crawler.links.skips import Skip
 from swarm.crawler.reports import catalog
-from swarm.crawler.reports.report import Severity
+from swarm.crawler.reports.report import JobFinding, JobReport, Severity
 from swarm.model import Reason, Status
-
-if TYPE_CHECKING:
-    from swarm.crawler.reports.report import JobFinding, JobReport
 
 __all__: list[str] = []
 

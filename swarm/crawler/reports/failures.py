@@ -5,16 +5,14 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Mapping
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from swarm.crawler.reports.remedies import build_remedy, format_remedy
 from swarm.crawler.reports.report import JobFinding, JobReport, Severity
 from swarm.formatting.counts import number_of
 from swarm.model import Reason
 from swarm.storage.scratch import ScratchDatabase
-
-if TYPE_CHECKING:
-    from swarm.wire import JobView
+from swarm.wire import JobView
 
 __all__: list[str] = []
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from swarm.crawler.links.skips import HEURISTIC_SKIPS, PAGINATION_ENDS, PAGINATION_GAPS, Skip, explain_with_markup
 from swarm.crawler.reports import catalog
@@ -11,10 +11,7 @@ from swarm.crawler.reports.remedies import build_remedy
 from swarm.crawler.reports.report import JobFinding, JobReport, Severity
 from swarm.formatting.counts import number_of
 from swarm.model import TERMINAL, Status
-from swarm.wire import CrawlRules
-
-if TYPE_CHECKING:
-    from swarm.wire import CrawlView, JobView
+from swarm.wire import CrawlRules, CrawlView, JobView
 
 __all__: list[str] = []
 
