@@ -48,10 +48,10 @@ class JobReports:
         """Return a job's report. It has only the job's status while the job runs or its results are being read."""
         if not job.done:
             return report_status(job)
+        # A retried task may fail for another reason, which leaves the job's status as it was.
+        key = encode([job, await self._ledger.read(partial(LedgerReader.find_last_change, job=job.id))])
         try:
             async with asyncio.timeout(wait_s):
-                # A retried task may fail for another reason, which leaves the job's status as it was.
-                key = encode([job, await self._ledger.read(partial(LedgerReader.find_last_change, job=job.id))])
                 return await self._cache.get(key, partial(self._build, job, key))
         except (TimeoutError, SwarmError):  # an outage is reported elsewhere
             return report_status(job)
