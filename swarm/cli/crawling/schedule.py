@@ -21,6 +21,7 @@ from swarm.cli.references import find_job
 from swarm.cli.tables import Short
 from swarm.crawler.outputs.target import DATABASES
 from swarm.errors import ConfigurationError
+from swarm.formatting import shell
 from swarm.formatting.ids import shorten_id
 from swarm.protocol.deliveries import ScheduleOutput, has_placeholders
 from swarm.protocol.schedules import SKIP_DESCRIPTIONS, AfterDowntime, Overlap
@@ -164,7 +165,7 @@ def add_(name: str, cron: str, job: tuple[str, ...], timing: dict[str, Any], **o
         raise ConfigurationError(
             "schedules require a running root, but you are not logged in",
             hint="start one with 'swarm-root run', or log in with 'swarm login URL'\nalternatively, add this "
-            "to your crontab: swarm " + " ".join(job[:2]),
+            f"command to your crontab: {_format_cron_command(job, output)}",
         )
     timing.setdefault("timezone", _local_timezone())
     with open_scheduled_job(name, job, output) as submission, connect() as client:
@@ -325,6 +326,15 @@ def remove_(name: str) -> None:
         abandoned = client.schedule(name).undelivered
         client.remove_schedule(name)
     _warn_of_abandoned_runs(abandoned)
+
+
+def _format_cron_command(job: tuple[str, ...], output: Mapping[str, Any]) -> str:
+    """Repeat only the user's own arguments, so that no secret of a job file or the environment is printed."""
+    from swarm.crawler.jobs.definition import format_arguments
+
+    options = format_arguments({name: value for name, value in output.items() if value != NO_OUTPUT[name]})
+    words = ["swarm", "run", *job] if is_job_file(job[0]) else ["swarm", *job]
+    return shell.join([*words, *options]).replace("%", r"\%")  # cron reads % as a newline
 
 
 def _build_output(options: Mapping[str, Any]) -> ScheduleOutput | None:

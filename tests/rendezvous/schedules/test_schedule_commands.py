@@ -128,6 +128,12 @@ async def test_schedule_requires_login(swarm: Commands, monkeypatch: pytest.Monk
     assert "schedules require a running root" in result.err
     assert "start one with 'swarm-root run'" in result.err
 
+    job = ("crawl", "https://a.example/a%20b", "-e", "t=h1 text:", "--allow-private")
+    command = r"swarm crawl https://a.example/a\%20b -e 't=h1 text:' --allow-private -o a.csv"
+    for words in ((*job, "-o", "a.csv"), ("-o", "a.csv", *job)):
+        assert (await swarm("schedule", "add", "shop", "@daily", *words)).err.endswith(f"crontab: {command}\n")
+    assert (await swarm("schedule", "add", "shop", "@daily", "shop.toml")).err.endswith(": swarm run shop.toml\n")
+
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("words", [("run", "shop.toml"), ("shop.toml",)])
