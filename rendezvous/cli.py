@@ -141,7 +141,7 @@ def init(settings: RootSettings, swarm_of: Path | None) -> None:
         ),
         (
             "read scrapy-redis start URLs as alice, without deduplication",
-            "swarm-root run --intake 'redis://127.0.0.1:6379/0?queue=news:start_urls&owner=alice&dedupe=off'",
+            "swarm-root run --intake 'redis://localhost?queue=news:start_urls&owner=alice&dedupe=off'",
         ),
         ("share rate limits with other crawlers", "swarm-root run --pacing redis://127.0.0.1:6379/0"),
         ("pay workers (after swarm-root contract deploy)", "swarm-root run --rpc http://127.0.0.1:8545"),

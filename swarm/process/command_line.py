@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import errno
 import os
+import re
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, TypeVar
@@ -37,6 +38,9 @@ DISK_ERRNOS: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.E
 #: The key in a context's ``meta`` of the command's arguments, in their order.
 ARGUMENTS_KEY: Final = "swarm.arguments"
 SHORT_HELP_EXAMPLES: Final = 3
+EXAMPLE_COLUMNS: Final = 80
+#: A shell word with its quotes, or an option with its value.
+_ARGUMENT: Final = re.compile(r"""(?:-[\w-]+ (?!-))?(?:'[^']*'|"[^"]*"|\S)+""")
 
 
 class Command(click.Command):
@@ -136,7 +140,21 @@ def _write_examples(formatter: click.HelpFormatter, examples: Sequence[tuple[str
         with formatter.section("Examples"):
             indent = " " * formatter.current_indent
             for description, command_line in examples:
-                formatter.write(f"{indent}# {description}\n{indent}{command_line}\n")
+                formatter.write(f"{indent}# {description}\n{_wrap_command(command_line, indent)}\n")
+
+
+def _wrap_command(command_line: str, indent: str) -> str:
+    """Break a long command between arguments, with shell line continuations."""
+    if len(indent + command_line) <= EXAMPLE_COLUMNS:
+        return indent + command_line
+    program, *arguments = _ARGUMENT.findall(command_line)
+    lines = [indent + program]
+    for argument in arguments:
+        if len(f"{lines[-1]} {argument} \\") <= EXAMPLE_COLUMNS:
+            lines[-1] += f" {argument}"
+        else:
+            lines.append(f"{indent}    {argument}")
+    return " \\\n".join(lines)
 
 
 def _write_sections(

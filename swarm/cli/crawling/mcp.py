@@ -35,6 +35,7 @@ _OPTIONS: Final = (
     examples=[
         ("serve an MCP client, which runs this command itself", "swarm mcp"),
         ("allow larger and faster crawls", "swarm mcp --max-pages 10000 --rate 5"),
+        ("allow sites on this machine or a private network", "swarm mcp --allow-private"),
     ],
 )
 @add_flags(_OPTIONS)
