@@ -79,7 +79,9 @@ EXTRACTION: Final = (
         "require",
         Kind.LIST,
         Part.SPEC,
-        "Require this field. `crawl` skips pages without it; `submit` marks them as failed.",
+        "Require this field on each page. `crawl` skips pages without it; `submit` marks them as failed. With "
+        "--each, one row with a value is enough to keep all of a page's rows; to drop the others, narrow --each, as in "
+        "'dt:has(a)'.",
         metavar="NAME",
         commands=ALL,
         requires="extract",
