@@ -35,7 +35,7 @@ EXPLANATIONS: Final[Mapping[str, str]] = {
     Reason.ROBOTS: "The site's robots.txt disallows these pages.",
     Reason.TOO_LARGE: "The responses exceed the workers' size limit.",
     Reason.SELECTOR_MISSING: "A required field was not found. The site's layout may have changed.",
-    Reason.ADDRESS_REFUSED: "The IP addresses are private. The root and workers need --allow-private on.",
+    Reason.ADDRESS_REFUSED: "The IP addresses are private. The root and workers need --allow-private.",
     Reason.WORKER_DECLINED: "The workers' owners exclude a host that these tasks need. Retry with other workers.",
     NO_ROUTE: "No worker has the IP version that the site needs. Add one that has, then retry.",
     Reason.TOO_MANY_REDIRECTS: "The site redirected too many times, probably in a loop.",

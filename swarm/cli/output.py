@@ -15,7 +15,7 @@ import orjson
 
 from swarm.cli.base import is_logged_in
 from swarm.crawler.reports.failures import PageFailure
-from swarm.crawler.reports.remedies import Remedy, RemedyStep, build_remedy, format_remedy
+from swarm.crawler.reports.remedies import Remedy, RemedyStep, format_remedy
 from swarm.formatting.counts import number_of
 from swarm.formatting.durations import age
 from swarm.formatting.terminal import wrap
@@ -86,14 +86,14 @@ def format_size(size_bytes: int | None) -> str | None:
 def failure_text(reason: str, url: str, detail: str | None) -> str:
     """Format a failure reason with an example URL, its detail and any hint."""
     failure = PageFailure.read(url, reason, detail)
-    advice = format_advice(build_remedy(failure.advice))
+    advice = format_advice(failure.build_job_remedy("JOB"))
     return f"{reason}, such as {failure.example}" + (advice and f"; {advice}")
 
 
 def format_advice(remedy: Remedy) -> str:
     """Word a remedy for the command line. In a swarm, only the operator can allow private addresses."""
     if is_logged_in() and any(isinstance(step, RemedyStep) and "allow-private" in step.options for step in remedy):
-        return "start the root and workers with --allow-private on to crawl localhost and private networks"
+        return f"start the root and workers with {format_remedy(remedy[1:])}"
     return format_remedy(remedy)
 
 

@@ -85,7 +85,7 @@ class Policy:
             try:
                 await self.guard.vet_if_known(*host_and_port(task.urls[0]))
             except HostUnreachable as exc:
-                hint = "only the user can allow private addresses, with: swarm mcp --allow-private on"
+                hint = "only the user can allow private addresses, with: swarm mcp --allow-private"
                 raise MalformedInput(exc.detail, hint=hint) from exc
         return JobDefinition("crawl", urls, values | {"name": f"{JOB_PREFIX}{submission.name}"}, interface="form")
 

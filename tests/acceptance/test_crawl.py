@@ -168,7 +168,7 @@ def test_submit_works_without_a_swarm(scene: Scene) -> None:
     results = scene.start("results", ["swarm", "results", job, "--failed"], env=env)
     assert results.wait(TEST_TIMEOUT_S) == 0
     assert results.out.read_text().count("address_refused") == 3  # private addresses are blocked by default
-    assert "pass --allow-private on to crawl" in submitted.log.read_text()
+    assert "pass --allow-private to crawl" in submitted.log.read_text()
     options = ["-e", "title=h1::text", "--allow-private", "on", "--rate", "0"]
     again = scene.start("again", ["swarm", "submit", *urls, *options], env=env)
     assert again.wait(TEST_TIMEOUT_S) == 0
@@ -176,7 +176,7 @@ def test_submit_works_without_a_swarm(scene: Scene) -> None:
     assert "no live worker" not in again.log.read_text()  # although the first command's worker has exited
     crawled = scene.start("crawl", ["swarm", "crawl", f"{site}/", "-e", "title=h1::text"], env=env)
     assert crawled.wait(TEST_TIMEOUT_S) == 1
-    assert "--allow-private on" in crawled.log.read_text()
+    assert "pass --allow-private to crawl" in crawled.log.read_text()
     detached = scene.start("detached", ["swarm", "submit", "--detach", *urls], env=env)
     assert detached.wait(TEST_TIMEOUT_S) == 2
     assert "swarm-root run" in detached.log.read_text()

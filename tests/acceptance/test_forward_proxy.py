@@ -37,7 +37,7 @@ def test_name_that_only_the_proxy_resolves_needs_the_owners_consent(scene: Scene
         refused = run(f"{verb}-refused", verb)
         assert (refused.code, site.paths) == (1, [])
         assert DETAIL in refused.log.read_text()
-        assert "use --allow-unresolved on" in refused.log.read_text()
+        assert "use --allow-unresolved" in refused.log.read_text()
     for verb in ("try", "crawl"):
         assert '"title":"Internal"' in run(verb, verb, *OPT_IN).out.read_text()
 

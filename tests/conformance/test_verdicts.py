@@ -82,7 +82,11 @@ SCENARIOS = {
         pages={"/3": 403},
         finding=("forbidden", "gap", 1),
         message="1 page failed: forbidden",
-        remedies=("log in with --login, --cookie", 'request["login"], request["cookies"]', "--login (user only)"),
+        remedies=(
+            "--cookie or --header; this takes effect only in a new job",
+            'not public with options["exclude"], or log in with request["login"], request["cookies"]',
+            "--login (user only)",
+        ),
         verdict="Incomplete:",
         rows=6,
         strict_code=4,

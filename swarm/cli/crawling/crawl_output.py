@@ -16,6 +16,7 @@ from swarm.cli.progress import progress_shown, show_progress
 from swarm.cli.results.archives import report_archive
 from swarm.cli.results.bad_runs import has_content, report_kept_output
 from swarm.crawler.jobs.definition import JobDefinition, format_arguments
+from swarm.crawler.jobs.options import Part, options_of
 from swarm.crawler.links.skips import Skip
 from swarm.crawler.outputs.downloads import save_files
 from swarm.crawler.outputs.formats import write_rows
@@ -128,6 +129,7 @@ def _suggest_try(report: JobReport, job: JobDefinition) -> None:
     if has_cause or report.has_only_failures or not (job["extract"] and report.pages and report.job.crawl):
         return
     values = {name: job.values.get(name) for name in ("auto", "each", "render", "wait_for", "scroll", "click")}
+    values |= {option.name: job.values.get(option.name) for option in options_of("try", Part.LOCAL)}
     if not job["auto"]:
         values["extract"] = dict([next(iter(job["extract"].items()))])
     arguments = format_arguments({name: value for name, value in values.items() if value})

@@ -35,7 +35,9 @@ MAX_SHOWN_CHARS: Final = 80
 Rows = Sequence[Mapping[str, Any]]
 
 
-async def explain_fields(capture: Capture, parser: Parser, spec: Mapping[str, Any], records: Rows) -> None:
+async def explain_fields(
+    capture: Capture, parser: Parser, spec: Mapping[str, Any], records: Rows, flags: Sequence[str] = ()
+) -> None:
     """Report the fields that have no value, or probably the wrong one."""
     url, page, fields, each = capture.url, decode(capture.body, capture.charset), spec["extract"], spec.get("each")
     if is_pdf(page):
@@ -51,7 +53,7 @@ async def explain_fields(capture: Capture, parser: Parser, spec: Mapping[str, An
     if each and not records:
         if source_of(each) == AUTO:
             click.echo(f"{url}: 0 rows, because no {each.partition(':')[2]} was found", err=True)
-            await suggest_page_types(capture, parser, spec)
+            await suggest_page_types(capture, parser, spec, flags)
         else:
             click.echo(f"{url}: 0 rows, because --each {each} matches nothing", err=True)
             await _suggest(capture, page, parser, each, "--each ", each=None)
@@ -72,12 +74,14 @@ async def explain_fields(capture: Capture, parser: Parser, spec: Mapping[str, An
             await _suggest(capture, page, parser, part, f"-e {shell.quote(name)}=", each=each, filters=filters)
 
 
-async def suggest_page_types(capture: Capture, parser: Parser, spec: Mapping[str, Any]) -> None:
+async def suggest_page_types(
+    capture: Capture, parser: Parser, spec: Mapping[str, Any], flags: Sequence[str] = ()
+) -> None:
     """Print the command for each page type that fits."""
     rendering = ["--render", spec["render"]] if spec.get("render") else []
     with contextlib.suppress(TaskFailed):  # the suggestion is optional
         for page_type, count in await parser.analyze("auto.suggest.suggest_types", [capture]):
-            command = shell.join(["swarm", "try", capture.url, *rendering, "--auto", page_type])
+            command = shell.join(["swarm", "try", capture.url, *rendering, "--auto", page_type, *flags])
             click.echo(f"to extract the {page_type} on this page ({number_of(count, 'row')}): {command}", err=True)
 
 
@@ -91,7 +95,9 @@ async def suggest_click(capture: Capture, parser: Parser, spec: Mapping[str, Any
             click.echo(f"{capture.url}: a button may load more rows; add {options}", err=True)
 
 
-async def suggest_endpoint(capture: RenderedCapture, parser: Parser, fields: Mapping[str, str], records: Rows) -> None:
+async def suggest_endpoint(
+    capture: RenderedCapture, parser: Parser, fields: Mapping[str, str], records: Rows, flags: Sequence[str] = ()
+) -> None:
     """Name the JSON response that holds the fields, with the command that reads it."""
     responses = capture.page.json_responses
     pages = [attrs.evolve(capture.response, final_url=one.url, body=one.body, charset="utf-8") for one in responses]
@@ -108,7 +114,7 @@ async def suggest_endpoint(capture: RenderedCapture, parser: Parser, fields: Map
     arguments = format_arguments({name: value for name, value in options.items() if value})
     click.echo(f"{capture.url}: the page loads {', '.join(endpoint['fields'])} from {response.url}", err=True)
     if body.encode() == response.request_body and "\0" not in body:  # an argument cannot hold binary data
-        command = shell.join(["swarm", "try", response.url, *arguments])
+        command = shell.join(["swarm", "try", response.url, *arguments, *flags])
         click.echo(f"  to read it without a browser: {command}", err=True)
     if others := [name for name in fields if name not in endpoint["fields"] and any(row[name] for row in records)]:
         click.echo(f"  not found in it: {', '.join(others)}", err=True)

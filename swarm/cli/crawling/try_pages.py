@@ -90,11 +90,12 @@ def try_pages(job: JobDefinition, *, pages: int, row_format: str | None) -> int:
         total, sample = len(urls), list(islice(urls, pages))
     request = RequestArguments(**job.select(Part.REQUEST)).for_urls(lambda: [url for url, _ in sample])
     local = job.select(Part.LOCAL)
+    flags = list(format_arguments(local))
     gate = RateGate(local.pop("rate_per_s", None))
     limits = FetchSettings(**local)
     warn_of_ignored_proxy()
     job = apply_examples(job, [url for url, _ in sample], request, check=pages > 1)
-    rows, failures = trio.run(partial(_try_all, sample, job.spec, limits, request or PLAIN, gate))
+    rows, failures = trio.run(partial(_try_all, sample, job.spec, limits, request or PLAIN, gate, flags=flags))
     broken: list[str] = []
     rows = [*valid_rows(rows, broken)]
     if row_format or not sys.stdout.isatty():
@@ -128,6 +129,8 @@ async def _try_all(
     limits: Any,
     request: RequestOptions,
     gate: Gate,
+    *,
+    flags: Sequence[str],
 ) -> tuple[list[dict[str, Any]], int]:
     """Return the rows of all pages, and the number of pages that failed."""
     from swarm.crawler.executors.direct import open_direct_site
@@ -155,7 +158,7 @@ async def _try_all(
             return [], len(urls)
         for url, input_rows in urls:
             try:
-                records = await _try_one(await fetch(url), spec, parser, renderer)
+                records = await _try_one(await fetch(url), spec, parser, renderer, flags)
             except TaskFailed as exc:
                 failures += 1
                 print_error(f"{url}: {exc}", find_advice(exc.reason, str(exc)))
@@ -170,9 +173,9 @@ async def _try_all(
 
 
 async def _try_one(
-    response: Capture, spec: Mapping[str, Any], parser: Parser, renderer: Renderer | None
+    response: Capture, spec: Mapping[str, Any], parser: Parser, renderer: Renderer | None, flags: Sequence[str]
 ) -> list[dict[str, Any]]:
-    """Return a page's records, and print diagnostics to stderr."""
+    """Return a page's records, and print diagnostics to stderr. Suggested commands repeat ``flags``."""
     from swarm.cli.crawling import try_hints
     from swarm.crawler.executors.each_url import check_status
     from swarm.crawler.executors.render import RenderedCapture, RenderSpec, read_page
@@ -192,18 +195,18 @@ async def _try_one(
     page, parsed = await read_page(response, RenderSpec.of(spec), renderer, parse, fields=fields, each=spec.get("each"))
     records = [orjson.loads(line) for line in parsed.records.splitlines()]
     if fields:
-        await try_hints.explain_fields(page, parser, spec, records)
+        await try_hints.explain_fields(page, parser, spec, records, flags)
         await try_hints.suggest_click(page, parser, spec, records)
     else:
         records = [overview | {"final_url": page.final_url} | records[0]]
         try_hints.warn_if_javascript(page, spec)
-        await try_hints.suggest_page_types(page, parser, spec)
+        await try_hints.suggest_page_types(page, parser, spec, flags)
     if not isinstance(page, RenderedCapture):
         if renderer is not None:
             click.echo(f"{response.url}: extracted without a browser", err=True)
         return records
     if fields:
-        await try_hints.suggest_endpoint(page, parser, fields, records)
+        await try_hints.suggest_endpoint(page, parser, fields, records, flags)
     if page.page.is_limited:
         click.echo(f"{response.url}: there was more to load at the limit of --scroll or --max-clicks", err=True)
     for note in (*page.page.doubts, *page.page.notices):

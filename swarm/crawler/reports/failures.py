@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 from http import HTTPStatus
 from typing import Final, NamedTuple
 
-from swarm.crawler.reports.remedies import build_remedy, format_remedy
+from swarm.crawler.reports.remedies import Remedy, RemedyStep, build_remedy, format_remedy
 from swarm.crawler.reports.report import JobFinding, JobReport, Severity
 from swarm.formatting.counts import number_of
 from swarm.model import Reason
@@ -20,16 +20,16 @@ __all__: list[str] = []
 ADVICE: Final = {
     "address_refused": "pass `--allow-private on` to crawl localhost and private networks",
     "blocked": "the site is blocking or rate-limiting the crawler",
-    "forbidden": "`--exclude` pages that are not public, or log in with `--login`, `--cookie` or `--header`",
+    "forbidden": "skip pages that are not public with `--exclude`, or log in with `--login`, `--cookie` or `--header`",
     "login_failed": "once the cause is fixed, run the command again",
     "login_required": "log in with `--login`, or pass a current session with `--cookie` or `--header`",
     "render_crash": "check the worker's log and free memory; fewer --render-tabs need less",
     "render_incomplete": "a request that the page's scripts need was refused or failed",
-    "render_memory": "lower `--scroll` or `--max-clicks`, or `--exclude` the page",
-    "render_timeout": "the page's scripts never finished; try it without `--render`, or `--exclude` it",
+    "render_memory": "lower `--scroll` or `--max-clicks`, or skip the page with `--exclude`",
+    "render_timeout": "the page's scripts never finished; try it without `--render`, or skip it with `--exclude`",
     "no_pdf": "to leave PDFs out of a crawl, pass `--exclude *.pdf`",
     "no_route": "add a worker whose network has the IP version that the site needs",
-    "opted_out": "the site does not want this page to be used for the given `--purpose`",
+    "opted_out": "the site does not want this page to be used for the given --purpose",
     "robots_unavailable": "a site is not crawled while its robots.txt is unreadable",
     "robots": "workers always obey robots.txt",
 }
@@ -70,6 +70,15 @@ class PageFailure(NamedTuple):
             return "if the name is right and the proxy is safe, use `--allow-unresolved on`"
         return ADVICE.get(Reason.FORBIDDEN if self.needs_login else self.reason, "")
 
+    def build_job_remedy(self, job: str, default: str = "") -> Remedy:
+        """Return the remedy for a page of a job, which does not fetch a failed page again when options change."""
+        remedy = build_remedy(self.advice or default, job=job)
+        if self.reason == Reason.ADDRESS_REFUSED:  # its options belong to the swarm, not to the job
+            return (*remedy, *build_remedy(", either in a new job or after `swarm retry {job}`", job=job))
+        if any(isinstance(step, RemedyStep) and step.options for step in remedy):
+            return (*remedy, "; this takes effect only in a new job")
+        return remedy
+
 
 def find_advice(reason: str, detail: str | None) -> str | None:
     """Return the command line's hint for a failure, if there is one."""
@@ -109,10 +118,10 @@ class FailureLog:
 def _build_finding(job: JobView, failure: PageFailure, severity: Severity, count: int) -> JobFinding:
     outcome = f"failed: {failure.reason}"
     usual = "check the URL" if failure.reason in _DEAD_LINKS else "run the job again, or use `swarm retry {job}`"
-    remedy = (failure.advice or usual) if severity is Severity.GAP else ""
+    remedy = failure.build_job_remedy(job.id, usual) if severity is Severity.GAP else ()
     if failure.reason == Reason.ROBOTS:
         outcome = "disallowed by robots.txt"
-        remedy = ""
+        remedy = ()
     elif failure.reason == Reason.OPTED_OUT:
         outcome = f"skipped{', with any links' if job.crawl else ''}: opted out of the job's purpose"
     return JobFinding(
@@ -121,7 +130,7 @@ def _build_finding(job: JobView, failure: PageFailure, severity: Severity, count
         count=count,
         message=f"{number_of(count, 'page')} {outcome}",
         example=failure.url if failure.reason == Reason.ROBOTS else failure.example,
-        remedy=build_remedy(remedy, job=job.id),
+        remedy=remedy,
         source="failure",
     )
 

@@ -58,7 +58,7 @@ def format_flags(step: RemedyStep) -> str:
     """Word a step for the command line."""
     words = ["swarm", *step.command] if step.command else []
     for name, values in step.options.items():
-        words += [word for value in values for word in (f"--{name}", value)] or [f"--{name}"]
+        words += [word for value in values if value != "on" for word in (f"--{name}", value)] or [f"--{name}"]
     return shell.join(words)
 
 

@@ -424,7 +424,7 @@ def test_submit_describes_a_failure_once(
     result = swarm("submit", "http://site/1", "http://site/2", "-e", "title=h1::text", option.format(tmp_path))
 
     assert result.err.count("such as http://site/") == 1
-    assert result.err.count("start the root and workers with --allow-private on") == 1
+    assert result.err.count("start the root and workers with --allow-private to crawl") == 1
 
 
 def test_submit_wait_sets_exit_code(swarm: Swarm, api: FakeApi) -> None:

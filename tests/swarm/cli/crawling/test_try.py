@@ -203,7 +203,7 @@ def test_invalid_row_is_omitted_and_reported(site: Site, capsys: pytest.CaptureF
 
 def test_private_address_is_rejected_by_default(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(cli, ("try", f"{site.url}/tea"), program="swarm") == 1
-    assert "--allow-private on" in capsys.readouterr().err
+    assert "pass --allow-private to crawl" in capsys.readouterr().err
     assert site.paths == []
 
 
@@ -313,7 +313,7 @@ def test_the_page_type_is_suggested(site: Site, capsys: pytest.CaptureFixture[st
     _, rows, errors = run_try(capsys, f"{site.url}/prices", *arguments)
 
     assert len(rows) == (0 if arguments else 1)
-    assert f"(4 rows): swarm try {site.url}/prices --auto table" in errors
+    assert f"(4 rows): swarm try {site.url}/prices --auto table --allow-private\n" in errors
 
 
 def test_rendering_names_the_json_endpoint(capsys: pytest.CaptureFixture[str], monkeypatch, tmp_path) -> None:
@@ -365,3 +365,17 @@ def test_examples_are_learned_with_the_route_and_cookies_of_the_page(capsys, rou
         _, rows, _ = run_try(capsys, url, "--render", "always", "--example", "name=sencha", "--pages", "1", *options)
 
     assert rows == [{"_url": url, "name": "sencha"}]
+
+
+def test_require_keeps_every_row_of_a_page_unless_each_is_narrowed(capsys: pytest.CaptureFixture[str]) -> None:
+    page = reply(b"<dl><dt><a>ls</a><dt>heading</dl>", headers=HTML)
+    api = reply(b'{"items": [{"cmd": "ls"}, {"cmd": "", "n": 1}]}', headers=JSON)
+    with open_site({"/": page, "/api": api}) as site:
+
+        def extract(path: str, each: str, selector: str) -> list[str | None]:
+            _, rows, _ = run_try(capsys, site.url + path, "--each", each, "-e", f"cmd={selector}", "--require", "cmd")
+            return [row["cmd"] for row in rows]
+
+        assert extract("/", "dt", "a::text") == ["ls", None]
+        assert extract("/", "dt:has(a)", "a::text") == ["ls"]
+        assert extract("/api", "json:items[?cmd]", "json:cmd") == ["ls"]

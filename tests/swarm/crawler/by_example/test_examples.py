@@ -90,7 +90,7 @@ def test_a_job_file_reports_why_it_cannot_learn(site, swarm, tmp_path):
     (tmp_path / "shop.toml").write_text(f'urls = ["{site.url}/p/green"]\nscope = "page"\nexample.name = "Grean tea"')
 
     refused = swarm("run", "shop.toml")
-    assert "--allow-private on" in refused.err
+    assert "pass --allow-private to crawl" in refused.err
     assert site.paths == []
 
     misspelled = swarm("run", "shop.toml", "--allow-private", "on")
