@@ -157,8 +157,7 @@ def _run_forked(
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
         for target, source in enumerate((stdin, output, output)):
             os.dup2(source, target)
-        if stdin > 2:
-            os.close(stdin)
+        _release_descriptors()
         sys.stdin = os.fdopen(0)
         sys.stdout = sys.stderr = os.fdopen(1, "w", buffering=1, errors="backslashreplace")
         os.environ.clear()
@@ -170,6 +169,15 @@ def _run_forked(
         traceback.print_exc()
     finally:
         os._exit(code)
+
+
+def _release_descriptors() -> None:
+    """Release the parent's files, locks and pipes. Their numbers stay in use, as its objects may still close them."""
+    inherited = [int(name) for name in os.listdir("/dev/fd")]
+    null = os.open(os.devnull, os.O_RDWR)  # it takes the number that the listing had
+    for descriptor in inherited:
+        if descriptor > 2 and descriptor != null:
+            os.dup2(null, descriptor, inheritable=False)
 
 
 def _run_program(command: list[str], parent_pid: int) -> int:
