@@ -25,6 +25,7 @@ from swarm.crawler.jobs.resume import ResumeFile, compute_key
 from swarm.crawler.jobs.runner import list_job_options, open_run
 from swarm.crawler.outputs.downloads import save_files
 from swarm.crawler.reports.builder import ReportBuilder
+from swarm.crawler.reports.catalog import UNREADABLE
 from swarm.crawler.reports.verdict import Verdict, log_report, raise_for_report
 from swarm.errors import MalformedInput
 from swarm.model import DISCARDED, Reason
@@ -201,12 +202,13 @@ def _run_crawl(
     if job["on_drop"] == "repair":
         _log.info("Rows are yielded when the crawl has finished, because a repair may change them")
     builder = ReportBuilder(client.job(run.job))
-    for batch in run.follow():
+    for batch in client.results_together(run.job):
         yield None
         for result in batch:
             builder.add(result)
             yield from _read_rows(client, result, has_fields=bool("extract" in job.spec or job["example"]))
     report = builder.finish(client)
+    run.is_finished = not report.find(UNREADABLE.code)  # another call may be able to read them
     log_report(report, _log)
     state.verdict = Verdict.of(report)
     raise_for_report(report, strict=job["strict"])

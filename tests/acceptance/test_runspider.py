@@ -201,6 +201,21 @@ def test_resumed_spider_loses_no_item_and_fetches_no_page_twice(root: Root, tmp_
     assert not list((tmp_path / "state").rglob("crawls/*"))
 
 
+def test_identical_command_is_refused_while_the_first_runs(root: Root, tmp_path: Path) -> None:
+    output, release = tmp_path / "quotes.jsonl", threading.Event()
+    with quotes_site(tmp_path, {4: release}) as (paths, _):
+        arguments = (str(tmp_path / "quotes.py"), "-o", str(output))
+        first = start(root, tmp_path, *arguments)
+        until(lambda: "/page/4" in paths, "the fourth page", guard=[first])
+
+        assert "this command is already running" in finish(start(root, tmp_path, *arguments, "--restart"), code=1)
+
+        release.set()
+        finish(first)
+
+    assert read_items(output) == [{"text": str(number + 1)} for number in range(PAGES)]
+
+
 def test_examples_in_the_documentation(root: Root, tmp_path: Path) -> None:
     (tmp_path / "scrapy.cfg").write_text("[settings]\ndefault = settings\n")
     (tmp_path / "settings.py").write_text("SPIDER_MODULES = ['quotes']\n")

@@ -190,6 +190,20 @@ def test_unreadable_result_raises_after_rows() -> None:
     assert rows == [{"_url": "http://site/a", "title": "one"}]
 
 
+def test_resumable_crawl_keeps_a_job_whose_results_are_unreadable(endless) -> None:
+    api, arguments = endless
+    rows = swarm.crawl(*URLS, resumable=True, **arguments)
+    next(rows)
+    cid = api.finish(list(api.tasks)[1], {"title": "two"})
+    block = api.blocks.pop(cid)
+    with pytest.raises(SwarmError, match="unreadable results"):
+        list(rows)
+    api.blocks[cid] = block
+
+    assert next(swarm.crawl(*URLS, resumable=True, **arguments))["title"] == "one"
+    assert len(api.jobs) == 1
+
+
 def test_unknown_package_attribute_raises() -> None:
     with pytest.raises(AttributeError, match="no_such"):
         _ = swarm.no_such

@@ -53,7 +53,7 @@ def run_crawl(definition: JobDefinition) -> int:
 
     with (
         open_swarm(select_local_settings(definition), render=bool(definition["render"])) as client,
-        open_run(client, definition, build=build, resume=resume, warn=print_warning) as run,
+        open_run(client, definition, build=build, resume=resume, target=target, warn=print_warning) as run,
     ):
         if run.receipt is None:
             click.echo("resuming the crawl", err=True)

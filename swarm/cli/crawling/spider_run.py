@@ -21,6 +21,7 @@ from swarm.client import Client
 from swarm.crawler.jobs.crawls import build_submission
 from swarm.crawler.jobs.definition import JobDefinition
 from swarm.crawler.jobs.limits import check_limit
+from swarm.crawler.jobs.locks import hold_lock
 from swarm.crawler.jobs.options import Part
 from swarm.crawler.jobs.resume import ResumeFile, compute_key
 from swarm.crawler.jobs.runner import Run, Warn, open_run
@@ -46,6 +47,10 @@ class _SpiderResume:
     feeds: Sequence[str]
     restart: bool
     salt: str = ""
+
+    @property
+    def key(self) -> str:
+        return self.file.key
 
     def job(self, client: Client, *, warn: Warn) -> JobId | None:
         saved_job = self.file.job(client, warn=warn, read=RunState.read_job)
@@ -87,7 +92,11 @@ def run_spider(
     # The log level does not affect the crawl, so it may change between runs.
     identity = _build_arguments(spider, [option for option in options if option[0] != "-L"], others)
     file = ResumeFile.of_key(compute_key(job, None, os.getcwd(), identity), resume_keys.find_spider(job, identity))
-    with open_swarm(job.select(Part.LOCAL)) as client, start_spider(python, arguments) as (process, connection):
+    with (
+        hold_lock(file.key),  # on any swarm, an identical spider writes to the same feeds
+        open_swarm(job.select(Part.LOCAL)) as client,
+        start_spider(python, arguments) as (process, connection),
+    ):
         if job["reward"]:
             check_paid(account := client.account())
             warn_of_crawl_gas(account, reward_wei=job["reward"], budget_wei=job["budget"], settle=job["settle"])

@@ -31,6 +31,7 @@ from swarm.crawler.jobs.runner import Run, open_run
 from swarm.crawler.outputs.columns import COLUMNS_KEY
 from swarm.crawler.outputs.rows import URL_FIELDS
 from swarm.crawler.outputs.target import TABLE, Target
+from swarm.crawler.reports.decisions import ExitCode
 from swarm.errors import ConfigurationError
 from swarm.formatting.counts import number_of
 from swarm.formatting.terminal import unwrap
@@ -62,7 +63,8 @@ def run_list(definition: JobDefinition, *, as_json: bool) -> int:
                 check_account(job, client.account(), len(urls))
             return build_submission(job, request, default_name=name or _find_host(job, urls), urls=urls)
 
-        options: dict[str, Any] = {"token_file": token_file, "on_progress": partial(_show_progress, len(urls))}
+        options: dict[str, Any] = {"target": target, "token_file": token_file}
+        options["on_progress"] = partial(_show_progress, len(urls))
         with (
             open_swarm(local_settings, render=bool(definition["render"])) as client,
             open_run(client, definition, build=build, resume=resume, detach=True, warn=print_warning, **options) as run,
@@ -169,5 +171,5 @@ def _export(run: Run, job: JobDefinition, target: Target) -> int:
     write = partial(write_job, run.client, run.job, target, job["output_format"], no_ids=job["no_ids"])
     with clean_up_on_signals():
         code = watch_job(run.client, run.job, strict=True, export=write)
-    run.is_finished = code != EXIT_INTERRUPTED and run.client.job(run.job).done
+    run.is_finished = code not in (EXIT_INTERRUPTED, ExitCode.UNAVAILABLE) and run.client.job(run.job).done
     return code

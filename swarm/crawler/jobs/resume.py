@@ -78,13 +78,14 @@ class ResumeFile:
 
     Attributes:
         path: The file of the job that was found or saved. Until then, the file that earlier releases used.
+        key: What identical commands have in common.
         missing: The jobs that ``job()`` reported as missing from the root, by file.
     """
 
     def __init__(self, path: Path, key: str | None = None) -> None:
         self.path = path
         self.missing: dict[Path, str] = {}
-        self._key = key or path.name
+        self.key = key or path.name
         self._released: ResumeFile | None = None
 
     @classmethod
@@ -145,8 +146,8 @@ class ResumeFile:
         """Name the file after a job, and return its path. Missing jobs are kept, as another root may have them."""
         for path, missing_job in self.missing.items():
             with suppress(FileNotFoundError):
-                path.replace(path.with_name(f"{self._key}.{missing_job}{_REPLACED}"))
-        previous, self.path, self.missing = self.path, self.path.with_name(f"{self._key}.{job}"), {}
+                path.replace(path.with_name(f"{self.key}.{missing_job}{_REPLACED}"))
+        previous, self.path, self.missing = self.path, self.path.with_name(f"{self.key}.{job}"), {}
         self.path.parent.mkdir(parents=True, exist_ok=True)
         with suppress(FileNotFoundError):
             previous.replace(self.path)
@@ -161,5 +162,5 @@ class ResumeFile:
         self.path.unlink(missing_ok=True)
 
     def _list_paths(self) -> list[Path]:
-        paths = [self.path, *sorted(self.path.parent.glob(f"{self._key}*"), reverse=True)]
+        paths = [self.path, *sorted(self.path.parent.glob(f"{self.key}*"), reverse=True)]
         return paths + self._released._list_paths() if self._released else paths

@@ -3,18 +3,21 @@
 from __future__ import annotations
 
 import logging
+import os
 import threading
 import uuid
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import Any, Final, Protocol
 
 import attrs
 
-from swarm.client import Client, Receipt, Result
+from swarm.client import Client, Receipt
 from swarm.crawler.jobs.crawls import build_submission
 from swarm.crawler.jobs.definition import JobDefinition
+from swarm.crawler.jobs.locks import hold_lock
+from swarm.crawler.outputs.target import Target
 from swarm.errors import SwarmError
 from swarm.model import JobId
 from swarm.web.exposure import EXPOSURE_WARNING
@@ -33,6 +36,9 @@ _log = logging.getLogger("swarm.crawling")
 class ResumePoint(Protocol):
     """A record of an unfinished job, such as a ``ResumeFile``."""
 
+    @property
+    def key(self) -> str: ...
+
     def job(self, client: Client, *, warn: Warn) -> JobId | None: ...
 
     def save(self, job: JobId) -> None: ...
@@ -46,18 +52,13 @@ class Run:
 
     Attributes:
         receipt: The outcome of the submission, or None if the job was resumed.
-        is_finished: The caller has all that it needs, so the job is neither cancelled nor resumed. ``follow`` sets it.
+        is_finished: The caller has all that it needs, so the job is neither cancelled nor resumed.
     """
 
     client: Client
     job: JobId
     receipt: Receipt | None
     is_finished: bool = False
-
-    def follow(self) -> Iterator[list[Result]]:
-        """Yield the job's results in batches, which are empty while it waits, until it has finished."""
-        yield from self.client.results_together(self.job)
-        self.is_finished = True
 
 
 @contextmanager
@@ -67,6 +68,7 @@ def open_run(
     *,
     build: Callable[[JobDefinition], Submission] = build_submission,
     resume: ResumePoint | None = None,
+    target: Target | None = None,
     token_file: Path | None = None,
     detach: bool = False,
     warn: Warn = _log.warning,
@@ -79,32 +81,44 @@ def open_run(
         definition: The job.
         build: Builds the submission. It is not called for a job that is resumed.
         resume: Where the job is recorded until it has finished.
+        target: The output. An identical run that writes to it is refused, and others follow the same job.
         token_file: Where the idempotency token is kept, so that an interrupted submission continues.
         detach: Leave the job running even without ``resume``.
         warn: Called with each warning.
         on_progress: Called with the number of tasks submitted so far.
     """
-    receipt = None
-    job = resume.job(client, warn=warn) if resume else None
-    if job is None:
+
+    def start() -> Run:
+        if resume is not None and (job := resume.job(client, warn=warn)):
+            return Run(client, job, None)
         submission = build(definition)
         receipt = _submit(client, submission, token_file, on_progress)
-        job = receipt.job
         if resume is not None:
-            resume.save(job)
+            resume.save(receipt.job)
         for warning in receipt.warnings:
             if submission.crawl is None or warning == EXPOSURE_WARNING:  # a crawl's progress shows the others
                 warn(warning)
-    if token_file is not None:
-        token_file.unlink(missing_ok=True)
-    run = Run(client, job, receipt)
-    try:
-        yield run
-    finally:
-        if resume is not None and run.is_finished:
-            resume.delete()
-        elif resume is None and not (run.is_finished or detach) and not _cancel(client, job):
-            warn(f"job {job} may still be running; to cancel it: swarm cancel {job}")
+        return Run(client, receipt.job, receipt)
+
+    with _lock_output(client, resume, target):
+        with hold_lock(resume.key, client.url, wait=True) if resume else nullcontext():
+            run = start()
+        if token_file is not None:
+            token_file.unlink(missing_ok=True)
+        try:
+            yield run
+        finally:
+            if resume is not None and run.is_finished:
+                resume.delete()
+            elif resume is None and not (run.is_finished or detach) and not _cancel(client, run.job):
+                warn(f"job {run.job} may still be running; to cancel it: swarm cancel {run.job}")
+
+
+def _lock_output(client: Client, resume: ResumePoint | None, target: Target | None) -> AbstractContextManager[None]:
+    if resume is None or target is None or target.is_stream:
+        return nullcontext()
+    location = target.location if "://" in target.location else os.path.realpath(target.location)
+    return hold_lock(resume.key, client.url, location, target.table)
 
 
 def list_job_options(submission: Submission) -> dict[str, Any]:

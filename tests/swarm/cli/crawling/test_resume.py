@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import hashlib
 import os
+import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -14,11 +16,15 @@ import pytest
 from swarm.cli.crawling.submit import Token
 from swarm.cli.jobs.watch import watch_job
 from swarm.client import Client
+from swarm.crawler.jobs.definition import JobDefinition
 from swarm.crawler.jobs.resume import ResumeFile
-from swarm.errors import ApiError, UnreachableError
+from swarm.crawler.jobs.runner import open_run
+from swarm.crawler.outputs.target import read_target
+from swarm.errors import ApiError, SwarmError, UnreachableError
 from swarm.wire import NewTask
 from tests.command import CommandResult, Swarm
 from tests.fake_api import KEY, FakeApi
+from tests.patience import TEST_TIMEOUT_S
 
 FORBIDDEN = (403, {"code": "forbidden", "message": "not now"})
 
@@ -79,6 +85,52 @@ def test_missing_job_is_reported_once_and_can_still_be_resumed(swarm: Swarm, api
 
     assert "resuming the" in finish(swarm, api, command)
     assert list(api.jobs)[-1] == job
+
+
+@pytest.mark.parametrize("command", ["submit"])
+def test_command_keeps_a_job_whose_results_are_unreadable(swarm: Swarm, api: FakeApi, command: str) -> None:
+    interrupt(swarm, api, command)
+    (task,) = api.tasks
+    del api.blocks[api.finish(task, {"title": "Tea"})]
+    assert run(swarm, command).code == 1
+
+    assert "resuming the" in finish(swarm, api, command)
+    assert len(api.jobs) == 1
+
+
+def open_crawl(client: Client, output: str):
+    definition = JobDefinition("crawl", ["http://site/1"], {})
+    return open_run(client, definition, resume=ResumeFile.of(["key"], os.environ), target=read_target(output, None))
+
+
+def test_identical_run_is_refused_only_for_the_same_output_and_swarm(url: str) -> None:
+    locks = Path("state/swarm/locks")
+    locks.mkdir(parents=True)
+    (locks / "of-a-killed-command").touch()
+    with Client(url, KEY) as client, open_crawl(client, "out.csv") as first:
+        with pytest.raises(SwarmError, match="this command is already running"), open_crawl(client, "./out.csv"):
+            pass
+        with open_crawl(client, "other.csv") as second:
+            assert second.job == first.job
+        with FakeApi().served() as other_url, Client(other_url, KEY) as other, open_crawl(other, "out.csv") as third:
+            assert third.receipt is not None
+
+    assert not list(locks.iterdir())
+
+
+def test_simultaneous_runs_submit_one_job(url: str, api: FakeApi) -> None:
+    barrier = threading.Barrier(4, timeout=TEST_TIMEOUT_S)
+
+    def start(number: int) -> None:
+        with Client(url, KEY) as client:
+            barrier.wait()
+            with open_crawl(client, f"{number}.csv"):
+                pass
+
+    with ThreadPoolExecutor(barrier.parties) as pool:
+        list(pool.map(start, range(barrier.parties)))
+
+    assert len(api.jobs) == 1
 
 
 def test_interrupted_submission_resumes_at_a_new_url(swarm: Swarm, api: FakeApi) -> None:
