@@ -7,14 +7,12 @@ import contextlib
 import os
 import signal
 import socket
-import time
 from pathlib import Path
 from typing import Final
 
 import attrs
 import msgspec
 
-from rendezvous.api.dispatch.crawl_delay import CrawlDelays
 from rendezvous.api.operator.workers import sync_trusted_workers
 from rendezvous.api.resources import ApiServer
 from rendezvous.crawler.logins import Logins
@@ -28,7 +26,7 @@ from rendezvous.settings import RootSettings
 from rendezvous.wiring import OPERATOR
 from swarm.errors import SwarmError
 from swarm.model import JobId, TaskId
-from swarm.protocol.membership import Program, Welcome
+from swarm.protocol.membership import JobRequest, JoinResponse, Program
 from swarm.web.agent import trusted_cas, user_agent
 
 __all__: list[str] = []
@@ -67,15 +65,13 @@ class ProgramServer:
             with contextlib.suppress(ConnectionError, msgspec.DecodeError):  # the program was killed
                 program = msgspec.json.decode(await reader.readline(), type=Program)
                 async with self._lock:
-                    member, welcome = self._admit(program)
+                    member, response = self._admit(program)
                 await sync_trusted_workers(self._server)
-                writer.write(msgspec.json.encode(welcome) + b"\n")
+                writer.write(msgspec.json.encode(response) + b"\n")
                 async for line in reader:
-                    if member is not None:
-                        async with self._lock:
-                            member.jobs.add(msgspec.json.decode(line, type=JobId))
-                        self._server.waker.wake_all()
-                    writer.write(b"\n")
+                    async with self._lock:
+                        answer = self._answer(member, msgspec.json.decode(line, type=JobRequest))
+                    writer.write(msgspec.json.encode(answer) + b"\n")
             if member is not None:
                 await self._remove(member)
         finally:
@@ -84,21 +80,26 @@ class ProgramServer:
                 self._stop(writer)
             writer.close()
 
-    def _admit(self, program: Program) -> tuple[LocalProgram | None, Welcome]:
+    def _admit(self, program: Program) -> tuple[LocalProgram | None, JoinResponse]:
         starter = self._starter = self._starter or program
         if not program.workers:
-            return None, Welcome()
+            return None, JoinResponse()
         if program is not starter:
             if program.share or starter.share:
-                return None, Welcome(conflict="--share needs the local swarm to itself")
+                return None, JoinResponse(conflict="--share needs the local swarm to itself")
             if program.proxies != starter.proxies:  # the root fetches robots.txt and logs in with its own environment
-                return None, Welcome(conflict="its proxy variables differ from this program's")
+                return None, JoinResponse(conflict="its proxy variables differ from this program's")
             self._server.by_worker.update(dict.fromkeys(program.workers, self._build_server(program)))
-            self._programs.are_separated = True
             self._server.waker.wakes_all = True
         member = LocalProgram(workers=program.workers, rate_per_s=program.rate_per_s)
         self._programs.connected += (member,)
-        return member, Welcome(is_alone=len(self._programs.connected) == 1)
+        return member, JoinResponse()
+
+    def _answer(self, member: LocalProgram | None, request: JobRequest) -> bool:
+        if not request.is_claim:
+            return self._programs.is_running(request.job)
+        self._server.waker.wake_all()
+        return member is not None and self._programs.claim(member, request.job)
 
     def _build_server(self, program: Program) -> ApiServer:
         """Return an API server that contacts sites with a program's settings."""
@@ -112,30 +113,25 @@ class ProgramServer:
             store=RobotsStore(ledger),
             signer=self._server.robots.access.signer,
         )
-        delays = CrawlDelays(ledger, rate_per_s=program.rate_per_s, clock=time.monotonic)
-        return attrs.evolve(self._server, robots=robots, crawl_delays=delays, logins=Logins(ledger, robots))
+        return attrs.evolve(self._server, robots=robots, logins=Logins(ledger, robots))
 
     async def _remove(self, member: LocalProgram) -> None:
         async with self._lock:
             self._programs.connected = tuple(other for other in self._programs.connected if other is not member)
             with contextlib.suppress(SwarmError):  # on a full disk, the next program pauses the jobs
                 await self._pause_jobs(member)
-                if self._programs.are_separated:
-                    await self._release_tasks(member)
+                await self._release_tasks(member)
         self._server.waker.wake_all()
 
     async def _pause_jobs(self, member: LocalProgram) -> None:
-        """Pause a program's unfinished jobs, except those that another program takes over."""
-
         def list_running(reader: LedgerReader) -> list[JobId]:
             paused = pauses_of(reader.pauses()).jobs
             views = (reader.job(job) for job in member.jobs if job not in paused)
             return [view.id for view in views if view is not None and not view.done]
 
         for job in await self._server.ledger.read(list_running):
-            if self._programs.find_owner(job) is None:
-                why = f"the command that ran this job was stopped; to resume: swarm watch {job}"
-                await self._server.ledger.call(Pause(scope=Scope.JOB, name=job, who=OPERATOR, why=why))
+            why = f"the command that ran this job was stopped; to resume: swarm watch {job}"
+            await self._server.ledger.call(Pause(scope=Scope.JOB, name=job, who=OPERATOR, why=why))
 
     async def _release_tasks(self, member: LocalProgram) -> None:
         """Take back the tasks of a killed program's workers, because other workers may resume its jobs."""

@@ -198,11 +198,14 @@ async def build_server(
         waker = Waker(ledger, fleet, metrics, rng=rng)
     checks = SpotChecks(ledger, store, metrics, fleet)
     publisher = SettingsPublisher(charter, peer=peer, clock=time.time, cluster_roots=ledger.cluster.roots)
+    # The programs of a local swarm have their own rate limits, which the ledger applies.
+    ledger.programs.are_separated = settings.local and not settings.is_shared
+    host_rate = 0.0 if ledger.programs.are_separated else settings.host_rate
     server = ApiServer(
         ledger=ledger,
         store=store,
         robots=robots,
-        crawl_delays=CrawlDelays(ledger, rate_per_s=settings.host_rate, clock=time.monotonic),
+        crawl_delays=CrawlDelays(ledger, rate_per_s=host_rate, clock=time.monotonic),
         waker=waker,
         fleet=fleet,
         keys=Keys(ledger, clock=time.monotonic),

@@ -221,6 +221,8 @@ class Client(ScheduleCalls, OpenJobCalls):
             response = self._connection.call(
                 "POST", "/v1/tasks", Submitted, body=body, headers={"Idempotency-Key": key}
             )
+            if job is None:
+                self._on_new_job(response.job)
             job = response.job
             if with_task_ids:
                 ids += [task.id for task in response.tasks]
@@ -486,6 +488,9 @@ class Client(ScheduleCalls, OpenJobCalls):
     def contents(self, cids: Sequence[Cid]) -> Iterator[bytes]:
         """Download stored files in batches and yield them in order. Raises the same errors as ``content``."""
         return self._reader.read_many(cids)
+
+    def _on_new_job(self, job: JobId) -> None:
+        """Handle a job whose first tasks have been submitted."""
 
     def _poll(self, job: JobId) -> JobView:
         """Return a job's status. If a warning has paused it, first wait for the search for a new selector."""

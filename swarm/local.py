@@ -33,7 +33,7 @@ from swarm.net.proxy import list_proxy_variables
 from swarm.process.children import Child, ChildProcesses, can_fork, start_detached
 from swarm.process.fast_import import import_lean
 from swarm.protocol.identity import ETH_FILE, is_locked, open_identity, read_address
-from swarm.protocol.membership import Membership, Program, Welcome, listen
+from swarm.protocol.membership import Membership, Program, listen
 from swarm.web.agent import trusted_cas
 from swarm.web.exposure import EXPOSURE_WARNING
 from swarm.wire import JobView, NewTask
@@ -96,16 +96,16 @@ class _Root:
     membership: Membership
     process: Child | None = None
 
-    def introduce(self, program: Program, directory: Path) -> Welcome | None:
-        """Wait until the root admits the program. Return None if another program's root has stopped instead."""
-        welcome = self.membership.introduce(program)
-        if welcome is None and self.process is not None:
+    def introduce(self, program: Program, directory: Path) -> bool:
+        """Wait until the root admits the program. Return False if another program's root has stopped instead."""
+        response = self.membership.introduce(program)
+        if response is None and self.process is not None:
             log = directory / "root.log"
             lines = [line for line in log.read_text(errors="replace").splitlines() if line.strip()]
             raise SwarmError(f"the local swarm failed to start: {' '.join(lines[:2])[:500]}", hint=f"see {log}")
-        if welcome is not None and welcome.conflict:
-            raise _in_use(welcome.conflict)
-        return welcome
+        if response is not None and response.conflict:
+            raise _in_use(response.conflict)
+        return response is not None
 
     def leave(self) -> None:
         is_last = self.membership.close()
@@ -122,6 +122,7 @@ class LocalClient(Client):
     """A client that leaves the local swarm when it is closed.
 
     Its workers run only the jobs that this client submits or queries. The root then pauses those that are unfinished.
+    A job that another program was running when it was first queried is only followed, and never taken over.
 
     Args:
         programs: The processes to stop on close.
@@ -148,7 +149,7 @@ class LocalClient(Client):
         self.join_link = join_link
         self._root = root
         self._worker_log = worker_log
-        self._resumed: set[JobId] = set()
+        self._queried: set[JobId] = set()
 
     def submit(self, tasks: Iterable[NewTask], **options: Any) -> Receipt:
         """Submit tasks. Their credentials stay on this machine unless the swarm is shared."""
@@ -171,19 +172,18 @@ class LocalClient(Client):
         if view.stalls and self.join_link is not None:
             _check_space(data_directory(os.environ), LOW_DISK_BYTES)
         awaits_repair = any(warning.is_paused for warning in view.warnings)
-        if self.join_link is not None and job not in self._resumed and not awaits_repair:
-            self._claim(job)
-            with suppress(ApiError):  # the job was not paused
-                self._connection.call("DELETE", "/v1/rules", dict[str, Any], params={"kind": "pause", "job": job})
-            self._resumed.add(job)
+        if not (view.done or awaits_repair or job in self._queried):
+            if self._claim(job):
+                with suppress(ApiError):  # the job was not paused
+                    self._connection.call("DELETE", "/v1/rules", dict[str, Any], params={"kind": "pause", "job": job})
+            self._queried.add(job)
         return view
 
     def pause_others(self) -> None:
-        """Pause the jobs that were running when the root was killed. Call this before any worker joins."""
-        paused = {rule.get("job") for rule in self._connection.paginate("/v1/rules", dict[str, Any])}
+        """Pause all unfinished jobs, because the workers of a shared swarm run any job. Call this before they join."""
         for job in self.jobs():
-            if not job.done and job.id not in paused:
-                self._pause(job.id)
+            if not (job.done or job.is_paused):
+                self.pause_job(job.id)
 
     def check_running(self) -> None:
         """Raise ``SwarmError`` if the root or one of this client's workers has exited."""
@@ -203,19 +203,30 @@ class LocalClient(Client):
             self._root.leave()
             self._root = None
 
-    def _claim(self, job: JobId) -> None:
-        if self._root is not None:
-            self._root.membership.claim(job)
+    def _on_new_job(self, job: JobId) -> None:
+        self._claim(job)
+
+    def _claim(self, job: JobId) -> bool:
+        return self.join_link is not None and self._root is not None and self._root.membership.claim(job)
+
+    def _poll(self, job: JobId) -> JobView:
+        """Return the status of a job that is being followed. Raise ``SwarmError`` if no program will finish it."""
+        view = super()._poll(job)
+        if view.done or self._root is None or self._root.membership.is_running(job):
+            return view
+        view = super()._poll(job)  # its program may have finished it just before leaving
+        if view.done or any(warning.is_paused for warning in view.warnings):
+            return view
+        raise SwarmError(
+            f"job {job} is paused, because no command is running it",
+            hint=f"to resume it, rerun its command, or run: swarm watch {job}\n"
+            "repeat any local options, such as --rate or --allow-private",
+        )
 
     def _read_log(self) -> str:
         with suppress(OSError):
             return self._worker_log.read_text(errors="replace") if self._worker_log else ""
         return ""
-
-    def _pause(self, job: JobId) -> None:
-        reason = f"the command that ran this job was stopped; to resume: swarm watch {job}"
-        pause = {"kind": "pause", "job": job, "why": reason}
-        self._connection.call("POST", "/v1/rules", dict[str, Any], body=orjson.dumps(pause))
 
 
 def data_directory(environment: Mapping[str, str]) -> Path:
@@ -250,7 +261,7 @@ def open_local(settings: LocalSettings, environment: Mapping[str, str]) -> Local
                     if (client := _join(settings, directory, child_env)) is not None:
                         return client
                 finally:
-                    fcntl.flock(lock, fcntl.LOCK_UN)  # forked processes have inherited the file
+                    fcntl.flock(lock, fcntl.LOCK_UN)
             time.sleep(POLL_INTERVAL_S)
     raise SwarmError(f"the local swarm did not start within {START_TIMEOUT_S:.0f} s", hint=f"see {directory}/root.log")
 
@@ -292,7 +303,7 @@ def _join(settings: LocalSettings, directory: Path, environment: dict[str, str])
             programs.start(home.with_suffix(".log"), _worker_command(settings, home), environment, pipe_stdin=True)
             for home in homes
         ]
-        if (welcome := root.introduce(_describe_program(settings, addresses, environment), directory)) is None:
+        if not root.introduce(_describe_program(settings, addresses, environment), directory):
             return None
         info = orjson.loads((directory / _READY).read_bytes())
         client = LocalClient(
@@ -306,7 +317,7 @@ def _join(settings: LocalSettings, directory: Path, environment: dict[str, str])
         )
         cleanup.pop_all()
         cleanup.callback(client.close)
-        if welcome.is_alone:
+        if settings.share and workers:
             client.pause_others()
         for worker in workers:
             with suppress(BrokenPipeError), cast(IO[bytes], worker.stdin) as stdin:  # the worker may have exited

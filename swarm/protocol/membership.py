@@ -1,6 +1,6 @@
 """The connection by which a program keeps the local swarm's root running.
 
-A program connects to a Unix socket and sends one JSON line that describes it, then one for each job that it runs. The
+A program connects to a Unix socket and sends one JSON line that describes it, then a ``JobRequest`` per line. The
 root answers each line. The kernel closes the connection however the program ends, so nothing has to be cleaned up.
 """
 
@@ -43,13 +43,18 @@ class Program(msgspec.Struct, frozen=True, kw_only=True):
     proxies: dict[str, str]
 
 
-class Welcome(msgspec.Struct, frozen=True):
+class JoinResponse(msgspec.Struct, frozen=True):
     """The root's answer to a ``Program``."""
 
-    #: No other program has workers.
-    is_alone: bool = False
     #: The reason why the program cannot run jobs now.
     conflict: str | None = None
+
+
+class JobRequest(msgspec.Struct, frozen=True):
+    """A claim on a job, or else the question whether any program runs it. The root answers with a boolean."""
+
+    job: str
+    is_claim: bool
 
 
 class Membership:
@@ -79,14 +84,18 @@ class Membership:
             poller.register(self._socket, select.POLLIN)
             return bool(poller.poll(0))
 
-    def introduce(self, program: Program) -> Welcome | None:
+    def introduce(self, program: Program) -> JoinResponse | None:
         """Wait until the root is ready, and return its answer, or None if it has exited."""
         answer = self._exchange(program)
-        return msgspec.json.decode(answer, type=Welcome) if answer else None
+        return msgspec.json.decode(answer, type=JoinResponse) if answer else None
 
-    def claim(self, job: str) -> None:
-        """Have a job run by this program's workers, once no other program runs it."""
-        self._exchange(job)
+    def claim(self, job: str) -> bool:
+        """Have a job run by this program's workers. Return False if it belongs to another program."""
+        return self._exchange(JobRequest(job, is_claim=True)) == b"true\n"
+
+    def is_running(self, job: str) -> bool:
+        """Return whether any program runs a job."""
+        return self._exchange(JobRequest(job, is_claim=False)) == b"true\n"
 
     def close(self) -> bool:
         """Leave the swarm, which pauses this program's jobs. If it was the last one, wait and return True."""
@@ -97,7 +106,7 @@ class Membership:
                 is_last = True
         return is_last
 
-    def _exchange(self, message: Program | str) -> bytes:
+    def _exchange(self, message: Program | JobRequest) -> bytes:
         answer = b""
         with self._lock:
             try:

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import fcntl
 import json
 import os
 import signal
+import subprocess
 import sys
 import threading
 from collections.abc import Iterator
@@ -14,8 +16,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.acceptance.harness import ChildProcess, Scene, until
+from tests.acceptance.harness import ChildProcess, Scene, command, until
 from tests.patience import TEST_TIMEOUT_S
+from tests.tied import tied
 
 PAGES = 12
 
@@ -63,9 +66,13 @@ def site() -> Iterator[Site]:
         server.shutdown()
 
 
-def start(scene: Scene, name: str, *argv: str) -> ChildProcess:
+def build_environment(scene: Scene) -> dict[str, str]:
     homes = {f"XDG_{kind}_HOME": str(scene.directory / kind.lower()) for kind in ("CONFIG", "DATA", "STATE")}
-    return scene.start(name, argv, env={**homes, "SWARM_PROFILE": "none"})
+    return {**homes, "SWARM_PROFILE": "none"}
+
+
+def start(scene: Scene, name: str, *argv: str) -> ChildProcess:
+    return scene.start(name, argv, env=build_environment(scene))
 
 
 def crawl(scene: Scene, site: Site, section: str, *options: str, name: str | None = None) -> ChildProcess:
@@ -132,6 +139,60 @@ def test_killing_every_program_pauses_their_jobs_and_leaves_no_process(scene: Sc
 
     until(lambda: not list_processes(scene), "the root and the workers to exit")
     assert [bool(job.get("is_paused")) for job in list_jobs(scene)] == [True, True]
+
+
+def test_follower_ends_instead_of_taking_over_a_job(scene: Scene, site: Site) -> None:
+    owner = crawl(scene, site, "a", "--allow-private", "on")
+    until(lambda: len(site.list_agents("/a/")) > 1, "a page", guard=[owner])
+    follower = start(scene, "watch", "swarm", "watch")
+    until(lambda: "pending" in follower.log.read_text(), "the progress", guard=[owner, follower])
+
+    owner.signal(signal.SIGINT)
+
+    assert follower.wait(TEST_TIMEOUT_S) == 1, follower.tail()
+    assert "is paused, because no command is running it" in follower.log.read_text()
+    (job,) = list_jobs(scene)
+    assert job["is_paused"]
+    assert not job["counts"].get("failed")
+
+
+def test_retried_job_waits_for_its_own_command(scene: Scene, site: Site) -> None:
+    def run(name: str, *arguments: str, code: int = 0) -> str:
+        program = start(scene, name, "swarm", *arguments)
+        assert program.wait(TEST_TIMEOUT_S) == code, program.tail()
+        return program.log.read_text()
+
+    run("submit", "submit", f"{site.url}/private")  # it fails without --allow-private
+    job = list_jobs(scene)[0]["id"]
+    other = crawl(scene, site, "a", "--allow-private", "on")
+    until(lambda: len(site.list_agents("/a/")) > 1, "a page", guard=[other])
+
+    run("retry", "retry", job)
+    site.release.set()
+
+    assert other.wait(TEST_TIMEOUT_S) == 0, other.tail()
+    assert not site.list_agents("/private")
+    assert f"swarm watch {job}" in run("results", "results", job, "-o", str(scene.directory / "rows.csv"), code=1)
+    run("watch", "watch", job, "--allow-private", "on")
+    assert site.list_agents("/private")
+
+
+def test_root_does_not_keep_the_descriptors_of_its_starter(scene: Scene, site: Site) -> None:
+    argv = tied([*command("swarm"), "crawl", f"{site.url}/a/", "--allow-private", "on"])
+    with (scene.directory / "lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        starter = subprocess.Popen(argv, pass_fds=[lock.fileno()], env={**os.environ, **build_environment(scene)})
+    with starter:
+        try:
+            until(lambda: site.list_agents("/a/"), "a page")
+            other = crawl(scene, site, "b", "--allow-private", "on")
+            until(lambda: site.list_agents("/b/"), "a page", guard=[other])
+        finally:
+            starter.kill()
+
+    with (scene.directory / "lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    assert list_processes(scene)
 
 
 def test_private_addresses_are_allowed_only_for_the_program_that_asked(scene: Scene, site: Site) -> None:

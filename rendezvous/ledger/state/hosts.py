@@ -19,6 +19,7 @@ from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.ledger.state.context import TransactionContext
 from rendezvous.ledger.state.shared_rate_limit import EVERYWHERE, RETRY_AFTER_S, Tokens
 from rendezvous.policy.eligibility import Requirements
+from rendezvous.policy.programs import LocalPrograms
 from rendezvous.policy.rate_limit import (
     HOST_BURST,
     Bucket,
@@ -144,12 +145,18 @@ class HostState:
         """Recompute the number of available grants."""
         self.left = 0.0 if opens_at(self.bucket, now=now) is not None else tokens_now(self.bucket, now=now)
 
-    def set_default_rate(self, rate_per_s: float, *, now: float) -> None:
-        """Change the rate limit, unless robots.txt has set it. It is saved with the tokens that are then taken."""
+    def apply_program_rates(self, programs: LocalPrograms, *, now: float) -> None:
+        """Set the rate limit of a local swarm. It is saved with the tokens that are then taken."""
         old = self.bucket
-        if old.rate_per_s == rate_per_s or old.unfinished is not None or old.burst == SLOWED_BURST:
+        if old.unfinished is not None or old.burst == SLOWED_BURST:
+            # After a restart, the stored rate stands in for the crawl delay until robots.txt is read again.
+            rate_per_s = programs.find_rate(self.n, programs.delay_rates.get(self.n, old.rate_per_s))
+            burst = old.burst
+        else:
+            rate_per_s = programs.find_rate(self.n)
+            burst = max(HOST_BURST, rate_per_s)
+        if old.rate_per_s == rate_per_s:
             return
-        burst = max(HOST_BURST, rate_per_s)
         tokens = min(tokens_now(old, now=now), burst)
         self.bucket = attrs.evolve(old, rate_per_s=rate_per_s, burst=burst, tokens=tokens, refilled_at=now)
         self.left = tokens_now(self.bucket, now=now) - self.taken
@@ -316,6 +323,9 @@ class Hosts:
     def set_rate_limit(self, host: str, *, rate_per_s: float, burst: float, one_at_a_time: bool = False) -> None:
         """Change a host's rate limit. Existing tokens are retained, up to the new burst size."""
         tx, state = self._tx, self.named(host)
+        if (programs := tx.settings.programs).are_separated:
+            programs.delay_rates[state.n] = rate_per_s
+            rate_per_s = programs.find_rate(state.n, rate_per_s)
         old, fresh = state.bucket, new_bucket(rate_per_s=rate_per_s, burst=burst, now=tx.now)
         unfinished = None
         if one_at_a_time and not fresh.unlimited:

@@ -112,4 +112,4 @@ class LiveWorkers:
 
     def _list_interchangeable(self) -> Iterable[tuple[WorkerRef, tuple[WorkerFacts, float]]]:
         """Return the last polls of the workers that can take over each other's tasks."""
-        return () if self._programs.are_separated else self._last_polls.items()
+        return (item for item in self._last_polls.items() if self._programs.runs_every_job(item[0].address))

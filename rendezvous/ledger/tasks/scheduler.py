@@ -103,7 +103,8 @@ class ReadyTasks:
         """Mark a task as granted, and update the tokens, budgets and caches that later picks depend on."""
         self.taken.add(seq)
         if self._programs.are_separated:
-            host.set_default_rate(self._programs.record_grant(poll.worker.ref.address, host.n), now=self._tx.now)
+            self._programs.record_grant(poll.worker.ref.address, host.n)
+            host.apply_program_rates(self._programs, now=self._tx.now)
         host.take()
         self._tx.fleet.shares.served(requirements.tier)
         self._claimants.record_grant(poll, host, requirements)

@@ -10,6 +10,7 @@ import pytest
 import uuid_utils
 
 from rendezvous.ledger.models.base import WorkerRef
+from rendezvous.ledger.models.ops import SetHostPace
 from rendezvous.policy.programs import LocalProgram, LocalPrograms
 from rendezvous.policy.rate_limit import HOST_BURST
 from tests.rendezvous.ledger_harness import ALICE, BOB, FAST, World, check_consistency, new_task
@@ -54,10 +55,13 @@ def test_job_waits_after_its_program_has_left_until_another_claims_it(world: Wor
     first = join(world, programs, ALICE, host="a.test")
     second = join(world, programs, BOB, host="b.test")
     leaver, stayer = programs.connected
+    (job,) = leaver.jobs
+    assert not programs.claim(stayer, job)
     programs.connected = (stayer,)
 
     assert claim(world, BOB) == second
-    stayer.jobs.update(leaver.jobs)
+    assert not programs.is_running(job)
+    assert programs.claim(stayer, job)
     assert claim(world, BOB) == first
 
 
@@ -73,3 +77,28 @@ def test_programs_share_the_lower_rate_limit_of_a_common_host(
     programs.connected = programs.connected[1:]
     world.now += 1
     assert len(claim(world, BOB)) == TASKS - granted
+
+
+def test_lowest_of_a_crawl_delay_and_the_rate_limits_applies(world: World, programs: LocalPrograms) -> None:
+    def measure_interval(worker: WorkerRef) -> float:
+        """Finish a task, and return the time until the next one is granted."""
+        world.now += 10
+        world.complete(worker, *world.claim(worker, 1))
+        started = world.now
+        while not (leases := world.claim(worker, 1)):
+            world.now += 0.25
+        world.complete(worker, *leases)
+        return world.now - started
+
+    crawl_delay = SetHostPace(host="a.test", rate_per_s=2.0, burst=1.0, one_at_a_time=True)
+    join(world, programs, BOB, host="a.test", rate_per_s=10)
+    world.apply(crawl_delay)
+    assert measure_interval(BOB) == 0.5
+
+    join(world, programs, ALICE, host="a.test", rate_per_s=0.2)
+    assert measure_interval(ALICE) == 5
+    world.apply(crawl_delay)
+    assert measure_interval(BOB) == measure_interval(ALICE) == 5
+
+    programs.connected = programs.connected[:1]
+    assert measure_interval(BOB) == 0.5
