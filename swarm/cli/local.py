@@ -9,8 +9,10 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
+from swarm.api.profile import read_profile
 from swarm.cli.base import connect, is_logged_in, print_warning
 from swarm.cli.flags import add_flags
+from swarm.crawler.jobs.definition import JobDefinition
 from swarm.crawler.jobs.options import OPTIONS, Part, options_of
 from swarm.errors import ConfigurationError
 from swarm.formatting import shell
@@ -32,8 +34,6 @@ def local_options(command: Decorated) -> Callable[..., Any]:
 
     @functools.wraps(command)
     def wrapper(**options: Any) -> Any:
-        from swarm.crawler.jobs.definition import JobDefinition
-
         job = JobDefinition("crawl", (), {option.name: options.pop(option.name) for option in declared})
         return command(local_settings=job.select(Part.LOCAL), **options)
 
@@ -68,8 +68,6 @@ def open_swarm(local_settings: Mapping[str, Any], *, render: bool | None = False
 
 def refuse_local_settings(local_settings: Mapping[str, Any], command: str | None = None) -> None:
     """Raise ``ConfigurationError`` if a command that is logged in was given local crawl options."""
-    from swarm.api.profile import read_profile
-
     if local_settings:
         command = command or click.get_current_context().command_path
         flags = ", ".join(map(_flag, local_settings))

@@ -11,8 +11,10 @@ from swarm.cli.base import Command, is_logged_in
 from swarm.cli.flags import add_flags
 from swarm.cli.help import OPTION_SECTIONS
 from swarm.cli.local import open_swarm
+from swarm.crawler.jobs.definition import JobDefinition
 from swarm.crawler.jobs.options import OPTIONS, Part, options_of
 from swarm.errors import ConfigurationError
+from swarm.process.extras import install_hint
 
 if TYPE_CHECKING:
     from swarm.client import Client
@@ -50,9 +52,7 @@ def mcp(context: click.Context, /, **options: Any) -> None:
 
     from swarm.crawler.extract.fields import check_dependencies
     from swarm.crawler.jobs.crawls import build_submission
-    from swarm.crawler.jobs.definition import JobDefinition
     from swarm.mcp.policy import Policy
-    from swarm.process.extras import install_hint
     from swarm.web.guard import Guard
 
     if find_spec("mcp") is None:

@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping
 from contextlib import nullcontext
 from datetime import datetime
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import Any, Final, TypeVar
 from zoneinfo import ZoneInfo
 
 import click
@@ -17,18 +17,16 @@ from swarm.cli.base import Command, LazyGroup, as_json, connect, is_logged_in
 from swarm.cli.flags import add_flags
 from swarm.cli.options.job import is_job_file
 from swarm.cli.options.output import NO_OUTPUT
+from swarm.cli.output import broken_text, counts_text, number_of, print_json, print_json_lines
 from swarm.cli.references import find_job
-from swarm.cli.tables import Short
+from swarm.cli.tables import Short, print_pairs, print_table
 from swarm.crawler.outputs.target import DATABASES
 from swarm.errors import ConfigurationError
 from swarm.formatting import shell
 from swarm.formatting.ids import shorten_id
 from swarm.protocol.deliveries import ScheduleOutput, has_placeholders
-from swarm.protocol.schedules import SKIP_DESCRIPTIONS, AfterDowntime, Overlap
+from swarm.protocol.schedules import SKIP_DESCRIPTIONS, AfterDowntime, Overlap, RunView, ScheduleView
 from swarm.wire import REQUEST_DIGEST_KEY
-
-if TYPE_CHECKING:
-    from swarm.protocol.schedules import RunView, ScheduleView
 
 Decorated = TypeVar("Decorated", bound=Callable[..., Any])
 
@@ -180,9 +178,6 @@ def add_(name: str, cron: str, job: tuple[str, ...], timing: dict[str, Any], **o
 @as_json
 def list_(as_json: bool) -> None:
     """List schedules with their next run and last outcome."""
-    from swarm.cli.output import print_json_lines
-    from swarm.cli.tables import print_table
-
     with connect() as client:
         schedules = client.schedules()
         if as_json:
@@ -208,9 +203,6 @@ def list_(as_json: bool) -> None:
 @as_json
 def show_(name: str, as_json: bool) -> None:
     """Show a schedule's settings and recent runs."""
-    from swarm.cli.output import print_json
-    from swarm.cli.tables import print_pairs, print_table
-
     with connect() as client:
         view = client.schedule(name)
         runs = list(itertools.islice(client.schedule_runs(name), MAX_SHOWN_RUNS))
@@ -346,8 +338,6 @@ def _build_output(options: Mapping[str, Any]) -> ScheduleOutput | None:
 
 
 def _warn_of_abandoned_runs(count: int) -> None:
-    from swarm.cli.output import number_of
-
     if count:
         runs = number_of(count, "run")
         click.echo(f"warning: {runs} will not be delivered; to export one, run: swarm results JOB -o FILE", err=True)
@@ -409,8 +399,6 @@ def _format_last_run(view: ScheduleView) -> tuple[str | None, str | None]:
 
 
 def _format_outcome(run: RunView) -> str:
-    from swarm.cli.output import broken_text, counts_text
-
     if run.job is None:
         return SKIP_DESCRIPTIONS.get(run.reason or "", f"did not start: {run.detail or run.reason}")
     outcome = counts_text(run.job) + ("" if run.job.done else ", still running") + broken_text(run.job)

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from swarm.errors import ConfigurationError
+from swarm.urls.canonical import canonical, normalize_escapes
 
 #: curl marks HttpOnly cookies with a prefix that looks like a comment.
 _HTTP_ONLY: Final = "#HttpOnly_"
@@ -48,7 +49,6 @@ def select_cookies(jar: Sequence[JarCookie], url: str, *, now: float) -> tuple[d
 
     A job's cookies apply to a whole site. Paths only decide between cookies of the same name.
     """
-    from swarm.urls.canonical import canonical, normalize_escapes
     from swarm.web.cookie_rules import CookieUrl, matches_domain, matches_path
 
     target = CookieUrl.parse(canonical(url) if url else "")

@@ -8,6 +8,8 @@ from typing import Any
 
 from swarm.cli.base import is_logged_in, print_notice
 from swarm.cli.flags import add_flags
+from swarm.cli.output import number_of
+from swarm.content.manifest import SCHEMA_VIOLATION
 from swarm.crawler.jobs.definition import JobDefinition, split_pairs
 
 __all__ = ["extraction_options", "report_invalid_rows", "split_pairs", "task_spec", "valid_rows"]
@@ -49,8 +51,6 @@ def task_spec(
 
 def valid_rows(rows: Iterable[dict[str, Any]], broken: list[str]) -> Iterator[dict[str, Any]]:
     """Yield the rows that are not failures, and append a message to ``broken`` for each schema violation."""
-    from swarm.content.manifest import SCHEMA_VIOLATION
-
     for row in rows:
         if "_reason" not in row:
             yield row
@@ -61,6 +61,4 @@ def valid_rows(rows: Iterable[dict[str, Any]], broken: list[str]) -> Iterator[di
 def report_invalid_rows(broken: Sequence[str], hint: str = "") -> None:
     """Print the number of rows that failed schema validation, and the first error."""
     if broken:
-        from swarm.cli.output import number_of
-
         print_notice(f"{number_of(len(broken), 'row')} failed schema validation, such as {broken[0]}{hint}")

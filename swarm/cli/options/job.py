@@ -15,6 +15,7 @@ from swarm.cli.base import connect, is_logged_in, print_notice, print_warning
 from swarm.cli.flags import add_flags
 from swarm.cli.options.quoting import check_quotes
 from swarm.cli.references import find_job
+from swarm.crawler.jobs.definition import JobDefinition
 from swarm.crawler.jobs.options import OPTIONS, options_of
 from swarm.errors import ConfigurationError
 from swarm.formatting import shell
@@ -22,7 +23,6 @@ from swarm.formatting.ids import FULL_ID, PART_OF_ID
 from swarm.process.command_line import ARGUMENTS_KEY
 
 if TYPE_CHECKING:
-    from swarm.crawler.jobs.definition import JobDefinition
     from swarm.crawler.jobs.files import JobFile
 
 _save_option: Final = click.option(
@@ -90,8 +90,6 @@ def warn_of_unmatchable_globs(job: JobDefinition) -> None:
 
 def define_job(command: str, values: dict[str, Any]) -> JobDefinition:
     """Return the job that a command's flags and ``urls`` describe."""
-    from swarm.crawler.jobs.definition import JobDefinition
-
     first, *others = urls = values.pop("urls")
     if not (is_job_file(first) and os.path.isfile(first)):
         job = JobDefinition(command, urls, values)
@@ -112,7 +110,6 @@ def define_job(command: str, values: dict[str, Any]) -> JobDefinition:
 def check_job(job: JobDefinition) -> JobDefinition:
     """Check a job against this machine and its swarm, and return it with the full ID in ``--since``."""
     from swarm.crawler.extract.fields import check_dependencies
-    from swarm.crawler.jobs.definition import JobDefinition
 
     # A name is not accepted: when the command is rerun to resume the crawl, it could mean that crawl.
     if PART_OF_ID.fullmatch(since := job.values.get("since") or "") and not FULL_ID.fullmatch(since):

@@ -4,7 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from swarm.cli.options.gas_costs import PaidJob, warn_of_crawl_gas, warn_of_funds, warn_of_gas
+from swarm.cli.output import number_of
 from swarm.errors import ApiError, ConfigurationError
+from swarm.eth.amounts import show_wei
+from swarm.protocol.refetches import estimate_refetches
 
 if TYPE_CHECKING:
     from swarm.crawler.jobs.definition import JobDefinition
@@ -13,8 +17,6 @@ if TYPE_CHECKING:
 
 def check_budget(job: JobDefinition, tasks: int) -> None:
     """Raise ``ConfigurationError`` if the budget does not cover this many tasks."""
-    from swarm.eth.amounts import show_wei
-
     total_wei, cost = _estimate_cost(job, tasks)
     if job["budget"] is not None and total_wei > job["budget"]:
         raise ConfigurationError(
@@ -25,8 +27,6 @@ def check_budget(job: JobDefinition, tasks: int) -> None:
 
 def check_account(job: JobDefinition, account: AccountView, tasks: int, *, max_pages: int | None = None) -> None:
     """Check that the swarm can pay for a job, and warn if gas exceeds its rewards. A crawl has ``max_pages``."""
-    from swarm.cli.options.gas_costs import PaidJob, warn_of_crawl_gas, warn_of_funds, warn_of_gas
-
     check_paid(account)
     _check_allowance(job, account, tasks)
     reward_wei = job["reward"] or 0
@@ -43,8 +43,6 @@ def check_account(job: JobDefinition, account: AccountView, tasks: int, *, max_p
 
 def _check_allowance(job: JobDefinition, account: AccountView, tasks: int) -> None:
     """Check the allowance up front, so that a large job is not rejected after part of it was submitted."""
-    from swarm.eth.amounts import show_wei
-
     if account.allowance_wei is None:
         return
     total_wei, cost = _estimate_cost(job, tasks)
@@ -66,9 +64,6 @@ def check_paid(account: AccountView) -> None:
 
 def _estimate_cost(job: JobDefinition, tasks: int) -> tuple[int, str]:
     """Return the total reward in wei, and a clause that states it."""
-    from swarm.cli.output import number_of
-    from swarm.eth.amounts import show_wei
-
     checks = _estimate_checks(job, tasks)
     work = number_of(tasks, "task") + (f" and {number_of(checks, 'spot check')}" if checks else "")
     total_wei = (tasks + checks) * (job["reward"] or 0)
@@ -76,6 +71,4 @@ def _estimate_cost(job: JobDefinition, tasks: int) -> tuple[int, str]:
 
 
 def _estimate_checks(job: JobDefinition, tasks: int) -> int:
-    from swarm.protocol.refetches import estimate_refetches
-
     return estimate_refetches(tasks) if job["acceptance"] == "spot-check" else 0

@@ -11,17 +11,18 @@ import re
 import time
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
 from swarm.cli.base import print_notice, print_warning
 from swarm.cli.flags import add_flags
 from swarm.cli.options.cookie_jar import is_cookie_jar, read_cookie_jar, select_cookies
+from swarm.crawler.extract.parse import check_selectors
 from swarm.crawler.jobs.limits import check_limit
 from swarm.crawler.jobs.options import Part, options_of
 from swarm.errors import ConfigurationError, MalformedInput
-
-if TYPE_CHECKING:
-    from swarm.wire import RequestOptions
+from swarm.urls.canonical import host_of, with_scheme
+from swarm.wire import RequestOptions
+from swarm.wire.fetching import MAX_BODY_BYTES
 
 __all__ = ["RequestArguments", "check_one_site", "request_options"]
 
@@ -71,8 +72,6 @@ class RequestArguments(NamedTuple):
 
     def _build(self, url: str) -> RequestOptions:
         from swarm.web.own_request import read_options
-        from swarm.wire import RequestOptions
-        from swarm.wire.fetching import MAX_BODY_BYTES
 
         lines = (line for text in self.headers for line in _read_lines("--header", text) if line.strip())
         headers = dict(_split_pairs("--header", lines, ":", "'Accept-Language: de'"))
@@ -106,8 +105,6 @@ class RequestArguments(NamedTuple):
         return self.body_raw.encode()
 
     def _read_login(self) -> dict[str, Any] | None:
-        from swarm.urls.canonical import with_scheme
-
         if not (self.login or self.login_fields or self.login_check):
             return None
         if not (self.login and self.login_fields):
@@ -146,8 +143,6 @@ def check_one_site(request: RequestOptions | None, urls: Iterable[str]) -> None:
     """Raise ``ConfigurationError`` if credentials would be sent to more than one site."""
     if request is None or not (request.cookies or request.login or any(map(_SECRET.search, request.headers))):
         return
-    from swarm.urls.canonical import host_of
-
     sites = {host_of(url).removeprefix("www.") for url in urls}
     if len(sites) > 1:
         first, second, *_ = sorted(sites)
@@ -159,8 +154,6 @@ def check_one_site(request: RequestOptions | None, urls: Iterable[str]) -> None:
 
 
 def _check_selector(selector: str) -> None:
-    from swarm.crawler.extract.parse import check_selectors
-
     try:
         check_selectors({"--login-check": selector})
     except MalformedInput as exc:

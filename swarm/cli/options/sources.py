@@ -19,8 +19,10 @@ import orjson
 
 from swarm.cli.base import print_notice, print_warning
 from swarm.cli.flags import add_flags
+from swarm.crawler.outputs.columns import free_names
 from swarm.errors import ConfigurationError, MalformedInput
 from swarm.storage.scratch import ScratchDatabase, translate_scratch_errors
+from swarm.urls.canonical import canonical, route_of
 
 if TYPE_CHECKING:
     import sqlite3
@@ -148,8 +150,6 @@ def is_file(source: str) -> bool:
 
 
 def _read_argument(source: str, options: InputOptions, urls: Urls) -> Iterator[tuple[str, str]]:
-    from swarm.urls.canonical import canonical, route_of
-
     try:
         yield canonical(source, keep_route=options.keep_routes), ""
         if not options.keep_routes and route_of(source):
@@ -241,8 +241,6 @@ def _open(source: str) -> BinaryIO:
 
 def _select_columns(source_name: str, table: Any, options: InputOptions) -> dict[str, str]:
     """Map the input columns to keep to their output names, and print the selection."""
-    from swarm.crawler.outputs.columns import free_names
-
     others = [name for number, name in enumerate(table.names) if number != table.url]
     if options.columns is not None:
         requested = [name.strip().casefold() for name in options.columns.split(",")]

@@ -15,8 +15,10 @@ from swarm.crawler.jobs.options import OPTIONS, Part, list_spec_keys, options_of
 from swarm.crawler.jobs.options.types import Affects
 from swarm.crawler.jobs.steps import build_meta, check_steps, list_selectors
 from swarm.errors import ConfigurationError, MalformedInput
+from swarm.eth.amounts import show_wei
 from swarm.formatting import shell
 from swarm.model import PURPOSE_KINDS
+from swarm.urls.canonical import canonical, host_of, with_scheme
 from swarm.wire import (
     LOGIN_LABEL,
     MAX_META_BYTES,
@@ -53,7 +55,6 @@ def normalize_start_urls(urls: Iterable[str], *, keep_routes: bool = False) -> t
         MalformedInput: A URL is invalid.
     """
     from swarm.crawler.links.scope import strip_visitor_parameters
-    from swarm.urls.canonical import canonical, with_scheme
 
     starts = (canonical(url if "://" in url else with_scheme(url), keep_route=keep_routes) for url in urls)
     return tuple(dict.fromkeys(strip_visitor_parameters(url, keep_session=True) for url in starts))
@@ -146,8 +147,6 @@ def submission_of(
     reward_wei: int = 0,
 ) -> Submission:
     """Build the submission that starts a crawl. Linked pages inherit the labels and the reward."""
-    from swarm.urls.canonical import host_of
-
     template: dict[str, Any] = {
         "spec": {**spec, "sitemaps": rules.scope != "page"},
         "meta": build_meta(spec),
@@ -175,8 +174,6 @@ def list_worker_labels(spec: Mapping[str, Any], rules: CrawlRules | None = None)
 
 def read_values(submission: Submission) -> dict[str, Any]:
     """Return the options of a submitted crawl that differ from their defaults. Request options are not included."""
-    from swarm.eth.amounts import show_wei
-
     rules, task = submission.crawl, submission.tasks[0]
     implied_labels = {REQUESTS_LABEL, LOGIN_LABEL, *list_worker_labels(task.spec, rules)}
     values = {

@@ -12,6 +12,8 @@ from typing import Any, Final, Literal
 
 import orjson
 
+from swarm import wire
+from swarm.crawler.extract.parse import check_selectors
 from swarm.crawler.jobs.limits import check_limit
 from swarm.crawler.jobs.options import OPTIONS, Kind, Option, Part, find_option, options_of
 from swarm.errors import ConfigurationError, MalformedInput, SwarmError
@@ -151,8 +153,6 @@ class JobDefinition:
 
     def _check_fields(self, fields: Mapping[str, str], each: str | None) -> None:
         """Reject invalid fields early, because they would fail every task of the job."""
-        from swarm.crawler.extract.parse import check_selectors
-
         extract, row, require = (self.spell(OPTIONS[name]) for name in ("extract", "each", "require"))
         # swarm.crawl() has always accepted names such as _id.
         reserved = [name for name, text in fields.items() if name.startswith("_") and text != f"auto:{name}"]
@@ -249,8 +249,6 @@ def _are_strings(values: Iterable[object]) -> bool:
 
 
 def _check_range(option: Option, value: Any, label: str) -> None:
-    from swarm import wire
-
     choices = option.list_choices()
     for entry in value if option.kind is Kind.LIST else [value]:
         if choices and entry not in choices:

@@ -7,12 +7,11 @@ request types in ``swarm.wire``. Messages never include the value, which may be 
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING, Any
+from typing import Any
+
+from msgspec import inspect, structs
 
 from swarm.errors import ConfigurationError
-
-if TYPE_CHECKING:
-    from msgspec.inspect import Type
 
 
 def check_limit(option: str, value: object, request_type: type, field: str, *, hint: str | None = None) -> None:
@@ -23,14 +22,10 @@ def check_limit(option: str, value: object, request_type: type, field: str, *, h
 
 def field_constraints(request_type: type, field: str) -> Any:
     """Return msgspec's description of a field's type, including its constraints."""
-    from msgspec import inspect, structs
-
     return inspect.type_info(next(info.type for info in structs.fields(request_type) if info.name == field))
 
 
-def _find_violation(value: Any, constraints: Type) -> str | None:
-    from msgspec import inspect
-
+def _find_violation(value: Any, constraints: inspect.Type) -> str | None:
     match constraints:
         case inspect.Metadata(type=inner) | inspect.UnionType(types=(inner, inspect.NoneType())):
             return _find_violation(value, inner)
