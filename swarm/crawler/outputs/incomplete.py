@@ -46,9 +46,10 @@ def _count_gaps(report: JobReport) -> Counter[str]:
 
 
 def _name_gap(gap: JobFinding) -> str:
-    # A crawl can stop anywhere, so the count of such a gap does not measure the loss. It must be identical.
-    is_early_end = gap.source == "skip" or gap.code == UNFINISHED.code
-    return gap.message if is_early_end else f"{gap.source}:{gap.code}"
+    # One page can lead to any number of rows, so a crawl must have stopped or failed at the same pages.
+    if gap.source == "skip" or gap.code == UNFINISHED.code:
+        return gap.message
+    return f"{gap.source}:{gap.code}:{gap.checksum}"
 
 
 def _read_gaps(target: Target, identify: Identify) -> dict[str, int] | None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import zlib
 from collections.abc import Iterator, Mapping
 from http import HTTPStatus
 from typing import Final, NamedTuple
@@ -98,9 +99,9 @@ class FailureLog:
         is_dead_link = is_link and failure.reason in _DEAD_LINKS and not failure.needs_login
         severity = Severity.NOTE if is_dead_link or failure.reason == Reason.OPTED_OUT else Severity.GAP
         if self._database is None:
-            self._database = ScratchDatabase("failure (task, url, reason, detail, severity, UNIQUE (task, url))")
-        values = (task, failure.url, failure.reason, failure.detail, severity)
-        self._database.execute("REPLACE INTO failure VALUES (?, ?, ?, ?, ?)", *values)
+            self._database = ScratchDatabase("failure (task, url, reason, detail, severity, crc, UNIQUE (task, url))")
+        values = (task, failure.url, failure.reason, failure.detail, severity, zlib.crc32(failure.url.encode()))
+        self._database.execute("REPLACE INTO failure VALUES (?, ?, ?, ?, ?, ?)", *values)
 
     def withdraw(self, task: str) -> None:
         if self._database is not None:
@@ -110,12 +111,17 @@ class FailureLog:
         """Yield a finding for each reason and severity, with its first page as the example."""
         if self._database is None:
             return
-        sql = "SELECT url, reason, detail, severity, count(*), min(rowid) FROM failure GROUP BY reason, severity"
-        for url, reason, detail, severity, count, _ in self._database.connection.execute(sql).fetchall():
-            yield _build_finding(self._job, PageFailure.read(url, reason, detail), Severity(severity), count)
+        sql = """
+            SELECT url, reason, detail, severity, count(*), sum(crc), min(rowid) FROM failure GROUP BY reason, severity
+        """
+        for url, reason, detail, severity, count, checksum, _ in self._database.connection.execute(sql).fetchall():
+            failure = PageFailure.read(url, reason, detail)
+            yield _build_finding(self._job, failure, Severity(severity), count, checksum=checksum)
 
 
-def _build_finding(job: JobView, failure: PageFailure, severity: Severity, count: int) -> JobFinding:
+def _build_finding(
+    job: JobView, failure: PageFailure, severity: Severity, count: int, *, checksum: int = 0
+) -> JobFinding:
     outcome = f"failed: {failure.reason}"
     usual = "check the URL" if failure.reason in _DEAD_LINKS else "run the job again, or use `swarm retry {job}`"
     remedy = failure.build_job_remedy(job.id, usual) if severity is Severity.GAP else ()
@@ -132,6 +138,7 @@ def _build_finding(job: JobView, failure: PageFailure, severity: Severity, count
         example=failure.url if failure.reason == Reason.ROBOTS else failure.example,
         remedy=remedy,
         source="failure",
+        checksum=checksum,
     )
 
 

@@ -44,6 +44,8 @@ class JobFinding(Response, frozen=True, kw_only=True):
     source: Literal["results", "failure", "skip"] = "results"
     #: The user's own limit that the job reached, such as ``--max-pages 50``.
     limit: str = ""
+    #: For a ``failure``, a number that is the same in two runs if the same URLs failed.
+    checksum: int = 0
 
     def describe(self, remedy: str | None = None) -> str:
         """Describe the finding in one line. The remedy is worded for the command line unless it is given."""

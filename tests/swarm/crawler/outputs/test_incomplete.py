@@ -10,6 +10,7 @@ from swarm.crawler.outputs.s3 import Bucket
 from swarm.crawler.outputs.target import read_target
 from swarm.crawler.reports.catalog import CANCELLED, PARTIAL_PAGES, PARTIAL_ROWS
 from swarm.crawler.reports.decisions import Replacement
+from swarm.crawler.reports.failures import FailureLog, PageFailure
 from swarm.crawler.reports.report import JobFinding, JobReport, Severity
 from swarm.errors import BadRun
 from tests.swarm.crawler.outputs.test_outputs import bucket  # noqa: F401 -- a fixture
@@ -87,6 +88,21 @@ def test_a_crawl_that_stops_elsewhere_has_a_new_gap(create_gap):
     with pytest.raises(BadRun, match="replace 3 rows with 1"):
         write("trees.csv", "2", [OAK], report_gaps(create_gap(2)))
     assert write("trees.csv", "3", [OAK, ELM], report_gaps(create_gap(9))) == 2
+
+
+def report_forbidden(*paths):
+    log = FailureLog(JOB)
+    for path in paths:
+        log.add(path, PageFailure.read(f"https://trees.example/{path}", "forbidden", ""))
+    return report_gaps(*log.list_findings())
+
+
+def test_a_failure_of_another_page_is_a_new_gap():
+    write("trees.csv", "1", [OAK, ELM, FIR], report_forbidden("account", "admin"))
+    for paths in (["account", "conifers"], ["conifers"]):
+        with pytest.raises(BadRun, match="replace 3 rows with 2"):
+            write("trees.csv", "2", [OAK, ELM], report_forbidden(*paths))
+    assert write("trees.csv", "3", [OAK, ELM], report_forbidden("admin", "account")) == 2
 
 
 @pytest.mark.parametrize("rest", ["", '\n{"results:par'], ids=["earlier release", "truncated"])
