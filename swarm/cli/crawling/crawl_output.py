@@ -17,6 +17,7 @@ from swarm.cli.results.archives import report_archive
 from swarm.cli.results.bad_runs import has_content, report_kept_output
 from swarm.crawler.jobs.definition import JobDefinition, format_arguments
 from swarm.crawler.jobs.options import Part, options_of
+from swarm.crawler.jobs.runner import Run
 from swarm.crawler.links.skips import Skip
 from swarm.crawler.outputs.downloads import save_files
 from swarm.crawler.outputs.formats import write_rows
@@ -37,13 +38,14 @@ if TYPE_CHECKING:
 __all__: list[str] = []
 
 
-def write_crawl(client: Client, job: str, definition: JobDefinition, target: Target | None) -> int:
+def write_crawl(run: Run, definition: JobDefinition, target: Target | None) -> int:
     """Write a crawl's rows while showing its progress, print its summary, and return the exit code.
 
     Raises:
         JobPaused: A field warning paused the crawl.
     """
     started = time.monotonic()
+    client, job = run.client, run.job
     writer = _CrawlWriter(client, job, definition)
     previous = target.name if target and has_content(target) else None
     rejection = None
@@ -53,6 +55,7 @@ def write_crawl(client: Client, job: str, definition: JobDefinition, target: Tar
         rejection = exc
         written = 0
     report = writer.builder.finish(client)
+    run.is_finished = not report.find(catalog.UNREADABLE.code)  # a rerun may be able to read them
     _print_totals(report, target, written=written, is_kept=rejection is not None, took_s=time.monotonic() - started)
     _print_changes(report, writer.changes, target, written=written)
     if previous and report.has_only_failures and not written:

@@ -60,7 +60,7 @@ def run_crawl(definition: JobDefinition) -> int:
         if definition["on_drop"] == "repair":
             announce_held_rows()
         try:
-            code = write_crawl(client, run.job, definition, target)
+            code = write_crawl(run, definition, target)
         except KeyboardInterrupt:
             pages = number_of(client.job(run.job).counts.get("completed", 0), "page")
             state, action = ("the crawl is still running", "reattach") if is_logged_in() else ("paused", "resume")
@@ -69,7 +69,6 @@ def run_crawl(definition: JobDefinition) -> int:
         except JobPaused as exc:
             print_error(str(exc), f"{exc.hint}\nthen rerun this command to resume")
             return EXIT_FIELD_DROPPED
-        run.is_finished = True
         if definition["reward"]:
             print_cost(client, run.job)
         return code

@@ -87,7 +87,7 @@ def test_missing_job_is_reported_once_and_can_still_be_resumed(swarm: Swarm, api
     assert list(api.jobs)[-1] == job
 
 
-@pytest.mark.parametrize("command", ["submit"])
+@both_commands
 def test_command_keeps_a_job_whose_results_are_unreadable(swarm: Swarm, api: FakeApi, command: str) -> None:
     interrupt(swarm, api, command)
     (task,) = api.tasks
