@@ -149,7 +149,8 @@ class LocalClient(Client):
         self.join_link = join_link
         self._root = root
         self._worker_log = worker_log
-        self._queried: set[JobId] = set()
+        #: Whether this client's workers run each unfinished job that it has queried.
+        self._is_owner: dict[JobId, bool] = {}
 
     def submit(self, tasks: Iterable[NewTask], **options: Any) -> Receipt:
         """Submit tasks. Their credentials stay on this machine unless the swarm is shared."""
@@ -172,12 +173,16 @@ class LocalClient(Client):
         if view.stalls and self.join_link is not None:
             _check_space(data_directory(os.environ), LOW_DISK_BYTES)
         awaits_repair = any(warning.is_paused for warning in view.warnings)
-        if not (view.done or awaits_repair or job in self._queried):
-            if self._claim(job):
+        if not (view.done or awaits_repair or job in self._is_owner):
+            self._is_owner[job] = self._claim(job)
+            if self._is_owner[job]:
                 with suppress(ApiError):  # the job was not paused
                     self._connection.call("DELETE", "/v1/rules", dict[str, Any], params={"kind": "pause", "job": job})
-            self._queried.add(job)
         return view
+
+    def only_follows(self, job: JobId) -> bool:
+        """Return whether another program was running a job when this client first queried it."""
+        return self._is_owner.get(job) is False
 
     def pause_others(self) -> None:
         """Pause all unfinished jobs, because the workers of a shared swarm run any job. Call this before they join."""

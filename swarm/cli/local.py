@@ -66,6 +66,13 @@ def open_swarm(local_settings: Mapping[str, Any], *, render: bool | None = False
     return client
 
 
+def keeps_running(client: Client, job: str) -> bool:
+    """Return whether a job continues after this command has ended."""
+    from swarm.local import LocalClient
+
+    return is_logged_in() or (isinstance(client, LocalClient) and client.only_follows(job))
+
+
 def refuse_local_settings(local_settings: Mapping[str, Any], command: str | None = None) -> None:
     """Raise ``ConfigurationError`` if a command that is logged in was given local crawl options."""
     if local_settings:

@@ -144,8 +144,13 @@ def test_killing_every_program_pauses_their_jobs_and_leaves_no_process(scene: Sc
 def test_follower_ends_instead_of_taking_over_a_job(scene: Scene, site: Site) -> None:
     owner = crawl(scene, site, "a", "--allow-private", "on")
     until(lambda: len(site.list_agents("/a/")) > 1, "a page", guard=[owner])
-    follower = start(scene, "watch", "swarm", "watch")
-    until(lambda: "pending" in follower.log.read_text(), "the progress", guard=[owner, follower])
+    visitor, follower = (start(scene, name, "swarm", "watch") for name in ("visitor", "follower"))
+    for watcher in (visitor, follower):
+        until(lambda log=watcher.log: "pending" in log.read_text(), "the progress", guard=[owner, watcher])
+
+    visitor.signal(signal.SIGINT)
+    visitor.wait(TEST_TIMEOUT_S)
+    assert "the job is still running" in visitor.log.read_text()
 
     owner.signal(signal.SIGINT)
 

@@ -45,7 +45,8 @@ def write_crawl(run: Run, definition: JobDefinition, target: Target | None) -> i
         JobPaused: A field warning paused the crawl.
     """
     started = time.monotonic()
-    client, job = run.client, run.job
+    client = run.client
+    job = run.job
     writer = _CrawlWriter(client, job, definition)
     previous = target.name if target and has_content(target) else None
     rejection = None

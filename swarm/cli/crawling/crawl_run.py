@@ -11,7 +11,7 @@ from swarm._compat import resume_keys
 from swarm.cli.base import EXIT_FIELD_DROPPED, EXIT_INTERRUPTED, is_logged_in, print_error, print_warning
 from swarm.cli.crawling.crawl_output import write_crawl
 from swarm.cli.crawling.examples import apply_examples
-from swarm.cli.local import open_swarm
+from swarm.cli.local import keeps_running, open_swarm
 from swarm.cli.options.output import read_job_target
 from swarm.cli.options.payment import check_account, check_budget
 from swarm.cli.options.requests import RequestArguments
@@ -63,7 +63,8 @@ def run_crawl(definition: JobDefinition) -> int:
             code = write_crawl(run, definition, target)
         except KeyboardInterrupt:
             pages = number_of(client.job(run.job).counts.get("completed", 0), "page")
-            state, action = ("the crawl is still running", "reattach") if is_logged_in() else ("paused", "resume")
+            is_running = keeps_running(client, run.job)
+            state, action = ("the crawl is still running", "reattach") if is_running else ("paused", "resume")
             click.echo(f"\n{state} after {pages}; rerun this command to {action}", err=True)
             return EXIT_INTERRUPTED
         except JobPaused as exc:

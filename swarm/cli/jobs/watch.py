@@ -17,13 +17,12 @@ from swarm.cli.base import (
     Command,
     as_json,
     expect_job,
-    is_logged_in,
     job_argument,
     print_error,
     print_notice,
 )
 from swarm.cli.help import OPTION_SECTIONS
-from swarm.cli.local import format_options, local_options, open_swarm
+from swarm.cli.local import format_options, keeps_running, local_options, open_swarm
 from swarm.cli.output import counts_text, failure_text, number_of, print_json_lines
 from swarm.cli.payments.costs import print_cost
 from swarm.cli.progress import MAX_INSPECTED_TASKS, show_progress
@@ -92,7 +91,8 @@ def watch_job(
             raise KeyboardInterrupt
         view = client.job(job) if export else show_progress(client, job)
     except KeyboardInterrupt:
-        state, action = ("the job is still running", "reattach") if is_logged_in() else ("paused", "resume")
+        is_running = keeps_running(client, job)
+        state, action = ("the job is still running", "reattach") if is_running else ("paused", "resume")
         command = "rerun this command" if export else f"swarm watch {job}{format_options(local_settings)}"
         print_notice(f"\n{state}\nto {action}: {command}")
         print_notice(f"to cancel: swarm cancel {job}")
