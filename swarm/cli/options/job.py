@@ -63,9 +63,16 @@ def given_values(context: click.Context) -> dict[str, Any]:
 
 
 def read_flags(command: str, context: click.Context) -> dict[str, Any]:
-    """Return ``given_values``, after checking that no selector lacks its quotes."""
+    """Return ``given_values`` with the full ID in ``--since``, after checking that no selector lacks its quotes."""
     check_quotes(context.meta.get(ARGUMENTS_KEY, ()), context.params["urls"], options_of(command))
-    return given_values(context)
+    values = given_values(context)
+    # A name is not accepted: when the command is rerun to resume the crawl, it could mean that crawl.
+    if PART_OF_ID.fullmatch(since := values.get("since") or "") and not FULL_ID.fullmatch(since):
+        with connect() as client:
+            values["since"] = find_job(client, since)
+        if values["since"] == since:
+            raise ConfigurationError(f"--since: job {since} not found", hint="list your jobs with: swarm ls")
+    return values
 
 
 def open_job_file(path: Path) -> JobFile:
@@ -108,16 +115,9 @@ def define_job(command: str, values: dict[str, Any]) -> JobDefinition:
 
 
 def check_job(job: JobDefinition) -> JobDefinition:
-    """Check a job against this machine and its swarm, and return it with the full ID in ``--since``."""
+    """Check a job against this machine, and return it."""
     from swarm.crawler.extract.fields import check_dependencies
 
-    # A name is not accepted: when the command is rerun to resume the crawl, it could mean that crawl.
-    if PART_OF_ID.fullmatch(since := job.values.get("since") or "") and not FULL_ID.fullmatch(since):
-        with connect() as client:
-            found = find_job(client, since)
-        if found == since:
-            raise ConfigurationError(f"--since: job {since} not found", hint="list your jobs with: swarm ls")
-        job = JobDefinition(job.command, job.urls, job.values | {"since": found})
     warn_of_unmatchable_globs(job)
     if job.command == "try" or not is_logged_in():
         check_dependencies(job["extract"].values())
