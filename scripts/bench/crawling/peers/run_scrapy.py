@@ -1,7 +1,7 @@
 """Scrapy with its default settings, apart from robots.txt and concurrency.
 
 It follows links with ``LinkExtractor``, or with a plain CSS selector if the last argument is ``css``. With ``set``, it
-also removes each page's duplicate links, because creating a request and filtering it is expensive.
+also removes duplicate links itself, because creating a request and filtering it is expensive.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from scrapy.crawler import AsyncCrawlerProcess
 from scrapy.linkextractors import LinkExtractor
 
 mode, concurrency, *options = sys.argv[1:]
+seen_urls: set[str] = set()
 
 
 class Titles(scrapy.Spider):
@@ -31,7 +32,8 @@ class Titles(scrapy.Spider):
             yield from (scrapy.Request(url) for url in urls if url.startswith(self.site))
         elif mode == "follow" and "set" in options:
             links = {link.partition("#")[0] for link in response.css("a::attr(href)").getall()}
-            urls = map(response.urljoin, links)
+            urls = set(map(response.urljoin, links)) - seen_urls
+            seen_urls.update(urls)
             yield from (scrapy.Request(url) for url in urls if url.startswith(self.site))
         elif mode == "follow":
             yield from response.follow_all(self.links.extract_links(response))
