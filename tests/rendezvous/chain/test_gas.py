@@ -29,7 +29,7 @@ GWEI = 10**9
 ETHER = 10**18
 
 
-PAID_SERVER = SimpleNamespace(publisher=SimpleNamespace(charter=SimpleNamespace(ethereum=object())))
+PAID_SERVER = SimpleNamespace(publisher=SimpleNamespace(is_paid=True))
 
 
 class Root:
