@@ -21,6 +21,7 @@ from swarm.mcp.connection import Connection
 from swarm.mcp.paging import PagedText
 from swarm.mcp.policy import Policy, is_mcp_job
 from swarm.mcp.results import JobRows, count_finished, explain_wait, load_rows
+from swarm.model import Status
 from swarm.wire import JobView
 
 __all__: list[str] = []
@@ -132,7 +133,8 @@ class Tools:
         return view
 
     async def _load_results(self, client: Client, job: JobView) -> JobRows:
-        key = repr((job.id, job.counts, job.size_bytes))  # swarm retry can change a finished job
+        # swarm retry can change a finished job, even if the same tasks fail again.
+        key = repr((job.id, job.counts, job.size_bytes, await run_sync(_find_last_failure, client, job)))
         results = self._results.get(key)
         if results is None or not results.is_cacheable:
             load = partial(load_rows, client, job, max_pages=self._policy.max_pages)
@@ -179,6 +181,12 @@ def _read_markdown(result: Result | None) -> tuple[str, str]:
             hint=next(hints, "read_page reads only web pages and PDFs that contain text"),
         )
     return outcome.final_url or outcome.url, str(result.records[0]["markdown"])
+
+
+def _find_last_failure(client: Client, job: JobView) -> float:
+    """Return the time at which a task of a job last failed, or 0 if none did."""
+    tasks = client.tasks(job=job.id, status=Status.FAILED) if job.counts.get(Status.FAILED) else ()
+    return max((task.finished_at or 0.0 for task in tasks), default=0.0)
 
 
 @contextlib.contextmanager

@@ -200,6 +200,19 @@ def test_a_page_without_the_requested_data_is_not_reported_as_complete(session, 
     assert some["doubts"] == ["no row has a value for price; check the selector with try_fields"]
 
 
+def test_the_verdict_follows_a_retry_that_fails_for_another_reason(session, site, pages, operator):
+    pages["/"] = page("Home", "", "/teas")
+    status, _ = session.crawl(site.url, extract=TITLE)
+    job = status["job"]
+    assert status["complete"]
+
+    pages["/teas"] = reply(status=403)
+    operator.retry_job(job)
+    until(lambda: operator.job(job).done, "the retry")
+
+    assert "forbidden" in session.call("get_status", job=job)["gaps"][0]
+
+
 def test_each_row_is_read_once_across_restarts(root, site, pages):
     texts = [f"{number} " + "é" * (30_000 if number == 50 else 200) for number in range(100)]
     pages["/"] = page("List", "".join(f"<p>{text}</p>" for text in texts))
