@@ -5,6 +5,7 @@ Only a sample of the stored pages is inspected, once, so the workers of a job th
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -40,7 +41,7 @@ def read_hints(bodies: Mapping[Cid, bytes], *, timeout_s: float = INSPECTION_TIM
         pages = [PageSource("", bodies[cid], None, "text/html") for cid in scripted]
         results = analyze_each("page_hints.list_hints", pages, timeout_s=timeout_s)
         for cid, result in zip(scripted, results, strict=False):
-            if result:
+            with contextlib.suppress(msgspec.DecodeError):  # the result is empty, or the time limit cut it short
                 (hints[cid],) = msgspec.json.decode(result, type=list[PageHints])
     return hints
 
