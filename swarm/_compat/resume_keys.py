@@ -6,12 +6,13 @@ import hashlib
 import os
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
-from itertools import chain
+from itertools import chain, islice
 from pathlib import Path
 from typing import Any, Final
 
 import msgspec
 
+from swarm.client import Client
 from swarm.crawler.jobs.crawls import UrlList, build_rules, build_template
 from swarm.crawler.jobs.definition import JobDefinition
 from swarm.crawler.jobs.resume import ResumeFile
@@ -21,6 +22,8 @@ __all__: list[str] = []
 
 #: The keys contain these rules even at their defaults, and newer ones only if they are set.
 _ORIGINAL_RULES: Final = ("start", "scope", "include", "exclude", "depth", "max_pages", "since")
+#: The number of recent jobs in which an interrupted one is looked for.
+_MAX_SEARCHED_JOBS: Final = 1_000
 
 
 def rules_key(rules: CrawlRules) -> str:
@@ -74,6 +77,20 @@ def adopt_list(
         with suppress(FileNotFoundError):
             token_file.with_name(file_name).replace(token_file)
     return ResumeFile.of((token, job["output"]), os.environ, legacy_parts=(first_token, job["output"]))
+
+
+def find_list_name(client: Client, urls: UrlList, host: str | None) -> str | None:
+    """Return the name of an interrupted list of arguments: its host, or None if release e9e74c0 submitted it.
+
+    The name is part of the idempotency key, so another one would create a second job.
+    """
+    if host is None:
+        return None
+    first_url, _ = next(urls.texts())
+    for job in islice(client.jobs(), _MAX_SEARCHED_JOBS):
+        if job.name in (None, host) and any(first_url in task.urls for task in islice(client.tasks(job=job.id), 1)):
+            return job.name
+    return host
 
 
 def name_tokens(name: str | None, parts: Iterable[str], environment: Mapping[str, str]) -> list[str]:

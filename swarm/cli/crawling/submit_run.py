@@ -57,11 +57,13 @@ def run_list(definition: JobDefinition, *, as_json: bool) -> int:
         resume = ResumeFile.of_key((key, definition["output"]), released) if target else None
 
         def build(job: JobDefinition) -> Submission:
+            default_name = name or _find_host(job, urls)
             if token_file.exists():
                 click.echo("resuming the interrupted submission", err=True)
+                default_name = name or resume_keys.find_list_name(client, urls, default_name)
             elif job["reward"]:
                 check_account(job, client.account(), len(urls))
-            return build_submission(job, request, default_name=name or _find_host(job, urls), urls=urls)
+            return build_submission(job, request, default_name=default_name, urls=urls)
 
         options: dict[str, Any] = {"target": target, "token_file": token_file}
         options["on_progress"] = partial(_show_progress, len(urls))

@@ -144,6 +144,19 @@ def test_interrupted_submission_resumes_at_a_new_url(swarm: Swarm, api: FakeApi)
     assert [api.job_view(job)["total"] for job in api.jobs] == [1_500]
 
 
+@pytest.mark.parametrize("name", [None, "site"], ids=["e9e74c0", "later"])
+def test_interrupted_submission_of_arguments_keeps_its_name(swarm: Swarm, api: FakeApi, name, monkeypatch) -> None:
+    urls = [f"http://site/{number}" for number in range(1_500)]
+    api.on_submit = lambda count: api.errors.append(FORBIDDEN) if count == 1_000 else None
+    with monkeypatch.context() as patch:
+        patch.setattr("swarm.cli.crawling.submit_run._find_host", lambda job, urls: name)
+        assert swarm("submit", *urls).code == 1
+
+    assert swarm("submit", *urls).code == 0
+
+    assert [(api.job_view(job)["name"], api.job_view(job)["total"]) for job in api.jobs] == [(name, 1_500)]
+
+
 def test_error_is_not_taken_for_a_missing_job(url: str, api: FakeApi) -> None:
     with Client(url, KEY) as client:
         ResumeFile.of(["key"], os.environ).save(submit(client))
