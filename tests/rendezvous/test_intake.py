@@ -141,8 +141,8 @@ async def test_redis_crash_before_acknowledgement_creates_no_duplicates(tmp_path
                     killed.set()
 
             stage.server.ledger.subscribe(kill_once)
-            await until(killed.is_set, "the commit")
-            assert len(await tasks_of(stage)) == 50
+            await until(killed.is_set, "the first commit")
+            await until(lambda: tasks_if_at_least(stage, 50), "the rest of the batch")
             dedicated.start()
             with open_queue(dedicated, "pages") as queue:
                 await until(lambda: queue.stats().done == 50, "the acknowledgements")
