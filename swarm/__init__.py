@@ -3,6 +3,7 @@
 This package uses trio. The root is in ``rendezvous``, which uses asyncio and is never imported from here.
 """
 
+from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 from swarm._compat.importer import find_moved_modules
@@ -13,14 +14,15 @@ find_moved_modules()
 
 if TYPE_CHECKING:
     from swarm.crawling import acrawl, crawl
+    from swarm.functions.definitions import task
 
-__all__ = ["__version__", "acrawl", "crawl"]
+__all__ = ["__version__", "acrawl", "crawl", "task"]
+
+_MODULES = {"acrawl": "swarm.crawling", "crawl": "swarm.crawling", "task": "swarm.functions.definitions"}
 
 
 def __getattr__(name: str) -> Any:
-    """Import the crawl functions lazily, so that the command-line programs start faster."""
-    if name in {"acrawl", "crawl"}:
-        from swarm import crawling
-
-        return getattr(crawling, name)
+    """Import the public names lazily, so that the command-line programs start faster."""
+    if name in _MODULES:
+        return getattr(import_module(_MODULES[name]), name)
     raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -23,6 +23,7 @@ are reserved for errors, and expose their details as attributes::
     ├── JobPaused
     ├── BadRun
     ├── InvalidArchive
+    ├── UnsupportedValue
     └── ConfigurationError
         └── DirectoryLocked
 """
@@ -217,6 +218,10 @@ class IncompleteRun(SwarmError):
 
 class InvalidArchive(SwarmError):
     """A job archive is damaged, incomplete or too large, or it is not a job archive."""
+
+
+class UnsupportedValue(SwarmError, ValueError):
+    """An argument or a result of a task function is too large, or would not arrive unchanged."""
 
 
 class ConfigurationError(SwarmError):
