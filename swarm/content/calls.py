@@ -13,8 +13,8 @@ from typing import Final
 
 import msgspec
 
-from swarm.content.manifest import ContentRef
 from swarm.content.call_values import InputFile
+from swarm.content.manifest import ContentRef
 from swarm.wire import Count
 
 __all__: list[str] = []
