@@ -17,7 +17,7 @@ from swarm.errors import ApiError, MalformedInput
 from swarm.model import JobId, Settle, Status
 from swarm.wire import JobView, NewTask, ResultView, encode
 from swarm.wire.fetching import MAX_EXCHANGE_BODY_BYTES
-from swarm.wire.tasks import EXCHANGE_KIND, Completions, NewJob
+from swarm.wire.tasks import EXCHANGE_KIND, AcceptedBy, Completions, NewJob
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
@@ -64,16 +64,17 @@ class OpenJobCalls:
         budget_wei: int | None = None,
         settle: Settle | None = None,
         trusted_only: bool = False,
+        acceptance: AcceptedBy | None = None,
     ) -> JobId:
         """Create an empty job that is not done until ``close_job``. Add tasks with ``submit(tasks, job=job)``.
 
         The arguments are those of ``submit``.
         """
         budget = None if budget_wei is None else str(budget_wei)
-        body = encode(NewJob(name=name, budget_wei=budget, settle=settle, trusted_only=trusted_only))
+        job = NewJob(name=name, budget_wei=budget, settle=settle, trusted_only=trusted_only, acceptance=acceptance)
         headers = {"Idempotency-Key": uuid.uuid4().hex}
         try:
-            return self._connection.call("POST", "/v1/jobs", JobView, body=body, headers=headers).id
+            return self._connection.call("POST", "/v1/jobs", JobView, body=encode(job), headers=headers).id
         except ApiError as exc:
             if exc.status in UNSUPPORTED_STATUSES:
                 exc.hint = "this root is too old for open jobs; ask its operator to upgrade it"

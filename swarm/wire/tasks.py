@@ -143,6 +143,7 @@ class NewJob(Request, frozen=True):
     budget_wei: WeiText | None = None
     settle: Settle | None = None
     trusted_only: bool = False
+    acceptance: AcceptedBy | None = None
 
 
 class SubmittedTask(Response, frozen=True):

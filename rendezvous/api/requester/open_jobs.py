@@ -49,6 +49,7 @@ async def open_job(server: ApiServer, call: Posted[NewJob]) -> JobView | Refusal
             tasks=(),
             budget_wei=int(job.budget_wei) if server.publisher.is_paid and job.budget_wei is not None else None,
             settle=job.settle or Settle.TASK,
+            acceptance=job.acceptance,
             is_open=True,
             trusted_only=job.trusted_only,
             idempotency_key=key,

@@ -41,6 +41,13 @@ async def test_open_job_is_done_only_after_its_owner_ends_it(tmp_path: Path, act
         assert (await carol.get(f"{path}/completions?wait_s=20")).data["done"]
 
 
+async def test_open_job_can_use_spot_checks(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api:
+        carol = await api.requester("carol")
+        assert (await carol.post("/v1/jobs", {"acceptance": "spot-check"})).data["acceptance"] == "spot-check"
+        assert (await carol.post("/v1/jobs")).data.get("acceptance", "trust") == "trust"
+
+
 async def test_completions_are_listed_once_in_the_order_of_finishing(tmp_path: Path, database: str) -> None:
     async with running_api(tmp_path, ledger=database) as api:
         carol, alice = await api.requester("carol"), await api.worker("alice")
