@@ -7,7 +7,9 @@ Executors do not handle leases: the worker cancels them if the lease is lost or 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Protocol
+from contextlib import AbstractAsyncContextManager
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import attrs
 
@@ -24,6 +26,14 @@ if TYPE_CHECKING:
 __all__ = ["Capture", "Execution", "Executor", "TaskDeferred", "TaskFailed", "Tools"]
 
 Conditions = Mapping[str, Mapping[str, str]]
+OpenInput = Callable[[ContentRef, str], AbstractAsyncContextManager[Path]]
+
+#: The failure reason for a task whose input cannot be read.
+INPUT_UNAVAILABLE: Final = "input_unavailable"
+
+
+def _reject_input(ref: ContentRef, name: str) -> AbstractAsyncContextManager[Path]:
+    raise TaskFailed(INPUT_UNAVAILABLE, f"cannot open {name} ({ref.cid}): these tools have no access to inputs")
 
 
 @attrs.define(eq=False)
@@ -78,6 +88,8 @@ class Tools:
         download: Like ``refetch``, with the keyword arguments of ``Fetcher.get``.
         renderer: The browser, if the worker's owner has turned rendering on.
         open_writer: Like ``store``, for content that arrives in pieces. Pass it to ``download``.
+        open_input: Given one of the task's inputs and a file name, returns a context manager that yields a read-only
+            local path with that name. Raises ``TaskFailed`` or ``TaskDeferred``.
     """
 
     fetch: Callable[[str], Awaitable[Capture]]
@@ -90,6 +102,7 @@ class Tools:
     download: Callable[..., Awaitable[Capture]] | None = None
     renderer: Renderer | None = None
     open_writer: Callable[[], BodyWriter] | None = None
+    open_input: OpenInput = _reject_input
 
     @store_all.default
     def _default_store_all(self) -> Callable[..., Awaitable[Sequence[ContentRef]]]:
