@@ -296,7 +296,7 @@ def _get_cached_rules(robots: RobotsCache, url: str) -> str | None:
     Rules with a crawl delay are never attached. The task may have been granted before the delay took effect, so the
     worker must request the rules and be told whether to wait.
     """
-    cached = robots.get_cached(origin_of(url))
+    cached = robots.get_cached(origin_of(url)) if url else None
     if cached is None or cached.crawl_delay_s or len(cached.rules) > MAX_GRANTED_RULES_CHARS:
         return None
     return cached.rules

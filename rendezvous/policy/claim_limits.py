@@ -8,6 +8,7 @@ from typing import Final
 from swarm.content.manifest import RENDER_LABEL
 from swarm.model import Refusal, RefusalCode
 from swarm.protocol.poll import ClaimLimits
+from swarm.wire.tasks import NO_HOST
 
 #: A task for a host to which the worker has an idle connection ranks as if it were this much older. This is far less
 #: than one priority level.
@@ -39,7 +40,7 @@ def check_browser(limits: ClaimLimits | None, labels: Container[str], *, held: i
 
 def is_host_full(limits: ClaimLimits | None, host: str, held: int) -> bool:
     """Return whether a worker that holds this many tasks for a host accepts no more."""
-    return limits is not None and held >= limits.hosts.get(host, limits.per_host)
+    return limits is not None and host != NO_HOST and held >= limits.hosts.get(host, limits.per_host)
 
 
 def check_claim_limits(

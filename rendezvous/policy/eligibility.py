@@ -78,6 +78,7 @@ class Requirements:
         reserved_for: the only worker that may have the tasks, because it ran them before a restore.
         prepaid: that worker has been paid for them, so they earn no further reward.
         job: the job of the tasks, if a worker of another program in a local swarm has set them aside.
+        has_urls: if False, no limit or rule for hosts applies.
     """
 
     tier: str
@@ -94,6 +95,7 @@ class Requirements:
     reserved_for: int | None = None
     prepaid: bool = False
     job: JobId | None = None
+    has_urls: bool = True
 
     @property
     def has_context(self) -> bool:

@@ -85,7 +85,8 @@ class Rendering(Response, frozen=True):
 class UrlOutcome(Response, frozen=True):
     """The outcome for one URL. ``reason`` is None on success."""
 
-    url: Url
+    #: Empty if the task has no URLs.
+    url: Annotated[str, Meta(max_length=4096)]
     final_url: Url | None = None
     status: Annotated[int, Meta(ge=100, le=599)] | None = None
     headers: Annotated[dict[str, str], Meta(max_length=16)] = {}

@@ -21,7 +21,7 @@ class NoopSpec(Spec, frozen=True):
     Args:
         sleep_s: The task's duration.
         fail: If set, the task fails with this reason.
-        size: The number of bytes to store per URL. They are derived from the task ID and the URL.
+        size: The number of bytes to store per URL, or in all if there is none. They depend on the task and URL.
     """
 
     sleep_s: Annotated[float, Meta(ge=0, le=3_600)] = 0.0
@@ -50,7 +50,7 @@ class Noop:
         if spec.fail is not None:
             raise TaskFailed(spec.fail, "simulated failure")
         outcomes = []
-        for url in task.urls:
+        for url in task.urls or ("",):
             body = None
             if spec.size is not None:
                 body = await tools.store(hashlib.shake_128(f"{task.id} {url}".encode()).digest(spec.size))

@@ -6,7 +6,7 @@ from typing import Annotated, Any, Final, Literal
 
 from msgspec import Meta
 
-from swarm.model import Settle
+from swarm.model import PURPOSE_KINDS, Settle
 from swarm.wire.base import (
     DEFAULT_TIER,
     MAX_INT,
@@ -48,11 +48,15 @@ class Dedupe(Request, frozen=True):
     ttl_s: Seconds
 
 
+#: The host of a task without URLs. No limit or rule for hosts applies to it.
+NO_HOST: Final = ""
+
+
 class NewTask(Request, frozen=True):
-    """A task to submit. All its URLs must have the same host."""
+    """A task to submit. All its URLs must have the same host. A task without URLs has no host limit."""
 
     kind: KindText
-    urls: Annotated[tuple[Url, ...], Meta(min_length=1, max_length=100)]
+    urls: Annotated[tuple[Url, ...], Meta(max_length=100)] = ()
     spec: dict[str, Any] = {}
     meta: dict[str, Any] = {}
     priority: Annotated[int, Meta(ge=0, le=9)] = 5
@@ -100,6 +104,8 @@ REQUEST_DIGEST_KEY: Final = "_request"
 RECHECK_KEY: Final = "_again"
 #: The kind of task that sends one request and returns the response as it is.
 EXCHANGE_KIND: Final = "exchange"
+#: The built-in kinds that need a URL.
+URL_KINDS: Final = frozenset({*PURPOSE_KINDS, EXCHANGE_KIND})
 #: The label of workers that support ``RequestOptions``.
 REQUESTS_LABEL: Final = "requests"
 #: The label of workers that support ``RequestOptions.login``.
@@ -183,6 +189,11 @@ class TaskBody(Response, frozen=True):
     cookies: tuple[Cookie, ...] | None = None
     #: The page is not suspected of being in a crawler trap, so the root needs no other evidence if it has rows.
     trusts_rows: bool = False
+
+    @property
+    def url(self) -> str:
+        """The task's first URL, or an empty string if it has none."""
+        return self.urls[0] if self.urls else ""
 
 
 class TaskView(Response, frozen=True):

@@ -9,6 +9,7 @@ from msgspec import Meta
 from swarm.formatting.terminal import escape_line
 from swarm.model import RefusalCode
 from swarm.wire.base import ReasonText, Request, Response, WeiText
+from swarm.wire.tasks import NO_HOST
 
 #: Per list. The scheduler compares each waiting host with every entry.
 MAX_HOST_RULES: Final = 100
@@ -39,6 +40,8 @@ class TaskFilter(Request, frozen=True):
 
     def check_host(self, host: str) -> str | None:
         """Return the reason for declining a canonical host, which may have a port, or None if it is accepted."""
+        if host == NO_HOST:
+            return None
         name = f".{host}:"
         if any(f".{rule}:" in name for rule in self.deny_hosts):
             return f"{host} is excluded by --deny-host"

@@ -33,7 +33,7 @@ class Triage:
     async def take(self, result: Result) -> None:
         """Pass a result on, after any check that it needs."""
         task = result.grant.task
-        if not self.machine.has_fetched(result.grant.fence):
+        if not task.urls or not self.machine.has_fetched(result.grant.fence):
             pass  # a check must not contact a site that the worker itself never requested
         elif isinstance(result, Executed):
             self._record_responses(result)

@@ -50,7 +50,7 @@ from swarm.wire import (
     SubmittedTask,
     encode,
 )
-from swarm.wire.tasks import EXCHANGE_KIND
+from swarm.wire.tasks import EXCHANGE_KIND, NO_HOST, URL_KINDS
 
 MAX_IDEMPOTENCY_KEY: Final = 128
 IDEMPOTENCY_KEY: Final = Query(
@@ -259,6 +259,8 @@ def prepare(task: NewTask, *, job: JobId) -> PreparedTask | Refusal:
     """Validate a task and convert it to the form that the ledger stores."""
     if task.request is not None:
         return Refusal(RefusalCode.BAD_REQUEST, "request: per-task options are only supported by POST /v1/tasks")
+    if not task.urls and task.kind in URL_KINDS:
+        return Refusal(RefusalCode.BAD_REQUEST, f"a {task.kind} task needs at least one URL in urls")
     size_bytes = len(encode(task))
     if size_bytes > MAX_TASK_BYTES:
         return Refusal(RefusalCode.BODY_TOO_LARGE, f"the task is {size_bytes} bytes; the limit is {MAX_TASK_BYTES}")
@@ -291,7 +293,7 @@ def prepare(task: NewTask, *, job: JobId) -> PreparedTask | Refusal:
         id=str(uuid7()),
         kind=task.kind,
         urls=urls,
-        host=hosts[0],
+        host=hosts[0] if hosts else NO_HOST,
         spec=_sanitize_spec(task),
         meta=task.meta,
         priority=task.priority,

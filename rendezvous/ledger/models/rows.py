@@ -165,6 +165,8 @@ def encode_requirements(requirements: Requirements) -> str:
         key["declined_by"] = sorted(requirements.declined_by)
     if requirements.pays_below_wei:
         key["pays_below_wei"] = str(requirements.pays_below_wei)
+    if not requirements.has_urls:
+        key["has_urls"] = False
     return orjson.dumps(key, option=orjson.OPT_SORT_KEYS).decode()
 
 
@@ -180,6 +182,7 @@ def decode_requirements(key: str) -> Requirements:
         suspect=values.get("suspect", False),
         from_quarantine=values.get("careful", False),
         parked=values.get("parked", False),
+        has_urls=values.get("has_urls", True),
         disputed=values.get("disputed", False),
         reserved_for=values.get("reserved_for"),
         prepaid=values.get("prepaid", False),

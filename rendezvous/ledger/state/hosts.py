@@ -2,7 +2,8 @@
 
 Tasks with the same host and requirements share a host queue (a row of ``lanes``). While a host accepts no requests,
 its queues are closed: they have an ``opens_at`` time, and claims ignore them until then. The host's token bucket is
-authoritative, and ``opens_at`` is updated whenever the bucket changes.
+authoritative, and ``opens_at`` is updated whenever the bucket changes. Tasks without URLs are queued under
+``NO_HOST``, whose bucket is always unlimited.
 """
 
 from __future__ import annotations
@@ -30,6 +31,7 @@ from rendezvous.policy.rate_limit import (
     update_in_flight,
 )
 from swarm.model import Status
+from swarm.wire.tasks import NO_HOST
 
 if TYPE_CHECKING:
     from rendezvous.ledger.db.engine import LedgerEngine
@@ -88,7 +90,7 @@ REOPEN_QUEUES: Final = Sql("""
 UPDATE_DEFAULT_RATES: Final = Sql("""
     UPDATE hosts SET rate_per_s = :rate_per_s, burst = :burst,
         tokens = CASE WHEN tokens < :burst THEN tokens ELSE :burst END
-    WHERE host <> :everywhere AND unfinished IS NULL AND burst <> :slowed
+    WHERE host <> :everywhere AND host <> '' AND unfinished IS NULL AND burst <> :slowed
     AND (rate_per_s <> :rate_per_s OR burst <> :burst)
 """)
 
@@ -240,18 +242,15 @@ class Hosts:
 
     def _add(self, names: Sequence[str]) -> None:
         tx = self._tx
-        bucket = new_bucket(rate_per_s=tx.settings.host_rate_per_s, burst=tx.settings.host_burst, now=tx.now)
-        limit = {
-            "tokens": bucket.tokens,
-            "refilled_at": tx.now,
-            "rate_per_s": bucket.rate_per_s,
-            "burst": bucket.burst,
-        }
-        rows: list[dict[str, Any]] = [{"n": tx.next("host"), "host": name, **limit} for name in names]
+        default = new_bucket(rate_per_s=tx.settings.host_rate_per_s, burst=tx.settings.host_burst, now=tx.now)
+        rows: list[dict[str, Any]] = []
+        for name in names:
+            bucket = attrs.evolve(default, rate_per_s=0.0) if name == NO_HOST else default
+            number = self._number_of[name] = tx.next("host")
+            self._hosts[number] = HostState(number, name, bucket, now=tx.now)
+            limit = {"tokens": bucket.tokens, "rate_per_s": bucket.rate_per_s, "burst": bucket.burst}
+            rows.append({"n": number, "host": name, "refilled_at": tx.now, **limit})
         tx.db.write(INSERT_HOST, rows)
-        for row in rows:
-            self._hosts[row["n"]] = HostState(row["n"], row["host"], bucket, now=tx.now)
-            self._number_of[row["host"]] = row["n"]
 
     def write(self, buckets: Mapping[int, Bucket]) -> None:
         """Save buckets by host number, and open or close the hosts' queues accordingly."""

@@ -23,6 +23,13 @@ LIVE_S: Final = 30.0
 MAX_TALLIES: Final = 1_000
 
 
+def _declines(facts: WorkerFacts, host: str | None) -> bool:
+    """Return whether a worker declines a host, or any host if none is given."""
+    if facts.filter is None or not host:
+        return facts.has_host_rules
+    return facts.filter.check_host(host) is not None
+
+
 class LiveWorkers:
     """The live workers' capabilities, and the scheduler state that persists between transactions."""
 
@@ -106,7 +113,7 @@ class LiveWorkers:
             and now - at <= LIVE_S
             and not facts.is_off_duty
             and check_requirements(requirements, facts) is None
-            and not (facts.filter and (facts.filter.check_host(host) if host else facts.filter.has_host_rules))
+            and not (requirements.has_urls and _declines(facts, host))
             for ref, (facts, at) in self._list_interchangeable()
         )
 

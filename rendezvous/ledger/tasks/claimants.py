@@ -192,7 +192,7 @@ class Claimants:
                 facts=facts,
                 record=tx.rule_cache.record(poll.worker.n, number),
                 flag=tx.rule_cache.flags(facts.prefix).get(number),
-                troubled=claimant.troubled,
+                troubled=claimant.troubled if requirements.has_urls else 0,
                 crowded=self._is_crowded(poll, number),
                 proven=bool(poll.worker.accepted),
                 held=claimant.held,

@@ -102,7 +102,7 @@ class ReadyTasks:
     def take(self, poll: PollState, seq: int, host: HostState, requirements: Requirements) -> None:
         """Mark a task as granted, and update the tokens, budgets and caches that later picks depend on."""
         self.taken.add(seq)
-        if self._programs.are_separated:
+        if self._programs.are_separated and requirements.has_urls:
             self._programs.record_grant(poll.worker.ref.address, host.n)
             host.apply_program_rates(self._programs, now=self._tx.now)
         host.take()

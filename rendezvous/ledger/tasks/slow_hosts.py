@@ -16,6 +16,7 @@ from rendezvous.ledger.state.rules import SLOW
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.policy.eligibility import Requirements
 from rendezvous.policy.slow_hosts import SLOW_FOR_S, SLOW_S, SOON_S, is_slow, next_share
+from swarm.wire.tasks import NO_HOST
 
 __all__ = ["other_work", "record_duration", "record_slow_leases"]
 
@@ -51,7 +52,7 @@ OTHER_WORK: Final = Sql("""
 def record_slow_leases(tx: Transaction, worker: WorkerRef, leases: Iterable[TaskRow]) -> None:
     """Count each of a worker's long-running leases once as a slow task, and mark hosts that have become slow."""
     cutoff = tx.now - SLOW_S
-    old = [row for row in leases if row.granted_at is not None and row.granted_at < cutoff]
+    old = [row for row in leases if row.host_name != NO_HOST and row.granted_at is not None and row.granted_at < cutoff]
     tracked = tx.fleet.old_leases
     if not old:
         tracked.pop(worker, None)

@@ -320,6 +320,7 @@ def _create_tasks(tx: Transaction, new_tasks: Sequence[_NewTask], rows: _Rows) -
             msgspec.json.encode(item.task.requires),
             None if item.task.requires.session is None else item.job.owner,
             bool(item.job.is_trusted_only),
+            has_urls=bool(item.task.urls),
         )
         for item in new_tasks
     ]
@@ -354,8 +355,10 @@ def _create_tasks(tx: Transaction, new_tasks: Sequence[_NewTask], rows: _Rows) -
             rows[SAVE_REQUEST].append(build_request_row(tx, job.n, *task.request))
 
 
-def _requirements_key(tier: str, kind: str, requires: bytes, owner: str | None, is_trusted_only: bool) -> str:
+def _requirements_key(
+    tier: str, kind: str, requires: bytes, owner: str | None, is_trusted_only: bool, *, has_urls: bool
+) -> str:
     decoded = msgspec.json.decode(requires, type=Requires)
     if is_trusted_only:
         decoded = msgspec.structs.replace(decoded, trusted=True)
-    return encode_requirements(Requirements(tier=tier, kind=kind, requires=decoded, owner=owner))
+    return encode_requirements(Requirements(tier=tier, kind=kind, requires=decoded, owner=owner, has_urls=has_urls))
