@@ -327,7 +327,7 @@ class PollHandler:
         return PollResponse(
             n=poll.n,
             outcomes=tuple(_build_outcome(key, ended.get(key)) for key in dict.fromkeys(reported)),
-            grants=tuple(grant_of(granted, self._get_robots_rules(granted.task.urls[0])) for granted in result.granted),
+            grants=tuple(grant_of(granted, self._get_robots_rules(granted.task.url)) for granted in result.granted),
             renewed=tuple(
                 Renewed(task=lease.task, fence=lease.fence, lease_s=lease.lease_s) for lease in result.renewed
             ),

@@ -269,6 +269,6 @@ class Assigner(Waker):
                     boot=boot,
                     n=n,
                     after_s=max(0.0, after_s),
-                    grants=tuple(grant_of(grant, self._get_robots_rules(grant.task.urls[0])) for grant in granted),
+                    grants=tuple(grant_of(grant, self._get_robots_rules(grant.task.url)) for grant in granted),
                 )
             )
