@@ -259,25 +259,16 @@ def prepare(task: NewTask, *, job: JobId) -> PreparedTask | Refusal:
     """Validate a task and convert it to the form that the ledger stores."""
     if task.request is not None:
         return Refusal(RefusalCode.BAD_REQUEST, "request: per-task options are only supported by POST /v1/tasks")
-    if not task.urls and task.kind in URL_KINDS:
-        return Refusal(RefusalCode.BAD_REQUEST, f"a {task.kind} task needs at least one URL in urls")
     size_bytes = len(encode(task))
     if size_bytes > MAX_TASK_BYTES:
         return Refusal(RefusalCode.BODY_TOO_LARGE, f"the task is {size_bytes} bytes; the limit is {MAX_TASK_BYTES}")
     meta_bytes = len(encode(task.meta))
     if meta_bytes > MAX_META_BYTES:
         return Refusal(RefusalCode.BODY_TOO_LARGE, f"meta is {meta_bytes} bytes; the limit is {MAX_META_BYTES}")
-    try:
-        urls = tuple(canonical(url, keep_route=bool(task.spec.get("render"))) for url in task.urls)
-    except MalformedInput as exc:
-        return Refusal(RefusalCode.BAD_URL, str(exc))
-    hosts = sorted({url.split("/", 3)[2] for url in urls})  # a faster ``host_of`` for canonical URLs
-    if len(hosts) > 1:
-        return Refusal(
-            RefusalCode.URLS_OF_MANY_HOSTS,
-            f"a task's URLs must share one host, but these have {len(hosts)}: {', '.join(hosts[:5])}; "
-            "submit one task per host",
-        )
+    located = _prepare_urls(task)
+    if isinstance(located, Refusal):
+        return located
+    urls, host = located
     try:
         dedupe_key, dedupe_ttl_s = _default_dedupe(task, urls, job)
     except orjson.JSONEncodeError as exc:
@@ -293,7 +284,7 @@ def prepare(task: NewTask, *, job: JobId) -> PreparedTask | Refusal:
         id=str(uuid7()),
         kind=task.kind,
         urls=urls,
-        host=hosts[0] if hosts else NO_HOST,
+        host=host,
         spec=_sanitize_spec(task),
         meta=task.meta,
         priority=task.priority,
@@ -307,6 +298,26 @@ def prepare(task: NewTask, *, job: JobId) -> PreparedTask | Refusal:
         dedupe_key=dedupe_key,
         dedupe_ttl_s=dedupe_ttl_s,
     )
+
+
+def _prepare_urls(task: NewTask) -> tuple[tuple[str, ...], str] | Refusal:
+    """Return a task's canonical URLs and their host."""
+    if not task.urls:
+        if task.kind in URL_KINDS:
+            return Refusal(RefusalCode.BAD_REQUEST, f"a task of kind {task.kind} needs at least one URL")
+        return (), NO_HOST
+    try:
+        urls = tuple(canonical(url, keep_route=bool(task.spec.get("render"))) for url in task.urls)
+    except MalformedInput as exc:
+        return Refusal(RefusalCode.BAD_URL, str(exc))
+    hosts = sorted({url.split("/", 3)[2] for url in urls})  # a faster ``host_of`` for canonical URLs
+    if len(hosts) > 1:
+        return Refusal(
+            RefusalCode.URLS_OF_MANY_HOSTS,
+            f"a task's URLs must share one host, but these have {len(hosts)}: {', '.join(hosts[:5])}; "
+            "submit one task per host",
+        )
+    return urls, hosts[0]
 
 
 def _sanitize_spec(task: NewTask) -> dict[str, Any]:

@@ -85,12 +85,13 @@ class Claimant:
         flagged = {host for host, flag in flags.items() if check_egress(flag, "", prefix, now=tx.now)}
         return frozenset(blocked | flagged)
 
-    @property
-    def troubled(self) -> int:
-        """The number of hosts that block this worker, or 0 unless they are the majority.
+    def count_troubled(self, requirements: Requirements) -> int:
+        """Return the number of hosts that block this worker, or 0 unless they are the majority.
 
         Any long URL list includes many hosts that block all crawlers.
         """
+        if not requirements.has_urls:
+            return 0
         return len(self.excluded_hosts) if 2 * len(self.excluded_hosts) > self.tx.counter("host") else 0
 
 
@@ -192,7 +193,7 @@ class Claimants:
                 facts=facts,
                 record=tx.rule_cache.record(poll.worker.n, number),
                 flag=tx.rule_cache.flags(facts.prefix).get(number),
-                troubled=claimant.troubled if requirements.has_urls else 0,
+                troubled=claimant.count_troubled(requirements),
                 crowded=self._is_crowded(poll, number),
                 proven=bool(poll.worker.accepted),
                 held=claimant.held,
