@@ -32,6 +32,7 @@ from swarm.content import walk
 from swarm.errors import ApiError, MalformedInput
 from swarm.model import Cid, JobId, Settle, Status, TaskId
 from swarm.wire import (
+    MAX_TASKS_PER_SUBMISSION,
     RECOVERED_HEADER,
     AcceptedBy,
     AccountView,
@@ -337,6 +338,12 @@ class Client(ScheduleCalls, OpenJobCalls):
     def cancel(self, task: TaskId) -> dict[str, Any]:
         """Cancel a task, and return a dictionary with its new ``status``."""
         return self._connection.call("POST", f"/v1/tasks/{task}/cancel", dict[str, Any])
+
+    def cancel_tasks(self, tasks: Sequence[TaskId]) -> None:
+        """Cancel any number of tasks. Those that have finished or do not exist are ignored."""
+        for start in range(0, len(tasks), MAX_TASKS_PER_SUBMISSION):
+            body = encode({"tasks": tasks[start : start + MAX_TASKS_PER_SUBMISSION]})
+            self._connection.send("POST", "/v1/cancellations", body=body)
 
     def cancel_job(self, job: JobId) -> dict[str, Any]:
         """Cancel a job's unfinished tasks, and return a dictionary with their number in ``changed``."""

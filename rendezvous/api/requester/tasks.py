@@ -5,7 +5,7 @@ Another requester's task or job is reported as ``not_found``. Lists use keyset p
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Annotated, Any, Final
 
 import msgspec
 
@@ -29,6 +29,7 @@ from swarm.model import TERMINAL, JobId, Refusal, RefusalCode, Status, TaskId
 from swarm.protocol.poll import Outcome
 from swarm.wire import (
     MAX_INT,
+    MAX_TASKS_PER_SUBMISSION,
     AddressView,
     CrawlRules,
     ErrorBody,
@@ -36,8 +37,10 @@ from swarm.wire import (
     JobSample,
     JobView,
     Page,
+    Request,
     Response,
     SiteWait,
+    TaskIdText,
     TaskView,
 )
 from swarm.wire.payments import JobCost
@@ -68,6 +71,18 @@ class WhyView(Response, frozen=True):
     message: str
     live_workers: int
     workers: tuple[WorkerWhy, ...] = ()
+
+
+class TaskIds(Request, frozen=True):
+    """The tasks to change."""
+
+    tasks: Annotated[tuple[TaskIdText, ...], msgspec.Meta(min_length=1, max_length=MAX_TASKS_PER_SUBMISSION)]
+
+
+class TasksChanged(Response, frozen=True):
+    """The number of tasks that were changed."""
+
+    changed: int
 
 
 class JobChanged(Response, frozen=True):
@@ -248,6 +263,16 @@ async def cancel_task(server: ApiServer, call: Call) -> Outcome | Refusal:
     If the task is running, its worker is notified immediately.
     """
     return await _change_task(server, call, Cancel)
+
+
+async def cancel_tasks(server: ApiServer, call: Posted[TaskIds]) -> TasksChanged:
+    """Cancel up to 1,000 tasks.
+
+    Tasks that have finished or do not exist are ignored.
+    """
+    identity = call.identity
+    outcomes = await server.ledger.call(Cancel(owner=identity.owner_filter, who=identity.owner, tasks=call.body.tasks))
+    return TasksChanged(changed=sum(not isinstance(entry.outcome, Refusal) for entry in outcomes))
 
 
 async def replay_task(server: ApiServer, call: Call) -> Outcome | Refusal:

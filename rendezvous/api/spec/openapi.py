@@ -21,7 +21,7 @@ _JSON: Final = "application/json"
 
 #: OpenAPI tags in display order: name, description and path prefixes.
 TAGS: Final = (
-    ("tasks", "Submit, inspect and cancel tasks.", ("/v1/tasks", "/v1/events", "/v1/uploads")),
+    ("tasks", "Submit, inspect and cancel tasks.", ("/v1/tasks", "/v1/cancellations", "/v1/events", "/v1/uploads")),
     ("jobs", "Progress, results and crawl rules of jobs. A job is a group of tasks.",
      ("/v1/jobs", "/v1/deletions", "/v1/addresses", "/v1/account")),
     ("schedules", "Recurring jobs that the root submits automatically.", ("/v1/schedules",)),
