@@ -14,11 +14,19 @@ find_moved_modules()
 
 if TYPE_CHECKING:
     from swarm.crawling import acrawl, crawl
+    from swarm.errors import TaskError
     from swarm.functions.definitions import task
+    from swarm.pool.executor import Pool
 
-__all__ = ["__version__", "acrawl", "crawl", "task"]
+__all__ = ["Pool", "TaskError", "__version__", "acrawl", "crawl", "task"]
 
-_MODULES = {"acrawl": "swarm.crawling", "crawl": "swarm.crawling", "task": "swarm.functions.definitions"}
+_MODULES = {
+    "Pool": "swarm.pool.executor",
+    "TaskError": "swarm.errors",
+    "acrawl": "swarm.crawling",
+    "crawl": "swarm.crawling",
+    "task": "swarm.functions.definitions",
+}
 
 
 def __getattr__(name: str) -> Any:

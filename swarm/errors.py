@@ -23,6 +23,7 @@ are reserved for errors, and expose their details as attributes::
     ├── JobPaused
     ├── BadRun
     ├── InvalidArchive
+    ├── TaskError
     ├── UnsupportedValue
     └── ConfigurationError
         └── DirectoryLocked
@@ -218,6 +219,42 @@ class IncompleteRun(SwarmError):
 
 class InvalidArchive(SwarmError):
     """A job archive is damaged, incomplete or too large, or it is not a job archive."""
+
+
+class TaskError(SwarmError):
+    """A call of a task function failed.
+
+    Attributes:
+        function: The function's name, such as ``words.count_words``.
+        task: The task's ID, for ``swarm show``.
+        reason: ``executor_error`` if the function raised an exception, or another failure reason, such as
+            ``run_too_long`` or ``crashed``.
+        message: The exception's message, or the details of another failure.
+        type_name: The name of the exception's class, or None if there was no exception.
+        traceback: The last frames of the exception's traceback, outermost first.
+    """
+
+    def __init__(
+        self,
+        function: str,
+        task: str,
+        reason: str,
+        message: str,
+        *,
+        type_name: str | None = None,
+        traceback: tuple[str, ...] = (),
+    ) -> None:
+        outcome = f"failed with {reason}" if type_name is None else f"raised {type_name}"
+        super().__init__(f"{function}() {outcome}: {message}" if message else f"{function}() {outcome}")
+        self.function = function
+        self.task = task
+        self.reason = reason
+        self.message = message
+        self.type_name = type_name
+        self.traceback = traceback
+        if traceback:
+            self.add_note("\n  ".join(("Traceback on the worker (most recent call last):", *traceback)))
+        self.add_note(f"Task: {task}")
 
 
 class UnsupportedValue(SwarmError, ValueError):

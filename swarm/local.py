@@ -75,6 +75,9 @@ class LocalSettings:
         host_concurrency: The same for one site.
         render: Let the workers render pages, in the browser that ``SWARM_BROWSER`` names or else the installed one.
         allow_unresolved: Leave names that do not resolve on this machine to the proxy in the environment.
+        labels: The workers' labels.
+        tasks: The modules whose ``@swarm.task`` functions the workers run.
+        python_path: The directories from which the workers import those modules.
     """
 
     workers: int = 0
@@ -87,6 +90,9 @@ class LocalSettings:
     host_concurrency: int | None = None
     render: bool = False
     allow_unresolved: bool = False
+    labels: tuple[str, ...] = ()
+    tasks: tuple[str, ...] = ()
+    python_path: tuple[str, ...] = ()
 
 
 @attrs.frozen
@@ -303,9 +309,12 @@ def _join(settings: LocalSettings, directory: Path, environment: dict[str, str])
         _preload("httpx", "httpcore")
         homes = _find_unused_directories(directory, settings.workers)
         addresses = tuple(map(_ensure_address, homes))
+        worker_env = dict(environment)
+        if settings.python_path:
+            worker_env["PYTHONPATH"] = os.pathsep.join(map(os.path.abspath, settings.python_path))
         # Workers load their modules while the root starts, then read the join link from stdin.
         workers = [
-            programs.start(home.with_suffix(".log"), _worker_command(settings, home), environment, pipe_stdin=True)
+            programs.start(home.with_suffix(".log"), _worker_command(settings, home), worker_env, pipe_stdin=True)
             for home in homes
         ]
         if not root.introduce(_describe_program(settings, addresses, environment), directory):
@@ -420,6 +429,8 @@ def _worker_command(settings: LocalSettings, directory: Path) -> list[str]:
     command += ["--log-level", "warning"]  # the ledger already has the history of each task
     command += ["--check-browser", "off"]  # a crawl may never need it, and reports its errors
     command += ["--grace", str(GRACE_S)]
+    command += [f"--label={label}" for label in settings.labels]
+    command += [f"--tasks={module}" for module in settings.tasks]
     limits = {"--concurrency": settings.concurrency, "--host-concurrency": settings.host_concurrency}
     command += [f"{name}={value}" for name, value in limits.items() if value is not None]
     return command + _site_options(settings)

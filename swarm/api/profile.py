@@ -47,6 +47,11 @@ def roots_path(environment: Mapping[str, str]) -> Path:
     return profile_path(environment).with_suffix(".roots.json")
 
 
+def has_login(environment: Mapping[str, str]) -> bool:
+    """Return whether a profile or the environment configures a root."""
+    return bool(environment.get(URL_VARIABLE) or environment.get(KEY_VARIABLE)) or profile_path(environment).exists()
+
+
 def read_profile(environment: Mapping[str, str]) -> Profile:
     """Return the login from the environment or the profile file.
 

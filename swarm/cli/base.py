@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
-from swarm.api.profile import KEY_VARIABLE, URL_VARIABLE, profile_path, read_profile, roots_path
+from swarm.api.profile import URL_VARIABLE, has_login, profile_path, read_profile, roots_path
 from swarm.cli.flags import add_flags
 from swarm.cli.help import COMMAND_SECTIONS, COMMON_OPTIONS
 from swarm.errors import (
@@ -156,7 +156,7 @@ def print_warning(message: str) -> None:
 
 def is_logged_in() -> bool:
     """Return whether a profile or the environment configures a root."""
-    return bool(os.environ.get(URL_VARIABLE) or os.environ.get(KEY_VARIABLE)) or profile_path(os.environ).exists()
+    return has_login(os.environ)
 
 
 def _uses_saved_login() -> bool:

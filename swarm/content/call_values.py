@@ -133,7 +133,7 @@ def _convert_container(value: Any, files: list[InputFile] | None, depth: int) ->
     if depth == 0:
         raise _Rejection(f"is nested more than {MAX_DEPTH} levels deep", "check whether it contains itself")
     is_dictionary = isinstance(value, dict)
-    items = {}
+    items: dict[Any, Any] = {}
     for key, item in value.items() if is_dictionary else enumerate(value):
         if is_dictionary:
             _check_key(key)

@@ -27,6 +27,8 @@ MAX_VERSION_CHARS: Final = 64
 _ATTRIBUTE: Final = "__swarm_task__"
 _DEF_LINE: Final = re.compile(r"(?m)^(?:async +)?def ")
 
+_module_names: Final[set[str]] = set()
+
 
 @attrs.frozen(kw_only=True)
 class Definition:
@@ -103,6 +105,7 @@ def task(
             is_deterministic=deterministic,
         )
         setattr(function, _ATTRIBUTE, definition)
+        _module_names.add(function.__module__)
         return function
 
     return decorate if function is None else decorate(function)
@@ -119,6 +122,11 @@ def list_definitions(module: ModuleType) -> list[Definition]:
     """Return the task functions that a module defines or imports."""
     definitions = map(get_definition, list(vars(module).values()))
     return list(dict.fromkeys(definition for definition in definitions if definition is not None))
+
+
+def list_task_modules() -> list[ModuleType]:
+    """Return the imported modules that have used the decorator."""
+    return [sys.modules[name] for name in sorted(_module_names) if name in sys.modules]
 
 
 def name_module(module: ModuleType) -> str | None:

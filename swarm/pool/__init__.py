@@ -1,0 +1,1 @@
+"""``swarm.Pool``, the requester's side of ``@swarm.task`` functions. The worker's side is ``swarm.functions``."""

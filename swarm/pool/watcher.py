@@ -1,0 +1,87 @@
+"""Checks that keep a pool from waiting in silence."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, Final
+
+from swarm.client import Client
+from swarm.formatting import shell
+from swarm.functions.definitions import Definition
+from swarm.model import TERMINAL, JobId, RefusalCode, Status, TaskId
+from swarm.pool.calls import PendingCall
+
+__all__: list[str] = []
+
+#: The worker does not have the function, its version or a label.
+_MISSING: Final = frozenset({RefusalCode.KIND_UNSUPPORTED, RefusalCode.REQUIRES_UNMET})
+#: Refusals that last until a person acts.
+_LASTING: Final = _MISSING | {
+    RefusalCode.DECLINED,
+    RefusalCode.PAUSED,
+    RefusalCode.VERSION_NOT_APPROVED,
+    RefusalCode.WORKER_STALLED,
+}
+#: The number of checks for which a finished call's result may be on its way.
+MAX_DELIVERY_CHECKS: Final = 30
+
+_log = logging.getLogger("swarm.pool")
+
+
+class Watcher:
+    """A reporter of the reasons why a job's calls do not run. It logs each reason once, when it begins."""
+
+    def __init__(self, client: Client, job: JobId, labels: Sequence[str]) -> None:
+        self._client = client
+        self._job = job
+        self._labels = labels
+        self._warnings: dict[str, str] = {}
+        #: For each call that has finished but is still pending, the number of checks that have found it.
+        self._undelivered: dict[TaskId, int] = {}
+
+    def check(self, calls: Iterable[PendingCall]) -> bool:
+        """Check the oldest call of each function, and return whether the stream of results has missed one.
+
+        That happens if the root archives or restores its events while the pool is disconnected.
+
+        Raises:
+            SwarmError: The local swarm has stopped, or the root has lost a call.
+        """
+        oldest: dict[str, tuple[TaskId, Definition]] = {}
+        for call in calls:
+            if call.task_id is not None and call.definition.name not in oldest:
+                oldest[call.definition.name] = (call.task_id, call.definition)
+        if not oldest:
+            return False
+        warnings = {stall.message: f"{stall.message}; {stall.hint}" for stall in self._client.job(self._job).stalls}
+        undelivered = {}
+        for task, definition in oldest.values():
+            why = self._client.why(task)
+            if why["status"] in TERMINAL:
+                undelivered[task] = self._undelivered.get(task, 0) + 1
+            elif why["status"] == Status.PENDING and (warning := self._explain(definition, why)):
+                warnings[definition.name] = warning
+        for subject in warnings.keys() - self._warnings.keys():
+            _log.warning("%s", warnings[subject])
+        self._warnings = warnings
+        self._undelivered = undelivered
+        return MAX_DELIVERY_CHECKS in undelivered.values()
+
+    def _explain(self, definition: Definition, why: Mapping[str, Any]) -> str | None:
+        """Explain why no worker takes a pending call, or return None if one will."""
+        codes = {worker.get("refusal", {}).get("code") for worker in why.get("workers", ())}
+        if not codes <= _LASTING:
+            return None
+        if not codes <= _MISSING:
+            return f"Calls of {definition.name}() are waiting: {why['message']}."
+        command = f"swarm-worker LINK --tasks {shell.quote(definition.module)}"
+        command += "".join(f" --label {shell.quote(label)}" for label in self._labels)
+        if RefusalCode.REQUIRES_UNMET not in codes:
+            return f"No worker has {definition.name}(), so its calls are waiting. To start one, run:\n  {command}"
+        refusals = (worker["refusal"] for worker in why["workers"])
+        detail = next(refusal["message"] for refusal in refusals if refusal["code"] == RefusalCode.REQUIRES_UNMET)
+        return (
+            f"No worker can run version {definition.version} of {definition.name}(), so its calls are waiting "
+            f"({detail}). Give a worker the same source file, and restart it:\n  {command}"
+        )

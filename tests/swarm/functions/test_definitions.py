@@ -1,0 +1,46 @@
+"""The ``@swarm.task`` decorator."""
+
+import runpy
+
+import pytest
+
+import swarm
+from swarm.errors import ConfigurationError
+from swarm.functions.definitions import get_definition
+
+SOURCE = "import swarm\n\n@swarm.task\ndef double(x):\n    return 2 * x\n"
+
+
+def read_version(path, source):
+    path.write_bytes(source.encode())
+    function = runpy.run_path(str(path))["double"]
+    assert function(0) == 0
+    return get_definition(function).version
+
+
+def test_default_version_follows_the_function_body(tmp_path):
+    same = [SOURCE, SOURCE.replace("\n", " \r\n"), "\ufeff" + SOURCE, SOURCE.replace(".task", ".task(timeout=5)")]
+    same.append(f"LIMIT = 1\n{SOURCE}\nprint\n")
+    versions = {read_version(tmp_path / f"same{index}.py", source) for index, source in enumerate(same)}
+    assert len(versions) == 1
+    assert read_version(tmp_path / "changed.py", SOURCE.replace("2 *", "3 *")) not in versions
+
+
+def test_version_can_be_given(tmp_path):
+    assert read_version(tmp_path / "a.py", SOURCE.replace(".task", ".task(version='7')")) == "7"
+
+
+@pytest.mark.parametrize("options", [{"timeout": 0}, {"timeout": "5s"}, {"attempts": 21}, {"version": 2}])
+def test_invalid_options_are_named(options):
+    with pytest.raises(ConfigurationError, match=next(iter(options))):
+        swarm.task(**options)
+
+
+def test_only_functions_that_return_a_value_are_accepted():
+    def numbers():
+        yield 1
+
+    with pytest.raises(ConfigurationError, match="generator"):
+        swarm.task(numbers)
+    with pytest.raises(ConfigurationError, match="takes a function, not 60"):
+        swarm.task(60)

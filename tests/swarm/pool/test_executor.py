@@ -1,0 +1,233 @@
+"""The pool's batching, cancellation and error handling, with a root that the test controls."""
+
+import functools
+import queue
+import sys
+import threading
+import types
+from concurrent.futures import BrokenExecutor, wait
+
+import pytest
+
+import swarm
+from swarm.client import Receipt, Result
+from swarm.content.call_values import InputFile
+from swarm.errors import ApiUnreachable, ConfigurationError, UnsupportedValue
+from swarm.functions.definitions import get_definition
+from swarm.model import Status
+from swarm.pool import dispatcher, watcher
+from swarm.pool.calls import PendingCall
+from swarm.pool.swarms import LocalFunctions
+from swarm.wire import JobView
+from tests.patience import TEST_TIMEOUT_S
+
+
+@swarm.task
+def identity(value):
+    return value
+
+
+class FakeClient:
+    """Each submission waits for a permit. The test decides when calls finish."""
+
+    def __init__(self):
+        self.permits = threading.Semaphore(0)
+        self.batches = queue.Queue()
+        self.stream = queue.Queue()
+        self.cancelled = []
+        self.endings = []
+        self.stored = []
+        self.explanation = {"status": "active"}
+
+    def open_job(self, name, **options):
+        return "job"
+
+    def job(self, job):
+        return JobView(id=job, owner="o", created_at=0, total=0, counts={}, done=False)
+
+    def submit(self, tasks, job):
+        numbers = [task.meta["call"] for task in tasks]
+        self.batches.put(numbers)
+        self.permits.acquire()
+        return Receipt(job=job, created=len(tasks), duplicates=0, tasks=tuple(f"t{number}" for number in numbers))
+
+    def as_completed(self, job):
+        for item in iter(self.stream.get, None):
+            if isinstance(item, Exception):
+                raise item
+            yield item
+
+    def results(self, job):
+        return self.stored
+
+    def why(self, task):
+        return self.explanation
+
+    def cancel_tasks(self, tasks):
+        self.cancelled += tasks
+
+    def close_job(self, job):
+        self.endings.append("closed")
+
+    def cancel_job(self, job):
+        self.endings.append("cancelled")
+
+    def next_batch(self):
+        return self.batches.get(timeout=TEST_TIMEOUT_S)
+
+
+def completed(number, value=None, **fields):
+    fields = {"records": ({"result": value},), **fields}
+    return Result(task=f"t{number}", urls=(), status=Status.COMPLETED, meta={"call": number}, **fields)
+
+
+@pytest.fixture
+def client():
+    client = FakeClient()
+    yield client
+    client.permits.release(100)
+    client.stream.put(None)
+
+
+@pytest.fixture
+def pool(client):
+    pool = swarm.Pool(client=client)
+    yield pool
+    pool.shutdown(cancel_futures=True)
+
+
+def test_calls_that_accumulate_are_sent_together(pool, client):
+    pool.submit(identity, 0)
+    assert client.next_batch() == [0]
+    for number in range(1200):
+        pool.submit(identity, number)
+    client.permits.release(3)
+    assert [len(client.next_batch()), len(client.next_batch())] == [1000, 200]
+
+
+def test_cancelled_calls_are_withdrawn_or_never_sent(pool, client):
+    in_flight = pool.submit(identity, 0)
+    client.next_batch()
+    unsent, kept = pool.submit(identity, 1), pool.submit(identity, 2)
+    assert in_flight.cancel()
+    assert unsent.cancel()
+    client.permits.release(2)
+    assert client.next_batch() == [2]
+    client.stream.put(completed(0))
+    client.stream.put(completed(2, "two"))
+    pool.shutdown()
+    assert (kept.result(0), client.cancelled, client.endings) == ("two", ["t0"], ["closed"])
+
+
+def test_map_keeps_its_order_and_ignores_repeated_results(pool, client):
+    client.permits.release(3)
+    results = pool.map(identity, "abc")
+    for number, value in [(2, "c"), (1, "b"), (1, "again"), (0, "a")]:
+        client.stream.put(completed(number, value))
+    assert list(results) == ["a", "b", "c"]
+
+
+def test_map_cancels_its_calls_after_a_timeout(pool, client):
+    client.permits.release(1)
+    results = pool.map(identity, [0], timeout=0)
+    client.next_batch()
+    with pytest.raises(TimeoutError):
+        next(results)
+    pool.shutdown()
+    assert client.cancelled == ["t0"]
+
+
+@pytest.mark.parametrize("fields", [{"records": (), "problem": "lost"}, {"records": ({"other": 1},)}])
+def test_unreadable_result_is_an_error(pool, client, fields):
+    future = pool.submit(identity, 0)
+    client.stream.put(completed(0, **fields))
+    assert future.exception(TEST_TIMEOUT_S).reason == "unreadable"
+
+
+def test_losing_the_swarm_fails_every_future(pool, client):
+    futures = [pool.submit(identity, number) for number in range(3)]
+    client.stream.put(ApiUnreachable("http://root.test", "refused"))
+    assert not wait(futures, TEST_TIMEOUT_S).not_done
+    assert all(isinstance(future.exception().__cause__, ApiUnreachable) for future in futures)
+    with pytest.raises(BrokenExecutor, match="refused"):
+        pool.submit(identity, 3)
+
+
+def test_result_that_the_stream_missed_is_recovered(client, monkeypatch):
+    monkeypatch.setattr(dispatcher, "CHECK_INTERVAL_S", 0.001)
+    client.explanation = {"status": "completed"}
+    client.stored = [completed(0, "late")]
+    client.permits.release()
+    with swarm.Pool(client=client) as pool:
+        assert pool.submit(identity, 0).result(TEST_TIMEOUT_S) == "late"
+
+
+@pytest.mark.parametrize(
+    ("codes", "expected"),
+    [
+        ([], "--label gpu"),
+        (["kind_unsupported"], "No worker has"),
+        (["kind_unsupported", "requires_unmet"], "No worker can run version"),
+        (["paused"], "are waiting: the cause"),
+        (["kind_unsupported", None], None),
+        (["funding_waits"], None),
+    ],
+)
+def test_only_lasting_obstacles_are_reported_and_only_once(client, caplog, codes, expected):
+    workers = [{"refusal": {"code": code, "message": "m"}} if code else {} for code in codes]
+    client.explanation = {"status": "pending", "message": "the cause", "workers": workers}
+    checker = watcher.Watcher(client, "job", ["gpu"])
+    for _ in range(2):
+        checker.check([PendingCall(0, get_definition(identity), None, 0, "t0")])
+    assert [expected in message for message in caplog.messages] == ([True] if expected else [])
+
+
+def test_pool_refuses_calls_after_shutdown(pool):
+    pool.shutdown()
+    with pytest.raises(RuntimeError, match="after shutdown"):
+        pool.submit(identity, 0)
+
+
+def test_functions_that_workers_cannot_import_are_refused(pool, monkeypatch):
+    @swarm.task
+    def nested():
+        pass
+
+    notebook = types.ModuleType("__main__")
+    monkeypatch.setitem(sys.modules, "__main__", notebook)
+    exec("import swarm\n@swarm.task\ndef in_cell(): pass", vars(notebook))  # noqa: S102
+    messages = {
+        len: "len is not a task function",
+        functools.cache(identity): "identity is not a task function",
+        nested: "not at the top level",
+        notebook.in_cell: "not defined in a file",
+    }
+    for function, message in messages.items():
+        with pytest.raises(ConfigurationError, match=message):
+            pool.submit(function)
+    assert pool.job is None
+
+
+def test_local_worker_lacks_a_function_that_changed():
+    definition = get_definition(identity)
+    LocalFunctions({definition.name: definition.version}).check(definition)
+    with pytest.raises(ConfigurationError, match="changed after this pool started"):
+        LocalFunctions({definition.name: "old"}).check(definition)
+
+
+def test_unsupported_arguments_are_refused(pool):
+    with pytest.raises(UnsupportedValue, match=r"identity\(\) argument value\[0\] has the unsupported type set"):
+        pool.submit(identity, value=[set()])
+    with pytest.raises(UnsupportedValue, match="uploaded to another pool"):
+        pool.submit(identity, InputFile("cid", 0, "a.txt"))
+
+
+def test_spot_checks_need_a_deterministic_function(client):
+    with pytest.raises(ConfigurationError, match="not declared deterministic"):
+        swarm.Pool(client=client, acceptance="spot-check").submit(identity, 0)
+
+
+@pytest.mark.parametrize("options", [{"budget": "1eth"}, {"reward": "much"}, {"acceptance": "never"}])
+def test_invalid_options_are_refused(options):
+    with pytest.raises(ConfigurationError, match=next(iter(options))):
+        swarm.Pool(**options)
