@@ -45,6 +45,7 @@ from rendezvous.policy.outputs import AllowedOutput
 from rendezvous.robots.cache import RobotsCache
 from rendezvous.store import RootStore
 from rendezvous.store.cleanup import Cleanup
+from rendezvous.store.inputs import InputStore
 from swarm.crawler.reports.report import JobReport
 from swarm.eth.gas import GasPrice
 from swarm.model import Address, Refusal, Wei
@@ -123,6 +124,7 @@ class ApiServer:
         baselines: extracts the rows of an older release again for ``--since``.
         money: reports costs and earnings.
         accept_tunnel: passes a socket and the client's IP address to the peer, or is None if there is no peer.
+        inputs: stores the inputs of jobs.
         tunnels: the WebSockets that carry libp2p connections.
     """
 
@@ -177,6 +179,9 @@ class ApiServer:
     tunnels: Sessions = attrs.field(factory=Sessions)
     #: In a local swarm, copies that contact sites with the settings of another program, by its workers' addresses.
     by_worker: dict[Address, ApiServer] = attrs.field(factory=dict, repr=False)
+    inputs: InputStore = attrs.Factory(
+        lambda self: InputStore(self.ledger, self.store, self.publisher.charter.seed), takes_self=True
+    )
 
     def for_worker(self, worker: WorkerRef | None) -> ApiServer:
         """Return the server that contacts sites on behalf of a worker."""

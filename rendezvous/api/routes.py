@@ -22,6 +22,7 @@ from rendezvous.api.requester import (
     deletion,
     events,
     fields,
+    inputs,
     open_jobs,
     pauses,
     queue,
@@ -46,6 +47,7 @@ from rendezvous.api.worker import (
     statements,
     tunnel,
 )
+from rendezvous.api.worker.inputs import BLOCK_TYPE, input_block, input_permit
 from swarm.content.bundle import MAX_BUNDLE_BYTES
 from swarm.content.car import CAR_TYPE
 from swarm.model import Role, Status
@@ -132,6 +134,17 @@ ROUTES: Final[tuple[Route, ...]] = (
     Route("POST", "/v1/jobs", open_jobs.open_job, roles=_OWNER, headers=(submit.IDEMPOTENCY_KEY,), body_optional=True),
     Route("POST", "/v1/jobs/{id}/close", open_jobs.close_job, roles=_OWNER),
     Route("GET", "/v1/jobs/{id}/completions", open_jobs.completions, roles=_OWNER, queries=open_jobs.QUERIES),
+    Route(
+        "POST",
+        "/v1/jobs/{id}/inputs/{cid}",
+        inputs.upload_input,
+        roles=_OWNER,
+        raw=True,
+        max_body_bytes=MAX_UPLOAD_BYTES,
+    ),
+    Route(
+        "POST", "/v1/jobs/{id}/inputs/{cid}/reuse", inputs.reuse_input, roles=_OWNER, max_body_bytes=MAX_CID_LIST_BYTES
+    ),
     Route("GET", "/v1/jobs/{id}", tasks.job, roles=_OWNER),
     Route("DELETE", "/v1/jobs/{id}", deletion.delete_job, roles=_OWNER),
     Route("GET", "/v1/deletions/{id}", deletion.deletion, roles=_OWNER),
@@ -220,6 +233,8 @@ ROUTES: Final[tuple[Route, ...]] = (
     Route("POST", "/v1/tasks/{id}/complete", leases.complete, roles=_WORKER),
     Route("POST", "/v1/tasks/{id}/session", cookies.login_session, roles=_WORKER),
     Route("POST", "/v1/tasks/{id}/cookies", cookies.save_cookies, roles=_WORKER, max_body_bytes=MAX_POLL_BYTES),
+    Route("GET", "/v1/tasks/{id}/inputs/{cid}/permit", input_permit, roles=_WORKER),
+    Route("GET", "/v1/tasks/{id}/inputs/{cid}/blocks/{block}", input_block, roles=_WORKER, media=BLOCK_TYPE),
     Route("POST", "/v1/tasks/{id}/fail", leases.fail, roles=_WORKER),
     Route("POST", "/v1/tasks/{id}/release", leases.release, roles=_WORKER),
     Route(

@@ -24,7 +24,7 @@ from rendezvous.ledger.crawler import field_stats, logins, repairs, reviews
 from rendezvous.ledger.crawler import operations as crawl
 from rendezvous.ledger.crawler.frontier.pages import Page, prepare_pages
 from rendezvous.ledger.db.writer import open_writer
-from rendezvous.ledger.jobs import deletion, deliveries, schedules
+from rendezvous.ledger.jobs import deletion, deliveries, inputs, schedules
 from rendezvous.ledger.jobs.open_jobs import CloseJob, close_job
 from rendezvous.ledger.models import admin_ops, ops
 from rendezvous.ledger.models.ops import LedgerEvent, Op
@@ -116,6 +116,7 @@ HANDLERS: Final[Mapping[type, Callable[[Transaction, Any], Any]]] = {
     ops.Sweep: lambda tx, op: sweep.sweep(tx, reaps=op.reaps),
     ops.Submit: submit,
     CloseJob: close_job,
+    inputs.AddInputBlocks: inputs.add_input_blocks,
     ops.ChangeRules: crawl.change_rules,
     schedules.AddSchedule: schedules.add,
     schedules.ChangeSchedule: schedules.change,

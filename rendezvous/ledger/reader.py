@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 from rendezvous.ledger.db.counters import TERM
+from rendezvous.ledger.jobs.inputs import InputReader
 from rendezvous.ledger.models.base import WorkerFacts, WorkerRef
 from rendezvous.ledger.readers.activity import ActivityReader
 from rendezvous.ledger.readers.completions import CompletionReader
@@ -39,6 +40,7 @@ class LedgerReader(
     ActivityReader,
     CompletionReader,
     DeletionReader,
+    InputReader,
     WorkerReader,
     RuleReader,
     ReplicationReader,

@@ -1,6 +1,6 @@
 """Mark-and-sweep garbage collection of the root's store.
 
-The mark phase records every block that the ledger's results reference in a temporary file, so memory use does not grow
+The mark phase records every block of the ledger's results and inputs in a temporary file, so memory use does not grow
 with the store. The sweep deletes other blocks, such as those of deleted jobs and incomplete uploads. Recent blocks are
 kept because their results may not have been recorded yet.
 """
@@ -113,7 +113,10 @@ async def referenced_roots(reader: LedgerReader, store: RootStore) -> set[Cid]:
 
 
 async def _iter_roots(reader: LedgerReader, store: RootStore) -> AsyncIterator[set[Cid]]:
-    """Yield batches of result CIDs together with the root CIDs of their content."""
+    """Yield batches of result CIDs together with the root CIDs of their content, and batches of inputs' blocks."""
+    inputs = reader.iter_stored_inputs()
+    while blocks := await asyncio.to_thread(lambda: set(itertools.islice(inputs, RESULTS_PER_PAGE))):
+        yield blocks
     results = reader.result_cids()
     while page := await asyncio.to_thread(lambda: list(itertools.islice(results, RESULTS_PER_PAGE))):
         inline = await asyncio.to_thread(reader.manifests, page)

@@ -36,6 +36,7 @@ from swarm.net.certificates import trust_certificates
 from swarm.net.proxy import describe_ignored_proxy, find_proxy, list_proxy_variables
 from swarm.process.exception_groups import single_exception
 from swarm.protocol.identity import Identity
+from swarm.protocol.inputs import Permit
 from swarm.protocol.poll import PollRejected, PollRequest, PollResponse, WakeUpPush
 from swarm.protocol.signing import JoinLink
 from swarm.protocol.statements import Statement, StatementRequest
@@ -61,6 +62,8 @@ log = structlog.get_logger()
 #: The root may have to fetch robots.txt first.
 ROBOTS_TIMEOUT_S: Final = 30.0
 BUNDLE_TIMEOUT_S: Final = 30.0
+#: Many workers may share a slow root.
+INPUT_BLOCK_TIMEOUT_S: Final = 120.0
 #: The backoff is reset after a session that lasted this long or completed a poll, so that workers reconnect quickly to
 #: a root that restarts repeatedly.
 STABLE_SESSION_S: Final = 5.0
@@ -295,6 +298,19 @@ class ApiClient(ApiMember):
             ApiUnreachable: the root does not respond.
         """
         return self._decode(await self._post(f"/v1/tasks/{task}/session", encode(request)), LoginSession)
+
+    async def fetch_input_permit(self, task: str, cid: Cid) -> Permit:
+        """Get permission to use an input of a task, and to fetch it from other workers.
+
+        Raises:
+            ApiError: this worker no longer holds the lease, or the task has no such input.
+            ApiUnreachable: the root does not respond.
+        """
+        return self._decode(await self._call("GET", f"/v1/tasks/{task}/inputs/{cid}/permit"), Permit)
+
+    async def fetch_input_block(self, task: str, cid: Cid, block: Cid) -> bytes:
+        """Download an unverified block of a task's input. It raises the errors of ``fetch_input_permit``."""
+        return await self._call("GET", f"/v1/tasks/{task}/inputs/{cid}/blocks/{block}", timeout_s=INPUT_BLOCK_TIMEOUT_S)
 
     async def send_statement(self, page: Statement) -> StatementRequest:
         """Send one page of this worker's statement to a restored root.

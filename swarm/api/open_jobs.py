@@ -6,6 +6,7 @@ import functools
 import uuid
 from base64 import b64encode
 from collections.abc import Iterable, Iterator, Mapping
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import attrs
@@ -13,6 +14,7 @@ import attrs
 from swarm.api.connection import UNSUPPORTED_STATUSES, Connection
 from swarm.api.content import ContentReader, Page
 from swarm.api.results import Result
+from swarm.content.manifest import ContentRef
 from swarm.errors import ApiError, MalformedInput
 from swarm.model import JobId, Settle, Status
 from swarm.wire import JobView, NewTask, ResultView, encode
@@ -83,6 +85,21 @@ class OpenJobCalls:
     def close_job(self, job: JobId) -> JobView:
         """Close an open job. It is done as soon as its remaining tasks have finished."""
         return self._connection.call("POST", f"/v1/jobs/{job}/close", JobView)
+
+    def upload_input(self, job: JobId, source: Path | bytes) -> ContentRef:
+        """Upload a file or a value of up to 8 GB for a job's tasks. It is kept until the job is deleted.
+
+        Only workers that hold a task with this input can read it. Large files that you have uploaded before are not
+        sent again.
+
+        Raises:
+            UnsupportedValue: The input is too large, or is not a regular file.
+            ConfigurationError: The file changed during the upload.
+            OSError: The file cannot be read.
+        """
+        from swarm.api.inputs import upload_input
+
+        return upload_input(self._connection, job, source)
 
     def completions(self, job: JobId, cursor: int | None = None, *, wait_s: int = 0) -> Completions:
         """List a job's finished tasks in the order in which they finished, without downloading their results.

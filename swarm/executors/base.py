@@ -32,7 +32,8 @@ OpenInput = Callable[[ContentRef, str], AbstractAsyncContextManager[Path]]
 INPUT_UNAVAILABLE: Final = "input_unavailable"
 
 
-def _reject_input(ref: ContentRef, name: str) -> AbstractAsyncContextManager[Path]:
+def reject_input(ref: ContentRef, name: str) -> AbstractAsyncContextManager[Path]:
+    """Fail the task. This is ``open_input`` for tools that are not connected to a root."""
     raise TaskFailed(INPUT_UNAVAILABLE, f"cannot open {name} ({ref.cid}): these tools have no access to inputs")
 
 
@@ -102,7 +103,7 @@ class Tools:
     download: Callable[..., Awaitable[Capture]] | None = None
     renderer: Renderer | None = None
     open_writer: Callable[[], BodyWriter] | None = None
-    open_input: OpenInput = _reject_input
+    open_input: OpenInput = reject_input
 
     @store_all.default
     def _default_store_all(self) -> Callable[..., Awaitable[Sequence[ContentRef]]]:

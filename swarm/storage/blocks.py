@@ -175,6 +175,8 @@ class BlockStore(FileStore):
     ) -> None:
         self._directory = directory
         self._max_bytes = max_bytes
+        #: Returns the size of other files that count towards ``max_bytes``.
+        self.other_bytes: Callable[[], int] = lambda: 0
         packs = PackDirectory(directory, sync=sync)
         try:
             directory.mkdir(parents=True, exist_ok=True)
@@ -211,7 +213,7 @@ class BlockStore(FileStore):
         disk = shutil.disk_usage(self._directory)
         if self._max_bytes is None:
             return Capacity(size_bytes=disk.total, free_bytes=disk.free)
-        left_bytes = max(0, self._max_bytes - self.stored_bytes())
+        left_bytes = max(0, self._max_bytes - self.stored_bytes() - self.other_bytes())
         return Capacity(size_bytes=self._max_bytes, free_bytes=min(left_bytes, disk.free))
 
     def compact(self) -> int:
@@ -230,7 +232,7 @@ class BlockStore(FileStore):
 
     def _check_space(self, blocks: Collection[CompressedBlock]) -> None:
         needed_bytes = sum(min(len(block.frame), block.size_bytes) for block in blocks)
-        if self._max_bytes is not None and self.stored_bytes() + needed_bytes > self._max_bytes:
+        if self._max_bytes is not None and self.stored_bytes() + self.other_bytes() + needed_bytes > self._max_bytes:
             raise StoreFull(str(self._directory), limit_bytes=self._max_bytes)
         disk = shutil.disk_usage(self._directory)
         if disk.total and disk.free - needed_bytes < min(RESERVED_BYTES, disk.total * MAX_RESERVED_SHARE):

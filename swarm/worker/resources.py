@@ -21,6 +21,7 @@ from swarm.web.guard import Guard
 from swarm.wire import Announcement, Settings
 from swarm.wire.payments import EarningsView
 from swarm.worker.cookies import GetSession, SaveCookies
+from swarm.worker.inputs.root import InputApi
 from swarm.worker.leasing.poll import PollClient
 from swarm.worker.network_check import NetworkCheck, probe_host
 from swarm.worker.outbox.block_sender import PutBlocks, SendBlocks, SendBundle, upload_all
@@ -31,7 +32,7 @@ from swarm.worker.statement import SendStatement
 __all__: list[str] = []
 
 
-class WorkerApi(PollClient, Protocol):
+class WorkerApi(PollClient, InputApi, Protocol):
     """The part of ``swarm.api.client.ApiClient`` that a worker uses."""
 
     url: str

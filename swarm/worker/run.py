@@ -38,6 +38,7 @@ from swarm.worker.dispatch import Counters, Dispatch
 from swarm.worker.duty import apply_owner_limits
 from swarm.worker.execute import execute
 from swarm.worker.hello import build_full_hello, hello_of
+from swarm.worker.inputs.service import Inputs, open_cache
 from swarm.worker.leasing.concurrency import resolve_concurrency
 from swarm.worker.leasing.effects import Effect
 from swarm.worker.leasing.executions import Executions
@@ -193,6 +194,7 @@ async def work(
         buffer_limit=lambda: min(MAX_BUFFERED_BYTES, max_owed_bytes) - journal.frame_bytes,
         keeps_copies=settings.keep_results,
     )
+    inputs = Inputs(api, open_cache(identity.directory, settings.max_disk_bytes, means.blocks, storage))
     counters, wake, leased, p2p, executions = Counters(clock), Wake(), Wake(), PeerHandle(), Executions()
     hello = build_full_hello(settings, identity, means.executors)
     machine = StateMachine(
@@ -296,6 +298,7 @@ async def work(
                 get_session=means.get_session,
                 gate_for=limiter.gate,
                 browser=means.browser,
+                inputs=inputs,
             ),
             versions={"swarm": swarm.__version__},
             executions=executions,

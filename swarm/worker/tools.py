@@ -15,7 +15,7 @@ from swarm.api.robots import RobotsClient
 from swarm.content.manifest import ContentRef
 from swarm.crawler.browser.model import RenderedPage, RenderOptions
 from swarm.crawler.parsing.parser import Parser
-from swarm.executors.base import Capture, Conditions, Renderer, TaskFailed, Tools
+from swarm.executors.base import Capture, Conditions, Renderer, TaskFailed, Tools, reject_input
 from swarm.model import PURPOSE_KINDS, Address, Reason
 from swarm.protocol.identity import Identity
 from swarm.protocol.poll import Grant
@@ -26,6 +26,7 @@ from swarm.web.own_request import PLAIN
 from swarm.wire import REQUEST_DIGEST_KEY
 from swarm.worker.cookies import GetSession, SaveCookies, SharedCookies
 from swarm.worker.dispatch import Counters
+from swarm.worker.inputs.service import Inputs
 from swarm.worker.outbox.storage import Storage
 from swarm.worker.rendering import SharedBrowser
 from swarm.worker.settings import WorkerSettings
@@ -87,6 +88,7 @@ def tools_for(
     gate_for: Callable[[Grant], Gate] | None = None,
     get_session: GetSession | None = None,
     browser: SharedBrowser | None = None,
+    inputs: Inputs | None = None,
 ) -> Callable[[Grant], Tools]:
     """Return a factory that builds the tools for a grant.
 
@@ -106,6 +108,7 @@ def tools_for(
         get_session: returns the login session of a task's job.
         gate_for: returns the gate that limits a grant's requests.
         browser: renders pages, if the owner has turned that on.
+        inputs: opens the inputs of tasks.
     """
 
     async def fetch(fence: int, url: str, *conditions: Conditions, **kwargs: object) -> Capture:
@@ -180,6 +183,7 @@ def tools_for(
             download=grant_fetch,
             renderer=renderer,
             open_writer=partial(storage.open_writer, grant.fence, check_size),
+            open_input=reject_input if inputs is None else partial(inputs.open, grant.task),
         )
 
     return build_tools

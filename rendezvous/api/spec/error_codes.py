@@ -74,6 +74,8 @@ _BY_HANDLER: Final[Mapping[str, frozenset[RefusalCode]]] = {
         }
     ),
     "fail": _NOT_HELD,
+    "input_block": frozenset({_C.INVALID_ASSIGNEE, _C.IPFS_UNAVAILABLE}),
+    "input_permit": frozenset({_C.INVALID_ASSIGNEE}),
     "keep": frozenset({_C.NOT_FOUND, _C.SIGNATURE_INVALID}),
     "open_job": frozenset({_C.IDEMPOTENCY_MISMATCH}),
     "pause": frozenset({_C.NOT_FOUND, _C.WRONG_STATUS}),
@@ -88,6 +90,7 @@ _BY_HANDLER: Final[Mapping[str, frozenset[RefusalCode]]] = {
     "replay_task": _MONEY | {_C.WRONG_STATUS},
     "resume": frozenset({_C.NOT_FOUND}),
     "resume_job": frozenset({_C.FORBIDDEN, _C.WRONG_STATUS}),
+    "reuse_input": frozenset({_C.IPFS_UNAVAILABLE, _C.STORE_FULL}),
     "revoke": frozenset({_C.NOT_FOUND}),
     "robots": frozenset({_C.HOST_BUSY, _C.ROBOTS_UNAVAILABLE}),
     "run_now": _SUBMISSION | {_C.IDEMPOTENCY_MISMATCH, _C.WRONG_STATUS},
@@ -102,6 +105,7 @@ _BY_HANDLER: Final[Mapping[str, frozenset[RefusalCode]]] = {
     "turns": frozenset({_C.DUPLICATE_IDENTITY, _C.IPFS_UNAVAILABLE, _C.STALE_TURN, _C.VERSION_UNSUPPORTED}),
     "unquarantine": frozenset({_C.NOT_FOUND}),
     "upload_bundle": frozenset({_C.IPFS_UNAVAILABLE, _C.STORE_FULL}),
+    "upload_input": frozenset({_C.IPFS_UNAVAILABLE, _C.STORE_FULL}),
 }
 
 

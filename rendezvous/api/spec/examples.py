@@ -31,6 +31,7 @@ PATH_PARAMETERS: Final[Mapping[str, Mapping[str, Any]]] = {
         "schema": {"type": "string", "format": "cid"},
         "example": _CID,
     },
+    "block": {"description": "The CID of a block.", "schema": {"type": "string", "format": "cid"}, "example": _CID},
 }
 
 BODIES: Final[Mapping[str, Any]] = {
@@ -43,6 +44,7 @@ BODIES: Final[Mapping[str, Any]] = {
     "end_warnings": {"fields": ["price"], "how": "repaired"},
     "change_rules": {"start": ["https://example.com/"], "exclude": ["*/calendar/*"], "max_pages": 5_000},
     "contents": {"cids": [_CID]},
+    "reuse_input": {"cids": [_CID]},
     "enrol": {
         "challenge": "from GET /settings",
         "address": _ADDRESS,

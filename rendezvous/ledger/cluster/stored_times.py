@@ -62,6 +62,7 @@ DATES: Final[Columns] = {
     "charges": ["at", "returned_at"],
     "events": ["at"],
     "idempotency": ["at"],
+    "input_blocks": ["added_at"],
     "job_counts": ["changed_at"],
     "jobs": ["created_at"],
     "pauses": ["since"],

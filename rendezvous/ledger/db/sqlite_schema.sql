@@ -334,6 +334,16 @@ CREATE TABLE idempotency (
 	PRIMARY KEY (owner, "key")
 );
 CREATE INDEX idempotency_by_age ON idempotency (at);
+CREATE TABLE input_blocks (
+	job INTEGER NOT NULL,
+	input VARCHAR NOT NULL,
+	cid VARCHAR NOT NULL,
+	stored VARCHAR NOT NULL,
+	added_at DOUBLE NOT NULL,
+	PRIMARY KEY (job, input, cid)
+);
+CREATE INDEX input_blocks_by_cid ON input_blocks (cid);
+CREATE INDEX input_blocks_by_stored ON input_blocks (stored);
 CREATE TABLE intents (
 	n INTEGER NOT NULL,
 	slot VARCHAR NOT NULL,

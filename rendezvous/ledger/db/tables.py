@@ -269,6 +269,21 @@ job_cookies = Table(
     Column("saved_at", Double, nullable=False),
 )
 
+#: The blocks of jobs' inputs (``jobs.inputs``).
+input_blocks = Table(
+    "input_blocks",
+    metadata,
+    Column("job", Number, primary_key=True, autoincrement=False),
+    #: The CID of the input, and that of the block.
+    Column("input", String, primary_key=True),
+    Column("cid", String, primary_key=True),
+    #: The CID of the encrypted block in the store.
+    Column("stored", String, nullable=False),
+    Column("added_at", Double, nullable=False),
+    Index("input_blocks_by_cid", "cid"),
+    Index("input_blocks_by_stored", "stored"),
+)
+
 #: The robots.txt rules for our user agent (``ledger.robots``).
 robots = Table(
     "robots",

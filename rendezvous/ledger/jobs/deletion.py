@@ -43,7 +43,9 @@ RUNNING_LATER_CRAWLS: Final = Sql("""
 """)
 MARK_DELETED: Final = Sql("""
     INSERT INTO deleted_jobs (n, id, owner, created_at, finished_at)
-    SELECT n, id, owner, created_at, coalesce((SELECT max(changed_at) FROM job_counts WHERE job = n), created_at)
+    SELECT n, id, owner, created_at, coalesce((SELECT max(at) FROM (
+        SELECT changed_at AS at FROM job_counts WHERE job = :job
+        UNION ALL SELECT added_at FROM input_blocks WHERE job = :job) AS changes), created_at)
     FROM jobs WHERE n = :job
 """)
 SUBTRACT_COUNT: Final = Sql("UPDATE status_counts SET tasks = tasks - :count WHERE status = :status")
@@ -88,6 +90,10 @@ DELETE_COOKIES: Final = Sql("""
 """)
 DELETE_REPAIRED: Final = Sql("""
     DELETE FROM repaired_results WHERE original IN (SELECT original FROM repaired_results WHERE job = :job LIMIT :limit)
+""")
+DELETE_INPUTS: Final = Sql("""
+    DELETE FROM input_blocks
+    WHERE job = :job AND (input, cid) IN (SELECT input, cid FROM input_blocks WHERE job = :job LIMIT :limit)
 """)
 #: A repeated submission must create a new job instead of returning the deleted one.
 DELETE_RESPONSES: Final = Sql("""
@@ -175,7 +181,8 @@ def purge_job(tx: Transaction, op: PurgeJob) -> bool:
         tx.db.run(DELETE_TRAILS, keys=digests)
         tx.db.run(DELETE_SEEN_URLS, keys=digests)
         return True
-    return any(tx.db.run(statement, **batch) for statement in (DELETE_PATTERNS, DELETE_COOKIES, DELETE_REPAIRED))
+    statements = (DELETE_PATTERNS, DELETE_COOKIES, DELETE_REPAIRED, DELETE_INPUTS)
+    return any(tx.db.run(statement, **batch) for statement in statements)
 
 
 def _delete_manifests(tx: Transaction, results: list[str | None]) -> None:

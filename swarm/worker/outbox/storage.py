@@ -44,6 +44,10 @@ def _compress_blocks(blocks: Iterable[tuple[Cid, bytes]]) -> list[CompressedBloc
     return [CompressedBlock(cid, len(block), compress(block)) for cid, block in blocks]
 
 
+async def _evict_nothing(_size_bytes: int) -> None:
+    """Free no space. This is the default for a worker without an input cache."""
+
+
 class FileWriter:
     """A writer of content that arrives in pieces. Create it with ``Storage.open_writer``."""
 
@@ -85,6 +89,8 @@ class Storage:
         keeps_copies: bool = True,
     ) -> None:
         self.keeps_copies = keeps_copies
+        #: Called to free this many bytes if the blocks that are still needed do not fit.
+        self.evict_inputs: Callable[[int], Awaitable[None]] = _evict_nothing
         self._blocks = blocks
         self._unreported = owed
         self._buffer_limit = buffer_limit
@@ -146,6 +152,13 @@ class Storage:
             await self._puts.add(blocks)
         except StoreFull:
             await self.evict()
+            await self._put_evicting_inputs(blocks)
+
+    async def _put_evicting_inputs(self, blocks: Sequence[CompressedBlock]) -> None:
+        try:
+            await self._put_batch([blocks])
+        except StoreFull:
+            await self.evict_inputs(EVICT_AFTER_BYTES + sum(len(block.frame) for block in blocks))
             await self._put_batch([blocks])
 
     async def _put_batch(self, batch: Sequence[Sequence[CompressedBlock]]) -> None:

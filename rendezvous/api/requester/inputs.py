@@ -1,0 +1,45 @@
+"""Endpoints for uploading a job's inputs."""
+
+from __future__ import annotations
+
+from rendezvous.api.http.request import Call, Empty, Posted
+from rendezvous.api.resources import ApiServer
+from rendezvous.errors import job_not_found
+from swarm.content.car import read_car
+from swarm.content.cid import parse_cid
+from swarm.model import Refusal
+from swarm.protocol.inputs import InputBlocks, MissingBlocks
+
+__all__: list[str] = []
+
+
+async def upload_input(server: ApiServer, call: Call) -> Empty | Refusal:
+    """Upload blocks of a job's input.
+
+    The body is a CAR file. The input is a UnixFS file with 1 MiB raw leaves. Send each node with or after the blocks
+    that it links to. The input is complete once its root block has been accepted, and is kept until the job is deleted.
+    """
+    owner = await _find_owner(server, call)
+    if isinstance(owner, Refusal):
+        return owner
+    return await server.inputs.add(call.path("id"), owner, call.path("cid"), read_car(call.raw)) or Empty()
+
+
+async def reuse_input(server: ApiServer, call: Posted[InputBlocks]) -> MissingBlocks | Refusal:
+    """Add leaves that you have already uploaded to a job's input.
+
+    They may belong to any of your jobs. The response lists the leaves that you still have to upload.
+    """
+    owner = await _find_owner(server, call)
+    if isinstance(owner, Refusal):
+        return owner
+    missing = await server.inputs.reuse(call.path("id"), owner, call.path("cid"), call.body.cids)
+    return missing if isinstance(missing, Refusal) else MissingBlocks(tuple(missing))
+
+
+async def _find_owner(server: ApiServer, call: Call) -> str | Refusal:
+    parse_cid(call.path("cid"))  # raises if it is invalid
+    owner = await server.ledger.read(lambda reader: reader.find_job_owner(call.path("id")), brief=True)
+    if owner is None or call.identity.owner_filter not in (None, owner):
+        return job_not_found(call.path("id"))
+    return owner

@@ -1,0 +1,122 @@
+"""The blocks of jobs' inputs, which ``rendezvous.store.inputs`` stores.
+
+A node is recorded only together with or after all of its children. A job that has an input's root block therefore has
+the whole input, and its owner has proved that by uploading it. Knowing a CID is never enough.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from typing import Final
+
+import msgspec
+
+from rendezvous.errors import job_not_found
+from rendezvous.ledger.db.reading import Reader
+from rendezvous.ledger.db.writer import Sql
+from rendezvous.ledger.models.base import Operation, Value, WorkerRef
+from rendezvous.ledger.state.transaction import Transaction
+from rendezvous.ledger.tasks.submit import jobs_by_id
+from swarm.content.calls import Call
+from swarm.model import Cid, JobId, Refusal, RefusalCode, TaskId
+
+__all__: list[str] = []
+
+_RECORDED: Final = Sql("""
+    SELECT cid FROM input_blocks WHERE job = :job AND input = :input AND cid IN (SELECT value FROM json_each(:cids))
+""")
+_ADD: Final = Sql("""
+    INSERT INTO input_blocks (job, input, cid, stored, added_at) VALUES (:job, :input, :cid, :stored, :now)
+    ON CONFLICT (job, input, cid) DO UPDATE SET stored = excluded.stored, added_at = excluded.added_at
+""")
+
+
+class AddInputBlocks(Operation[Refusal | None], frozen=True, kw_only=True):
+    """An operation that adds blocks to an input of a job."""
+
+    job: JobId
+    input: Cid
+    #: For each block, the CID of its encrypted form.
+    stored: dict[Cid, Cid]
+    #: The blocks that these link to.
+    children: frozenset[Cid] = frozenset()
+
+
+class StoredBlock(Value, frozen=True):
+    """The owner of an input's block, and the CID of its encrypted form."""
+
+    owner: str
+    stored: Cid
+
+
+class _Body(msgspec.Struct):
+    spec: Call
+
+
+def add_input_blocks(tx: Transaction, op: AddInputBlocks) -> Refusal | None:
+    job = jobs_by_id(tx, [op.job]).get(op.job)
+    if job is None:
+        return job_not_found(op.job)
+    if missing := op.children - op.stored.keys():
+        missing -= {cid for (cid,) in tx.db.rows(_RECORDED, job=job.n, input=op.input, cids=list(missing))}
+    if missing:
+        return Refusal(RefusalCode.BAD_REQUEST, f"upload the block {min(missing)} before the node that links to it")
+    key = {"job": job.n, "input": op.input, "now": tx.now}
+    tx.db.write(_ADD, [{**key, "cid": cid, "stored": stored} for cid, stored in op.stored.items()])
+    return None
+
+
+class InputReader(Reader):
+    """The input queries of the ledger reader."""
+
+    def find_job_owner(self, job: JobId) -> str | None:
+        row = self._database.row("SELECT owner FROM jobs WHERE id = :job", job=job)
+        return None if row is None else row.owner
+
+    def find_uploaded_blocks(self, owner: str, cids: Collection[Cid]) -> dict[Cid, Cid]:
+        """Return the encrypted form's CID for each of these blocks that one of an owner's jobs has."""
+        sql = """
+            SELECT DISTINCT cid, stored FROM input_blocks JOIN jobs ON jobs.n = input_blocks.job
+            WHERE cid IN (SELECT value FROM json_each(:cids)) AND owner = :owner
+        """
+        return dict(self._database.rows(sql, owner=owner, cids=list(cids)))
+
+    def find_input_block(
+        self, worker: WorkerRef, task: TaskId, input_cid: Cid, cid: Cid, *, now: float
+    ) -> StoredBlock | Refusal:
+        """Look up a block for a worker, which must hold the lease on a task that needs the input."""
+        sql = """
+            SELECT job, owner, body FROM tasks
+            JOIN jobs ON jobs.n = tasks.job
+            JOIN task_bodies ON task_bodies.seq = tasks.seq
+            JOIN workers ON workers.n = tasks.worker
+            WHERE tasks.id = :task AND status = 'active' AND lease_until > :now
+                AND address = :address AND instance = :instance
+        """
+        held = self._database.row(sql, task=task, address=worker.address, instance=worker.instance, now=now)
+        if held is None:
+            return Refusal(RefusalCode.INVALID_ASSIGNEE, f"this worker holds no lease on task {task}")
+        if input_cid not in _list_inputs(held.body):
+            return Refusal(RefusalCode.NOT_FOUND, f"{input_cid} is not an input of task {task}")
+        sql = "SELECT cid, stored FROM input_blocks WHERE job = :job AND input = :input AND cid IN (:input, :cid)"
+        stored = dict(self._database.rows(sql, job=held.job, input=input_cid, cid=cid))
+        if input_cid not in stored:
+            return Refusal(RefusalCode.NOT_FOUND, f"the input {input_cid} was not uploaded to this task's job")
+        if cid not in stored:
+            return Refusal(RefusalCode.NOT_FOUND, f"{cid} is not a block of the input {input_cid}")
+        return StoredBlock(held.owner, stored[cid])
+
+    def iter_stored_inputs(self) -> Iterator[Cid]:
+        """Yield the CIDs of the encrypted blocks of all jobs that have not been deleted. Some may be repeated."""
+        sql = """
+            SELECT stored FROM input_blocks WHERE stored > :after AND job NOT IN (SELECT n FROM deleted_jobs)
+            ORDER BY stored LIMIT :limit
+        """
+        yield from (row.stored for row in self._database.scan(sql, after=""))
+
+
+def _list_inputs(body: str) -> set[Cid]:
+    try:
+        return {ref.cid for ref in msgspec.json.decode(body, type=_Body).spec.inputs}
+    except msgspec.ValidationError:  # the task does not call a function
+        return set()

@@ -1,0 +1,107 @@
+"""The storage of jobs' inputs.
+
+Whoever knows a block's CID may read it from the store, and a Kubo node even serves it to any peer. Each block of an
+input is therefore encrypted, and stored under the CID of the result. The key depends on the swarm's key, the owner and
+the block, so all roots share it and an owner's repeated uploads are stored once.
+
+Blocks are recorded in the ledger before they are stored. A garbage collection that misses the record then spares the
+block for being recent.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hmac
+from collections.abc import Collection
+from typing import Final
+
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
+
+from rendezvous.ledger.jobs.inputs import AddInputBlocks, StoredBlock
+from rendezvous.ledger.ledger import Ledger
+from rendezvous.store.port import RootStore
+from swarm.content.cid import LEAF_BYTES, is_raw, links, raw_cid, verify_block
+from swarm.errors import MalformedInput
+from swarm.model import Cid, JobId, Refusal
+from swarm.protocol.inputs import MAX_INPUT_BYTES
+
+__all__: list[str] = []
+
+#: Each key encrypts one message, so the nonce can be constant.
+_NONCE: Final = bytes(12)
+#: Checking for blocks in Kubo reads them, so this bounds the time and memory of one check.
+_CHECKED_BLOCKS: Final = 32
+
+
+class InputStore:
+    """The inputs in a root's store.
+
+    Args:
+        seed: The swarm's secret key.
+    """
+
+    def __init__(self, ledger: Ledger, store: RootStore, seed: bytes) -> None:
+        self._ledger = ledger
+        self._store = store
+        self._key = hmac.digest(seed, b"task-swarm inputs", "sha256")
+
+    async def add(
+        self, job: JobId, owner: str, input_cid: Cid, blocks: Collection[tuple[Cid, bytes]]
+    ) -> Refusal | None:
+        """Verify and store blocks of an input.
+
+        Raises:
+            ContentMismatch: A block does not match its CID.
+            MalformedInput: A block is not part of a file, or the file is too large.
+            StoreFull: There is not enough space.
+        """
+        sealed, children = await asyncio.to_thread(self._seal_all, owner, blocks)
+        stored = {cid: stored_cid for cid, (stored_cid, _) in sealed.items()}
+        refusal = await self._ledger.call(AddInputBlocks(job=job, input=input_cid, stored=stored, children=children))
+        if refusal is None:
+            await self._store.put_many(sealed.values())
+        return refusal
+
+    async def reuse(self, job: JobId, owner: str, input_cid: Cid, cids: Collection[Cid]) -> list[Cid] | Refusal:
+        """Add the leaves that the owner has already uploaded to an input, and return the others."""
+        leaves = [cid for cid in cids if is_raw(cid)]
+        stored = await self._ledger.read(lambda reader: reader.find_uploaded_blocks(owner, leaves))
+        if refusal := await self._ledger.call(AddInputBlocks(job=job, input=input_cid, stored=stored)):
+            return refusal
+        contents = [(cid, None) for cid in stored.values()]
+        lost: set[Cid] = set()
+        for start in range(0, len(contents), _CHECKED_BLOCKS):
+            lost.update(await self._store.missing(contents[start : start + _CHECKED_BLOCKS]))
+        return [cid for cid in cids if cid not in stored or stored[cid] in lost]
+
+    async def read(self, cid: Cid, block: StoredBlock) -> bytes | None:
+        """Return a decrypted block, or None if the store has lost it."""
+        sealed = await self._store.get(block.stored)
+        if sealed is None:
+            return None
+        try:
+            return self._build_cipher(block.owner, cid).decrypt(_NONCE, sealed, None)
+        except InvalidTag:  # the ledger was copied to a root with another key
+            return None
+
+    def _seal_all(
+        self, owner: str, blocks: Collection[tuple[Cid, bytes]]
+    ) -> tuple[dict[Cid, tuple[Cid, bytes]], frozenset[Cid]]:
+        """Return each block's encrypted form with its CID, and the CIDs that the blocks link to."""
+        sealed = {}
+        children: set[Cid] = set()
+        for cid, data in blocks:
+            verify_block(cid, data)
+            if len(data) > LEAF_BYTES:
+                raise MalformedInput(f"the block {cid} has more than {LEAF_BYTES} bytes")
+            linked = links(cid, data)
+            if sum(link.size_bytes for link in linked) > MAX_INPUT_BYTES:
+                raise MalformedInput(f"the input has more than {MAX_INPUT_BYTES} bytes")
+            children.update(link.cid for link in linked)
+            encrypted = self._build_cipher(owner, cid).encrypt(_NONCE, data, None)
+            sealed[cid] = (raw_cid(encrypted), encrypted)
+        return sealed, frozenset(children)
+
+    def _build_cipher(self, owner: str, cid: Cid) -> ChaCha20Poly1305:
+        return ChaCha20Poly1305(hmac.digest(self._key, f"{cid} {owner}".encode(), "sha256"))

@@ -1,0 +1,56 @@
+"""The limits and messages for a job's inputs, and the permits with which workers fetch inputs from each other."""
+
+from __future__ import annotations
+
+from typing import Annotated, Final
+
+from msgspec import Meta
+
+from swarm.model import Cid
+from swarm.protocol.signing import sign, verify
+from swarm.wire import MAX_CONTENTS_PER_CALL, CidText, Count, Request, Response
+
+__all__: list[str] = []
+
+#: It fits in a worker's default ``--max-disk``.
+MAX_INPUT_BYTES: Final = 8 * 1000**3
+#: A permit cannot be revoked, so it is short-lived. It must still outlast the differences between clocks.
+PERMIT_TTL_S: Final = 120
+#: A domain separation prefix, because the swarm's key signs other messages too.
+_PERMIT_CONTEXT: Final = "task-swarm input permit\0"
+
+
+class InputBlocks(Request, frozen=True):
+    """The CIDs of some of an input's leaves."""
+
+    cids: Annotated[tuple[CidText, ...], Meta(min_length=1, max_length=MAX_CONTENTS_PER_CALL)]
+
+
+class MissingBlocks(Response, frozen=True):
+    """The leaves that must be uploaded."""
+
+    cids: tuple[CidText, ...]
+
+
+class Permit(Response, frozen=True):
+    """The root's permission for one peer to fetch one input from other workers, until a Unix time."""
+
+    input: CidText
+    expires_at: Count
+    signature: Annotated[bytes, Meta(max_length=64)]
+
+
+def sign_permit(seed: bytes, cid: Cid, peer_id: str, *, now: float) -> Permit:
+    """Permit a peer to fetch an input. ``seed`` is the swarm's key."""
+    expires_at = int(now) + PERMIT_TTL_S
+    return Permit(cid, expires_at, sign(seed, _encode_terms(cid, peer_id, expires_at)))
+
+
+def is_valid_permit(permit: Permit, peer_id: str, *, key_id: str, now: float) -> bool:
+    """Return whether a permit was signed by the swarm's key for this peer, and has not expired."""
+    terms = _encode_terms(permit.input, peer_id, permit.expires_at)
+    return now < permit.expires_at and verify(key_id, terms, permit.signature)
+
+
+def _encode_terms(cid: Cid, peer_id: str, expires_at: int) -> bytes:
+    return f"{_PERMIT_CONTEXT}{cid} {peer_id} {expires_at}".encode()

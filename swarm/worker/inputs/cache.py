@@ -1,0 +1,235 @@
+"""The worker's inputs on disk.
+
+Each input has a directory, named after its CID. It holds the file ``data``, and a hard link to it in ``names/`` for
+each name that tasks use. An input's path is therefore stable, so that a function can cache what it loads from there.
+
+A file is verified against its CID when this process first uses it, and again whenever its size or modification time
+has changed. Only the blocks that are missing or damaged are then downloaded.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import shutil
+import time
+from collections import OrderedDict
+from collections.abc import AsyncIterator, Awaitable, Callable
+from pathlib import Path
+from typing import Final
+
+import attrs
+import structlog
+import trio
+
+from swarm.content.cid import parse_cid
+from swarm.content.manifest import ContentRef
+from swarm.errors import PeerError
+from swarm.executors.base import INPUT_UNAVAILABLE, TaskDeferred, TaskFailed
+from swarm.model import Cid
+from swarm.storage.disk_full import is_out_of_space
+from swarm.worker.inputs.blocks import BlockFile, list_leaves
+from swarm.worker.inputs.root import RootSource
+
+__all__: list[str] = []
+
+log = structlog.get_logger()
+
+#: The failure reasons for an input that does not fit on this worker, and for one that a function has changed.
+INPUT_TOO_LARGE: Final = "input_too_large"
+INPUT_MODIFIED: Final = "input_modified"
+#: The delay for a task whose input does not fit beside those that are in use.
+BUSY_WAIT_S: Final = 2.0
+#: It bounds the memory and the inodes that small inputs take.
+MAX_ENTRIES: Final = 10_000
+#: Inputs leave this much of the disk free for the journal and for results.
+RESERVED_BYTES: Final = 64 * 1024 * 1024
+#: A verified file is backdated by this much, so that a write changes its time even if timestamps are coarse.
+_BACKDATE_NS: Final = 10 * 10**9
+
+#: A file's inode, size and modification time.
+_Stamp = tuple[int, int, int]
+#: Downloads the missing leaves of a file.
+Download = Callable[[BlockFile, RootSource], Awaitable[None]]
+
+
+@attrs.define(eq=False)
+class _Entry:
+    directory: Path
+    size_bytes: int
+    users: int = 0
+    lock: trio.Lock = attrs.field(factory=trio.Lock)
+    file: BlockFile | None = None
+    #: The state of the file when it was verified.
+    stamp: _Stamp | None = None
+
+    @property
+    def data(self) -> Path:
+        return self.directory / "data"
+
+
+class InputCache:
+    """A cache that evicts the least recently used inputs, but none that is in use.
+
+    Args:
+        directory: The cache's directory, which is created when it is first needed.
+        max_bytes: The limit for inputs and results together.
+        result_bytes: Returns the size of the stored results.
+        evict_results: Deletes the results that are no longer needed.
+
+    Attributes:
+        total_bytes: The size of all inputs, counting incomplete ones in full.
+    """
+
+    def __init__(
+        self,
+        directory: Path,
+        *,
+        max_bytes: int,
+        result_bytes: Callable[[], int],
+        evict_results: Callable[[], Awaitable[None]],
+    ) -> None:
+        self._directory = directory.absolute()
+        self._max_bytes = max_bytes
+        self._result_bytes = result_bytes
+        self._evict_results = evict_results
+        self._admitting = trio.Lock()
+        self._entries: OrderedDict[Cid, _Entry] = OrderedDict()
+        for path in sorted(self._directory.glob("baf*/"), key=os.path.getmtime):
+            stamp = _read_stamp(path / "data")
+            self._entries[path.name] = _Entry(path, stamp[1] if stamp else 0)
+        self.total_bytes = sum(entry.size_bytes for entry in self._entries.values())
+
+    def get_file(self, cid: Cid) -> BlockFile | None:
+        """Return an input that this process has used or is downloading."""
+        entry = self._entries.get(cid)
+        return None if entry is None else entry.file
+
+    def check_size(self, size_bytes: int) -> None:
+        """Fail the attempt if inputs of this total size can never fit."""
+        if size_bytes > self._max_bytes:
+            detail = f"the task's inputs have {size_bytes:,} bytes, but this worker's --max-disk is {self._max_bytes:,}"
+            raise TaskFailed(INPUT_TOO_LARGE, detail, retryable=True)
+
+    @contextlib.asynccontextmanager
+    async def open(self, source: RootSource, name: str, download: Download) -> AsyncIterator[Path]:
+        """Yield a read-only path to an input, downloading it if necessary.
+
+        Raises:
+            TaskFailed: The input is unavailable or too large, or it was modified while it was open.
+            TaskDeferred: The input cannot be downloaded or stored at present.
+        """
+        if Path(name).name != name or name in ("", ".."):
+            raise TaskFailed(INPUT_UNAVAILABLE, f"{name!r} is not a file name", retryable=False)
+        async with contextlib.AsyncExitStack() as stack:
+            try:
+                entry = await self._acquire(source.ref)
+                stack.callback(self._release, entry)
+                async with entry.lock:
+                    await self._complete(entry, source, download)
+                    path = _link(entry, name)
+                    stamp = entry.stamp
+            except PeerError as exc:
+                raise TaskFailed(INPUT_UNAVAILABLE, f"the input {name} is invalid: {exc}", retryable=False) from exc
+            except OSError as exc:
+                reason = INPUT_TOO_LARGE if is_out_of_space(exc) else INPUT_UNAVAILABLE
+                raise TaskFailed(reason, f"cannot store the input {name}: {exc.strerror}", retryable=True) from exc
+            yield path
+            if {_read_stamp(entry.data), _read_stamp(path)} - {stamp, None}:
+                detail = f"the input {name} was modified during the call; a function must copy it to change it"
+                raise TaskFailed(INPUT_MODIFIED, detail, retryable=True)
+
+    async def evict(self, size_bytes: int) -> None:
+        """Delete unused inputs until this many bytes have been freed, or none is left."""
+        async with self._admitting:
+            target_bytes = self.total_bytes - size_bytes
+            await self._evict_while(lambda: self.total_bytes > target_bytes)
+
+    async def _acquire(self, ref: ContentRef) -> _Entry:
+        parse_cid(ref.cid)
+        self.check_size(ref.size_bytes)
+        async with self._admitting:
+            entry = self._entries.get(ref.cid)
+            if entry is not None and entry.size_bytes != ref.size_bytes and not entry.users:
+                await self._delete(ref.cid)
+            if ref.cid not in self._entries:
+                await self._make_room(ref.size_bytes)
+                self._entries[ref.cid] = _Entry(self._directory / ref.cid, ref.size_bytes)
+                self.total_bytes += ref.size_bytes
+            entry = self._entries[ref.cid]
+            if entry.size_bytes != ref.size_bytes:
+                raise TaskDeferred("another task declares a different size for an input", retry_after_s=BUSY_WAIT_S)
+            self._entries.move_to_end(ref.cid)
+            entry.users += 1
+            return entry
+
+    def _release(self, entry: _Entry) -> None:
+        entry.users -= 1
+        with contextlib.suppress(OSError):
+            os.utime(entry.directory)  # keeps the order of use across restarts
+
+    async def _make_room(self, size_bytes: int) -> None:
+        self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+
+        def is_over_limit() -> bool:
+            return self.total_bytes + self._result_bytes() + size_bytes > self._max_bytes
+
+        def lacks_room() -> bool:
+            return is_over_limit() or shutil.disk_usage(self._directory).free < size_bytes + RESERVED_BYTES
+
+        if lacks_room() and self._result_bytes() > self.total_bytes:  # whichever takes more space goes first
+            await self._evict_results()
+        await self._evict_while(lambda: len(self._entries) >= MAX_ENTRIES or lacks_room())
+        if lacks_room():
+            await self._evict_results()
+        if not lacks_room():
+            return
+        if self._entries or is_over_limit():
+            raise TaskDeferred("the worker's disk space is in use by other tasks", retry_after_s=BUSY_WAIT_S)
+        raise TaskFailed(INPUT_TOO_LARGE, f"this worker's disk has no room for {size_bytes:,} bytes", retryable=True)
+
+    async def _evict_while(self, is_needed: Callable[[], bool]) -> None:
+        while is_needed() and (cid := next((cid for cid, entry in self._entries.items() if not entry.users), None)):
+            await self._delete(cid)
+
+    async def _delete(self, cid: Cid) -> None:
+        await trio.to_thread.run_sync(shutil.rmtree, self._entries[cid].directory, True)
+        self.total_bytes -= self._entries.pop(cid).size_bytes
+
+    async def _complete(self, entry: _Entry, source: RootSource, download: Download) -> None:
+        """Verify a file unless it is known to be intact, and download what it lacks."""
+        if entry.stamp is not None and entry.stamp == _read_stamp(entry.data):
+            return
+        entry.stamp = None
+        file = entry.file = BlockFile(entry.data, await list_leaves(source.ref, source.fetch_block))
+        was_present = entry.data.exists()
+        entry.directory.mkdir(parents=True, exist_ok=True)
+        if was_present:
+            entry.data.chmod(0o600)
+        with entry.data.open("ab") as data:
+            data.truncate(entry.size_bytes)
+        if was_present:
+            await file.check()
+        if file.missing:
+            await download(file, source)
+        entry.data.chmod(0o400)
+        backdated_ns = time.time_ns() - _BACKDATE_NS
+        os.utime(entry.data, ns=(backdated_ns, backdated_ns))
+        entry.stamp = _read_stamp(entry.data)
+
+
+def _link(entry: _Entry, name: str) -> Path:
+    path = entry.directory / "names" / name
+    if _read_stamp(path) != entry.stamp:
+        path.parent.mkdir(exist_ok=True)
+        path.unlink(missing_ok=True)
+        path.hardlink_to(entry.data)
+    return path
+
+
+def _read_stamp(path: Path) -> _Stamp | None:
+    try:
+        status = path.stat()
+    except OSError:
+        return None
+    return status.st_ino, status.st_size, status.st_mtime_ns

@@ -1,0 +1,67 @@
+"""The implementation of ``Tools.open_input``."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Final
+
+import msgspec
+import trio
+from cachetools import TTLCache
+
+from swarm.content.calls import Call
+from swarm.content.manifest import ContentRef
+from swarm.model import Cid, JobId
+from swarm.protocol.inputs import PERMIT_TTL_S
+from swarm.storage.blocks import BlockStore
+from swarm.wire import TaskBody
+from swarm.worker.inputs.blocks import BlockFile
+from swarm.worker.inputs.cache import InputCache
+from swarm.worker.inputs.root import InputApi, RootSource
+from swarm.worker.outbox.storage import Storage
+
+__all__: list[str] = []
+
+INPUTS_DIRECTORY: Final = "inputs"
+MAX_APPROVALS: Final = 1_000
+
+
+def open_cache(data: Path, max_bytes: int, blocks: BlockStore, storage: Storage) -> InputCache:
+    """Open the cache in a worker's data directory. It shares the disk limit with results, and each evicts the other."""
+    cache = InputCache(
+        data / INPUTS_DIRECTORY, max_bytes=max_bytes, result_bytes=blocks.stored_bytes, evict_results=storage.evict
+    )
+    blocks.other_bytes = lambda: cache.total_bytes
+    storage.evict_inputs = cache.evict
+    return cache
+
+
+class Inputs:
+    """The inputs of a worker's tasks.
+
+    Any requester can put a CID in a task, so even a cached input is used only if the root confirms that the task's job
+    has it.
+    """
+
+    def __init__(self, api: InputApi, cache: InputCache) -> None:
+        self._api = api
+        self._cache = cache
+        self._approved: TTLCache[tuple[JobId, Cid], None] = TTLCache(MAX_APPROVALS, PERMIT_TTL_S, trio.current_time)
+
+    @contextlib.asynccontextmanager
+    async def open(self, task: TaskBody, ref: ContentRef, name: str) -> AsyncIterator[Path]:
+        """Yield a read-only path to one of a task's inputs. See ``InputCache.open``."""
+        with contextlib.suppress(msgspec.ValidationError):  # the root rejects a task that calls no function
+            self._cache.check_size(sum(needed.size_bytes for needed in msgspec.convert(task.spec, Call).inputs))
+        source = RootSource(self._api, task.id, ref)
+        if (task.job, ref.cid) not in self._approved:
+            await source.fetch_permit()
+            self._approved[task.job, ref.cid] = None
+        async with self._cache.open(source, name, self._download) as path:
+            yield path
+
+    async def _download(self, file: BlockFile, source: RootSource) -> None:
+        for cid in list(file.missing):
+            await file.write(cid, await source.fetch_block(cid))

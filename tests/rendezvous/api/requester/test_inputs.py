@@ -1,0 +1,241 @@
+"""Inputs, from their upload to their deletion, and who may read them."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import random
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import httpx
+import msgspec
+import pytest
+import trio
+
+from rendezvous.store.collect import collect_from
+from swarm.client import Client
+from swarm.content.call_values import InputFile
+from swarm.content.calls import Call
+from swarm.content.car import encode_car
+from swarm.content.cid import LEAF_BYTES, build, raw_cid
+from swarm.content.manifest import ContentRef, UrlOutcome
+from swarm.errors import ApiError, ConfigurationError, UnsupportedValue
+from swarm.executors.base import Execution, Tools
+from swarm.protocol.inputs import MAX_INPUT_BYTES, Permit, is_valid_permit
+from swarm.protocol.signing import peer_id_from_seed
+from swarm.wire import NewTask, TaskBody
+from tests.patience import TEST_TIMEOUT_S
+from tests.rendezvous.api_harness import ApiHarness, Caller, running_api
+from tests.rendezvous.test_tasks_without_urls import run_with_worker
+
+DATA = random.Random(1).randbytes(4 * LEAF_BYTES + 5)
+DAG = build(DATA)
+LEAF = raw_cid(DATA[:LEAF_BYTES])
+REF = ContentRef(DAG.root, len(DATA))
+
+
+class Recorder(httpx.HTTPTransport):
+    """A transport that lists the sizes of the requests for inputs, and calls a function before each."""
+
+    def __init__(self, before: Callable[[httpx.Request], None] = lambda _: None) -> None:
+        super().__init__()
+        self.sizes: list[int] = []
+        self._before = before
+
+    def handle_request(self, request: httpx.Request) -> httpx.Response:
+        if "/inputs/" in request.url.path:
+            self.sizes.append(len(request.content))
+            self._before(request)
+        return super().handle_request(request)
+
+
+async def upload(caller: Caller, job: str, source: Path | bytes, transport: Recorder | None = None) -> ContentRef:
+    with Client(caller.url, caller.key or "", transport=transport, sleep=lambda _: None) as client:
+        return await asyncio.to_thread(client.upload_input, job, source)
+
+
+async def open_job(caller: Caller) -> str:
+    return str((await caller.post("/v1/jobs")).data["id"])
+
+
+def build_task(ref: ContentRef, number: int = 0) -> NewTask:
+    call = Call(function="f", number=number, arguments="", files=(InputFile(ref.cid, ref.size_bytes, "model.bin"),))
+    return NewTask(kind="noop", spec=msgspec.to_builtins(call), urls=(f"http://h{number}.example/",))
+
+
+async def submit(caller: Caller, job: str, task: NewTask) -> str:
+    return str((await caller.post("/v1/tasks", {"job": job, "tasks": [task]})).data["tasks"][0]["id"])
+
+
+def list_stored(api: ApiHarness) -> set[str]:
+    return set(api.server.ledger.reader.iter_stored_inputs())
+
+
+async def test_only_the_holder_of_a_task_that_needs_an_input_reads_it(tmp_path: Path, database: str) -> None:
+    async with running_api(tmp_path, ledger=database) as api:
+        carol, alice, bob = await api.requester("carol"), await api.worker("alice"), await api.worker("bob")
+        job = await open_job(carol)
+        assert await upload(carol, job, DATA) == REF
+        other = await upload(carol, job, b"another input")
+        task = await submit(carol, job, build_task(REF))
+        path = f"/v1/tasks/{task}/inputs/{REF.cid}"
+        assert (await alice.get(f"{path}/permit")).code == "invalid_assignee"
+
+        (grant,) = (await alice.poll(want=1))["grants"]
+        for cid, block in DAG.blocks.items():
+            assert (await alice.get(f"{path}/blocks/{cid}")).body == block
+        permit = msgspec.convert((await alice.get(f"{path}/permit")).data, Permit)
+        assert permit.input == REF.cid
+        key_id = api.server.publisher.key_id
+        assert is_valid_permit(permit, peer_id_from_seed(alice.seed), key_id=key_id, now=permit.expires_at - 1)
+
+        assert (await bob.get(f"{path}/blocks/{LEAF}")).code == "invalid_assignee"
+        assert (await carol.get(f"{path}/blocks/{LEAF}")).code == "forbidden"
+        assert (await alice.get(f"{path}/blocks/{other.cid}")).code == "not_found"
+        assert (await alice.get(f"/v1/tasks/{task}/inputs/{other.cid}/blocks/{other.cid}")).code == "not_found"
+        await alice.poll(done=[alice.done(grant)])
+        assert (await alice.get(f"{path}/blocks/{LEAF}")).code == "invalid_assignee"
+
+
+async def test_knowing_the_cids_of_an_input_does_not_reveal_it(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api:
+        carol, dave, alice = await api.requester("carol"), await api.requester("dave"), await api.worker("alice")
+        carols, daves = await open_job(carol), await open_job(dave)
+        await upload(carol, carols, DATA)
+
+        # Every other route, and Kubo, serves what the store has.
+        assert await api.server.store.get_many(DAG.blocks) == {}
+        stored = await api.server.store.get_many(list_stored(api))
+        assert len(stored) == len(DAG.blocks)
+        assert not any(
+            block[:16] in sealed for block in DAG.blocks.values() if len(block) > 16 for sealed in stored.values()
+        )
+        assert (await dave.get(f"/v1/content/{LEAF}")).code == "not_found"
+        assert (await dave.post("/v1/contents", {"cids": list(DAG.blocks)})).body == b""
+
+        path, cids = f"/v1/jobs/{daves}/inputs/{REF.cid}", {"cids": list(DAG.blocks)}
+        assert (await dave.post(f"{path}/reuse", cids)).data == cids
+        assert (await dave.post(f"/v1/jobs/{carols}/inputs/{REF.cid}/reuse", cids)).code == "not_found"
+        assert (await dave.post(path, b"".join(encode_car([(REF.cid, DAG.blocks[REF.cid])])))).code == "bad_request"
+        assert (await dave.post(path, b"".join(encode_car([(REF.cid, b"forged")])))).status == 400
+        assert (await dave.post(path, b"".join(encode_car([(raw_cid(b"own"), b"own")])))).status == 200
+        task = await submit(dave, daves, build_task(REF))
+        await alice.poll(want=1)
+        assert (await alice.get(f"/v1/tasks/{task}/inputs/{REF.cid}/permit")).code == "not_found"
+        assert (await alice.get(f"/v1/tasks/{task}/inputs/{REF.cid}/blocks/{LEAF}")).code == "not_found"
+
+
+async def test_input_is_stored_once_and_kept_until_its_last_job_is_deleted(tmp_path: Path, database: str) -> None:
+    async with running_api(tmp_path, ledger=database) as api:
+        carol, store = await api.requester("carol"), api.server.store
+        first, second = await open_job(carol), await open_job(carol)
+        await upload(carol, first, DATA)
+        stored, recorder = list_stored(api), Recorder()
+        await upload(carol, second, DATA, recorder)
+        assert sum(recorder.sizes) < 2_000
+        assert list_stored(api) == stored
+
+        for job, expected in ((first, stored), (second, set())):
+            await carol.post(f"/v1/jobs/{job}/close")
+            assert (await carol.call("DELETE", f"/v1/jobs/{job}")).status == 200
+            await collect_from(store, api.server.ledger.reader, min_age_s=0.0)
+            assert set(await store.get_many(stored)) == expected
+
+
+async def test_upload_replaces_blocks_that_the_store_has_lost(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api:
+        job = await open_job(api.operator)
+        await upload(api.operator, job, DATA)
+        lost = api.server.ledger.reader.find_uploaded_blocks(api.server.ledger.reader.find_job_owner(job) or "", [LEAF])
+        await api.server.store.delete(lost[LEAF])
+        recorder = Recorder()
+        await upload(api.operator, job, DATA, recorder)
+        assert sum(recorder.sizes) // LEAF_BYTES == 1
+        assert await api.server.store.get(lost[LEAF]) is not None
+
+
+@pytest.mark.parametrize("size_bytes", [0, 20_000, 3 * LEAF_BYTES])
+async def test_small_input_takes_one_request(tmp_path: Path, size_bytes: int) -> None:
+    async with running_api(tmp_path) as api:
+        recorder = Recorder()
+        ref = await upload(api.operator, await open_job(api.operator), DATA[:size_bytes], recorder)
+        assert ref == ContentRef(build(DATA[:size_bytes]).root, size_bytes)
+        assert len(recorder.sizes) == 1
+
+
+async def test_upload_continues_after_a_lost_connection(tmp_path: Path) -> None:
+    def disconnect(_: httpx.Request) -> None:
+        if len(recorder.sizes) in (3, 4):
+            raise httpx.ConnectError("the root is restarting")
+
+    async with running_api(tmp_path) as api:
+        recorder = Recorder(disconnect)
+        assert await upload(api.operator, await open_job(api.operator), DATA, recorder) == REF
+        assert [size // LEAF_BYTES for size in recorder.sizes] == [0, 3, 1, 1, 1]
+
+
+async def test_unusable_files_are_rejected(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api:
+        job, path = await open_job(api.operator), tmp_path / "model.bin"
+        with pytest.raises(UnsupportedValue, match="not a regular file"):
+            await upload(api.operator, job, tmp_path)
+        with path.open("wb") as file:
+            file.truncate(MAX_INPUT_BYTES + 1)
+        with pytest.raises(UnsupportedValue, match="the limit for an input is 8,000,000,000"):
+            await upload(api.operator, job, path)
+
+        def change(_: httpx.Request) -> None:
+            path.write_bytes(DATA[:-1] + b"!")
+
+        path.write_bytes(DATA)
+        with pytest.raises(ConfigurationError, match="changed while it was being uploaded"):
+            await upload(api.operator, job, path, Recorder(change))
+
+
+async def test_old_root_is_told_apart_from_a_missing_job(tmp_path: Path) -> None:
+    def use_unknown_route(request: httpx.Request) -> None:
+        request.url = request.url.copy_with(path=request.url.path.replace("/inputs/", "/unknown/"))
+
+    async with running_api(tmp_path) as api:
+        with pytest.raises(ApiError) as old:
+            await upload(api.operator, await open_job(api.operator), b"x", Recorder(use_unknown_route))
+        assert "too old" in (old.value.hint or "")
+        with pytest.raises(ApiError) as missing:
+            await upload(api.operator, "01987f3e-7c1a-7d5e-9b2f-3c4d5e6f7a8b", b"x")
+        assert (missing.value.code, missing.value.hint) == ("not_found", None)
+
+
+class ReadInput:
+    version = "1"
+
+    async def run(self, task: TaskBody, tools: Tools) -> Execution:
+        (ref,) = msgspec.convert(task.spec, Call).inputs
+        async with tools.open_input(ref, "model.bin") as path:
+            body = json.dumps({"name": path.name, "cid": build(path.read_bytes()).root}).encode()
+        return Execution(outcomes=(UrlOutcome(url="", records=await tools.store(body), record_count=1),))
+
+
+async def test_worker_opens_an_input_only_for_the_job_that_uploaded_it(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api:
+        carol, dave = await api.requester("carol"), await api.requester("dave")
+
+        def run_call(caller: Caller, *, uploads: bool) -> Any:
+            with Client(api.url, caller.key or "") as client:
+                job = client.open_job()
+                if uploads:
+                    client.upload_input(job, DATA)
+                client.submit([msgspec.structs.replace(build_task(REF), kind="read", urls=())], job=job)
+                client.close_job(job)
+                (result,) = client.as_completed(job)
+                return result
+
+        def request() -> None:
+            assert run_call(carol, uploads=True).records == ({"name": "model.bin", "cid": REF.cid},)
+            assert run_call(dave, uploads=False).reason == "input_unavailable"  # although the worker has cached it
+
+        async with asyncio.timeout(TEST_TIMEOUT_S):
+            await asyncio.to_thread(
+                trio.run, run_with_worker, api.url, tmp_path / "worker", {"read": ReadInput()}, request
+            )
