@@ -222,9 +222,9 @@ class Reason(enum.StrEnum):
     #: The task's ``spec`` is invalid for its kind.
     BAD_SPEC = "bad_spec"
     #: The executor raised an exception, usually because of a bug. The detail has the end of the traceback, and the
-    #: worker's log has all of it.
+    #: worker's log has all of it. A ``@swarm.task`` function's exception is retried only if it sets ``attempts``.
     EXECUTOR_ERROR = "executor_error"
-    #: The attempt ran for longer than the task's ``max_run_s``.
+    #: The attempt ran for longer than the task's ``max_run_s``. Only calls of ``@swarm.task`` functions are retried.
     RUN_TOO_LONG = "run_too_long"
     #: The task did not finish within its ``expires_in_s``.
     EXPIRED = "expired"
@@ -241,6 +241,8 @@ class Reason(enum.StrEnum):
     WORKER_DECLINED = "worker_declined"
     #: The site opts this page out of the job's ``--purpose``, so it was not stored.
     OPTED_OUT = "opted_out"
+    #: The process that ran a ``@swarm.task`` function died or could not start. The detail has the signal or exit code.
+    CRASHED = "crashed"
 
 
 #: The uses of content that a site can opt out of, as Content Signals names them.
@@ -270,6 +272,7 @@ RETRYABLE_REASONS: Final = frozenset(
         Reason.WORKER_LOST,
         Reason.BLOCKED,
         Reason.EXECUTOR_ERROR,
+        Reason.CRASHED,
     }
 )
 

@@ -75,6 +75,7 @@ def retry_delay_s(
     rng: random.Random,
     is_first_page: bool = False,
     is_rate_limit: bool = False,
+    is_call: bool = False,
 ) -> float | None:
     """Return the delay before the next attempt, or None if the task becomes a dead letter.
 
@@ -87,10 +88,13 @@ def retry_delay_s(
         rng: the source of jitter.
         is_first_page: the site is unreachable and the crawl has fetched no page yet.
         is_rate_limit: the site sent ``Retry-After``, which the worker observes instead of the cool-off.
+        is_call: the task calls a ``@swarm.task`` function, so ``retry_hint`` also applies to built-in reasons.
     """
     if is_first_page:
         rules = attrs.evolve(rules, backoff_s=min(rules.backoff_s, FIRST_PAGE_BACKOFF_S))
     retryable = is_retryable(reason, retry_hint) or reason in rules.extra_retryable
+    if is_call and retry_hint is not None:
+        retryable = retry_hint
     if not retryable or attempts >= max_attempts:
         return None
     delay_s = backoff_s(attempts, rules=rules, rng=rng)

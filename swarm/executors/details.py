@@ -27,3 +27,13 @@ def split_traceback(detail: str) -> tuple[str, list[str]]:
     """Return the error and the frames of a detail, which may have none."""
     error, found, frames = detail.rpartition(_TRACEBACK)
     return (error, frames.split(_CALL)) if found else (detail, [])
+
+
+def split_exception(detail: str) -> tuple[str, str, list[str]]:
+    """Return the type's name, the message and the frames in the detail of an ``executor_error``.
+
+    The name is empty if the detail does not describe an exception.
+    """
+    error, frames = split_traceback(detail)
+    name, _, message = error.partition(": ")
+    return (name, message, frames) if name.isidentifier() else ("", error, frames)

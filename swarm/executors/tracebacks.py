@@ -30,7 +30,9 @@ MIN_SECRET_CHARS: Final = 6
 #: Searching for secrets is slow, and the rest of a longer message is not sent anyway.
 _MAX_SEARCHED_CHARS: Final = 4 * MAX_DETAIL_CHARS
 #: The modules that call an executor, whose frames say nothing about its error.
-_CALLERS: Final = re.compile(r"swarm\.worker\.execute|swarm\.executors\.function|(trio|outcome)(\..*)?")
+_CALLERS: Final = re.compile(
+    r"swarm\.(worker\.execute|executors\.function|functions\.child)|(trio|outcome)(\..*)?|asyncio\.(base_)?events"
+)
 #: The directories of an absolute path. They may contain spaces if the path is quoted.
 _DIRECTORIES: Final = re.compile(
     r"""(?<=['"])(?:/[^/'"]+)+(?=/)|(?:(?<![^\s(\[<`=,:])|(?<=://)|(?<=:///))(?:/[^/\s'"]+)+(?=/)"""
@@ -43,10 +45,11 @@ _HINTS: Final = {
 }
 
 
-def describe_exception(error: BaseException, task: TaskBody, environment: Mapping[str, str]) -> str:
+def describe_exception(error: BaseException, task: TaskBody | None, environment: Mapping[str, str]) -> str:
     """Return an exception's type, message and last frames, within the length limit of a detail.
 
-    The values of the task's credentials and of the secret variables in ``environment`` are masked.
+    The values of the task's credentials and of the secret variables in ``environment`` are masked. ``task`` is None
+    in a child process, which has no credentials and to which the hints for plugins do not apply.
     """
     if isinstance(error, BaseExceptionGroup):  # from a nursery
         error = next(iter(leaf_exceptions(error)), error)
@@ -56,7 +59,7 @@ def describe_exception(error: BaseException, task: TaskBody, environment: Mappin
             message = message.replace(secret, MASK)
     message = mask_secrets(_DIRECTORIES.sub("…", " ".join(message[:_MAX_SEARCHED_CHARS].split())))
     summary = type(error).__name__ + (f": {message}" if message else "")
-    hint = find_hint(error)
+    hint = None if task is None else find_hint(error)
     ending = join_traceback(f" ({hint})" if hint else "", _list_frames(error))
     room = MAX_DETAIL_CHARS - len(ending)
     return (summary if len(summary) <= room else summary[: room - 1] + "…") + ending
@@ -75,11 +78,13 @@ def _read_message(error: BaseException) -> str:
         return ""
 
 
-def _list_secrets(task: TaskBody, environment: Mapping[str, str]) -> Iterator[str]:
+def _list_secrets(task: TaskBody | None, environment: Mapping[str, str]) -> Iterator[str]:
     # These two shell variables hold directories, although their names suggest passwords.
     yield from (
         value for name, value in environment.items() if is_sensitive_name(name) and name not in ("PWD", "OLDPWD")
     )
+    if task is None:
+        return
     yield from (cookie.value or "" for cookie in task.cookies or ())
     if (request := task.request) is not None:
         yield from (*request.headers.values(), *request.cookies.values())

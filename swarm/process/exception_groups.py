@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import trio
-
 __all__ = ["leaf_exceptions", "single_exception"]
 
 
 def leaf_exceptions(group: BaseExceptionGroup[BaseException]) -> list[BaseException]:
     """Return the exceptions in a nested group, in order and without cancellations."""
+    import trio  # it would double the start-up time of a child process
+
     errors: list[BaseException] = []
     for exc in group.exceptions:
         if isinstance(exc, BaseExceptionGroup):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import math
 import mmap
 import os
 import signal
@@ -19,6 +20,7 @@ _IS_LINUX: Final = sys.platform == "linux"
 _PARENT_CHECK_INTERVAL_S: Final = 0.2
 _PR_SET_PDEATHSIG: Final = 1
 _PR_SET_NAME: Final = 15
+_CPU_QUOTA_FILE: Final = Path("/sys/fs/cgroup/cpu.max")
 
 
 def boottime() -> float:
@@ -32,8 +34,12 @@ def boottime() -> float:
 
 
 def count_cores() -> int:
-    """Return the number of cores that this process may use."""
-    return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+    """Return the number of cores that this process may use, given its CPU affinity and its container's quota."""
+    cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+    with contextlib.suppress(OSError, ValueError):  # there is no cgroup, or its quota is "max"
+        quota_us, period_us = map(int, _CPU_QUOTA_FILE.read_text().split())
+        return min(cores, math.ceil(quota_us / period_us))
+    return cores
 
 
 def is_fork_safe() -> bool:
@@ -107,6 +113,27 @@ def exit_with_parent(parent_pid: int) -> None:
         if os.getppid() == parent_pid:
             return
     threading.Thread(target=_watch_parent, args=(parent_pid,), name="parent-watch", daemon=True).start()
+
+
+def kill_group_on_close(pipe: int) -> None:
+    """Kill this process's group when the write end of a pipe closes, as it does when its owner exits for any reason."""
+    import fcntl
+
+    os.set_inheritable(pipe, False)
+    if _IS_LINUX:  # the kernel sends the signal, so this works even while a C extension holds the GIL
+        with contextlib.suppress(OSError):  # a sandbox may not support it
+            fcntl.fcntl(pipe, fcntl.F_SETOWN, -os.getpgrp())
+            fcntl.fcntl(pipe, fcntl.F_SETSIG, signal.SIGKILL)
+            fcntl.fcntl(pipe, fcntl.F_SETFL, os.O_ASYNC | os.O_NONBLOCK)
+            with contextlib.suppress(BlockingIOError):
+                _watch_pipe(pipe)  # it may have closed already
+            return
+    threading.Thread(target=_watch_pipe, args=(pipe,), name="parent-watch", daemon=True).start()
+
+
+def _watch_pipe(pipe: int) -> None:
+    os.read(pipe, 1)
+    os.killpg(0, signal.SIGKILL)
 
 
 def _watch_parent(parent_pid: int) -> None:

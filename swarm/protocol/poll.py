@@ -31,6 +31,7 @@ from swarm.wire import (
     TaskIdText,
     WeiText,
 )
+from swarm.wire.enrolment import MAX_KINDS
 from swarm.wire.network import Arrivals, Peers, Transports
 
 #: The WebSocket close code for a revoked API key. The worker must not reconnect.
@@ -159,7 +160,7 @@ class ClaimLimits(Request, frozen=True):
         field(default_factory=dict)
     )
     #: The task kinds that share ``plugin_slots``.
-    plugin_kinds: Annotated[tuple[KindText, ...], Meta(max_length=64)] = ()
+    plugin_kinds: Annotated[tuple[KindText, ...], Meta(max_length=MAX_KINDS)] = ()
     plugin_slots: _TaskLimit = MAX_SLOTS
     #: The limit for tasks that may need the browser. Sent only after a response with ``accepts_rendering``.
     render_slots: _TaskLimit = MAX_SLOTS

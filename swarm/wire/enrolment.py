@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Literal
+from typing import Annotated, Final, Literal
 
 import msgspec
 from msgspec import Meta
@@ -23,6 +23,9 @@ from swarm.wire.base import (
 )
 from swarm.wire.payments import EthereumSettings
 from swarm.wire.workers import Stall, TaskFilter, WorkerName
+
+#: Roots that cannot run functions accept only 64.
+MAX_KINDS: Final = 256
 
 
 class PeerSettings(Response, frozen=True):
@@ -100,7 +103,7 @@ class Hello(Request, frozen=True):
     """A worker's version and capabilities, sent at enrolment, after each start, and whenever they change."""
 
     version: Label
-    kinds: Annotated[dict[KindText, Label], Meta(max_length=64)]
+    kinds: Annotated[dict[KindText, Label], Meta(max_length=MAX_KINDS)]
     slots: Annotated[int, Meta(ge=1, le=MAX_SLOTS)] = 8
     labels: Annotated[tuple[Label, ...], Meta(max_length=MAX_LABELS)] = ()
     region: NameText | None = None

@@ -6,6 +6,7 @@ step is independent of polling and uploads.
 
 from __future__ import annotations
 
+import math
 import os
 import re
 from collections.abc import Awaitable, Callable, Mapping
@@ -20,12 +21,14 @@ from swarm.errors import StoreFull
 from swarm.executors.base import Execution, Executor, TaskDeferred, TaskFailed, Tools
 from swarm.executors.details import clean
 from swarm.executors.tracebacks import describe_exception, find_hint
+from swarm.functions.children import SourceChanged
+from swarm.functions.executor import CallExecutor
 from swarm.model import Address, Reason, TaskId
 from swarm.process.logs import working_on
 from swarm.protocol.poll import Grant
 from swarm.web.blocked import clamp_retry_after
 from swarm.web.capture import NO_ROUTE, MissingAddressFamily, TaskDeclined
-from swarm.wire import REASON_PATTERN
+from swarm.wire import REASON_PATTERN, TaskBody
 from swarm.worker.leasing.executions import Executions
 from swarm.worker.results import Deferred, Executed, Failure, Result
 
@@ -46,6 +49,7 @@ async def execute(
     begin: Callable[[int, TaskId], bool],
     clock: Callable[[], float],
     discard: Callable[[int], None] = lambda _: None,
+    withdraw: Callable[[str], None] = lambda _: None,
 ) -> None:
     """Run one slot, executing grants one at a time until the channel closes.
 
@@ -59,6 +63,7 @@ async def execute(
         begin: called with the fence and task ID. Returns False if the lease has already ended.
         clock: the lease clock.
         discard: called with the fence of a stopped execution, to free its content.
+        withdraw: called with a kind that this worker can no longer run.
     """
     async with grants, nullcontext() if callable(take) else take:
         deliver = take if callable(take) else take.send
@@ -67,6 +72,8 @@ async def execute(
                 continue
             with working_on(grant.task.id, grant.fence):
                 result = await run_grant(grant, executors, tools, versions=versions, executions=executions, clock=clock)
+                if isinstance(result, Deferred) and result.is_kind_lost:
+                    withdraw(grant.task.kind)
                 if result is None:
                     discard(grant.fence)
                 else:
@@ -96,7 +103,7 @@ async def run_grant(
         return failure(Reason.BAD_SPEC, f"this worker has no executor for {task.kind}")
     try:
         grant_tools = tools(grant)
-        with executions.scope(grant.fence, limit_s=task.max_run_s) as running:
+        with executions.scope(grant.fence, limit_s=_choose_limit_s(executor, task)) as running:
             execution = await executor.run(task, grant_tools)
     except TaskFailed as exc:
         wait_s = None if exc.retry_after_s is None else clamp_retry_after(exc.retry_after_s)
@@ -109,6 +116,7 @@ async def run_grant(
             detail=clean(deferred.detail),
             retry_after_s=deferred.retry_after_s,
             site_held=deferred.site_held,
+            is_kind_lost=isinstance(deferred, SourceChanged),
         )
     except StoreFull as full:
         return Deferred(grant=grant, detail=clean(str(full)), retry_after_s=DISK_FULL_WAIT_S, disk_full=True)
@@ -145,6 +153,10 @@ def manifest_of(grant: Grant, execution: Execution, *, worker: Address, versions
         outcomes=tuple(_sanitize_outcome(outcome) for outcome in execution.outcomes),
         versions=dict(versions),
     )
+
+
+def _choose_limit_s(executor: Executor, task: TaskBody) -> float:
+    return math.inf if isinstance(executor, CallExecutor) else task.max_run_s
 
 
 def _sanitize_outcome(outcome: UrlOutcome) -> UrlOutcome:

@@ -42,6 +42,8 @@ class Deferred:
     disk_full: bool = False
     #: The root has paused the task's site for ``retry_after_s``.
     site_held: bool = False
+    #: The worker can no longer run tasks of this kind.
+    is_kind_lost: bool = False
 
 
 Result = Executed | Failure | Deferred

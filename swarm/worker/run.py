@@ -26,7 +26,6 @@ from swarm.crawler.parsing.parser import open_parser
 from swarm.crawler.parsing.parser_client import ParserProcess
 from swarm.errors import ConfigurationError
 from swarm.executors.base import Executor
-from swarm.executors.registry import load_executors
 from swarm.net.certificates import trust_certificates
 from swarm.process.platform import boottime
 from swarm.protocol.identity import Identity
@@ -37,6 +36,7 @@ from swarm.web.guard import Guard
 from swarm.worker.dispatch import Counters, Dispatch
 from swarm.worker.duty import apply_owner_limits
 from swarm.worker.execute import execute
+from swarm.worker.functions import open_executors
 from swarm.worker.hello import build_full_hello, hello_of
 from swarm.worker.inputs.service import Inputs, open_cache
 from swarm.worker.leasing.concurrency import resolve_concurrency
@@ -115,18 +115,17 @@ async def run(
         UntrustedSettings: the root's key is not the trusted one.
         ConfigurationError: a setting is invalid.
     """
-    kinds = load_executors(executors)
     rng = random.Random()  # noqa: S311 -- only used for jitter
     tls = _tls_context(settings.ca_file)
-    hello = hello_of(settings, identity, kinds)
     # No fsync, as in the journal: tasks lost in a power failure are executed again.
     blocks = BlockStore(identity.directory / BLOCKS_DIRECTORY, max_bytes=settings.max_disk_bytes, sync=False)
     async with (
+        open_executors(settings, link, executors, say=say) as kinds,
         open_journal(identity.directory / JOURNAL_FILE if settings.journal else None, clock=time.time) as journal,
         open_api_client(
             link,
             identity,
-            hello,
+            hello_of(settings, identity, kinds),
             directory=identity.directory,
             payout=settings.payout,
             tls=tls,
@@ -304,6 +303,7 @@ async def work(
             executions=executions,
             begin=machine.started,
             discard=storage.release,
+            withdraw=machine.withdraw_kind,
             clock=clock,
         )
         triage = Triage(machine, dispatch, means.network, SiteCheck(means.fetch, traffic), nursery)

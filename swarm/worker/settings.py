@@ -232,6 +232,15 @@ class WorkerSettings:
         default=True,
         parse=switch,
     )
+    tasks: tuple[str, ...] = setting(
+        "module or .py file whose @swarm.task functions this worker runs", parse=text, many=True
+    )
+    processes: int | None = setting(
+        "number of child processes that run the functions of --tasks",
+        default=None,
+        parse=count(1, MAX_SLOTS),
+        unit="one per core",
+    )
 
     def build_filter(self) -> TaskFilter | None:
         """Return the restrictions on tasks, or None if there are none.

@@ -111,6 +111,7 @@ def test_finished_task_cannot_be_granted() -> None:
 @pytest.mark.parametrize("reason", Reason)
 def test_built_in_reason_ignores_retry_hint(reason: Reason) -> None:
     transient = {"dns", "connect", "timeout", "http_5xx", "http_408", "worker_lost", "blocked", "executor_error"}
+    transient.add("crashed")
     for hint in (None, True, False):
         assert is_retryable(reason, hint) == (reason in RETRYABLE_REASONS) == (reason.value in transient)
 

@@ -67,6 +67,7 @@ OPTION_SECTIONS: Final[HelpSections] = {
         "ca_file",
         "grace_s",
     ),
+    "Functions": ("tasks", "processes"),
     "Limits": (
         "bandwidth_bytes_per_s",
         "monthly_traffic_bytes",
@@ -100,12 +101,13 @@ def _with_settings(command: Callable[..., None]) -> Callable[..., None]:
 @click.command(
     cls=Command,
     option_sections=OPTION_SECTIONS,
-    common_options="--discover --name --data --concurrency --max-disk --bandwidth --monthly-traffic --hours --render "
-    "--label --contact --payout",
+    common_options="--discover --tasks --name --data --concurrency --max-disk --bandwidth --monthly-traffic --hours "
+    "--render --label --contact --payout",
     tables={"Commands": COMMANDS, "Exit codes": EXIT_CODES},
     examples=[
         ("join a swarm", "swarm-worker 'https://root.example/join#INVITE.KEYID'"),
         ("rejoin the last swarm", "swarm-worker"),
+        ("also run the @swarm.task functions in words.py", "swarm-worker LINK --tasks words"),
         ("choose a swarm on the local network", "swarm-worker --discover"),
         (
             "limit resource use and identify yourself to sites",

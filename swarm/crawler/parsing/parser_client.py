@@ -23,7 +23,7 @@ import orjson
 import structlog
 
 import swarm
-from swarm.crawler.parsing.frames import LENGTHS, encode_frame, read_frame
+from swarm.process.frames import LENGTHS, encode_frame, read_frame
 from swarm.process.platform import read_resident_bytes, schedule_as_batch
 
 #: The slowest real 1 MB page seen takes a second. Much longer means a hostile page or a runaway selector.

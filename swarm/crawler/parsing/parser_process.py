@@ -4,7 +4,7 @@ Pages and selectors are both untrusted, and either can make libxml2 exhaust CPU 
 a separate process that has resource limits and can be killed. It inherits no environment, cannot write files, and exits
 when stdin closes. Imports are kept small so that it starts quickly.
 
-Requests and responses are frames (``swarm.crawler.parsing.frames``) with a JSON head. A request's head holds the
+Requests and responses are frames (``swarm.process.frames``) with a JSON head. A request's head holds the
 arguments of ``swarm.crawler.extract.parse.extract``, and its body is the page. Optional keys are ``schema``, to
 validate the records, and ``links``, the options for link extraction. The response's head is ``{count, found,
 links_bytes}`` or ``{error}``. Its body holds the records as JSON Lines, followed by the links as JSON.
@@ -31,9 +31,9 @@ import orjson
 from swarm.crawler.extract.errors import ExtractionError
 from swarm.crawler.extract.page_data import PageData, next_pages
 from swarm.crawler.extract.parse import is_found, open_page, open_response, records_of
-from swarm.crawler.parsing.frames import encode_frame, read_frame
 from swarm.errors import MalformedInput
 from swarm.process.fast_import import import_lean
+from swarm.process.frames import encode_frame, read_frame
 from swarm.web.encodings import encoding_of
 
 if TYPE_CHECKING:

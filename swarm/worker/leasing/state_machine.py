@@ -19,6 +19,8 @@ from collections import Counter
 from collections.abc import Callable, Container, Iterable, Sequence
 from typing import Final
 
+import msgspec
+
 from swarm.model import RefusalCode, TaskId, Via
 from swarm.protocol.poll import (
     Charge,
@@ -181,6 +183,11 @@ class StateMachine(LeaseTable):
         """Resend ``hello`` in the next poll, because the root may have lost it."""
         self._handshake.must_resend = True
         self.network.forget_root()
+
+    def withdraw_kind(self, kind: str) -> None:
+        """Stop offering a kind of task, from the next poll on."""
+        kinds = {name: version for name, version in self.hello.kinds.items() if name != kind}
+        self.hello = msgspec.structs.replace(self.hello, kinds=kinds)
 
     def cancel(self, tasks: Iterable[TaskId]) -> list[Effect]:
         """Stop cancelled tasks. Reports that are already queued are still sent."""

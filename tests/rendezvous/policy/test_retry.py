@@ -47,6 +47,13 @@ def test_retry_hint_is_ignored_for_built_in_reasons(reason: str) -> None:
     assert delay(reason, retry_hint=True) is None
 
 
+def test_call_follows_its_retry_hint() -> None:
+    assert delay("executor_error", retry_hint=False, is_call=True) is None
+    assert delay("run_too_long", retry_hint=True, is_call=True) is not None
+    assert delay("run_too_long", retry_hint=True, is_call=True, attempts=3) is None
+    assert delay("crashed", is_call=True) is not None
+
+
 def test_custom_reason_is_retried_if_executor_or_operator_allows() -> None:
     assert delay("selector-removed") is None
     assert delay("selector-removed", retry_hint=True) is not None

@@ -1,0 +1,113 @@
+"""The import of the modules that ``--tasks`` names. Only a child process does this."""
+
+from __future__ import annotations
+
+import importlib
+import importlib.util
+import os
+import sys
+import traceback
+from collections.abc import Iterable
+from importlib.machinery import ModuleSpec, PathFinder
+from pathlib import Path
+from types import ModuleType
+from typing import Final
+
+from swarm.errors import ConfigurationError
+from swarm.functions.definitions import Definition, list_definitions
+
+__all__: list[str] = []
+
+#: Set while the modules are imported, so that a ``Pool`` can detect a script without a ``__main__`` guard.
+IMPORTING_VARIABLE: Final = "SWARM_IMPORTING_TASKS"
+#: Python's own test suite. Nothing imports it, and many scripts have its name.
+_HARMLESS_TO_HIDE: Final = "test"
+
+
+def import_definitions(targets: Iterable[str]) -> dict[str, Definition]:
+    """Import each module or file, and return their task functions by name.
+
+    Raises:
+        ConfigurationError: A module cannot be imported, has no task function, or shares its name with another.
+    """
+    definitions: dict[str, Definition] = {}
+    for target in targets:
+        found = list_definitions(_import_target(target))
+        if not found:
+            raise ConfigurationError(
+                f"--tasks {target}: the module has no task functions",
+                hint="put @swarm.task above any other decorators of a function at the top level of the module",
+            )
+        for definition in found:
+            if definitions.setdefault(definition.name, definition) != definition:
+                raise ConfigurationError(
+                    f"--tasks {target}: two task functions are named {definition.name}", hint="rename one of them"
+                )
+    return definitions
+
+
+def _import_target(target: str) -> ModuleType:
+    file = Path(target).expanduser().absolute() if target.endswith(".py") else None
+    if file is None and not all(target.split(".")):
+        raise ConfigurationError(f"--tasks {target}: expected the name of a module, or the path of a .py file")
+    if file is not None and not file.is_file():
+        raise ConfigurationError(f"--tasks {target}: there is no file {file}")
+    directory = os.getcwd() if file is None else str(file.parent)
+    spec = None if file is None else importlib.util.spec_from_file_location(file.stem, file)
+    _check_name_is_free(target, spec or PathFinder.find_spec(target.partition(".")[0], [directory]), directory)
+    if directory not in sys.path[:1]:
+        sys.path.insert(0, directory)
+    sys.argv = [target]
+    os.environ[IMPORTING_VARIABLE] = "1"
+    try:
+        return importlib.import_module(target) if spec is None else _import_file(spec)
+    except BaseException as exc:  # noqa: BLE001 -- a script may also call sys.exit()
+        raise _explain_import_error(target, exc) from None
+    finally:
+        os.environ.pop(IMPORTING_VARIABLE, None)
+
+
+def _import_file(spec: ModuleSpec) -> ModuleType:
+    if spec.name not in sys.modules:  # an earlier module may have imported it
+        assert spec.loader is not None  # noqa: S101 -- a .py file always has one
+        sys.modules[spec.name] = importlib.util.module_from_spec(spec)
+        spec.loader.exec_module(sys.modules[spec.name])
+    return sys.modules[spec.name]
+
+
+def _check_name_is_free(target: str, spec: ModuleSpec | None, directory: str) -> None:
+    """Reject a module in ``directory`` if a module elsewhere has its name, because only one of them can be imported."""
+    if spec is None or spec.origin is None or (spec.name == _HARMLESS_TO_HIDE and spec.name not in sys.modules):
+        return
+    other = _find_other_origin(spec.name, directory)
+    if other is not None and os.path.realpath(other) != os.path.realpath(spec.origin):
+        raise ConfigurationError(
+            f"--tasks {target}: {spec.origin} has the same name as the module {spec.name} ({other})",
+            hint="rename your module, because Python can import only one of them",
+        )
+
+
+def _find_other_origin(name: str, directory: str) -> str | None:
+    if name in sys.modules:
+        return getattr(sys.modules[name], "__file__", None) or "built-in"
+    if name in sys.stdlib_module_names:
+        return "standard library"
+    if "." in name:  # the stem of a file, which no import statement can name
+        return None
+    elsewhere = [entry for entry in sys.path if os.path.realpath(entry) != os.path.realpath(directory)]
+    spec = PathFinder.find_spec(name, elsewhere)
+    return None if spec is None else spec.origin
+
+
+def _explain_import_error(target: str, error: BaseException) -> ConfigurationError:
+    report = traceback.TracebackException.from_exception(error)
+    importers = (__file__, importlib.__file__)
+    report.stack[:] = [
+        frame for frame in report.stack if frame.filename not in importers and "<frozen " not in frame.filename
+    ]
+    # The local swarm reads the error up to the first blank line.
+    hint = "\n".join(line for line in "".join(report.format()).splitlines() if line.strip())
+    if isinstance(error, ModuleNotFoundError) and not report.stack:
+        hint = f"start the worker in the module's directory instead of {os.getcwd()}, or pass the path of a .py file"
+    message = str(report).strip().partition("\n")[0]
+    return ConfigurationError(f"--tasks {target}: the import failed with {type(error).__name__}: {message}", hint=hint)
