@@ -230,8 +230,11 @@ class Reason(enum.StrEnum):
     EXPIRED = "expired"
     #: The task's reward could not be funded on chain.
     FUNDING_FAILED = "funding_failed"
-    #: The result failed a spot check: its rows are not on the page that the worker stored.
+    #: The result was rejected: its rows are not on the page that the worker stored, or it is not a valid result of a
+    #: function call.
     REFUTED = "refuted"
+    #: Workers returned different results for a spot-checked function call, and there was no majority.
+    DISPUTED = "disputed"
     #: An operator marked the task as failed.
     BY_HAND = "by_hand"
     #: The site returned HTTP 403 for this page. Its other pages are still fetched.
@@ -261,6 +264,8 @@ MAX_TIMESTAMP: Final = 253_402_300_799
 
 #: The task completed, and found that a page from the previous crawl no longer exists.
 GONE: Final = "gone"
+#: The function call completed without the spot check that it was selected for. The detail says why.
+UNCONFIRMED: Final = "unconfirmed"
 
 RETRYABLE_REASONS: Final = frozenset(
     {

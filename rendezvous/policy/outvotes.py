@@ -82,6 +82,12 @@ def invents_pages(own: Sequence[Fetch], others: Sequence[Fetch]) -> bool:
     return excess.chance < BAN_CHANCE and excess.is_large
 
 
+def returns_wrong_results(own: Sequence[Fetch], others: Sequence[Fetch]) -> bool:
+    """Return whether a worker should be kept from a function. One that is not deterministic outvotes all alike."""
+    excess = _measure_excess(own, others, {Verdict.OUTVOTED})
+    return excess.chance < BAN_CHANCE and excess.is_large
+
+
 def needs_pause(own: Sequence[Fetch], others: Sequence[Fetch]) -> bool:
     """Return whether a worker loses often enough for a ban, even if the evidence is not yet significant."""
     return _measure_excess(own, others, {Verdict.OVERRULED}).is_large

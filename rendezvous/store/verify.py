@@ -14,6 +14,7 @@ from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import DoneItem, LeaseRef, SignedCompletion
 from rendezvous.store import Content, RootStore
+from rendezvous.store.call_results import find_record, verify_records
 from rendezvous.store.received import NOTHING_RECEIVED, Received
 from swarm.content.cid import is_raw, verify_block
 from swarm.content.manifest import Manifest, decode_manifest
@@ -100,7 +101,8 @@ async def verify_all(
             checked.append(None)
             pending.append(verify_stored(done, parsed))
     verified = iter(await asyncio.gather(*pending)) if pending else iter(())
-    return [item if item is not None else next(verified) for item in checked]
+    items = [item if item is not None else next(verified) for item in checked]
+    return await verify_records(items, store=store, received=received)
 
 
 async def read_manifests(stored: Mapping[Cid, bytes], store: RootStore) -> dict[Cid, tuple[Manifest, bool]]:
@@ -234,6 +236,7 @@ def _build_item(
         executor_version=manifest.versions.get(manifest.kind),
         opt_out=next((outcome.detail for outcome in manifest.outcomes if outcome.is_skipped), None),
         is_gone=any(outcome.change == "gone" and outcome.body is None for outcome in manifest.outcomes),
+        call_record=find_record(manifest),
     )
 
 

@@ -2,7 +2,7 @@
 
 Only a sample of results is checked, and only in jobs with ``acceptance: spot-check``; other jobs have no overhead. A
 result that cannot be checked, for example because its task kind extracts no rows, is accepted. Some results are also
-held back until a second worker has fetched the same page.
+held back until a second worker has fetched the same page, or has run the same function call.
 
 Another version of an executor may read a page differently, and any worker can claim to run one. Every such result is
 therefore checked, and the requester gets the root's rows instead of any that differ. Values that are not on the page
@@ -35,6 +35,7 @@ from rendezvous.ledger.readers.workers import CheckedTask
 from rendezvous.ledger.state.shared_rate_limit import EVERYWHERE
 from rendezvous.policy.spot_checks import check_rate, compare, refetch_rate
 from rendezvous.store import RootStore
+from rendezvous.store.call_results import UNREADABLE, digest_record, read_record
 from rendezvous.store.manifests import load_manifest
 from swarm.api.results import MAX_CONTENT_BYTES
 from swarm.content import cid
@@ -45,7 +46,7 @@ from swarm.crawler.extract.mentions import leaves
 from swarm.crawler.extract.versions import VERSIONS
 from swarm.crawler.links.scope import matches
 from swarm.errors import ContentMismatch, MalformedInput
-from swarm.model import Address, Cid, Refusal, RefusalCode
+from swarm.model import Address, Cid, Refusal, RefusalCode, TaskId
 from swarm.urls.canonical import host_of
 from swarm.web.encodings import charset_of
 
@@ -134,6 +135,29 @@ class SpotChecks:
         if not tasks or not self._ledger.has_spot_checks:
             return list(reported)
         passed, candidates = await self._ledger.read(lambda reader: reader.spot_check_tasks(worker, tasks), brief=True)
+        calls = {task: checked for task, checked in candidates.items() if not checked.urls}
+        pages = {task: checked for task, checked in candidates.items() if checked.urls}
+        reported = [await self._sample_call(item, calls, passed) for item in reported]
+        return await self._check_pages(reported, pages, worker, passed)
+
+    async def _sample_call(
+        self, item: DoneItem | Refusal, calls: Mapping[TaskId, CheckedTask], passed: int
+    ) -> DoneItem | Refusal:
+        """Attach a digest to a call's result if it is to be compared. The ledger decides the rest."""
+        if isinstance(item, Refusal) or item.call_record is None or item.task not in calls:
+            return item
+        if not calls[item.task].previous and self._chance() >= refetch_rate(passed):
+            return item
+        record = await read_record(self._store, item.call_record)
+        return UNREADABLE if record is None else msgspec.structs.replace(item, call_digest=digest_record(record))
+
+    async def _check_pages(
+        self,
+        reported: Sequence[DoneItem | Refusal],
+        candidates: Mapping[TaskId, CheckedTask],
+        worker: WorkerRef,
+        passed: int,
+    ) -> list[DoneItem | Refusal]:
         is_trusted = any(worker.address in task.trusted for task in candidates.values())
         suspects = await self._ledger.read(lambda reader: reader.list_suspects(), brief=True) if is_trusted else set()
         rate = max(check_rate(passed), refetch_rate(passed))

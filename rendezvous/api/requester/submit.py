@@ -28,6 +28,7 @@ from rendezvous.ledger.crawler import operations as crawl
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.ops import PreparedTask, Submit, SubmitResult
 from rendezvous.policy.retry import RetryRules, check_dedupe_ttl, longest_hold_s, retry_horizon_s
+from swarm.content.calls import KIND_PREFIX, is_function_kind
 from swarm.content.login import ANONYMOUS, has_credentials
 from swarm.errors import MalformedInput
 from swarm.eth.vouchers import MAX_WEI
@@ -159,6 +160,8 @@ async def validate_submission(
         prepared.append(result)
         if index % TASKS_PER_SLICE == TASKS_PER_SLICE - 1:
             await asyncio.sleep(0)
+    if (call_error := await _check_determinism(submission, owner, ledger)) is not None:
+        return call_error
     rules, tasks = submission.crawl, tuple(prepared)
     start_error = None if rules is None else check_start(rules)
     if start_error is not None:
@@ -183,6 +186,24 @@ async def validate_submission(
         trusted_only=submission.trusted_only,
     )
     return await inherit_repairs(op, ledger=ledger, review=review)
+
+
+async def _check_determinism(submission: Submission, owner: str, ledger: Ledger) -> Refusal | None:
+    """Reject calls whose results cannot be compared, if their job uses spot checks."""
+    calls = (task for task in submission.tasks if not task.urls and is_function_kind(task.kind))
+    call = next((task for task in calls if task.spec.get("is_deterministic") is not True), None)
+    if call is None:
+        return None
+    job, is_checked = submission.job, submission.acceptance == "spot-check"
+    if job is not None and ledger.has_spot_checks:
+        is_checked = await ledger.read(lambda reader: reader.is_spot_checked(job, owner), brief=True)
+    if not is_checked:
+        return None
+    return Refusal(
+        RefusalCode.BAD_REQUEST,
+        f"spot checks compare results exactly, but {call.kind.removeprefix(KIND_PREFIX)} is not declared "
+        "deterministic: use @swarm.task(deterministic=True), or a job without spot checks",
+    )
 
 
 def mark_request(submission: Submission, *, key: str) -> tuple[Submission, tuple[str, str] | None] | Refusal:

@@ -193,6 +193,12 @@ class DoneItem(Value, frozen=True, kw_only=True):
     is_unconfirmed: bool = False
     #: The version of the executor, according to the manifest.
     executor_version: str | None = None
+    #: The record of a function call's result. None if the result does not have the format of one.
+    call_record: ContentRef | None = None
+    #: The digest of that record, if the call was selected for a spot check.
+    call_digest: str | None = None
+    #: The reason why a selected call was not run again.
+    unchecked: str | None = None
 
 
 class FailedItem(Value, frozen=True, kw_only=True):

@@ -190,6 +190,11 @@ class WorkerReader(Reader):
         }
         return 0 if row is None else row.found_right or 0, checked_tasks
 
+    def is_spot_checked(self, job: JobId, owner: str) -> bool:
+        """Return whether an owner has such a job, and it uses spot checks."""
+        sql = "SELECT 1 FROM jobs WHERE id = :job AND owner = :owner AND acceptance = 'spot-check'"
+        return self._database.row(sql, job=job, owner=owner) is not None
+
     def list_suspects(self) -> set[Address]:
         """Return the addresses of the workers that were outvoted recently."""
         return {row.address for row in self._database.rows("SELECT address FROM workers WHERE found_right < 0")}

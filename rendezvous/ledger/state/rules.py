@@ -23,6 +23,7 @@ from rendezvous.policy.egress import Flag
 from rendezvous.policy.eligibility import Contexts, OperatorRules, Requirements
 from rendezvous.policy.pauses import Pause, Scope, pauses_of
 from rendezvous.policy.quarantine import CLEAN, HostRecord, effective_record
+from rendezvous.policy.spot_checks import is_call
 from swarm.model import Address, Refusal, RefusalCode
 
 __all__ = [
@@ -62,6 +63,11 @@ RECORDS: Final = Sql("""
 QUARANTINED_EVERYWHERE: Final = Sql("""
     SELECT address, instance FROM records JOIN workers ON workers.n = records.worker
     WHERE host = :everywhere AND quarantined_until > :now
+""")
+QUARANTINED_FROM_KIND: Final = Sql("""
+    SELECT address, instance FROM hosts
+    JOIN records ON records.host = hosts.n JOIN workers ON workers.n = records.worker
+    WHERE hosts.host = :kind AND quarantined_until > :now
 """)
 #: Finds the host number that stands for all hosts in ``records``.
 WILDCARD_HOST: Final = Sql("SELECT n FROM hosts WHERE host = :everywhere")
@@ -133,6 +139,7 @@ class RuleCache:
     def __init__(self, tx: TransactionContext) -> None:
         self._tx: Final = tx
         self._records: Final[dict[int, dict[int, HostRecord]]] = {}
+        self._quarantined_by_kind: Final[dict[str, set[WorkerRef]]] = {}
         self._flags: Final[dict[str, dict[int, Flag]]] = {}
         self._contexts: Final[dict[tuple[ContextKind, str], Context | None]] = {}
 
@@ -200,6 +207,20 @@ class RuleCache:
         rows = self._tx.db.rows(QUARANTINED_EVERYWHERE, everywhere=self._wildcard_host, now=self._tx.now)
         return {WorkerRef(address, instance) for address, instance in rows}
 
+    def list_excluded(self, requirements: Requirements) -> set[WorkerRef]:
+        """Return the workers that are quarantined on all hosts, or from the function that these tasks call."""
+        return self.quarantined_everywhere | self.list_quarantined_from_function(requirements)
+
+    def list_quarantined_from_function(self, requirements: Requirements) -> set[WorkerRef]:
+        """Return the workers that may not run a function. The record of such a quarantine has its kind as the host."""
+        kind = requirements.kind
+        if not is_call(requirements) or not self._tx.counter(RECORD):
+            return set()
+        if kind not in self._quarantined_by_kind:
+            rows = self._tx.db.rows(QUARANTINED_FROM_KIND, kind=kind, now=self._tx.now)
+            self._quarantined_by_kind[kind] = {WorkerRef(address, instance) for address, instance in rows}
+        return self._quarantined_by_kind[kind]
+
     @cached_property
     def _wildcard_host(self) -> int | None:
         return next((n for (n,) in self._tx.db.rows(WILDCARD_HOST, everywhere=EVERYWHERE)), None)
@@ -210,6 +231,7 @@ class RuleCache:
         if host not in current:
             tx.next(RECORD)
         self._records[worker] = current | {host: record}
+        self._quarantined_by_kind.clear()
         values = attrs.asdict(record) | {
             "worker": worker,
             "host": host,

@@ -1,4 +1,4 @@
-"""Routing of disputed pages to the workers that the operator trusts."""
+"""Routing of disputed pages and calls to the workers that the operator trusts."""
 
 from __future__ import annotations
 
@@ -14,16 +14,17 @@ __all__ = ["check_dispute"]
 def check_dispute(
     tx: Transaction, requirements: Requirements, worker: WorkerRef, *, host: str | None = None
 ) -> Refusal | None:
-    """Reject an untrusted worker for a disputed page, if a live trusted worker could fetch it instead."""
+    """Reject an untrusted worker for a disputed task, if a live trusted worker could run it instead."""
     trusted = tx.rule_cache.trusted
     if worker.address in trusted:
         return None
     excluded = {ref for ref in tx.fleet.eligible(requirements, now=tx.now) if ref.address not in trusted}
     excluded |= {tx.worker_by_number(number).ref for number in requirements.passed_over | requirements.declined_by}
+    excluded |= tx.rule_cache.list_excluded(requirements)
     if not tx.fleet.any_eligible(requirements, exclude=excluded, now=tx.now, host=host):
         return None
     return Refusal(
         RefusalCode.PASSED_OVER,
-        f"two workers saw different pages; a trusted worker is preferred for up to {PASSED_OVER_S / 60:.0f} min",
+        f"two workers reported different results; a trusted worker is preferred for up to {PASSED_OVER_S / 60:.0f} min",
         retry_after_s=PASSED_OVER_S,
     )

@@ -105,7 +105,7 @@ def hand_over(tx: Transaction, row: TaskRow, worker: int, *, detail: str, is_dec
     tried = requirements.passed_over | requirements.declined_by | {worker}
     if requirements.has_context or len(tried) > _MAX_HANDOVERS:  # a profile or session is bound to its worker
         return False
-    excluded = {tx.worker_by_number(number).ref for number in tried} | tx.rule_cache.quarantined_everywhere
+    excluded = {tx.worker_by_number(number).ref for number in tried} | tx.rule_cache.list_excluded(requirements)
     if is_declined:
         row.reason, row.detail = None, detail  # shown by ``swarm why``
         tx.hosts.place(row, declined_by=requirements.declined_by | {worker})

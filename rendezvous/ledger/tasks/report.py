@@ -32,14 +32,29 @@ from rendezvous.ledger.tasks.assignee import (
     repeated_release,
     repeated_result,
 )
+from rendezvous.ledger.tasks.call_checks import hand_over_failed_check, judge_result
 from rendezvous.ledger.tasks.failures import fail, hand_over, handle_worker_restart, release_task
 from rendezvous.ledger.tasks.quarantine import Report, clear_strikes, handle_block_report, record_accepted_result
 from rendezvous.ledger.tasks.reservations import use_reservation
 from rendezvous.ledger.tasks.slow_hosts import record_duration, record_slow_leases
 from rendezvous.ledger.tasks.spot_checks import hold_for_confirmation, hold_misread, record_passed_check, reject_result
 from rendezvous.policy.slow_hosts import SLOW_S
+from rendezvous.policy.spot_checks import is_call
+from swarm.content.calls import RESULT_KEY
 from swarm.content.manifest import RENDER_LABEL
-from swarm.model import DUPLICATE, GONE, OUT_OF_SCOPE, Actor, Reason, Refusal, RefusalCode, Status, TaskId, Transition
+from swarm.model import (
+    DUPLICATE,
+    GONE,
+    OUT_OF_SCOPE,
+    UNCONFIRMED,
+    Actor,
+    Reason,
+    Refusal,
+    RefusalCode,
+    Status,
+    TaskId,
+    Transition,
+)
 from swarm.web.capture import NO_ROUTE
 
 __all__ = ["PollState", "process_reports", "renew_lease"]
@@ -226,6 +241,24 @@ def _handle_result(tx: Transaction, poll: PollState, row: TaskRow | None, item: 
             f"generation {row.funding_generation}; sign the generation in the grant",
         )
     use_reservation(tx, row)
+    if is_call(row.requirements):
+        return _handle_call_result(tx, poll, row, item)
+    return _handle_page_result(tx, poll, row, item)
+
+
+def _handle_call_result(tx: Transaction, poll: PollState, row: TaskRow, item: DoneItem) -> Status | Refusal:
+    if item.call_record is None:
+        why = f'the result of a call must have exactly one record, of the form {{"{RESULT_KEY}": VALUE}}'
+        return reject_result(tx, poll.worker, row, why)
+    if item.call_digest is None:
+        return _accept(tx, poll, row, item)
+    poll.earned = poll.earned or row.on_channels  # the voucher for a held result follows in a later poll
+    verdict = judge_result(tx, poll.worker, row, item, {RESULT_KEY: item.call_digest})
+    return _accept(tx, poll, row, verdict) if isinstance(verdict, DoneItem) else verdict
+
+
+def _handle_page_result(tx: Transaction, poll: PollState, row: TaskRow, item: DoneItem) -> Status | Refusal:
+    worker = poll.worker
     is_held = item.waits is not None and row.status is Status.ACTIVE and not row.requirements.prepaid
     poll.earned = poll.earned or (is_held and row.on_channels)  # the voucher follows in a later poll
     if item.refuted is not None:
@@ -234,9 +267,13 @@ def _handle_result(tx: Transaction, poll: PollState, row: TaskRow | None, item: 
         return reject_result(tx, worker, row, item.refuted, may_be_misread=item.may_be_misread)
     if is_held:
         return hold_for_confirmation(tx, worker, row, item)
+    return _accept(tx, poll, row, item)
+
+
+def _accept(tx: Transaction, poll: PollState, row: TaskRow, item: DoneItem) -> Status:
     _record_statistics(tx, row, poll, done=True)
     if item.is_right:
-        record_passed_check(tx, worker, row, item)
+        record_passed_check(tx, poll.worker, row, item)
     _complete(tx, poll, row, item)
     return Status.COMPLETED
 
@@ -251,7 +288,22 @@ def _complete(tx: Transaction, poll: PollState, row: TaskRow, item: DoneItem) ->
         tx.money.keep_charge(row)
     row.result = item.cid
     row.result_bytes = item.size_bytes
-    row.detail = row.lease_until = None
+    row.lease_until = None
+    _describe_completion(row, item)
+    row.accepted = tx.now  # any spot check has already passed
+    if item.manifest is not None:
+        poll.manifests.append({"cid": item.cid, "body": item.manifest})
+    tx.transition(row, Transition.COMPLETE, Status.COMPLETED, Actor.ASSIGNEE)
+    poll.earned = poll.earned or (row.on_channels and row.reward_wei != "0" and not row.is_unpaid)
+    record_accepted_result(tx, worker)
+    clear_strikes(tx, worker, row)
+    if row.requirements.has_context:
+        tx.rule_cache.record_profile_outcome(row.requirements, accepted=True)
+
+
+def _describe_completion(row: TaskRow, item: DoneItem) -> None:
+    """Set the reason and the detail of a completed task."""
+    row.detail = None
     row.reason = DUPLICATE if item.same_as is not None else GONE if item.is_gone else None
     if item.opt_out is not None:
         row.reason, row.detail = Reason.OPTED_OUT, item.opt_out
@@ -263,15 +315,8 @@ def _complete(tx: Transaction, poll: PollState, row: TaskRow, item: DoneItem) ->
         row.detail = "not verified by another fetch: it was paid before the root was restored"
     elif item.is_unconfirmed:
         row.detail = "not verified by another fetch: the budget or allowance is spent"
-    row.accepted = tx.now  # any spot check has already passed
-    if item.manifest is not None:
-        poll.manifests.append({"cid": item.cid, "body": item.manifest})
-    tx.transition(row, Transition.COMPLETE, Status.COMPLETED, Actor.ASSIGNEE)
-    poll.earned = poll.earned or (row.on_channels and row.reward_wei != "0" and not row.is_unpaid)
-    record_accepted_result(tx, worker)
-    clear_strikes(tx, worker, row)
-    if row.requirements.has_context:
-        tx.rule_cache.record_profile_outcome(row.requirements, accepted=True)
+    elif item.unchecked is not None:
+        row.reason, row.detail = UNCONFIRMED, f"the result was not checked: {item.unchecked}"
 
 
 def _is_honoured_after_cancel(tx: Transaction, row: TaskRow, worker: int, fence: int) -> bool:
@@ -317,6 +362,8 @@ def _handle_failure(
         detail = f"{detail} (worker {poll.op.facts.name or worker.ref.address})"
         if hand_over(tx, row, worker.n, detail=detail, is_declined=item.reason == Reason.WORKER_DECLINED):
             return row.status, False
+    if is_call(row.requirements) and hand_over_failed_check(tx, worker, row, item.reason):
+        return row.status, False
     _record_statistics(tx, row, poll, done=False)
     is_rate_limit = item.retry_after_s is not None
     fail(

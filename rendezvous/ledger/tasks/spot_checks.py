@@ -4,10 +4,12 @@ A result that fails its check is rejected, and another worker retries the task. 
 is held back with its reward, and the task is funded again for the next fetch. The last fetch completes the task.
 
 ``rendezvous.api.dispatch.spot_checks`` performs the checks, and ``rendezvous.policy.spot_checks`` has the rules.
+Repeated function calls are decided in ``call_checks``.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final
 
 import attrs
@@ -22,12 +24,20 @@ from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.comparisons import add_fetch, load_fetches, misreads_most_pages, set_verdict
 from rendezvous.ledger.tasks.failures import release_task
 from rendezvous.ledger.tasks.quarantine import POLICY, record_accepted_result, record_lost_lease
-from rendezvous.policy.outvotes import PAUSE_S, Verdict, forfeits_reward, invents_pages, needs_pause
+from rendezvous.policy.outvotes import (
+    PAUSE_S,
+    Verdict,
+    forfeits_reward,
+    invents_pages,
+    needs_pause,
+    returns_wrong_results,
+)
 from rendezvous.policy.quarantine import CLEAN, start_quarantine
 from rendezvous.policy.retry import PASSED_OVER_S
 from rendezvous.policy.spot_checks import (
     BAN_S,
     WINDOW_S,
+    is_call,
     should_ban,
     streak_after_failed_check,
     streak_after_outvoted,
@@ -43,6 +53,7 @@ FUNDS_SPENT: Final = Refusal(
 
 GET_STREAK: Final = Sql("SELECT coalesce(found_right, 0) FROM workers WHERE n = :n")
 SET_STREAK: Final = Sql("UPDATE workers SET found_right = :right WHERE n = :n")
+RESET_STREAK: Final = Sql("UPDATE workers SET found_right = 0 WHERE n = :n AND found_right > 0")
 INCREMENT_STREAK: Final = Sql("UPDATE workers SET found_right = coalesce(found_right, 0) + 1 WHERE n = :n")
 INSERT_HELD_RESULT: Final = Sql("""
     INSERT INTO first_results (seq, fence, worker, view, at) VALUES (:seq, :fence, :worker, :view, :at)
@@ -78,7 +89,9 @@ def record_passed_check(tx: Transaction, worker: WorkerRow, row: TaskRow, item: 
     tx.db.write(INCREMENT_STREAK, [{"n": number} for number in {entry.n for entry in passed}])
     by_trusted = any(_is_trusted(tx, entry) for entry in majority)
     for fence, number, _ in held:
-        if fence in item.alone:
+        if fence in item.alone and is_call(row.requirements):
+            _record_outvoted_call(tx, tx.worker_by_number(number), row, fence)
+        elif fence in item.alone:
             _record_outvote(tx, tx.worker_by_number(number), row, fence, by_trusted=by_trusted)
     discard_held_results(tx, row)
 
@@ -93,8 +106,7 @@ def _record_outvote(tx: Transaction, worker: WorkerRow, row: TaskRow, fence: int
     set_verdict(tx, worker.n, fence, Verdict.OVERRULED if by_trusted else Verdict.OUTVOTED)
     if _is_trusted(tx, worker):
         return
-    ((streak,),) = tx.db.rows(GET_STREAK, n=worker.n)
-    _set_streak(tx, worker.n, streak_after_outvoted(streak))
+    _penalize_streak(tx, worker)
     own, others = load_fetches(tx, worker.n)
     if row.reward_wei != "0" and forfeits_reward(own, others):
         tx.money.forfeit(row, fence)
@@ -105,6 +117,34 @@ def _record_outvote(tx: Transaction, worker: WorkerRow, row: TaskRow, fence: int
         _ban(tx, worker, f"a trusted worker saw a different page for {overruled} of its {len(own)} compared results")
     else:
         _pause(tx, worker, row)
+
+
+def _record_outvoted_call(tx: Transaction, worker: WorkerRow, row: TaskRow, fence: int) -> None:
+    """Withhold the reward and check the worker more often. Depending on its record, keep it from the function.
+
+    It is not banned from other work, because a function's results may depend on the platform.
+    """
+    set_verdict(tx, worker.n, fence, Verdict.OUTVOTED)
+    if row.reward_wei != "0":
+        tx.money.forfeit(row, fence)
+    if _is_trusted(tx, worker):
+        return
+    _penalize_streak(tx, worker)
+    own, others = ([run for run in runs if run.host == row.host] for runs in load_fetches(tx, worker.n))
+    if returns_wrong_results(own, others):
+        outvoted = sum(run.verdict == Verdict.OUTVOTED for run in own)
+        reason = f"other workers outvoted {outvoted} of its {len(own)} compared results"
+        _quarantine(tx, worker, row.requirements.kind, reason)
+
+
+def _penalize_streak(tx: Transaction, worker: WorkerRow) -> None:
+    ((streak,),) = tx.db.rows(GET_STREAK, n=worker.n)
+    _set_streak(tx, worker.n, streak_after_outvoted(streak))
+
+
+def reset_streaks(tx: Transaction, workers: Iterable[int]) -> None:
+    """Check all results of these workers again, like those of new workers."""
+    tx.db.write(RESET_STREAK, [{"n": number} for number in workers])
 
 
 def _pause(tx: Transaction, worker: WorkerRow, row: TaskRow) -> None:
@@ -150,21 +190,23 @@ def _hold(tx: Transaction, worker: WorkerRow, row: TaskRow, item: DoneItem, *, i
         return False
     view = orjson.dumps(item.waits).decode()
     tx.db.run(INSERT_HELD_RESULT, seq=row.seq, fence=row.fence, worker=worker.n, view=view, at=tx.now)
-    add_fetch(tx, worker.n, row, is_first=is_first, is_misread=item.may_be_misread)
+    may_be_outdated = is_first and not is_call(row.requirements)  # only a page changes over time
+    add_fetch(tx, worker.n, row, is_first=may_be_outdated, is_misread=item.may_be_misread)
     return True
 
 
 def reject_result(
     tx: Transaction, worker: WorkerRow, row: TaskRow, why: str, *, may_be_misread: bool = False
 ) -> Refusal:
-    """Reject a result that does not match its stored page.
+    """Reject a result that does not match its stored page, or a malformed result of a call.
 
     The attempt is counted, so that a page on which every worker fails becomes a dead letter. The worker's streak is
     reset and its claim budget is halved. After several failed checks it is banned.
 
     If a different parser version could explain the mismatch, the worker is only checked more often.
     """
-    refusal = Refusal(RefusalCode.RESULT_REFUTED, f"the result does not match its stored page: {why}")
+    message = why if is_call(row.requirements) else f"the result does not match its stored page: {why}"
+    refusal = Refusal(RefusalCode.RESULT_REFUTED, message)
     if row.status is Status.ACTIVE:  # not cancelled in the meantime
         _retry_elsewhere(tx, worker, row, why)
     ((streak,),) = tx.db.rows(GET_STREAK, n=worker.n)
@@ -195,19 +237,19 @@ def _retry_elsewhere(tx: Transaction, worker: WorkerRow, row: TaskRow, reason: s
 
 def _ban(tx: Transaction, worker: WorkerRow, reason: str) -> None:
     """Quarantine a worker on all hosts."""
-    everywhere = tx.hosts.named(EVERYWHERE).n
-    record = tx.rule_cache.records(worker.n).get(everywhere, CLEAN)
+    if _quarantine(tx, worker, EVERYWHERE, reason):
+        for row in tx.held(worker.n):
+            release_task(tx, row, Actor.LEDGER, detail=f"its worker is quarantined: {reason}")
+
+
+def _quarantine(tx: Transaction, worker: WorkerRow, scope: str, reason: str) -> bool:
+    """Quarantine a worker on all hosts or from a function's kind. Return False if it already is."""
+    host = tx.hosts.named(scope).n
+    record = tx.rule_cache.records(worker.n).get(host, CLEAN)
     if record.is_quarantined(tx.now):
-        return
-    tx.rule_cache.save_record(
-        worker.n, everywhere, start_quarantine(record, for_s=BAN_S, by=None, why=reason, now=tx.now)
-    )
-    log_action(
-        tx,
-        who=POLICY,
-        action="quarantined",
-        subject=f"{worker.ref.address}:{worker.ref.instance} everywhere",
-        why=reason,
-    )
-    for row in tx.held(worker.n):
-        release_task(tx, row, Actor.LEDGER, detail=f"its worker is quarantined: {reason}")
+        return False
+    tx.rule_cache.save_record(worker.n, host, start_quarantine(record, for_s=BAN_S, by=None, why=reason, now=tx.now))
+    where = "everywhere" if scope == EVERYWHERE else f"from {scope}"
+    subject = f"{worker.ref.address}:{worker.ref.instance} {where}"
+    log_action(tx, who=POLICY, action="quarantined", subject=subject, why=reason)
+    return True

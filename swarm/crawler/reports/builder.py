@@ -26,7 +26,7 @@ from swarm.crawler.reports.samples import PageSamples, read_hints
 from swarm.crawler.reports.status import DEFAULT_MAX_PAGES, list_status_findings
 from swarm.errors import SwarmError
 from swarm.formatting.counts import number_of
-from swarm.model import DISCARDED, DUPLICATE, PURPOSES, Reason, Status
+from swarm.model import DISCARDED, DUPLICATE, PURPOSES, UNCONFIRMED, Reason, Status
 from swarm.storage.scratch import DiskSet
 from swarm.wire import RECHECK_KEY
 
@@ -100,6 +100,8 @@ class ReportBuilder:
         if RECHECK_KEY in result.meta:  # a second request for a page that has been counted
             return True
         self._add_failures(result)
+        if result.cid is not None and result.reason == UNCONFIRMED:
+            self.count(catalog.UNCONFIRMED_CALLS, f"task {result.task}: {result.detail}")
         if result.problem is not None:
             self.count(catalog.UNREADABLE, f"{url}: {result.problem}")
         elif result.cid is None or result.reason == Reason.OPTED_OUT:

@@ -9,6 +9,7 @@ from swarm.crawler.reports.remedies import build_remedy
 from swarm.crawler.reports.report import UNCHECKED as UNCHECKED_CODE
 from swarm.crawler.reports.report import JobFinding, Severity
 from swarm.formatting.counts import number_of
+from swarm.model import UNCONFIRMED
 
 __all__: list[str] = []
 
@@ -77,6 +78,13 @@ UNCHECKED: Final = _doubt(
 )
 UNINSPECTED: Final = _doubt(
     "uninspected", "{count} could not be checked for scripts", "check the page's rows with `swarm try`"
+)
+UNCONFIRMED_CALLS: Final = FindingType(
+    UNCONFIRMED,
+    Severity.DOUBT,
+    "{count} accepted without the spot check that was due",
+    "a check needs a second worker with the function, and funds for another run",
+    "result",
 )
 LOGIN_UNVERIFIED: Final = _doubt(
     "login_unverified", UNVERIFIED_CAUSE, "use `--login-check SELECTOR`, with an element that only members see"

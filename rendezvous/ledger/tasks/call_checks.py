@@ -1,0 +1,155 @@
+"""The decision on a function call that was selected for a spot check.
+
+Calls are held back, paid and routed like refetched pages. But the root cannot verify a result by itself, and a
+deterministic function has only one right answer. A call with differing results therefore completes only if two runs
+agree, and fails otherwise.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+import attrs
+import msgspec
+import orjson
+
+from rendezvous.ledger.db.writer import Sql
+from rendezvous.ledger.models.ops import DoneItem
+from rendezvous.ledger.models.rows import TaskRow, WorkerRow
+from rendezvous.ledger.state.transaction import Transaction
+from rendezvous.ledger.tasks.failures import hand_over, release_task
+from rendezvous.ledger.tasks.spot_checks import hold_for_confirmation, reset_streaks
+from rendezvous.policy.retry import PASSED_OVER_S
+from rendezvous.policy.spot_checks import View, compare
+from swarm.model import Actor, Address, Reason, Refusal, RefusalCode, Status, Transition
+
+__all__: list[str] = []
+
+HELD_RUNS: Final = Sql("""
+    SELECT fence, worker, address, view, at FROM first_results JOIN workers ON workers.n = first_results.worker
+    WHERE seq = :seq ORDER BY fence
+""")
+
+_NO_WORKER: Final = "no other worker was available to run the call"
+
+
+class _Run(NamedTuple):
+    """An earlier run of a call, whose result is held back."""
+
+    fence: int
+    worker: int
+    address: Address
+    view: View
+    at: float
+
+
+def judge_result(
+    tx: Transaction, worker: WorkerRow, row: TaskRow, item: DoneItem, view: View
+) -> DoneItem | Status | Refusal:
+    """Compare a result with the call's earlier ones.
+
+    Returns:
+        The result with its verdict if it completes the call. Otherwise the response to the worker, after the call has
+        been requeued or has failed.
+    """
+    runs = _load_runs(tx, row)
+    address = worker.ref.address
+    may_break_tie = len(runs) > 1 and address in tx.rule_cache.trusted
+    if any(run.address == address for run in runs) and not may_break_tie:
+        return _judge_own_repeat(tx, row, item, view, runs)
+    comparison = compare(view, [run.view for run in runs])
+    if comparison.agreed:
+        agreed = tuple(runs[index].fence for index in comparison.agreed)
+        outvoted = tuple(runs[index].fence for index in comparison.outvoted)
+        return msgspec.structs.replace(item, is_right=True, agreed=agreed, alone=outvoted)
+    if runs and not comparison.is_open:
+        return _fail_disputed(tx, row, runs, "a third run matched neither; the function may not be deterministic")
+    obstacle = _hold_for_another_run(tx, worker, row, msgspec.structs.replace(item, waits=dict(view)), runs)
+    if obstacle is None:
+        return row.status
+    if runs:
+        return _fail_disputed(tx, row, runs, obstacle)
+    return msgspec.structs.replace(item, unchecked=obstacle)
+
+
+def hand_over_failed_check(tx: Transaction, worker: WorkerRow, row: TaskRow, reason: str) -> bool:
+    """Requeue a call that failed on one worker although it returned a result on another, without counting the attempt.
+
+    Returns:
+        False if the failure stands, because the call has no held result, has failed before or has no worker left.
+    """
+    runs = _load_runs(tx, row)
+    if not runs:
+        return False
+    has_failed_before = bool(row.requirements.passed_over - {run.worker for run in runs})
+    if not has_failed_before and hand_over(tx, row, worker.n, detail=f"the repeated run failed ({reason})"):
+        return True
+    reset_streaks(tx, [run.worker for run in runs])  # they may have returned a value instead of raising
+    return False
+
+
+def _load_runs(tx: Transaction, row: TaskRow) -> list[_Run]:
+    return [
+        _Run(fence, worker, address, orjson.loads(view), at)
+        for fence, worker, address, view, at in tx.db.rows(HELD_RUNS, seq=row.seq)
+    ]
+
+
+def _judge_own_repeat(
+    tx: Transaction, row: TaskRow, item: DoneItem, view: View, runs: Sequence[_Run]
+) -> DoneItem | Status | Refusal:
+    """Handle a worker's second result for a call. It confirms nothing, and earns no second reward."""
+    may_wait = row.status is Status.ACTIVE and (row.granted_at or tx.now) < runs[-1].at + PASSED_OVER_S
+    if may_wait and _route_to_others(tx, row, {run.address for run in runs}):  # a lost lease had reset the routing
+        release_task(tx, row, Actor.LEDGER, detail="a worker cannot confirm its own result")
+        return row.status
+    if any(run.view != view for run in runs):
+        return _fail_disputed(tx, row, runs, _NO_WORKER)
+    if row.reward_wei != "0":
+        tx.money.forfeit(row, runs[0].fence)
+    return msgspec.structs.replace(item, unchecked=_NO_WORKER)
+
+
+def _hold_for_another_run(
+    tx: Transaction, worker: WorkerRow, row: TaskRow, item: DoneItem, runs: Sequence[_Run]
+) -> str | None:
+    """Hold a result back and requeue its call, or return the reason why that is impossible."""
+    if row.status is not Status.ACTIVE:
+        return "the call was cancelled"
+    if row.requirements.prepaid or (item.accepted and row.on_channels):
+        return "the call was paid before the root was restored"
+    if not _route_to_others(tx, row, {worker.ref.address, *(run.address for run in runs)}):
+        return _NO_WORKER
+    if isinstance(hold_for_confirmation(tx, worker, row, item), Refusal):
+        return "the budget or allowance does not cover another run"
+    return None
+
+
+def _route_to_others(tx: Transaction, row: TaskRow, addresses: set[Address]) -> bool:
+    """Keep a call from the workers that have run it. Return False, having changed nothing, if none would be left."""
+    if row.requirements.has_context:  # a profile or session is bound to its worker
+        return False
+    if len(addresses) > 1:  # a trusted worker settles the dispute, even if it is a party to it
+        addresses = addresses - tx.rule_cache.trusted
+    requirements = attrs.evolve(row.requirements, pays_below_wei=int(row.reward_wei) + 1)
+    live = set(tx.fleet.eligible(requirements, now=tx.now)) - tx.rule_cache.list_excluded(requirements)
+    parties = [ref for ref in live if ref.address in addresses]
+    if len(parties) == len(live):
+        return False
+    row.passed_until = tx.now + PASSED_OVER_S
+    tx.hosts.place_now(row, passed_over=frozenset(party.n for party in tx.workers(parties)))
+    return True
+
+
+def _fail_disputed(tx: Transaction, row: TaskRow, runs: Sequence[_Run], cause: str) -> Refusal:
+    """Fail a call whose results have no majority. Nobody is blamed, but its workers are checked more often."""
+    detail = f"two runs of the call returned different results, and {cause}"
+    reset_streaks(tx, [*(run.worker for run in runs), *filter(None, [row.worker])])
+    if row.status is Status.ACTIVE:  # not cancelled in the meantime
+        row.attempts += 1
+        row.lease_until = None
+        row.reason = Reason.DISPUTED.value
+        row.detail = detail
+        tx.transition(row, Transition.FAIL, Status.FAILED, Actor.LEDGER, reason=row.reason, detail=detail)
+    return Refusal(RefusalCode.RESULT_REFUTED, detail)

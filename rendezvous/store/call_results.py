@@ -1,0 +1,80 @@
+"""Validation and comparison of the results of function calls. ``swarm.content.calls`` describes their format."""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+from collections.abc import Sequence
+from typing import Final
+
+import msgspec
+import orjson
+
+from rendezvous.ledger.models.ops import DoneItem
+from rendezvous.store import RootStore
+from rendezvous.store.received import Received
+from swarm.content.call_values import MAX_VALUE_BYTES
+from swarm.content.calls import RESULT_KEY, is_function_kind
+from swarm.content.manifest import ContentRef, Manifest, UrlOutcome
+from swarm.errors import ContentMismatch, MalformedInput
+from swarm.model import Refusal, RefusalCode
+
+__all__: list[str] = []
+
+#: This leaves room for the key and the newline around the largest value.
+MAX_RECORD_BYTES: Final = MAX_VALUE_BYTES + 64
+UNREADABLE: Final = Refusal(RefusalCode.RESULT_UNREADABLE, "the result's record cannot be read; upload it again")
+
+#: Checks the syntax without building the value.
+_decode_record: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
+
+
+def find_record(manifest: Manifest) -> ContentRef | None:
+    """Return the reference to the record of a call's manifest, or None if the manifest has any other form."""
+    if not is_function_kind(manifest.kind) or len(manifest.outcomes) != 1:
+        return None
+    (outcome,) = manifest.outcomes
+    expected = UrlOutcome(url="", records=outcome.records, record_count=1, took_s=outcome.took_s)
+    if outcome != expected or outcome.records is None or outcome.records.size_bytes > MAX_RECORD_BYTES:
+        return None
+    return outcome.records
+
+
+async def verify_records(
+    reported: Sequence[DoneItem | Refusal], *, store: RootStore, received: Received
+) -> list[DoneItem | Refusal]:
+    """Clear the ``call_record`` of each result whose record is malformed, so that the ledger rejects it."""
+    results = list(reported)
+    for index, item in enumerate(reported):
+        if isinstance(item, Refusal) or (ref := item.call_record) is None:
+            continue
+        record = received.read([ref]).get(ref.cid) or await read_record(store, ref)
+        if record is None:
+            results[index] = UNREADABLE
+        elif not _is_well_formed(record):
+            results[index] = msgspec.structs.replace(item, call_record=None)
+    return results
+
+
+async def read_record(store: RootStore, ref: ContentRef) -> bytes | None:
+    """Read a record, or return None if it is missing or damaged."""
+    try:
+        return await store.read(ref.cid, MAX_RECORD_BYTES)
+    except (ContentMismatch, MalformedInput):
+        return None
+
+
+def digest_record(record: bytes) -> str:
+    """Return a digest that distinguishes 1, 1.0 and true, but ignores spacing and the order of keys."""
+    with contextlib.suppress(orjson.JSONDecodeError, orjson.JSONEncodeError):  # such a record equals only its copies
+        record = orjson.dumps(orjson.loads(record), option=orjson.OPT_SORT_KEYS)
+    return hashlib.sha256(record).hexdigest()
+
+
+def _is_well_formed(record: bytes) -> bool:
+    if record.find(b"\n") not in (-1, len(record) - 1) or b"\r" in record:
+        return False
+    try:
+        return _decode_record(record).keys() == {RESULT_KEY}
+    except (ValueError, RecursionError):
+        return False

@@ -1,0 +1,123 @@
+"""Tests of the validation and sampling of the results of function calls."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from rendezvous.policy.spot_checks import REFETCH_UNTIL
+from rendezvous.store.call_results import digest_record
+from swarm.content import cid
+from swarm.content.manifest import ContentRef, UrlOutcome
+from swarm.wire import Hello, NewTask
+from tests.rendezvous.api_harness import ApiHarness, Worker, running_api
+
+KIND = "fn.words.count"
+HELLO = Hello(version="0.1.0", kinds={KIND: "1"}, slots=8)
+ONE = b'{"result":1}\n'
+
+
+def build_call(number: int = 0, *, is_deterministic: bool = True) -> NewTask:
+    spec = {"function": "words.count", "number": number, "arguments": "[[],{}]", "is_deterministic": is_deterministic}
+    return NewTask(kind=KIND, spec=spec, max_attempts=1)
+
+
+async def submit(api: ApiHarness, calls: int = 1, acceptance: str = "spot-check") -> str:
+    body = {"tasks": [build_call(number) for number in range(calls)], "acceptance": acceptance}
+    return str((await api.operator.post("/v1/tasks", body)).data["job"])
+
+
+async def join(api: ApiHarness, name: str) -> Worker:
+    worker = await api.worker(name)
+    await worker.poll(hello=HELLO)
+    return worker
+
+
+async def run(
+    api: ApiHarness, worker: Worker, record: bytes = ONE, *, kind: str = KIND, outcomes: int = 1, **fields: Any
+) -> str:
+    """Claim a call and report a record. Return the call's new status, or the error code."""
+    (grant,) = (await worker.poll(want=1))["grants"]
+    dag = cid.build(record)
+    await api.server.store.put_many(list(dag.blocks.items()))
+    outcome = UrlOutcome(**{"url": "", "records": ContentRef(dag.root, len(record)), "record_count": 1, **fields})
+    (response,) = (await worker.poll(done=[worker.done(grant, kind=kind, outcomes=(outcome,) * outcomes)]))["outcomes"]
+    return str(response.get("status") or response["error"]["code"])
+
+
+async def list_finished(api: ApiHarness, job: str) -> list[dict[str, Any]]:
+    return list((await api.operator.get(f"/v1/jobs/{job}/completions")).data["items"])
+
+
+def test_comparison_is_exact_except_for_the_order_of_keys() -> None:
+    values = ["1", "1.0", "true", '"1"', "0.0", "-0.0", "0", "false", "null", '""', "[]", "{}", "[1,2]", "[2,1]"]
+    assert len({digest_record(b'{"result":%b}' % value.encode()) for value in values}) == len(values)
+    assert digest_record(b'{"result":[{"a":1,"b":2}]}\n') == digest_record(b'{"result": [{"b": 2, "a": 1}]}')
+
+
+@pytest.mark.parametrize("acceptance", ["trust", "spot-check"])
+async def test_malformed_results_are_rejected(tmp_path: Path, acceptance: str) -> None:
+    records = [b"", b"1\n", b"{}\n", b'{"value":1}\n', b'{"result":1,"x":2}\n', b'{"result":}', b'{"result":\n1}']
+    cases: list[dict[str, Any]] = [
+        *({"record": record} for record in [*records, ONE * 2]),
+        *({"outcomes": 0}, {"outcomes": 2}, {"records": None}, {"record_count": 2}, {"reason": "timeout"}),
+        {"change": "unchanged"},
+        {"kind": "noop", "record": b"{}"},
+    ]
+    async with running_api(tmp_path) as api:
+        job = await submit(api, len(cases), acceptance)
+        for number, case in enumerate(cases):
+            assert await run(api, await join(api, f"worker{number}"), **case) == "result_refuted", case
+        finished = await list_finished(api, job)
+        assert [(item["status"], item["reason"]) for item in finished] == [("failed", "refuted")] * len(cases)
+        assert 'exactly one record, of the form {"result": VALUE}' in finished[0]["detail"]
+
+
+async def test_requester_sees_only_the_result_of_the_majority(tmp_path: Path, database: str) -> None:
+    large = b'{"result":"%b"}\n' % (b"x" * 1_100_000)
+    async with running_api(tmp_path, ledger=database) as api:
+        job = await submit(api)
+        mallory, alice, bob = [await join(api, name) for name in ("mallory", "alice", "bob")]
+        assert [await run(api, mallory), await run(api, alice, large)] == ["pending"] * 2
+        assert await list_finished(api, job) == []
+        assert "result" not in (await api.operator.get(f"/v1/tasks?job={job}")).data["items"][0]
+
+        assert await run(api, bob, large) == "completed"
+        (finished,) = await list_finished(api, job)
+        assert "reason" not in finished
+        assert cid.build(large).root.encode() in await api.server.store.get(finished["result"])
+
+
+async def test_proven_workers_are_sampled_until_they_are_outvoted(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api:
+        await submit(api, REFETCH_UNTIL + 4)
+        mallory, alice, bob = [await join(api, name) for name in ("mallory", "alice", "bob")]
+        api.server.checks._chance = lambda: 0.5
+        for _ in range(REFETCH_UNTIL):
+            assert [await run(api, mallory), await run(api, alice)] == ["pending", "completed"]
+        assert await run(api, mallory) == "completed"
+
+        assert await run(api, bob) == "pending"
+        assert [await run(api, mallory, b'{"result":true}'), await run(api, alice)] == ["pending", "completed"]
+        assert [await run(api, alice), await run(api, mallory)] == ["completed", "pending"]
+
+
+async def test_job_reports_calls_that_could_not_be_checked(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api:
+        job = await submit(api)
+        assert await run(api, await join(api, "alice")) == "completed"
+        (finished,) = await list_finished(api, job)
+        assert finished["reason"] == "unconfirmed"
+        assert finished["detail"] == "the result was not checked: no other worker was available to run the call"
+
+
+async def test_job_with_spot_checks_refuses_other_functions(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api:
+        tasks = [build_call(), build_call(1, is_deterministic=False)]
+        for job in ({"acceptance": "spot-check"}, {"job": await submit(api)}):
+            refused = await api.operator.post("/v1/tasks", {"tasks": tasks, **job})
+            assert "words.count is not declared deterministic" in refused.body["error"]["message"]
+        trusting = await submit(api, acceptance="trust")
+        assert (await api.operator.post("/v1/tasks", {"tasks": tasks, "job": trusting})).data["job"] == trusting
