@@ -1,0 +1,115 @@
+"""Paid function calls with real processes and a Hardhat chain."""
+
+from __future__ import annotations
+
+import os
+import signal
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+import pytest
+
+import swarm
+from rendezvous.chain.escrow import TaskState
+from rendezvous.policy.spot_checks import MAX_WORKERS
+from swarm.client import Client
+from swarm.errors import TaskError
+from swarm.model import Settle
+from tests.acceptance import paid_functions
+from tests.acceptance.harness import PROJECT, Root, Scene, Worker, until
+from tests.acceptance.paid_functions import CHEAT_VARIABLE, fail, square, square_after_kill
+from tests.acceptance.test_channels import all_have
+from tests.acceptance.test_paid import REWARD, Paid, paying_on
+from tests.patience import TEST_TIMEOUT_S
+from tests.preloaded import run
+from tests.rendezvous.chain.hardhat import Hardhat
+
+pytestmark = pytest.mark.acceptance
+
+CALLS = 24
+
+
+@pytest.fixture
+def paid(hardhat: Hardhat, tmp_path: Path) -> Iterator[Paid]:
+    with paying_on(hardhat, tmp_path) as setup:
+        yield setup
+
+
+def start_workers(scene: Scene, root: Root, *names: str, **variables: str) -> list[Worker]:
+    options = ("--p2p", "off", "--tasks", paid_functions.__name__, "--processes", "3")
+    return scene.workers(root, *options, names=names, env={"PYTHONPATH": str(PROJECT), **variables})
+
+
+def wait_for_pid(marker: Path) -> int:
+    return int(until(lambda: marker.exists() and marker.read_text(), f"the call that writes {marker.name}"))
+
+
+def count_rewards(root: Root, paid: Paid, workers: Sequence[Worker], job: str, settle: Settle) -> list[float]:
+    """Wait until a job has been paid for, and return the number of rewards that each worker received on the chain."""
+    views = list(root.api.tasks_of(job))
+    completed = [view["id"] for view in views if view["status"] == "completed"]
+    if settle is Settle.CHANNEL:
+        until(lambda: all_have(root, completed, "on_chain"), "the vouchers to be covered", guard=[root.process])
+        payment = run("swarm-root", "channel", "pay", "--all", "--yes", "--data", str(root.data), *paid.options[:6])
+        assert payment.returncode == 0, payment.stdout + payment.stderr
+    until(lambda: all_have(root, completed, "paid"), "every call to be paid", guard=[root.process])
+    if settle is Settle.TASK:
+        escrows = [(view["id"], generation) for view in views for generation in range(1, MAX_WORKERS + 1)]
+        until(lambda: all(paid.state(*escrow) is not TaskState.OPEN for escrow in escrows), "every escrow to close")
+
+    def read_balanced() -> list[float] | None:
+        cost_wei = int(root.api.call("GET", f"/v1/jobs/{job}/cost").ok()["cost_wei"])
+        received = [paid.ether(worker.address or "") for worker in workers]
+        return [wei / REWARD for wei in received] if sum(received) == cost_wei else None
+
+    return until(read_balanced, "the job's cost to equal the workers' balances", guard=[root.process])
+
+
+def test_map_is_paid_once_despite_kills(scene: Scene, paid: Paid, tmp_path: Path) -> None:
+    root = scene.root(*paid.options)
+    workers = start_workers(scene, root, "alice")
+    markers = {5: tmp_path / "child", 11: tmp_path / "worker"}
+    with (
+        Client(root.url, root.operator_key) as client,
+        swarm.Pool(client=client, reward=f"{REWARD}wei") as pool,
+    ):
+        failure = pool.submit(fail)
+        paths = [str(markers[number]) if number in markers else None for number in range(CALLS)]
+        results = pool.map(square_after_kill, range(CALLS), paths, buffersize=12, timeout=2 * TEST_TIMEOUT_S)
+        os.kill(wait_for_pid(markers[5]), signal.SIGKILL)
+        wait_for_pid(markers[11])
+        values = [next(results) for _ in range(5)]
+        workers[0].kill()
+        root.kill()
+        root.start()
+        workers[0].start()
+        workers += start_workers(scene, root, "bob")
+        assert [*values, *results] == [number * number for number in range(CALLS)]
+        with pytest.raises(TaskError, match="no result"):
+            failure.result()
+
+    assert pool.job is not None
+    assert Counter(view["status"] for view in root.api.tasks_of(pool.job)) == {"completed": CALLS, "failed": 1}
+    assert sum(count_rewards(root, paid, workers, pool.job, Settle.TASK)) == CALLS
+
+
+@pytest.mark.parametrize("settle", list(Settle))
+def test_wrong_results_are_caught_and_not_paid(scene: Scene, paid: Paid, settle: Settle) -> None:
+    root = scene.root(*paid.options)
+    workers = start_workers(scene, root, "mallory", **{CHEAT_VARIABLE: "1"})
+    workers += start_workers(scene, root, "alice", "bob")
+    with (
+        Client(root.url, root.operator_key) as client,
+        swarm.Pool(client=client, reward=f"{REWARD}wei", settle=settle, acceptance="spot-check") as pool,
+    ):
+        for honest in workers[1:]:
+            honest.process.signal(signal.SIGSTOP)
+        results = pool.map(square, range(CALLS), timeout=TEST_TIMEOUT_S)
+        until(lambda: "result_compared_first" in workers[0].process.log.read_text(), "a wrong result")
+        for honest in workers[1:]:
+            honest.process.signal(signal.SIGCONT)
+        assert list(results) == [number * number for number in range(CALLS)]
+
+    assert pool.job is not None
+    assert count_rewards(root, paid, workers, pool.job, settle) == [0, CALLS, CALLS]
