@@ -135,6 +135,7 @@ class Candidate(msgspec.Struct, frozen=True, kw_only=True, gc=False):  # built p
         host_held: the number of tasks that it holds for the host.
         plugins_held: the number of tasks that it holds for plugin executors.
         renders_held: the number of tasks that it holds for its browser.
+        calls_held: the number of function calls that it holds.
     """
 
     number: int
@@ -152,6 +153,7 @@ class Candidate(msgspec.Struct, frozen=True, kw_only=True, gc=False):  # built p
     host_held: int = 0
     plugins_held: int = 0
     renders_held: int = 0
+    calls_held: int = 0
 
 
 @attrs.frozen(kw_only=True)
@@ -323,7 +325,12 @@ def decide(
             else None
         )
         or check_claim_limits(
-            facts.limits, host, requirements.kind, host_held=candidate.host_held, plugins_held=candidate.plugins_held
+            facts.limits,
+            host,
+            requirements.kind,
+            host_held=candidate.host_held,
+            plugins_held=candidate.plugins_held,
+            calls_held=candidate.calls_held,
         )
         or check_browser(facts.limits, requirements.requires.labels, held=candidate.renders_held)
         or (None if swarm is None else check_swarm(swarm, now=now))

@@ -31,7 +31,6 @@ from swarm.wire import (
     TaskIdText,
     WeiText,
 )
-from swarm.wire.enrolment import MAX_KINDS
 from swarm.wire.network import Arrivals, Peers, Transports
 
 #: The WebSocket close code for a revoked API key. The worker must not reconnect.
@@ -71,7 +70,7 @@ class Done(Request, frozen=True):
 
 
 class Failed(Request, frozen=True):
-    """A reported failure. ``retryable`` applies only to reasons defined by an executor."""
+    """A reported failure. ``retryable`` applies only to reasons defined by an executor, and to function calls."""
 
     task: TaskIdText
     fence: Fence
@@ -160,10 +159,12 @@ class ClaimLimits(Request, frozen=True):
         field(default_factory=dict)
     )
     #: The task kinds that share ``plugin_slots``.
-    plugin_kinds: Annotated[tuple[KindText, ...], Meta(max_length=MAX_KINDS)] = ()
+    plugin_kinds: Annotated[tuple[KindText, ...], Meta(max_length=64)] = ()
     plugin_slots: _TaskLimit = MAX_SLOTS
     #: The limit for tasks that may need the browser. Sent only after a response with ``accepts_rendering``.
     render_slots: _TaskLimit = MAX_SLOTS
+    #: The limit for calls of ``@swarm.task`` functions. Sent only after a response with ``accepts_calls``.
+    call_slots: _TaskLimit | None = None
 
 
 class PollRequest(Request, frozen=True):
@@ -282,6 +283,8 @@ class PollResponse(Response, frozen=True, tag="turn", tag_field="frame"):
     era: Count = 0
     #: True if polls may include ``transports``.
     accepts_transports: bool = False
+    #: True if ``limits`` may include ``call_slots``.
+    accepts_calls: bool = False
 
 
 class PollRejected(Response, frozen=True, tag="refused", tag_field="frame"):

@@ -46,7 +46,7 @@ async def test_results_and_failures_reach_the_requester(tmp_path):
         calls = [
             build_call("hang", number=0, max_run_s=1, max_attempts=1),
             build_call("fail", "exit", number=1, max_attempts=1),
-            build_call("fail", "sys.exit", number=2, max_attempts=1),
+            build_call("fail", "sys.exit", number=2),
             build_call("repeat", "ab", 1_000_000, number=3),
             build_call("echo", 1, number=4),
         ]

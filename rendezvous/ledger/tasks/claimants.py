@@ -22,11 +22,12 @@ from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.disputes import check_dispute
 from rendezvous.ledger.tasks.report import PollState
 from rendezvous.ledger.tasks.slow_hosts import other_work
-from rendezvous.policy.claim_limits import is_host_full
+from rendezvous.policy.claim_limits import are_calls_full, is_host_full
 from rendezvous.policy.egress import check_egress
 from rendezvous.policy.eligibility import Candidate, Requirements, decide
 from rendezvous.policy.quarantine import check_record
 from rendezvous.policy.rate_limit import Bucket
+from swarm.content.calls import is_function_kind
 from swarm.content.manifest import RENDER_LABEL
 from swarm.model import JobId, Refusal
 
@@ -60,6 +61,7 @@ class Claimant:
     slow_held: int = 0
     plugins_held: int = 0
     renders_held: int = 0
+    calls_held: int = 0
     holds_suspect: bool = False
 
     def add_held(self, host: int, name: str, requirements: Requirements, count: int, *, slow: bool) -> None:
@@ -74,6 +76,8 @@ class Claimant:
             self.plugins_held += count
         if RENDER_LABEL in requirements.requires.labels:
             self.renders_held += count
+        if is_function_kind(requirements.kind):
+            self.calls_held += count
         self.holds_suspect |= requirements.suspect
 
     @cached_property
@@ -145,7 +149,8 @@ class Claimants:
         """Count a task as held, and drop the cached decisions that it may affect."""
         tx, claimant = self._tx, self.by_worker[poll.worker.n]
         claimant.add_held(host.n, host.host, requirements, 1, slow=host.n in self._slow_hosts)
-        has_limited_tasks = claimant.plugins_held or claimant.renders_held
+        is_last_call = are_calls_full(poll.op.facts.limits, requirements.kind, claimant.calls_held)
+        has_limited_tasks = claimant.plugins_held or claimant.renders_held or is_last_call
         if not (self.needs_host_checks or has_limited_tasks or requirements.suspect or requirements.has_context):
             return
         self._eligibility.clear()
@@ -203,6 +208,7 @@ class Claimants:
                 host_held=claimant.held_by_host[number],
                 plugins_held=claimant.plugins_held,
                 renders_held=claimant.renders_held,
+                calls_held=claimant.calls_held,
                 others=slow and self._has_other_work(poll),
             ),
             rules=tx.rule_cache.rules,

@@ -22,6 +22,7 @@ from rendezvous.policy.retry import (
     is_suspect,
     retry_delay_s,
 )
+from swarm.content.calls import is_function_kind
 from swarm.model import Actor, Reason, Status, Transition
 
 __all__ = ["expire", "expire_lease", "fail", "handle_worker_restart", "reconsider_passed_over", "release_task"]
@@ -76,6 +77,7 @@ def fail(
         rng=tx.rng,
         is_first_page=reason in UNREACHABLE_REASONS and bool(tx.db.rows(HAS_NO_PAGE, job=row.job)),
         is_rate_limit=is_rate_limit,
+        is_call=is_function_kind(row.requirements.kind) and not force_retry,
     )
     if delay_s is None:
         tx.transition(row, manual or Transition.FAIL, Status.FAILED, by, who=who, reason=reason, detail=row.detail)
