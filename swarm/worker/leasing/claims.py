@@ -59,7 +59,7 @@ class ClaimPlanner:
             return min(slots + self.prefetch, MAX_SLOTS)
         if not root_accepts_limits:
             return min(slots, SAFE_SLOTS)
-        limit = slots + self._demand.count_recent(now)
+        limit = slots + self._concurrency.processes + self._demand.count_recent(now)
         return min(limit, self._concurrency.paid_slots) if self.has_paid_tasks else limit
 
     def ramp_up(self, capacity: int, *, outstanding: int, is_alone: bool) -> int:

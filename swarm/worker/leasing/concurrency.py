@@ -8,6 +8,7 @@ from typing import Final
 import attrs
 
 from swarm.executors.registry import list_plugin_kinds
+from swarm.functions.executor import CallExecutor
 from swarm.process.descriptors import raise_descriptor_limit
 from swarm.wire import MAX_SLOTS
 from swarm.worker.settings import WorkerSettings
@@ -32,6 +33,7 @@ class Concurrency:
         plugin_kinds: the task kinds whose executors are not built in.
         paid_slots: the number of concurrent tasks if they are paid by voucher, which limits the work done on credit.
         tabs: the number of pages that the browser renders at once, or None if there is no browser.
+        processes: the number of child processes for ``@swarm.task`` functions, or 0 if there are no functions.
     """
 
     requests: int
@@ -40,6 +42,7 @@ class Concurrency:
     plugin_kinds: tuple[str, ...] = ()
     paid_slots: int = MAX_SLOTS
     tabs: int | None = None
+    processes: int = 0
 
 
 def resolve_concurrency(settings: WorkerSettings, executors: Mapping[str, object]) -> Concurrency:
@@ -49,11 +52,14 @@ def resolve_concurrency(settings: WorkerSettings, executors: Mapping[str, object
     affordable = max(
         settings.fixed_slots or SAFE_SLOTS, (descriptors - RESERVED_DESCRIPTORS) // DESCRIPTORS_PER_REQUEST
     )
+    plugins = {kind: executors.get(kind) for kind in list_plugin_kinds(executors)}
+    functions = {kind: executor for kind, executor in plugins.items() if isinstance(executor, CallExecutor)}
     return Concurrency(
         requests=min(wanted, affordable),
         per_host=settings.host_concurrency or (None if settings.fixed_slots else min(wanted, HOST_CONCURRENCY)),
         slots=settings.fixed_slots,
         paid_slots=max(SAFE_SLOTS, settings.max_unpaid),
         tabs=settings.render_tabs if settings.render else None,
-        plugin_kinds=list_plugin_kinds(executors),
+        plugin_kinds=tuple(kind for kind in plugins if kind not in functions),
+        processes=max((executor.children.size for executor in functions.values()), default=0),
     )

@@ -7,6 +7,7 @@ the last second. A fast host therefore gets large batches, and a slow one leaves
 from __future__ import annotations
 
 import bisect
+import math
 from collections import Counter, deque
 from collections.abc import Iterable
 from itertools import islice
@@ -37,22 +38,38 @@ class Demand:
 
     Attributes:
         lowered: the concurrency limits of the hosts that have slowed down.
+        calls_outdated_at: the time from which the last limit on calls is too high, unless more calls finish.
     """
 
     def __init__(self, concurrency: Concurrency) -> None:
         self.lowered: Final[dict[str, int]] = {}
+        self.calls_outdated_at = math.inf
         self._concurrency = concurrency
+        self._called_at: deque[float] = deque(maxlen=MAX_SLOTS)
         self._finished: deque[tuple[float, str | None]] = deque(maxlen=MAX_SLOTS)
         self._rendered_at: deque[float] = deque(maxlen=MAX_EXTRA_PER_TAB * (concurrency.tabs or 0))
 
-    def record_finished(self, host: str | None, now: float, *, may_render: bool = False) -> None:
+    def record_finished(self, host: str | None, now: float, *, may_render: bool = False, is_call: bool = False) -> None:
         self._finished.append((now, host))
         if may_render:
             self._rendered_at.append(now)
+        if is_call:
+            self._called_at.append(now)
 
     def count_recent(self, now: float) -> int:
         """Return the number of tasks that finished within ``LOOKAHEAD_S``."""
         return len(self._finished) - bisect.bisect_left(self._finished, now - LOOKAHEAD_S, key=itemgetter(0))
+
+    def compute_call_slots(self, leases: Iterable[Lease], now: float) -> int:
+        """Return the limit on function calls for a poll that lists these leases as held.
+
+        The worker holds as many calls as it has just finished, and at least one per process. Calls that take longer
+        than ``LOOKAHEAD_S`` therefore never wait here while another worker is idle.
+        """
+        processes = self._concurrency.processes
+        recent = sum(now < at + LOOKAHEAD_S for at in self._called_at)
+        self.calls_outdated_at = self._called_at[-1] + LOOKAHEAD_S if recent > processes else math.inf
+        return max(processes, recent) + sum(lease.is_call and not lease.is_working for lease in leases)
 
     def build_limits(
         self, leases: Iterable[Lease], now: float, *, is_alone: bool, limits_browser: bool = False

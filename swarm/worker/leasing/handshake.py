@@ -33,6 +33,7 @@ class Handshake:
     root_accepts_limits: bool = False
     root_accepts_status: bool = False
     root_accepts_rendering: bool = False
+    root_accepts_calls: bool = False
     #: The hello that the root has.
     sent_hello: Hello | None = None
     #: True if the next poll must include the hello even if it is unchanged.

@@ -68,6 +68,8 @@ class Lease:
     host: str | None = None
     is_paid: bool = False
     may_render: bool = False
+    #: The task calls a ``@swarm.task`` function.
+    is_call: bool = False
     #: The site asked for a pause, or the swarm was paused, while the task was waiting. It must send no request.
     is_withdrawn: bool = False
     #: The task has been counted towards the worker's throughput before its report.

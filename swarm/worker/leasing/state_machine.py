@@ -21,6 +21,7 @@ from typing import Final
 
 import msgspec
 
+from swarm.content.calls import is_function_kind
 from swarm.model import RefusalCode, TaskId, Via
 from swarm.protocol.poll import (
     Charge,
@@ -89,7 +90,7 @@ class StateMachine(LeaseTable):
         self.slots = hello.slots
         self.concurrency: Final = concurrency or Concurrency(requests=MAX_SLOTS, slots=hello.slots)
         #: The number of executions that may run at once.
-        self.max_running: Final = self.concurrency.slots or MAX_SLOTS
+        self.max_running: Final = self.concurrency.slots or (MAX_HELD if self.concurrency.processes else MAX_SLOTS)
         self.demand: Final = Demand(self.concurrency)
         self.offers = OfferQueue(hello, instance=instance)
         self.network: Final = NetworkReport()
@@ -141,7 +142,7 @@ class StateMachine(LeaseTable):
     def _count_finished(self, lease: Lease, now: float) -> None:
         if not lease.is_counted:
             lease.is_counted = True
-            self.demand.record_finished(lease.host, now, may_render=lease.may_render)
+            self.demand.record_finished(lease.host, now, may_render=lease.may_render, is_call=lease.is_call)
 
     def charge(self, fence: int) -> None:
         """Count a task's further request against its site's rate limit. It is reported at once, for other workers."""
@@ -270,6 +271,8 @@ class StateMachine(LeaseTable):
         accepts_limits = self._handshake.root_accepts_limits
         limit = self._claims.max_working(self.slots, min(now, requested_at), root_accepts_limits=accepts_limits)
         limit = limit if self.task_limit is None else min(limit, self.task_limit)
+        if self.concurrency.processes and self.answered_at is None:  # the first poll cannot limit calls separately
+            limit = min(limit, self.concurrency.processes)
         return max(0, min(limit - self._working, MAX_HELD - len(self._leases) + reported, MAX_SLOTS))
 
     def _advertised_capacity(self, now: float, reported: int = 0) -> int:
@@ -322,6 +325,7 @@ class StateMachine(LeaseTable):
         if self._polls.in_flight is not None:
             return self._polls.in_flight.request
         reports = self._reports.next_batch(now)
+        self.demand.calls_outdated_at = math.inf  # unless this poll sends a limit
         request = self._build_request(reports, now, stats)
         self._polls.record_sent(request, reports, now)
         self._handshake.record_sent(request)
@@ -368,10 +372,13 @@ class StateMachine(LeaseTable):
         )
 
     def _build_limits(self, reported: Container[int], now: float) -> ClaimLimits:
-        held = (lease for lease in self._leases.values() if lease.fence not in reported)
-        return self.demand.build_limits(
+        held = [lease for lease in self._leases.values() if lease.fence not in reported]
+        limits = self.demand.build_limits(
             held, now, is_alone=self._is_alone, limits_browser=self._handshake.root_accepts_rendering
         )
+        if self.concurrency.processes and self._handshake.root_accepts_calls:
+            return msgspec.structs.replace(limits, call_slots=self.demand.compute_call_slots(held, now))
+        return limits
 
     def wait_s(self, now: float) -> float:
         """Return the time until the next poll is due, assuming no further events."""
@@ -382,6 +389,7 @@ class StateMachine(LeaseTable):
         if batch_wait_s := self.batch_wait_s(now):
             return batch_wait_s
         due_times = [self._polls.sent_at + HEARTBEAT_S, self._reports.next_due_at, self._next_renewal_at]
+        due_times.append(self.demand.calls_outdated_at)  # the root pushes calls up to the last limit
         throttled_until = self._throttle.expires_at
         if self._tasks_to_request(now):
             due_times.append(self._catch_up_at)
@@ -475,9 +483,11 @@ class StateMachine(LeaseTable):
         return effects
 
     def _record_root_features(self, response: PollResponse) -> None:
-        if response.accepts_limits and self._polls.number == 1 and not self.concurrency.slots:
+        was_capacity_reduced = self.concurrency.processes or (response.accepts_limits and not self.concurrency.slots)
+        if self._polls.number == 1 and was_capacity_reduced:
             self._poll_soon = True  # a root that pushes tasks needs to know the full capacity
         self._handshake.root_accepts_limits = response.accepts_limits
+        self._handshake.root_accepts_calls = response.accepts_calls
         self.network.record_root_features(response)
         if response.accepts_status != self._handshake.root_accepts_status:
             self._set_accepts_status(response.accepts_status)
@@ -520,6 +530,7 @@ class StateMachine(LeaseTable):
                 lease.host = None if grant.host is None else grant.host.name
                 lease.is_paid = grant.task.voucher_wei is not None
                 lease.may_render = "render" in grant.task.spec
+                lease.is_call = is_function_kind(grant.task.kind)
                 self._add(lease)
                 held.add(task)
                 capacity -= 1
