@@ -83,7 +83,7 @@ def _check_name_is_free(target: str, spec: ModuleSpec | None, directory: str) ->
     if other is not None and os.path.realpath(other) != os.path.realpath(spec.origin):
         raise ConfigurationError(
             f"--tasks {target}: {spec.origin} has the same name as the module {spec.name} ({other})",
-            hint="rename your module, because Python can import only one of them",
+            hint="rename or remove one of them, because Python can import only one",
         )
 
 

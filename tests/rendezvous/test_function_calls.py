@@ -14,9 +14,10 @@ from swarm.protocol.signing import parse_join_link
 from swarm.wire import NewTask
 from swarm.worker.run import run
 from swarm.worker.settings import WorkerSettings
+from tests.acceptance.harness import until
 from tests.patience import TEST_TIMEOUT_S
 from tests.rendezvous.api_harness import running_api
-from tests.swarm.functions.test_children import SAMPLES
+from tests.swarm.functions.test_children import ONE_FUNCTION, SAMPLES
 
 
 def build_call(name, *args, number=0, retries_errors=False, **fields):
@@ -61,3 +62,26 @@ async def test_results_and_failures_reach_the_requester(tmp_path):
         await run_with_worker(api, tmp_path, request, say=lines.append)
 
     assert any(line.startswith("  samples.echo (version ") for line in lines)
+
+
+async def test_changed_function_is_withdrawn_without_using_an_attempt(tmp_path):
+    script = tmp_path / "words.py"
+    script.write_text(ONE_FUNCTION)
+
+    def finish(client, call):
+        (result,) = client.results(client.submit([call]).job, follow=True)
+        return result
+
+    def request(client):
+        assert finish(client, build_call("words.one")).records == ({"result": 1},)
+        script.write_text(ONE_FUNCTION.replace("1", "200"))
+        assert finish(client, build_call("fail", "exit", max_attempts=1)).reason == "crashed"
+
+        (submitted,) = client.submit([build_call("words.one", number=1)]).tasks
+        until(lambda: "fn.words.one" not in next(iter(client.workers())).kinds, "the function to be withdrawn")
+        assert finish(client, build_call("echo")).status == "completed"
+        task = client.task(submitted.id)
+        assert (task.status, task.attempts) == ("pending", 0)
+
+    async with running_api(tmp_path) as api:
+        await run_with_worker(api, tmp_path, request, tasks=(SAMPLES, script))

@@ -74,6 +74,15 @@ def fail(how):
 
 
 @swarm.task
+def wait_for(path):
+    """Announce the call with a file of its own, and return the worker's process ID once ``path`` exists."""
+    Path(f"{path}.{os.getpid()}").touch()
+    while not os.path.exists(path):
+        time.sleep(0.01)
+    return os.getppid()
+
+
+@swarm.task
 def hang(report=None):
     """Start a grandchild, write both process IDs to a file, and block while holding the GIL."""
     if report is not None:
