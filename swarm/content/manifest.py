@@ -116,6 +116,15 @@ class UrlOutcome(Response, frozen=True):
     file_name: Annotated[str, Meta(max_length=MAX_FILE_NAME_CHARS)] | None = None
     #: The purposes for which the site does not want this page to be used, such as ``ai-train``.
     opt_outs: Annotated[tuple[Label, ...], Meta(max_length=16)] = ()
+    #: Any other content that a plugin stored. The worker fills this in.
+    attachments: tuple[ContentRef, ...] = ()
+
+    def content_refs(self) -> tuple[ContentRef, ...]:
+        """Return all content references, in order."""
+        refs = [self.body, self.records, self.links]
+        if self.rendering is not None:
+            refs += (self.rendering.response, self.rendering.screenshot)
+        return (*(ref for ref in refs if ref is not None), *self.attachments)
 
     @property
     def is_skipped(self) -> bool:
@@ -160,12 +169,7 @@ class Manifest(Response, frozen=True, kw_only=True):
 
     def content_refs(self) -> tuple[ContentRef, ...]:
         """Return all content references, in order and without duplicates."""
-        refs: list[ContentRef | None] = []
-        for outcome in self.outcomes:
-            refs += (outcome.body, outcome.records, outcome.links)
-            if outcome.rendering is not None:
-                refs += (outcome.rendering.response, outcome.rendering.screenshot)
-        return tuple(dict.fromkeys(ref for ref in refs if ref is not None))
+        return tuple(dict.fromkeys(ref for outcome in self.outcomes for ref in outcome.content_refs()))
 
     def new_content_refs(self) -> tuple[ContentRef, ...]:
         """Return the content references that were not reused from a previous result."""

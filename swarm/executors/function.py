@@ -3,18 +3,24 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Mapping, Sequence
+import os
+from collections.abc import Callable
 from typing import Any
 
-import orjson
+import structlog
 import trio
 
-from swarm.content.manifest import UrlOutcome
 from swarm.errors import ConfigurationError
-from swarm.executors.base import Execution, Executor, Tools
+from swarm.executors.base import Execution, Executor, TaskFailed, Tools
+from swarm.executors.plugin_results import StoredContent, store_return_value
+from swarm.executors.tracebacks import describe_exception
+from swarm.model import Reason
+from swarm.process.exception_groups import leaf_exceptions
 from swarm.wire import TaskBody
 
 __all__: list[str] = []
+
+log = structlog.get_logger()
 
 Function = Callable[[TaskBody, Tools], Any]
 
@@ -27,9 +33,8 @@ class FunctionExecutor:
     """An executor that wraps a function.
 
     Args:
-        function: called with the task and the tools, and returns an ``Execution``, a mapping, a list of mappings or
-            None. A synchronous function runs in a thread and cannot use the tools. If it returns an awaitable, that is
-            awaited.
+        function: called with the task and the tools, and returns an ``Execution``, records or any JSON value. A
+            synchronous function runs in a thread and cannot use the tools. If it returns an awaitable, that is awaited.
         version: the executor's version. Change it when the same task may produce different records.
 
     Raises:
@@ -42,7 +47,7 @@ class FunctionExecutor:
         self._function = function
 
     async def run(self, task: TaskBody, tools: Tools) -> Execution:
-        """Call the function and store the records that it returns."""
+        """Call the function and store what it returns."""
         if inspect.iscoroutinefunction(self._function):
             result = await self._function(task, tools)
         else:
@@ -51,25 +56,30 @@ class FunctionExecutor:
             (result,) = await trio.to_thread.run_sync(
                 lambda: (self._function(task, tools),),
                 abandon_on_cancel=True,  # type: ignore[call-arg]  # outdated trio stubs
+                limiter=trio.CapacityLimiter(1),  # an abandoned thread would keep one of the worker's 40 tokens
             )
         if inspect.isawaitable(result):  # from an async __call__, or a lambda that wraps an async function
             result = await result
         if isinstance(result, Execution):
             return result
-        if result is None:
-            return Execution(outcomes=tuple(UrlOutcome(url=url) for url in task.urls))
-        records = _records(result)
-        body = b"".join(orjson.dumps(record, option=orjson.OPT_APPEND_NEWLINE) for record in records)
-        outcome = UrlOutcome(url=task.urls[0], records=await tools.store(body), record_count=len(records))
-        return Execution(outcomes=(outcome, *(UrlOutcome(url=url) for url in task.urls[1:])))
+        return await store_return_value(result, task, tools)
 
 
-def _records(result: object) -> Sequence[Mapping[str, Any]]:
-    if isinstance(result, Mapping):
-        return [result]
-    if isinstance(result, Sequence) and all(isinstance(record, Mapping) for record in result):
-        return result
-    raise TypeError(f"the function must return an Execution, a mapping, a list of mappings or None, not {type(result)}")
+async def run_executor(executor: Executor, task: TaskBody, tools: Tools) -> Execution:
+    """Run an executor. If it is a plugin, deliver everything that it stores, and keep it from ending the worker."""
+    if type(executor).__module__.startswith("swarm.") and not isinstance(executor, FunctionExecutor):
+        return await executor.run(task, tools)
+    stored = StoredContent(tools)
+    try:
+        execution = await executor.run(task, stored.tools)
+    except (Exception, trio.Cancelled, GeneratorExit):
+        raise
+    except BaseException as exc:  # such as SystemExit; the worker receives Ctrl-C as a signal, not as an exception
+        if isinstance(exc, BaseExceptionGroup) and not leaf_exceptions(exc):
+            raise
+        log.exception("executor_broke", kind=task.kind)
+        raise TaskFailed(Reason.EXECUTOR_ERROR, describe_exception(exc, task, os.environ)) from exc
+    return stored.attach_to(execution) if isinstance(execution, Execution) else execution
 
 
 def to_executor(handler: Any) -> Executor:

@@ -20,6 +20,7 @@ from swarm.content.manifest import Manifest, UrlOutcome
 from swarm.errors import StoreFull
 from swarm.executors.base import Execution, Executor, TaskDeferred, TaskFailed, Tools
 from swarm.executors.details import clean
+from swarm.executors.function import run_executor
 from swarm.executors.tracebacks import describe_exception, find_hint
 from swarm.functions.children import SourceChanged
 from swarm.functions.executor import CallExecutor
@@ -104,7 +105,7 @@ async def run_grant(
     try:
         grant_tools = tools(grant)
         with executions.scope(grant.fence, limit_s=_choose_limit_s(executor, task)) as running:
-            execution = await executor.run(task, grant_tools)
+            execution = await run_executor(executor, task, grant_tools)
     except TaskFailed as exc:
         wait_s = None if exc.retry_after_s is None else clamp_retry_after(exc.retry_after_s)
         return failure(_choose_reason(exc), exc.detail, retryable=exc.retryable, retry_after_s=wait_s)

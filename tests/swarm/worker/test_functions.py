@@ -3,24 +3,35 @@
 import asyncio
 import functools
 import json
+import math
 import re
+import sys
+import threading
 from importlib.metadata import EntryPoint
 from pathlib import Path
 
+import attrs
+import msgspec
 import pytest
 import trio
 
+from swarm.content.manifest import UrlOutcome
 from swarm.errors import ConfigurationError, DirectoryLocked
+from swarm.executors.base import Execution
 from swarm.executors.details import MAX_DETAIL_CHARS, split_traceback
+from swarm.executors.function import run_executor, to_executor
 from swarm.executors.registry import GROUP, load_executors
 from swarm.executors.tracebacks import describe_exception
 from swarm.protocol.identity import open_identity
+from swarm.storage.blocks import BlockStore
 from swarm.wire import RequestOptions
 from swarm.worker import Worker
 from swarm.worker.embed import FunctionExecutor
+from swarm.worker.outbox.storage import Storage
 from swarm.worker.results import Executed
 from swarm.worker.settings import WorkerSettings
 from tests.swarm.worker.test_parts import grant, run
+from tests.swarm.worker.test_parts import tools as build_tools
 
 LINK = "http://127.0.0.1:9"
 FILE = "/".join([*__name__.split(".")[:-1], "test_functions.py"])
@@ -250,3 +261,126 @@ def test_message_has_no_directories_or_secrets(message, expected):
     detail = describe_exception(ValueError(message), grant(request=request).task, environment)
 
     assert detail == f"ValueError: {expected or message}"
+
+
+async def test_abandoned_threads_do_not_block_later_tasks():
+    release, started = threading.Event(), trio.Semaphore(0)
+    token = trio.lowlevel.current_trio_token()
+
+    def hang(task, tools):
+        token.run_sync_soon(started.release)
+        release.wait()
+
+    try:
+        async with trio.open_nursery() as nursery:
+            for _ in range(int(trio.to_thread.current_default_thread_limiter().total_tokens)):
+                nursery.start_soon(run, to_executor(hang))
+                await started.acquire()
+            nursery.cancel_scope.cancel()
+        assert trio.to_thread.current_default_thread_limiter().available_tokens > 0
+        assert isinstance(await run(to_executor(synchronous)), Executed)
+    finally:
+        release.set()
+
+
+def leave(task, tools):
+    sys.exit(2)
+
+
+async def leave_async(task, tools):
+    sys.exit(2)
+
+
+async def leave_in_nursery(task, tools):
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(trio.sleep_forever)
+        nursery.start_soon(leave_async, task, tools)
+
+
+class Leaving:
+    version = "1"
+
+    async def run(self, task, tools):
+        sys.exit(2)
+
+
+@pytest.mark.parametrize(
+    ("handler", "caller"),
+    [(leave, leave), (leave_async, leave_async), (leave_in_nursery, leave_async), (Leaving(), Leaving.run)],
+)
+async def test_exit_fails_only_the_attempt(handler, caller):
+    result = await run(to_executor(handler))
+
+    assert result.reason == "executor_error"
+    assert split_traceback(result.detail) == ("SystemExit: 2", [locate(caller)])
+
+
+@pytest.mark.parametrize("error", [KeyboardInterrupt, asyncio.CancelledError])
+async def test_other_base_exceptions_fail_only_the_attempt(error):
+    def interrupt(task, tools):
+        raise error
+
+    assert split_traceback((await run(to_executor(interrupt))).detail)[0] == error.__name__
+
+
+async def test_timeout_in_a_nursery_is_not_an_error(autojump_clock):
+    async def wait(task, tools):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(trio.sleep_forever)
+
+    assert (await run(to_executor(wait), max_run_s=1.0)).reason == "run_too_long"
+
+
+@pytest.fixture
+def blocks(tmp_path):
+    store = BlockStore(tmp_path, max_bytes=None)
+    yield store
+    store.close()
+
+
+@pytest.mark.parametrize(
+    ("value", "records"),
+    [
+        *((value, [{"result": value}]) for value in (42, 0, False, 1.5, "hi", "", [1, 2], [{"a": 1}, None])),
+        (b"", [{"result": {"$bytes": ""}}]),
+        ({"b": b"x"}, [{"b": {"$bytes": "eA=="}}]),
+        ({"mean": math.nan}, [{"mean": None}]),
+        ([], []),
+    ],
+)
+async def test_return_value_becomes_records(value, records, blocks):
+    task = msgspec.structs.replace(grant().task, urls=())
+
+    execution = await to_executor(lambda task, tools: value).run(task, build_tools(Storage(blocks, owed=list)))
+
+    (outcome,) = execution.outcomes
+    assert (outcome.url, outcome.record_count, outcome.attachments) == ("", len(records), ())
+    assert [json.loads(line) for line in blocks.read(outcome.records.cid).splitlines()] == records
+
+
+@pytest.mark.parametrize(
+    ("value", "message"), [([1, math.nan], "the result[1] is nan"), ({1}, "the result has the unsupported type set")]
+)
+async def test_return_value_that_would_change_is_rejected(value, message):
+    result = await run(to_executor(lambda task, tools: value))
+
+    assert result.reason == "executor_error"
+    assert result.detail.startswith(message)
+
+
+async def test_unlisted_content_is_attached_to_a_successful_outcome(blocks):
+    async def save(task, tools):
+        body, _, _ = await tools.store_all(b"body", b"one", b"one")
+        await tools.store(b"two")
+        writer = tools.open_writer()
+        await writer.write(b"three")
+        await writer.finish()
+        first, second = task.urls
+        return Execution(outcomes=(UrlOutcome(url=first, reason="timeout"), UrlOutcome(url=second, body=body)))
+
+    storage = Storage(blocks, owed=list)
+    tools = attrs.evolve(build_tools(storage), open_writer=lambda: storage.open_writer(1, lambda _: None))
+
+    _, outcome = (await run_executor(to_executor(save), grant().task, tools)).outcomes
+
+    assert [blocks.read(ref.cid) for ref in outcome.content_refs()] == [b"body", b"one", b"two", b"three"]

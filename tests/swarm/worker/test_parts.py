@@ -383,7 +383,7 @@ async def test_sync_function_is_supported() -> None:
 
 
 async def test_invalid_return_value_fails_task() -> None:
-    result = await run(FunctionExecutor(lambda task, tools: 7))
+    result = await run(FunctionExecutor(lambda task, tools: object()))
     assert isinstance(result, Failure)
     assert result.reason == "executor_error"
 
