@@ -124,7 +124,7 @@ def build_template(job: JobDefinition) -> dict[str, Any]:
         raise ConfigurationError(f"--meta can be at most {MAX_META_BYTES} bytes in total")
     # The keys of --spec belong to the task kind, even if they have the names of options.
     labels = list_worker_labels(job.spec if job["extract"] else job.select(Part.SPEC))
-    return {
+    template = {
         "kind": kind,
         "spec": job.spec,
         "meta": job["meta"],
@@ -134,6 +134,8 @@ def build_template(job: JobDefinition) -> dict[str, Any]:
         **({"reward_wei": str(job["reward"])} if job["reward"] else {}),
         **({"max_run_s": RENDER_MAX_RUN_S} if job["render"] else {}),
     }
+    limits = {"max_run_s": job["timeout"], "max_attempts": job["attempts"]}
+    return template | {name: value for name, value in limits.items() if value is not None}
 
 
 def submission_of(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -20,21 +21,22 @@ def _parse_settle(text: str) -> object:
     return Settle(text)
 
 
-def _parse_max_time(text: str) -> float:
+def _parse_duration(text: str, *, field: str, unit: str) -> float:
+    """Parse a duration within the limit of a field of ``NewTask``. An error gives the limit in ``unit``."""
     from swarm.crawler.jobs.limits import field_constraints
     from swarm.process.settings import duration_s
     from swarm.wire import NewTask
 
     try:
-        max_time_s = duration_s(text)
+        value_s = duration_s(text)
     except ValueError as exc:
         raise ValueError(f"must be {exc}, not {text!r}") from exc
-    limit_s = field_constraints(NewTask, "expires_in_s").le
-    if max_time_s > limit_s:
-        raise ValueError(f"can be at most {limit_s / duration_s('1d'):g}d")
-    if max_time_s <= 0:
+    limit_s = field_constraints(NewTask, field).le
+    if value_s > limit_s:
+        raise ValueError(f"can be at most {limit_s / duration_s(f'1{unit}'):g}{unit}")
+    if value_s <= 0:
         raise ValueError("must be greater than 0")
-    return max_time_s
+    return value_s
 
 
 JOB: Final = (
@@ -57,7 +59,7 @@ JOB: Final = (
         metavar="TIME",
         commands=CRAWL,
         default="7d",
-        parse=_parse_max_time,
+        parse=partial(_parse_duration, field="expires_in_s", unit="d"),
     ),
     Option(
         "strict",
@@ -118,6 +120,25 @@ TASKS: Final = (
         metavar="JSON",
         commands=SUBMIT,
         example='{"sleep_s": 1}',
+    ),
+    Option(
+        "timeout",
+        Kind.TEXT,
+        Part.JOB,
+        "Time limit for each attempt of a task, such as 30s or 10m. At most 1h.  [default: 5m, or 15m with --render]",
+        metavar="TIME",
+        commands=SUBMIT,
+        parse=partial(_parse_duration, field="max_run_s", unit="h"),
+        example="30s",
+    ),
+    Option(
+        "attempts",
+        Kind.INTEGER,
+        Part.JOB,
+        "Maximum number of attempts for each task, from 1 to 20.  [default: 3]",
+        metavar="N",
+        commands=SUBMIT,
+        limit="NewTask.max_attempts",
     ),
     Option(
         "priority",
