@@ -32,6 +32,7 @@ from rendezvous.policy.replication import find_failover_risk
 from swarm.errors import SwarmError
 from swarm.model import Reason, RefusalCode, Transition
 from swarm.protocol.alerts import UNSAFE_REPLICATION
+from swarm.wire.tasks import NO_HOST
 
 log = structlog.get_logger()
 
@@ -200,6 +201,8 @@ class AlertMonitor:
                     self._succeeded.add(event.worker.address, at=event.at)
             elif event.move in _FAILED and event.reason == Reason.EXECUTOR_ERROR:
                 self._tallies[EXECUTOR_ERRORS].add(event.kind, at=event.at)  # every worker would have failed
+            elif event.move in _FAILED and event.host == NO_HOST and event.reason != Reason.WORKER_LOST:
+                continue  # the task's own code failed, so neither a site nor the worker is at fault
             elif event.move in _FAILED:
                 if event.worker is not None:
                     self._failed.add(event.worker.address, at=event.at)

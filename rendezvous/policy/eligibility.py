@@ -333,6 +333,10 @@ def decide(
             calls_held=candidate.calls_held,
         )
         or check_browser(facts.limits, requirements.requires.labels, held=candidate.renders_held)
-        or (None if swarm is None else check_swarm(swarm, now=now))
-        or check_host(host, bucket, now=now)
+        or (_check_rate_limits(host, bucket, swarm, now=now) if requirements.has_urls else None)
     )
+
+
+def _check_rate_limits(host: str, bucket: Bucket, swarm: Bucket | None, *, now: float) -> Refusal | None:
+    refusal = None if swarm is None else check_swarm(swarm, now=now)
+    return refusal or check_host(host, bucket, now=now)

@@ -23,6 +23,7 @@ from msgspec import Meta
 
 from swarm.errors import MalformedInput
 from swarm.wire import MAX_TASK_BYTES, KindText, NewTask, Request, Url, check_storable, decode
+from swarm.wire.tasks import URL_KINDS
 
 __all__ = ["DEFAULT_KIND", "MAX_MESSAGE_BYTES", "Message", "parse_lines", "parse_message"]
 
@@ -83,9 +84,9 @@ def parse_message(raw: bytes, *, kind: str = DEFAULT_KIND) -> Message:
     message_id = decode(bytes(raw_id), MessageId) if raw_id is not None else None
     if "url" in fields:
         return Message(task=_validate(_parse_url_message(fields, kind)), id=message_id)
-    if "urls" not in fields:
+    if "urls" not in fields and "kind" not in fields:
         hint = "; this looks like a Celery message, which is not supported" if "headers" in fields else ""
-        raise MalformedInput(f"JSON without `url` or `urls`{hint}")
+        raise MalformedInput(f"JSON without `url`, `urls` or `kind`{hint}")
     for ignored in ("job", "owner", "kept_key"):
         fields.pop(ignored, None)
     fields.setdefault("kind", msgspec.Raw(msgspec.json.encode(kind)))
@@ -102,6 +103,8 @@ def _parse_url_message(fields: dict[str, msgspec.Raw], kind: str) -> NewTask:
 
 
 def _validate(task: NewTask) -> NewTask:
+    if not task.urls and task.kind in URL_KINDS:
+        raise MalformedInput(f"a task of kind {task.kind} needs at least one URL in `urls`")
     error = check_storable(task)
     if error is not None:
         raise MalformedInput(error)

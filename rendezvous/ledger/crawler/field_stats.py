@@ -227,7 +227,7 @@ class FieldReader(RepairReader):
         for row in (rows[task] for task in tasks if task in rows):
             body = orjson.loads(row.body)
             spec = body.get("spec", {})
-            if isinstance(spec.get("extract"), dict) and not spec.get("is_sitemap"):
+            if body["urls"] and isinstance(spec.get("extract"), dict) and not spec.get("is_sitemap"):
                 detail = row.detail or "" if row.result is None else ""
                 url = body["urls"][0]
                 pages.append(DonePage(task=row.seq, job=row.job, url=url, spec=spec, result=row.result, detail=detail))

@@ -283,7 +283,7 @@ class Hosts:
         self.numbers(grants)
         refunds = {self.named(host): count for host, count in grants.items()}
         if swarm is not None:
-            refunds[swarm] = sum(grants.values())
+            refunds[swarm] = sum(count for host, count in grants.items() if host != NO_HOST)
         self.write(
             {
                 state.n: take_tokens(state.bucket, taken=-count, now=now)

@@ -93,7 +93,7 @@ class ReadyTasks:
         )
         if refusal is None and not self._programs.may_run(poll.worker.ref.address, row.job_id):
             return _OTHER_PROGRAM
-        if refusal is None and self._swarm is not None and self._swarm.left < 1:
+        if refusal is None and row.requirements.has_urls and self._find_swarm_wait_s() is not None:
             return Refusal(RefusalCode.SWARM_PACED, "the swarm has reached its rate limit", retry_after_s=1.0)
         if refusal is None and state.left < 1:
             return Refusal(RefusalCode.HOST_PACED, f"{state.host} has reached its rate limit", retry_after_s=1.0)
@@ -108,16 +108,31 @@ class ReadyTasks:
         host.take()
         self._tx.fleet.shares.served(requirements.tier)
         self._claimants.record_grant(poll, host, requirements)
-        if self._swarm is not None:
+        if self._swarm is not None and requirements.has_urls:
             self._swarm.take()
+
+    def _find_swarm_wait_s(self) -> float | None:
+        """Return the time until the swarm-wide bucket has a token again, if it is empty."""
+        if self._swarm is None or self._swarm.left >= 1:
+            return None
+        return (1.0 - self._swarm.left) / self._swarm.bucket.rate_per_s
+
+    def _list_eligible(self, poll: PollState) -> list[tuple[int, Requirements]]:
+        """Return the sets of requirements that a worker may take. The swarm's rate limit holds back only URLs."""
+        wait_s = self._find_swarm_wait_s()
+        eligible = [
+            (number, requirements)
+            for number, requirements in self._ready_requirements()
+            if (wait_s is None or not requirements.has_urls) and self._claimants.is_eligible(poll, number, requirements)
+        ]
+        if wait_s is not None and not eligible:
+            self.retry_after_s = wait_s
+        return eligible
 
     def best(self, poll: PollState) -> int | None:
         """Take the best task that this worker may have and return its number, or None if there is none."""
         claimants, queues = self._claimants, self._queues
         claimant = claimants.by_worker[poll.worker.n]
-        if self._swarm is not None and self._swarm.left < 1:
-            self.retry_after_s = (1.0 - self._swarm.left) / self._swarm.bucket.rate_per_s
-            return None
         if claimant.budget is not None and claimant.held >= claimant.budget:
             return None
         if poll is not self._current_poll:
@@ -125,11 +140,7 @@ class ReadyTasks:
             for heap, entry in self._skipped:
                 heapq.heappush(heap, entry)
             self._skipped.clear()
-        eligible = [
-            (number, requirements)
-            for number, requirements in self._ready_requirements()
-            if claimants.is_eligible(poll, number, requirements)
-        ]
+        eligible = self._list_eligible(poll)
         while True:
             if self._to_advance is not None:
                 to_advance, self._to_advance = self._to_advance, None
