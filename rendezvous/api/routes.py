@@ -32,6 +32,7 @@ from rendezvous.api.requester import (
     submit,
     tasks,
 )
+from rendezvous.api.requester.released_clients import with_placeholder_urls
 from rendezvous.api.resources import ApiServer
 from rendezvous.api.spec.docs_page import docs_page
 from rendezvous.api.spec.openapi import openapi
@@ -113,7 +114,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     Route(
         "GET",
         "/v1/tasks",
-        tasks.tasks,
+        with_placeholder_urls(tasks.tasks),
         roles=_OWNER,
         item=TaskView,
         queries=(
@@ -150,7 +151,14 @@ ROUTES: Final[tuple[Route, ...]] = (
     Route("GET", "/v1/deletions/{id}", deletion.deletion, roles=_OWNER),
     Route("GET", "/v1/jobs/{id}/progress", tasks.progress, roles=_OWNER),
     Route("GET", "/v1/jobs/{id}/cost", tasks.cost, roles=_OWNER),
-    Route("GET", "/v1/jobs/{id}/results", tasks.results, roles=_OWNER, item=ResultView, queries=_PAGED),
+    Route(
+        "GET",
+        "/v1/jobs/{id}/results",
+        with_placeholder_urls(tasks.results),
+        roles=_OWNER,
+        item=ResultView,
+        queries=_PAGED,
+    ),
     Route("GET", "/v1/jobs/{id}/report", reports.report, roles=_OWNER),
     Route("GET", "/v1/jobs/{id}/archive", archive.archive, roles=_OWNER, queries=(archive.CURSOR,)),
     Route("GET", "/v1/jobs/{id}/fields", fields.fields, roles=_OWNER),

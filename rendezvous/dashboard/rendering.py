@@ -18,6 +18,7 @@ import orjson
 
 from rendezvous.fleet.registry import count_busy_slots
 from rendezvous.ledger.readers.hosts import MAX_COUNT
+from swarm.content.task_names import name_task
 from swarm.eth.amounts import format_eth, show_wei
 from swarm.formatting.durations import age
 from swarm.formatting.ids import shorten_address, shorten_id
@@ -48,6 +49,7 @@ def _environment() -> Environment:
     environment.filters |= {**filters, "eth": format_eth, "json": json_text, "sentence": sentence}
     environment.filters |= {"rate": format_rate, "without_url": remove_url}
     environment.filters |= {"short_id": shorten_id, "short_address": shorten_address}
+    environment.filters["task_name"] = name_task
     environment.globals["count_busy_slots"] = count_busy_slots
     return environment
 

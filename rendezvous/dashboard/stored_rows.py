@@ -70,7 +70,7 @@ async def read_rows(ledger: Ledger, store: RootStore, job: JobId, *, at: RowCurs
                 return Rows(rows=rows, problems=problems, next=RowCursor(result.task))
             scanned += 1
             if result.problem is not None:
-                problems.append(f"{result.urls[0]}: {result.problem}")
+                problems.append(f"{result.subject}: {result.problem}")
             offset = at.row if at is not None and at.task == result.task else 0
             task_rows, remaining = _extracted_rows(result)[offset:], limit - len(rows)
             rows += task_rows[:remaining]

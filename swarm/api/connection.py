@@ -39,6 +39,14 @@ class _ListPage(msgspec.Struct, frozen=True):
     next: str | None = None
 
 
+def _explain_old_root(error: ApiError) -> None:
+    """Add a hint to the errors of an older root's request decoder, which all have the same code."""
+    if "unknown field" in str(error):
+        error.hint = "the root is too old for this option; ask its operator to upgrade it"
+    elif "required field `urls`" in str(error):
+        error.hint = "this root is too old for tasks without URLs; ask its operator to upgrade it"
+
+
 class Connection:
     """A connection to the root that retries requests for up to ``patience_s`` seconds. Requests must be idempotent.
 
@@ -118,8 +126,7 @@ class Connection:
                 error, delay_s = exc, next(delays)
             except ApiError as exc:
                 self._has_responded = True
-                if "unknown field" in str(exc):
-                    exc.hint = "the root is too old for this option; ask its operator to upgrade it"
+                _explain_old_root(exc)
                 is_untried = exc.code in _ROOT_ERRORS and self._move_from(http, tried)
                 if exc.code == RefusalCode.IPFS_UNAVAILABLE and self._failover is not None:
                     self._reported_url = self._failover.http.url  # the store failed, so do not blame the root

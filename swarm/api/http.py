@@ -19,6 +19,7 @@ import msgspec
 from swarm.api.address import is_https, split_key_id
 from swarm.api.parts import BodySplitter, RejectedByProxy, explain_part_error
 from swarm.errors import ApiError, ApiUnreachable, ClosedError, MalformedInput
+from swarm.model import AGENT
 from swarm.net.certificates import WrongSwarmKey, find_tls_error, plain_hint, speaks_plain_http, trust_certificates
 from swarm.net.error_text import is_untrusted, reason_of
 from swarm.process.platform import detect_lost_peer
@@ -155,7 +156,7 @@ class ApiHttp:
         self._extensions = {} if lost_after_s is None else {"trace": partial(_watch_connection, lost_after_s)}
         self._http = httpx.Client(
             base_url=self.url,
-            headers={} if key is None else {"Authorization": f"Bearer {key}"},
+            headers={"User-Agent": AGENT} | ({} if key is None else {"Authorization": f"Bearer {key}"}),
             timeout=timeout_s if lost_after_s is None else httpx.Timeout(timeout_s, connect=lost_after_s),
             transport=transport,
             verify=_create_tls_context(self.key_id, ca_file),

@@ -12,6 +12,7 @@ import orjson
 
 from swarm.api.downloads import name_file
 from swarm.content.manifest import SCHEMA_VIOLATION, ContentRef, Manifest, UrlOutcome, decode_manifest
+from swarm.content.task_names import name_result
 from swarm.errors import ApiError, ContentMismatch, MalformedInput, PeerError
 from swarm.model import DISCARDED, Cid, Status, TaskId
 from swarm.wire import MAX_MANIFEST_BYTES, ResultView
@@ -67,6 +68,11 @@ class Result:
     repeated_rows: int = 0
     rows_without_key: int = 0
     position: int = 0
+
+    @property
+    def subject(self) -> str:
+        """The task's first URL or, if it has none, a name such as ``call 3``."""
+        return name_result(self.task, self.urls, self.meta)
 
 
 def raise_if_outage(error: Exception) -> None:

@@ -51,7 +51,6 @@ class ArchivedTask(ResultView, frozen=True):
     """A finished task as an archive lists it."""
 
     task: Annotated[str, Meta(pattern=r"^[0-9a-f-]{36}$(?!\n)")]
-    urls: Annotated[tuple[str, ...], Meta(min_length=1)]
     status: Literal["completed", "failed", "cancelled"]
     finished_at: Annotated[float, Meta(ge=0, le=MAX_TIMESTAMP)] | None = None
     position: Count = 0

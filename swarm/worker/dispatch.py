@@ -338,9 +338,9 @@ class Dispatch:
 
     def _succeeded(self, executed: Executed) -> None:
         self._counters.items += sum(outcome.record_count or 0 for outcome in executed.manifest.outcomes)
-        urls = [outcome.url for outcome in executed.manifest.outcomes if outcome.url and outcome.reason is None]
+        urls = [outcome.url for outcome in executed.manifest.outcomes if outcome.reason is None]
         self._counters.pages += len(urls)
-        self._counters.recent_urls.extend(urls)
+        self._counters.recent_urls.extend(filter(None, urls))
         if any(outcome.status is not None for outcome in executed.manifest.outcomes):
             self._mark_network_up()
 

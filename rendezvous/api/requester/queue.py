@@ -28,6 +28,7 @@ from rendezvous.ledger.reader import LedgerReader
 from swarm.errors import MalformedInput
 from swarm.model import JobId, Refusal, RefusalCode, Status, TaskId
 from swarm.wire import MAX_TASKS_PER_SUBMISSION, Response, Seconds, TaskIdText, check_storable, decode, encode
+from swarm.wire.tasks import NO_HOST
 
 #: Size of each chunk of an export.
 CHUNK_BYTES: Final = 64 * 1024
@@ -114,7 +115,7 @@ async def queue(server: ApiServer, call: Call) -> QueueView:
         waiting=counts[Status.WAITING],
         active=counts[Status.ACTIVE],
         oldest_ready_s=None if since is None else round(max(0.0, server.wall() - since), 1),
-        hosts=tuple(HostQueue(host=host, ready=ready) for host, ready in hosts),
+        hosts=tuple(HostQueue(host=host, ready=ready) for host, ready in hosts if host != NO_HOST),
     )
 
 

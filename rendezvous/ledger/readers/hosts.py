@@ -14,6 +14,7 @@ from rendezvous.ledger.db.reading import Reader, parse_cursor
 from rendezvous.ledger.state.hosts import EVERYWHERE, bucket_of
 from rendezvous.policy.rate_limit import Bucket
 from swarm.model import TaskId
+from swarm.wire.tasks import NO_HOST
 
 __all__ = ["MAX_COUNT", "DeadLetters", "HostStatus", "SiteReader"]
 
@@ -66,7 +67,8 @@ class SiteReader(Reader):
             UNION SELECT host FROM (
                 SELECT host FROM lanes WHERE opens_at IS NULL AND head_seq IS NOT NULL LIMIT :limit) ready
         """
-        return self._sites([row.host for row in self._database.rows(sql, limit=limit)])
+        sites = self._sites([row.host for row in self._database.rows(sql, limit=limit)])
+        return [site for site in sites if site.host != NO_HOST]
 
     def known_sites(self, *, after: str = "", limit: int) -> list[HostStatus]:
         """Return a page of all known hosts, ordered by name."""
@@ -127,7 +129,7 @@ class SiteReader(Reader):
                 SELECT lane FROM tasks WHERE status = 'failed' AND reason = :reason
                 ORDER BY lane, seq LIMIT :cap) counted GROUP BY lane) failed
             JOIN lanes ON lanes.n = failed.lane
-            JOIN hosts ON hosts.n = lanes.host
+            JOIN hosts ON hosts.n = lanes.host WHERE hosts.host <> ''
             GROUP BY hosts.host ORDER BY 2 DESC, 1 LIMIT :limit
         """
         rows = self._database.rows(sql, reason=reason, cap=DEAD_LETTER_SAMPLE, limit=limit)

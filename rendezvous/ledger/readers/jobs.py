@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from typing import Final
+from collections.abc import Iterable, Mapping
+from typing import Any, Final
 
 import attrs
 import orjson
@@ -11,6 +11,7 @@ import orjson
 from rendezvous.ledger.crawler.run_reader import RunReader
 from rendezvous.ledger.db.reading import MAX_PAGE_SIZE, parse_cursor
 from rendezvous.ledger.readers.hosts import MAX_COUNT
+from swarm.content.task_names import name_result
 from swarm.formatting.forecast import Sample
 from swarm.model import TERMINAL, JobId, Settle, Status, TaskId
 from swarm.wire import MAX_INT, JobView, Page
@@ -55,6 +56,10 @@ class HostBacklog:
 def slowest_s(sites: Iterable[HostBacklog]) -> float:
     """Return the minimum time that the slowest host needs for its backlog."""
     return max((site.lasts_s for site in sites), default=0.0)
+
+
+def _name_task(task: TaskId, body: Mapping[str, Any]) -> str:
+    return name_result(task, body["urls"], body.get("meta", {}))
 
 
 class JobReader(RunReader):
@@ -228,7 +233,7 @@ class JobReader(RunReader):
                 reason=row.reason or Status.FAILED.value,
                 tasks=row.tasks,
                 example=row.id,
-                url=orjson.loads(row.body)["urls"][0],
+                url=_name_task(row.id, orjson.loads(row.body)),
                 detail=row.detail or "",
             )
             for row in self._database.rows(sql, job=job, limit=MAX_COUNT)

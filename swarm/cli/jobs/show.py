@@ -20,6 +20,7 @@ from swarm.cli.references import find_task, latest_job
 from swarm.cli.results.verdicts import print_verdict
 from swarm.cli.tables import Short, print_pairs, print_table
 from swarm.content.manifest import decode_manifest
+from swarm.content.task_names import name_task
 from swarm.crawler.reports.report import JobReport
 from swarm.crawler.reports.status import report_status
 from swarm.errors import ApiError, ConfigurationError, SwarmError
@@ -106,18 +107,24 @@ def _job_row(job: JobView, now: float, *, has_costs: bool) -> tuple[object, ...]
 
 
 def _print_tasks(tasks: Sequence[TaskView]) -> None:
-    origins = {"/".join(task.urls[0].split("/", 3)[:3]) for task in tasks}
+    origins = {"/".join(task.urls[0].split("/", 3)[:3]) for task in tasks if task.urls}
     origin = origins.pop() if len(origins) == 1 else ""
     rows = []
     for task in tasks:
-        url = task.urls[0] + (f" +{len(task.urls) - 1}" if len(task.urls) > 1 else "")
-        short_url = url.removeprefix(origin) if origin else url.partition("://")[2]
         # A narrow terminal has no column for the reason.
         status = Short(task.status, task.reason if task.status == Status.FAILED and task.reason else task.status)
         id_ = Short(task.id, shorten_id(task.id))
-        rows.append((id_, status, Short(url, short_url), task.attempts, task.result or task.reason))
-    columns = ("task", "status", "url", "attempts", "reason or result")
-    print_table(columns, rows, empty="no matching tasks", optional=("reason or result", "attempts"), cut=("url",))
+        rows.append((id_, status, _format_subject(task, origin), task.attempts, task.result or task.reason))
+    subject = "url" if all(task.urls for task in tasks) else "name"
+    columns = ("task", "status", subject, "attempts", "reason or result")
+    print_table(columns, rows, empty="no matching tasks", optional=("reason or result", "attempts"), cut=(subject,))
+
+
+def _format_subject(task: TaskView, origin: str) -> object:
+    if not task.urls:
+        return name_task(task)
+    url = task.urls[0] + (f" +{len(task.urls) - 1}" if len(task.urls) > 1 else "")
+    return Short(url, url.removeprefix(origin) if origin else url.partition("://")[2])
 
 
 @click.command(
@@ -187,7 +194,7 @@ def _show_task(client: Client, task: TaskView, as_json: bool) -> None:
     detail, frames = split_traceback(task.detail or "")
     pairs += [("reason", task.reason), ("detail", detail)]
     pairs += [("" if index else "traceback", frame) for index, frame in enumerate(frames)]
-    pairs += [("kind", task.kind), ("urls", " ".join(task.urls))]
+    pairs += [("kind", task.kind), ("urls", " ".join(task.urls)) if task.urls else ("name", name_task(task))]
     pairs += [("attempts", f"{task.attempts} of {task.max_attempts}"), ("worker", task.assignee), ("via", task.via)]
     pairs += [("spec", task.spec), ("meta", task.meta), ("result", task.result)]
     if task.result is not None and "render" in task.spec:

@@ -28,6 +28,7 @@ from swarm.cli.payments.costs import print_cost
 from swarm.cli.progress import MAX_INSPECTED_TASKS, show_progress
 from swarm.cli.references import latest_job
 from swarm.cli.results.verdicts import print_report
+from swarm.content.task_names import name_task
 from swarm.crawler.reports.builder import MAX_JUDGED_TASKS, read_report
 from swarm.crawler.reports.decisions import exit_code
 from swarm.crawler.reports.report import UNCHECKED, JobReport
@@ -131,7 +132,7 @@ def _print_summary(client: Client, report: JobReport) -> None:
         examples: dict[str, str] = {}  # by reason
         for task in islice(client.tasks(job=job.id, status=Status.FAILED), MAX_INSPECTED_TASKS):
             reason = task.reason or task.status
-            examples.setdefault(reason, failure_text(reason, task.urls[0] if task.urls else task.id, task.detail))
+            examples.setdefault(reason, failure_text(reason, name_task(task), task.detail))
         print_notice("\n".join(examples.values()))
     if (failures := job.counts.get(Status.FAILED, 0) - job.opted_out) > 1:
         print_notice(f"to list all {number_of(failures, 'failure')}: swarm ls {job.id} --status failed")

@@ -261,7 +261,7 @@ class _RowFilter(NamedTuple):
 
 def _handle_result(client: Client, builder: ReportBuilder, bodies: str | None, result: Result, *, by_url: bool) -> None:
     """Save a result's bodies, or print why it is unreadable."""
-    task = f"task {result.task} ({result.urls[0]})"
+    task = f"task {result.task} ({result.subject})"
     if result.problem is not None:
         print_notice(f"error: {task}: {result.problem}; omitted from the output")
     elif bodies and result.cid is not None and result.reason not in DISCARDED:
@@ -269,7 +269,7 @@ def _handle_result(client: Client, builder: ReportBuilder, bodies: str | None, r
             save_bodies(client, result, Path(bodies), by_url=by_url)
         except (PeerError, ApiError) as exc:  # an unreachable root or a full disk aborts the export instead
             print_notice(f"error: {task}: cannot save the body: {exc}")
-            builder.count(catalog.UNSAVED_BODIES, result.urls[0])
+            builder.count(catalog.UNSAVED_BODIES, result.subject)
 
 
 def _print_rows(

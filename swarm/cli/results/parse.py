@@ -236,7 +236,7 @@ def _parse_job(
 def _replace_rows(result: Result, pages: Mapping[str, _Parsed]) -> Result:
     """Return a result as if the new selectors had produced it. A page that cannot be parsed makes it unreadable."""
     if problem := next((page.problem for page in pages.values() if page.problem), result.problem):
-        print_error(f"task {result.task} ({result.urls[0]}): {problem}")
+        print_error(f"task {result.task} ({result.subject}): {problem}")
         return evolve(result, problem=problem, records=(), broken=())
     if result.manifest is None:
         return result

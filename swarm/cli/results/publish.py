@@ -86,7 +86,7 @@ def _write(source: Source, file: IO[bytes]) -> tuple[WrittenArchive, list[str]]:
 
     def reject_unreadable(result: Result) -> None:
         if result.problem is not None:
-            raise SwarmError(f"task {result.task} ({result.urls[0]}): {result.problem}", hint="nothing was published")
+            raise SwarmError(f"task {result.task} ({result.subject}): {result.problem}", hint="nothing was published")
 
     with expect_job(source.client, source.job):
         if not source.client.job(source.job).done:

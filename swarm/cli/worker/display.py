@@ -74,7 +74,8 @@ def describe_worker_event(event: Mapping[str, Any]) -> str | None:
 
 def _format_figures(status: WorkerStatus) -> list[str]:
     """Return the parts of the status line."""
-    parts = [number_of(status.pages, "page", grouped=True)]
+    noun = "task" if status.pages and not status.sites else "page"
+    parts = [number_of(status.pages, noun, grouped=True)]
     if status.tasks_failed:
         parts.append(f"{status.tasks_failed:,} failed")
     if status.state != "stopped":

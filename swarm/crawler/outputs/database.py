@@ -1,7 +1,8 @@
 """Output to a table in SQLite or PostgreSQL.
 
 A page's rows replace the table's rows for that URL, even if it has none now, so writing twice never duplicates rows.
-Rows of other URLs are kept. ``_run`` identifies the job and options that wrote a row. Columns are added as needed.
+Rows of other URLs are kept. Rows without a URL replace those of the same task. ``_run`` identifies the job and options
+that wrote a row. Columns are added as needed.
 """
 
 from __future__ import annotations

@@ -44,6 +44,7 @@ class Postgres(Database):
         *_, last = parts = target.table.split(".")
         self._name, self._table = target.name, ".".join(map(quote_identifier, parts))
         self._index = quote_identifier(_shorten_identifier(f"{last}__url"))
+        self._task_index = quote_identifier(_shorten_identifier(f"{last}__task"))
         try:
             self._conninfo = {"connect_timeout": CONNECT_TIMEOUT_S, "application_name": "task-swarm"}
             self._conninfo |= conninfo_to_dict(target.location)
@@ -96,15 +97,23 @@ class Postgres(Database):
 
         return self._transact(read)
 
-    def _replace(self, run: str, tasks: list[TaskId], urls: list[str], columns: Sequence[str], rows: Rows) -> None:
+    def _replace(
+        self, run: str, tasks: list[TaskId], urls: list[str | None], columns: Sequence[str], rows: Rows
+    ) -> None:
         delete = f"""
             DELETE FROM {self._table} WHERE _url = ANY(%s) AND (_run IS DISTINCT FROM %s OR _task = ANY(%s))
         """  # noqa: S608 -- quoted
+        delete_tasks = f"DELETE FROM {self._table} WHERE _url IS NULL AND _task = ANY(%s)"  # noqa: S608 -- quoted
         copy = f"COPY {self._table} ({', '.join(map(quote_identifier, columns))}) FROM STDIN"
         text_rows = [[_text(value) for value in row] for row in rows]
 
         def write(connection: psycopg.Connection[Any]) -> None:
             connection.execute(delete.encode(), ([_text(url) for url in urls], run, tasks))
+            if None in urls:
+                with contextlib.suppress(InsufficientPrivilege), connection.transaction():
+                    connection.execute("SET LOCAL client_min_messages = warning")
+                    connection.execute(self._index_tasks().encode())
+                connection.execute(delete_tasks.encode(), (tasks,))
             with connection.cursor() as cursor, cursor.copy(copy.encode()) as lines:
                 for row in text_rows:
                     lines.write_row(row)

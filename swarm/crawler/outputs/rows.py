@@ -1,7 +1,8 @@
 """Conversion of task results to output rows.
 
 Each record becomes a row. For task kinds without records, each URL does. Metadata fields start with an underscore.
-``swarm submit`` rejects such field names, and conflicting fields from plugins are dropped.
+``swarm submit`` rejects such field names, and conflicting fields from plugins are dropped. The rows of a task without
+URLs have no ``_url``, and those of a function call have its number in ``call``.
 """
 
 from __future__ import annotations
@@ -10,6 +11,9 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from swarm.api.results import Result, describe_rendering
+from swarm.content.calls import NUMBER_KEY
+from swarm.content.manifest import UrlOutcome
+from swarm.content.task_names import read_call_number
 from swarm.crawler.outputs.columns import columns_of, merge_columns
 
 __all__ = ["URL_FIELDS", "rows_of"]
@@ -27,10 +31,26 @@ def rows_of(result: Result) -> Iterator[dict[str, Any]]:
             yield merge_columns(row, columns)
 
 
-def _result_rows(result: Result, meta: dict[str, Any]) -> Iterator[dict[str, Any]]:
-    metadata: dict[str, Any] = {"_url": result.urls[0], "_task": result.task}
+def _identify(result: Result, meta: dict[str, Any]) -> dict[str, Any]:
+    """Return the fields that say which task a row belongs to."""
+    if (number := read_call_number(result.urls, meta)) is not None:
+        return {NUMBER_KEY: number, "_task": result.task}
+    fields: dict[str, Any] = {"_url": result.urls[0]} if result.urls else {}
+    fields["_task"] = result.task
     if meta:
-        metadata["_meta"] = meta
+        fields["_meta"] = meta
+    return fields
+
+
+def _describe_response(outcome: UrlOutcome) -> dict[str, Any]:
+    if not outcome.url:
+        return {}
+    content_type = outcome.headers.get("content-type")
+    return {"_url": outcome.url, "status": outcome.status, "final_url": outcome.final_url, "content_type": content_type}
+
+
+def _result_rows(result: Result, meta: dict[str, Any]) -> Iterator[dict[str, Any]]:
+    metadata = _identify(result, meta)
     if result.manifest is None:
         yield {
             **metadata,
@@ -52,8 +72,7 @@ def _result_rows(result: Result, meta: dict[str, Any]) -> Iterator[dict[str, Any
     for outcome in result.manifest.outcomes:
         if outcome.reason is None and (outcome.records is not None or outcome.record_count is not None):
             continue  # this task kind produces records, even if it found none here
-        row = {**metadata, "_url": outcome.url, "status": outcome.status, "final_url": outcome.final_url}
-        row["content_type"] = outcome.headers.get("content-type")
+        row = metadata | _describe_response(outcome)
         if outcome.body is not None:
             row |= {"body": outcome.body.cid, "size_bytes": outcome.body.size_bytes}
         if outcome.reason is not None:

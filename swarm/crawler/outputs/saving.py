@@ -188,6 +188,8 @@ def write_output(
 
 
 def _has_data(target: Target, result: Result, items: Sequence[Any]) -> bool:
+    if not result.urls:  # an empty value is a valid result, not a selector that matched nothing
+        return bool(items)
     is_extracted = target.format in MARKDOWN_FORMATS or (result.records and target.format not in ARCHIVE_FORMATS)
     return has_values(result.records) if is_extracted else bool(items)
 
@@ -220,7 +222,7 @@ def has_markdown(client: Client, job: str) -> bool:
 
 def _list_emptied_urls(result: Result) -> Sequence[str]:
     """Return the URLs that were read successfully and have no rows of their own."""
-    if result.role in ("detail", "file") or result.reason == Reason.OPTED_OUT:
+    if not result.urls or result.role in ("detail", "file") or result.reason == Reason.OPTED_OUT:
         return ()
     if result.repeated_rows and not result.records:
         return result.urls

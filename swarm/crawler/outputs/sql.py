@@ -20,8 +20,9 @@ class Database(ABC):
 
     #: The driver's placeholder for a bound parameter.
     _placeholder: ClassVar[str]
-    #: The quoted table name.
+    #: The quoted names of the table, and of the index of its rows without a URL.
     _table: str
+    _task_index: str
 
     @abstractmethod
     def columns(self) -> list[str]:
@@ -66,14 +67,21 @@ class Database(ABC):
     ) -> None:
         """Replace the rows of the same tasks, and other runs' rows for the same URLs, in one transaction.
 
-        The first of ``columns`` is ``_url``. ``urls`` are additional pages whose old rows are deleted.
+        The first of ``columns`` is ``_url``. ``urls`` are additional pages whose old rows are deleted. Rows without a
+        URL replace only the rows of their task.
         """
         self._replace(run, list(tasks), [*urls, *(row[0] for row in rows)], columns, rows)
+
+    def _index_tasks(self) -> str:
+        """Return the statement that indexes the rows without a URL, which are found by their task."""
+        return f"CREATE INDEX IF NOT EXISTS {self._task_index} ON {self._table} (_task) WHERE _url IS NULL"
 
     @abstractmethod
     def _select(self, query: str, parameter: str, collect: Callable[[Iterable[Any]], T]) -> T:
         """Run a single-column query, and stream its values into ``collect``."""
 
     @abstractmethod
-    def _replace(self, run: str, tasks: list[TaskId], urls: list[str], columns: Sequence[str], rows: Rows) -> None:
+    def _replace(
+        self, run: str, tasks: list[TaskId], urls: list[str | None], columns: Sequence[str], rows: Rows
+    ) -> None:
         """Delete the outdated rows for ``urls`` and insert ``rows``, atomically."""

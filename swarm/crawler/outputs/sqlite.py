@@ -32,6 +32,7 @@ class Sqlite(Database):
         self._name = target.name
         self._table = quote_identifier(target.table)
         self._index = quote_identifier(f"{target.table}__url")
+        self._task_index = quote_identifier(f"{target.table}__task")
         # The connection is used by several threads, but never concurrently.
         self._connection = sqlite3.connect(
             target.location, timeout=BUSY_TIMEOUT_S, isolation_level=None, check_same_thread=False
@@ -56,16 +57,25 @@ class Sqlite(Database):
         with self._translate_errors():
             return collect(value for (value,) in self._connection.execute(query, (parameter,)))
 
-    def _replace(self, run: str, tasks: list[TaskId], urls: list[str], columns: Sequence[str], rows: Rows) -> None:
+    def _replace(
+        self, run: str, tasks: list[TaskId], urls: list[str | None], columns: Sequence[str], rows: Rows
+    ) -> None:
         delete = f"""
             DELETE FROM {self._table} WHERE _url IN (SELECT value FROM json_each(?))
             AND (_run IS NOT ? OR _task IN (SELECT value FROM json_each(?)))
+        """  # noqa: S608 -- quoted
+        delete_tasks = f"""
+            DELETE FROM {self._table} INDEXED BY {self._task_index}
+            WHERE _url IS NULL AND _task IN (SELECT value FROM json_each(?))
         """  # noqa: S608 -- quoted
         names, placeholders = ", ".join(map(quote_identifier, columns)), ", ".join("?" * len(columns))
         insert = f"INSERT INTO {self._table} ({names}) VALUES ({placeholders})"  # noqa: S608 -- quoted
         with self._translate_errors(), self._connection:
             self._connection.execute("BEGIN IMMEDIATE")
             self._connection.execute(delete, (json.dumps(urls), run, json.dumps(tasks)))
+            if None in urls:
+                self._connection.execute(self._index_tasks())
+                self._connection.execute(delete_tasks, (json.dumps(tasks),))
             self._connection.executemany(insert, ([_value(value) for value in row] for row in rows))
 
     def close(self) -> None:

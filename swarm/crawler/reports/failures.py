@@ -40,7 +40,7 @@ _STORED_STATUS: Final = re.compile(r" returned HTTP (\d{3})")
 
 
 class PageFailure(NamedTuple):
-    """A page that failed."""
+    """A page that failed. For a task without URLs, ``url`` is its name (``Result.subject``)."""
 
     url: str
     reason: str
@@ -54,6 +54,10 @@ class PageFailure(NamedTuple):
         detail = detail or ""
         status = _STORED_STATUS.search(detail)
         return cls(url, reason, detail, int(status[1]) if status else None, "--allow-unresolved" in detail)
+
+    @property
+    def noun(self) -> str:
+        return "page" if "://" in self.url else "task"
 
     @property
     def example(self) -> str:
@@ -134,7 +138,7 @@ def _build_finding(
         code=failure.reason,
         severity=severity,
         count=count,
-        message=f"{number_of(count, 'page')} {outcome}",
+        message=f"{number_of(count, failure.noun)} {outcome}",
         example=failure.url if failure.reason == Reason.ROBOTS else failure.example,
         remedy=remedy,
         source="failure",

@@ -61,6 +61,8 @@ class PageSamples:
         self._lists: dict[str, _Sample] = {}
 
     def add(self, result: Result, page: UrlOutcome) -> None:
+        if not page.url:
+            return
         if page.body is None or result.role == "file" or "html" not in page.headers.get("content-type", "html"):
             return
         self._total += 1

@@ -67,7 +67,7 @@ class ArchiveContentReader(ContentReader):
 
     def read_result(self, view: ResultView, blocks: Mapping[Cid, bytes]) -> Result:
         subject = f"the result of task {view.task}"
-        limit = RepeatLimit(subject, min(MAX_RECORDS * len(view.urls), MAX_REPEATED_ROWS))
+        limit = RepeatLimit(subject, min(MAX_RECORDS * max(1, len(view.urls)), MAX_REPEATED_ROWS))
         result = result_of(view, partial(self._read_within, limit, blocks))
         if result.manifest is not None:
             _check_depth(subject, result)

@@ -18,6 +18,7 @@ from swarm.api.results import MAX_CONTENT_BYTES, Result
 from swarm.content.cid import FileBuilder
 from swarm.content.directory import Entry, encode_directory
 from swarm.content.manifest import SECRET_HEADERS, Manifest, UrlOutcome, decode_manifest
+from swarm.content.task_names import name_result
 from swarm.crawler.outputs.car import layout
 from swarm.crawler.outputs.car.repeats import ArchiveContentReader
 from swarm.crawler.outputs.rows import rows_of
@@ -120,7 +121,7 @@ def _explain_errors(task: ArchivedTask, cid: Cid) -> Iterator[None]:
     try:
         yield
     except (PeerError, ApiError) as exc:
-        message = f"cannot read {cid} of task {task.task} ({task.urls[0]}): {exc}"
+        message = f"cannot read {cid} of task {task.task} ({name_result(task.task, task.urls, task.meta)}): {exc}"
         raise SwarmError(message, hint="an archive must have every block of its job") from exc
 
 

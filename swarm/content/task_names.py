@@ -1,0 +1,37 @@
+"""The names by which messages and lists refer to tasks. A task's name is its URL, if it has one."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from swarm.content.calls import NUMBER_KEY, is_function_kind
+from swarm.formatting.ids import shorten_id
+from swarm.wire import TaskView
+
+__all__: list[str] = []
+
+
+def read_call_number(urls: Sequence[str], meta: Mapping[str, Any]) -> int | None:
+    """Return the number of a function call, or None for any other task."""
+    number = meta.get(NUMBER_KEY)
+    return number if not urls and len(meta) == 1 and type(number) is int else None
+
+
+def name_result(task: str, urls: Sequence[str], meta: Mapping[str, Any]) -> str:
+    """Name a task whose kind is not known, as in ``call 3`` or ``task 7f3a9c1e``."""
+    if urls:
+        return urls[0]
+    number = read_call_number(urls, meta)
+    return f"task {shorten_id(task)}" if number is None else f"call {number}"
+
+
+def name_work(kind: str, spec: Mapping[str, Any]) -> str:
+    """Return the name of a task's function, or else its kind."""
+    return str(spec.get("function", kind)) if is_function_kind(kind) else kind
+
+
+def name_task(task: TaskView) -> str:
+    """Name a task, as in ``words.count_words, call 3`` or ``noop, task 7f3a9c1e``."""
+    name = name_result(task.id, task.urls, task.meta)
+    return name if task.urls else f"{name_work(task.kind, task.spec)}, {name}"
