@@ -61,7 +61,8 @@ def chunks(tasks: Iterable[NewTask]) -> Iterator[list[msgspec.Raw]]:
         encoded = encode(task)
         size_bytes = len(encoded if task.request is None else encode(msgspec.structs.replace(task, request=None)))
         if size_bytes > MAX_TASK_BYTES:
-            raise MalformedInput(f"the task for {task.urls[0]} is {size_bytes} bytes; the limit is {MAX_TASK_BYTES}")
+            subject = f"the task for {task.urls[0]}" if task.urls else f"a task of kind {task.kind}"
+            raise MalformedInput(f"{subject} is {size_bytes} bytes; the limit is {MAX_TASK_BYTES}")
         if len(chunk) == MAX_TASKS_PER_SUBMISSION or chunk_bytes + len(encoded) + 1 > MAX_SUBMISSION_BYTES:
             yield chunk
             chunk, chunk_bytes = [], ENVELOPE_BYTES

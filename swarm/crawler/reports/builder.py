@@ -95,7 +95,7 @@ class ReportBuilder:
 
     def add(self, result: Result) -> bool:
         """Take one result into account. Return whether it has no gap, so that a later pass need not read it."""
-        totals, url = self._totals, result.urls[0]
+        totals, url = self._totals, result.subject
         gaps_before = totals.gaps
         if RECHECK_KEY in result.meta:  # a second request for a page that has been counted
             return True
@@ -123,16 +123,20 @@ class ReportBuilder:
         self._failures.withdraw(result.task)
         failures = []
         if result.status == Status.FAILED or result.reason == Reason.OPTED_OUT:
-            failures.append(PageFailure.read(result.urls[0], result.reason or result.status, result.detail))
+            failures.append(PageFailure.read(result.subject, result.reason or result.status, result.detail))
         for page in result.manifest.outcomes if result.manifest else ():
             self._totals.is_start_skipped |= page.is_skipped
             if page.reason is not None:
-                failures.append(PageFailure.read(page.url, page.reason, page.detail))
+                failures.append(PageFailure.read(page.url or result.subject, page.reason, page.detail))
         for failure in failures:
             self._failures.add(result.task, failure)
             self._totals.gaps += 1
 
     def _add_pages(self, result: Result, pages: Sequence[UrlOutcome]) -> None:
+        if not result.urls:  # there is no page to check, and a task need not have rows
+            self._totals.pages += 1
+            self._totals.pages_with_rows += 1
+            return
         is_sitemap = any(page.is_sitemap_or_feed for page in pages)
         self._totals.sitemaps += is_sitemap
         self._totals.pages += not is_sitemap
@@ -143,7 +147,7 @@ class ReportBuilder:
             self.samples.add(result, page)
         rows = (*map(describe_rendering, pages), *result.records)
         if warning := next((row[WARNING] for row in rows if row.get(WARNING)), None):
-            self.count(catalog.PARTIAL_PAGES, f"{result.urls[0]}: {warning}")
+            self.count(catalog.PARTIAL_PAGES, f"{result.subject}: {warning}")
 
     def _add_page(self, page: UrlOutcome) -> None:
         if not page.is_sitemap_or_feed:
@@ -160,7 +164,7 @@ class ReportBuilder:
 
     def _add_rows(self, result: Result) -> None:
         for row in result.broken:
-            self.count(catalog.INVALID_ROWS, f"{result.urls[0]}: {row.get('_detail')}")
+            self.count(catalog.INVALID_ROWS, f"{result.subject}: {row.get('_detail')}")
         for row in result.records:
             self._add_values(row)
             if isinstance(guessed := row.get(GUESSED), list):
