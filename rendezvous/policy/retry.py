@@ -22,6 +22,8 @@ BACKOFF_S: Final = 15.0
 #: The initial delay while a crawl has fetched no page. A user with a wrong URL should find out quickly, and only one
 #: page is at stake.
 FIRST_PAGE_BACKOFF_S: Final = 2.0
+#: The initial delay for a task without URLs, which has no site to spare.
+NO_URL_BACKOFF_S: Final = 1.0
 #: Jitter only lengthens the delay, because a shorter one would not help an overloaded site.
 BACKOFF_JITTER: Final = 0.25
 #: Without a cap, the delay would reach 45 days within 20 attempts.
@@ -39,6 +41,9 @@ FORGIVEN_RESTARTS: Final = 1
 #: Suspects run one at a time, which is too slow for the hundreds of tasks that a killed worker may hold. If a restart
 #: interrupts more tasks than this, it is ignored for those that have never lost a worker before.
 MAX_NEW_SUSPECTS: Final = 16
+#: A task without URLs is not blamed for its first few lost workers. Each of them may have held hundreds of such tasks,
+#: most of which had not started.
+FORGIVEN_LOSSES: Final = 3
 
 
 @attrs.frozen(kw_only=True)
@@ -75,6 +80,7 @@ def retry_delay_s(
     rng: random.Random,
     is_first_page: bool = False,
     is_rate_limit: bool = False,
+    has_urls: bool = True,
     is_call: bool = False,
 ) -> float | None:
     """Return the delay before the next attempt, or None if the task becomes a dead letter.
@@ -88,9 +94,12 @@ def retry_delay_s(
         rng: the source of jitter.
         is_first_page: the site is unreachable and the crawl has fetched no page yet.
         is_rate_limit: the site sent ``Retry-After``, which the worker observes instead of the cool-off.
+        has_urls: if False, the delay starts at ``NO_URL_BACKOFF_S``, and there is no cool-off.
         is_call: the task calls a ``@swarm.task`` function, so ``retry_hint`` also applies to built-in reasons.
     """
-    if is_first_page:
+    if not has_urls:
+        rules = attrs.evolve(rules, backoff_s=min(rules.backoff_s, NO_URL_BACKOFF_S), cool_off_s=0.0)
+    elif is_first_page:
         rules = attrs.evolve(rules, backoff_s=min(rules.backoff_s, FIRST_PAGE_BACKOFF_S))
     retryable = is_retryable(reason, retry_hint) or reason in rules.extra_retryable
     if is_call and retry_hint is not None:

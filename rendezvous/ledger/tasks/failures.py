@@ -15,6 +15,7 @@ from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.quarantine import record_lost_lease
 from rendezvous.policy.order import rank
 from rendezvous.policy.retry import (
+    FORGIVEN_LOSSES,
     MAX_NEW_SUSPECTS,
     PASSED_OVER_S,
     UNREACHABLE_REASONS,
@@ -78,6 +79,7 @@ def fail(
         is_first_page=reason in UNREACHABLE_REASONS and bool(tx.db.rows(HAS_NO_PAGE, job=row.job)),
         is_rate_limit=is_rate_limit,
         is_call=is_function_kind(row.requirements.kind) and not force_retry,
+        has_urls=row.requirements.has_urls,
     )
     if delay_s is None:
         tx.transition(row, manual or Transition.FAIL, Status.FAILED, by, who=who, reason=reason, detail=row.detail)
@@ -130,8 +132,10 @@ def expire_lease(tx: Transaction, row: TaskRow) -> None:
     if row.worker is not None:
         record_lost_lease(tx, row.worker)
     if row.worker is not None and (row.worker, row.boot) not in already_counted:
-        row.attempts += 1
-        row.add_loss(Loss(row.worker, tx.now, boot=row.boot))
+        is_ignored = _is_forgiven(row)
+        if not is_ignored:
+            row.attempts += 1
+        row.add_loss(Loss(row.worker, tx.now, boot=row.boot, is_ignored=is_ignored))
     row.reason = Reason.WORKER_LOST.value
     if row.attempts >= row.max_attempts:
         row.detail = _describe_losses(tx, row.losses())
@@ -154,7 +158,7 @@ def handle_worker_restart(tx: Transaction, row: TaskRow, *, interrupted: int = 1
     """
     if row.worker is None:
         return
-    is_ignored = interrupted > MAX_NEW_SUSPECTS and not row.losses()
+    is_ignored = _is_forgiven(row) or (interrupted > MAX_NEW_SUSPECTS and not row.losses())
     row.add_loss(Loss(row.worker, tx.now, restarted=True, boot=row.boot, is_ignored=is_ignored))
     if not counts_restart(_count_restarts(row.losses())):
         reconsider_passed_over(tx, row)
@@ -170,6 +174,11 @@ def handle_worker_restart(tx: Transaction, row: TaskRow, *, interrupted: int = 1
     row.detail = None
     reconsider_passed_over(tx, row)
     tx.transition(row, Transition.RELEASE, Status.PENDING, Actor.LEDGER, reason=Reason.WORKER_LOST, detail=_RESTARTED)
+
+
+def _is_forgiven(row: TaskRow) -> bool:
+    """Return whether the next loss of a worker neither costs the task an attempt nor makes it a suspect."""
+    return not row.requirements.has_urls and len(row.losses()) < FORGIVEN_LOSSES
 
 
 def _count_restarts(losses: Iterable[Loss]) -> int:
