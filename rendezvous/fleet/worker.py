@@ -75,6 +75,7 @@ def facts_of(hello: Hello | None) -> WorkerFacts:
         slots=hello.slots,
         name=hello.name,
         filter=hello.filter,
+        needs_urls=not hello.has_optional_urls,
         is_off_duty=hello.stall is not None and hello.stall.is_planned,
     )
 

@@ -30,6 +30,7 @@ from swarm.wire import Requires
 from swarm.wire.workers import TaskFilter
 
 NOT_TRUSTED: Final = Refusal(RefusalCode.REQUIRES_UNMET, "the task requires a worker that the operator trusts")
+NEEDS_URLS: Final = Refusal(RefusalCode.REQUIRES_UNMET, "this worker is too old for tasks without URLs; upgrade it")
 
 
 class WorkerFacts(msgspec.Struct, frozen=True, kw_only=True, gc=False):
@@ -51,6 +52,8 @@ class WorkerFacts(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     is_off_duty: bool = False
     #: True if the operator trusts it. The root sets this; a worker cannot advertise it.
     is_trusted: bool = False
+    #: True if it is too old to run tasks without URLs.
+    needs_urls: bool = False
 
     @property
     def has_host_rules(self) -> bool:
@@ -177,6 +180,8 @@ def check_requirements(requirements: Requirements, facts: WorkerFacts) -> Refusa
         return NOT_TRUSTED
     if requirements.kind not in facts.kinds:
         return Refusal(RefusalCode.KIND_UNSUPPORTED, f"this worker does not support tasks of kind {requirements.kind}")
+    if facts.needs_urls and not requirements.has_urls:
+        return NEEDS_URLS
     profile = requirements.requires.profile
     if profile is not None and f"profile:{profile}" not in facts.labels:
         return Refusal(RefusalCode.PROFILE, f"the task requires profile {profile}, which this worker does not have")

@@ -163,7 +163,7 @@ class ClaimLimits(Request, frozen=True):
     plugin_slots: _TaskLimit = MAX_SLOTS
     #: The limit for tasks that may need the browser. Sent only after a response with ``accepts_rendering``.
     render_slots: _TaskLimit = MAX_SLOTS
-    #: The limit for calls of ``@swarm.task`` functions. Sent only after a response with ``accepts_calls``.
+    #: The limit for function calls. Sent only after a response with ``accepts_optional_urls``.
     call_slots: _TaskLimit | None = None
 
 
@@ -283,8 +283,8 @@ class PollResponse(Response, frozen=True, tag="turn", tag_field="frame"):
     era: Count = 0
     #: True if polls may include ``transports``.
     accepts_transports: bool = False
-    #: True if ``limits`` may include ``call_slots``.
-    accepts_calls: bool = False
+    #: True if a hello may include ``has_optional_urls``, and ``limits`` may include ``call_slots``.
+    accepts_optional_urls: bool = False
 
 
 class PollRejected(Response, frozen=True, tag="refused", tag_field="frame"):

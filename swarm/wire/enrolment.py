@@ -114,6 +114,8 @@ class Hello(Request, frozen=True):
     name: WorkerName | None = None
     filter: TaskFilter | None = None
     stall: Stall | None = None
+    #: True if it can run tasks without URLs. Sent only after a response with ``accepts_optional_urls``.
+    has_optional_urls: bool = False
 
 
 class Enrolment(Request, frozen=True):

@@ -39,7 +39,7 @@ from swarm.wire import Hello, NewTask, encode
 from tests.empty_ledger import write_empty_ledger
 from tests.patience import TEST_TIMEOUT_S
 
-HELLO = Hello(version="0.1.0", kinds={"noop": "1", "fetch": "1"}, slots=8)
+HELLO = Hello(version="0.1.0", kinds={"noop": "1", "fetch": "1"}, slots=8, has_optional_urls=True)
 
 
 @attrs.frozen(kw_only=True)

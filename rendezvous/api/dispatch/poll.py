@@ -345,7 +345,7 @@ class PollHandler:
             accepts_rendering=True,
             accepts_network=True,
             accepts_transports=True,
-            accepts_calls=True,
+            accepts_optional_urls=True,
         )
 
 

@@ -392,6 +392,9 @@ def _worker_warnings(server: ApiServer, submission: Submission) -> Iterable[str]
     if submission.trusted_only and not any(worker.facts.is_trusted for worker in server.fleet.live()):
         yield "no trusted worker is live; the job will wait until one joins"
         return
+    runnable = {kind for worker in server.fleet.live() if not worker.facts.needs_urls for kind in worker.facts.kinds}
+    for kind in sorted({task.kind for task in tasks if not task.urls and task.kind in kinds} - runnable):
+        yield f"the live workers that run {kind} tasks are too old for tasks without URLs; upgrade them"
     for kind, requires in {(task.kind, encode(task.requires)): (task.kind, task.requires) for task in tasks}.values():
         if kind not in kinds:
             yield f"no live worker runs {kind} tasks; they will wait until one joins"

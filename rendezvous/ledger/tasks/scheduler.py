@@ -19,7 +19,7 @@ from rendezvous.ledger.tasks.claimants import Claimant, Claimants
 from rendezvous.ledger.tasks.host_queues import Heap, HeapEntry, HostQueues, QueueCursor
 from rendezvous.ledger.tasks.report import PollState
 from rendezvous.policy.claim_limits import are_calls_full, are_plugins_full, is_browser_full
-from rendezvous.policy.eligibility import Requirements, check_reward
+from rendezvous.policy.eligibility import NEEDS_URLS, Requirements, check_requirements, check_reward
 from swarm.model import Refusal, RefusalCode
 
 __all__ = ["HELD_COUNTS", "ReadyTasks"]
@@ -189,6 +189,7 @@ class ReadyTasks:
             are_plugins_full(limits, requirements.kind, claimant.plugins_held)
             or are_calls_full(limits, requirements.kind, claimant.calls_held)
             or is_browser_full(limits, requirements.requires.labels, claimant.renders_held)
+            or check_requirements(requirements, claimant.poll.op.facts) is NEEDS_URLS
             or worker in requirements.passed_over
             or worker in requirements.declined_by
             or requirements.reserved_for not in (None, worker)

@@ -33,7 +33,7 @@ class Handshake:
     root_accepts_limits: bool = False
     root_accepts_status: bool = False
     root_accepts_rendering: bool = False
-    root_accepts_calls: bool = False
+    root_accepts_optional_urls: bool = False
     #: The hello that the root has.
     sent_hello: Hello | None = None
     #: True if the next poll must include the hello even if it is unchanged.
@@ -49,7 +49,7 @@ class Handshake:
             # An older root would drop hash routes, and delete screenshots and original responses.
             hello = msgspec.structs.replace(hello, labels=tuple(name for name in hello.labels if name != RENDER_LABEL))
         if self.root_accepts_status:
-            hello = msgspec.structs.replace(hello, stall=stall)
+            hello = msgspec.structs.replace(hello, stall=stall, has_optional_urls=self.root_accepts_optional_urls)
         else:
             hello = msgspec.structs.replace(hello, name=None, filter=None)
         return hello if self.must_resend or hello != self.sent_hello else None
@@ -65,6 +65,10 @@ class Handshake:
     def set_accepts_rendering(self, accepts: bool) -> None:
         self.root_accepts_rendering = accepts
         self.is_due |= self.has_browser
+
+    def set_accepts_optional_urls(self, accepts: bool) -> None:
+        self.is_due |= accepts and not self.root_accepts_optional_urls
+        self.root_accepts_optional_urls = accepts
 
     def change_boot_id(self, now: float) -> str | None:
         """Return a new boot ID, or None if the last change was too recent."""

@@ -376,7 +376,7 @@ class StateMachine(LeaseTable):
         limits = self.demand.build_limits(
             held, now, is_alone=self._is_alone, limits_browser=self._handshake.root_accepts_rendering
         )
-        if self.concurrency.processes and self._handshake.root_accepts_calls:
+        if self.concurrency.processes and self._handshake.root_accepts_optional_urls:
             return msgspec.structs.replace(limits, call_slots=self.demand.compute_call_slots(held, now))
         return limits
 
@@ -487,12 +487,12 @@ class StateMachine(LeaseTable):
         if self._polls.number == 1 and was_capacity_reduced:
             self._poll_soon = True  # a root that pushes tasks needs to know the full capacity
         self._handshake.root_accepts_limits = response.accepts_limits
-        self._handshake.root_accepts_calls = response.accepts_calls
         self.network.record_root_features(response)
         if response.accepts_status != self._handshake.root_accepts_status:
             self._set_accepts_status(response.accepts_status)
         if response.accepts_rendering != self._handshake.root_accepts_rendering:
             self._handshake.set_accepts_rendering(response.accepts_rendering)
+        self._handshake.set_accepts_optional_urls(response.accepts_optional_urls)
 
     def _set_accepts_status(self, accepts: bool) -> None:
         """Record whether the root understands the whole hello. Until it does, a worker with a filter takes no tasks."""

@@ -8,7 +8,7 @@ from swarm.worker.leasing.demand import LOOKAHEAD_S
 from swarm.worker.leasing.state_machine import StateMachine
 from tests.swarm.worker.leasing.test_leasing import Harness, accepted, done, grant
 
-ROOT = {"accepts_limits": True, "accepts_calls": True, "live_workers": 2}
+ROOT = {"accepts_limits": True, "accepts_optional_urls": True, "live_workers": 2}
 
 
 def start_worker(processes):
