@@ -30,6 +30,7 @@ from swarm.errors import MalformedInput, UnreachableError
 from swarm.model import Cid
 from swarm.peer.addresses import parse_peer_id
 from swarm.peer.block_server import MAX_WANTS_PER_PEER, PROTOCOLS, WRITE_TIMEOUT_S, BlockServer, GetBlock, close_stream
+from swarm.peer.input_source import InputSource, NoInputs
 
 __all__ = ["Bitswap", "GetBlock"]
 
@@ -80,6 +81,7 @@ class Bitswap:
         may_have: checks whether a peer may fetch local blocks.
         get: reads a local block, or returns None.
         misbehaved: called when a peer violates the protocol.
+        inputs: returns the inputs to serve.
     """
 
     def __init__(
@@ -89,10 +91,11 @@ class Bitswap:
         may_have: Callable[[str], bool],
         get: GetBlock,
         misbehaved: Callable[[str, str], None],
+        inputs: Callable[[], InputSource] = NoInputs,
     ) -> None:
         self._host = host
         self._misbehaved = misbehaved
-        self._server = BlockServer(host, may_have=may_have, get=get)
+        self._server = BlockServer(host, may_have=may_have, get=get, inputs=inputs)
         self._requests: dict[tuple[ID, bytes], _BlockRequest] = {}
         self._sessions: Counter[ID] = Counter()
         #: The end of the grace period for each peer whose session has closed.

@@ -24,6 +24,7 @@ from libp2p.utils.varint import encode_varint_prefixed
 from swarm.content.cid import cid_bytes, cid_from_bytes
 from swarm.errors import MalformedInput
 from swarm.model import Cid
+from swarm.peer.input_source import InputSource, NoInputs
 from swarm.process.logs import LineBudget
 
 __all__ = ["PROTOCOLS", "BlockServer", "GetBlock", "close_stream"]
@@ -85,9 +86,18 @@ class BlockServer:
         host: the libp2p host.
         may_have: checks whether a peer may fetch local blocks.
         get: reads a local block, or returns None.
+        inputs: returns the inputs to serve. They need a permit, whatever ``may_have`` says.
     """
 
-    def __init__(self, host: BasicHost, *, may_have: Callable[[str], bool], get: GetBlock) -> None:
+    def __init__(
+        self,
+        host: BasicHost,
+        *,
+        may_have: Callable[[str], bool],
+        get: GetBlock,
+        inputs: Callable[[], InputSource] = NoInputs,
+    ) -> None:
+        self._inputs = inputs
         self._host = host
         self._may_have = may_have
         self._get = get
@@ -147,9 +157,18 @@ class BlockServer:
         """Check the peer limits, which keep unauthorised peers from displacing authorised ones."""
         if len(self._queues) >= MAX_PEERS_SERVED:
             return False
-        if self._may_have(str(peer)):
+        if self._is_authorised(peer):
             return True
-        return sum(not self._may_have(str(other)) for other in self._queues) < MAX_UNAUTHORISED_PEERS
+        return sum(not self._is_authorised(other) for other in self._queues) < MAX_UNAUTHORISED_PEERS
+
+    def _is_authorised(self, peer: ID) -> bool:
+        return self._may_have(str(peer)) or self._inputs().has_permit(str(peer))
+
+    async def _read_block(self, peer: ID, cid: Cid) -> bytes | None:
+        block = await self._inputs().read(str(peer), cid)
+        if block is None and self._may_have(str(peer)):
+            return await self._get(cid)
+        return block
 
     async def _serve(self, peer: ID, queue: _PeerQueue) -> None:
         """Serve a peer until it is idle, reading the next block while the current one is sent."""
@@ -211,10 +230,10 @@ class BlockServer:
         """Add the block or its presence for the oldest want."""
         cid, want = queue.wants.popitem(last=False)
         block = None
-        if self._may_have(str(peer)):
+        if self._is_authorised(peer):
             await self._in_flight.acquire()
             queue.in_flight += 1
-            block = await self._get(cid)
+            block = await self._read_block(peer, cid)
             if block is not None and not (want.presence_only and len(block) > MAX_EAGER_BLOCK_BYTES):
                 response.payload.add(prefix=cid_bytes(cid)[:-32], data=block)
                 return

@@ -33,6 +33,8 @@ from swarm.peer.dialer import Dialer
 from swarm.peer.discovery import Rendezvous
 from swarm.peer.gossip import Gossip
 from swarm.peer.hole_punching import HolePuncher
+from swarm.peer.input_exchange import handle_permits, present_permit
+from swarm.peer.input_source import InputSource, NoInputs
 from swarm.peer.known import KnownPeers
 from swarm.peer.listeners import Listeners
 from swarm.peer.mdns import discover_by_mdns
@@ -46,6 +48,7 @@ from swarm.peer.reputation import UNWANTED, Reputation
 from swarm.peer.root_record import RootLocation, RootRecord, key_of_root
 from swarm.peer.uplink import Uplink
 from swarm.process.exception_groups import leaf_exceptions, single_exception
+from swarm.protocol.inputs import Availability, Permit
 from swarm.wire import MAX_GOSSIP_BYTES, Announcement
 from swarm.wire.network import DIRECT, HOLE_PUNCH, WEBSOCKET
 
@@ -104,6 +107,7 @@ class Peer:
         self._started = trio.Event()
         self._stop = trio.Event()
         self._get_block: GetBlock = _no_blocks
+        self._inputs: InputSource = NoInputs()
         self._provided = Provided()
         self._root_record: RootRecord | None = None
         self.announcements: trio.MemoryReceiveChannel[Announcement] = self._gossip.announcements
@@ -139,6 +143,10 @@ class Peer:
     def peers(self) -> tuple[str, ...]:
         """Return the IDs of the connected peers."""
         return tuple(self.describe_transports())
+
+    def list_workers(self) -> tuple[str, ...]:
+        """Return the IDs of the connected peers, without the roots."""
+        return tuple(peer for peer in self.peers() if peer not in self._reputation.exempt)
 
     def describe_peers(self) -> dict[str, tuple[str, ...]]:
         """Return the ways in which each connected peer was found, starting with the one that led to the connection."""
@@ -226,6 +234,23 @@ class Peer:
     def serve_blocks(self, get: GetBlock) -> None:
         """Serve the blocks that ``get`` returns to the roots and the peers in ``serve_to``."""
         self._get_block = get
+
+    def serve_inputs(self, inputs: InputSource) -> None:
+        """Serve inputs to the peers that present a permit."""
+        self._inputs = inputs
+
+    async def present_permit(self, peer_id: str, permit: Permit) -> Availability:
+        """Present a permit to a peer, and return what it has of that input.
+
+        Raises:
+            UnreachableError: the remote peer did not respond correctly.
+            ClosedError: this peer is closed or restarting.
+        """
+        return await present_permit(self._alive().host, peer_id, permit)
+
+    async def fetch_blocks(self, peer_id: str, cids: Collection[Cid], *, timeout_s: float) -> dict[Cid, bytes]:
+        """Fetch blocks like ``fetch_block``, and return those that arrive in time."""
+        return await self._alive().bitswap.fetch_blocks(peer_id, cids, timeout_s=timeout_s)
 
     async def fetch_block(self, peer_id: str, cid: Cid, *, timeout_s: float = 30.0) -> bytes:
         """Fetch one block from a peer, and verify it against its CID.
@@ -373,7 +398,14 @@ class Peer:
         pubsub, router = build_pubsub(host, topic=config.topic, admission=dialer)
         pubsub.set_topic_validator(config.topic, self._make_validator(dialer), is_async_validator=False)
         host.get_network().register_notifee(dialer)
-        bitswap = Bitswap(host, may_have=self._may_fetch, get=self._read_block, misbehaved=dialer.misbehaved)
+        bitswap = Bitswap(
+            host,
+            may_have=self._may_fetch,
+            get=self._read_block,
+            misbehaved=dialer.misbehaved,
+            inputs=lambda: self._inputs,
+        )
+        handle_permits(host, lambda: self._inputs)
         is_server = not is_root_remote or is_reachable(listen)
         pinned_keys = frozenset(key_of_root(root).encode() for root in config.roots)
         dht = build_dht(host, is_server=is_server, pinned_keys=pinned_keys) if config.dht else None

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Final
+from collections.abc import Collection, Container, Iterable
+from typing import Annotated, Final, Self
 
 from msgspec import Meta
 
@@ -16,6 +17,8 @@ __all__: list[str] = []
 MAX_INPUT_BYTES: Final = 8 * 1000**3
 #: A permit cannot be revoked, so it is short-lived. It must still outlast the differences between clocks.
 PERMIT_TTL_S: Final = 120
+#: The number of blocks of one input that a worker requests from the root at once.
+MAX_ROOT_REQUESTS: Final = 2
 #: A domain separation prefix, because the swarm's key signs other messages too.
 _PERMIT_CONTEXT: Final = "task-swarm input permit\0"
 
@@ -38,6 +41,27 @@ class Permit(Response, frozen=True):
     input: CidText
     expires_at: Count
     signature: Annotated[bytes, Meta(max_length=64)]
+
+
+class Availability(Response, frozen=True):
+    """A worker's response to a permit. It is empty if the permit is invalid or the worker does not have the input."""
+
+    #: A little-endian bitmap of the distinct leaves that it has, in the file's order.
+    present: bytes = b""
+    #: The leaves that it is downloading from the root.
+    requested: Annotated[tuple[CidText, ...], Meta(max_length=MAX_ROOT_REQUESTS)] = ()
+
+    @classmethod
+    def describe(cls, leaves: Collection[Cid], *, missing: Container[Cid], requested: Iterable[Cid]) -> Self:
+        bitmap = bytearray((len(leaves) + 7) // 8)
+        for index, cid in enumerate(leaves):
+            bitmap[index // 8] |= (cid not in missing) << index % 8
+        return cls(bytes(bitmap), tuple(requested))
+
+    def select_present(self, leaves: Iterable[Cid]) -> set[Cid]:
+        """Return those of the input's leaves that the worker has."""
+        indexed = zip(range(8 * len(self.present)), leaves, strict=False)
+        return {cid for index, cid in indexed if self.present[index // 8] >> index % 8 & 1}
 
 
 def sign_permit(seed: bytes, cid: Cid, peer_id: str, *, now: float) -> Permit:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import shutil
 import time
@@ -46,6 +47,12 @@ class Capacity:
 
     size_bytes: int
     free_bytes: int
+
+
+def measure_usable_space(directory: Path) -> float:
+    """Return the number of bytes that may be written to a disk, which is infinite if it reports no size."""
+    disk = shutil.disk_usage(directory)
+    return disk.free - min(RESERVED_BYTES, disk.total * MAX_RESERVED_SHARE) if disk.total else math.inf
 
 
 class FileStore(PackStore):
@@ -234,8 +241,7 @@ class BlockStore(FileStore):
         needed_bytes = sum(min(len(block.frame), block.size_bytes) for block in blocks)
         if self._max_bytes is not None and self.stored_bytes() + self.other_bytes() + needed_bytes > self._max_bytes:
             raise StoreFull(str(self._directory), limit_bytes=self._max_bytes)
-        disk = shutil.disk_usage(self._directory)
-        if disk.total and disk.free - needed_bytes < min(RESERVED_BYTES, disk.total * MAX_RESERVED_SHARE):
+        if needed_bytes > measure_usable_space(self._directory):
             raise StoreFull(str(self._directory))
 
     def _upgrade(self) -> None:

@@ -1,4 +1,4 @@
-"""The worker's use of the peer-to-peer network: gossip, discovery and serving results.
+"""The worker's use of the peer-to-peer network: gossip, discovery and serving results and inputs.
 
 libp2p takes over half a second to import, so it starts in the background and never delays the first poll. No other
 worker module loads ``swarm.peer``.
@@ -35,6 +35,7 @@ from swarm.worker.outbox.storage import Storage
 from swarm.worker.settings import WorkerSettings
 
 if TYPE_CHECKING:
+    from swarm.peer.input_source import InputSource
     from swarm.peer.node import Peer, PeerConfig
     from swarm.worker.dispatch import Counters
     from swarm.worker.leasing.state_machine import StateMachine
@@ -65,10 +66,12 @@ class PeerHandle:
 
     Attributes:
         peer: None until the peer is running, or if peer-to-peer networking is disabled.
+        inputs: the inputs to serve, if any.
     """
 
     def __init__(self) -> None:
         self.peer: Peer | None = None
+        self.inputs: InputSource | None = None
         self._roots: frozenset[str] = frozenset()
         self._leaving = trio.Event()
         self._pending_cids: deque[Cid] = deque(maxlen=MAX_PENDING_CIDS)
@@ -129,6 +132,8 @@ class PeerHandle:
 
         async with open_peer(config) as peer:
             peer.serve_blocks(storage.get)
+            if self.inputs is not None:
+                peer.serve_inputs(self.inputs)
             self._roots = config.roots
             self.peer = peer
             self.provide(self._pending_cids)

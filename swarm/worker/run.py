@@ -39,6 +39,7 @@ from swarm.worker.execute import execute
 from swarm.worker.functions import open_executors
 from swarm.worker.hello import build_full_hello, hello_of
 from swarm.worker.inputs.service import Inputs, open_cache
+from swarm.worker.inputs.sharing import InputServer
 from swarm.worker.leasing.concurrency import resolve_concurrency
 from swarm.worker.leasing.effects import Effect
 from swarm.worker.leasing.executions import Executions
@@ -193,7 +194,6 @@ async def work(
         buffer_limit=lambda: min(MAX_BUFFERED_BYTES, max_owed_bytes) - journal.frame_bytes,
         keeps_copies=settings.keep_results,
     )
-    inputs = Inputs(api, open_cache(identity.directory, settings.max_disk_bytes, means.blocks, storage))
     counters, wake, leased, p2p, executions = Counters(clock), Wake(), Wake(), PeerHandle(), Executions()
     hello = build_full_hello(settings, identity, means.executors)
     machine = StateMachine(
@@ -280,6 +280,9 @@ async def work(
         nursery.start_soon(duty.run)
         limiter = RequestLimiter(machine, executions, apply, clock=clock, traffic=traffic)
         nursery.start_soon(limiter.run)
+        input_cache = open_cache(identity.directory, settings.max_disk_bytes, means.blocks, storage)
+        if traffic is None:  # a limited connection is not spent on other workers
+            p2p.inputs = InputServer(input_cache.get_file, key_id=api.key_id)
         slot = partial(
             execute,
             executors=means.executors,
@@ -297,7 +300,7 @@ async def work(
                 get_session=means.get_session,
                 gate_for=limiter.gate,
                 browser=means.browser,
-                inputs=inputs,
+                inputs=Inputs(api, input_cache, lambda: p2p.peer, traffic),
             ),
             versions={"swarm": swarm.__version__},
             executions=executions,

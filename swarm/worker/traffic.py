@@ -1,4 +1,4 @@
-"""The owner's limits on downloads from sites: a bandwidth limit and a monthly cap.
+"""The owner's limits on downloads of pages and inputs: a bandwidth limit and a monthly cap.
 
 Slow reading alone would not limit what sites send, because the kernel buffers every connection. Requests are therefore
 delayed too: each prepays the size of a typical response, and reserves part of the remaining cap.

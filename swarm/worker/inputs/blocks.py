@@ -59,11 +59,13 @@ class BlockFile:
     Attributes:
         leaves: The file's distinct leaves, in order.
         missing: Those that are not known to be in the file.
+        requested: Those that are being downloaded from the root.
     """
 
     def __init__(self, path: Path, leaves: dict[Cid, Leaf]) -> None:
         self.leaves = leaves
         self.missing = set(leaves)
+        self.requested: set[Cid] = set()
         self._path = path
 
     async def check(self) -> None:

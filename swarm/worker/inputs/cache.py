@@ -27,6 +27,7 @@ from swarm.content.manifest import ContentRef
 from swarm.errors import PeerError
 from swarm.executors.base import INPUT_UNAVAILABLE, TaskDeferred, TaskFailed
 from swarm.model import Cid
+from swarm.storage.blocks import measure_usable_space
 from swarm.storage.disk_full import is_out_of_space
 from swarm.worker.inputs.blocks import BlockFile, list_leaves
 from swarm.worker.inputs.root import RootSource
@@ -42,8 +43,6 @@ INPUT_MODIFIED: Final = "input_modified"
 BUSY_WAIT_S: Final = 2.0
 #: It bounds the memory and the inodes that small inputs take.
 MAX_ENTRIES: Final = 10_000
-#: Inputs leave this much of the disk free for the journal and for results.
-RESERVED_BYTES: Final = 64 * 1024 * 1024
 #: A verified file is backdated by this much, so that a write changes its time even if timestamps are coarse.
 _BACKDATE_NS: Final = 10 * 10**9
 
@@ -125,10 +124,8 @@ class InputCache:
             try:
                 entry = await self._acquire(source.ref)
                 stack.callback(self._release, entry)
-                async with entry.lock:
-                    await self._complete(entry, source, download)
-                    path = _link(entry, name)
-                    stamp = entry.stamp
+                path = await _prepare(entry, source, name, download)
+                stamp = entry.stamp
             except PeerError as exc:
                 raise TaskFailed(INPUT_UNAVAILABLE, f"the input {name} is invalid: {exc}", retryable=False) from exc
             except OSError as exc:
@@ -170,23 +167,21 @@ class InputCache:
 
     async def _make_room(self, size_bytes: int) -> None:
         self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-
-        def is_over_limit() -> bool:
-            return self.total_bytes + self._result_bytes() + size_bytes > self._max_bytes
+        if size_bytes > measure_usable_space(self._directory) + self.total_bytes + self._result_bytes():
+            detail = f"this worker's disk has no room for an input of {size_bytes:,} bytes"
+            raise TaskFailed(INPUT_TOO_LARGE, detail, retryable=True)
 
         def lacks_room() -> bool:
-            return is_over_limit() or shutil.disk_usage(self._directory).free < size_bytes + RESERVED_BYTES
+            allowed_bytes = self._max_bytes - self.total_bytes - self._result_bytes()
+            return size_bytes > min(allowed_bytes, measure_usable_space(self._directory))
 
         if lacks_room() and self._result_bytes() > self.total_bytes:  # whichever takes more space goes first
             await self._evict_results()
         await self._evict_while(lambda: len(self._entries) >= MAX_ENTRIES or lacks_room())
         if lacks_room():
             await self._evict_results()
-        if not lacks_room():
-            return
-        if self._entries or is_over_limit():
+        if lacks_room():
             raise TaskDeferred("the worker's disk space is in use by other tasks", retry_after_s=BUSY_WAIT_S)
-        raise TaskFailed(INPUT_TOO_LARGE, f"this worker's disk has no room for {size_bytes:,} bytes", retryable=True)
 
     async def _evict_while(self, is_needed: Callable[[], bool]) -> None:
         while is_needed() and (cid := next((cid for cid, entry in self._entries.items() if not entry.users), None)):
@@ -196,26 +191,39 @@ class InputCache:
         await trio.to_thread.run_sync(shutil.rmtree, self._entries[cid].directory, True)
         self.total_bytes -= self._entries.pop(cid).size_bytes
 
-    async def _complete(self, entry: _Entry, source: RootSource, download: Download) -> None:
-        """Verify a file unless it is known to be intact, and download what it lacks."""
-        if entry.stamp is not None and entry.stamp == _read_stamp(entry.data):
-            return
-        entry.stamp = None
-        file = entry.file = BlockFile(entry.data, await list_leaves(source.ref, source.fetch_block))
-        was_present = entry.data.exists()
-        entry.directory.mkdir(parents=True, exist_ok=True)
-        if was_present:
-            entry.data.chmod(0o600)
-        with entry.data.open("ab") as data:
-            data.truncate(entry.size_bytes)
-        if was_present:
-            await file.check()
-        if file.missing:
-            await download(file, source)
-        entry.data.chmod(0o400)
-        backdated_ns = time.time_ns() - _BACKDATE_NS
-        os.utime(entry.data, ns=(backdated_ns, backdated_ns))
-        entry.stamp = _read_stamp(entry.data)
+
+async def _prepare(entry: _Entry, source: RootSource, name: str, download: Download) -> Path:
+    """Return the path to an intact input. Only one task at a time downloads it, and the next continues if it stops."""
+    async with entry.lock:
+        try:
+            await _complete(entry, source, download)
+            return _link(entry, name)
+        except OSError:  # free a full disk, or undo what a function has done to the directory
+            entry.file = None
+            await trio.to_thread.run_sync(shutil.rmtree, entry.directory, True)
+            raise
+
+
+async def _complete(entry: _Entry, source: RootSource, download: Download) -> None:
+    """Verify a file unless it is known to be intact, and download what it lacks."""
+    if entry.stamp is not None and entry.stamp == _read_stamp(entry.data):
+        return
+    entry.stamp = None
+    file = entry.file = BlockFile(entry.data, await list_leaves(source.ref, source.fetch_block))
+    was_present = entry.data.exists()
+    entry.directory.mkdir(parents=True, exist_ok=True)
+    if was_present:
+        entry.data.chmod(0o600)
+    with entry.data.open("ab") as data:
+        data.truncate(entry.size_bytes)
+    if was_present:
+        await file.check()
+    if file.missing:
+        await download(file, source)
+    entry.data.chmod(0o400)
+    backdated_ns = time.time_ns() - _BACKDATE_NS
+    os.utime(entry.data, ns=(backdated_ns, backdated_ns))
+    entry.stamp = _read_stamp(entry.data)
 
 
 def _link(entry: _Entry, name: str) -> Path:

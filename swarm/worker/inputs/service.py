@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 from typing import Final
 
@@ -19,8 +19,10 @@ from swarm.storage.blocks import BlockStore
 from swarm.wire import TaskBody
 from swarm.worker.inputs.blocks import BlockFile
 from swarm.worker.inputs.cache import InputCache
+from swarm.worker.inputs.download import Download, InputPeers
 from swarm.worker.inputs.root import InputApi, RootSource
 from swarm.worker.outbox.storage import Storage
+from swarm.worker.traffic import Traffic
 
 __all__: list[str] = []
 
@@ -43,9 +45,21 @@ class Inputs:
 
     Any requester can put a CID in a task, so even a cached input is used only if the root confirms that the task's job
     has it.
+
+    Args:
+        get_peers: Returns the worker's peer, or None while it has none.
+        traffic: The owner's limits on downloads, if any.
     """
 
-    def __init__(self, api: InputApi, cache: InputCache) -> None:
+    def __init__(
+        self,
+        api: InputApi,
+        cache: InputCache,
+        get_peers: Callable[[], InputPeers | None],
+        traffic: Traffic | None = None,
+    ) -> None:
+        self._get_peers = get_peers
+        self._traffic = traffic
         self._api = api
         self._cache = cache
         self._approved: TTLCache[tuple[JobId, Cid], None] = TTLCache(MAX_APPROVALS, PERMIT_TTL_S, trio.current_time)
@@ -63,5 +77,4 @@ class Inputs:
             yield path
 
     async def _download(self, file: BlockFile, source: RootSource) -> None:
-        for cid in list(file.missing):
-            await file.write(cid, await source.fetch_block(cid))
+        await Download(file, source, self._get_peers, self._traffic).run()

@@ -1,0 +1,211 @@
+"""The download of an input's leaves from other workers, with the root as the fallback.
+
+Each connected worker is asked repeatedly which leaves it has, and which it has requested from the root. The root is
+asked only for the others, in random order. Workers that start together therefore get different leaves from the root,
+and the rest from each other.
+
+Peers are not trusted. One that fails is left alone for a while, and whenever the download stalls, the root is asked
+regardless of what peers have promised.
+"""
+
+from __future__ import annotations
+
+import random
+from collections import Counter
+from collections.abc import Awaitable, Callable, Collection, Iterable
+from typing import Final, Protocol
+
+import attrs
+import structlog
+import trio
+
+from swarm.errors import ClosedError, SwarmError, UnreachableError
+from swarm.executors.base import TaskDeferred, TaskFailed
+from swarm.model import Cid
+from swarm.net.backoff import backoff
+from swarm.protocol.inputs import MAX_ROOT_REQUESTS, Availability, Permit
+from swarm.worker.inputs.blocks import BlockFile
+from swarm.worker.inputs.root import RootSource
+from swarm.worker.traffic import Traffic
+
+__all__: list[str] = []
+
+log = structlog.get_logger()
+
+#: A smaller input comes from the root alone, because asking every peer would cost more.
+MIN_SHARED_LEAVES: Final = 3
+#: The time that peers have to respond before the first request to the root.
+HEAD_START_S: Final = 0.5
+STALL_S: Final = 5.0
+#: The interval between questions to a peer. With many peers it is longer, to keep to this total rate.
+POLL_S: Final = 0.25
+MAX_POLLS_PER_S: Final = 25
+#: The number of peers that send at once, and the leaves in each request. On a 10 Mbit/s link, they take 7 s.
+MAX_SENDERS: Final = 4
+LEAVES_PER_REQUEST: Final = 2
+FETCH_TIMEOUT_S: Final = 15.0
+#: The backoff for a peer that has failed.
+RETRY_S: Final = 5.0
+MAX_RETRY_S: Final = 600.0
+
+
+class InputPeers(Protocol):
+    """The part of ``swarm.peer.node.Peer`` that fetches inputs."""
+
+    def list_workers(self) -> Iterable[str]: ...
+
+    async def present_permit(self, peer_id: str, permit: Permit) -> Availability: ...
+
+    async def fetch_blocks(self, peer_id: str, cids: Collection[Cid], *, timeout_s: float) -> dict[Cid, bytes]: ...
+
+
+@attrs.define(eq=False)
+class _Offer:
+    """The leaves that a peer has, and those that it has requested from the root."""
+
+    present: set[Cid] = attrs.field(factory=set)
+    requested: Collection[Cid] = ()
+    has_responded: bool = False
+
+
+class Download:
+    """One attempt to complete a file.
+
+    Args:
+        get_peers: Returns the worker's peer, or None while it has none.
+        traffic: The owner's limits on downloads, if any.
+    """
+
+    def __init__(
+        self, file: BlockFile, root: RootSource, get_peers: Callable[[], InputPeers | None], traffic: Traffic | None
+    ) -> None:
+        self._traffic = traffic
+        self._file = file
+        self._root = root
+        self._get_peers = get_peers
+        self._offers: dict[str, _Offer] = {}
+        #: The leaves that have been requested from peers.
+        self._in_flight: set[Cid] = set()
+        self._senders = trio.Semaphore(MAX_SENDERS)
+        self._received_bytes: Counter[str] = Counter()
+        self._started_at = self._progress_at = trio.current_time()
+        self._changed = trio.Event()
+        self._scope = trio.CancelScope()
+        self._error: Exception | None = None
+
+    async def run(self) -> None:
+        """Download the missing leaves. It raises the errors of ``RootSource`` and ``BlockFile.write``."""
+        is_shared = len(self._file.leaves) >= MIN_SHARED_LEAVES
+        with self._scope:
+            async with trio.open_nursery() as nursery:
+                if is_shared:
+                    self._add_peers(nursery)
+                for _ in range(MAX_ROOT_REQUESTS):
+                    nursery.start_soon(self._supervise, self._use_root)
+                while is_shared:
+                    await trio.sleep(POLL_S)
+                    self._add_peers(nursery)
+        if self._error is not None:
+            raise self._error
+        if is_shared:
+            took_s = round(trio.current_time() - self._started_at, 3)
+            log.info("input_downloaded", cid=self._root.ref.cid, took_s=took_s, **self._received_bytes)
+
+    async def _supervise(self, fetch: Callable[..., Awaitable[None]], *arguments: object) -> None:
+        """End the download at the first error, so that the caller gets no exception group."""
+        try:
+            await fetch(*arguments)
+        except (SwarmError, OSError, TaskFailed, TaskDeferred) as exc:
+            self._error = self._error or exc
+            self._scope.cancel()
+
+    def _notify(self) -> None:
+        self._changed.set()
+        self._changed = trio.Event()
+
+    async def _save(self, cid: Cid, block: bytes, counter: str) -> None:
+        await self._file.write(cid, block)
+        self._received_bytes[counter] += len(block)
+        if self._traffic is not None:
+            await self._traffic.receive(len(block), prepaid_bytes=0.0)
+        self._progress_at = trio.current_time()
+        if not self._file.missing:
+            self._scope.cancel()
+
+    async def _use_root(self) -> None:
+        while True:
+            if wanted := self._list_unoffered():
+                (cid,) = _choose(wanted, 1)
+                self._file.requested.add(cid)
+                try:
+                    await self._save(cid, await self._root.fetch_block(cid), "root_bytes")
+                finally:
+                    self._file.requested.discard(cid)
+            else:
+                with trio.move_on_after(POLL_S):
+                    await self._changed.wait()
+
+    def _list_unoffered(self) -> set[Cid]:
+        """Return the leaves that may be requested from the root now."""
+        now, offers = trio.current_time(), self._offers.values()
+        if now - self._started_at < HEAD_START_S and not all(offer.has_responded for offer in offers):
+            return set()
+        wanted = self._file.missing - self._file.requested
+        if now - self._progress_at >= STALL_S:
+            return wanted
+        for offer in offers:
+            wanted = wanted.difference(offer.present, offer.requested)
+        return wanted
+
+    def _add_peers(self, nursery: trio.Nursery) -> None:
+        if (peers := self._get_peers()) is None:
+            return
+        for peer_id in peers.list_workers():
+            if peer_id not in self._offers:
+                self._offers[peer_id] = _Offer()
+                nursery.start_soon(self._supervise, self._use_peer, peers, peer_id)
+
+    async def _use_peer(self, peers: InputPeers, peer_id: str) -> None:
+        delays = backoff(RETRY_S, MAX_RETRY_S)
+        while peer_id in peers.list_workers():
+            try:
+                availability = await peers.present_permit(peer_id, await self._root.fetch_permit())
+                self._set_offer(peer_id, availability)
+                if not await self._fetch_offered(peers, peer_id):
+                    await trio.sleep(max(POLL_S, len(self._offers) / MAX_POLLS_PER_S))
+            except (UnreachableError, ClosedError) as exc:
+                log.debug("input_peer_failed", peer=peer_id, reason=str(exc))
+                self._set_offer(peer_id, Availability())
+                await trio.sleep(next(delays))
+        del self._offers[peer_id]
+
+    def _set_offer(self, peer_id: str, availability: Availability) -> None:
+        present = availability.select_present(self._file.leaves)
+        self._offers[peer_id] = _Offer(present, availability.requested, has_responded=True)
+        self._notify()
+
+    async def _fetch_offered(self, peers: InputPeers, peer_id: str) -> bool:
+        """Fetch some leaves from a peer. Return False if it has none that are needed.
+
+        Raises:
+            UnreachableError: The peer did not send them all in time.
+        """
+        async with self._senders:
+            wanted = (self._offers[peer_id].present & self._file.missing) - self._in_flight - self._file.requested
+            if not wanted:
+                return False
+            cids = _choose(wanted, LEAVES_PER_REQUEST)
+            self._in_flight.update(cids)
+            try:
+                blocks = await peers.fetch_blocks(peer_id, cids, timeout_s=FETCH_TIMEOUT_S)
+                for cid, block in blocks.items():
+                    await self._save(cid, block, "peer_bytes")
+            finally:
+                self._in_flight.difference_update(cids)
+        if len(blocks) < len(cids):
+            raise UnreachableError(peer_id, "did not send a block that it had offered")
+        return True
+
+
+def _choose(cids: Collection[Cid], count: int) -> list[Cid]:
+    return random.sample(list(cids), min(count, len(cids)))
