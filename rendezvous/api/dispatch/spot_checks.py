@@ -32,8 +32,9 @@ from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import DoneItem
 from rendezvous.ledger.readers.workers import CheckedTask
+from rendezvous.ledger.state.live_workers import LIVE_S
 from rendezvous.ledger.state.shared_rate_limit import EVERYWHERE
-from rendezvous.policy.spot_checks import check_rate, compare, refetch_rate
+from rendezvous.policy.spot_checks import MAX_WORKERS, check_rate, compare, refetch_rate
 from rendezvous.store import RootStore
 from rendezvous.store.call_results import UNREADABLE, digest_record, read_record
 from rendezvous.store.manifests import load_manifest
@@ -62,6 +63,9 @@ MAX_SEARCHED_VALUES: Final = 1_000
 #: The response when the checker is busy. The worker reports the result again after two seconds.
 RETRY_LATER: Final = Refusal(
     RefusalCode.RATE_LIMITED, "the root is busy spot-checking other results; report this one again", 2.0
+)
+AWAITS_WORKERS: Final = Refusal(
+    RefusalCode.RATE_LIMITED, "the root has restarted and is waiting for other workers; report this result again", 1.0
 )
 
 log = structlog.get_logger()
@@ -119,6 +123,7 @@ class SpotChecks:
         self._fleet: Final = fleet
         self._chance: Final = chance
         self._clock: Final = clock
+        self._started_at: Final = clock()
         self._parser: Final = PageParser()
 
     async def aclose(self) -> None:
@@ -137,15 +142,30 @@ class SpotChecks:
         passed, candidates = await self._ledger.read(lambda reader: reader.spot_check_tasks(worker, tasks), brief=True)
         calls = {task: checked for task, checked in candidates.items() if not checked.urls}
         pages = {task: checked for task, checked in candidates.items() if checked.urls}
-        reported = [await self._sample_call(item, calls, passed) for item in reported]
+        incomplete = await self._list_kinds_awaiting_workers({call.kind for call in calls.values()})
+        reported = [await self._sample_call(item, calls, passed, incomplete) for item in reported]
         return await self._check_pages(reported, pages, worker, passed)
 
+    async def _list_kinds_awaiting_workers(self, kinds: Set[str]) -> Set[str]:
+        """Return the kinds that have too few workers to settle a dispute, because some have yet to reconnect."""
+        if not kinds or self._clock() - self._started_at > LIVE_S:
+            return set()
+        live = {worker.ref: worker.facts.kinds for worker in self._fleet.live() if not worker.facts.needs_urls}
+        scarce = {kind for kind in kinds if sum(kind in offered for offered in live.values()) < MAX_WORKERS}
+        if not scarce:
+            return scarce
+        saved = await self._ledger.read(lambda reader: reader.workers(), brief=True)
+        hellos = (orjson.loads(seen.hello or "{}") for seen in saved if seen.worker not in live)
+        return scarce & {kind for hello in hellos for kind in hello.get("kinds", ())}
+
     async def _sample_call(
-        self, item: DoneItem | Refusal, calls: Mapping[TaskId, CheckedTask], passed: int
+        self, item: DoneItem | Refusal, calls: Mapping[TaskId, CheckedTask], passed: int, incomplete: Set[str]
     ) -> DoneItem | Refusal:
         """Attach a digest to a call's result if it is to be compared. The ledger decides the rest."""
         if isinstance(item, Refusal) or item.call_record is None or item.task not in calls:
             return item
+        if calls[item.task].kind in incomplete:  # before sampling, or a retry would be another chance to escape it
+            return AWAITS_WORKERS
         if not calls[item.task].previous and self._chance() >= refetch_rate(passed):
             return item
         record = await read_record(self._store, item.call_record)

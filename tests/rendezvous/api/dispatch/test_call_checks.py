@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from pathlib import Path
 from typing import Any
 
@@ -15,7 +16,7 @@ from swarm.wire import Hello, NewTask
 from tests.rendezvous.api_harness import ApiHarness, Worker, running_api
 
 KIND = "fn.words.count"
-HELLO = Hello(version="0.1.0", kinds={KIND: "1"}, slots=8)
+HELLO = Hello(version="0.1.0", kinds={KIND: "1"}, slots=8, has_optional_urls=True)
 ONE = b'{"result":1}\n'
 
 
@@ -111,6 +112,23 @@ async def test_job_reports_calls_that_could_not_be_checked(tmp_path: Path) -> No
         (finished,) = await list_finished(api, job)
         assert finished["reason"] == "unconfirmed"
         assert finished["detail"] == "the result was not checked: no other worker was available to run the call"
+        findings = (await api.operator.get(f"/v1/jobs/{job}/report")).data["findings"]
+        assert [(one["code"], one["severity"], one["count"]) for one in findings] == [("unconfirmed", "doubt", 1)]
+
+
+@pytest.mark.parametrize("does_return", [True, False])
+async def test_restarted_root_gives_other_workers_time_to_reconnect(tmp_path: Path, does_return: bool) -> None:
+    async with running_api(tmp_path) as api:
+        await join(api, "bob")
+    async with running_api(tmp_path) as api:
+        await submit(api)
+        alice = await join(api, "alice")
+        assert await run(api, alice) == "rate_limited"
+        if does_return:
+            await join(api, "bob")
+        else:
+            api.server.checks._clock = lambda: math.inf
+        assert await run(api, alice) == ("pending" if does_return else "completed")
 
 
 async def test_job_with_spot_checks_refuses_other_functions(tmp_path: Path) -> None:
