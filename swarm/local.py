@@ -161,7 +161,7 @@ class LocalClient(Client):
     def submit(self, tasks: Iterable[NewTask], **options: Any) -> Receipt:
         """Submit tasks. Their credentials stay on this machine unless the swarm is shared."""
         receipt = super().submit(tasks, **options)
-        if self.join_link is not None:
+        if self.join_link is not None and not self._is_owner.get(receipt.job):
             self._claim(receipt.job)
             receipt = attrs.evolve(receipt, warnings=(*_list_skipped_plugins(self._read_log()), *receipt.warnings))
         if self._is_shared:

@@ -18,7 +18,7 @@ from swarm.content.calls import MAX_INLINE_BYTES, NUMBER_KEY, RESULT_KEY, Call, 
 from swarm.content.manifest import ContentRef
 from swarm.crawler.jobs.definition import JobDefinition
 from swarm.errors import ConfigurationError, MalformedInput, TaskError, UnsupportedValue
-from swarm.executors.details import split_traceback
+from swarm.executors.details import split_exception
 from swarm.functions.definitions import Definition, get_definition, name_module
 from swarm.model import Reason, Status, TaskId
 from swarm.wire import MAX_TASK_BYTES, NewTask, Requires, encode
@@ -166,6 +166,5 @@ def _describe_failure(result: Result, function: str) -> TaskError:
     reason = result.reason or result.status.value
     if reason != Reason.EXECUTOR_ERROR:
         return TaskError(function, result.task, reason, result.detail or "")
-    summary, frames = split_traceback(result.detail or "")
-    type_name, _, message = summary.partition(": ")
-    return TaskError(function, result.task, reason, message, type_name=type_name, traceback=tuple(frames))
+    type_name, message, frames = split_exception(result.detail or "")
+    return TaskError(function, result.task, reason, message, type_name=type_name or None, traceback=tuple(frames))

@@ -5,6 +5,7 @@ The sender takes whatever has accumulated during its previous request, so calls 
 
 from __future__ import annotations
 
+import concurrent.futures.thread  # noqa: F401 -- see the end of this module
 import threading
 from collections import deque
 from collections.abc import Callable, Sequence
@@ -205,6 +206,7 @@ class Dispatcher:
         call = self._pending.get(result.meta.get(NUMBER_KEY, -1))
         if call is None:
             return
+        self._watcher.check_result(result)
         if result.status is Status.CANCELLED:
             call.future.cancel()
             return
@@ -244,6 +246,6 @@ def _finish_at_exit() -> None:
         dispatcher.wait()
 
 
-# As with the standard executors, a program waits for its calls. An atexit handler would run after the local swarm's
-# workers have been stopped.
+# As with the standard executors, a program waits for its calls. The local worker lives only as long as a thread of a
+# ThreadPoolExecutor, which is stopped before atexit handlers run. This hook runs before that one.
 threading._register_atexit(_finish_at_exit)  # type: ignore[attr-defined]

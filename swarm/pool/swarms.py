@@ -17,6 +17,7 @@ from swarm.client import Client
 from swarm.crawler.jobs.definition import JobDefinition
 from swarm.errors import ConfigurationError
 from swarm.functions.definitions import Definition, list_definitions, list_task_modules, name_module
+from swarm.functions.modules import IMPORTING_VARIABLE
 from swarm.local import LocalSettings, open_local
 
 __all__: list[str] = []
@@ -58,7 +59,7 @@ class _RetryWaiter:
 
 def check_not_importing(environment: Mapping[str, str]) -> None:
     """Raise ``ConfigurationError`` if a worker is importing the module that creates a pool."""
-    if environment.get("SWARM_IMPORTING_TASKS"):
+    if environment.get(IMPORTING_VARIABLE):
         raise ConfigurationError(
             "a module with task functions creates a pool when it is imported",
             hint='move that code under: if __name__ == "__main__":',

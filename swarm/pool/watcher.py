@@ -6,10 +6,10 @@ import logging
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
-from swarm.client import Client
+from swarm.client import Client, Result
 from swarm.formatting import shell
 from swarm.functions.definitions import Definition
-from swarm.model import TERMINAL, JobId, RefusalCode, Status, TaskId
+from swarm.model import TERMINAL, UNCONFIRMED, JobId, RefusalCode, Status, TaskId
 from swarm.pool.calls import PendingCall
 
 __all__: list[str] = []
@@ -20,6 +20,7 @@ _MISSING: Final = frozenset({RefusalCode.KIND_UNSUPPORTED, RefusalCode.REQUIRES_
 _LASTING: Final = _MISSING | {
     RefusalCode.DECLINED,
     RefusalCode.PAUSED,
+    RefusalCode.QUARANTINED,
     RefusalCode.VERSION_NOT_APPROVED,
     RefusalCode.WORKER_STALLED,
 }
@@ -37,6 +38,7 @@ class Watcher:
         self._job = job
         self._labels = labels
         self._warnings: dict[str, str] = {}
+        self._doubts: set[str | None] = set()
         #: For each call that has finished but is still pending, the number of checks that have found it.
         self._undelivered: dict[TaskId, int] = {}
 
@@ -67,6 +69,13 @@ class Watcher:
         self._warnings = warnings
         self._undelivered = undelivered
         return MAX_DELIVERY_CHECKS in undelivered.values()
+
+    def check_result(self, result: Result) -> None:
+        """Warn if a result was accepted without the spot check that it was due."""
+        if result.reason == UNCONFIRMED and result.detail not in self._doubts:
+            self._doubts.add(result.detail)
+            hint = f"To count such results, run: swarm show {self._job}"
+            _log.warning("Task %s completed, but %s. %s", result.task, result.detail, hint)
 
     def _explain(self, definition: Definition, why: Mapping[str, Any]) -> str | None:
         """Explain why no worker takes a pending call, or return None if one will."""

@@ -144,6 +144,14 @@ def test_unreadable_result_is_an_error(pool, client, fields):
     assert future.exception(TEST_TIMEOUT_S).reason == "unreadable"
 
 
+def test_unchecked_results_cause_one_warning(pool, client, caplog):
+    futures = [pool.submit(identity, number) for number in range(2)]
+    for number in range(2):
+        client.stream.put(completed(number, "value", reason="unconfirmed", detail="the result was not checked"))
+    assert [future.result(TEST_TIMEOUT_S) for future in futures] == ["value", "value"]
+    assert ["the result was not checked" in message for message in caplog.messages] == [True]
+
+
 def test_losing_the_swarm_fails_every_future(pool, client):
     futures = [pool.submit(identity, number) for number in range(3)]
     client.stream.put(ApiUnreachable("http://root.test", "refused"))
