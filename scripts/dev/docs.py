@@ -57,6 +57,7 @@ FAILURE_CLASSES = {"TaskFailed", "HostUnreachable", "ExtractionError"}
 INTERNAL_REASONS = {"unreachable"}
 
 PYTHON_API = {
+    "Functions": ["swarm.task", "swarm.Pool"],
     "Crawling": ["swarm.crawl", "swarm.acrawl", "swarm.outputs.Verdict", "swarm.outputs.Gap"],
     "Client": ["swarm.client.Client", "swarm.client.Result", "swarm.outputs.save", "swarm.outputs.read_verdict"],
     "Jobs and tasks": [
