@@ -45,6 +45,7 @@ def _explain_old_root(error: ApiError) -> None:
         error.hint = "the root is too old for this option; ask its operator to upgrade it"
     elif "required field `urls`" in str(error):
         error.hint = "this root is too old for tasks without URLs; ask its operator to upgrade it"
+        error.add_note(error.hint)
 
 
 class Connection:

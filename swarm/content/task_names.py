@@ -32,6 +32,6 @@ def name_work(kind: str, spec: Mapping[str, Any]) -> str:
 
 
 def name_task(task: TaskView) -> str:
-    """Name a task, as in ``words.count_words, call 3`` or ``noop, task 7f3a9c1e``."""
+    """Name a task, as in ``words.count_words (call 3)`` or ``noop (task 7f3a9c1e)``."""
     name = name_result(task.id, task.urls, task.meta)
-    return name if task.urls else f"{name_work(task.kind, task.spec)}, {name}"
+    return name if task.urls else f"{name_work(task.kind, task.spec)} ({name})"

@@ -7,14 +7,18 @@ import json
 from collections.abc import Callable, Mapping
 from pathlib import Path
 
+import httpx
+import pytest
 import trio
 
 from swarm.client import Client
-from swarm.content.manifest import UrlOutcome
+from swarm.content.cid import raw_cid
+from swarm.content.manifest import ContentRef, UrlOutcome
+from swarm.errors import ApiError
 from swarm.executors.base import Execution, Executor, Tools
 from swarm.protocol.identity import open_identity
 from swarm.protocol.signing import parse_join_link
-from swarm.wire import NewTask, TaskBody
+from swarm.wire import NewTask, TaskBody, encode
 from swarm.worker.run import run
 from swarm.worker.settings import WorkerSettings
 from tests.patience import TEST_TIMEOUT_S
@@ -40,6 +44,48 @@ async def run_with_worker(
             nursery.start_soon(lambda: run(settings, parse_join_link(url), identity, stops=stops, executors=executors))
             await trio.to_thread.run_sync(requester, abandon_on_cancel=True)
             nursery.cancel_scope.cancel()
+
+
+async def test_released_clients_get_a_placeholder_url(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api:
+        await api.submit(api.operator, kind="fn.words", urls=(), meta={"call": 3})
+
+        (released,) = (await api.operator.get("/v1/tasks", User_Agent="python-httpx/0.28.1")).data["items"]
+        with Client(api.url, api.operator.key) as client:
+            (current,) = await asyncio.to_thread(list, client.tasks())
+
+        assert (released["urls"], current.urls) == (["task://fn.words/3"], ())
+
+
+def test_released_root_is_reported_as_too_old() -> None:
+    error = {"code": "bad_request", "message": "Object missing required field `urls` - at `$.tasks[0]`"}
+    transport = httpx.MockTransport(lambda _: httpx.Response(400, json={"error": error}))
+
+    with Client("http://127.0.0.1:9", "key", transport=transport) as client, pytest.raises(ApiError) as raised:
+        client.submit([NewTask(kind="noop")])
+
+    assert "too old for tasks without URLs" in raised.value.hint
+
+
+async def test_http_options_need_a_url(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api:
+        reply = await api.operator.post("/v1/tasks", {"tasks": [{"kind": "noop"}], "request": {"method": "POST"}})
+
+        assert "need a task with a URL" in reply.body["error"]["message"]
+
+
+async def test_links_of_a_task_without_urls_are_ignored(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api:
+        await api.operator.post("/v1/tasks", {"tasks": [{"kind": "noop"}], "crawl": {"start": ["http://a.example/"]}})
+        alice = await api.worker("alice")
+        (grant,) = (await alice.poll(want=1))["grants"]
+        links = encode({"links": ["http://a.example/next"]})
+        await api.server.store.put_many([(raw_cid(links), links)])
+        outcome = UrlOutcome(url="", links=ContentRef(raw_cid(links), len(links)))
+
+        response = await alice.poll(want=1, done=[alice.done(grant, outcomes=(outcome,))])
+
+        assert (response["outcomes"][0]["status"], response.get("grants", [])) == ("completed", [])
 
 
 async def test_tasks_without_urls_are_executed_and_read(tmp_path: Path) -> None:

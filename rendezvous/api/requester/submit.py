@@ -326,6 +326,8 @@ def _prepare_urls(task: NewTask) -> tuple[tuple[str, ...], str] | Refusal:
     if not task.urls:
         if task.kind in URL_KINDS:
             return Refusal(RefusalCode.BAD_REQUEST, f"a task of kind {task.kind} needs at least one URL")
+        if REQUEST_DIGEST_KEY in task.spec:
+            return Refusal(RefusalCode.BAD_REQUEST, "request: HTTP options need a task with a URL")
         return (), NO_HOST
     try:
         urls = tuple(canonical(url, keep_route=bool(task.spec.get("render"))) for url in task.urls)

@@ -171,7 +171,7 @@ def _iter_page_urls(batch: Iterable[Sequence[Any]]) -> Iterator[str]:
         if archived is not None and archived.reason is not None:
             continue
         task_body = orjson.loads(body if archived is None else archived.body)
-        if not task_body.get("spec", {}).get("is_sitemap"):
+        if task_body["urls"] and not task_body.get("spec", {}).get("is_sitemap"):
             yield task_body["urls"][0]
 
 

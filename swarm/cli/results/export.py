@@ -60,6 +60,7 @@ from swarm.storage.outfile import clean_up_on_signals, open_outfile
 
 if TYPE_CHECKING:
     from swarm.client import Client, Result
+    from swarm.crawler.outputs.car.writer import WrittenArchive
     from swarm.crawler.reports.report import JobReport
     from swarm.protocol.schedules import RunView
 
@@ -304,7 +305,8 @@ def _save(
     """Save a job's rows while showing progress. Return False if interrupted."""
     job = builder.job
     had_content = has_content(target)
-    options: dict[str, Any] = {"chosen": rows.label, "force": force, "on_archive": report_archive, "builder": builder}
+    archives: list[WrittenArchive] = []
+    options: dict[str, Any] = {"chosen": rows.label, "force": force, "on_archive": archives.append, "builder": builder}
     write = partial(save, client, job.id, target, rows=rows.select, **options)
     if job.done:
         with _progress(job.total) as step:
@@ -329,10 +331,19 @@ def _save(
             return False
         if force:  # the root judged the run while we waited
             accept_run(client, job.id)
-    print_notice(f"{number_of(written, target.item_noun)} in {target.name}")
+    _report_written(target, written, archives)
     if had_content and not (written or force) and builder.job.counts.get(Status.FAILED) == builder.job.total:
         print_notice(f"{target.name} was left unchanged")
     return True
+
+
+def _report_written(target: Target, written: int, archives: list[WrittenArchive]) -> None:
+    items = number_of(written, target.item_noun)
+    for archive in archives:
+        report_archive(archive)
+        if archive.rows and not archive.pages:
+            items = number_of(archive.rows, "row")
+    print_notice(f"{items} in {target.name}")
 
 
 @contextlib.contextmanager

@@ -287,6 +287,13 @@ def test_table_example_in_help_extracts_nested_text(swarm: Swarm, api: FakeApi) 
     assert records == [{"name": "Ann Lee"}, {"name": "Bo"}]
 
 
+def test_submit_sets_the_time_limit_and_attempts(swarm: Swarm, api: FakeApi) -> None:
+    assert swarm("submit", "http://site/1", "--render", "always", "--timeout", "30s", "--attempts", "1").code == 0
+
+    (task,) = api.tasks.values()
+    assert (task["max_run_s"], task["max_attempts"]) == (30.0, 1)
+
+
 def test_submit_reads_stdin(swarm: Swarm, api: FakeApi, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "in").write_text("http://site/1\nhttp://site/2\n")
     with (tmp_path / "in").open() as stdin:
@@ -342,6 +349,8 @@ def test_submit_reads_stdin(swarm: Swarm, api: FakeApi, tmp_path: Path, monkeypa
             ["http://site/1", "--kind", "noop", "--spec", '{"sleep_s": "x"}'],
             "invalid spec for kind noop: Expected `float`, got `str`",
         ),
+        (["http://site/1", "--attempts", "21"], "--attempts can be at most 20"),
+        (["http://site/1", "--timeout", "2h"], "--timeout can be at most 1h"),
         (["http://site/1", "--priority", "10"], "--priority can be at most 9"),
         ([], "missing argument"),
     ],

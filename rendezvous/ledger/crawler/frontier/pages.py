@@ -123,11 +123,12 @@ def read_origins(db: Writer, tasks: Sequence[TaskId]) -> dict[TaskId, Origin]:
 
 
 def prepare_pages(db: Writer, reports: Sequence[Follow]) -> list[Page | None]:
-    """Return the page of each report, or None if its task is unknown.
+    """Return the page of each report, or None if its task is unknown or has no URL.
 
     A link that several pages share is hashed and looked up once, and validated only if it may be new.
     """
-    origins = read_origins(db, [report.task for report in reports])
+    known = read_origins(db, [report.task for report in reports])
+    origins = {task: origin for task, origin in known.items() if origin.body["urls"]}
     linked = {
         origin.digests[url] for report in reports if (origin := origins.get(report.task)) for url in _list_urls(report)
     }
