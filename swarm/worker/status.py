@@ -37,6 +37,7 @@ class WorkerStatus(msgspec.Struct, frozen=True, kw_only=True):
         root_transport: how the root's peer is connected, or None if it is not.
         peer_problem: why the root's peer is not connected, once that has lasted for a while.
         paid_wei: a decimal string, or None if it is unknown or the swarm does not pay.
+        has_urls: False if ``pages`` counts only tasks without URLs.
     """
 
     state: State = "connecting"
@@ -57,6 +58,7 @@ class WorkerStatus(msgspec.Struct, frozen=True, kw_only=True):
     receives_gossip: bool = False
     paid_wei: str | None = None
     pending_wei: str | None = None
+    has_urls: bool = True
 
     def as_stopped(self) -> WorkerStatus:
         """Return the part of the status that remains true after the worker has exited."""

@@ -85,6 +85,7 @@ class StatusSource:
             summary=self._summary,
             sites=tuple(dict.fromkeys(urlsplit(url).hostname or url for url in reversed(counters.recent_urls))),
             pages=counters.pages,
+            has_urls=bool(counters.recent_urls) or not counters.pages,
             tasks_failed=counters.tasks_failed,
             bytes_downloaded=counters.bytes_downloaded,
             peers=None if peers is None else len(peers),

@@ -18,7 +18,7 @@ from swarm.errors import ApiError
 from swarm.executors.base import Execution, Executor, Tools
 from swarm.protocol.identity import open_identity
 from swarm.protocol.signing import parse_join_link
-from swarm.wire import NewTask, TaskBody, encode
+from swarm.wire import Hello, NewTask, TaskBody, encode
 from swarm.worker.run import run
 from swarm.worker.settings import WorkerSettings
 from tests.patience import TEST_TIMEOUT_S
@@ -105,3 +105,15 @@ async def test_tasks_without_urls_are_executed_and_read(tmp_path: Path) -> None:
         await asyncio.to_thread(
             trio.run, run_with_worker, api.url, tmp_path / "worker", {"words": CountWords()}, request
         )
+
+
+async def test_released_worker_gets_no_task_without_urls(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api:
+        released, current = await api.worker("alice"), await api.worker("bob")
+        await released.poll(hello=Hello(version="0.1.0", kinds={"noop": "1"}))
+        submitted = (await api.operator.post("/v1/tasks", {"tasks": [{"kind": "noop"}]})).data
+        task = submitted["tasks"][0]["id"]
+
+        assert "too old for tasks without URLs" in submitted["warnings"][0]
+        assert not (await released.poll(want=1, offers=[task])).get("grants")
+        assert [grant["task"]["id"] for grant in (await current.poll(want=1))["grants"]] == [task]

@@ -74,7 +74,7 @@ def describe_worker_event(event: Mapping[str, Any]) -> str | None:
 
 def _format_figures(status: WorkerStatus) -> list[str]:
     """Return the parts of the status line."""
-    noun = "task" if status.pages and not status.sites else "page"
+    noun = "page" if status.has_urls else "task"
     parts = [number_of(status.pages, noun, grouped=True)]
     if status.tasks_failed:
         parts.append(f"{status.tasks_failed:,} failed")

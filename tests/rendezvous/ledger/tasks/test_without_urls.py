@@ -8,6 +8,7 @@ import attrs
 import pytest
 
 from rendezvous.ledger.state.hosts import apply_default_rate_limit
+from rendezvous.policy.retry import FORGIVEN_LOSSES
 from swarm.protocol.poll import ClaimLimits
 from swarm.wire.workers import TaskFilter
 from tests.rendezvous.ledger_harness import ALICE, BOB, FAST, World, check_consistency, facts, new_task
@@ -45,3 +46,31 @@ def test_blocked_tasks_do_not_exclude_their_worker(world: World) -> None:
         world.fail(ALICE, lease, "blocked", retry_after_s=60.0)
 
     assert len(world.claim(ALICE, 10)) == 10
+
+
+def test_retry_waits_about_a_second(world: World) -> None:
+    (task,) = submit(world, 1)
+    world.fail(ALICE, *world.claim(ALICE))
+
+    assert 1.0 <= world.task(task).not_before - world.now <= 1.25
+
+
+@pytest.mark.parametrize("restarts", [True, False])
+def test_killed_workers_cost_no_attempt_at_first(world: World, restarts: bool) -> None:
+    tasks = submit(world, 30, max_attempts=1)
+
+    def kill(boot: int) -> None:
+        if not restarts:
+            world.advance(600.0)
+        world.poll(ALICE, boot=f"boot-{boot + 1}")
+
+    for boot in range(FORGIVEN_LOSSES + 1):
+        assert {world.task(task).attempts for task in tasks} == {0}
+        assert len(world.claim(ALICE, 50, partial=False, boot=f"boot-{boot}")) == 30
+        kill(boot)
+
+    # A task that keeps killing its workers must still fail.
+    world.claim(ALICE, 50, partial=False, boot=f"boot-{FORGIVEN_LOSSES + 1}")
+    kill(FORGIVEN_LOSSES + 1)
+    assert world.task(tasks[0]).reason == "worker_lost"
+    assert world.task(tasks[0]).status == "failed"

@@ -163,7 +163,7 @@ def test_verify_says_who_fetched_and_when_and_checks_the_signer(swarm: Swarm, ca
         (TASKS, b"0xa1", b"0xb2", "the tasks are not those that the summary describes"),
         (TASKS, b"1800000000", b"1700000000", "the tasks are not those that the summary describes"),
         (TASKS, b'"position":2', b'"position":1', "is repeated or out of order"),
-        (TASKS, b'["http://site/green"]', b"[]", "Expected `array` of length >= 1"),
+        (TASKS, b'["http://site/green"]', b"[]", "the tasks are not those that the summary describes"),
         (
             "results/0000000/manifests/01920000-0000-7000-8000-000000000000.json",
             b"200",
