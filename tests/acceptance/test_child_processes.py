@@ -98,3 +98,16 @@ def test_worker_offers_more_than_64_functions(scene, tmp_path):
     scene.worker(root, "--tasks", str(script), "--p2p", "off", name="alice")
 
     assert root.api.wait_done(submit(root, build_call(f"many.{'f' * 25}239")))["counts"] == {"completed": 1}
+
+
+def test_slow_calls_are_shared_even_right_after_quick_ones(scene, tmp_path):
+    root = scene.root()
+    scene.workers(root, *OPTIONS, "--processes", "1", names=("alice", "bob"))
+    root.api.wait_done(submit(root, *(build_call("get_pid", number=n) for n in range(200))))
+
+    job = submit(root, *(build_call("wait_for", str(tmp_path / "gate"), number=n) for n in range(4)))
+    until(lambda: len(list(tmp_path.glob("gate.*"))) == 2, "each worker to start a call")
+    until(lambda: root.api.job(job)["counts"] == {"active": 2, "pending": 2}, "the other calls to be released")
+    (tmp_path / "gate").touch()
+
+    assert root.api.wait_done(job)["counts"] == {"completed": 4}

@@ -78,9 +78,9 @@ async def test_changed_function_is_withdrawn_without_using_an_attempt(tmp_path):
         assert finish(client, build_call("fail", "exit", max_attempts=1)).reason == "crashed"
 
         (submitted,) = client.submit([build_call("words.one", number=1)]).tasks
-        until(lambda: "fn.words.one" not in next(iter(client.workers())).kinds, "the function to be withdrawn")
+        until(lambda: "fn.words.one" not in next(iter(client.workers()))["kinds"], "the function to be withdrawn")
         assert finish(client, build_call("echo")).status == "completed"
-        task = client.task(submitted.id)
+        task = client.task(submitted)
         assert (task.status, task.attempts) == ("pending", 0)
 
     async with running_api(tmp_path) as api:
