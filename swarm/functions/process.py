@@ -83,14 +83,14 @@ class ChildProcess:
             try:
                 unsent = unsent[self._socket.send(unsent) :]
             except BlockingIOError:
-                await trio.lowlevel.wait_writable(self._socket)
+                await trio.lowlevel.wait_writable(self._socket.fileno())
             except ConnectionError as exc:
                 raise ChildDied from exc
 
     async def wait_for_output(self, timeout_s: float) -> bool:
         """Wait until ``has_output`` is true, and return False on timeout."""
         with trio.move_on_after(timeout_s):
-            await trio.lowlevel.wait_readable(self._socket)
+            await trio.lowlevel.wait_readable(self._socket.fileno())
             return True
         return self.has_output  # this process may have been too busy to notice
 
@@ -108,7 +108,7 @@ class ChildProcess:
             try:
                 chunk = self._socket.recv(min(remaining, RECEIVE_BYTES))
             except BlockingIOError:
-                await trio.lowlevel.wait_readable(self._socket)
+                await trio.lowlevel.wait_readable(self._socket.fileno())
                 continue
             except ConnectionError as exc:
                 raise ChildDied from exc

@@ -116,7 +116,11 @@ class WorkerSettings:
     labels: tuple[str, ...] = setting("label that tasks can require", option="label", parse=_label, many=True)
     region: str | None = setting("region of this worker, which tasks can require", default=None, parse=_label)
     max_disk_bytes: int = setting(
-        "disk space limit for results", option="max-disk", default=10 * 1000**3, parse=bytes_size, unit="bytes"
+        "disk space limit for results and inputs",
+        option="max-disk",
+        default=10 * 1000**3,
+        parse=bytes_size,
+        unit="bytes",
     )
     max_body_bytes: int = setting(
         "size limit per page; unless it is lowered, sitemaps may be up to 50 MiB",
