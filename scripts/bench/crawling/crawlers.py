@@ -5,12 +5,12 @@ Each program in ``peers`` takes the arguments ``follow|list CONCURRENCY``, reads
 
 from __future__ import annotations
 
-import os
 import subprocess
 import sys
 from pathlib import Path
 
 from scripts.bench.crawling.workloads import Site
+from scripts.bench.environments import CACHE, install_package
 
 SPIDERS = ("scrapy", "scrapy-css", "scrapy-set")
 CRAWLERS = (*SPIDERS, "swarm", "crawlee", "colly", "floor")
@@ -20,7 +20,6 @@ REQUIREMENTS = {
     "crawlee-browser": "crawlee[parsel,playwright]==1.11.0",
 }
 PEERS = Path(__file__).with_name("peers")
-CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "task-swarm"
 
 
 def build_command(crawler: str, site: Site) -> list[str | Path]:
@@ -52,11 +51,4 @@ def swarm_command(site: Site, *, is_local: bool = True) -> list[str | Path]:
 
 def install(crawler: str) -> Path:
     """Install a crawler in its own environment if necessary, and return its Python."""
-    environment, requirement = CACHE / crawler, REQUIREMENTS[crawler]
-    python, stamp = environment / "bin" / "python", environment / ".task-swarm"
-    if not stamp.exists() or requirement not in stamp.read_text():
-        print(f"installing {requirement} …", file=sys.stderr)
-        subprocess.run([sys.executable, "-m", "venv", "--clear", environment], check=True)
-        subprocess.run([python, "-m", "pip", "install", "-q", "--disable-pip-version-check", requirement], check=True)
-        stamp.write_text(requirement)
-    return python
+    return install_package(crawler, REQUIREMENTS[crawler])

@@ -1,0 +1,1 @@
+"""The workloads and the systems of ``scripts/bench/functions``."""

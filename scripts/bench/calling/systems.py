@@ -1,0 +1,81 @@
+"""The systems under comparison. Each run starts new processes in an empty directory."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import subprocess
+import sys
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
+
+from scripts.bench.environments import install_package
+from tests.free_port import free_port
+
+CELERY = "celery[redis]==5.7.0"
+PROGRAMS = Path(__file__).parent
+CHUNK_SIZE = 100
+#: Each write is synced before it is acknowledged, as in the ledger.
+DURABLE = ("--appendonly", "yes", "--appendfsync", "always")
+REDIS_OPTIONS = {"celery": DURABLE, "celery-chunks": DURABLE, "celery-volatile": ("--appendonly", "no")}
+SYSTEMS = ("swarm", *REDIS_OPTIONS, "processes")
+#: These features add traffic that a single worker does not need.
+QUIET_WORKER = ("--without-gossip", "--without-mingle", "--without-heartbeat")
+
+
+@contextlib.contextmanager
+def run_service(command: Sequence[str | Path], log: Path, environment: Mapping[str, str]) -> Iterator[None]:
+    with (
+        log.open("w") as output,
+        subprocess.Popen(command, cwd=log.parent, env=environment, stdout=output, stderr=output) as process,
+    ):
+        try:
+            yield
+        finally:
+            process.terminate()
+
+
+@contextlib.contextmanager
+def open_celery(system: str, home: Path, environment: dict[str, str], *, prefetch: int) -> Iterator[None]:
+    """Start Redis and a worker with one process per core, and add their settings to the environment."""
+    port = str(free_port())
+    environment["BENCH_REDIS"] = f"redis://127.0.0.1:{port}/0"
+    if system == "celery-chunks":
+        environment["BENCH_CHUNK_SIZE"] = str(CHUNK_SIZE)
+    redis = ["redis-server", "--bind", "127.0.0.1", "--port", port, "--save", "", *REDIS_OPTIONS[system]]
+    worker = [find_python(system), "-m", "celery", "-A", "run_celery", "worker", *QUIET_WORKER]
+    worker += ["--concurrency", str(len(os.sched_getaffinity(0))), "--prefetch-multiplier", str(prefetch)]
+    with run_service(redis, home / "redis.log", environment), run_service(worker, home / "worker.log", environment):
+        yield
+
+
+def find_python(system: str) -> Path:
+    return install_package("celery", CELERY) if system in REDIS_OPTIONS else Path(sys.executable)
+
+
+def measure(system: str, home: Path, *, mode: str, count: int, steps: int = 0, buffersize: int = 0) -> dict[str, float]:
+    """Run a workload, and return the figures of ``workloads.run`` and the time until the first result."""
+    home.mkdir()
+    environment = {
+        "PATH": os.environ["PATH"],
+        "PYTHONPATH": str(PROGRAMS),
+        "HOME": str(home),
+        "XDG_DATA_HOME": str(home),
+        "SWARM_PROFILE": str(home / "absent.json"),
+        "BENCH_BUFFERSIZE": str(buffersize),
+    }
+    program = PROGRAMS / f"run_{system.partition('-')[0]}.py"
+    command = [find_python(system), program, mode, str(count), str(steps)]
+    started_at = time.time()
+    with contextlib.ExitStack() as services:
+        if system in REDIS_OPTIONS:
+            # Celery's guide recommends no prefetching for long tasks. For short ones, nothing beats its default.
+            services.enter_context(open_celery(system, home, environment, prefetch=1 if steps else 4))
+        process = subprocess.run(command, cwd=home, env=environment, capture_output=True, text=True, check=False)
+    if process.returncode:
+        sys.exit(f"error: {home.name} failed\n{process.stderr[-2000:]}")
+    figures: dict[str, float] = json.loads(process.stdout)
+    figures["start_s"] = figures.pop("ready_at") - started_at
+    return figures
