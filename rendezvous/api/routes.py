@@ -134,7 +134,14 @@ ROUTES: Final[tuple[Route, ...]] = (
     Route("GET", "/v1/jobs", tasks.jobs, roles=_OWNER, item=JobView, queries=_PAGED),
     Route("POST", "/v1/jobs", open_jobs.open_job, roles=_OWNER, headers=(submit.IDEMPOTENCY_KEY,), body_optional=True),
     Route("POST", "/v1/jobs/{id}/close", open_jobs.close_job, roles=_OWNER),
-    Route("GET", "/v1/jobs/{id}/completions", open_jobs.completions, roles=_OWNER, queries=open_jobs.QUERIES),
+    Route(
+        "GET",
+        "/v1/jobs/{id}/completions",
+        open_jobs.completions,
+        roles=_OWNER,
+        queries=open_jobs.QUERIES,
+        headers=(open_jobs.PREFER,),
+    ),
     Route(
         "POST",
         "/v1/jobs/{id}/inputs/{cid}",

@@ -7,6 +7,7 @@ import sys
 from collections import deque
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from functools import partial
+from types import MappingProxyType
 from typing import Final, TypeVar
 
 import attrs
@@ -31,6 +32,7 @@ BATCH_BYTES: Final = 8 * 1024 * 1024
 PREFETCH_BYTES: Final = 4 * BATCH_BYTES
 #: The memory that a decoded row takes, however short it is.
 _ROW_OVERHEAD_BYTES: Final = 256
+_NO_BLOCKS: Final[Mapping[Cid, bytes]] = MappingProxyType({})
 
 T = TypeVar("T")
 Item = TypeVar("Item")
@@ -92,24 +94,34 @@ class ContentReader:
         return result_of(view, self.open_task(view.task, blocks))
 
     def fetch_results(
-        self, cids: Sequence[Cid], select: Callable[[Manifest], Iterable[ContentRef]]
+        self,
+        cids: Sequence[Cid],
+        select: Callable[[Manifest], Iterable[ContentRef]],
+        received: Mapping[Cid, bytes] = _NO_BLOCKS,
     ) -> dict[Cid, bytes]:
-        """Download manifests in one request, and the first block of each selected file in another."""
-        blocks = self.fetch_blocks(cids)
+        """Download manifests in one request, and the first block of each selected file in another.
+
+        Blocks in ``received`` are not downloaded again.
+        """
+        blocks = {**received, **self.fetch_blocks([cid for cid in cids if cid not in received])}
         files: list[Cid] = []
-        for block in blocks.values():
+        for block in filter(None, map(blocks.get, dict.fromkeys(cids))):
             with contextlib.suppress(MalformedInput):  # reported when the result is read
-                files += [ref.cid for ref in select(decode_manifest(block))]
+                files += [ref.cid for ref in select(decode_manifest(block)) if ref.cid not in received]
         return blocks | self.fetch_blocks(files)
 
-    def read_results(self, views: Sequence[ResultView], known: Container[TaskId] = ()) -> Iterator[Result]:
+    def read_results(
+        self, views: Sequence[ResultView], known: Container[TaskId] = (), *, received: Mapping[Cid, bytes] = _NO_BLOCKS
+    ) -> Iterator[Result]:
         """Download a batch now, except the content of ``known`` tasks, and assemble each result when it is needed.
 
         Results that need joining are always downloaded, because other tasks' rows depend on them.
         """
         known = {view.task for view in views if view.task in known and JOIN_KEY not in view.meta}
         wanted = (view for view in views if view.task not in known and view.reason not in DISCARDED)
-        blocks = self.fetch_results([view.result for view in wanted if view.result is not None], _list_records)
+        blocks = self.fetch_results(
+            [view.result for view in wanted if view.result is not None], _list_records, received
+        )
         return (result_of(view, None) if view.task in known else self.read_result(view, blocks) for view in views)
 
     def read_pages(self, results: Iterable[Result], *, with_responses: bool = False) -> list[Page]:

@@ -19,7 +19,7 @@ from swarm.errors import ApiError, MalformedInput
 from swarm.model import JobId, Settle, Status
 from swarm.wire import JobView, NewTask, ResultView, encode
 from swarm.wire.fetching import MAX_EXCHANGE_BODY_BYTES
-from swarm.wire.tasks import EXCHANGE_KIND, AcceptedBy, Completions, NewJob
+from swarm.wire.tasks import EXCHANGE_KIND, PREFER_BLOCKS, AcceptedBy, Completions, NewJob
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
@@ -109,9 +109,14 @@ class OpenJobCalls:
             cursor: The ``cursor`` of the previous call. By default, the list starts with the first finished task.
             wait_s: The number of seconds to wait if there is nothing new, up to 20.
         """
+        return self._list_completions(job, cursor, wait_s)
+
+    def _list_completions(
+        self, job: JobId, cursor: int | None, wait_s: int, headers: dict[str, str] | None = None
+    ) -> Completions:
         query = {"limit": _PAGE_SIZE, "wait_s": wait_s, "cursor": cursor}
         params = {name: str(value) for name, value in query.items() if value is not None}
-        return self._connection.call("GET", f"/v1/jobs/{job}/completions", Completions, params=params)
+        return self._connection.call("GET", f"/v1/jobs/{job}/completions", Completions, params=params, headers=headers)
 
     def as_completed(self, job: JobId) -> Iterator[Result]:
         """Yield each of a job's results as soon as its task finishes, until the job is done.
@@ -120,8 +125,8 @@ class OpenJobCalls:
         """
         cursor = None
         while True:
-            page = self.completions(job, cursor, wait_s=_WAIT_S)
-            yield from self._reader.read_results(page.items)
+            page = self._list_completions(job, cursor, _WAIT_S, {"Prefer": PREFER_BLOCKS})
+            yield from self._reader.read_results(page.items, received=page.blocks)
             if page.done:
                 return
             cursor = page.cursor

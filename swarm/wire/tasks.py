@@ -12,6 +12,7 @@ from swarm.wire.base import (
     MAX_INT,
     MAX_REQUIRED_LABELS,
     MAX_TASKS_PER_SUBMISSION,
+    CidText,
     Count,
     Glob,
     KindText,
@@ -252,6 +253,10 @@ class ResultView(Response, frozen=True):
     position: int = 0
 
 
+#: The value of the ``Prefer`` header that requests ``Completions.blocks``. Older roots ignore it.
+PREFER_BLOCKS: Final = "blocks"
+
+
 class Completions(Response, frozen=True):
     """Finished tasks in the order in which they finished."""
 
@@ -262,6 +267,8 @@ class Completions(Response, frozen=True):
     has_more: bool = False
     #: True if the job is done and all its results have been listed.
     done: bool = False
+    #: Small manifests and records of these items by CID, if the request has ``Prefer: blocks``. Verify them before use.
+    blocks: dict[CidText, bytes] = {}
 
 
 class EventView(Response, frozen=True):

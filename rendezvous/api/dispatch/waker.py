@@ -166,7 +166,7 @@ class Waker:
 
     async def _read_openings(self) -> tuple[float | None, int]:
         """Return the delay until the next host queue opens (at most ``MAX_SLEEP_S``) and the number already open."""
-        opens_at, opened = await self._ledger.read(lambda reader: reader.openings(self._ledger.now()))
+        opens_at, opened = await self._ledger.read(lambda reader: reader.openings(self._ledger.now()), brief=True)
         return None if opens_at is None else min(MAX_SLEEP_S, max(0.0, opens_at - self._ledger.now())), opened
 
     def _wake(self, worker: Worker, tasks: tuple[TaskId, ...] = ()) -> None:

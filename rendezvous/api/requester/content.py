@@ -16,12 +16,12 @@ from msgspec import Meta
 from rendezvous.api.http.request import Call, Posted
 from rendezvous.api.resources import ApiServer
 from swarm.content.car import CAR_TYPE, encode_car
-from swarm.content.cid import parse_cid
+from swarm.content.cid import is_raw, parse_cid
 from swarm.content.manifest import decode_manifest
 from swarm.errors import MalformedInput
-from swarm.model import Cid, Refusal, RefusalCode, TaskId
+from swarm.model import DISCARDED, Cid, Refusal, RefusalCode, TaskId
 from swarm.protocol.archives import uses_credentials
-from swarm.wire import MAX_CONTENTS_PER_CALL, RECOVERED_HEADER, CidText, Request
+from swarm.wire import MAX_CONTENTS_PER_CALL, RECOVERED_HEADER, CidText, Request, ResultView
 
 #: Headers that stop browsers from running crawled content in the root's origin.
 DOWNLOAD_HEADERS: Final = {"X-Content-Type-Options": "nosniff", "Content-Disposition": "attachment"}
@@ -31,6 +31,8 @@ MAX_RESPONSE_BYTES: Final = 8 * 1024 * 1024
 MAX_RESPONSE_S: Final = 10.0
 #: Blocks per store read, each up to 2 MiB.
 READ_BATCH_SIZE: Final = 25
+#: Records up to this size are sent with a list of completions. For larger ones, base64 costs more than a request.
+MAX_SMALL_RECORDS_BYTES: Final = 8 * 1024
 
 
 class Wanted(Request, frozen=True):
@@ -80,6 +82,25 @@ async def contents(server: ApiServer, call: Posted[Wanted]) -> web.Response:
     )
 
 
+async def read_small_results(server: ApiServer, owner: str | None, results: Sequence[ResultView]) -> dict[Cid, bytes]:
+    """Read the inline manifests of a caller's own results, and the records of each if they are small.
+
+    Lost blocks are left out, because their recovery would delay the other results.
+    """
+    cids = [view.result for view in results if view.result is not None and view.reason not in DISCARDED]
+    if not cids:
+        return {}
+    manifests = await server.ledger.read(lambda reader: reader.manifests(cids), brief=len(cids) <= READ_BATCH_SIZE)
+    wanted: set[Cid] = set()
+    for body in manifests.values():
+        with contextlib.suppress(MalformedInput):  # the client reports it
+            refs = [outcome.records for outcome in decode_manifest(body).outcomes if outcome.records is not None]
+            if sum(ref.size_bytes for ref in refs) <= MAX_SMALL_RECORDS_BYTES:
+                wanted.update(ref.cid for ref in refs if is_raw(ref.cid))
+    records = await server.store.get_many(wanted) if wanted else {}
+    return manifests | await _remove_private(server, owner, records)
+
+
 async def _read_blocks(
     server: ApiServer, owner: str | None, cids: Sequence[Cid]
 ) -> tuple[dict[Cid, bytes], dict[str, str]]:
@@ -87,11 +108,15 @@ async def _read_blocks(
     available = await server.store.get_many(cids)
     missing = [cid for cid in cids if cid not in available]
     recovered = await server.store.recover(missing) if missing else {}
-    blocks = {**available, **recovered}
+    blocks = await _remove_private(server, owner, {**available, **recovered})
+    return blocks, {RECOVERED_HEADER: "yes"} if recovered else {}
+
+
+async def _remove_private(server: ApiServer, owner: str | None, blocks: dict[Cid, bytes]) -> dict[Cid, bytes]:
     if owner is not None:
         for cid in await _find_private_manifests(server, owner, blocks):
             del blocks[cid]
-    return blocks, {RECOVERED_HEADER: "yes"} if recovered else {}
+    return blocks
 
 
 async def _find_private_manifests(server: ApiServer, owner: str, blocks: Mapping[Cid, bytes]) -> list[Cid]:

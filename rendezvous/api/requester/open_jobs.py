@@ -11,6 +11,7 @@ import msgspec
 from uuid_utils import uuid7
 
 from rendezvous.api.http.request import Call, Posted, Query
+from rendezvous.api.requester.content import read_small_results
 from rendezvous.api.requester.submit import idempotency_key
 from rendezvous.api.requester.tasks import LIMIT, find_job
 from rendezvous.api.resources import ApiServer
@@ -20,13 +21,18 @@ from rendezvous.ledger.models.ops import Submit
 from rendezvous.ledger.reader import LedgerReader
 from swarm.model import TERMINAL, JobId, Refusal, RefusalCode, Settle
 from swarm.wire import MAX_INT, JobView
-from swarm.wire.tasks import Completions, NewJob
+from swarm.wire.tasks import PREFER_BLOCKS, Completions, NewJob
 
 QUERIES: Final = (
     Query(name="cursor", help="The `cursor` value of the previous response.", at_most=MAX_INT),
     # Clients and reverse proxies time out after 30 s or more.
     Query(name="wait_s", help="Seconds to wait for a result if there is none yet.", default=0, at_most=20),
     LIMIT,
+)
+PREFER: Final = Query(
+    name="Prefer",
+    help=f"With `{PREFER_BLOCKS}`, the response includes small manifests and records, which saves their download.",
+    format="visible-ascii",
 )
 #: Scanning this many events is faster than switching to a reader thread.
 _BRIEF_EVENTS: Final = 1_000
@@ -73,6 +79,15 @@ async def completions(server: ApiServer, call: Call) -> Completions | Refusal:
 
     With `wait_s`, the response is delayed until there is a result. A failed task appears again if it is retried.
     """
+    page = await _poll_completions(server, call)
+    if isinstance(page, Refusal) or call.request.headers.get(PREFER.name) != PREFER_BLOCKS:
+        return page
+    return msgspec.structs.replace(
+        page, blocks=await read_small_results(server, call.identity.owner_filter, page.items)
+    )
+
+
+async def _poll_completions(server: ApiServer, call: Call) -> Completions | Refusal:
     with server.stream.reading(call.identity.digest) as is_admitted:
         if not is_admitted:
             return Refusal(RefusalCode.RATE_LIMITED, "too many requests are waiting for events", 1.0)
