@@ -11,8 +11,9 @@ import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Collection, Container, Iterable, Iterator, Mapping
 from pathlib import Path
-from typing import ClassVar, TypeVar
+from typing import ClassVar, Final, TypeVar
 
+from rendezvous.store.recent import RecentBlocks
 from swarm.content.frames import decompress
 from swarm.content.walk import FileWalk
 from swarm.errors import StoreFull
@@ -47,6 +48,7 @@ class RootStore(ABC):
         self.free_space: Callable[[], Awaitable[bool]] = _nothing_freed
         #: Called to fetch lost blocks from peers.
         self.recover: Callable[[Collection[Cid]], Awaitable[Mapping[Cid, bytes]]] = _nothing_recovered
+        self.recent: Final = RecentBlocks()
         self._is_full = False
 
     async def put_many(self, blocks: Collection[tuple[Cid, bytes]]) -> None:
@@ -62,7 +64,9 @@ class RootStore(ABC):
 
     async def put_frames(self, frames: Collection[tuple[Cid, bytes]]) -> dict[Cid, int]:
         """Verify and store compressed blocks like ``put_many``, and return their uncompressed sizes."""
-        return await self._retry_if_full(lambda: self._put_frames(frames))
+        sizes = await self._retry_if_full(lambda: self._put_frames(frames))
+        self.recent.add(frames, sizes)
+        return sizes
 
     async def _retry_if_full(self, write: Callable[[], Awaitable[_T]]) -> _T:
         try:

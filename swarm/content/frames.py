@@ -25,6 +25,12 @@ _MAGIC: Final = b"\x28\xb5\x2f\xfd"
 _LEVEL: Final = 1
 #: Incompressible data grows by a frame header, and by 3 bytes per 128 KiB. A frame that grows by more is padded.
 MAX_OVERHEAD_BYTES: Final = 128
+#: zstd stores very short data uncompressed, and creating a decompressor for it takes 15 µs. These are the headers of
+#: such frames by size: a single segment, its size, and one last raw block (RFC 8878, section 3.1.1).
+_STORED_HEADERS: Final = {
+    size: _MAGIC + bytes((0x20, size)) + (size << 3 | 1).to_bytes(3, "little") for size in range(256)
+}
+_STORED_HEADER_BYTES: Final = len(_STORED_HEADERS[0])
 
 
 @attrs.frozen
@@ -82,6 +88,8 @@ def decompress(frame: bytes) -> bytes:
     Raises:
         MalformedInput: The input is not exactly one frame, or exceeds the block size limit.
     """
+    if frame[:_STORED_HEADER_BYTES] == _STORED_HEADERS.get(len(frame) - _STORED_HEADER_BYTES):
+        return frame[_STORED_HEADER_BYTES:]
     size_bytes = declared_size(frame)
     try:
         decompressor = zstd.ZstdDecompressor()

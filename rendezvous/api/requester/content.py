@@ -97,7 +97,9 @@ async def read_small_results(server: ApiServer, owner: str | None, results: Sequ
             refs = [outcome.records for outcome in decode_manifest(body).outcomes if outcome.records is not None]
             if sum(ref.size_bytes for ref in refs) <= MAX_SMALL_RECORDS_BYTES:
                 wanted.update(ref.cid for ref in refs if is_raw(ref.cid))
-    records = await server.store.get_many(wanted) if wanted else {}
+    records = server.store.recent.get_many(wanted)
+    if stored := wanted - records.keys():
+        records |= await server.store.get_many(stored)
     return manifests | await _remove_private(server, owner, records)
 
 

@@ -115,16 +115,19 @@ async def _read_completions(server: ApiServer, call: Call, cursor: int | None) -
     job, owner = call.path("id"), call.identity.owner_filter
 
     def read(reader: LedgerReader) -> Completions | Refusal:
-        view = reader.job(job, owner)  # read first, so that the last result cannot be missed
-        if view is None:
-            return job_not_found(job)
+        is_done = False  # read first, so that the last result cannot be missed
+        if not reader.is_job_open(job, owner):  # one query, where the job's view takes six
+            view = reader.job(job, owner)
+            if view is None:
+                return job_not_found(job)
+            is_done = view.done
         newest = reader.last_event_id()
         start = reader.first_completion_cursor(job, newest=newest) if cursor is None else cursor
         if start is None:
             message = f"job {job} has archived tasks, whose order is no longer known; list its results instead"
             return Refusal(RefusalCode.WRONG_STATUS, message)
         page = reader.completions(job, start, newest=newest, limit=call.queries["limit"])
-        return msgspec.structs.replace(page, done=view.done and not page.has_more)
+        return msgspec.structs.replace(page, done=is_done and not page.has_more)
 
     is_brief = cursor is not None and server.stream.last_id - cursor < _BRIEF_EVENTS
     return await server.ledger.read(read, brief=is_brief)

@@ -21,6 +21,11 @@ EVENT_WINDOW: Final = 50_000
 class CompletionReader(Reader):
     """The completion queries of the ledger reader."""
 
+    def is_job_open(self, job: JobId, owner: str | None) -> bool:
+        """Return True if a job is open and belongs to ``owner``. An owner of None matches every job."""
+        row = self._database.row("SELECT owner FROM jobs WHERE id = :job AND is_open = 1", job=job)
+        return row is not None and owner in (None, row.owner)
+
     def first_completion_cursor(self, job: JobId, *, newest: int) -> int | None:
         """Return the cursor before a job's first result, or None if some of its tasks have been archived.
 

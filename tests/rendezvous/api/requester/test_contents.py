@@ -2,18 +2,24 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Collection, Mapping
 from pathlib import Path
 
+import httpx
 import msgspec
 import pytest
 
 from rendezvous.api.requester import content
+from swarm.client import Client
 from swarm.content.car import CarReader
 from swarm.content.cid import raw_cid
-from swarm.wire import REQUESTS_LABEL
+from swarm.content.frames import compress
+from swarm.content.manifest import ContentRef, Manifest, UrlOutcome, encode_manifest
+from swarm.wire import REQUESTS_LABEL, ResultView, encode
+from swarm.wire.tasks import Completions
 from tests.rendezvous.api.dispatch.test_poll import granted
-from tests.rendezvous.api_harness import HELLO, ApiHarness, Reply, running_api
+from tests.rendezvous.api_harness import HELLO, ApiHarness, Reply, Worker, running_api
 
 
 def blocks_of(reply: Reply) -> dict[str, bytes]:
@@ -108,3 +114,64 @@ async def test_result_fetched_with_credentials_is_hidden_from_other_requesters(
             assert (await caller.get(f"/v1/content/{cid}")).status == (200 if may_read else 404)
             blocks = blocks_of(await caller.post("/v1/contents", {"cids": [cid, page]}))
             assert list(blocks) == ([cid, page] if may_read else [page])
+
+
+async def complete_with_records(api: ApiHarness, alice: Worker, records: bytes) -> str:
+    """Complete the next task with stored records, and return the CID of its manifest."""
+    (grant,) = (await alice.poll(want=1))["grants"]
+    report = alice.done(grant, outcomes=(UrlOutcome(url="", records=ContentRef(raw_cid(records), len(records))),))
+    assert "error" not in (await alice.poll(done=[report]))["outcomes"][0]
+    return report["cid"]
+
+
+async def test_completions_carry_small_results_on_request(tmp_path: Path) -> None:
+    recent, stored, large = b'{"n":1}', b'{"n":2}', b'{"n":3}'.ljust(content.MAX_SMALL_RECORDS_BYTES + 1)
+    async with running_api(tmp_path) as api:
+        alice, carol = await api.worker("alice"), await api.requester("carol")
+        job = (await carol.post("/v1/tasks", {"tasks": [{"kind": "noop", "spec": {"n": n}} for n in range(3)]})).data
+        await api.server.store.put_frames([(raw_cid(data), compress(data)) for data in (recent, large)])
+        await api.server.store.put(raw_cid(stored), stored)
+        manifests = [await complete_with_records(api, alice, records) for records in (recent, stored, large)]
+        path = f"/v1/jobs/{job['job']}/completions"
+
+        assert "blocks" not in (await carol.get(path)).data
+        blocks = (await carol.get(path, Prefer="blocks")).data["blocks"]
+        assert blocks.keys() == {*manifests, raw_cid(recent), raw_cid(stored)}
+
+        await api.server.store.delete(raw_cid(recent))  # the client must not need to download it
+        with Client(api.url, carol.key) as client:
+            results = await asyncio.to_thread(list, client.as_completed(job["job"]))
+        assert [result.records for result in results] == [({"n": n},) for n in (1, 2, 3)]
+
+
+async def test_completions_do_not_reveal_a_private_manifest_as_records(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api:
+        alice, carol, dave = await api.worker("alice"), await api.requester("carol"), await api.requester("dave")
+        task = {"kind": "noop", "urls": ["http://tea.example/"]}
+        await carol.post("/v1/tasks", {"tasks": [task], "request": {"cookies": {"session": "tea"}}})
+        (grant,) = (await alice.poll(want=1, hello=msgspec.structs.replace(HELLO, labels=(REQUESTS_LABEL,))))["grants"]
+        private = alice.done(grant)
+        await alice.poll(done=[private])
+        job = (await dave.post("/v1/tasks", {"tasks": [{"kind": "noop"}]})).data["job"]
+        manifest = await complete_with_records(api, alice, private["manifest"])
+
+        assert list((await dave.get(f"/v1/jobs/{job}/completions", Prefer="blocks")).data["blocks"]) == [manifest]
+
+
+def test_client_verifies_the_blocks_of_completions() -> None:
+    task, records = "0192a000-0000-7000-8000-000000000001", b'{"n":1}'
+    outcome = UrlOutcome(url="", records=ContentRef(raw_cid(records), len(records)))
+    manifest = encode_manifest(Manifest(task=task, worker="0x" + "0" * 40, kind="noop", outcomes=(outcome,)))
+    page = Completions(
+        items=(ResultView(task=task, urls=(), status="completed", result=raw_cid(manifest)),),
+        cursor=1,
+        done=True,
+        blocks={raw_cid(manifest): manifest, raw_cid(records): b'{"n":2}'},
+    )
+    transport = httpx.MockTransport(lambda _: httpx.Response(200, content=encode({"data": page})))
+
+    with Client("http://127.0.0.1:9", "key", transport=transport) as client:
+        (result,) = client.as_completed(task)
+
+    assert result.records == ()
+    assert "does not match" in result.problem
