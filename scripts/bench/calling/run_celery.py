@@ -21,10 +21,7 @@ def map_calls(numbers: Iterable[int], steps: Iterable[int]) -> Iterable[int]:
     arguments = list(zip(numbers, steps, strict=False))
     if chunk_size := int(os.environ.get("BENCH_CHUNK_SIZE", "0")):
         return itertools.chain.from_iterable(compute.chunks(arguments, chunk_size).group()().get())
-    if os.environ.get("G"):
-        return group(compute.s(*pair) for pair in arguments)().get()
-    results = [compute.delay(*pair) for pair in arguments]
-    return (result.get() for result in results)
+    return group(compute.s(*pair) for pair in arguments)().get()
 
 
 if __name__ == "__main__":
