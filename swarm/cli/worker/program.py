@@ -102,7 +102,7 @@ def _with_settings(command: Callable[..., None]) -> Callable[..., None]:
     cls=Command,
     option_sections=OPTION_SECTIONS,
     common_options="--discover --tasks --name --data --concurrency --max-disk --bandwidth --monthly-traffic --hours "
-    "--render --label --contact --payout",
+    "--render --contact --payout",
     tables={"Commands": COMMANDS, "Exit codes": EXIT_CODES},
     examples=[
         ("join a swarm", "swarm-worker 'https://root.example/join#INVITE.KEYID'"),
