@@ -38,7 +38,8 @@ def paid(hardhat: Hardhat, tmp_path: Path) -> Iterator[Paid]:
 
 def start_workers(scene: Scene, root: Root, *names: str, **variables: str) -> list[Worker]:
     options = ("--p2p", "off", "--tasks", paid_functions.__name__, "--processes", "3")
-    return scene.workers(root, *options, names=names, env={"PYTHONPATH": str(PROJECT), **variables})
+    env = {"PYTHONPATH": str(PROJECT), **variables}
+    return [scene.worker(root, *options, "--label", name, name=name, env=env) for name in names]
 
 
 def wait_for_pid(marker: Path) -> int:
@@ -104,6 +105,8 @@ def test_wrong_results_are_caught_and_not_paid(scene: Scene, paid: Paid, settle:
         swarm.Pool(client=client, reward=f"{REWARD}wei", settle=settle, acceptance="spot-check") as pool,
     ):
         for honest in workers[1:]:
+            with swarm.Pool(client=client, labels=[honest.name]) as probe:  # a listed worker may not take calls yet
+                assert probe.submit(square, 2).result(TEST_TIMEOUT_S) == 4
             honest.process.signal(signal.SIGSTOP)
         results = pool.map(square, range(CALLS), timeout=TEST_TIMEOUT_S)
         until(lambda: "result_compared_first" in workers[0].process.log.read_text(), "a wrong result")

@@ -132,10 +132,12 @@ def _route_to_others(tx: Transaction, row: TaskRow, addresses: set[Address]) -> 
         return False
     if len(addresses) > 1:  # a trusted worker settles the dispute, even if it is a party to it
         addresses = addresses - tx.rule_cache.trusted
-    requirements = attrs.evolve(row.requirements, pays_below_wei=int(row.reward_wei) + 1)
-    live = set(tx.fleet.eligible(requirements, now=tx.now)) - tx.rule_cache.list_excluded(requirements)
-    parties = [ref for ref in live if ref.address in addresses]
-    if len(parties) == len(live):
+    requirements = row.requirements
+    parties = [ref for ref in tx.fleet.eligible(requirements, now=tx.now) if ref.address in addresses]
+    declining = (tx.worker_by_number(number).ref for number in requirements.declined_by)
+    excluded = {*parties, *declining, *tx.rule_cache.list_excluded(requirements)}
+    priced = attrs.evolve(requirements, pays_below_wei=int(row.reward_wei) + 1)
+    if not tx.fleet.any_eligible(priced, exclude=excluded, now=tx.now):
         return False
     row.passed_until = tx.now + PASSED_OVER_S
     tx.hosts.place_now(row, passed_over=frozenset(party.n for party in tx.workers(parties)))
