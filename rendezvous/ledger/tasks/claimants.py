@@ -19,7 +19,7 @@ from rendezvous.ledger.models.rows import decode_requirements, encode_requiremen
 from rendezvous.ledger.state.hosts import HostState
 from rendezvous.ledger.state.rules import budget_of
 from rendezvous.ledger.state.transaction import Transaction
-from rendezvous.ledger.tasks.disputes import check_dispute
+from rendezvous.ledger.tasks.disputes import check_spot_check_rules
 from rendezvous.ledger.tasks.report import PollState
 from rendezvous.ledger.tasks.slow_hosts import other_work
 from rendezvous.policy.claim_limits import are_calls_full, is_host_full
@@ -183,7 +183,7 @@ class Claimants:
     ) -> Refusal | None:
         """Return the reason why a worker may not have a task with these requirements, or None if it may."""
         name = None if host is None else host.host
-        if requirements.disputed and (refusal := check_dispute(self._tx, requirements, poll.worker.ref, host=name)):
+        if refusal := check_spot_check_rules(self._tx, requirements, poll.worker, host=name):
             return refusal
         tx, claimant, facts = self._tx, self.by_worker[poll.worker.n], poll.op.facts
         if requirements.requires.trusted:  # the API server's copy may be out of date
@@ -233,7 +233,7 @@ class Claimants:
         """Return whether a live worker that is neither passed over nor banned meets the requirements."""
         tx = self._tx
         tried = {tx.worker_by_number(number).ref for number in requirements.passed_over | requirements.declined_by}
-        excluded = tried | tx.rule_cache.quarantined_everywhere
+        excluded = tried | tx.rule_cache.list_excluded(requirements)
         return tx.fleet.any_eligible(requirements, exclude=excluded, now=tx.now, host=host.host if host else None)
 
     def _has_cleaner_worker(self, poll: PollState, requirements: Requirements, host: int) -> bool:

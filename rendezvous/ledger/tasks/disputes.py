@@ -3,12 +3,24 @@
 from __future__ import annotations
 
 from rendezvous.ledger.models.base import WorkerRef
+from rendezvous.ledger.models.rows import WorkerRow
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.policy.eligibility import Requirements
+from rendezvous.policy.quarantine import check_record
 from rendezvous.policy.retry import PASSED_OVER_S
 from swarm.model import Refusal, RefusalCode
 
 __all__ = ["check_dispute"]
+
+
+def check_spot_check_rules(
+    tx: Transaction, requirements: Requirements, worker: WorkerRow, *, host: str | None
+) -> Refusal | None:
+    """Reject a worker that is quarantined from the task's function, or that should not settle its dispute."""
+    if worker.ref in tx.rule_cache.list_quarantined_from_function(requirements):
+        kind = requirements.kind
+        return check_record(tx.rule_cache.records(worker.n)[tx.hosts.named(kind).n], kind, now=tx.now)
+    return check_dispute(tx, requirements, worker.ref, host=host) if requirements.disputed else None
 
 
 def check_dispute(

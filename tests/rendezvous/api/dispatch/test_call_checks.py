@@ -15,13 +15,18 @@ from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.wire import Hello, NewTask
 from tests.rendezvous.api_harness import ApiHarness, Worker, running_api
 
-KIND = "fn.words.count"
-HELLO = Hello(version="0.1.0", kinds={KIND: "1"}, slots=8, has_optional_urls=True)
+KIND = "fn.words.count_words"
+HELLO = Hello(version="0.1.0", kinds={KIND: "1", "noop": "1"}, slots=8, has_optional_urls=True)
 ONE = b'{"result":1}\n'
 
 
 def build_call(number: int = 0, *, is_deterministic: bool = True) -> NewTask:
-    spec = {"function": "words.count", "number": number, "arguments": "[[],{}]", "is_deterministic": is_deterministic}
+    spec = {
+        "function": "words.count_words",
+        "number": number,
+        "arguments": "[[],{}]",
+        "is_deterministic": is_deterministic,
+    }
     return NewTask(kind=KIND, spec=spec, max_attempts=1)
 
 
@@ -105,6 +110,33 @@ async def test_proven_workers_are_sampled_until_they_are_outvoted(tmp_path: Path
         assert [await run(api, alice), await run(api, mallory)] == ["completed", "pending"]
 
 
+async def test_worker_that_keeps_being_outvoted_loses_only_that_function(tmp_path: Path, database: str) -> None:
+    async with running_api(tmp_path, ledger=database) as api:
+        mallory, alice, bob = [await join(api, name) for name in ("mallory", "alice", "bob")]
+        await submit(api, 8)
+        for _ in range(8):
+            await run(api, mallory, b'{"result":2}')
+            assert [await run(api, alice), await run(api, bob)] == ["pending", "completed"]
+        job = await submit(api)
+        assert "grants" not in await mallory.poll(want=1)
+        (task,) = (await api.operator.get(f"/v1/tasks?job={job}")).data["items"]
+        refusal = (await mallory.post(f"/v1/tasks/{task['id']}/claim", {})).body["error"]
+        assert refusal["code"] == "quarantined"
+        assert "other workers outvoted 8 of its 8 compared results" in refusal["message"]
+
+        assert await run(api, alice) == "pending"
+        assert await run(api, bob, b'{"result":2}') == "result_refuted"  # it does not wait for Mallory
+        await api.submit(api.operator)
+        (grant,) = (await mallory.poll(want=1))["grants"]
+        await mallory.poll(done=[mallory.done(grant)])
+
+        (rule,) = (await api.operator.get("/v1/rules")).data["items"]
+        assert (rule["kind"], rule["host"]) == ("quarantine", KIND)
+        await api.operator.post("/v1/admin/unquarantine", {"worker": mallory.address, "host": KIND})
+        await submit(api)
+        assert await run(api, mallory) == "pending"
+
+
 async def test_job_reports_calls_that_could_not_be_checked(tmp_path: Path) -> None:
     async with running_api(tmp_path) as api:
         job = await submit(api)
@@ -136,6 +168,6 @@ async def test_job_with_spot_checks_refuses_other_functions(tmp_path: Path) -> N
         tasks = [build_call(), build_call(1, is_deterministic=False)]
         for job in ({"acceptance": "spot-check"}, {"job": await submit(api)}):
             refused = await api.operator.post("/v1/tasks", {"tasks": tasks, **job})
-            assert "words.count is not declared deterministic" in refused.body["error"]["message"]
+            assert "words.count_words is not declared deterministic" in refused.body["error"]["message"]
         trusting = await submit(api, acceptance="trust")
         assert (await api.operator.post("/v1/tasks", {"tasks": tasks, "job": trusting})).data["job"] == trusting
