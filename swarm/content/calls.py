@@ -59,7 +59,7 @@ def name_kind(function: str) -> str:
     """Return the task kind of a function. A name that does not fit a kind is shortened and given a digest."""
     if _PLAIN_NAME.fullmatch(function):
         return KIND_PREFIX + function
-    readable = re.sub(r"[^a-z0-9_.]", "_", function.lower())[-26:]
+    readable = re.sub(r"[^a-z0-9_.]", "_", function.lower())[-26:].lstrip(".")
     return f"{KIND_PREFIX}{readable}-{hashlib.sha256(function.encode()).hexdigest()[:10]}"
 
 
