@@ -53,7 +53,7 @@ async def collect(settings: RootSettings, directory: RootDirectory, *, min_age_s
 
 
 async def unneeded(cids: Collection[Cid], blocks: BlockStore, reader: LedgerReader) -> set[Cid]:
-    """Return the blocks in ``cids`` that no result references.
+    """Return the blocks in ``cids`` that no result or input references.
 
     Raises:
         ConfigurationError: See ``referenced_roots``.

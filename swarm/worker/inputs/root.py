@@ -37,12 +37,16 @@ class RootSource:
     """Requests for an input, on behalf of a task. They are retried while the root is unavailable.
 
     Its methods raise ``TaskFailed`` if the root does not have the input, and ``TaskDeferred`` for other errors.
+
+    Args:
+        requests: Limits the concurrent requests for all of the worker's inputs.
     """
 
-    def __init__(self, api: InputApi, task: TaskId, ref: ContentRef) -> None:
+    def __init__(self, api: InputApi, task: TaskId, ref: ContentRef, requests: trio.Semaphore) -> None:
         self.ref = ref
         self._api = api
         self._task = task
+        self._requests = requests
         self._permit: Permit | None = None
         self._renew_at = 0.0
         self._renewing = trio.Lock()
@@ -69,7 +73,8 @@ class RootSource:
         deadline = trio.current_time() + PATIENCE_S
         while True:
             try:
-                return await request()
+                async with self._requests:
+                    return await request()
             except (ApiError, ApiUnreachable) as exc:
                 if isinstance(exc, ApiError) and exc.status == HTTPStatus.NOT_FOUND:
                     raise TaskFailed(INPUT_UNAVAILABLE, str(exc), retryable=False) from exc

@@ -28,6 +28,8 @@ __all__: list[str] = []
 
 INPUTS_DIRECTORY: Final = "inputs"
 MAX_APPROVALS: Final = 1_000
+#: It leaves connections for uploads, and the HTTP client's cost per request grows with the size of its pool.
+MAX_REQUESTS: Final = 8
 
 
 def open_cache(data: Path, max_bytes: int, blocks: BlockStore, storage: Storage) -> InputCache:
@@ -62,6 +64,7 @@ class Inputs:
         self._traffic = traffic
         self._api = api
         self._cache = cache
+        self._requests = trio.Semaphore(MAX_REQUESTS)
         self._approved: TTLCache[tuple[JobId, Cid], None] = TTLCache(MAX_APPROVALS, PERMIT_TTL_S, trio.current_time)
 
     @contextlib.asynccontextmanager
@@ -69,7 +72,7 @@ class Inputs:
         """Yield a read-only path to one of a task's inputs. See ``InputCache.open``."""
         with contextlib.suppress(msgspec.ValidationError):  # the root rejects a task that calls no function
             self._cache.check_size(sum(needed.size_bytes for needed in msgspec.convert(task.spec, Call).inputs))
-        source = RootSource(self._api, task.id, ref)
+        source = RootSource(self._api, task.id, ref, self._requests)
         if (task.job, ref.cid) not in self._approved:
             await source.fetch_permit()
             self._approved[task.job, ref.cid] = None

@@ -29,11 +29,16 @@ from tests.patience import TEST_TIMEOUT_S
 from tests.rendezvous.api_harness import running_api
 
 
+class ReaderWithoutInputs:
+    def iter_stored_inputs(self) -> Iterator[str]:
+        yield from ()
+
+
 async def test_blocks_stored_or_reused_during_the_scan_are_kept(tmp_path: Path) -> None:
     blocks = BlockStore(tmp_path, max_bytes=None)
     blocks.put_many([(raw_cid(data), data) for data in (b"abandoned", b"reused")])
 
-    class ConcurrentReader:
+    class ConcurrentReader(ReaderWithoutInputs):
         def result_cids(self) -> Iterator[str]:
             blocks.put(raw_cid(b"new"), b"new")
             blocks.missing(raw_cid(b"reused"))
@@ -180,7 +185,7 @@ async def test_cancellation_during_collector_shutdown_propagates(tmp_path: Path)
 async def test_ledger_scan_does_not_block_event_loop(tmp_path: Path) -> None:
     loop_ran = threading.Event()
 
-    class SlowReader:
+    class SlowReader(ReaderWithoutInputs):
         def result_cids(self) -> Iterator[str]:
             assert loop_ran.wait(TEST_TIMEOUT_S), "the ledger scan blocked the event loop"
             yield from ()
