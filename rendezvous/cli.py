@@ -489,7 +489,7 @@ def revoke_keys(settings: RootSettings, name: str, why: str) -> None:
 @options("data", "ledger", "ipfs", "store")
 @click.option("--min-age", default="1h", show_default=True, help="Delete only blocks older than this.")
 def collect_blocks(settings: RootSettings, min_age: str) -> None:
-    """Delete stored blocks that no result references."""
+    """Delete stored blocks that no result or input references."""
     from rendezvous.store.collect import collect
 
     min_age_s = duration_of(min_age, "--min-age")
