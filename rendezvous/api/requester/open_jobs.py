@@ -79,8 +79,11 @@ async def completions(server: ApiServer, call: Call) -> Completions | Refusal:
 
     With `wait_s`, the response is delayed until there is a result. A failed task appears again if it is retried.
     """
+    preference = call.request.headers.get(PREFER.name, "")
+    if len(preference) > PREFER.max_characters:
+        return Refusal(RefusalCode.BAD_REQUEST, f"Prefer must be at most {PREFER.max_characters} characters long")
     page = await _poll_completions(server, call)
-    if isinstance(page, Refusal) or call.request.headers.get(PREFER.name) != PREFER_BLOCKS:
+    if isinstance(page, Refusal) or preference != PREFER_BLOCKS:
         return page
     return msgspec.structs.replace(
         page, blocks=await read_small_results(server, call.identity.owner_filter, page.items)
