@@ -37,6 +37,7 @@ PATH_PARAMETERS: Final[Mapping[str, Mapping[str, Any]]] = {
 BODIES: Final[Mapping[str, Any]] = {
     "submit": _SUBMISSION,
     "open_job": {"name": "tea spider"},
+    "cancel_tasks": {"tasks": [_TASK]},
     "add": {"name": "teas", "cron": "0 6 * * mon", "timezone": "Europe/Berlin", "submission": _SUBMISSION},
     "change": {"cron": "0 6 * * *", "paused": False},
     "deliver": {"job": _TASK, "force": False},
