@@ -23,10 +23,15 @@ __all__: list[str] = []
 
 #: This leaves room for the key and the newline around the largest value.
 MAX_RECORD_BYTES: Final = MAX_VALUE_BYTES + 64
+#: Parsing blocks the event loop for up to 0.1 s per MB, and takes up to 30 times the size in memory. A thread would not
+#: help, because the parser holds the GIL.
+MAX_PARSED_BYTES: Final = 4_000_000
 UNREADABLE: Final = Refusal(RefusalCode.RESULT_UNREADABLE, "the result's record cannot be read; upload it again")
 
-#: Checks the syntax without building the value.
-_decode_record: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
+#: Checks the syntax without building the value, and stops at the first unknown key.
+_decode_record: Final = msgspec.json.Decoder(
+    msgspec.defstruct("Record", [(RESULT_KEY, msgspec.Raw)], forbid_unknown_fields=True)
+).decode
 
 
 def find_record(manifest: Manifest) -> ContentRef | None:
@@ -48,7 +53,7 @@ async def verify_records(
     for index, item in enumerate(reported):
         if isinstance(item, Refusal) or (ref := item.call_record) is None:
             continue
-        record = received.read([ref]).get(ref.cid) or await read_record(store, ref)
+        record = received.read([ref]).get(ref.cid) or await _read_record(store, ref)
         if record is None:
             results[index] = UNREADABLE
         elif not _is_well_formed(record):
@@ -56,7 +61,15 @@ async def verify_records(
     return results
 
 
-async def read_record(store: RootStore, ref: ContentRef) -> bytes | None:
+async def compute_digest(store: RootStore, ref: ContentRef) -> str | None:
+    """Return the digest by which a record is compared, or None if it is unreadable. That of a large one is its CID."""
+    if ref.size_bytes > MAX_PARSED_BYTES:
+        return ref.cid
+    record = await _read_record(store, ref)
+    return None if record is None else digest_record(record)
+
+
+async def _read_record(store: RootStore, ref: ContentRef) -> bytes | None:
     """Read a record, or return None if it is missing or damaged."""
     try:
         return await store.read(ref.cid, MAX_RECORD_BYTES)
@@ -75,6 +88,7 @@ def _is_well_formed(record: bytes) -> bool:
     if record.find(b"\n") not in (-1, len(record) - 1) or b"\r" in record:
         return False
     try:
-        return _decode_record(record).keys() == {RESULT_KEY}
+        _decode_record(record)
     except (ValueError, RecursionError):
         return False
+    return True

@@ -36,7 +36,7 @@ from rendezvous.ledger.state.live_workers import LIVE_S
 from rendezvous.ledger.state.shared_rate_limit import EVERYWHERE
 from rendezvous.policy.spot_checks import MAX_WORKERS, check_rate, compare, refetch_rate
 from rendezvous.store import RootStore
-from rendezvous.store.call_results import UNREADABLE, digest_record, read_record
+from rendezvous.store.call_results import UNREADABLE, compute_digest
 from rendezvous.store.manifests import load_manifest
 from swarm.api.results import MAX_CONTENT_BYTES
 from swarm.content import cid
@@ -168,8 +168,8 @@ class SpotChecks:
             return AWAITS_WORKERS
         if not calls[item.task].previous and self._chance() >= refetch_rate(passed):
             return item
-        record = await read_record(self._store, item.call_record)
-        return UNREADABLE if record is None else msgspec.structs.replace(item, call_digest=digest_record(record))
+        digest = await compute_digest(self._store, item.call_record)
+        return UNREADABLE if digest is None else msgspec.structs.replace(item, call_digest=digest)
 
     async def _check_pages(
         self,

@@ -122,6 +122,15 @@ def test_call_without_a_majority_fails(
     assert (rewards(world), spent(world), set(streaks(world))) == ({}, 0, {0})
 
 
+@both_modes
+def test_retry_of_a_disputed_call_pays_only_the_new_runs(world: World, settle: Settle) -> None:
+    task = start(world, ALICE, BOB, settle=settle)
+    assert [run(world, ALICE), run(world, BOB, WRONG)] == [PENDING, "result_refuted"]
+    world.replay(task)
+    assert [run(world, BOB), run(world, ALICE)] == [PENDING, COMPLETED]
+    assert (rewards(world), spent(world)) == ({ALICE: 1, BOB: 1}, 2)
+
+
 def test_trusted_worker_breaks_a_tie_by_running_the_call_again(world: World) -> None:
     start(world, ALICE, DAVE)
     assert [run(world, ALICE, WRONG), run(world, DAVE)] == [PENDING] * 2

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from rendezvous.policy.spot_checks import REFETCH_UNTIL
+from rendezvous.store import call_results
 from rendezvous.store.call_results import digest_record
 from swarm.content import cid
 from swarm.content.manifest import ContentRef, UrlOutcome
@@ -171,3 +172,13 @@ async def test_job_with_spot_checks_refuses_other_functions(tmp_path: Path) -> N
             assert "words.count_words is not declared deterministic" in refused.body["error"]["message"]
         trusting = await submit(api, acceptance="trust")
         assert (await api.operator.post("/v1/tasks", {"tasks": tasks, "job": trusting})).data["job"] == trusting
+
+
+async def test_large_results_are_compared_without_being_parsed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    first, second = (b'{"result":[%b%d]}\n' % (b"[]," * 1_400_000, number) for number in range(2))
+    monkeypatch.delattr(call_results, "orjson")
+    async with running_api(tmp_path) as api:
+        await submit(api)
+        mallory, alice, bob = [await join(api, name) for name in ("mallory", "alice", "bob")]
+        assert [await run(api, mallory, first), await run(api, alice, second)] == ["pending"] * 2
+        assert await run(api, bob, second) == "completed"
