@@ -23,7 +23,7 @@ from rendezvous.ledger.ledger import Ledger
 from rendezvous.store.port import RootStore
 from swarm.content.cid import LEAF_BYTES, is_raw, links, raw_cid, verify_block
 from swarm.errors import MalformedInput
-from swarm.model import Cid, JobId, Refusal
+from swarm.model import Cid, JobId, Refusal, RefusalCode
 from swarm.protocol.inputs import MAX_INPUT_BYTES
 
 __all__: list[str] = []
@@ -74,6 +74,20 @@ class InputStore:
         for start in range(0, len(contents), _CHECKED_BLOCKS):
             lost.update(await self._store.missing(contents[start : start + _CHECKED_BLOCKS]))
         return [cid for cid in cids if cid not in stored or stored[cid] in lost]
+
+    async def check_space(self, leaves: int) -> Refusal | None:
+        """Reject an upload that would fill the store, and so stall every job until its own is deleted."""
+
+        async def has_room() -> bool:
+            capacity = await self._store.capacity()
+            return capacity is None or leaves * LEAF_BYTES <= capacity.free_bytes
+
+        if await has_room() or (await self._store.free_space() and await has_room()):
+            return None
+        return Refusal(
+            RefusalCode.STORE_FULL,
+            "the root's store has no room for this input; delete old jobs with swarm rm, or give the root more space",
+        )
 
     async def read(self, cid: Cid, block: StoredBlock) -> bytes | None:
         """Return a decrypted block, or None if the store has lost it."""

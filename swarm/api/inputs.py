@@ -97,7 +97,7 @@ def _upload(connection: Connection, job: JobId, file: BinaryIO, layout: _Layout,
     try:
         missing = list(layout.leaves)
         if len(missing) > LEAVES_PER_REQUEST:  # otherwise, asking costs as much as sending
-            missing = list(_find_missing(connection, path, missing))
+            missing = _find_missing(connection, path, missing)
         for blocks in _group_blocks(missing, read_leaf, layout.nodes):
             connection.send("POST", path, body=b"".join(encode_car(blocks)), headers={"Content-Type": CAR_TYPE})
     except ApiError as exc:
@@ -108,10 +108,12 @@ def _upload(connection: Connection, job: JobId, file: BinaryIO, layout: _Layout,
     return ContentRef(layout.root, layout.size_bytes)
 
 
-def _find_missing(connection: Connection, path: str, cids: list[Cid]) -> Iterator[Cid]:
+def _find_missing(connection: Connection, path: str, cids: list[Cid]) -> list[Cid]:
+    missing: list[Cid] = []
     for start in range(0, len(cids), MAX_CONTENTS_PER_CALL):
-        body = encode(InputBlocks(tuple(cids[start : start + MAX_CONTENTS_PER_CALL])))
-        yield from connection.call("POST", f"{path}/reuse", MissingBlocks, body=body).cids
+        body = encode(InputBlocks(tuple(cids[start : start + MAX_CONTENTS_PER_CALL]), len(missing)))
+        missing += connection.call("POST", f"{path}/reuse", MissingBlocks, body=body).cids
+    return missing
 
 
 def _group_blocks(

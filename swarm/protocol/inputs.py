@@ -27,6 +27,8 @@ class InputBlocks(Request, frozen=True):
     """The CIDs of some of an input's leaves."""
 
     cids: Annotated[tuple[CidText, ...], Meta(min_length=1, max_length=MAX_CONTENTS_PER_CALL)]
+    #: The number of this input's leaves that earlier responses listed as missing.
+    missing_count: Count = 0
 
 
 class MissingBlocks(Response, frozen=True):

@@ -28,13 +28,16 @@ async def upload_input(server: ApiServer, call: Call) -> Empty | Refusal:
 async def reuse_input(server: ApiServer, call: Posted[InputBlocks]) -> MissingBlocks | Refusal:
     """Add leaves that you have already uploaded to a job's input.
 
-    They may belong to any of your jobs. The response lists the leaves that you still have to upload.
+    They may belong to any of your jobs. The response lists the leaves that you still have to upload. The request
+    fails if the store has no room for them.
     """
     owner = await _find_owner(server, call)
     if isinstance(owner, Refusal):
         return owner
     missing = await server.inputs.reuse(call.path("id"), owner, call.path("cid"), call.body.cids)
-    return missing if isinstance(missing, Refusal) else MissingBlocks(tuple(missing))
+    if isinstance(missing, Refusal):
+        return missing
+    return await server.inputs.check_space(call.body.missing_count + len(missing)) or MissingBlocks(tuple(missing))
 
 
 async def _find_owner(server: ApiServer, call: Call) -> str | Refusal:

@@ -165,6 +165,17 @@ async def test_small_input_takes_one_request(tmp_path: Path, size_bytes: int) ->
         assert len(recorder.sizes) == 1
 
 
+async def test_input_that_does_not_fit_takes_no_space(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("swarm.api.inputs.MAX_CONTENTS_PER_CALL", 2)
+    async with running_api(tmp_path, max_disk=6 * LEAF_BYTES) as api:
+        job = await open_job(api.operator)
+        with pytest.raises(ApiError, match="no room for this input") as caught:
+            await upload(api.operator, job, random.Random(2).randbytes(7 * LEAF_BYTES))
+        assert (caught.value.code, list_stored(api)) == ("store_full", set())
+        for _ in range(2):  # the second upload needs no space
+            assert await upload(api.operator, job, DATA) == REF
+
+
 async def test_upload_continues_after_a_lost_connection(tmp_path: Path) -> None:
     def disconnect(_: httpx.Request) -> None:
         if len(recorder.sizes) in (3, 4):
