@@ -6,6 +6,7 @@ The sender takes whatever has accumulated during its previous request, so calls 
 from __future__ import annotations
 
 import concurrent.futures.thread  # noqa: F401 -- see the end of this module
+import os
 import threading
 from collections import deque
 from collections.abc import Callable, Sequence
@@ -30,6 +31,8 @@ __all__: list[str] = []
 #: A batch fits in one request, so the root accepts or rejects it as a whole.
 MAX_BATCH_BYTES: Final = MAX_SUBMISSION_BYTES // 2
 CHECK_INTERVAL_S: Final = 1.0
+#: The future was cancelled, or its callback called ``sys.exit()``, which would end only the pool's thread.
+_IGNORED_ERRORS: Final = (InvalidStateError, SystemExit)
 
 _running: Final[set[Dispatcher]] = set()
 
@@ -40,15 +43,15 @@ class Dispatcher:
     Args:
         run: The open job.
         resources: Closed at the end, which cancels the job unless it has finished.
-        labels: The labels that the job's workers need.
+        watcher: Explains why the job's calls do not run.
     """
 
-    def __init__(self, run: Run, resources: ExitStack, *, labels: Sequence[str]) -> None:
+    def __init__(self, run: Run, resources: ExitStack, watcher: Watcher) -> None:
         self.job: Final = run.job
         self._run: Final = run
         self._client: Final = run.client
         self._resources: Final = resources
-        self._watcher: Final = Watcher(run.client, run.job, labels)
+        self._watcher: Final = watcher
         #: Guards the following attributes, and wakes the sender.
         self._changed: Final = threading.Condition()
         self._pending: Final[dict[int, PendingCall]] = {}
@@ -56,8 +59,10 @@ class Dispatcher:
         self._cancelled: Final[list[PendingCall]] = []
         self._is_closed = False
         self._is_stopping = False
-        self._error: Exception | None = None
+        self._error: BaseException | None = None
         self._stopped: Final = threading.Event()
+        #: The threads that run the futures' callbacks before the dispatcher can stop.
+        self._threads: Final[set[threading.Thread]] = set()
         _running.add(self)
         for loop in (self._send, self._receive, self._watch):
             threading.Thread(target=self._supervise, args=(loop,), name=f"pool{loop.__name__}", daemon=True).start()
@@ -85,6 +90,8 @@ class Dispatcher:
 
     def wait(self) -> None:
         """Wait until the dispatcher has stopped. If the wait is interrupted, cancel the calls."""
+        if threading.current_thread() in self._threads:  # a callback would wait for itself
+            return
         try:
             self._stopped.wait()
         except BaseException:
@@ -102,16 +109,18 @@ class Dispatcher:
             raise RuntimeError("cannot schedule new futures after shutdown")
 
     def _supervise(self, loop: Callable[[], None]) -> None:
+        self._threads.add(threading.current_thread())
         try:
             loop()
-        except Exception as exc:  # noqa: BLE001 -- no future may be left waiting
+        except BaseException as exc:  # noqa: BLE001 -- no future may be left waiting
             self._stop(exc)
 
-    def _stop(self, error: Exception | None) -> None:
+    def _stop(self, error: BaseException | None) -> None:
         """End the unfinished calls, with an error or as cancelled, and release the job and the swarm."""
         with self._changed:
             if self._is_stopping:
                 return
+            self._threads.add(threading.current_thread())
             self._is_stopping = True
             self._is_closed = True
             self._error = error
@@ -215,7 +224,7 @@ class Dispatcher:
         except TaskError as exc:
             _set_exception(call, exc.with_traceback(None))
         else:
-            with suppress(InvalidStateError):  # it was cancelled
+            with suppress(*_IGNORED_ERRORS):
                 call.future.set_result(value)
         if not call.future.cancelled():
             self._forget(call)
@@ -230,11 +239,11 @@ class Dispatcher:
 
 
 def _set_exception(call: PendingCall, error: Exception) -> None:
-    with suppress(InvalidStateError):  # it was cancelled
+    with suppress(*_IGNORED_ERRORS):
         call.future.set_exception(error)
 
 
-def _describe_break(cause: Exception) -> BrokenExecutor:
+def _describe_break(cause: BaseException) -> BrokenExecutor:
     error = BrokenExecutor(f"the pool cannot continue: {cause}")
     error.__cause__ = cause
     return error
@@ -249,3 +258,4 @@ def _finish_at_exit() -> None:
 # As with the standard executors, a program waits for its calls. The local worker lives only as long as a thread of a
 # ThreadPoolExecutor, which is stopped before atexit handlers run. This hook runs before that one.
 threading._register_atexit(_finish_at_exit)  # type: ignore[attr-defined]
+os.register_at_fork(after_in_child=_running.clear)  # a fork has none of their threads

@@ -25,6 +25,7 @@ from swarm.model import JobId, Settle
 from swarm.pool.calls import CallBuilder, resolve_function
 from swarm.pool.dispatcher import Dispatcher
 from swarm.pool.swarms import LocalFunctions, check_not_importing, open_swarm
+from swarm.pool.watcher import Watcher
 from swarm.wire import AcceptedBy
 
 __all__: list[str] = []
@@ -201,7 +202,8 @@ class Pool(Executor):
                 resources.enter_context(client)
             submission = build_submission(self._job, default_name=default_name)
             run = resources.enter_context(open_run(client, self._job, build=lambda _: submission))
-            return Dispatcher(run, resources.pop_all(), labels=self._job["label"])
+            watcher = Watcher(client, run.job, self._job["label"], is_local=self._local_functions is not None)
+            return Dispatcher(run, resources.pop_all(), watcher)
 
 
 def _yield_results(futures: deque[Future[T]], submissions: Iterator[Future[T]], deadline: float | None) -> Iterator[T]:

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from swarm.client import Client, Result
+from swarm.errors import ConfigurationError
 from swarm.formatting import shell
 from swarm.functions.definitions import Definition
 from swarm.model import TERMINAL, UNCONFIRMED, JobId, RefusalCode, Status, TaskId
@@ -33,10 +34,11 @@ _log = logging.getLogger("swarm.pool")
 class Watcher:
     """A reporter of the reasons why a job's calls do not run. It logs each reason once, when it begins."""
 
-    def __init__(self, client: Client, job: JobId, labels: Sequence[str]) -> None:
+    def __init__(self, client: Client, job: JobId, labels: Sequence[str], *, is_local: bool = False) -> None:
         self._client = client
         self._job = job
         self._labels = labels
+        self._is_local = is_local
         self._warnings: dict[str, str] = {}
         self._doubts: set[str | None] = set()
         #: For each call that has finished but is still pending, the number of checks that have found it.
@@ -48,7 +50,7 @@ class Watcher:
         That happens if the root archives or restores its events while the pool is disconnected.
 
         Raises:
-            SwarmError: The local swarm has stopped, or the root has lost a call.
+            SwarmError: The local swarm has stopped or lacks a function, or the root has lost a call.
         """
         oldest: dict[str, tuple[TaskId, Definition]] = {}
         for call in calls:
@@ -84,6 +86,11 @@ class Watcher:
             return None
         if not codes <= _MISSING:
             return f"Calls of {definition.name}() are waiting: {why['message']}."
+        if self._is_local and codes:
+            raise ConfigurationError(
+                f"the local worker did not find this version of {definition.name}() when it imported the module",
+                hint='define it outside of if __name__ == "__main__"; after an edit, reload the module',
+            )
         command = f"swarm-worker LINK --tasks {shell.quote(definition.module)}"
         command += "".join(f" --label {shell.quote(label)}" for label in self._labels)
         if RefusalCode.REQUIRES_UNMET not in codes:
@@ -92,5 +99,5 @@ class Watcher:
         detail = next(refusal["message"] for refusal in refusals if refusal["code"] == RefusalCode.REQUIRES_UNMET)
         return (
             f"No worker can run version {definition.version} of {definition.name}(), so its calls are waiting "
-            f"({detail}). Give a worker the same source file, and restart it:\n  {command}"
+            f"({detail}). To start one that can, give it the same source file, and run:\n  {command}"
         )

@@ -1,6 +1,7 @@
 """The pool's batching, cancellation and error handling, with a root that the test controls."""
 
 import functools
+import multiprocessing
 import queue
 import sys
 import threading
@@ -161,6 +162,45 @@ def test_losing_the_swarm_fails_every_future(pool, client):
         pool.submit(identity, 3)
 
 
+@pytest.mark.parametrize("item", [completed(0), ApiUnreachable("http://root.test", "refused")])
+def test_callback_can_shut_down_the_pool(pool, client, item):
+    client.permits.release()
+    has_returned = threading.Event()
+    future = pool.submit(identity, 0)
+    future.add_done_callback(lambda _: pool.shutdown())
+    future.add_done_callback(lambda _: has_returned.set())
+    client.stream.put(item)
+    assert has_returned.wait(TEST_TIMEOUT_S)
+
+
+def test_callback_of_a_cancelled_call_can_shut_down_the_pool(pool, client):
+    pool.submit(identity, 0).add_done_callback(lambda _: pool.shutdown())
+    thread = threading.Thread(target=pool.shutdown, kwargs={"cancel_futures": True}, daemon=True)
+    thread.start()
+    thread.join(TEST_TIMEOUT_S)
+    assert client.endings == ["cancelled"]
+
+
+def test_callback_that_exits_leaves_no_future_waiting(pool, client):
+    futures = [pool.submit(identity, number) for number in range(4)]
+    for future in futures:
+        future.add_done_callback(sys.exit)
+    for item in (completed(0), completed(1, "one"), ApiUnreachable("http://root.test", "refused")):
+        client.stream.put(item)
+    assert futures[1].result(TEST_TIMEOUT_S) == "one"
+    assert all(isinstance(future.exception(TEST_TIMEOUT_S), BrokenExecutor) for future in futures[2:])
+
+
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+def test_forked_process_does_not_wait_for_the_pool(pool):
+    pool.submit(identity, 0)
+    process = multiprocessing.get_context("fork").Process(target=int)
+    process.start()
+    process.join(TEST_TIMEOUT_S)
+    process.kill()
+    assert process.exitcode == 0
+
+
 def test_result_that_the_stream_missed_is_recovered(client, monkeypatch):
     monkeypatch.setattr(dispatcher, "CHECK_INTERVAL_S", 0.001)
     client.explanation = {"status": "completed"}
@@ -188,6 +228,16 @@ def test_only_lasting_obstacles_are_reported_and_only_once(client, caplog, codes
     for _ in range(2):
         checker.check([PendingCall(0, get_definition(identity), None, 0, "t0")])
     assert [expected in message for message in caplog.messages] == ([True] if expected else [])
+
+
+def test_local_pool_does_not_wait_for_a_function_that_its_worker_lacks(client):
+    checker = watcher.Watcher(client, "job", [], is_local=True)
+    calls = [PendingCall(0, get_definition(identity), None, 0, "t0")]
+    client.explanation = {"status": "pending", "workers": []}  # as after the machine has slept
+    checker.check(calls)
+    client.explanation = {"status": "pending", "workers": [{"refusal": {"code": "kind_unsupported"}}]}
+    with pytest.raises(ConfigurationError, match=r"local worker did not find this version of .*identity"):
+        checker.check(calls)
 
 
 def test_pool_refuses_calls_after_shutdown(pool):
