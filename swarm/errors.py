@@ -256,6 +256,10 @@ class TaskError(SwarmError):
             self.add_note("\n  ".join(("Traceback on the worker (most recent call last):", *traceback)))
         self.add_note(f"Task: {task}")
 
+    def __reduce__(self) -> tuple[object, ...]:
+        """Support ``copy`` and ``pickle``, with which other executors and test runners pass errors on."""
+        return type(self), (self.function, self.task, self.reason, self.message), {**vars(self), "args": self.args}
+
 
 class UnsupportedValue(SwarmError, ValueError):
     """An argument or a result of a task function is too large, or would not arrive unchanged."""

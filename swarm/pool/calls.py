@@ -19,6 +19,7 @@ from swarm.content.manifest import ContentRef
 from swarm.crawler.jobs.definition import JobDefinition
 from swarm.errors import ConfigurationError, MalformedInput, TaskError, UnsupportedValue
 from swarm.executors.details import split_exception
+from swarm.formatting.terminal import escape_line
 from swarm.functions.definitions import Definition, get_definition, name_module
 from swarm.model import Reason, Status, TaskId
 from swarm.wire import MAX_TASK_BYTES, NewTask, Requires, encode
@@ -159,12 +160,13 @@ def read_result(result: Result, function: str) -> Any:
             return from_json(result.records[0][RESULT_KEY])
         except MalformedInput as exc:
             problem = str(exc)
-    raise TaskError(function, result.task, UNREADABLE, f"the result cannot be read: {problem}")
+    raise TaskError(function, result.task, UNREADABLE, f"the result cannot be read: {escape_line(problem)}")
 
 
 def _describe_failure(result: Result, function: str) -> TaskError:
     reason = result.reason or result.status.value
+    detail = escape_line(result.detail or "")  # it comes from a worker, and tracebacks print it
     if reason != Reason.EXECUTOR_ERROR:
-        return TaskError(function, result.task, reason, result.detail or "")
-    type_name, message, frames = split_exception(result.detail or "")
+        return TaskError(function, result.task, reason, detail)
+    type_name, message, frames = split_exception(detail)
     return TaskError(function, result.task, reason, message, type_name=type_name or None, traceback=tuple(frames))

@@ -9,6 +9,7 @@ from typing import Any, Final
 from swarm.client import Client, Result
 from swarm.errors import ConfigurationError
 from swarm.formatting import shell
+from swarm.formatting.terminal import escape_text
 from swarm.functions.definitions import Definition
 from swarm.model import TERMINAL, UNCONFIRMED, JobId, RefusalCode, Status, TaskId
 from swarm.pool.calls import PendingCall
@@ -67,7 +68,7 @@ class Watcher:
             elif why["status"] == Status.PENDING and (warning := self._explain(definition, why)):
                 warnings[definition.name] = warning
         for subject in warnings.keys() - self._warnings.keys():
-            _log.warning("%s", warnings[subject])
+            _log.warning("%s", escape_text(warnings[subject]))
         self._warnings = warnings
         self._undelivered = undelivered
         return MAX_DELIVERY_CHECKS in undelivered.values()

@@ -2,12 +2,14 @@
 
 import functools
 import multiprocessing
+import pickle
 import queue
 import sys
 import threading
 import types
 from concurrent.futures import BrokenExecutor, wait
 
+import attrs
 import pytest
 
 import swarm
@@ -201,6 +203,16 @@ def test_forked_process_does_not_wait_for_the_pool(pool):
     assert process.exitcode == 0
 
 
+def test_error_is_safe_to_print_and_can_be_pickled(pool, client):
+    future = pool.submit(identity, 0)
+    detail = "ValueError: \x1b[2J; traceback: \x1b[1m.py:1 in f"
+    client.stream.put(attrs.evolve(completed(0), status=Status.FAILED, reason="executor_error", detail=detail))
+    error = future.exception(TEST_TIMEOUT_S)
+    copy = pickle.loads(pickle.dumps(error))  # noqa: S301
+    assert (error.message, error.traceback) == (r"\u001b[2J", (r"\u001b[1m.py:1 in f",))
+    assert (type(copy), str(copy), vars(copy)) == (swarm.TaskError, str(error), vars(error))
+
+
 def test_result_that_the_stream_missed_is_recovered(client, monkeypatch):
     monkeypatch.setattr(dispatcher, "CHECK_INTERVAL_S", 0.001)
     client.explanation = {"status": "completed"}
@@ -216,14 +228,14 @@ def test_result_that_the_stream_missed_is_recovered(client, monkeypatch):
         ([], "--label gpu"),
         (["kind_unsupported"], "No worker has"),
         (["kind_unsupported", "requires_unmet"], "No worker can run version"),
-        (["paused"], "are waiting: the cause"),
+        (["paused"], r"are waiting: the \u001bcause"),
         (["kind_unsupported", None], None),
         (["funding_waits"], None),
     ],
 )
 def test_only_lasting_obstacles_are_reported_and_only_once(client, caplog, codes, expected):
     workers = [{"refusal": {"code": code, "message": "m"}} if code else {} for code in codes]
-    client.explanation = {"status": "pending", "message": "the cause", "workers": workers}
+    client.explanation = {"status": "pending", "message": "the \x1bcause", "workers": workers}
     checker = watcher.Watcher(client, "job", ["gpu"])
     for _ in range(2):
         checker.check([PendingCall(0, get_definition(identity), None, 0, "t0")])
