@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Container
 from typing import Final
 
-from swarm.content.calls import is_function_kind
 from swarm.content.manifest import RENDER_LABEL
 from swarm.model import Refusal, RefusalCode
 from swarm.protocol.poll import ClaimLimits
@@ -26,11 +25,13 @@ def are_plugins_full(limits: ClaimLimits | None, kind: str, held: int) -> bool:
     return limits is not None and kind in limits.plugin_kinds and held >= limits.plugin_slots
 
 
-def are_calls_full(limits: ClaimLimits | None, kind: str, held: int) -> bool:
-    """Return whether a worker that holds this many function calls accepts no more tasks of this kind."""
-    if limits is None or limits.call_slots is None:
-        return False
-    return held >= limits.call_slots and is_function_kind(kind)
+def check_calls(limits: ClaimLimits | None, *, is_call: bool, held: int) -> Refusal | None:
+    """Reject a function call that the worker could not start soon."""
+    if not is_call or limits is None or limits.call_slots is None or held < limits.call_slots:
+        return None
+    return Refusal(
+        RefusalCode.CONCURRENCY_LIMIT, f"this worker already holds {held} function calls; its limit follows --processes"
+    )
 
 
 def is_browser_full(limits: ClaimLimits | None, labels: Container[str], held: int) -> bool:
@@ -52,18 +53,13 @@ def is_host_full(limits: ClaimLimits | None, host: str, held: int) -> bool:
 
 
 def check_claim_limits(
-    limits: ClaimLimits | None, host: str, kind: str, *, host_held: int, plugins_held: int, calls_held: int = 0
+    limits: ClaimLimits | None, host: str, kind: str, *, host_held: int, plugins_held: int
 ) -> Refusal | None:
     """Reject a task that the worker could not start soon."""
     if are_plugins_full(limits, kind, plugins_held):
         return Refusal(
             RefusalCode.CONCURRENCY_LIMIT,
             f"this worker already holds {plugins_held} tasks for plugin executors; --slots sets its limit",
-        )
-    if are_calls_full(limits, kind, calls_held):
-        return Refusal(
-            RefusalCode.CONCURRENCY_LIMIT,
-            f"this worker already holds {calls_held} function calls; its limit follows --processes",
         )
     if is_host_full(limits, host, host_held):
         return Refusal(

@@ -14,7 +14,7 @@ import msgspec
 
 from rendezvous.policy.affinity import Context, check_profile, check_session, session_of
 from rendezvous.policy.budget import check_budget
-from rendezvous.policy.claim_limits import check_browser, check_claim_limits
+from rendezvous.policy.claim_limits import check_browser, check_calls, check_claim_limits
 from rendezvous.policy.egress import Flag, check_anti_affinity, check_egress
 from rendezvous.policy.hours import Hours, check_hours
 from rendezvous.policy.pauses import Pauses, check_paused
@@ -23,6 +23,7 @@ from rendezvous.policy.rate_limit import Bucket, check_host, check_swarm
 from rendezvous.policy.retry import PASSED_OVER_S
 from rendezvous.policy.slow_hosts import check_slow
 from rendezvous.policy.versions import check_approved
+from swarm.content.calls import is_call
 from swarm.eth.amounts import show_wei
 from swarm.model import JobId, Refusal, RefusalCode, Wei
 from swarm.protocol.poll import ClaimLimits
@@ -99,6 +100,11 @@ class Requirements:
     prepaid: bool = False
     job: JobId | None = None
     has_urls: bool = True
+
+    @property
+    def is_call(self) -> bool:
+        """True if the tasks call a ``@swarm.task`` function."""
+        return is_call(self.kind, has_urls=self.has_urls)
 
     @property
     def has_context(self) -> bool:
@@ -329,16 +335,17 @@ def decide(
             if slow
             else None
         )
-        or check_claim_limits(
-            facts.limits,
-            host,
-            requirements.kind,
-            host_held=candidate.host_held,
-            plugins_held=candidate.plugins_held,
-            calls_held=candidate.calls_held,
-        )
-        or check_browser(facts.limits, requirements.requires.labels, held=candidate.renders_held)
+        or _check_worker_limits(requirements, host, candidate)
         or (_check_rate_limits(host, bucket, swarm, now=now) if requirements.has_urls else None)
+    )
+
+
+def _check_worker_limits(requirements: Requirements, host: str, candidate: Candidate) -> Refusal | None:
+    limits, kind = candidate.facts.limits, requirements.kind
+    return (
+        check_calls(limits, is_call=requirements.is_call, held=candidate.calls_held)
+        or check_claim_limits(limits, host, kind, host_held=candidate.host_held, plugins_held=candidate.plugins_held)
+        or check_browser(limits, requirements.requires.labels, held=candidate.renders_held)
     )
 
 

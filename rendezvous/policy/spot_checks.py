@@ -17,9 +17,6 @@ from typing import Final
 
 import attrs
 
-from rendezvous.policy.eligibility import Requirements
-from swarm.content.calls import is_function_kind
-
 #: Based on BOINC's adaptive replication (https://boinc.berkeley.edu/trac/wiki/AdaptiveReplication). Every result is
 #: checked until the streak reaches this length. With a streak of n, the probability is then 1/n.
 PROVEN_AFTER: Final = 10
@@ -41,11 +38,6 @@ MAX_FAILED_CHECKS: Final = 3
 WINDOW_S: Final = 7 * 86_400.0
 #: The length of the ban, unless an operator lifts it.
 BAN_S: Final = 30 * 86_400.0
-
-
-def is_call(requirements: Requirements) -> bool:
-    """Return whether tasks are calls of a ``@swarm.task`` function. A plugin may have such a kind, but has URLs."""
-    return not requirements.has_urls and is_function_kind(requirements.kind)
 
 
 def check_rate(streak: int) -> float:

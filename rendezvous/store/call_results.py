@@ -14,7 +14,7 @@ from rendezvous.ledger.models.ops import DoneItem
 from rendezvous.store import RootStore
 from rendezvous.store.received import Received
 from swarm.content.call_values import MAX_VALUE_BYTES
-from swarm.content.calls import RESULT_KEY, is_function_kind
+from swarm.content.calls import RESULT_KEY, is_call
 from swarm.content.manifest import ContentRef, Manifest, UrlOutcome
 from swarm.errors import ContentMismatch, MalformedInput
 from swarm.model import Refusal, RefusalCode
@@ -36,7 +36,7 @@ _decode_record: Final = msgspec.json.Decoder(
 
 def find_record(manifest: Manifest) -> ContentRef | None:
     """Return the reference to the record of a call's manifest, or None if the manifest has any other form."""
-    if not is_function_kind(manifest.kind) or len(manifest.outcomes) != 1:
+    if len(manifest.outcomes) != 1 or not is_call(manifest.kind, has_urls=bool(manifest.outcomes[0].url)):
         return None
     (outcome,) = manifest.outcomes
     expected = UrlOutcome(url="", records=outcome.records, record_count=1, took_s=outcome.took_s)

@@ -63,6 +63,6 @@ def name_kind(function: str) -> str:
     return f"{KIND_PREFIX}{readable}-{hashlib.sha256(function.encode()).hexdigest()[:10]}"
 
 
-def is_function_kind(kind: str) -> bool:
-    """Return whether a task kind belongs to a ``@swarm.task`` function."""
-    return kind.startswith(KIND_PREFIX)
+def is_call(kind: str, *, has_urls: bool) -> bool:
+    """Return whether a task calls a ``@swarm.task`` function. A plugin may have such a kind, but with URLs."""
+    return not has_urls and kind.startswith(KIND_PREFIX)

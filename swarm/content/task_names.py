@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from swarm.content.calls import NUMBER_KEY, is_function_kind
+from swarm.content.calls import NUMBER_KEY, is_call
 from swarm.formatting.ids import shorten_id
 from swarm.wire import TaskView
 
@@ -26,12 +26,9 @@ def name_result(task: str, urls: Sequence[str], meta: Mapping[str, Any]) -> str:
     return f"task {shorten_id(task)}" if number is None else f"call {number}"
 
 
-def name_work(kind: str, spec: Mapping[str, Any]) -> str:
-    """Return the name of a task's function, or else its kind."""
-    return str(spec.get("function", kind)) if is_function_kind(kind) else kind
-
-
 def name_task(task: TaskView) -> str:
     """Name a task, as in ``words.count_words (call 3)`` or ``noop (task 7f3a9c1e)``."""
     name = name_result(task.id, task.urls, task.meta)
-    return name if task.urls else f"{name_work(task.kind, task.spec)} ({name})"
+    if is_call(task.kind, has_urls=bool(task.urls)):
+        return f"{task.spec.get('function', task.kind)} ({name})"
+    return name if task.urls else f"{task.kind} ({name})"

@@ -28,7 +28,7 @@ from rendezvous.ledger.crawler import operations as crawl
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.ops import PreparedTask, Submit, SubmitResult
 from rendezvous.policy.retry import RetryRules, check_dedupe_ttl, longest_hold_s, retry_horizon_s
-from swarm.content.calls import KIND_PREFIX, is_function_kind
+from swarm.content.calls import KIND_PREFIX, is_call
 from swarm.content.login import ANONYMOUS, has_credentials
 from swarm.errors import MalformedInput
 from swarm.eth.vouchers import MAX_WEI
@@ -190,7 +190,7 @@ async def validate_submission(
 
 async def _check_determinism(submission: Submission, owner: str, ledger: Ledger) -> Refusal | None:
     """Reject calls whose results cannot be compared, if their job uses spot checks."""
-    calls = (task for task in submission.tasks if not task.urls and is_function_kind(task.kind))
+    calls = (task for task in submission.tasks if is_call(task.kind, has_urls=bool(task.urls)))
     call = next((task for task in calls if task.spec.get("is_deterministic") is not True), None)
     if call is None:
         return None

@@ -23,7 +23,6 @@ from rendezvous.policy.egress import Flag
 from rendezvous.policy.eligibility import Contexts, OperatorRules, Requirements
 from rendezvous.policy.pauses import Pause, Scope, pauses_of
 from rendezvous.policy.quarantine import CLEAN, HostRecord, effective_record
-from rendezvous.policy.spot_checks import is_call
 from swarm.model import Address, Refusal, RefusalCode
 
 __all__ = [
@@ -214,7 +213,7 @@ class RuleCache:
     def list_quarantined_from_function(self, requirements: Requirements) -> set[WorkerRef]:
         """Return the workers that may not run a function. The record of such a quarantine has its kind as the host."""
         kind = requirements.kind
-        if not is_call(requirements) or not self._tx.counter(RECORD):
+        if not requirements.is_call or not self._tx.counter(RECORD):
             return set()
         if kind not in self._quarantined_by_kind:
             rows = self._tx.db.rows(QUARANTINED_FROM_KIND, kind=kind, now=self._tx.now)

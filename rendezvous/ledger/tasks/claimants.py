@@ -22,12 +22,11 @@ from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.disputes import check_spot_check_rules
 from rendezvous.ledger.tasks.report import PollState
 from rendezvous.ledger.tasks.slow_hosts import other_work
-from rendezvous.policy.claim_limits import are_calls_full, is_host_full
+from rendezvous.policy.claim_limits import check_calls, is_host_full
 from rendezvous.policy.egress import check_egress
 from rendezvous.policy.eligibility import Candidate, Requirements, decide
 from rendezvous.policy.quarantine import check_record
 from rendezvous.policy.rate_limit import Bucket
-from swarm.content.calls import is_function_kind
 from swarm.content.manifest import RENDER_LABEL
 from swarm.model import JobId, Refusal
 
@@ -76,7 +75,7 @@ class Claimant:
             self.plugins_held += count
         if RENDER_LABEL in requirements.requires.labels:
             self.renders_held += count
-        if is_function_kind(requirements.kind):
+        if requirements.is_call:
             self.calls_held += count
         self.holds_suspect |= requirements.suspect
 
@@ -149,8 +148,8 @@ class Claimants:
         """Count a task as held, and drop the cached decisions that it may affect."""
         tx, claimant = self._tx, self.by_worker[poll.worker.n]
         claimant.add_held(host.n, host.host, requirements, 1, slow=host.n in self._slow_hosts)
-        is_last_call = are_calls_full(poll.op.facts.limits, requirements.kind, claimant.calls_held)
-        has_limited_tasks = claimant.plugins_held or claimant.renders_held or is_last_call
+        are_calls_full = check_calls(poll.op.facts.limits, is_call=requirements.is_call, held=claimant.calls_held)
+        has_limited_tasks = claimant.plugins_held or claimant.renders_held or are_calls_full
         if not (self.needs_host_checks or has_limited_tasks or requirements.suspect or requirements.has_context):
             return
         self._eligibility.clear()

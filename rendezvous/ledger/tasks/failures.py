@@ -23,7 +23,6 @@ from rendezvous.policy.retry import (
     is_suspect,
     retry_delay_s,
 )
-from swarm.content.calls import is_function_kind
 from swarm.model import Actor, Reason, Status, Transition
 
 __all__ = ["expire", "expire_lease", "fail", "handle_worker_restart", "reconsider_passed_over", "release_task"]
@@ -78,7 +77,7 @@ def fail(
         rng=tx.rng,
         is_first_page=reason in UNREACHABLE_REASONS and bool(tx.db.rows(HAS_NO_PAGE, job=row.job)),
         is_rate_limit=is_rate_limit,
-        is_call=is_function_kind(row.requirements.kind) and not force_retry,
+        is_call=row.requirements.is_call and not force_retry,
         has_urls=row.requirements.has_urls,
     )
     if delay_s is None:

@@ -40,8 +40,7 @@ from rendezvous.ledger.tasks.slow_hosts import record_duration, record_slow_leas
 from rendezvous.ledger.tasks.spot_checks import hold_for_confirmation, hold_misread, record_passed_check, reject_result
 from rendezvous.policy.retry import longest_hold_s
 from rendezvous.policy.slow_hosts import SLOW_S
-from rendezvous.policy.spot_checks import is_call
-from swarm.content.calls import RESULT_KEY, is_function_kind
+from swarm.content.calls import RESULT_KEY
 from swarm.content.manifest import RENDER_LABEL
 from swarm.model import (
     DUPLICATE,
@@ -242,7 +241,7 @@ def _handle_result(tx: Transaction, poll: PollState, row: TaskRow | None, item: 
             f"generation {row.funding_generation}; sign the generation in the grant",
         )
     use_reservation(tx, row)
-    if is_call(row.requirements):
+    if row.requirements.is_call:
         return _handle_call_result(tx, poll, row, item)
     return _handle_page_result(tx, poll, row, item)
 
@@ -363,7 +362,7 @@ def _handle_failure(
         detail = f"{detail} (worker {poll.op.facts.name or worker.ref.address})"
         if hand_over(tx, row, worker.n, detail=detail, is_declined=item.reason == Reason.WORKER_DECLINED):
             return row.status, False
-    if is_call(row.requirements) and hand_over_failed_check(tx, worker, row, item.reason):
+    if row.requirements.is_call and hand_over_failed_check(tx, worker, row, item.reason):
         return row.status, False
     _record_statistics(tx, row, poll, done=False)
     is_rate_limit = item.retry_after_s is not None
@@ -415,7 +414,7 @@ def renew_lease(tx: Transaction, row: TaskRow) -> float:
         The remaining duration of the lease in seconds.
     """
     until, granted_at = row.lease_until or tx.now, row.granted_at or tx.now
-    if tx.now - granted_at < row.max_run_s or is_function_kind(row.requirements.kind):
+    if tx.now - granted_at < row.max_run_s or row.requirements.is_call:
         latest = min(row.expires_at, granted_at + longest_hold_s(row.max_run_s))
         until = max(until, min(tx.now + tx.lease_s(row.requirements.kind), latest))
         row.lease_until = until

@@ -18,7 +18,7 @@ from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.claimants import Claimant, Claimants
 from rendezvous.ledger.tasks.host_queues import Heap, HeapEntry, HostQueues, QueueCursor
 from rendezvous.ledger.tasks.report import PollState
-from rendezvous.policy.claim_limits import are_calls_full, are_plugins_full, is_browser_full
+from rendezvous.policy.claim_limits import are_plugins_full, check_calls, is_browser_full
 from rendezvous.policy.eligibility import NEEDS_URLS, Requirements, check_requirements, check_reward
 from swarm.model import Refusal, RefusalCode
 
@@ -187,7 +187,7 @@ class ReadyTasks:
         limits, worker = claimant.poll.op.facts.limits, claimant.poll.worker.n
         return bool(self._skipped or self._has_underpaid) or any(
             are_plugins_full(limits, requirements.kind, claimant.plugins_held)
-            or are_calls_full(limits, requirements.kind, claimant.calls_held)
+            or check_calls(limits, is_call=requirements.is_call, held=claimant.calls_held)
             or is_browser_full(limits, requirements.requires.labels, claimant.renders_held)
             or check_requirements(requirements, claimant.poll.op.facts) is NEEDS_URLS
             or worker in requirements.passed_over

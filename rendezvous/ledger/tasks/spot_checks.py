@@ -37,7 +37,6 @@ from rendezvous.policy.retry import PASSED_OVER_S
 from rendezvous.policy.spot_checks import (
     BAN_S,
     WINDOW_S,
-    is_call,
     should_ban,
     streak_after_failed_check,
     streak_after_outvoted,
@@ -89,7 +88,7 @@ def record_passed_check(tx: Transaction, worker: WorkerRow, row: TaskRow, item: 
     tx.db.write(INCREMENT_STREAK, [{"n": number} for number in {entry.n for entry in passed}])
     by_trusted = any(_is_trusted(tx, entry) for entry in majority)
     for fence, number, _ in held:
-        if fence in item.alone and is_call(row.requirements):
+        if fence in item.alone and row.requirements.is_call:
             _record_outvoted_call(tx, tx.worker_by_number(number), row, fence)
         elif fence in item.alone:
             _record_outvote(tx, tx.worker_by_number(number), row, fence, by_trusted=by_trusted)
@@ -190,7 +189,7 @@ def _hold(tx: Transaction, worker: WorkerRow, row: TaskRow, item: DoneItem, *, i
         return False
     view = orjson.dumps(item.waits).decode()
     tx.db.run(INSERT_HELD_RESULT, seq=row.seq, fence=row.fence, worker=worker.n, view=view, at=tx.now)
-    may_be_outdated = is_first and not is_call(row.requirements)  # only a page changes over time
+    may_be_outdated = is_first and not row.requirements.is_call  # only a page changes over time
     add_fetch(tx, worker.n, row, is_first=may_be_outdated, is_misread=item.may_be_misread)
     return True
 
@@ -205,7 +204,7 @@ def reject_result(
 
     If a different parser version could explain the mismatch, the worker is only checked more often.
     """
-    message = why if is_call(row.requirements) else f"the result does not match its stored page: {why}"
+    message = why if row.requirements.is_call else f"the result does not match its stored page: {why}"
     refusal = Refusal(RefusalCode.RESULT_REFUTED, message)
     if row.status is Status.ACTIVE:  # not cancelled in the meantime
         _retry_elsewhere(tx, worker, row, why)

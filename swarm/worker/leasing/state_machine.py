@@ -21,7 +21,7 @@ from typing import Final
 
 import msgspec
 
-from swarm.content.calls import is_function_kind
+from swarm.content.calls import is_call
 from swarm.model import RefusalCode, TaskId, Via
 from swarm.protocol.poll import (
     Charge,
@@ -530,7 +530,7 @@ class StateMachine(LeaseTable):
                 lease.host = None if grant.host is None else grant.host.name
                 lease.is_paid = grant.task.voucher_wei is not None
                 lease.may_render = "render" in grant.task.spec
-                lease.is_call = is_function_kind(grant.task.kind)
+                lease.is_call = is_call(grant.task.kind, has_urls=bool(grant.task.urls))
                 self._add(lease)
                 held.add(task)
                 capacity -= 1
