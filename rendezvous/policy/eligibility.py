@@ -186,7 +186,7 @@ def check_requirements(requirements: Requirements, facts: WorkerFacts) -> Refusa
         return NOT_TRUSTED
     if requirements.kind not in facts.kinds:
         return Refusal(RefusalCode.KIND_UNSUPPORTED, f"this worker does not support tasks of kind {requirements.kind}")
-    if facts.needs_urls and not requirements.has_urls:
+    if not requirements.has_urls and facts.needs_urls:
         return NEEDS_URLS
     profile = requirements.requires.profile
     if profile is not None and f"profile:{profile}" not in facts.labels:
