@@ -51,7 +51,7 @@ _SOCKET: Final = "root.sock"
 MIN_FREE_BYTES: Final = 2 * 1024**2
 LOW_DISK_BYTES: Final = 64 * 1024**2
 #: The worker's limits that a user can change, although the commands have no options for them.
-_WORKER_VARIABLES: Final = ("SWARM_MAX_BODY", "SWARM_MAX_FILE", "SWARM_FETCH_TIMEOUT")
+_WORKER_VARIABLES: Final = ("SWARM_MAX_BODY", "SWARM_MAX_FILE", "SWARM_FETCH_TIMEOUT", "SWARM_PROCESSES")
 #: Slow modules that both the root and the worker use. They are imported once, before the fork.
 _SHARED_MODULES: Final = (
     "swarm.process.logs",

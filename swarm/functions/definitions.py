@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import ast
+import functools
 import hashlib
 import inspect
-import re
 import sys
 from collections.abc import Callable
 from pathlib import Path
@@ -25,7 +26,6 @@ MAX_ATTEMPTS: Final = 20
 MAX_VERSION_CHARS: Final = 64
 
 _ATTRIBUTE: Final = "__swarm_task__"
-_DEF_LINE: Final = re.compile(r"(?m)^(?:async +)?def ")
 
 _module_names: Final[set[str]] = set()
 
@@ -79,8 +79,8 @@ def task(
         timeout: The number of seconds after which an attempt is killed, up to 3,600.
         attempts: The number of times to try a call that raises an exception, times out or crashes, up to 20. By
             default, an exception is final, and the other failures get three attempts.
-        version: Calls run only on workers that have this version of the function. The default is a digest of the
-            function's source, which does not cover the code that it calls.
+        version: Calls run only on workers that have this version of the function. The default is a digest of its
+            module's source, which does not cover the modules that it imports.
         deterministic: Equal arguments give exactly equal results on every machine. Spot checks require this.
 
     Raises:
@@ -99,7 +99,7 @@ def task(
         _check_function(function)
         definition = Definition(
             function=function,
-            version=version or _digest_source(function),
+            version=version or _read_version(function),
             timeout_s=timeout,
             attempts=attempts,
             is_deterministic=deterministic,
@@ -157,12 +157,19 @@ def _check_function(function: object) -> None:
         raise ConfigurationError(f"{function.__name__}() is a generator", hint="return a list instead of yielding")
 
 
-def _digest_source(function: Callable[..., Any]) -> str:
-    """Return a digest of a function's source, without its decorators and trailing spaces."""
+def _read_version(function: Callable[..., Any]) -> str:
     try:
-        source = inspect.getsource(function)
-    except OSError:  # it was typed at a prompt, or installed without its source
+        lines, _ = inspect.findsource(inspect.unwrap(function))
+        return _digest_module(tuple(lines))
+    except (OSError, SyntaxError):  # it was typed at a prompt, or installed without its source
         return "1"
-    start = _DEF_LINE.search(source)
-    lines = source[start.start() if start else 0 :].splitlines()
-    return hashlib.sha256("\n".join(line.rstrip() for line in lines).encode()).hexdigest()[:12]
+
+
+@functools.lru_cache(maxsize=1)
+def _digest_module(lines: tuple[str, ...]) -> str:
+    """Return a digest of the code that a worker runs when it imports a module. Trailing spaces are ignored."""
+    kept = [line.rstrip() for line in lines]
+    for statement in reversed(ast.parse("".join(lines)).body):
+        if isinstance(statement, ast.If) and ast.unparse(statement.test) == "__name__ == '__main__'":
+            del kept[statement.lineno - 1 : statement.body[-1].end_lineno]
+    return hashlib.sha256("\n".join(kept).strip().encode()).hexdigest()[:12]

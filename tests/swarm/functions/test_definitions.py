@@ -8,7 +8,8 @@ import swarm
 from swarm.errors import ConfigurationError
 from swarm.functions.definitions import get_definition
 
-SOURCE = "import swarm\n\n@swarm.task\ndef double(x):\n    return 2 * x\n"
+SOURCE = "import swarm\nRATE = 2\n\n@swarm.task\ndef double(x):\n    return RATE * x\n"
+MAIN = '\n\nif __name__ == "__main__":\n    print(1)\n'
 
 
 def read_version(path, source):
@@ -18,12 +19,13 @@ def read_version(path, source):
     return get_definition(function).version
 
 
-def test_default_version_follows_the_function_body(tmp_path):
-    same = [SOURCE, SOURCE.replace("\n", " \r\n"), "\ufeff" + SOURCE, SOURCE.replace(".task", ".task(timeout=5)")]
-    same.append(f"LIMIT = 1\n{SOURCE}\nprint\n")
+def test_default_version_covers_the_module_except_its_main_block(tmp_path):
+    same = [SOURCE, SOURCE.replace("\n", " \r\n"), "\ufeff" + SOURCE, SOURCE + MAIN, SOURCE + MAIN + "    print(2)\n"]
     versions = {read_version(tmp_path / f"same{index}.py", source) for index, source in enumerate(same)}
     assert len(versions) == 1
-    assert read_version(tmp_path / "changed.py", SOURCE.replace("2 *", "3 *")) not in versions
+    changed = [SOURCE.replace("* x", "* x * x"), SOURCE.replace("= 2", "= 3"), SOURCE + MAIN + "else:\n    RATE = 3\n"]
+    for index, source in enumerate(changed):
+        assert read_version(tmp_path / f"changed{index}.py", source) not in versions
 
 
 def test_version_can_be_given(tmp_path):
