@@ -254,7 +254,7 @@ class TaskError(SwarmError):
         self.traceback = traceback
         if traceback:
             self.add_note("\n  ".join(("Traceback on the worker (most recent call last):", *traceback)))
-        self.add_note(f"Task: {task}")
+        self.add_note(f"Its worker's log has any output. To find the worker, run: swarm show {task}")
 
     def __reduce__(self) -> tuple[object, ...]:
         """Support ``copy`` and ``pickle``, with which other executors and test runners pass errors on."""

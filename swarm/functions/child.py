@@ -99,7 +99,8 @@ def _run_call(definitions: Mapping[str, Definition], request: Request, body: byt
     except BaseException as exc:  # noqa: BLE001 -- supervision boundary: even sys.exit() fails only the call
         with contextlib.suppress(OSError, ValueError):
             traceback.print_exception(type(exc), exc, exc.__traceback__ and exc.__traceback__.tb_next)
-        return Response(Reason.EXECUTOR_ERROR, _describe_error(exc), was_raised=True), b""
+        lacks_module = isinstance(exc, ImportError)
+        return Response(Reason.EXECUTOR_ERROR, _describe_error(exc), was_raised=True, lacks_module=lacks_module), b""
     try:
         return Response(), dump_json({RESULT_KEY: to_json(result, "the result")}, "the result") + b"\n"
     except UnsupportedValue as exc:

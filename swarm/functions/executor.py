@@ -43,7 +43,8 @@ class CallExecutor:
             request = Request(call.function, arguments_path, tuple(files))
             response, record = await self.children.call(request, body, version=self.version, timeout_s=task.max_run_s)
         if response.reason is not None:
-            raise TaskFailed(response.reason, response.detail, retryable=response.was_raised and call.retries_errors)
+            is_retryable = response.lacks_module or (response.was_raised and call.retries_errors)
+            raise TaskFailed(response.reason, response.detail, retryable=is_retryable)
         return Execution(outcomes=(UrlOutcome(url="", records=await tools.store(record), record_count=1),))
 
     def _read_call(self, task: TaskBody) -> Call:

@@ -51,3 +51,5 @@ class Response(msgspec.Struct, frozen=True, omit_defaults=True):
     detail: str = ""
     #: The function itself raised the exception, so another attempt may succeed.
     was_raised: bool = False
+    #: The exception is an ``ImportError``, which another worker may not have.
+    lacks_module: bool = False

@@ -39,6 +39,14 @@ def fail_once(marker):
 
 
 @swarm.task
+def import_once_installed(marker):
+    if not Path(marker).exists():
+        Path(marker).touch()
+        raise ModuleNotFoundError("No module named 'PIL'")
+    return "second attempt"
+
+
+@swarm.task
 def make_set():
     return {"items": {1}}
 

@@ -120,8 +120,9 @@ def test_exception_reaches_the_caller_after_one_attempt(pool, client):
     assert client.task(error.task).attempts == 1
 
 
-def test_attempts_apply_to_exceptions(pool, tmp_path):
-    assert result(pool.submit(tasks.fail_once, str(tmp_path / "marker"))) == "second attempt"
+@pytest.mark.parametrize("function", [tasks.fail_once, tasks.import_once_installed])
+def test_exception_is_retried_on_request_or_for_a_missing_module(pool, tmp_path, function):
+    assert result(pool.submit(function, str(tmp_path / "marker"))) == "second attempt"
 
 
 def test_other_failures_are_named(pool):
