@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import itertools
+import logging
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
@@ -30,6 +31,35 @@ DEFAULT_ATTEMPTS: Final = 3
 #: The ``reason`` of a ``TaskError`` for a task that completed, but whose result cannot be used.
 UNREADABLE: Final = "unreadable"
 
+_log = logging.getLogger("swarm.pool")
+
+
+class CallFuture(Future[Any]):
+    """A future that reports a failure which nobody has read, as asyncio's do."""
+
+    def __init__(self, report: Callable[[BaseException], None]) -> None:
+        super().__init__()
+        self._report = report
+        self._unread: BaseException | None = None
+
+    def set_exception(self, exception: BaseException | None) -> None:
+        if not self.done():
+            self._unread = exception
+        super().set_exception(exception)
+
+    def result(self, timeout: float | None = None) -> Any:
+        self.exception(timeout)
+        return super().result()
+
+    def exception(self, timeout: float | None = None) -> BaseException | None:
+        exception = super().exception(timeout)
+        self._unread = None
+        return exception
+
+    def __del__(self) -> None:
+        if self._unread is not None:
+            self._report(self._unread)
+
 
 @attrs.define(eq=False)
 class PendingCall:
@@ -44,8 +74,8 @@ class PendingCall:
     definition: Definition
     task: NewTask | None
     size_bytes: int
+    future: Future[Any]
     task_id: TaskId | None = None
-    future: Future[Any] = attrs.field(factory=Future)
 
 
 def resolve_function(
@@ -74,7 +104,7 @@ def resolve_function(
     if not name.isidentifier():
         raise ConfigurationError(
             f"workers cannot import {name}(), because it is not at the top level of its module",
-            hint="move it out of the enclosing function or class, and pass what it needs as arguments",
+            hint="move it out of the enclosing function or class; if it is a decorator's wrapper, use functools.wraps",
         )
     return definition, args, kwargs
 
@@ -88,6 +118,7 @@ class CallBuilder:
         self._is_checked: Final = job["acceptance"] == "spot-check"
         self._numbers: Final = itertools.count()
         self._files: Final[set[InputFile]] = set()
+        self._has_reported_unread = False
 
     def check(self, definition: Definition) -> None:
         """Raise ``ConfigurationError`` if a function cannot be used in this job."""
@@ -136,7 +167,12 @@ class CallBuilder:
             raise UnsupportedValue(
                 f"{len(files)} files are too many for one call of {function}()", hint="put them in one archive"
             )
-        return PendingCall(call.number, definition, task, size_bytes)
+        return PendingCall(call.number, definition, task, size_bytes, CallFuture(self._report_unread))
+
+    def _report_unread(self, error: BaseException) -> None:
+        if not self._has_reported_unread:
+            self._has_reported_unread = True
+            _log.warning("A call failed, and its result was never read: %s. Other calls may have failed too.", error)
 
     def _encode_arguments(
         self, function: str, args: Sequence[Any], kwargs: Mapping[str, Any]

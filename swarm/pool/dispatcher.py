@@ -52,11 +52,11 @@ class Dispatcher:
         self._client: Final = run.client
         self._resources: Final = resources
         self._watcher: Final = watcher
-        #: Guards the following attributes, and wakes the sender.
+        #: Guards the following attributes, and wakes the sender. Only the sender removes calls from the queues.
         self._changed: Final = threading.Condition()
         self._pending: Final[dict[int, PendingCall]] = {}
         self._unsent: Final[deque[PendingCall]] = deque()
-        self._cancelled: Final[list[PendingCall]] = []
+        self._cancelled: Final[deque[PendingCall]] = deque()
         self._is_closed = False
         self._is_stopping = False
         self._error: BaseException | None = None
@@ -155,24 +155,29 @@ class Dispatcher:
                 self._changed.notify()
 
     def _send(self) -> None:
-        while True:
-            with self._changed:
-                while not (self._unsent or self._cancelled or self._is_stopping or self._is_finished()):
-                    self._changed.wait()
-                if self._is_stopping or self._is_finished():
-                    break
-                cancelled = list(self._cancelled)
-                self._cancelled.clear()
-                batch = self._take_batch()
-            self._cancel(cancelled)
-            self._submit(batch)
+        while self._wait_for_work():
+            self._cancel(self._take_cancelled())
+            self._submit(self._take_batch())
         if not self._is_stopping:
             self._client.close_job(self.job)
             self._run.is_finished = True
             self._stop(None)
 
+    def _wait_for_work(self) -> bool:
+        """Wait until there is something to send. Return False if there never will be."""
+        with self._changed:
+            self._changed.wait_for(lambda: self._unsent or self._cancelled or self._is_stopping or self._is_finished())
+            return not (self._is_stopping or self._is_finished())
+
     def _is_finished(self) -> bool:
         return self._is_closed and not self._pending
+
+    def _list_pending(self) -> list[PendingCall]:
+        with self._changed:
+            return list(self._pending.values())
+
+    def _take_cancelled(self) -> list[PendingCall]:
+        return [self._cancelled.popleft() for _ in range(len(self._cancelled))]
 
     def _take_batch(self) -> list[PendingCall]:
         batch: list[PendingCall] = []
@@ -231,9 +236,7 @@ class Dispatcher:
 
     def _watch(self) -> None:
         while not self._stopped.wait(CHECK_INTERVAL_S):
-            with self._changed:
-                calls = list(self._pending.values())
-            if self._watcher.check(calls):
+            if self._watcher.check(self._list_pending()):
                 for result in self._client.results(self.job):
                     self._deliver(result)
 

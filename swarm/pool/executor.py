@@ -180,7 +180,7 @@ class Pool(Executor):
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         is_interrupted = error is not None and not isinstance(error, Exception)
-        self.shutdown(cancel_futures=is_interrupted)
+        self.shutdown(cancel_futures=is_interrupted or isinstance(error, TimeoutError))
 
     def _start(self, definition: Definition | None = None) -> Dispatcher:
         """Return the dispatcher, after connecting and creating the job if this is the first use."""
@@ -219,4 +219,5 @@ def _yield_results(futures: deque[Future[T]], submissions: Iterator[Future[T]], 
 
 def _cancel_all(futures: Iterable[Future[Any]]) -> None:
     for future in futures:
-        future.cancel()
+        if not future.cancel():
+            future.exception()  # the caller has given up on it, so it is not reported as unread

@@ -96,9 +96,8 @@ class Watcher:
         command += "".join(f" --label {shell.quote(label)}" for label in self._labels)
         if RefusalCode.REQUIRES_UNMET not in codes:
             return f"No worker has {definition.name}(), so its calls are waiting. To start one, run:\n  {command}"
-        refusals = (worker["refusal"] for worker in why["workers"])
-        detail = next(refusal["message"] for refusal in refusals if refusal["code"] == RefusalCode.REQUIRES_UNMET)
         return (
-            f"No worker can run version {definition.version} of {definition.name}(), so its calls are waiting "
-            f"({detail}). To start one that can, give it the same source file, and run:\n  {command}"
+            f"No worker can run version {definition.version} of {definition.name}(), so its calls are waiting.\n"
+            f"To see what each worker lacks, run:\n  swarm why {why['task']}\n"
+            f"To start one that can, give it the same source file, and run:\n  {command}"
         )

@@ -4,6 +4,7 @@ import functools
 import multiprocessing
 import pickle
 import queue
+import re
 import sys
 import threading
 import types
@@ -22,6 +23,7 @@ from swarm.pool import dispatcher, watcher
 from swarm.pool.calls import PendingCall
 from swarm.pool.swarms import LocalFunctions
 from swarm.wire import JobView
+from tests.acceptance.harness import until
 from tests.patience import TEST_TIMEOUT_S
 
 
@@ -155,6 +157,28 @@ def test_unchecked_results_cause_one_warning(pool, client, caplog):
     assert ["the result was not checked" in message for message in caplog.messages] == [True]
 
 
+def test_failure_that_nobody_reads_is_reported_once(client, caplog):
+    client.permits.release(4)
+    with swarm.Pool(client=client) as pool:
+        read = pool.submit(identity, 0)
+        pool.map(identity, [1, 2])
+        for number in range(3):
+            client.stream.put(
+                Result(task="t", urls=(), status=Status.FAILED, meta={"call": number}, reason=f"r{number}")
+            )
+        assert read.exception().reason == "r0"
+        del read
+    until(lambda: caplog.messages, "the warning")  # a thread may still hold the future
+    (message,) = caplog.messages
+    assert re.search(r"never read: .*identity\(\) failed with r[12]", message)
+
+
+def test_timeout_leaves_the_block_without_waiting(client):
+    with pytest.raises(TimeoutError), swarm.Pool(client=client) as pool:
+        pool.submit(identity, 0).result(0)
+    assert client.endings == ["cancelled"]
+
+
 def test_losing_the_swarm_fails_every_future(pool, client):
     futures = [pool.submit(identity, number) for number in range(3)]
     client.stream.put(ApiUnreachable("http://root.test", "refused"))
@@ -235,16 +259,16 @@ def test_result_that_the_stream_missed_is_recovered(client, monkeypatch):
 )
 def test_only_lasting_obstacles_are_reported_and_only_once(client, caplog, codes, expected):
     workers = [{"refusal": {"code": code, "message": "m"}} if code else {} for code in codes]
-    client.explanation = {"status": "pending", "message": "the \x1bcause", "workers": workers}
+    client.explanation = {"task": "t0", "status": "pending", "message": "the \x1bcause", "workers": workers}
     checker = watcher.Watcher(client, "job", ["gpu"])
     for _ in range(2):
-        checker.check([PendingCall(0, get_definition(identity), None, 0, "t0")])
+        checker.check([PendingCall(0, get_definition(identity), None, 0, None, "t0")])
     assert [expected in message for message in caplog.messages] == ([True] if expected else [])
 
 
 def test_local_pool_does_not_wait_for_a_function_that_its_worker_lacks(client):
     checker = watcher.Watcher(client, "job", [], is_local=True)
-    calls = [PendingCall(0, get_definition(identity), None, 0, "t0")]
+    calls = [PendingCall(0, get_definition(identity), None, 0, None, "t0")]
     client.explanation = {"status": "pending", "workers": []}  # as after the machine has slept
     checker.check(calls)
     client.explanation = {"status": "pending", "workers": [{"refusal": {"code": "kind_unsupported"}}]}
