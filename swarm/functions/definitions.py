@@ -133,8 +133,8 @@ def name_module(module: ModuleType) -> str | None:
     """Return the name under which another process can import a module, or None if it has no file."""
     if module.__name__ != "__main__":
         return module.__name__
-    if module.__spec__ is not None:  # python -m
-        return module.__spec__.name
+    if (spec := getattr(module, "__spec__", None)) is not None:  # python -m; pdb deletes the attribute
+        return str(spec.name)
     file = getattr(module, "__file__", None)
     return Path(file).stem if file and Path(file).is_file() else None
 

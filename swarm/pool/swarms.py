@@ -87,7 +87,7 @@ def open_swarm(job: JobDefinition, environment: Mapping[str, str]) -> tuple[Clie
         name = name_module(module)
         definitions = list_definitions(module)
         if name is not None and definitions:
-            is_script = module.__spec__ is None and module.__file__ is not None
+            is_script = getattr(module, "__spec__", None) is None and module.__file__ is not None
             targets.append(str(module.__file__) if is_script else name)
             versions |= {definition.name: definition.version for definition in definitions}
     settings = LocalSettings(workers=1, labels=tuple(job["label"]), tasks=tuple(targets), python_path=tuple(sys.path))

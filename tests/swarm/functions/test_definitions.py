@@ -1,12 +1,13 @@
 """The ``@swarm.task`` decorator."""
 
 import runpy
+import types
 
 import pytest
 
 import swarm
 from swarm.errors import ConfigurationError
-from swarm.functions.definitions import get_definition
+from swarm.functions.definitions import get_definition, name_module
 
 SOURCE = "import swarm\nRATE = 2\n\n@swarm.task\ndef double(x):\n    return RATE * x\n"
 MAIN = '\n\nif __name__ == "__main__":\n    print(1)\n'
@@ -26,6 +27,13 @@ def test_default_version_covers_the_module_except_its_main_block(tmp_path):
     changed = [SOURCE.replace("* x", "* x * x"), SOURCE.replace("= 2", "= 3"), SOURCE + MAIN + "else:\n    RATE = 3\n"]
     for index, source in enumerate(changed):
         assert read_version(tmp_path / f"changed{index}.py", source) not in versions
+
+
+def test_script_is_named_under_pdb():
+    script = types.ModuleType("__main__")
+    script.__file__ = __file__
+    del script.__spec__
+    assert name_module(script) == "test_definitions"
 
 
 def test_version_can_be_given(tmp_path):
