@@ -26,6 +26,7 @@ from parsel import Selector as Node
 from selectolax.lexbor import LexborHTMLParser, LexborNode
 
 from swarm.crawler.extract.document import is_streamed, join_divided_text, may_have_divided_text, place_streamed_content
+from swarm.crawler.extract.lexbor_css import adapt_css
 from swarm.crawler.extract.selectors import ALL_TEXT, ROW, TEXT, Selector, read_selector
 from swarm.crawler.extract.xpath import NOT_XML, all_of, first_of, nodes_of
 
@@ -76,7 +77,7 @@ class HtmlPage:
 
     def elements(self, css: str) -> list[LexborNode]:
         """Return the elements that match a trusted CSS selector."""
-        return self._document.css(css)
+        return self._document.css(adapt_css(css))
 
     def context_of(self, element: LexborNode) -> _Context:
         """Return a row for one of the results of ``elements``."""
@@ -121,6 +122,7 @@ class _Tree:
         self.is_marked = marker_count > 0
         self.has_templates = variant.has_templates
         self.lexbor = LexborHTMLParser(marked.encode("utf-8", "replace"), scripting=variant.has_whole_head)
+        _remove_doctype(self.lexbor)
         if is_streamed(text):
             place_streamed_content(self.lexbor)
         if not variant.has_divided_text and may_have_divided_text(text):
@@ -206,6 +208,15 @@ class _Context:
         matches = self.row.css(css)
         del self.row.attrs[ROW]
         return matches
+
+
+def _remove_doctype(document: LexborHTMLParser) -> None:
+    """Remove the doctype, which lexbor counts as a sibling of ``html``. The document keeps its quirks mode."""
+    node = document.root
+    while node is not None and node.tag != "-doctype":
+        node = node.prev
+    if node is not None:
+        node.decompose()
 
 
 def _counts_nodes(selector: Selector) -> bool:

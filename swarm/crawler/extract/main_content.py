@@ -25,7 +25,7 @@ _ARTICLE_TYPE: Final = re.compile(r'(?:NewsArticle|BlogPosting)"')
 _FORUM_TYPE: Final = re.compile(r'(?:DiscussionForumPosting|QAPage)"')
 _NOTE: Final = re.compile(r"admonition|callout|caution|danger|important|note|\btip|warning")
 _FRAME: Final = "header, footer, [role=banner], [role=contentinfo]"
-_SITE_FRAME: Final = f":is({_FRAME}):not(:is({_FRAME}, {MAIN}, article) *)"
+_SITE_FRAME: Final = f":is({_FRAME}):not(*:is({_FRAME}, {MAIN}, article) *)"
 _INSET_NAME: Final = re.compile(r"aside|sidebar")
 #: An ``aside`` with more of its text in links lists related pages.
 _MAX_INSET_LINK_SHARE: Final = 0.3

@@ -103,7 +103,7 @@ def _resolve_links(content: LexborNode, resolve_url: Callable[[str], str]) -> No
 
 def _normalize_text(content: LexborNode) -> None:
     """Escape prose, and collapse its whitespace: the converter mistakes indented source for list indentation."""
-    literal = {element.mem_id for element in content.css(":is(pre, code, kbd, samp), :is(pre, code, kbd, samp) *")}
+    literal = {element.mem_id for element in content.css(":is(pre, code, kbd, samp), *:is(pre, code, kbd, samp) *")}
     for node in list(content.traverse(include_text=True)):
         if node.is_text_node and node.parent and node.parent.mem_id not in literal:
             text = _SPECIAL.sub(rf"{_ESCAPE}\g<0>", _WHITESPACE.sub(" ", node.text_content or ""))

@@ -67,7 +67,7 @@ def find_signs(page: HtmlPage) -> ScriptSigns:
     adds_content = bool(_CREATES_LINKS.search(code) or (_LOADS_DATA.search(code) and _EDITS_PAGE.search(code)))
 
     body = _copy_without(bodies[0], _INVISIBLE)
-    frame_gaps = set(_find_gaps(body.css(f"{_PAGE_FRAME}, :is({_PAGE_FRAME}) *")))
+    frame_gaps = set(_find_gaps(body.css(f"{_PAGE_FRAME}, *:is({_PAGE_FRAME}) *")))
     content_gaps = set(_find_gaps(body.traverse())) - frame_gaps
     gaps = content_gaps | {gap for gap in frame_gaps if gap.tag not in _INLINE}  # not the year in a footer
     has_placeholder = any(map(is_placeholder, _copy_without(body, _LITERAL).text(separator="\0").split("\0")))

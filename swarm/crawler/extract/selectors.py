@@ -18,6 +18,7 @@ from cssselect import parser as css
 from parsel.csstranslator import GenericTranslator, HTMLTranslator
 from selectolax.lexbor import LexborHTMLParser, SelectolaxError
 
+from swarm.crawler.extract.lexbor_css import adapt_css
 from swarm.errors import MalformedInput
 
 __all__ = ["ALL_TEXT", "ROW", "TEXT", "Selector", "read_element_css", "read_selector", "selector_error"]
@@ -151,12 +152,12 @@ def _read_browser_css(text: str) -> Selector | None:
     """Parse CSS that has no XPath translation. Return None if lexbor rejects it too."""
     takes = {name.lower() or (ALL_TEXT if space else TEXT) for space, name in _PSEUDO_ELEMENT.findall(text)}
     query = _PSEUDO_ELEMENT.sub("", text)
-    is_balanced = query.count("(") == query.count(")") and query.count("[") == query.count("]")
-    if len(takes) > 1 or "::" in query or ":contains(" in query or not is_balanced:
+    if len(takes) > 1 or "::" in query or ":contains(" in query:
         return None
     try:
-        LexborHTMLParser("").css(query)
-    except SelectolaxError:
+        LexborHTMLParser("").css(query)  # within :is(), an invalid selector would be ignored
+        query = adapt_css(query)
+    except (SelectolaxError, ValueError):
         return None
     take = takes.pop() if takes else ""
     gives_text = take in (TEXT, ALL_TEXT)
@@ -222,12 +223,11 @@ def _to_lexbor_css(tree: object, row: str) -> str | None:
             if operator in _OPERATORS and value is not None and value.value:
                 return _add_condition(base, row, f'[{name}{operator}"{_escape_string(value.value)}" {flag or "s"}]')
         case css.Pseudo(selector=base, ident=ident):
-            if ident in _POSITIONS and _is_below_root(base):
+            if ident in _POSITIONS:
                 return _add_condition(base, row, f":{ident}")
         case css.Function(selector=base, name="nth-child", arguments=arguments):
-            if _is_below_root(base):
-                step, first = css.parse_series(arguments)
-                return _add_condition(base, row, f":nth-child({step}n{first:+})")
+            step, first = css.parse_series(arguments)
+            return _add_condition(base, row, f":nth-child({step}n{first:+})")
         case css.CombinedSelector(selector=outer, combinator=combinator, subselector=inner):
             outside = _to_lexbor_css(outer, row)
             inside = _to_lexbor_css(inner, "")
@@ -236,13 +236,6 @@ def _to_lexbor_css(tree: object, row: str) -> str | None:
             is_outermost = not isinstance(outer, css.CombinedSelector)
             return outside + (row if is_outermost else "") + _COMBINATORS[combinator] + inside
     return None
-
-
-def _is_below_root(tree: object) -> bool:
-    """Return whether the selector cannot match ``html``, for which lexbor counts the doctype as a sibling."""
-    while not isinstance(tree, css.Element):
-        tree = getattr(tree, "selector", None) or css.Element()
-    return tree.element is not None and tree.element.lower() != "html"
 
 
 def _add_condition(base: object, row: str, condition: str) -> str | None:
