@@ -9,11 +9,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import pairwise
+from itertools import filterfalse, groupby, pairwise
 from typing import Any, Final, NamedTuple
 
 from selectolax.lexbor import LexborNode
 
+from swarm.crawler.extract.auto.aria_grids import GRID, RowElements, is_column_header, list_grid_rows, read_index
 from swarm.crawler.extract.auto.element_text import read_text
 from swarm.crawler.extract.auto.lists.boxes import HEADINGS
 from swarm.crawler.extract.auto.rows import AutoRow
@@ -45,11 +46,13 @@ _SURROUNDINGS: Final = (
     "nav, aside, footer, [role=navigation], [role=banner], [role=contentinfo], #header, #footer,"
     " [class*=navbox], .navheader, .navfooter, dialog:not([open]), .modal:not(.show, .in, .active, .is-active)"
 )
+_TABLE: Final = f"*:is(table, {GRID})"
 _NOT_DATA: Final = "table[role=presentation], table[role=none], table.toc, table.highlighttable"
 _PAGE_STRUCTURE: Final = "table, h1, main, nav, article, textarea, input[type=password]"
 _CONTROLS: Final = "select, textarea, input:not([type=hidden i])"
 #: Controls whose text is not data by itself, unlike the text beside a check box.
 _ENTRIES: Final = f":is({_CONTROLS}):not([type=checkbox i], [type=radio i])"
+_BUTTON: Final = "button, [role=button], a.btn, a.button, a[href='#'], a[href^='javascript:']"
 _CHECKED: Final = "checked"
 #: The whole text of a pager: positions such as "1..50 out of 60", page numbers, and the names or arrows of its links.
 _PAGER: Final = re.compile(
@@ -95,13 +98,13 @@ def find_table_rows(page: HtmlPage, data: PageData, *, within: Sequence[LexborNo
         ExtractionError: A table is too large once its spans are resolved.
     """
     if within is None:
-        tables, selected = page.elements("table"), set()
+        tables, selected = page.elements(_TABLE), set()
         skipped = {table.mem_id for table in page.elements(_NOT_DATA)}
         for element in page.elements(_SURROUNDINGS):
             if not element.css_first("main, h1"):
-                skipped.update(table.mem_id for table in element.css("table"))
+                skipped.update(table.mem_id for table in element.css(_TABLE))
     else:
-        tables = list({table.mem_id: table for element in within for table in element.css("table")}.values())
+        tables = list({table.mem_id: table for element in within for table in element.css(_TABLE)}.values())
         selected, skipped = {element.mem_id for element in within}, set()
     # A heading between two tables shows that the first is not the header of the second.
     neighbours = pairwise(page.elements(":is(table, :is(h1, h2, h3, h4, h5, h6):not(th *))"))
@@ -124,12 +127,16 @@ def find_table_rows(page: HtmlPage, data: PageData, *, within: Sequence[LexborNo
         if table_rows := _build_rows(header, body, number + 1, _read_first_section(table)):
             number += 1
             found += table_rows
-            skipped.update(inner.mem_id for inner in table.css("table"))  # their text is in this table's cells
+            skipped.update(inner.mem_id for inner in table.css(_TABLE))  # their text is in this table's cells
     return found
 
 
-def _iter_groups(table: LexborNode) -> Iterator[tuple[str, list[LexborNode]]]:
+def _iter_groups(table: LexborNode) -> Iterator[tuple[str, list[RowElements]]]:
     """Yield the tag and the rows of each row group, with ``thead`` first and ``tfoot`` last."""
+    if table.tag != "table":
+        for is_header, rows in groupby(list_grid_rows(table), lambda row: any(map(is_column_header, row.cells))):
+            yield "thead" if is_header else "tbody", list(rows)
+        return
     groups: list[tuple[str, list[LexborNode]]] = [("tbody", [])]
     for child in table.iter():
         if child.tag == "tr":  # HtmlPage removes a tbody that is not in the source
@@ -137,7 +144,12 @@ def _iter_groups(table: LexborNode) -> Iterator[tuple[str, list[LexborNode]]]:
         elif child.tag in ("thead", "tbody", "tfoot"):
             groups += [(child.tag, [row for row in child.iter() if row.tag == "tr"]), ("tbody", [])]
     head = next((group for group in groups if group[0] == "thead"), None)
-    yield from sorted(groups, key=lambda group: (group is not head, group[0] == "tfoot"))
+    for tag, elements in sorted(groups, key=lambda group: (group is not head, group[0] == "tfoot")):
+        yield tag, list(map(_list_cells, elements))
+
+
+def _list_cells(row: LexborNode) -> RowElements:
+    return RowElements(row, [cell for cell in row.iter() if cell.tag in ("td", "th")])
 
 
 def _is_layout(table: LexborNode) -> bool:
@@ -145,7 +157,7 @@ def _is_layout(table: LexborNode) -> bool:
     if not any(child.css_first(_PAGE_STRUCTURE) for child in table.iter() if child.is_element_node):
         return False
     return not any(
-        sum(cell.tag == "th" or group == "thead" for cell in row.iter()) > 1
+        sum(cell.tag == "th" or group == "thead" for cell in row.cells) > 1
         for group, rows in _iter_groups(table)
         for row in rows
     )
@@ -222,25 +234,27 @@ def _find_detached_header(above: LexborNode | None, body: list[_Row]) -> list[_R
 def _place_cells(table: LexborNode) -> list[_Row]:
     rows: list[_Row] = []
     starts: set[int] = set()
+    is_grid = table.tag != "table"
+    prefix = "aria-" if is_grid else ""
     for group, elements in _iter_groups(table):
         cells: list[_Cell] = []  # no cell spans beyond its row group
         for index, row in enumerate(elements):
             above = [cell for cell in reversed(cells) if cell.last_row >= index]
             cells, column = [], 0
-            for element in row.iter():
-                if element.tag not in ("td", "th") or is_hidden(element):
-                    continue
+            for element in filterfalse(is_hidden, row.cells):
+                if is_grid:  # it may omit empty cells
+                    column = max(column, read_index(element, "aria-colindex") - 1)
                 while above and above[-1].start <= column:
                     cells.append(above.pop())
                     column = max(column, cells[-1].end)
                 attributes = element.attributes
-                width = min(_read_span(attributes.get("colspan")), MAX_COLSPAN) or 1
-                height = min(_read_span(attributes.get("rowspan")), MAX_ROWSPAN) or len(elements)
-                cells.append(_Cell(element, _read_cell(element), column, column + width, index + height - 1))
+                width = min(_read_span(attributes.get(f"{prefix}colspan")), MAX_COLSPAN) or 1
+                height = min(_read_span(attributes.get(f"{prefix}rowspan")), MAX_ROWSPAN) or len(elements)
+                cells.append(_Cell(element, _read_cell(element, group), column, column + width, index + height - 1))
                 starts.add(column)
                 column += width
             cells += reversed(above)
-            rows.append(_Row(row, group, cells))
+            rows.append(_Row(row.element, group, cells))
             _check_size(len(rows) * len(starts), MAX_CELLS, "cells")
     return [row for row in rows if any(row.texts)]
 
@@ -249,9 +263,9 @@ def _read_span(value: str | None) -> int:
     return int(match[1]) if value and (match := _SPAN.match(value)) else 1
 
 
-def _read_cell(cell: LexborNode) -> str:
+def _read_cell(cell: LexborNode, group: str) -> str:
     """Return a cell's text. An icon such as a check mark stands for its alternative text."""
-    is_heading = cell.tag == "th" or bool(cell.parent and cell.parent.parent and cell.parent.parent.tag == "thead")
+    is_heading = cell.tag == "th" or group == "thead"
     if text := read_text(cell, with_controls=not is_heading):  # a control in a heading filters its column
         return text
     if not is_heading and (text := read_text(cell, with_labels=True)):
@@ -325,7 +339,7 @@ def _build_rows(header: list[_Row], body: list[_Row], number: int, first_section
     starts = sorted({cell.start for row in header + body for cell in row.cells})
     repeated = {row.texts for row in header}
     body = [row for row in body if row.texts not in repeated]
-    records = list(_assign_sections(body, starts))
+    records = _list_records(body, starts)
     if not records:
         return []
     headings = [_spread(row, starts) for row in header]
@@ -350,6 +364,17 @@ def _build_rows(header: list[_Row], body: list[_Row], number: int, first_section
         sources = {name: marked_up[text] for name, text in values.items() if text in marked_up}
         rows.append(AutoRow(values, row.element, sources=sources))
     return rows
+
+
+def _list_records(body: list[_Row], starts: list[int]) -> list[tuple[_Row, str | None]]:
+    """Return the data rows with their sections. A lone button may be the heading of a section, but not a row."""
+    records = _assign_sections(body, starts)
+    return [(row, section) for row, section in records if len(starts) == 1 or not _is_button(row)]
+
+
+def _is_button(row: _Row) -> bool:
+    cell = row.cells[0]
+    return len(row.cells) == 1 and any(_read_cell(one, row.group) == cell.text for one in cell.element.css(_BUTTON))
 
 
 def _has_marked_up_text(cell: LexborNode) -> bool:

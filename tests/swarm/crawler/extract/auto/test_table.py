@@ -266,3 +266,64 @@ def test_labels_with_check_boxes_are_data(label, state, value):
 )
 def test_options_to_choose_from_are_not_data(row):
     assert values_of(f"<table><tr>{row}<tr>{row}</table>") == []
+
+
+def grid_row(role, *texts, attributes=""):
+    cells = "".join(f"<div role={role}><span>{text}</span></div><span class=handle></span>" for text in texts)
+    return f"<div role=row {attributes}>{cells}</div>"
+
+
+@pytest.mark.parametrize(("table", "cell"), [("grid", "gridcell"), ("table", "cell"), ("treegrid", "gridcell")])
+def test_an_aria_grid_is_a_table(table, cell):
+    head = f"<div role=rowgroup><div role=rowgroup>{grid_row('columnheader', 'Tea', 'Price')}</div></div>"
+    body = f"<div><div role=rowgroup>{grid_row(cell, 'Assam', '')}{grid_row(cell, 'Mate', '3')}</div></div>"
+    html = f"<div id=teas role={table}>{head}{body}<div><button>Next</button></div></div>"
+    rows = [{"Tea": "Assam", "Price": None, "_table": 1}, {"Tea": "Mate", "Price": "3", "_table": 1}]
+
+    assert values_of(html + TEAS) == [*rows, SENCHA | {"_table": 2}]
+    assert values_of(TEAS + html, within="#teas") == rows
+    assert values_of(f"<aside>{html}</aside>") == []
+
+
+def test_a_grid_is_read_in_its_declared_order():
+    def row(index, role, **cells):
+        parts = (f"<div role={role} aria-colindex={name[1]}>{text}</div>" for name, text in cells.items())
+        return f"<div role=row aria-rowindex={index}>{''.join(parts)}</div>"
+
+    frozen = row(1, "columnheader", c1="Tea") + row(3, "gridcell", c1="Mate") + row(2, "gridcell", c1="Assam")
+    rest = row(1, "columnheader", c3="Stock", c2="Price") + row(2, "gridcell", c3="9") + row(3, "gridcell", c2="4")
+
+    assert values_of(f"<div role=grid><div>{frozen}</div><div>{rest}</div></div>") == [
+        {"Tea": "Assam", "Price": None, "Stock": "9", "_table": 1},
+        {"Tea": "Mate", "Price": "4", "Stock": None, "_table": 1},
+    ]
+
+
+def test_grouped_grid_columns_keep_their_own_names():
+    group = "<div role=columnheader>Stock<div role=columnheader>Tea</div><div role=columnheader>Price</div></div>"
+    html = f"<div role=grid><div role=row>{group}</div>{grid_row('gridcell', 'Sencha', '007')}</div>"
+
+    assert values_of(html) == [SENCHA]
+
+
+def test_a_grid_around_a_table_gives_its_rows_once():
+    assert values_of(f"<div role=grid>{TEAS.replace('<tr>', '<tr role=row>')}</div>") == [SENCHA]
+
+
+@pytest.mark.parametrize(
+    "row",
+    [
+        "<tr><td colspan=2><button>Load more</button>",
+        "<tr><td><a href='#'>Mehr laden</a>",
+        "<tfoot><tr><td colspan=2><div role=button>もっと見る <img src=wait.svg></div>",
+    ],
+)
+def test_a_button_is_not_a_row(row):
+    assert values_of(TEAS.replace("</table>", f"{row}</table>")) == [SENCHA]
+
+
+def test_buttons_can_be_sections_and_values():
+    html = f"<table>{HEADER}<tr><td colspan=2><button>Green</button><tr><td><button>Sencha</button><td>007</table>"
+
+    assert values_of(html) == [SENCHA | {"_section": "Green"}]
+    assert cells_of("<tr><th>Tea<tr><td><button>Sencha</button>") == [["Sencha"]]
