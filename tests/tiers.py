@@ -21,6 +21,7 @@ LONG: Final = (
     "tests/conformance/test_pagination.py",
     "tests/conformance/test_rendering.py",
     "tests/conformance/test_repair.py",
+    "tests/conformance/test_totals.py",
     "tests/ports/test_packs.py",
     "tests/upgrade/test_formats.py::test_crawls_survive_and_resume_on_postgresql",
     # The dashboard in a browser.

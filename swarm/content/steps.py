@@ -26,6 +26,9 @@ JOIN_KEY: Final = "_join"
 #: The number of a page's rows that are compared with those of other pages.
 MAX_SAMPLE_ROWS: Final = 20
 MAX_KEYS: Final = 30
+#: The number of latest items among which a repeated one is recognised. Each task's spec carries their digests.
+MAX_RECENT_ITEMS: Final = 500
+ITEM_DIGEST_CHARS: Final = 10
 
 _COUNTER: Final = re.compile(r"\+([1-9][0-9]{0,8})")
 
@@ -52,6 +55,7 @@ class Progress(Response, frozen=True, kw_only=True):
     #: The number of pages with rows.
     pages: Count = 0
     #: The number of rows, or None if it is unknown, for example because the crawl began in the middle of the list.
+    #: If the site declares a total, it excludes ``repeats``.
     rows: Count | None = None
     #: The number of rows that the site declares.
     total: Count | None = None
@@ -65,6 +69,23 @@ class Progress(Response, frozen=True, kw_only=True):
     latest: Sample = Sample()
     #: The latest page has a closing ``</html>`` tag. None if it was rendered or is not an HTML document.
     is_closed: bool | None = None
+    #: The number of items that an earlier page also had.
+    repeats: Count = 0
+    #: The joined digests of the latest items, if the site declares a total.
+    recent: Annotated[str, Meta(max_length=MAX_RECENT_ITEMS * ITEM_DIGEST_CHARS)] = ""
+    #: The sum of the amounts by which the total fell. Each removed item may have pushed another onto an earlier page.
+    removed: Count = 0
+    #: Digests of the ``Claims.frame`` of the latest page with rows, or None if there is none.
+    frame: Annotated[tuple[_Digest, ...], Meta(max_length=MAX_KEYS)] | None = None
+    #: The number of items on the largest page, or the increment of an offset once the site has confirmed it.
+    page_size: Count = 0
+    #: The pages before the latest one differ in size, so a short page need not be the last.
+    is_uneven: bool = False
+    #: The pages so far are smaller than the increment of an offset.
+    skips_rows: bool = False
+    #: The number of consecutive pages that had no rows and looked alike, and the digest of their appearance.
+    empty_pages: Count = 0
+    empty_digest: _Digest = ""
 
     @property
     def has_short_page(self) -> bool:
@@ -72,15 +93,25 @@ class Progress(Response, frozen=True, kw_only=True):
         return self.latest.size < self.first.size
 
     @property
+    def looks_finished(self) -> bool:
+        """True if full pages were followed by a short one, and nothing says that the list goes on."""
+        return self.has_short_page and not (self.is_uneven or self.has_more or self.is_short)
+
+    @property
+    def expected_rows(self) -> int | None:
+        """The number of items that the list has had while it was read."""
+        return None if self.total is None else self.total + self.removed
+
+    @property
     def is_short(self) -> bool:
-        """True if the site declares more rows than were read."""
-        return self.rows is not None and self.total is not None and self.rows < self.total
+        """True if the site has declared more rows than were read."""
+        return self.rows is not None and self.rows < (self.expected_rows or 0)
 
     @property
     def is_complete(self) -> bool:
         """True if the site has said that the list has no further rows."""
         # A total that equals the size of the first page may describe only that page.
-        is_total_reached = self.pages > 1 and self.total is not None and self.rows == self.total
+        is_total_reached = self.pages > 1 and self.total is not None and self.rows == self.expected_rows
         return is_total_reached or (self.has_more is False and not self.is_short)
 
 
@@ -97,7 +128,7 @@ class Step(Response, frozen=True, kw_only=True):
     is_expected: bool = False
     #: This page may be the previous one, which lacked its number or one of its cursors, or had a disabled link.
     is_probe: bool = False
-    #: The offset grew by more or less than the number of rows on the previous page.
+    #: The offset grew by more than the size of the site's pages.
     is_misaligned: bool = False
     #: The page with the row, after redirects, unless that is ``origin``.
     source: Url | None = None

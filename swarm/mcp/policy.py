@@ -29,7 +29,7 @@ RENDER_OPTIONS: Final = ("render", "wait_for", "scroll")
 FIELD_OPTIONS: Final = ("extract", "each", "auto", "markdown", "jsonld", "links", "require", *RENDER_OPTIONS)
 CRAWL_OPTIONS: Final = (
     *FIELD_OPTIONS,
-    *("extract_from", "next", "next_param", "detail", "detail_extract", "unique"),
+    *("extract_from", "next", "next_param", "ignore_total", "detail", "detail_extract", "unique"),
     *("scope", "include", "exclude", "depth", "max_pages"),
 )
 #: The start of the name of every job that a model starts. Tools refuse any other job.

@@ -28,6 +28,8 @@ class Feeds:
     def __init__(self) -> None:
         #: For each endpoint, the keys under which it first returned a list.
         self._keys: dict[str, set[str]] = {}
+        #: For each endpoint, the status that came with that list, such as ``code=0``.
+        self._statuses: dict[str, set[str]] = {}
         self._broken: dict[str, str] = {}
 
     def __contains__(self, url: str) -> bool:
@@ -35,11 +37,14 @@ class Feeds:
 
     def record(self, url: str, body: bytes) -> None:
         """Record a successful response with a body."""
-        endpoint, fields = _get_endpoint(url), _read_fields(url, body)
+        endpoint = _get_endpoint(url)
+        fields, status = _read_fields(url, body)
+        has_same_status = status <= self._statuses.get(endpoint, set()) or _has_items(fields)
         if endpoint not in self._keys:
             if keys := {key for key, value in fields.items() if _has_items(value)}:
                 self._keys[endpoint] = keys
-        elif self._keys[endpoint] & fields.keys() or body.strip() in (b"{}", b"null"):
+                self._statuses[endpoint] = status
+        elif (has_same_status and self._keys[endpoint] & fields.keys()) or body.strip() in (b"{}", b"null"):
             self._broken.pop(endpoint, None)
         else:
             self._broken[endpoint] = url
@@ -54,16 +59,17 @@ def _get_endpoint(url: str) -> str:
     return "&".join([_DIGITS.sub("", path), *_ACTION.findall(query)])
 
 
-def _read_fields(url: str, body: bytes) -> dict[str, object]:
-    """Return the fields of a JSON response, or none if it is only an error."""
+def _read_fields(url: str, body: bytes) -> tuple[dict[str, object], set[str]]:
+    """Return the fields of a JSON response, or none if it is only an error, and its status."""
     try:
         value = orjson.loads(body)
     except orjson.JSONDecodeError:
-        return {}
+        return {}, set()
     if not isinstance(value, dict):
-        return {_WHOLE: value}
+        return {_WHOLE: value}, set()
+    claims = read_json_claims(value, {}, url=url, is_first=False)
     data = {key: field for key, field in value.items() if key != "errors"}
-    return value if _has_items(data) or not read_json_claims(value, {}, url=url, is_first=False).error else {}
+    return (value if _has_items(data) or not claims.error else {}), set(claims.frame)
 
 
 def _has_items(value: object, depth: int = 4) -> bool:

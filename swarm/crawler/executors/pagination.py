@@ -16,10 +16,11 @@ from msgspec.structs import replace
 
 from swarm.content.outlinks import Outlinks
 from swarm.content.steps import MAX_KEYS, MAX_SAMPLE_ROWS, Progress, Sample, Step, read_increment, resolve_link
+from swarm.crawler.executors.counting import count_items, is_surely_misaligned, skips_rows
 from swarm.crawler.executors.render import RenderedCapture
-from swarm.crawler.extract.claims import Claims, read_json_claims, read_link_header, reports_outage
+from swarm.crawler.extract.claims import OUT_OF_RANGE, Claims, read_json_claims, read_link_header, reports_outage
 from swarm.crawler.extract.fields import JSON, source_of
-from swarm.crawler.extract.pagers import leads_forward, lies_between
+from swarm.crawler.extract.pagers import counts_up, leads_forward, lies_between
 from swarm.crawler.extract.pagination import read_bare_path, read_json_path, translate_header
 from swarm.crawler.links.endings import describe_progress, judge_end
 from swarm.crawler.links.skips import Skip
@@ -41,8 +42,8 @@ ERROR_PAGE: Final = "error_page"
 BAD_NEXT: Final = "bad_next_page"
 #: Failure reason: a page lacks the closing tag that the previous page has.
 TRUNCATED_HTML: Final = "truncated_html"
-#: The statuses with which sites reject a page number that is too high.
-_OUT_OF_RANGE: Final = frozenset({400, 404, 416, 422})
+#: A site that links to ever more pages is left after this many empty ones that look alike.
+_MAX_EMPTY_PAGES: Final = 3
 _NEXT: Final = "next"
 #: The limit on the parameters that a task sets in its body. An ASP.NET view state can be hundreds of kilobytes long.
 _MAX_BODY_PARAMS_BYTES: Final = 512 * 1024
@@ -66,6 +67,7 @@ class Pagination:
         each: The selector of the rows.
         fields: The selectors of the fields.
         keeps_routes: Links keep their hash routes.
+        ignores_total: The ``ignore_total`` option.
     """
 
     page: Step
@@ -76,6 +78,7 @@ class Pagination:
     each: str | None
     fields: Mapping[str, str]
     keeps_routes: bool
+    ignores_total: bool = False
 
     @property
     def before(self) -> Progress:
@@ -92,7 +95,7 @@ class Pagination:
     def is_past_end(self, capture: Capture) -> bool:
         """Return whether a response rejects the page because the list has ended."""
         is_outage = reports_outage(capture.body) and not self.before.is_complete
-        return self.may_be_past_end and capture.status in _OUT_OF_RANGE and not is_outage
+        return self.may_be_past_end and capture.status in OUT_OF_RANGE and not is_outage
 
     def report_rejection(self, capture: Capture) -> Outlinks:
         """Report that the site rejected a page that may be past the end."""
@@ -111,20 +114,25 @@ class Pagination:
             "path": read_json_path(self._row_selector) or read_bare_path(self.each or ""),
             "is_first": self.is_first,
             "earlier_pages": 0 if self.page.is_probe else self.before.pages,
+            "each": self.each,
         }
         claims = msgspec.convert(await parser.analyze("claims.read_claims", [capture], **arguments), Claims)
+        if self.ignores_total:
+            claims = replace(claims, total=None, count=None, ranges=[], item_digests=[])
         rows = parsed.records.splitlines() if parsed.found else []
         if not (rows or self.before.is_complete):
             self._check_empty_page(capture, claims)
-        is_closed = None if claims.is_json else _has_closing_tag(capture)
-        if self.before.is_closed and is_closed is False and (rows or not (self.may_be_past_end or claims.says_empty)):
-            detail = f"{capture.final_url[:200]} is cut off: it lacks the </html> that the previous page has"
-            raise TaskFailed(TRUNCATED_HTML, detail, retryable=True)
+        is_closed = self._check_closing_tag(capture, claims, has_rows=bool(rows))
         progress = replace(self._advance(claims, rows), is_closed=is_closed)
         cursors = await self._read_cursors(capture, headers, parser)
         following = self._find_next(capture, claims, cursors, len(rows)) if rows or not progress.is_complete else None
-        problem = Skip.PARTIAL_PAGE if rows and claims.is_partial else None
+        problem = self._check_rows(claims, rows)
+        if isinstance(following, Step) and _is_endless(progress, capture.final_url, following.url):
+            following = None if progress.looks_finished else Skip.EMPTY_PAGE
         if isinstance(following, Step):
+            if self._confirms_increment(claims, following):
+                progress = replace(progress, page_size=max(progress.page_size, self._increment))
+            following = replace(following, is_misaligned=is_surely_misaligned(progress, self._increment))
             problem = problem or self._find_gap(capture, claims, following, has_rows=bool(rows))
         else:
             problem = problem or judge_end(progress, following)
@@ -142,18 +150,70 @@ class Pagination:
     def _row_selector(self) -> str:
         return self.each or next(iter(self.fields.values()), "")
 
+    @property
+    def _increment(self) -> int:
+        """The increment of an offset, or 0. An increment of 1 counts pages, not rows."""
+        increments = set(map(read_increment, self.params.values())) - {1}
+        return min(filter(None, increments), default=0) if self.each else 0
+
+    def _confirms_increment(self, claims: Claims, following: Step) -> bool:
+        """Return whether the site links to the next offset, or declares the increment as its page size."""
+        # An API that caps its pages may still echo the requested size.
+        is_declared = claims.page_size == self._increment and 2 * (claims.items or 0) > self._increment
+        return is_declared or self._is_linked(following, claims.next_queries)
+
+    def _is_linked(self, step: Step, queries: list[str]) -> bool:
+        counters = {pair for pair in parse_qsl(step.url.partition("?")[2]) if pair[0] in self.params}
+        return bool(counters) and any(counters <= set(parse_qsl(query)) for query in queries)
+
+    def _check_closing_tag(self, capture: Capture, claims: Claims, *, has_rows: bool) -> bool | None:
+        """Return whether a document has its closing tag. Raise ``TaskFailed`` if only the previous one has it."""
+        is_closed = None if claims.is_json else _has_closing_tag(capture)
+        may_be_end = not has_rows and (self.may_be_past_end or self.before.looks_finished)
+        if self.before.is_closed and is_closed is False and not may_be_end:
+            detail = f"{capture.final_url[:200]} is cut off: it lacks the </html> that the previous page has"
+            raise TaskFailed(TRUNCATED_HTML, detail, retryable=True)
+        return is_closed
+
+    def _check_rows(self, claims: Claims, rows: list[bytes]) -> Skip | None:
+        """Return what is wrong with the rows of this page."""
+        if rows and claims.is_partial:
+            return Skip.PARTIAL_PAGE
+        # If the increment is too small, the previous page's last row has moved up by that much.
+        latest = self.before.latest
+        index = latest.size - self._increment - 1
+        if self._increment and 0 <= index < len(rows) and _hash(rows[index], 4) == latest.last_row:
+            return Skip.WRONG_INCREMENT if len(set(rows)) == len(rows) > 1 else None
+        return None
+
+    def _find_error(self, claims: Claims) -> str:
+        """Return the text of a page without rows, if it reports a failure or is unlike the list's other pages."""
+        before = self.before
+        if claims.error:
+            return "" if claims.is_refusal and before.looks_finished else claims.error
+        frame = set(_hash_texts(claims.frame))
+        if before.frame is None:
+            is_foreign = claims.is_notice
+        elif claims.is_json:
+            is_foreign = not frame.issubset(before.frame)
+        else:
+            is_foreign = bool(before.frame) and frame.isdisjoint(before.frame)
+        return claims.summary if is_foreign and not before.looks_finished else ""
+
     def _check_empty_page(self, capture: Capture, claims: Claims) -> None:
         """Raise ``TaskFailed`` unless a page without rows is a well-formed empty list."""
         needs_json, is_retryable = source_of(self._row_selector) == JSON, True
         is_blank = capture.body.strip() in (b"", b"null", b"false", b"0")
-        if claims.error:
-            problem = f"an error: {claims.error}"
+        if is_blank:
+            return
+        if error := self._find_error(claims):
+            problem = f"an error: {error}"
         elif claims.is_json and not needs_json and self.is_first:
             advice = "select HTML in it with --each 'json:KEY css:SELECTOR'"
             if claims.items is not None:
                 advice = f"use --each json:{self.each}"
             problem, is_retryable = f"JSON; {advice}", False
-        elif claims.is_json or claims.says_empty or is_blank:
+        elif claims.is_json or (self.before.looks_finished and not needs_json):
             return
         elif needs_json:
             problem = f"{'HTML' if capture.body.lstrip().startswith(b'<') else 'text'} instead of JSON"
@@ -167,31 +227,32 @@ class Pagination:
     def _advance(self, claims: Claims, rows: list[bytes]) -> Progress:
         """Return the state after this page."""
         before = self.before
-        if self.is_first and not (claims.has_previous or self._starts_late()):
+        size = claims.items
+        if size is None and self.each:
+            size = len(rows)
+        is_late = claims.has_previous or any(printed.first > 1 and printed.size == size for printed in claims.ranges)
+        if self.is_first and not (is_late or self._starts_late()):
             before = Progress(rows=0)
-        if not rows:  # an empty page often has a total of 0
-            has_more = True if claims.items else claims.has_more
-            total = claims.total if before.total is None and not before.is_complete else before.total
-            return replace(before, total=total, has_more=before.has_more if has_more is None else has_more)
-        size = claims.items if claims.items is not None else len(rows) if self.each else None
-        # If a ``count`` is the page size, it exceeds the rows only of a list that has one page.
-        totals = [claims.total, before.total, claims.count if before.pages and not self.page.is_probe else None]
+        if not rows:
+            return _add_empty_page(before, claims)
         digests = tuple(_hash(row, 4) for row in rows[:MAX_SAMPLE_ROWS])
         digest = _hash(b"\n".join(rows) + b"\n", 16)
         sample = Sample(digest=digest, size=len(rows), rows=digests, last_row=_hash(rows[-1], 4))
-        # A limit on paging ends at a full page. After a short last page, a bare ``total`` counts something else.
-        if claims.is_total_vague and claims.has_more is False and (size or 0) < before.first.size:
-            totals = []
         # An API is more likely to ignore an unknown parameter than to repeat its only page.
         is_whole = size is not None and claims.total == size and not claims.announces_more
         is_plain = not (claims.announces_more or (not self.link if claims.is_json else claims.has_pager))
-        return Progress(
+        counted = count_items(before, claims, size, is_probe=self.page.is_probe)
+        return replace(
+            counted,
             pages=before.pages + 1,
-            rows=None if before.rows is None or size is None else before.rows + size,
-            total=next((total for total in totals if total is not None), None),
+            frame=_hash_texts(claims.frame),
+            page_size=max(before.page_size, size or 0),
+            is_uneven=before.is_uneven or before.latest.size != before.first.size,
+            skips_rows=skips_rows(before, self._increment) and sample.size <= before.first.size,
+            empty_pages=0,
             has_more=claims.has_more,
             may_be_only_page=is_whole or is_plain,
-            keys=_hash_keys(claims),
+            keys=_hash_texts(claims.keys),
             first=before.first if before.pages else sample,
             latest=sample,
         )
@@ -236,17 +297,13 @@ class Pagination:
             return self._follow_link(cursors[_NEXT], capture, claims)
         self._check_cursors(cursors, capture.final_url)
         step = build_next_step(self.page, self.body, self.params, cursors)
-        page_sizes = set(map(read_increment, self.params.values())) - {None, 1}  # +1 counts pages, not rows
-        counters = {pair for pair in parse_qsl(step.url.partition("?")[2]) if pair[0] in self.params}
         # A pager also links to the first page's own number.
-        queries = claims.next_queries if step.is_probe else claims.queries
-        is_linked = bool(counters) and any(counters <= set(parse_qsl(query)) for query in queries)
+        is_linked = self._is_linked(step, claims.next_queries if step.is_probe else claims.queries)
         lacks_cursor = not all(map(is_cursor, cursors.values())) and not (self.is_first and claims.has_pager)
         return replace(
             step,
             is_expected=claims.announces_more or (is_linked and claims.has_more is None),
             is_probe=(step.is_probe and not is_linked) or lacks_cursor,
-            is_misaligned=bool(self.each and page_sizes) and (claims.items or rows) not in page_sizes,
         )
 
     def _check_cursors(self, cursors: Mapping[str, Any], url: str) -> None:
@@ -287,18 +344,25 @@ class Pagination:
             return None if not has_cursors else Skip.NO_NEXT_PAGE if claims.has_pager else Skip.ONLY_PAGE
         if has_rows:
             return Skip.PAGINATED if claims.later_urls else None
+        if self.before.looks_finished and not (claims.has_more or claims.items):
+            return None
+        return self._explain_empty_page(claims)
+
+    def _explain_empty_page(self, claims: Claims) -> Skip | None:
         # Some sites name a next page on every page, so that proves nothing after a short one.
         names_next = (claims.links_next or claims.later_urls) and claims.has_more is None
         if names_next and self.page.is_expected and not self.before.has_short_page:
             return Skip.EMPTY_PAGE
-        if not (claims.is_json or claims.says_empty):
+        if not claims.is_json:
             return None if self.may_be_past_end else Skip.EMPTY_PAGE
         has_more = self.before.has_more if claims.has_more is None else claims.has_more
+        return Skip.EMPTY_PAGE if has_more or claims.items or self._is_malformed(claims) else None
+
+    def _is_malformed(self, claims: Claims) -> bool:
         # Some APIs omit an empty list, but the rest of the response is then as on the previous page.
-        has_new_keys = bool(self.before.keys) and not set(_hash_keys(claims)) <= set(self.before.keys)
+        has_new_keys = bool(self.before.keys) and not set(_hash_texts(claims.keys)) <= set(self.before.keys)
         lacks_linked_list = claims.omits_list and bool(self.link) and self.page.is_expected
-        is_malformed = claims.items is None and (has_new_keys or lacks_linked_list) and not claims.says_empty
-        return Skip.EMPTY_PAGE if has_more or claims.items or is_malformed else None
+        return claims.items is None and (has_new_keys or lacks_linked_list)
 
 
 def list_cursors(link: str | None, params: Mapping[str, str]) -> dict[str, str]:
@@ -322,6 +386,24 @@ def announces_more(capture: Capture, *, is_first: bool) -> bool:
         with contextlib.suppress(orjson.JSONDecodeError):
             data = orjson.loads(capture.body)
     return read_json_claims(data, read_headers(capture), url=capture.final_url, is_first=is_first).announces_more
+
+
+def _add_empty_page(before: Progress, claims: Claims) -> Progress:
+    """Return the state after a page without rows, which often has a total of 0."""
+    has_more = True if claims.items else claims.has_more
+    is_alike = before.empty_digest == claims.appearance and not claims.items
+    return replace(
+        before,
+        total=claims.total if before.total is None and not before.is_complete else before.total,
+        has_more=before.has_more if has_more is None else has_more,
+        empty_pages=before.empty_pages + 1 if is_alike else 1,
+        empty_digest=claims.appearance,
+    )
+
+
+def _is_endless(progress: Progress, url: str, following: str) -> bool:
+    """Return whether a site numbers ever more empty pages. A cursor or a calendar may have rows after any gap."""
+    return progress.empty_pages >= _MAX_EMPTY_PAGES and not progress.is_short and counts_up(url, following)
 
 
 def _has_closing_tag(capture: Capture) -> bool | None:
@@ -348,8 +430,8 @@ def _is_near_copy(page: Sample, earlier: Sample, other: Sample) -> bool:
     return sum(matches) >= min_matches and matches.count(False) <= max(1, len(matches) // 4)
 
 
-def _hash_keys(claims: Claims) -> tuple[str, ...]:
-    return tuple(_hash(key.encode(), 4) for key in claims.keys[:MAX_KEYS])
+def _hash_texts(texts: list[str]) -> tuple[str, ...]:
+    return tuple(_hash(text.encode(), 4) for text in texts[:MAX_KEYS])
 
 
 def _hash(data: bytes, size_bytes: int) -> str:

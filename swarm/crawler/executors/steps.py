@@ -51,6 +51,7 @@ class StepSpec(ScrapeSpec, frozen=True, kw_only=True):
         detail_extract: The selectors for detail pages. The root passes them to those tasks as ``extract``.
         download: The fields that link to files.
         unique: The fields that identify a row. Readers remove the repeated rows.
+        ignore_total: Do not compare the number of rows with the total that the site declares.
         step: The step that led to this task. Set by the root.
     """
 
@@ -61,6 +62,7 @@ class StepSpec(ScrapeSpec, frozen=True, kw_only=True):
     download: _Names = ()
     unique: _Names = ()
     step: Step | None = None
+    ignore_total: bool = False
 
     @property
     def is_step(self) -> bool:
@@ -171,4 +173,5 @@ def _open_pagination(page: Step, task: TaskBody, spec: StepSpec) -> Pagination |
         each=spec.each,
         fields=spec.extract,
         keeps_routes=bool(spec.render),
+        ignores_total=spec.ignore_total,
     )

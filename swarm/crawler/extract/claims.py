@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
@@ -10,8 +11,11 @@ from urllib.parse import urlsplit
 import msgspec
 import orjson
 
+from swarm.content.steps import ITEM_DIGEST_CHARS, MAX_KEYS
 from swarm.crawler.extract.page_data import PageData, absolute
 from swarm.crawler.extract.pagers import find_next_numbers, is_hidden, leads_forward
+from swarm.crawler.extract.printed_totals import PrintedRange, find_ranges
+from swarm.errors import MalformedInput
 
 if TYPE_CHECKING:
     from selectolax.lexbor import LexborNode
@@ -40,19 +44,20 @@ _TOTAL: Final = re.compile(
 #: Objects that describe the list beside them. The totals of other objects count something else.
 _METADATA: Final = re.compile(r"(response)?meta(data)?|pagination|paging|pager?|(page|search|result)?info|cursor|links")
 _MESSAGE: Final = re.compile(r"message|msg|detail")
+_STATUS: Final = re.compile(r"(status|err|error|ret|result)?code|status|errno|success|ok")
+_ID_KEYS: Final = ("id", "_id", "uuid")
 _MAX_DEPTH: Final = 4
+_MAX_ERROR_CHARS: Final = 200
+#: The statuses with which sites reject a page number that is too high.
+OUT_OF_RANGE: Final = frozenset({400, 404, 416, 422})
 
+#: The end of a list is recognised by its structure. These phrases can only overrule that, for responses that have the
+#: structure of an end, such as a rate limit with status 400.
 _OUTAGE_TEXT: Final = re.compile(
     r"too many requests|rate.?limit|(service|temporarily) unavailable|(under|for) maintenance|server error|timed out"
-    r"|access denied|session (has )?expired",
+    r"|access denied|session (has )?expired|again later",
     re.IGNORECASE,
 )
-#: Unlike those of an outage, the additional phrases also occur on pages without results.
-_ERROR_TEXT: Final = re.compile(rf"{_OUTAGE_TEXT.pattern}|try again|went wrong", re.IGNORECASE)
-_EMPTY_TEXT: Final = re.compile(
-    r"\bno (more|results|items|data|records|posts|products|entries|matches)\b|\bnothing (found|to show)", re.IGNORECASE
-)
-_SUCCESS_TEXT: Final = re.compile(r"\b(ok|success(ful(ly)?)?)\b", re.IGNORECASE)
 #: On a longer page, only the headings can tell an error from a word in the navigation or in a hidden dialog.
 _MAX_NOTICE_CHARS: Final = 300
 _NEXT_LABEL: Final = re.compile(r"(next( page)?|(load|show) more\b.*|older( \w+)?)\W*|[>›»→]+", re.IGNORECASE)
@@ -68,10 +73,24 @@ class Claims(msgspec.Struct, kw_only=True):
     is_json: bool = False
     #: The error that it reports, which matters if it has no rows.
     error: str = ""
+    #: Its JSON reports a failure of a kind that APIs also use past the end of a list, such as ``"success": false``.
+    is_refusal: bool = False
+    #: Its JSON has a message, but neither a status nor a place for the list.
+    is_notice: bool = False
     #: It has data, and errors in place of the rest, as in GraphQL.
     is_partial: bool = False
-    #: It says in words that there are no further rows.
-    says_empty: bool = False
+    #: What the pages of a list share, even an empty one: the status in JSON, or a document's title, assets and links.
+    frame: list[str] = []
+    #: The start of its JSON, or the text of a short HTML page, or the headings of a longer one.
+    summary: str = ""
+    #: The digest of its HTML text and number of elements, ignoring page numbers.
+    appearance: str = ""
+    #: The digest of each item, if a total may have to be checked and the items can be told apart.
+    item_digests: list[str] = []
+    #: The ranges of rows that its HTML prints.
+    ranges: list[PrintedRange] = []
+    #: The page size that its JSON declares.
+    page_size: int | None = None
     #: The top-level keys of its JSON that have a value.
     keys: list[str] = []
     #: The length of the JSON list that the rows come from.
@@ -115,8 +134,9 @@ def read_claims(
     path: list[str],
     is_first: bool,
     earlier_pages: int,
+    each: str | None = None,
 ) -> Claims:
-    """Read the claims of a response, in the parser process. See ``read_json_claims`` for the arguments."""
+    """Read the claims of a response, in the parser process. ``each`` selects the rows. See ``read_json_claims``."""
     from swarm.crawler.extract.html_tree import HtmlPage
 
     ((page, data),) = pages
@@ -125,6 +145,9 @@ def read_claims(
     if not claims.is_json and isinstance(page, HtmlPage):
         _add_pager(claims, page, data, is_first=is_first)
         _add_notice(claims, page)
+        claims.ranges = find_ranges("".join(body.html or "" for body in page.elements("body")))
+        if each and (claims.ranges or claims.total is not None):
+            claims.item_digests = _identify_items(_read_markup(page, data, each))
     return claims
 
 
@@ -164,13 +187,14 @@ def read_json_claims(
     claims.has_previous = (page or 0) > 1 or not links.keys().isdisjoint(("prev", "previous"))
     claims.has_previous |= any(value not in (None, 0, "", "0") and _PREVIOUS.fullmatch(name) for name, value in near)
     if data is None or isinstance(rows, list | str):
-        _add_total(claims, near)
+        _add_total(claims, near, rows)
+    claims.page_size = _find_number(fields, _PAGE_SIZE)
     claims.has_pager |= page is not None and _may_be_full(claims, fields)
     claims.has_more = _read_has_more(fields, page if page is not None or not is_first else 1, earlier_pages)
     if claims.has_more is None and targets and not any(targets):
         claims.has_more = False
     if isinstance(data, dict):
-        _add_json_error(claims, data)
+        _add_json_status(claims, data)
     return claims
 
 
@@ -185,21 +209,55 @@ def reports_outage(body: bytes) -> bool:
     return len(body) <= _MAX_NOTICE_CHARS and bool(_OUTAGE_TEXT.search(body.decode(errors="replace")))
 
 
-def _says_empty(text: str) -> bool:
-    return bool(_EMPTY_TEXT.search(text)) and not _OUTAGE_TEXT.search(text)
+def read_partial_error(data: Any) -> str:
+    """Return the first error that a JSON response reports beside its data, as GraphQL does, or an empty string."""
+    if not (isinstance(data, dict) and data.get("data") and _has_value(errors := data.get("errors"))):
+        return ""
+    error = errors[0] if isinstance(errors, list) else errors
+    message = error.get("message") if isinstance(error, dict) else error
+    return message[:_MAX_ERROR_CHARS] if message and isinstance(message, str) else _summarize(error)
 
 
-def _add_total(claims: Claims, fields: _Fields) -> None:
+def _summarize(value: Any) -> str:
+    return orjson.dumps(value).decode()[:_MAX_ERROR_CHARS]
+
+
+def _digest(value: Any) -> str:
+    return hashlib.blake2b(repr(value).encode(), digest_size=ITEM_DIGEST_CHARS // 2).hexdigest()
+
+
+def _identify_items(items: Sequence[Any]) -> list[str]:
+    """Return a digest of each item's ID, or else of the whole item. Return none if the page itself has equal items."""
+    ids = [[item.get(key) if isinstance(item, dict) else None for item in items] for key in _ID_KEYS]
+    for values in (*ids, items):
+        if None not in values and len(set(digests := [*map(_digest, values)])) == len(digests):
+            return digests
+    return []
+
+
+def _read_markup(page: HtmlPage, data: PageData, each: str) -> Sequence[Any]:
+    """Return the text and links of each row, because different rows may have equal fields."""
+    from swarm.crawler.extract.parse import records_of
+
+    try:
+        return records_of(page, data, {"_text": ".//text() all:", "_links": ".//@href all:"}, each=each)
+    except MalformedInput:  # the rows are too large, or are not elements
+        return []
+
+
+def _add_total(claims: Claims, fields: _Fields, rows: Any) -> None:
     claims.total = _find_number(fields, _TOTAL)
     if claims.total is None and not any(_MONEY.fullmatch(name) for name, _ in fields):
         claims.total = _find_number(fields, re.compile("total"))
         claims.is_total_vague = claims.total is not None
     claims.count = _find_number(fields, re.compile("count"))
+    if isinstance(rows, list) and (claims.total or claims.count):
+        claims.item_digests = _identify_items(rows)
 
 
 def _may_be_full(claims: Claims, fields: _Fields) -> bool:
     """Return whether nothing shows that a numbered page is the only one, such as spare room or an empty cursor."""
-    has_room = (claims.items or 0) < (_find_number(fields, _PAGE_SIZE) or 0)
+    has_room = (claims.items or 0) < (claims.page_size or 0)
     is_whole = claims.items is not None and claims.items == claims.total
     return not (has_room or is_whole or any(_CURSOR.search(name) for name, _ in fields))
 
@@ -219,23 +277,35 @@ def _read_has_more(fields: _Fields, page: int | None, earlier_pages: int) -> boo
     return page_count > page + starts_at_zero
 
 
-def _add_json_error(claims: Claims, data: Mapping[str, Any]) -> None:
+def _add_json_status(claims: Claims, data: Mapping[str, Any]) -> None:
     fields = {_normalize(name): value for name, value in data.items()}
     message = " ".join(value for name, value in fields.items() if _MESSAGE.fullmatch(name) and isinstance(value, str))
-    codes = [fields.get(name) for name in ("code", "status", "statuscode")]
-    error = next(filter(_has_value, map(fields.get, ("error", "errors"))), None)
-    has_failed = (
-        error
-        or False in (fields.get("success"), fields.get("ok"))
-        or any(code in ("error", "fail", "failed") or (type(code) is int and 400 <= code < 600) for code in codes)
-    )
-    claims.is_partial = bool(fields.get("data") and _has_value(fields.get("errors")))
+    status = {name: value for name, value in fields.items() if _STATUS.fullmatch(name) and value is not None}
+    claims.is_partial = bool(read_partial_error(data))
     claims.keys = [name for name, value in fields.items() if _has_value(value)]
-    claims.says_empty = _says_empty(message)
-    has_list = any(isinstance(value, list) for _, value in _iter_fields(data, _MAX_DEPTH))
-    is_notice = message and not (has_list or _SUCCESS_TEXT.search(message))
-    if (has_failed or is_notice or _ERROR_TEXT.search(message)) and not claims.says_empty:
-        claims.error = orjson.dumps(error or data).decode()[:200]
+    claims.frame = [f"{name}={_summarize(value)}" for name, value in status.items()]
+    if message:
+        _add_json_message(claims, message)
+    if not claims.items:
+        _add_json_failure(claims, fields, [*status.values()], message)
+        claims.summary = _summarize(data)
+
+
+def _add_json_message(claims: Claims, message: str) -> None:
+    """Add a message to the frame, unless it only explains an empty list or a status."""
+    claims.is_notice = claims.omits_list and not claims.frame
+    if claims.items or claims.is_notice:
+        claims.frame.append(message[:_MAX_ERROR_CHARS])
+
+
+def _add_json_failure(claims: Claims, fields: Mapping[str, Any], codes: list[Any], message: str) -> None:
+    error = next(filter(_has_value, map(fields.get, ("error", "errors"))), None)
+    http_errors = {code for code in codes if type(code) is int and 400 <= code < 600}
+    has_failed = any(code is False or code in ("error", "fail", "failed") for code in codes)
+    is_outage = bool(http_errors - OUT_OF_RANGE or _OUTAGE_TEXT.search(f"{message} {error}"))
+    if error or http_errors or has_failed or is_outage:
+        claims.error = _summarize(error or fields)
+        claims.is_refusal = not (is_outage or _has_value(fields.get("errors")))
 
 
 def _add_pager(claims: Claims, page: HtmlPage, data: PageData, *, is_first: bool) -> None:
@@ -296,14 +366,19 @@ def _stem(path: str) -> str:
 
 
 def _add_notice(claims: Claims, page: HtmlPage) -> None:
-    """Add what the text of an HTML page says about errors and missing rows."""
+    """Add what tells an HTML page with an empty list from a notice."""
     parts = page.elements("body > :not(script, style)")
     text = " ".join(" ".join(node.text(separator=" ") for node in parts or page.elements("body")).split())
+    claims.appearance = _digest((re.sub(r"\d", "", text), len(page.elements("body *"))))
     if len(text) > _MAX_NOTICE_CHARS:
         text = " ".join(" ".join(node.text() for node in page.elements("title, h1")).split())
-    claims.says_empty = _says_empty(text)
-    if _ERROR_TEXT.search(text) and not claims.says_empty:
-        claims.error = text[:200]
+    claims.summary = text[:_MAX_ERROR_CHARS]
+    if _OUTAGE_TEXT.search(text):
+        claims.error = claims.summary
+    if titles := page.elements("head > title"):  # a fragment has only its rows
+        nodes = page.elements("link[href], script[src], a[href]")
+        urls = dict.fromkeys(node.attributes.get("href") or node.attributes.get("src") or "" for node in nodes)
+        claims.frame = [titles[0].text(), *urls][:MAX_KEYS]
 
 
 def _iter_fields(data: Any, depth: int, only: re.Pattern[str] | None = None) -> Iterator[tuple[str, Any]]:

@@ -16,9 +16,8 @@ __all__: list[str] = []
 
 _NUMBER: Final = re.compile(r"[0-9]{1,12}")
 _PAGE_IN_PATH: Final = re.compile(r"/(?:page|p)[/-]?([0-9]{1,12})(?:\.\w+)?/?$")
-_POSITION_NAME: Final = re.compile(
-    r"(?<!per)(?<!per.)page(?!.?size)|offset|start(?!.?date)|skip|cursor|after|^pg?$", re.IGNORECASE
-)
+_COUNTER_NAME: Final = re.compile(r"(?<!per)(?<!per.)page(?!.?size)|offset|start(?!.?date)|skip|^pg?$", re.IGNORECASE)
+_POSITION_NAME: Final = re.compile(rf"{_COUNTER_NAME.pattern}|cursor|after", re.IGNORECASE)
 #: The name under which a page number in the path is compared with query parameters.
 _PATH_PAGE: Final = "/page"
 _CURRENT: Final = "[aria-current]:not([aria-current=false]), [class*=active i], [class*=current i], [class*=selected i]"
@@ -56,6 +55,17 @@ def lies_between(url: str, target: str, following: str) -> bool:
         for one in (url, target, following)
     )
     return any(old.get(name, 0) < number < new.get(name, 0) for name, number in linked.items())
+
+
+def counts_up(url: str, target: str) -> bool:
+    """Return whether a link has a higher page number or offset than its page, as opposed to another cursor or day."""
+    old = _read_positions(url)
+    return any(number > old.get(name, 0) for name, number in _read_positions(target).items())
+
+
+def _read_positions(url: str) -> dict[str, int]:
+    values = _split_position(url)[1].items()
+    return {name: int(value) for name, value in values if _COUNTER_NAME.search(name) and _NUMBER.fullmatch(value)}
 
 
 def find_next_numbers(page: HtmlPage) -> Iterator[LexborNode]:

@@ -18,6 +18,8 @@ def judge_end(progress: Progress, cause: Skip | None) -> Skip | None:
         progress: What the pages have declared. It overrules the appearance of the last one.
         cause: What the last page alone suggests, or None if it is an ordinary last page.
     """
+    if progress.skips_rows and cause not in HEURISTIC_SKIPS and (progress.is_short or progress.total is None):
+        return Skip.WRONG_INCREMENT
     if progress.is_complete:
         return None
     return Skip.MISSING_ROWS if progress.is_short and cause not in HEURISTIC_SKIPS else cause
@@ -25,4 +27,12 @@ def judge_end(progress: Progress, cause: Skip | None) -> Skip | None:
 
 def describe_progress(progress: Progress) -> str:
     """Return how much of the list was read, or an empty string if the site declared no higher total."""
-    return f"{progress.rows:,} of {progress.total:,} rows" if progress.is_short else ""
+    if not progress.is_short:
+        return ""
+    changes = []
+    if progress.repeats:
+        changes.append(f"{progress.repeats:,} came again on a later page")
+    if progress.removed:
+        changes.append(f"the total fell by {progress.removed:,}")
+    description = f"{progress.rows:,} of {progress.expected_rows:,} rows"
+    return f"{description} ({'; '.join(changes)})" if changes else description

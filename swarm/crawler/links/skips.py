@@ -127,8 +127,10 @@ _OVERRIDES: Final[dict[str, str]] = {
     Skip.PAGE_LOOP: "a selector that matches only the Next link or cursor",
     Skip.UNPRESSED_BUTTON: "`--render auto` and `--click` with the selector that `swarm try` suggests",
     Skip.SHARED_PAGE: "a separate crawl for each start URL",
-    Skip.MISSING_ROWS: "narrower queries or the API's cursor, because the site may limit how far a list goes",
-    Skip.WRONG_INCREMENT: "the number of rows on a page as the increment",
+    Skip.MISSING_ROWS: (
+        "narrower queries, the API's cursor or a fixed order such as by ID; if the total is wrong, `--ignore-total`"
+    ),
+    Skip.WRONG_INCREMENT: "the step between the offsets of the site's own pages, not counting pinned rows",
     Skip.PARTIAL_PAGE: "a query without the fields that fail, or a lower `--rate`",
     Skip.RETRIED_PAGE: "a new crawl",
     Skip.SKIPPED_PAGE: "`--next` with a selector that matches only the Next link, or +1 as a page number's increment",

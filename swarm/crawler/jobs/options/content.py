@@ -149,6 +149,16 @@ STEPS: Final = (
         affects=Affects.STEPS,
     ),
     Option(
+        "ignore-total",
+        Kind.FLAG,
+        Part.SPEC,
+        "Do not compare the number of rows with the total that the site declares, if that is only an estimate.",
+        commands=CRAWL,
+        requires="extract",
+        worker_label="ignore-total",
+        affects=Affects.OUTPUT,
+    ),
+    Option(
         "detail",
         Kind.TEXT,
         Part.SPEC,

@@ -1,0 +1,71 @@
+"""Lines such as "Showing 1 to 10 of 113 rows", in any language.
+
+Such a line is recognised by its numbers alone: a range, and a total on either side of it. It is evidence only if the
+range has as many positions as the page has rows. The search needs no tree, and takes linear time.
+"""
+
+from __future__ import annotations
+
+import html
+import re
+import unicodedata
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+__all__: list[str] = []
+
+_UNSEEN: Final = re.compile(r"<!--.*?(?:-->|\Z)|<(script|style|template|select)\b.*?(?:</\1|\Z)", re.I | re.DOTALL)
+_INLINE_TAG: Final = re.compile(r"</?(?:span|b|strong|i|em|bdi|small|font)\b[^<>]*+>", re.IGNORECASE)
+_TAG: Final = re.compile(r"<[^<>]*+>")
+_NUMBER: Final = re.compile(r"(\d{1,3}(?:[,.'\N{NO-BREAK SPACE}\N{NARROW NO-BREAK SPACE} ]\d{3}){1,3}(?!\d)|\d{1,12})")
+#: What stands between the ends of a range: a dash, or a word or two.
+_RANGE_MARK: Final = re.compile(r"[^\d/.:,]{1,12}")
+#: What stands between a range and its total: a word, a slash or a bracket.
+_TOTAL_MARK: Final = re.compile(r"[^\W\d]|[/(\N{FULLWIDTH SOLIDUS}\N{FULLWIDTH LEFT PARENTHESIS}]")
+#: Longer lines are prose.
+_MAX_LINE_CHARS: Final = 100
+#: A list may have a line above it and one below. More belong to its rows.
+_MAX_COPIES: Final = 2
+#: As in "1-10 May 2024".
+_YEAR: Final = re.compile(r"(19|20)\d\d")
+
+
+class PrintedRange(NamedTuple):
+    """The positions of a page's first and last row, counted from 1, and the length of the whole list."""
+
+    first: int
+    last: int
+    total: int
+
+    @property
+    def size(self) -> int:
+        """The number of rows in the range."""
+        return self.last - self.first + 1
+
+
+def find_ranges(source: str) -> list[PrintedRange]:
+    """Return the ranges that an HTML page prints."""
+    texts = _TAG.split(_INLINE_TAG.sub("", _UNSEEN.sub("", source)))
+    lines = (re.sub(r"[ \t\r\n]+", " ", html.unescape(text)).strip() for text in texts if re.search(r"\d", text))
+    copies: dict[PrintedRange, int] = {}
+    for line in lines:
+        if len(line) <= _MAX_LINE_CHARS and (found := next(_read_ranges(line), None)):
+            copies[found] = copies.get(found, 0) + 1
+    return [found for found, count in copies.items() if count <= _MAX_COPIES]
+
+
+def _read_ranges(line: str) -> Iterator[PrintedRange]:
+    parts = _NUMBER.split(line)
+    numbers = parts[1::2]
+    marks = parts[2::2]
+    if len(numbers) < 3 or any(unicodedata.category(character) == "Sc" or character == "%" for character in line):
+        return
+    for start in range(len(numbers) - 2):
+        # The total follows the range in English, and precedes it in Japanese or Turkish.
+        for first, total, total_mark in ((start, start + 2, start + 1), (start + 1, start, start)):
+            has_range = marks[first].strip() and _RANGE_MARK.fullmatch(marks[first])
+            if not has_range or not _TOTAL_MARK.search(marks[total_mark]) or _YEAR.fullmatch(numbers[total]):
+                continue
+            found = PrintedRange(*(int(re.sub(r"\D", "", numbers[index])) for index in (first, first + 1, total)))
+            if 1 <= found.first <= found.last <= found.total:
+                yield found
