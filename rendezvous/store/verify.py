@@ -17,6 +17,7 @@ from rendezvous.store import Content, RootStore
 from rendezvous.store.call_results import find_record, verify_records
 from rendezvous.store.received import NOTHING_RECEIVED, Received
 from swarm.content.cid import is_raw, verify_block
+from swarm.content.login import is_moved
 from swarm.content.manifest import Manifest, decode_manifest
 from swarm.errors import ContentMismatch, MalformedInput, SwarmError
 from swarm.model import Address, Cid, Refusal, RefusalCode
@@ -237,6 +238,7 @@ def _build_item(
         opt_out=next((outcome.detail for outcome in manifest.outcomes if outcome.is_skipped), None),
         is_gone=any(outcome.change == "gone" and outcome.body is None for outcome in manifest.outcomes),
         call_record=find_record(manifest),
+        is_moved=any(is_moved(outcome.answers) for outcome in manifest.outcomes),
     )
 
 

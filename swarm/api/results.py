@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from functools import partial
 from http import HTTPStatus
@@ -14,7 +15,7 @@ from swarm.api.downloads import name_file
 from swarm.content.manifest import SCHEMA_VIOLATION, ContentRef, Manifest, UrlOutcome, decode_manifest
 from swarm.content.task_names import name_result
 from swarm.errors import ApiError, ContentMismatch, MalformedInput, PeerError
-from swarm.model import DISCARDED, Cid, Status, TaskId
+from swarm.model import DISCARDED, DUPLICATE, Cid, Status, TaskId
 from swarm.wire import MAX_MANIFEST_BYTES, ResultView
 
 __all__ = ["MAX_CONTENT_BYTES", "Result", "result_of"]
@@ -24,6 +25,7 @@ MAX_CONTENT_BYTES: Final = 256 * 1024 * 1024
 #: The fields that rendering adds to a page's rows: the path of its screenshot, and why it may be incomplete.
 SCREENSHOT: Final = "_screenshot"
 WARNING: Final = "_warning"
+_TASK_ID: Final = re.compile(r"[0-9a-f-]{36}")
 
 
 @attrs.frozen(kw_only=True)
@@ -73,6 +75,12 @@ class Result:
     def subject(self) -> str:
         """The task's first URL or, if it has none, a name such as ``call 3``."""
         return name_result(self.task, self.urls, self.meta)
+
+
+def find_original(result: Result) -> TaskId | None:
+    """Return the task that has the same page as a duplicate."""
+    match = _TASK_ID.search(result.detail or "") if result.reason == DUPLICATE else None
+    return match[0] if match else None
 
 
 def raise_if_outage(error: Exception) -> None:

@@ -48,11 +48,15 @@ class ScratchDatabase:
         with translate_scratch_errors():
             return self.connection.execute(sql, values).fetchone()
 
-    def select(self, sql: str) -> Iterator[Any]:
+    def select(self, sql: str, *values: object) -> Iterator[Any]:
         """Yield the first column of each row of a query."""
+        return (row[0] for row in self.select_rows(sql, *values))
+
+    def select_rows(self, sql: str, *values: object) -> Iterator[Any]:
+        """Yield the rows of a query."""
         with translate_scratch_errors():
-            for row in self.connection.execute(sql):
-                yield row[0]
+            for row in self.connection.execute(sql, values):  # noqa: UP028 -- that would close the cursor too late
+                yield row
 
 
 class DiskSet(MutableSet[Key]):

@@ -37,6 +37,8 @@ _BLOCK_PAGES: Final[Mapping[bytes, frozenset[int]]] = {
     # HUMAN: docs.humansecurity.com/applications-and-accounts/docs/supported-features-fce
     b"px-captcha": frozenset({403}),
     _IMPERVA: frozenset({403}),
+    # Anubis. A page that quotes the tag has to escape it.
+    b'<script id="anubis_challenge"': frozenset({200, 401, 403}),
 }
 #: Imperva also serves its challenge with status 200. Ordinary pages that quote the marker are longer than this.
 _MAX_IMPERVA_PAGE_BYTES: Final = 2 * 1024

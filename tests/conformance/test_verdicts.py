@@ -337,12 +337,12 @@ FIELDS = ("--each", "li", "-e", "name=b::text")
 PYTHON = {"each": "li", "name": "b::text"}
 
 
-def fill(site, *names, links=("/a", "/b")):
+def fill(site, *names, links=("/tree/a", "/tree/b")):
     """Serve a start page with a row for each name, and two linked pages with one row."""
     site.pages["/"] = "".join(
         [*(f"<li><b>{name}</b></li>" for name in names), *(f"<a href={url}>x</a>" for url in links)]
     )
-    site.pages |= {"/a": "<li><b>Ash</b>", "/b": "<li><b>Beech</b>"}
+    site.pages |= {"/tree/a": "<li><b>Ash</b>", "/tree/b": "<li><b>Beech</b>"}
 
 
 def test_a_missing_start_page_or_a_crawl_without_rows_is_incomplete(client, site):
@@ -361,7 +361,7 @@ def test_a_missing_start_page_or_a_crawl_without_rows_is_incomplete(client, site
     [
         ("<button>Load more</button>", ["unpressed_button"]),
         ("<button>Show more</button>", []),
-        ("<button>Load more</button><a rel=next href=/a>2</a>", []),
+        ("<button>Load more</button><a rel=next href=/tree/a>2</a>", []),
     ],
 )
 def test_a_list_with_an_unpressed_button_is_incomplete(client, site, control, gaps):
@@ -398,8 +398,8 @@ def test_an_incomplete_run_does_not_shrink_a_complete_output(swarm, client, site
 
     fill(site, "Oak", '"Elm"\nand more', *(f"Tree {n}" for n in range(20)))
     complete = run()
-    fill(site, "Oak", links=("/a", "/b", "/#/route"))
-    site.pages["/b"] = 403
+    fill(site, "Oak", links=("/tree/a", "/tree/b", *(f"/#/route{n}" for n in range(5))))
+    site.pages["/tree/b"] = 403
     incomplete = run()
 
     for name in ("a.jsonl", "a.json", "a.csv", "a.tsv", "a.sqlite", "a.parquet", "a.warc", "a.car"):
@@ -417,7 +417,7 @@ def test_an_incomplete_run_does_not_shrink_a_complete_output(swarm, client, site
 def test_other_runs_replace_an_output(swarm, site):
     def run(*names):
         fill(site, *names)
-        site.pages["/b"] = status
+        site.pages["/tree/b"] = status
         code = swarm("crawl", site.url, *FIELDS, "-o", "a.jsonl").code
         return code, {json.loads(line)["name"] for line in Path("a.jsonl").read_text().splitlines()} - {"Ash"}
 
@@ -444,14 +444,26 @@ def test_one_forbidden_page_does_not_let_more_of_them_shrink_an_output(swarm, cl
     assert run("/3") == (0, "incomplete", [6, 6])
 
 
+def test_only_lost_siblings_protect_an_output(swarm, site):
+    def run(pages):
+        site.pages |= {"/": "".join(f"<a href={path}>x</a>" for path in [*products, *pages]), **products, **pages}
+        code = swarm("crawl", site.url, "-e", "t=h1::text", "-o", "a.csv").code
+        return code, Path("a.csv").read_text().count("Tea")
+
+    products = {f"/p/{n}": f"<h1>Tea {n}</h1>" for n in range(12)}
+    assert run({}) == (0, 12)
+    assert run(dict.fromkeys([*products][6:], 404)) == (6, 12)
+    assert run({"/p/11": 404, "/admin": 403}) == (0, 11)
+
+
 def test_a_page_that_needs_authentication_is_not_a_dead_link(client, site):
-    fill(site, "Oak")
-    site.pages |= {"/a": 404, "/b": 401}
+    fill(site, "Oak", links=("/t/1", "/t/2", "/t/3"))
+    site.pages |= {"/t/1": 404, "/t/2": 401, "/t/3": "<li><b>Ash</b>"}
     rows = crawl(site.url, client=client, **PYTHON)
 
-    assert [row["name"] for row in rows] == ["Oak"]
-    assert [gap.example for gap in rows.verdict.gaps] == [f"{site.url}/b: returned HTTP 401"]
-    assert [gap.example for gap in rows.verdict.dead_links] == [f"{site.url}/a: returned HTTP 404"]
+    assert [row["name"] for row in rows] == ["Oak", "Ash"]
+    assert [gap.example for gap in rows.verdict.gaps] == [f"{site.url}/t/2: returned HTTP 401"]
+    assert [gap.example for gap in rows.verdict.dead_links] == [f"{site.url}/t/1: returned HTTP 404"]
 
 
 def test_a_repeated_export_to_a_table_keeps_its_verdict(swarm, site):

@@ -16,7 +16,7 @@ from rendezvous.crawler.quality.baselines import Baselines
 from rendezvous.ledger.crawler.run_reader import SAMPLE_PAGES, FinishedJob, FinishedTask
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.policy.crawler.repairs import apply_repairs
-from rendezvous.policy.crawler.runs import FEW_PAGES, LOGIN_REJECTED, Page, Run
+from rendezvous.policy.crawler.runs import LOGIN_REJECTED, Page, Run
 from rendezvous.store import RootStore
 from rendezvous.store.manifests import load_manifests
 from swarm.content.login import (
@@ -33,6 +33,7 @@ from swarm.content.manifest import UrlOutcome
 from swarm.content.previous import GONE_STATUS
 from swarm.crawler.jobs.options import list_spec_keys
 from swarm.crawler.jobs.options.types import Affects
+from swarm.crawler.links.patterns import FEW_PAGES
 from swarm.errors import ContentMismatch, MalformedInput
 from swarm.model import DUPLICATE, GONE
 from swarm.wire import REQUEST_DIGEST_KEY, SelectorRepair

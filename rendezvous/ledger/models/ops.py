@@ -199,6 +199,8 @@ class DoneItem(Value, frozen=True, kw_only=True):
     call_digest: str | None = None
     #: The reason why a selected call was not run again.
     unchecked: str | None = None
+    #: The URL redirects permanently.
+    is_moved: bool = False
 
 
 class FailedItem(Value, frozen=True, kw_only=True):

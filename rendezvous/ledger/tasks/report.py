@@ -45,6 +45,7 @@ from swarm.content.manifest import RENDER_LABEL
 from swarm.model import (
     DUPLICATE,
     GONE,
+    MOVED_DETAIL,
     OUT_OF_SCOPE,
     UNCONFIRMED,
     Actor,
@@ -310,7 +311,7 @@ def _describe_completion(row: TaskRow, item: DoneItem) -> None:
     elif item.same_as == row.id:
         row.reason, row.detail = OUT_OF_SCOPE, "it redirects to a URL that --scope or --exclude rejects"
     elif item.same_as is not None:
-        row.detail = f"task {item.same_as} has the same page"
+        row.detail = f"task {item.same_as} has the same page" + (MOVED_DETAIL if item.is_moved else "")
     elif item.is_unconfirmed and row.requirements.prepaid:
         row.detail = "not verified by another fetch: it was paid before the root was restored"
     elif item.is_unconfirmed:

@@ -19,6 +19,8 @@ from typing import Any, Final
 
 import attrs
 
+from swarm.crawler.links.patterns import url_pattern
+
 __all__ = ["EMPTY", "TYPES", "Drop", "find_drop", "has_vanished", "trim_series", "type_letter", "url_pattern"]
 
 EMPTY: Final = "-"
@@ -46,9 +48,6 @@ _DATE: Final = re.compile(r"\d{4}-\d\d?-\d\d?(?:\D.*)?|\d{1,2}([./-])\d{1,2}\1\d
 #: A number with an optional currency or unit, such as ``CHF 1'299.50``, ``kr 95`` or ``4,5 kg``, but not ``Tea 145``.
 _NUMBER: Final = re.compile(r"(?!\W*[^\W\d_][^\W\d_A-Z]{2})[^\d]{0,4}\d[\d.,'\s]*[^\d]{0,4}")
 _URL: Final = re.compile(r"https?://\S+")
-#: A path segment that identifies a single item, such as ``a-light-in-the-attic_1000``.
-_ITEM_SLUG: Final = re.compile(r".*\d.*|.{25,}|(?:[^_-]+[_-]){3,}.*")
-_WORD: Final = re.compile(r"[a-zA-Z_/]{1,20}")
 
 
 def type_letter(value: Any) -> str:
@@ -64,33 +63,6 @@ def type_letter(value: Any) -> str:
                 return letter
         return "t" if text else EMPTY
     return "l" if isinstance(value, list) else "o"
-
-
-def url_pattern(url: str) -> str:
-    """Return a pattern that the URLs of similar pages share, such as ``shop.example/products/*``."""
-    head, _, query = url.partition("?")
-    _, _, host, *parts = head.split("/")
-    slash = "/" if parts and not parts[-1] else ""
-    *directories, last = [part for part in parts if part] or [""]
-    stem, dot, extension = last.rpartition(".")
-    name = "*" if directories else _top_level_pattern(stem or last)
-    path = [*("*" if _ITEM_SLUG.fullmatch(part) else part for part in directories), name]
-    parameters = sorted(
-        f"{key}={value}" if _WORD.fullmatch(value) else key
-        for key, _, value in (part.partition("=") for part in query.split("&") if part)
-    )
-    return (
-        "/".join([host, *path])
-        + (f".{extension}" if stem and dot else slash)
-        + (f"?{'&'.join(parameters)}" if parameters else "")
-    )
-
-
-def _top_level_pattern(name: str) -> str:
-    """Classify a top-level path segment. Items tend to have longer names than categories."""
-    if name.isdigit():
-        return "0"
-    return "*-*" if re.search(r"[\d_-]", name) else "*"
 
 
 @attrs.frozen(kw_only=True)

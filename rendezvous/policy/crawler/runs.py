@@ -13,14 +13,12 @@ from typing import Final
 
 import attrs
 
-from rendezvous.policy.crawler.fields import url_pattern
+from swarm.crawler.links.patterns import FEW_PAGES, is_unrelated, url_pattern
 from swarm.formatting.counts import number_of
 
 __all__: list[str] = []
 
 LOGIN_REJECTED: Final = "did not complete the login"
-#: Up to this many affected pages can be a coincidence.
-FEW_PAGES: Final = 4
 #: Each item may link to several members-only actions, such as "edit", "report" and "add to wish list".
 MAX_BLOCKED_PER_ROW: Final = 4
 #: If this fraction of a URL pattern's pages have a property, the whole pattern is assumed to have it.
@@ -175,9 +173,9 @@ def _group_by_pattern(pages: Iterable[Page]) -> dict[str, list[Page]]:
 
 
 def _pattern(url: str) -> str:
-    """Return the URL pattern. Top-level pages such as ``/about`` and ``/account`` are unrelated to each other."""
+    """Return the URL pattern, or the URL itself if it has no siblings."""
     pattern = url_pattern(url)
-    return url if pattern.partition("/")[2] in ("*", "*/") else pattern
+    return url if is_unrelated(pattern) else pattern
 
 
 def _has_rows(page: Page) -> bool:

@@ -50,12 +50,14 @@ class ScriptSigns(msgspec.Struct, frozen=True, kw_only=True):
         is_shell: The page has a place for content but little or none, apart from its menus and footer.
         is_unfinished: The page has content, but also a placeholder, or a script that appears to add more.
         layout: A digest of its scripts and empty containers. Pages with the same layout probably behave alike.
+        is_blank: The shell has no content, or has a placeholder or an application's mount point in its place.
     """
 
     has_scripts: bool = False
     is_shell: bool = False
     is_unfinished: bool = False
     layout: str = ""
+    is_blank: bool = False
 
 
 def list_row_traps(selector: str) -> Iterator[tuple[str, str]]:

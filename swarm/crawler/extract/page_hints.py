@@ -14,6 +14,7 @@ class PageHints(NamedTuple):
     is_shell: bool = False
     is_unfinished: bool = False
     button: str | None = None
+    is_blank: bool = False
 
 
 def list_hints(pages: Sequence[tuple[object, object]]) -> list[PageHints]:
@@ -26,7 +27,7 @@ def list_hints(pages: Sequence[tuple[object, object]]) -> list[PageHints]:
     for page, _ in pages:
         if isinstance(page, HtmlPage):
             signs = find_signs(page)
-            hints.append(PageHints(signs.is_shell, signs.is_unfinished, find_button(page)))
+            hints.append(PageHints(signs.is_shell, signs.is_unfinished, find_button(page), signs.is_blank))
         else:
             hints.append(PageHints())
     return hints

@@ -93,6 +93,7 @@ def find_signs(page: HtmlPage) -> ScriptSigns:
             or adds_content
             or any(gap.is_list or gap.name in words for gap in gaps)
         ),
+        is_blank=any((is_blank, has_mount_point, has_placeholder)),
         layout=blake2b(repr(layout).encode(), digest_size=8).hexdigest(),
     )
 

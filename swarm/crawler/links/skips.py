@@ -23,6 +23,7 @@ class Skip(StrEnum):
     VIEW = "view"
     ACTION = "action"
     LOGOUT = "logout"
+    LOGIN = "login_link"
     REWRITTEN = "rewritten"
     INVALID = "invalid_url"
     INCOMPLETE = "incomplete"
@@ -97,6 +98,7 @@ DESCRIPTIONS: Final[dict[str, str]] = {
     Skip.VIEW: "similar feeds or sorted and filtered views had no new rows",
     Skip.ACTION: "might change data or end your session",
     Skip.LOGOUT: "would log you out",
+    Skip.LOGIN: "the same login page with another return address",
     Skip.REWRITTEN: "replaced by the URL without session and tracking parameters",
     Skip.INVALID: "not a valid URL",
     Skip.INCOMPLETE: "read only in part, because it is truncated or has over 50,000 links",
@@ -115,6 +117,7 @@ _OVERRIDES: Final[dict[str, str]] = {
     Skip.FILE_TYPE: "`--disable-guard file-types`",
     Skip.TRAP: "`--disable-guard traps`",
     Skip.VIEW: "`--disable-guard traps`",
+    Skip.LOGIN: "`--disable-guard traps`",
     Skip.ACTION: "`--disable-guard actions`",
     Skip.LOGOUT: "`--disable-guard logout --disable-guard actions`",
     Skip.REWRITTEN: "`--disable-guard parameters`",

@@ -23,6 +23,7 @@ from swarm.crawler.reports.catalog import FindingType
 from swarm.crawler.reports.failures import FailureLog, PageFailure
 from swarm.crawler.reports.report import JobFinding, JobReport, Severity
 from swarm.crawler.reports.samples import PageSamples, read_hints
+from swarm.crawler.reports.siblings import SiblingIndex
 from swarm.crawler.reports.status import DEFAULT_MAX_PAGES, list_status_findings
 from swarm.errors import SwarmError
 from swarm.formatting.counts import number_of
@@ -76,6 +77,7 @@ class ReportBuilder:
         self._counts: dict[FindingType, tuple[int, str]] = {}
         self._totals = _Totals()
         self._failures = FailureLog(job)
+        self._siblings = SiblingIndex()
         self._opt_outs: Counter[str] = Counter()
         self._guesses: Counter[str] = Counter()
         self._fields_with_values: set[str] = set()
@@ -100,6 +102,7 @@ class ReportBuilder:
         if RECHECK_KEY in result.meta:  # a second request for a page that has been counted
             return True
         self._add_failures(result)
+        self._siblings.add(result)
         if result.cid is not None and result.reason == UNCONFIRMED:
             self.count(catalog.UNCONFIRMED_CALLS, f"task {result.task}: {result.detail}")
         if result.problem is not None:
@@ -129,7 +132,7 @@ class ReportBuilder:
             if page.reason is not None:
                 failures.append(PageFailure.read(page.url or result.subject, page.reason, page.detail))
         for failure in failures:
-            self._failures.add(result.task, failure)
+            self._failures.add(result.task, failure, is_requested=result.role in ("detail", "file"))
             self._totals.gaps += 1
 
     def _add_pages(self, result: Result, pages: Sequence[UrlOutcome]) -> None:
@@ -233,16 +236,22 @@ class ReportBuilder:
     def inspect(self, spec: Mapping[str, Any], hints: Mapping[Cid, PageHints]) -> None:
         """Check the job's fields and the pages of ``samples``, once all results have been added."""
         has_values = bool(self._fields_with_values)
-        self._inspected = [*self.samples.inspect(spec, hints, has_values=has_values or self._totals.is_resumed)]
-        if has_values and (empty := self._list_empty_fields(spec)):
+        empty = self._list_empty_fields(spec)
+        lacks_data = bool(empty) or not (has_values or self._totals.is_resumed)
+        self._siblings.count()
+        self._inspected = [*self.samples.inspect(spec, hints, self._siblings, lacks_data=lacks_data)]
+        if has_values and empty:
             self._inspected.append(catalog.EMPTY_FIELDS.create(len(empty), fields=", ".join(empty)))
 
     def build(self, *, imposed_max_pages: int = DEFAULT_MAX_PAGES) -> JobReport:
         """Return the report on what has been added and inspected so far."""
         totals = self._totals
-        status = [*list_status_findings(self.job, imposed_max_pages=imposed_max_pages)]
+        self._siblings.count()
+        self._failures.judge(self._siblings, is_bad_run=any(warning.is_bad_run for warning in self.job.warnings))
+        status = [*list_status_findings(self.job, self._siblings, imposed_max_pages=imposed_max_pages)]
         is_limited = any(finding.code in (Skip.MAX_PAGES, Skip.DEPTH) for finding in status)
-        findings = [*self._failures.list_findings(), *self._list_counted(is_limited=is_limited)]
+        findings = [*self._failures.list_findings(), *self._siblings.list_findings()]
+        findings += self._list_counted(is_limited=is_limited)
         findings += [*self._inspected, *self._list_row_notes(), *status]
         report = JobReport(job=self.job, findings=tuple(findings))
         if not (report.gaps or totals.pages_with_rows):

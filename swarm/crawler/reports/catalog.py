@@ -69,6 +69,11 @@ UNFETCHED_PARTS: Final = _gap(
     "not_fetched", "{count} with a detail page or file that was skipped", "`swarm why URL` has each reason", "row"
 )
 PARTIAL_PAGES: Final = _gap("partial_pages", "{count} may lack content", "the _warning column has each reason")
+REPLACED_PAGES: Final = _gap(
+    "replaced_pages",
+    "{count} returned one and the same response, although similar URLs have their own rows",
+    "the site may be limiting requests; run the job again with a lower `--rate`",
+)
 LOST_ROWS: Final = _gap("lost_rows", "the job lost rows although no field broke", "for details: `swarm show {job}`")
 UNWRITTEN_FILES: Final = _gap("unwritten_files", "{count} not written to the output", noun="file")
 TRUNCATED_LIST: Final = _gap("truncated_list", "part of the URL list was not submitted")

@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import re
 import zlib
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from enum import IntEnum, auto
 from http import HTTPStatus
 from typing import Final, NamedTuple
 
+from swarm.content.login import LOGIN_REQUIRED
+from swarm.crawler.links.patterns import url_pattern
 from swarm.crawler.reports.remedies import Remedy, RemedyStep, build_remedy, format_remedy
 from swarm.crawler.reports.report import JobFinding, JobReport, Severity
+from swarm.crawler.reports.siblings import SiblingIndex, has_number
 from swarm.formatting.counts import number_of
 from swarm.model import Reason
 from swarm.storage.scratch import ScratchDatabase
@@ -36,7 +40,22 @@ ADVICE: Final = {
 }
 #: Most sites link to pages that do not exist or are closed to crawlers.
 _DEAD_LINKS: Final = (Reason.HTTP_4XX, Reason.ROBOTS)
+#: None stands for the failures of early releases, which have no status.
+_BROKEN_LINK_STATUSES: Final = (HTTPStatus.BAD_REQUEST, HTTPStatus.NOT_FOUND, HTTPStatus.REQUEST_URI_TOO_LONG, None)
 _STORED_STATUS: Final = re.compile(r" returned HTTP (\d{3})")
+
+
+class _Kind(IntEnum):
+    """What a failure may mean. The last three depend on the page's siblings."""
+
+    LOST = auto()
+    HARMLESS = auto()
+    #: The link is for members, or for another application.
+    CLOSED = auto()
+    #: The site rejected the request, as with HTTP 403 or 406.
+    REFUSED = auto()
+    #: The site has no such page.
+    MISSING = auto()
 
 
 class PageFailure(NamedTuple):
@@ -98,29 +117,70 @@ class FailureLog:
         self._start = frozenset(job.crawl.rules.start if job.crawl else ())
         self._database: ScratchDatabase | None = None
 
-    def add(self, task: str, failure: PageFailure) -> None:
-        is_link = self._job.crawl is not None and failure.url not in self._start
-        is_dead_link = is_link and failure.reason in _DEAD_LINKS and not failure.needs_login
-        severity = Severity.NOTE if is_dead_link or failure.reason == Reason.OPTED_OUT else Severity.GAP
+    def add(self, task: str, failure: PageFailure, *, is_requested: bool = False) -> None:
+        """Record a failure. ``is_requested`` is true if the job's options asked for the page, as ``--detail`` does."""
+        url = failure.url
+        kind, pattern = _Kind.LOST, ""
+        if failure.reason == Reason.OPTED_OUT:
+            kind = _Kind.HARMLESS
+        elif self._job.crawl is not None and url not in self._start and "://" in url:
+            kind, pattern = _classify_link(failure, is_requested=is_requested), url_pattern(url)
         if self._database is None:
-            self._database = ScratchDatabase("failure (task, url, reason, detail, severity, crc, UNIQUE (task, url))")
-        values = (task, failure.url, failure.reason, failure.detail, severity, zlib.crc32(failure.url.encode()))
-        self._database.execute("REPLACE INTO failure VALUES (?, ?, ?, ?, ?, ?)", *values)
+            self._database = ScratchDatabase(
+                "failure (task, url, reason, detail, kind, pattern, has_number, crc, is_gap, UNIQUE (task, url))"
+            )
+        values = (url, failure.reason, failure.detail, kind, pattern, has_number(url), zlib.crc32(url.encode()))
+        sql = "REPLACE INTO failure VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)"
+        self._database.execute(sql, task, *values, kind is _Kind.LOST)
 
     def withdraw(self, task: str) -> None:
         if self._database is not None:
             self._database.execute("DELETE FROM failure WHERE task = ?", task)
 
+    def judge(self, siblings: SiblingIndex, *, is_bad_run: bool) -> None:
+        """Decide which of a crawl's failed links are gaps. In a bad run, any closed link may be the cause."""
+        if (database := self._database) is None:
+            return
+        database.execute("CREATE INDEX IF NOT EXISTS by_group ON failure (kind, pattern, has_number)")
+        (closed,) = database.execute("SELECT count(*) FROM failure WHERE kind IN (?, ?)", _Kind.CLOSED, _Kind.REFUSED)
+        is_shut_out = is_bad_run or siblings.is_most_of_site(closed)
+        groups = "SELECT url, count(*), pattern, has_number FROM failure WHERE kind = ? GROUP BY pattern, has_number"
+        missing_rows = sum(
+            count * siblings.estimate_rows(url)
+            for url, count, *_ in database.select_rows(groups, _Kind.MISSING)
+            if count > 1  # such as a link past the last page of a list
+        )
+        rules: dict[_Kind, Callable[[str, int], bool]] = {
+            _Kind.CLOSED: lambda url, count: is_shut_out or siblings.hides_rows(url, count),
+            _Kind.REFUSED: lambda url, count: is_shut_out or siblings.breaks_series(url, count),
+            _Kind.MISSING: lambda url, _: siblings.is_large_loss(missing_rows) and siblings.estimate_rows(url) > 0,
+        }
+        update = "UPDATE failure SET is_gap = ? WHERE kind = ? AND pattern = ? AND has_number = ?"
+        for kind, is_gap in rules.items():
+            for url, count, *group in database.select_rows(groups, kind):
+                database.execute(update, is_gap(url, count), kind, *group)
+
     def list_findings(self) -> Iterator[JobFinding]:
         """Yield a finding for each reason and severity, with its first page as the example."""
         if self._database is None:
             return
-        sql = """
-            SELECT url, reason, detail, severity, count(*), sum(crc), min(rowid) FROM failure GROUP BY reason, severity
-        """
-        for url, reason, detail, severity, count, checksum, _ in self._database.connection.execute(sql).fetchall():
+        sql = "SELECT url, reason, detail, is_gap, count(*), sum(crc), min(rowid) FROM failure GROUP BY reason, is_gap"
+        for url, reason, detail, is_gap, count, checksum, _ in self._database.connection.execute(sql).fetchall():
             failure = PageFailure.read(url, reason, detail)
-            yield _build_finding(self._job, failure, Severity(severity), count, checksum=checksum)
+            severity = Severity.GAP if is_gap else Severity.NOTE
+            yield _build_finding(self._job, failure, severity, count, checksum=checksum)
+
+
+def _classify_link(failure: PageFailure, *, is_requested: bool) -> _Kind:
+    if failure.reason == Reason.ROBOTS or (failure.reason == Reason.HTTP_4XX and failure.status == HTTPStatus.GONE):
+        return _Kind.HARMLESS
+    if failure.reason == Reason.HTTP_4XX and failure.status in _BROKEN_LINK_STATUSES:
+        return _Kind.MISSING
+    if is_requested:
+        return _Kind.LOST
+    if failure.needs_login or failure.reason in (LOGIN_REQUIRED, Reason.BAD_REDIRECT):
+        return _Kind.CLOSED
+    return _Kind.REFUSED if failure.reason in (Reason.FORBIDDEN, Reason.HTTP_4XX) else _Kind.LOST
 
 
 def _build_finding(

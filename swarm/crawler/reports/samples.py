@@ -11,15 +11,18 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import msgspec
 
+from swarm.crawler.extract.fields import wants_markdown
 from swarm.crawler.extract.load_more import MIN_ROWS
 from swarm.crawler.extract.page_hints import PageHints
-from swarm.crawler.extract.render_policy import NO_ROWS, generalize_url, list_row_doubts
+from swarm.crawler.extract.render_policy import NO_ROWS, list_row_doubts
+from swarm.crawler.links.patterns import FEW_PAGES, is_unrelated, url_pattern
 from swarm.crawler.reports import catalog
 
 if TYPE_CHECKING:
     from swarm.api.results import Result
     from swarm.content.manifest import UrlOutcome
     from swarm.crawler.reports.report import JobFinding
+    from swarm.crawler.reports.siblings import SiblingIndex
     from swarm.model import Cid
 
 __all__: list[str] = []
@@ -70,12 +73,12 @@ class PageSamples:
         if page.body.size_bytes > MAX_SAMPLE_BYTES:
             return
         if len(result.records) >= MIN_ROWS and len(self._lists) < MAX_SAMPLES:
-            self._lists.setdefault(generalize_url(page.url), _Sample(page.url, page.body.cid, set()))
+            self._lists.setdefault(url_pattern(page.url), _Sample(page.url, page.body.cid, set()))
         if page.rendering is None and len(self._pages) < MAX_SAMPLES:
             doubts = list_row_doubts(result.records[:1])
             if doubts or not self._pages:
                 # Shells are much smaller than the other pages with their pattern.
-                key = (generalize_url(page.url), page.body.size_bytes.bit_length(), frozenset(doubts))
+                key = (url_pattern(page.url), page.body.size_bytes.bit_length(), frozenset(doubts))
                 self._pages.setdefault(key, _Sample(page.url, page.body.cid, doubts))
 
     @property
@@ -84,9 +87,9 @@ class PageSamples:
         return {sample.body: sample.url for sample in (*self._pages.values(), *self._lists.values())}
 
     def inspect(
-        self, spec: Mapping[str, Any], hints: Mapping[Cid, PageHints], *, has_values: bool
+        self, spec: Mapping[str, Any], hints: Mapping[Cid, PageHints], siblings: SiblingIndex, *, lacks_data: bool
     ) -> Iterator[JobFinding]:
-        """Yield the findings. ``has_values`` is whether any selector matched on any page of the job."""
+        """Yield the findings. ``lacks_data`` is whether a field that the user wrote has no value on any page."""
         if missing := [url for body, url in self.urls.items() if body not in hints]:
             yield catalog.UNINSPECTED.create(len(missing), missing[0])
         mode = spec.get("render")
@@ -94,7 +97,7 @@ class PageSamples:
             others = self._total - self._rendered
             kind = catalog.PARTLY_RENDERED if mode == "auto" and others else catalog.RENDERED
             yield kind.create(self._rendered, rendered=self._rendered, total=self._total, others=others)
-        elif url := self._find_script_built_page(hints, has_values=has_values):
+        elif url := self._find_script_built_page(spec, hints, siblings, lacks_data=lacks_data):
             yield catalog.SCRIPT_PAGES.create(example=url)
         if not any(spec.get(name) for name in ("click", "next", "next_param")):
             for sample in self._lists.values():
@@ -102,11 +105,29 @@ class PageSamples:
                     yield catalog.LOAD_MORE.create(url=sample.url, mode=mode or "auto", selector=selector)
                     break
 
-    def _find_script_built_page(self, hints: Mapping[Cid, PageHints], *, has_values: bool) -> str | None:
+    def _find_script_built_page(
+        self, spec: Mapping[str, Any], hints: Mapping[Cid, PageHints], siblings: SiblingIndex, *, lacks_data: bool
+    ) -> str | None:
+        """Return a page that lacks requested data and has signs of scripts. Most sites have such signs somewhere."""
+        fields = spec.get("extract")
+        wants_text = isinstance(fields, dict) and wants_markdown(map(str, fields.values()))
         for sample in self._pages.values():
             page = hints.get(sample.body, PageHints())
-            # In a job that finds rows, a page without any is usually an index.
-            lacks_data = bool(sample.doubts - {NO_ROWS}) or not has_values
-            if page.is_shell or (page.is_unfinished and lacks_data):
+            if not (page.is_shell or page.is_unfinished):
+                continue
+            if any(doubt.startswith("placeholder ") for doubt in sample.doubts):
+                return sample.url
+            if lacks_data and (page.is_shell or sample.doubts):
+                return sample.url
+            if page.is_shell and (wants_text or NO_ROWS in sample.doubts) and _is_data_page(sample.url, page, siblings):
                 return sample.url
         return None
+
+
+def _is_data_page(url: str, page: PageHints, siblings: SiblingIndex) -> bool:
+    """Return whether a shell stands for data. A form or an empty category also has little text, but is not blank."""
+    similar = siblings.find(url)
+    is_usual = 2 * similar.pages >= siblings.total.pages
+    if page.is_blank:
+        return is_usual or similar.pages > FEW_PAGES or (similar.rows > 0 and not is_unrelated(url_pattern(url)))
+    return siblings.total.pages == 1 or (is_usual and not similar.rows)

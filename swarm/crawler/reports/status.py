@@ -5,10 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
+from swarm.crawler.links.patterns import FEW_PAGES
 from swarm.crawler.links.skips import HEURISTIC_SKIPS, PAGINATION_ENDS, PAGINATION_GAPS, Skip, explain_with_markup
 from swarm.crawler.reports import catalog
 from swarm.crawler.reports.remedies import build_remedy
 from swarm.crawler.reports.report import JobFinding, JobReport, Severity
+from swarm.crawler.reports.siblings import SiblingIndex
 from swarm.formatting.counts import number_of
 from swarm.model import TERMINAL, Status
 from swarm.wire import CrawlRules, CrawlView, JobView
@@ -24,7 +26,9 @@ def report_status(job: JobView) -> JobReport:
     return JobReport(job=job, findings=(*unchecked, *list_status_findings(job)))
 
 
-def list_status_findings(job: JobView, *, imposed_max_pages: int = DEFAULT_MAX_PAGES) -> Iterator[JobFinding]:
+def list_status_findings(
+    job: JobView, siblings: SiblingIndex | None = None, *, imposed_max_pages: int = DEFAULT_MAX_PAGES
+) -> Iterator[JobFinding]:
     """Yield the findings of a job's status. Reaching a page limit that the user did not choose is a gap."""
     if cancelled := job.counts.get(Status.CANCELLED):
         yield catalog.CANCELLED.create(cancelled)
@@ -40,11 +44,24 @@ def list_status_findings(job: JobView, *, imposed_max_pages: int = DEFAULT_MAX_P
     if crawl := job.crawl:
         is_imposed = crawl.rules.max_pages in (imposed_max_pages, DEFAULT_MAX_PAGES)
         for reason in sorted(crawl.left_out, key=crawl.left_out.__getitem__, reverse=True):
-            yield _describe_skip(reason, crawl, is_gap=is_gap(reason) or (reason == Skip.MAX_PAGES and is_imposed))
+            is_lost = is_gap(reason) or (reason == Skip.MAX_PAGES and is_imposed)
+            if reason in (Skip.ACTION, Skip.ROUTE) and reason in crawl.examples:
+                is_lost = siblings is not None and _may_have_rows(reason, crawl, siblings)
+            yield _describe_skip(reason, crawl, is_gap=is_lost)
+
+
+def _may_have_rows(reason: str, crawl: CrawlView, siblings: SiblingIndex) -> bool:
+    """Judge skipped actions or hash routes by their example."""
+    url, count = crawl.examples[reason], crawl.left_out[reason]
+    if reason == Skip.ACTION:
+        return siblings.hides_rows(url, count)
+    # An application has one document, whereas a shop has routes for the sizes on each product's page.
+    is_within_page = siblings.total.pages_with_rows > FEW_PAGES and siblings.has_rows(url.partition("#")[0])
+    return not siblings.total.rows or (count > siblings.total.pages and not is_within_page)
 
 
 def is_gap(skip: str) -> bool:
-    """Return whether a reason for skipping links always makes a crawl incomplete."""
+    """Return whether a reason for skipping links makes a crawl incomplete, unless its pages show otherwise."""
     return skip in HEURISTIC_SKIPS or skip == Skip.BUDGET
 
 

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import re
 from base64 import urlsafe_b64decode
 from collections.abc import Mapping, Sequence
 from functools import cached_property
 from typing import Any, Final
+from urllib.parse import unquote
 
 import msgspec
 from msgspec.structs import replace
@@ -21,7 +23,7 @@ from rendezvous.ledger.models.ops import PreparedTask
 from rendezvous.ledger.models.rows import TaskRow
 from rendezvous.ledger.state.rules import RECOVERIES
 from rendezvous.ledger.tasks.request_options import request_of
-from swarm.content.login import has_credentials
+from swarm.content.login import has_credentials, has_return_url, is_login_url
 from swarm.content.steps import JOIN_KEY, Join, Progress, Step
 from swarm.crawler.extract.actions import is_action_url, is_logout_url
 from swarm.crawler.extract.pdf import PDF, wants_pdf
@@ -39,6 +41,7 @@ MAX_NESTED_SITEMAPS: Final = 3
 #: The number of stored links to read at a time.
 BATCH_SIZE: Final = 500
 
+_HAS_PATH: Final = re.compile(r"/|%2F", re.IGNORECASE)
 _HELD: Final = Sql("""
     SELECT crawl_names.digest, url, reason, trail FROM crawl_names
     JOIN crawl_trails ON crawl_trails.digest = crawl_names.digest
@@ -199,7 +202,20 @@ class Frontier:
                 return Skip.ACTION
         if link.trail.is_nofollow and not self.crawl.rules.follow_nofollow:
             return Skip.NOFOLLOW
+        if "?" in link.url and self.is_enabled("traps") and self._repeats_login_page(link):
+            return Skip.LOGIN
         return self._check_depth(link)
+
+    def _repeats_login_page(self, link: Link) -> bool:
+        """Check whether a link leads to a known login page, and only differs in the page to return to."""
+        path, _, query = link.url.partition("?")
+        if link.skipped == Skip.LOGIN:
+            return True
+        if not (_HAS_PATH.search(query) and has_return_url(link.url, self.url)):
+            return False
+        if self.url.startswith(f"{path}?") and self.url.partition("?")[2] in unquote(query):
+            return True  # it would nest without end, whatever the page is called
+        return is_login_url(link.url) and bool(self.duplicates.register([f"login {path}"]))
 
     def _check_depth(self, link: Link) -> Skip | None:
         return Skip.DEPTH if self.crawl.rules.depth is not None and link.trail.depth > self.crawl.rules.depth else None

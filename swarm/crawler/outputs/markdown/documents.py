@@ -10,7 +10,7 @@ from typing import IO, TYPE_CHECKING, Any, Final
 
 import orjson
 
-from swarm.model import DUPLICATE
+from swarm.api.results import find_original
 from swarm.web.encodings import charset_of, decode
 
 if TYPE_CHECKING:
@@ -36,7 +36,6 @@ _HTML_TITLE: Final = re.compile(
 )
 _MAX_TITLE_CHARS: Final = 1_000
 _HEADING: Final = re.compile(r"\A#+ (.+)")
-_TASK_ID: Final = re.compile(r"[0-9a-f-]{36}")
 #: Keys that YAML reads as strings without quotes.
 _PLAIN_KEY: Final = re.compile(r"(?!(?:y|n|yes|no|on|off|true|false|null)\Z)[a-z_]\w*", re.IGNORECASE | re.ASCII)
 #: The page's URL in its front matter. It is named ``_url`` if the job has its own field ``url``.
@@ -47,8 +46,8 @@ _NOT_IN_YAML: Final = re.compile("[\x7f-\x9f\u2028\u2029\ufeff\ufffe\uffff]")
 
 def build_entries(result: Result, rows: Iterable[Row], pages: Iterable[Page]) -> list[Row]:
     """Add to a result's rows what a Markdown output needs. A duplicate has one entry, which only serves links."""
-    if result.reason == DUPLICATE and (original := _TASK_ID.search(result.detail or "")):
-        return [{PAGE_ID: original[0], URLS: result.urls}]
+    if original := find_original(result):
+        return [{PAGE_ID: original, URLS: result.urls}]
     bodies = {page.outcome.url: page.body for page in pages}
     details = {one.url: describe_page(result, one, bodies.get(one.url, b"")) for one in _list_stored(result)}
     return [{**row, **details.get(row["_url"], {})} for row in rows]

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from swarm.api.joins import Joiner
 from swarm.api.results import Result
+from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.crawler.reports.builder import ReportBuilder
 from swarm.crawler.reports.report import JobReport
 from swarm.crawler.reports.status import report_status
@@ -82,7 +83,10 @@ def test_memory_does_not_grow_with_the_job():
     def add(numbers):
         for number in numbers:
             url = f"https://shop.example/{number}"
-            page = build_result(url, role="list", records=({"n": number},), broken=({},), files={url: "cid"})
+            outcome = UrlOutcome(url, body=ContentRef(url, 1), record_count=1)
+            page = build_result(
+                url, page=outcome, role="list", records=({"n": number},), broken=({},), files={url: "cid"}
+            )
             for result in (page, fail(f"{url}/failed"), attrs.evolve(page, task=f"{url}/lost", problem="lost")):
                 builder.add(result)
         gc.collect()
@@ -107,3 +111,16 @@ def test_a_job_without_pages_raises_its_failure_instead_of_a_dead_link():
 
     with pytest.raises(SwarmError, match="no page could be fetched: 1 page failed: http_5xx"):
         raise_for_report(builder.build(), strict=False)
+
+
+@pytest.mark.parametrize(("path", "severity"), [("p/1?add-to-cart=5", "note"), ("p/delete", "gap")])
+def test_a_skipped_action_is_a_gap_only_if_it_resembles_pages_with_rows(path, severity):
+    start = "https://shop.example/"
+    crawl = CrawlView(rules=CrawlRules(start=(start,)), left_out={"action": 1}, examples={"action": start + path})
+    builder = ReportBuilder(replace(JOB, crawl=crawl))
+    for number in range(6):
+        url = f"{start}p/{number}"
+        page = UrlOutcome(url, body=ContentRef(url, 1), record_count=1)
+        builder.add(build_result(url, page=page, records=({"n": number},)))
+
+    assert [(finding.code, finding.severity) for finding in builder.build().findings] == [("action", severity)]

@@ -20,12 +20,14 @@ def summarize(*pages, spec=None):
     builder = ReportBuilder(JOB)
     for number, (html, row, *warnings) in enumerate(pages):
         url, body = f"https://shop.example/{number}", ContentRef(html, len(html))
-        outcome = UrlOutcome(url, body=body, rendering=Rendering(body, warnings=warnings[0]) if warnings else None)
         records = tuple(row) if isinstance(row, list) else (row,) if row else ()
+        rendering = Rendering(body, warnings=warnings[0]) if warnings else None
+        outcome = UrlOutcome(url, body=body, rendering=rendering, record_count=len(records))
         builder.add(build_result(url, page=outcome, records=records))
     hints = list_hints([open_page(html.encode(), None, "text/html") for html in builder.samples.urls])
     builder.inspect(spec or {}, dict(zip(builder.samples.urls, hints, strict=True)))
-    return "\n".join(finding.describe() for finding in builder.build().select("note", "doubt"))
+    findings = builder.build().select("note", "doubt")
+    return "\n".join(finding.describe() for finding in findings if finding.code != "empty_pages")
 
 
 @pytest.mark.parametrize("page", [(SHELL, None), (f"{ARTICLE}<b>{{{{ price }}}}</b>", {"price": "{{ price }}"})])
@@ -45,6 +47,36 @@ def test_empty_container_is_advised_but_a_table_of_contents_is_not():
 
     assert "use --render auto" in summarize((deals, None))
     assert summarize((contents, {"markdown": "# Contents"}), (ARTICLE, {"markdown": "Tea"})) == ""
+
+
+MESSAGES = f"<ul class=messages></ul>{SCRIPT}"
+
+
+def test_null_columns_of_an_automatic_list_are_not_missing_data():
+    html = MESSAGES + "<ul>" + "<li><a href=/a>A topic</a>" * 10
+    spec = {"extract": {"title": "auto:title", "price": "auto:price"}}
+
+    assert summarize((html, [{"title": "A topic", "price": None}] * 10), spec=spec) == ""
+
+
+@pytest.mark.parametrize(
+    "page",
+    [
+        (f"<h1>Register</h1><form><input></form>{MESSAGES}", None),
+        (f"<h1>Cups</h1><ul class=products></ul>{SCRIPT}", None),
+        (f"<h1></h1>{ARTICLE}{MESSAGES}", {"title": "", "price": 5}),
+    ],
+)
+def test_a_static_page_with_less_data_than_its_siblings_gets_no_suggestion(page):
+    spec = {"extract": {"title": "h1::text", "price": "b::text"}}
+
+    assert summarize(page, *[(ARTICLE, {"title": "Tea", "price": 5})] * 3, spec=spec) == ""
+
+
+def test_rendering_is_suggested_for_a_field_that_no_page_has():
+    page = (ARTICLE + "<ul class=offers></ul>", {"title": "Tea", "price": None})
+
+    assert "use --render auto" in summarize(page, spec={"extract": {"title": "h1::text", "price": "li::text"}})
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,197 @@
+"""What a job's pages show about each URL pattern, so that a page can be judged by its siblings.
+
+The pages are kept in a temporary database. They may be added in any order.
+"""
+
+from __future__ import annotations
+
+import re
+import zlib
+from collections.abc import Iterator
+from functools import cached_property
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from msgspec.structs import replace
+
+from swarm.api.results import find_original
+from swarm.crawler.links.patterns import FEW_PAGES, is_top_level, is_unrelated, url_pattern
+from swarm.crawler.reports import catalog
+from swarm.model import MOVED_DETAIL
+from swarm.storage.scratch import ScratchDatabase
+
+if TYPE_CHECKING:
+    from swarm.api.results import Result
+    from swarm.crawler.reports.report import JobFinding
+
+__all__: list[str] = []
+
+#: Healthy sites have broken links and discontinued products, but they stand for less than this share of the rows.
+MAX_MISSING_SHARE: Final = 0.2
+#: A response took over if it has this share of the pages during its time. Concurrent requests finish out of order.
+SUDDEN_SHARE: Final = 0.6
+#: If a response has less than this share of a pattern's repeated responses, aliases are normal for that pattern.
+ONLY_REPEAT_SHARE: Final = 0.9
+_NUMBER: Final = re.compile(r"\d")
+
+#: ``response`` identifies the body, and ``source`` is the task that has it. A duplicate has only its source at first.
+#: One that redirects permanently is an alias, and never gets a response.
+_TABLES: Final = (
+    "page (task, url, pattern, name, time, rows, response, source, is_alias, PRIMARY KEY (task, url))",
+    "repeated (response PRIMARY KEY, pages)",
+    "pattern (pattern PRIMARY KEY, pages, originals, with_rows, rows, own, repeats, has_names)",
+)
+_RESOLVE_DUPLICATES: Final = """
+    UPDATE page SET (rows, response) = (SELECT rows, response FROM page AS original WHERE original.task = page.source)
+    WHERE source != task AND response IS NULL AND NOT is_alias
+"""
+#: A pattern's *own* pages have rows, and a response that at most a few URLs share.
+_COUNT_PAGES: Final = (
+    "CREATE INDEX IF NOT EXISTS by_response ON page (response)",
+    "CREATE INDEX IF NOT EXISTS by_time ON page (pattern, time)",
+    "DELETE FROM repeated",
+    "DELETE FROM pattern",
+    f"INSERT INTO repeated SELECT response, count(*) FROM page GROUP BY 1 HAVING count(response) > {FEW_PAGES}",  # noqa: S608
+    """
+    INSERT INTO pattern SELECT pattern, count(*), sum(source = task), sum(rows > 0 AND source = task),
+        sum(rows * (source = task)), sum(rows > 0 AND source = task AND pages IS NULL),
+        sum(rows > 0 AND pages IS NOT NULL), min(name) != max(name)
+    FROM page LEFT JOIN repeated USING (response) GROUP BY pattern
+    """,
+)
+#: The responses of many URLs whose siblings have their own rows. Unless the query selects the page, URLs with the same
+#: last segment are aliases.
+_SUSPECTS: Final = f"""
+    SELECT response, count(*), max(page.rows), min(time), max(time) FROM page
+    JOIN repeated USING (response) JOIN pattern USING (pattern)
+    WHERE own > 1 GROUP BY response
+    HAVING count(DISTINCT CASE WHEN has_names THEN name ELSE url END) > {FEW_PAGES}
+"""  # noqa: S608 -- a constant
+_PATTERNS: Final = "pattern IN (SELECT pattern FROM page WHERE response = ?1)"
+
+
+class Siblings(NamedTuple):
+    """The pages that were served, for one URL pattern or for a whole job."""
+
+    pages: int = 0
+    #: The pages other than duplicates.
+    originals: int = 0
+    pages_with_rows: int = 0
+    rows: int = 0
+
+
+class SiblingIndex:
+    """The pages that a job was served, by URL pattern. Call ``count`` after adding pages and before asking."""
+
+    def __init__(self) -> None:
+        self.total = Siblings()
+        self._is_counted = False
+
+    @cached_property
+    def _database(self) -> ScratchDatabase:
+        return ScratchDatabase(*_TABLES)
+
+    def add(self, result: Result) -> None:
+        """Record the pages of a completed task."""
+        if result.role == "file" or result.cid is None or result.problem or not result.urls:
+            return
+        if original := find_original(result):
+            is_alias = str(result.detail).endswith(MOVED_DETAIL)
+            self._insert(result, result.urls[0], source=original, is_alias=is_alias)
+        elif result.manifest is None and result.reason is None:  # an interrupted export has written its rows
+            self._insert(result, result.urls[0], rows=1, response=result.task)
+        for page in result.manifest.outcomes if result.manifest else ():
+            if page.body is not None and page.reason is None and not page.is_sitemap_or_feed:
+                rows = 1 if page.record_count is None else page.record_count  # without fields, the page is the row
+                self._insert(result, page.url, rows=rows, response=page.body.cid)
+
+    def _insert(
+        self,
+        result: Result,
+        url: str,
+        *,
+        rows: int = 0,
+        response: str | None = None,
+        source: str | None = None,
+        is_alias: bool = False,
+    ) -> None:
+        if url.count("/") >= len("///"):  # a plugin may report anything
+            self._is_counted = False
+            name = url.partition("?")[0].rstrip("/").rpartition("/")[2]
+            values = (url, url_pattern(url), name, result.finished_at, rows, response, source or result.task, is_alias)
+            self._database.execute("REPLACE INTO page VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)", result.task, *values)
+
+    def count(self) -> None:
+        """Summarise the pages that have been added."""
+        if self._is_counted:
+            return
+        self._is_counted = True
+        for sql in (_RESOLVE_DUPLICATES, *_COUNT_PAGES):
+            self._database.execute(sql)
+        self.total = self._sum("SELECT total(pages), total(originals), total(with_rows), total(rows) FROM pattern")
+
+    def find(self, url: str) -> Siblings:
+        """Return the pages with a URL's pattern."""
+        return self._sum("SELECT pages, originals, with_rows, rows FROM pattern WHERE pattern = ?", url_pattern(url))
+
+    def _sum(self, sql: str, *values: object) -> Siblings:
+        return Siblings(*(int(value or 0) for value in self._database.execute(sql, *values) or ()))
+
+    def has_rows(self, url: str) -> bool:
+        """Return whether the page at a URL had rows."""
+        return self._database.execute("SELECT 1 FROM page WHERE url = ? AND rows > 0", url) is not None
+
+    def is_most_of_site(self, urls: int) -> bool:
+        """Return whether this many URLs outnumber the pages that were served."""
+        return urls > max(FEW_PAGES, self.total.pages)
+
+    def hides_rows(self, url: str, count: int) -> bool:
+        """Return whether ``count`` URLs like this one, which are not meant for the crawler, resemble pages with rows.
+
+        Their siblings alone are weak evidence, because ``/account/orders`` is next to the public ``/account/help``.
+        """
+        siblings = self.find(url).pages_with_rows
+        if count > FEW_PAGES or has_number(url):
+            return siblings > 0
+        return siblings > FEW_PAGES and not is_top_level(url_pattern(url))
+
+    def breaks_series(self, url: str, count: int) -> bool:
+        """Return whether the site served the siblings of ``count`` URLs that it refused. They may lead to rows."""
+        return self.find(url).pages > 0 and (count > FEW_PAGES or not is_unrelated(url_pattern(url)))
+
+    def estimate_rows(self, url: str) -> float:
+        """Return the usual number of rows of a URL's siblings."""
+        siblings = self.find(url)
+        return siblings.rows / max(siblings.originals, 1)
+
+    def is_large_loss(self, rows: float) -> bool:
+        """Return whether missing pages with this many rows are more than a healthy site has."""
+        return rows > FEW_PAGES and rows >= MAX_MISSING_SHARE * (rows + self.total.rows)
+
+    def list_findings(self) -> Iterator[JobFinding]:
+        """Yield the finding on pages that were replaced by one response, such as a notice with status 200."""
+        count = checksum = 0
+        example = ""
+        for response, *details in self._database.select_rows(_SUSPECTS):
+            if self._is_notice(response, *details):
+                sql = "SELECT url FROM page JOIN pattern USING (pattern) WHERE response = ? AND own > 1 ORDER BY url"
+                for url in self._database.select(sql, response):
+                    count += 1
+                    checksum += zlib.crc32(url.encode())
+                    example = example or url
+        if count:
+            yield replace(catalog.REPLACED_PAGES.create(count, example), checksum=checksum)
+
+    def _is_notice(self, response: str, pages: int, rows: int, first: float | None, last: float | None) -> bool:
+        sql = f"SELECT total(repeats), total(own) FROM pattern WHERE own > 1 AND {_PATTERNS}"  # noqa: S608
+        repeats, own = self._database.execute(sql, response)
+        if rows and pages < ONLY_REPEAT_SHARE * repeats:
+            return False
+        if pages >= MAX_MISSING_SHARE * (pages + own):
+            return True
+        sql = f"SELECT count(*) FROM page WHERE {_PATTERNS} AND time BETWEEN ?2 AND ?3"  # noqa: S608
+        return first is not None and pages >= SUDDEN_SHARE * self._database.execute(sql, response, first, last)[0]
+
+
+def has_number(url: str) -> bool:
+    """Return whether a URL's path or query has a number, as the members of a series do."""
+    return _NUMBER.search(url.split("/", 3)[-1]) is not None

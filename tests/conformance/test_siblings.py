@@ -1,0 +1,132 @@
+"""Failed, closed and repeated pages are judged by the pages with the same URL pattern."""
+
+from contextlib import closing
+from urllib.parse import quote
+
+import attrs
+import pytest
+
+from swarm.crawler.parsing.parser import open_parser
+from tests.conformance.shops import HEADINGS, PRICES, Reply, Shop, ShopCrawler, link_to
+from tests.rendezvous.ledger_harness import World
+
+NOTICE = Reply("<h1>Too many requests</h1>")
+LOGIN_FORM = "<form><input type=password></form>"
+TO_LOGIN = Reply(status=302, location="/login")
+PAGES = {"/verify": NOTICE, "/login": Reply(LOGIN_FORM)}
+
+
+@pytest.fixture
+async def crawl(tmp_path):
+    with closing(World(tmp_path / "ledger.sqlite")) as world:
+        async with open_parser(max_processes=1) as parser:
+            yield ShopCrawler(world, parser).crawl
+
+
+def build_shop(pages, size=10):
+    return Shop(size=size, menu=[*pages], pages=PAGES | pages)
+
+
+async def test_a_response_that_replaces_many_pages_is_a_gap(crawl):
+    for spec, block, code in (
+        (PRICES, NOTICE, "replaced_pages"),
+        (HEADINGS, NOTICE, "replaced_pages"),
+        (PRICES, Reply("", 202), "replaced_pages"),
+        (HEADINGS, Reply(status=302, location="/verify"), "replaced_pages"),
+        (PRICES, Reply("", 406), "http_4xx"),
+    ):
+        outcome = await crawl(Shop(pages=PAGES, block=block), spec, is_one_worker=False)
+        assert (outcome.products, outcome.alarms) == (12, {code: 18}), block
+
+
+async def test_a_few_notices_in_a_row_are_a_gap_but_scattered_products_may_be_gone(crawl):
+    sudden = await crawl(Shop(size=40, block=NOTICE, block_after=35), is_one_worker=False)
+    scattered = await crawl(Shop(size=40, pages={f"/p/{n}": Reply("Sold out") for n in range(0, 40, 8)}))
+
+    assert (sudden.alarms, scattered.alarms) == ({"replaced_pages": 5}, {})
+
+
+async def test_aliases_of_real_pages_are_duplicates(crawl):
+    def copy(number):
+        return Shop().respond(f"/p/{number}")
+
+    category = Reply(link_to("/p/1"))
+    for aliases in (
+        {f"/c/{n}/p/{number}": copy(number) for number, count in ((1, 8), (2, 1), (3, 1)) for n in range(count)},
+        {f"/p/{n}": copy(n % 2) for n in range(100, 112)},
+        {f"/p/{n}": Reply(status=301, location="/teas") for n in range(100, 108)},
+    ):
+        shop = Shop(size=10, pages={"/teas": category, **aliases})
+        shop.pages["/"] = Reply(link_to("/teas", *shop.products, *aliases))
+        outcome = await crawl(shop)
+        assert (outcome.products, outcome.alarms, outcome.notes) == (10, {}, {"duplicate"})
+
+
+async def test_a_closed_or_odd_link_is_a_gap_only_among_pages_with_rows(crawl):
+    for reply, code in (
+        (TO_LOGIN, "login_required"),
+        (Reply("", 401), "http_4xx"),
+        (Reply("", 403), "forbidden"),
+        (Reply(status=302, location="whatsapp://send"), "bad_redirect"),
+    ):
+        outcome = await crawl(build_shop({"/orders": reply, "/go/maker": reply, "/p/3": reply}), HEADINGS)
+        assert [(one.code, one.severity, one.count) for one in outcome.report.failures] == [
+            (code, "gap", 1),
+            (code, "note", 2),
+        ]
+
+
+async def test_closed_links_are_a_gap_if_they_are_most_of_the_site(crawl):
+    outcome = await crawl(build_shop({f"/members/{n}": TO_LOGIN for n in range(6)}, size=2))
+
+    assert outcome.alarms == {"login_required": 6}
+
+
+async def test_a_refused_list_is_a_gap_although_its_siblings_have_no_rows(crawl):
+    outcome = await crawl(build_shop({"/c/green": Reply(link_to("/p/1")), "/c/black": Reply("", 403)}))
+
+    assert outcome.alarms == {"forbidden": 1}
+
+
+async def test_missing_pages_are_a_gap_if_they_stand_for_many_rows(crawl):
+    for paths, status, alarms in (
+        ([f"/p/{n}" for n in range(8)], 404, {"http_4xx": 8}),
+        ([f"/p/{n}" for n in range(8)], 410, {}),
+        ([f"/p/{n}" for n in range(3)], 404, {}),
+        ([f"/old/{n}" for n in range(25)], 404, {}),
+    ):
+        outcome = await crawl(build_shop(dict.fromkeys(paths, Reply("", status)), size=20))
+        assert outcome.alarms == alarms, (paths, status)
+
+
+async def test_routes_within_pages_are_notes(crawl):
+    outcome = await crawl(Shop(size=6, menu=["/p/2#/1-size-s"]))
+    assert (outcome.products, outcome.alarms, outcome.notes) == (6, {}, {"hash_route"})
+    outcome = await crawl(Shop(size=6, menu=["#!menu"]))
+    assert (outcome.products, outcome.alarms, outcome.notes) == (6, {}, {"hash_route"})
+
+
+async def test_the_routes_of_an_application_are_a_gap(crawl):
+    outcome = await crawl(Shop(size=0, menu=["#/a", "#/b", "#/c"]), HEADINGS)
+
+    assert outcome.alarms == {"hash_route": 3}
+
+
+@attrs.define
+class ShopWithLoginLinks(Shop):
+    login: str = "/login"
+
+    def respond(self, target):
+        reply = super().respond(target)
+        if target.startswith(self.login):
+            reply = Reply(f"<h1>Welcome</h1>{LOGIN_FORM}")
+        return reply._replace(body=reply.body + link_to(f"{self.login}?next={quote(target)}"))
+
+
+@pytest.mark.parametrize(("login", "requests"), [("/login", 1), ("/giris", 6)])
+async def test_a_login_link_does_not_nest(crawl, login, requests):
+    shop = ShopWithLoginLinks(size=5, login=login)
+    outcome = await crawl(shop, HEADINGS)
+
+    assert (outcome.products, outcome.alarms) == (5, {})
+    assert sum(target.startswith(login) for target in shop.requests) == requests
