@@ -5,14 +5,16 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
+from urllib.parse import urlsplit
 
 import attrs
 import msgspec
 import orjson
 
+from swarm.crawler.by_example.kind import choose_kind_options
 from swarm.crawler.by_example.site import open_site
 from swarm.crawler.executors.direct import Fetch
-from swarm.crawler.extract.learning.learn import Candidate
+from swarm.crawler.extract.learning.learn import Candidate, choose_candidate
 from swarm.crawler.extract.parse import is_found
 from swarm.crawler.jobs.definition import InvalidOption, JobDefinition
 from swarm.crawler.jobs.options import OPTIONS, Part
@@ -28,6 +30,10 @@ __all__: list[str] = []
 #: How many similar pages to check the selectors on, and how many pages to request in search of them.
 SIMILAR_PAGES: Final = 3
 MAX_REQUESTS: Final = 6
+#: How many pages of other parts of the site to request, in order to tell the example's kind from theirs.
+OTHER_PAGES: Final = 4
+#: With these options, the user has chosen the pages that give rows.
+_PAGE_CHOICES: Final = ("extract_from", "require", "next", "next_param")
 
 Rows = list[dict[str, Any]]
 
@@ -55,6 +61,10 @@ class Evidence:
         other: The rows of pages of another kind, by URL.
         errors: The pages that were skipped, each with the reason.
         unmatched: The pages that the user named, and that do not have most of the fields.
+        pages: The responses by the requested URL, beginning with the page with the examples.
+        unvisited: Links to other parts of the site.
+        kind_options: The options that leave out pages of other kinds.
+        unwanted: The pages of other kinds that give a row without those options.
     """
 
     url: str
@@ -67,6 +77,15 @@ class Evidence:
     other: dict[str, Rows] = attrs.field(factory=dict)
     errors: list[str] = attrs.field(factory=list)
     unmatched: list[str] = attrs.field(factory=list)
+    pages: dict[str, Capture] = attrs.field(factory=dict)
+    unvisited: list[str] = attrs.field(factory=list)
+    kind_options: dict[str, Any] = attrs.field(factory=dict)
+    unwanted: list[str] = attrs.field(factory=list)
+
+    def choose_candidates(self) -> dict[str, Candidate]:
+        """Return the best candidate of each field."""
+        similar, other = ([row for rows in pages.values() for row in rows] for pages in (self.similar, self.other))
+        return {name: choose_candidate(one, self.own, similar, other) for name, one in self.candidates.items()}
 
     async def extract(self, page: Capture, parser: Parser) -> Rows:
         """Run all candidates on a page."""
@@ -94,6 +113,8 @@ async def gather_evidence(job: JobDefinition, urls: Sequence[str], request: Requ
             raise PageUnavailable(f"cannot learn from {urls[0]}: {exc}", reason=exc.reason) from exc
         if check and request.method == "GET":
             await _check(evidence, job, urls, page, fetch=fetch, parser=parser)
+            if evidence.each is None and not any(job[name] for name in _PAGE_CHOICES):
+                await _learn_kind(evidence, job, fetch=fetch, parser=parser)
     return evidence
 
 
@@ -121,11 +142,13 @@ async def _check(
     """Run the candidates on similar pages, and on an overview page, whose links also lead to similar ones."""
     scope = Scope(CrawlRules(start=tuple(urls), **job.select(Part.RULES)), [page.final_url])
     seen = {urls[0], page.final_url}
+    evidence.pages[urls[0]] = page
 
     async def list_links(source: Capture, kind: str) -> list[str]:
         links = await parser.analyze(
             "learning.examples.rank_links", [source], like=evidence.url, is_list=bool(evidence.each)
         )
+        evidence.unvisited += [url for url in links["others"] if scope.refuses(url) is None]
         return [url for url in links[kind] if scope.refuses(url) is None]
 
     async def visit(url: str, *, is_parent: bool) -> None:
@@ -135,6 +158,7 @@ async def _check(
             return
         seen.add(linked.final_url)
         rows = await evidence.extract(linked, parser)
+        evidence.pages[url] = linked
         if is_parent:
             pending.extend(await list_links(linked, "similar"))
         if job["extract_from"] and not matches(url, job["extract_from"]):
@@ -158,9 +182,38 @@ async def _check(
         except (TaskFailed, TaskDeferred) as exc:
             evidence.errors.append(f"{url}: {exc}")
             if exc.reason == Reason.BLOCKED:
+                evidence.unvisited.clear()
                 return
         if len(evidence.similar) == SIMILAR_PAGES:
             return
+
+
+async def _learn_kind(evidence: Evidence, job: JobDefinition, *, fetch: Fetch, parser: Parser) -> None:
+    """Sample other parts of the site, and find the options that leave out their pages."""
+    is_in_section = "/" in urlsplit(evidence.url).path.strip("/")
+    related = [page.final_url for url, page in evidence.pages.items() if is_in_section and url not in evidence.other]
+    pending = [url for url in dict.fromkeys(evidence.unvisited) if url not in evidence.pages]
+    for url in pending[:OTHER_PAGES]:
+        try:
+            evidence.pages[url] = await fetch(url)
+        except (TaskFailed, TaskDeferred) as exc:
+            if exc.reason == Reason.BLOCKED:
+                break
+    pages = {page.final_url: page for page in evidence.pages.values()}
+    fields = {name: candidate.expression for name, candidate in evidence.choose_candidates().items()}
+    try:
+        kind = await parser.analyze(
+            "learning.kinds.describe_kind",
+            list(pages.values()),
+            examples=job["example"],
+            fields=fields,
+            related=related,
+        )
+    except TaskFailed as exc:
+        evidence.errors.append(f"the comparison with other kinds of pages: {exc}")
+        return
+    evidence.unwanted = kind["unwanted"]
+    evidence.kind_options = choose_kind_options(kind, pending[OTHER_PAGES:])
 
 
 def list_values(rows: Rows, expression: str) -> list[Any]:

@@ -10,7 +10,6 @@ import attrs
 
 from swarm.crawler.by_example.evidence import gather_evidence
 from swarm.crawler.by_example.report import describe_learning, list_warnings
-from swarm.crawler.extract.learning.learn import choose_candidate
 from swarm.crawler.jobs.crawls import normalize_start_urls
 from swarm.crawler.jobs.definition import Interface, InvalidOption, JobDefinition
 from swarm.crawler.jobs.options import OPTIONS
@@ -77,11 +76,13 @@ def learn_selectors(
     gather = partial(gather_evidence, job, urls, request or PLAIN, check=check)
     with anyio.from_thread.start_blocking_portal("trio") as portal:  # the caller may have its own event loop
         evidence = portal.call(gather)
-    similar, other = ([row for rows in pages.values() for row in rows] for pages in (evidence.similar, evidence.other))
-    chosen = {name: choose_candidate(one, evidence.own, similar, other) for name, one in evidence.candidates.items()}
+    chosen = evidence.choose_candidates()
     fields = {name: candidate.expression for name, candidate in chosen.items()}
+    learned = replace_examples(job, fields, evidence.kind_options.get("each", evidence.each), interface=interface)
+    if job.command == "crawl":  # only a crawl has extract_from
+        learned = JobDefinition(job.command, job.urls, learned.values | evidence.kind_options, interface=interface)
     return LearnedJob(
-        job=replace_examples(job, fields, evidence.each, interface=interface),
+        job=learned,
         report=list(describe_learning(evidence, fields, check=check)),
         warnings=list(list_warnings(evidence, chosen, job)),
     )

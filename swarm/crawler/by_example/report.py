@@ -8,6 +8,7 @@ from typing import Final
 from swarm.crawler.by_example.evidence import Evidence, list_values
 from swarm.crawler.extract.learning.learn import FRAGILE_COST, Candidate
 from swarm.crawler.jobs.definition import JobDefinition, format_arguments
+from swarm.crawler.jobs.options import OPTIONS
 from swarm.formatting import shell
 
 __all__: list[str] = []
@@ -18,8 +19,10 @@ MAX_SHOWN_CHARS: Final = 50
 def describe_learning(evidence: Evidence, fields: Mapping[str, str], *, check: bool) -> Iterator[str]:
     """Yield the lines of the report. The dashboard's preview reads the options from the second."""
     yield f"learned from {evidence.url}" + (f", which has {evidence.row_count} rows:" if evidence.each else ":")
-    options = {"each": evidence.each} if evidence.each else {}
+    options = {"each": evidence.each} if evidence.each else evidence.kind_options
     yield f"  {shell.join(format_arguments({**options, 'extract': fields}))}"
+    for name in evidence.kind_options:
+        yield f"{OPTIONS[name].flag} leaves out pages of other kinds, such as {evidence.unwanted[-1]}"
     rows = [row for rows in evidence.similar.values() for row in rows]
     if rows:
         yield f"checked on {', '.join(evidence.similar)}:"
@@ -50,12 +53,11 @@ def list_warnings(evidence: Evidence, chosen: Mapping[str, Candidate], job: JobD
             yield f"{name} has the same value on every checked page, so its selector may match the wrong element"
         if candidate.cost >= FRAGILE_COST:
             yield f"{name} is selected by its position or the text around it, which may differ on other pages"
-    for url, rows in evidence.other.items():
-        found = [name for name, candidate in chosen.items() if list_values(rows, candidate.expression)]
-        if found and set(found) >= set(job["require"]):
-            missing = [name for name in chosen if name not in found]
-            option = f"--require {shell.quote(missing[0])}" if missing else "--extract-from"
-            yield f"{url} looks like another kind of page, but also gives a row; to skip such pages, use {option}"
+    if evidence.unwanted and not evidence.kind_options:
+        yield (
+            f"{evidence.unwanted[-1]} looks like another kind of page, but also gives a row; "
+            f"to choose pages by their URLs, use {job.spell(OPTIONS['extract_from'])}"
+        )
 
 
 def _shorten(value: object) -> str:

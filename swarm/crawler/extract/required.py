@@ -1,6 +1,7 @@
-"""The detail text for missing required fields: ``nothing found for price, sku``.
+"""What a page must have to give rows: required fields, or elements that a row selector names.
 
-The text is stored and parsed again, so its format must not change.
+The detail text for missing fields, ``nothing found for price, sku``, is stored and parsed again, so its format must
+not change.
 """
 
 from __future__ import annotations
@@ -11,6 +12,13 @@ from typing import Final
 __all__ = ["describe_missing", "missing_in"]
 
 _PREFIX: Final = "nothing found for "
+#: The start of a row selector that makes a page one row if it has certain elements.
+PAGE_CONDITION: Final = "html:has("
+
+
+def format_page_condition(selectors: Iterable[str]) -> str:
+    """Return the row selector for pages that have a match of any of these CSS selectors."""
+    return f"{PAGE_CONDITION}{', '.join(selectors)})"
 
 
 def describe_missing(required: Iterable[str], found: Container[str]) -> str:

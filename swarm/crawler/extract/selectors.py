@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import functools
 import re
+from collections.abc import Sequence
 from typing import Final
 
 import attrs
@@ -228,19 +229,34 @@ def _to_lexbor_css(tree: object, row: str) -> str | None:
         case css.Function(selector=base, name="nth-child", arguments=arguments):
             step, first = css.parse_series(arguments)
             return _add_condition(base, row, f":nth-child({step}n{first:+})")
+        case css.Relation(selector=base, arguments=arguments):
+            return _add_relation(base, row, arguments)
         case css.CombinedSelector(selector=outer, combinator=combinator, subselector=inner):
-            outside = _to_lexbor_css(outer, row)
-            inside = _to_lexbor_css(inner, "")
-            if outside is None or inside is None or (row and combinator in "+~"):
-                return None
-            is_outermost = not isinstance(outer, css.CombinedSelector)
-            return outside + (row if is_outermost else "") + _COMBINATORS[combinator] + inside
+            return _combine(outer, combinator, inner, row)
     return None
+
+
+def _combine(outer: object, combinator: str, inner: object, row: str) -> str | None:
+    outside = _to_lexbor_css(outer, row)
+    inside = _to_lexbor_css(inner, "")
+    if outside is None or inside is None or (row and combinator in "+~"):
+        return None
+    is_outermost = not isinstance(outer, css.CombinedSelector)
+    return outside + (row if is_outermost else "") + _COMBINATORS[combinator] + inside
+
+
+def _add_relation(base: object, row: str, arguments: Sequence[tuple[css.Token, css.Selector]]) -> str | None:
+    parts = []
+    for combinator, selector in arguments:
+        if (inner := _to_lexbor_css(selector.parsed_tree, "")) is None:
+            return None
+        parts.append(f"{combinator.value} {inner}")
+    return _add_condition(base, row, f":has({', '.join(parts)})")
 
 
 def _add_condition(base: object, row: str, condition: str) -> str | None:
     simple = _to_lexbor_css(base, row)
-    return None if simple is None else simple.removeprefix("*") + condition
+    return None if simple is None else simple + condition
 
 
 def _escape_string(value: str) -> str:

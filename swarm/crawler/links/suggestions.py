@@ -123,8 +123,7 @@ def suggest_required_field(pages: Mapping[str, CrawledPage]) -> tuple[str, list[
         return None
     groups = group_by_pattern(fields).values()
     # An item among others may just lack a value.
-    mixed = [url for urls in groups if not items.isdisjoint(urls) for url in urls if url not in items]
-    if len(mixed) > len(lists) / 2:
+    if any(not items.isdisjoint(urls) and not items.issuperset(urls) for urls in groups):
         return None
     names = frozenset.intersection(*(fields[url] for url in items)).difference(*(fields[url] for url in lists))
     return (min(names), lists) if names else None

@@ -21,6 +21,7 @@ from swarm.crawler.links.skips import Skip
 from swarm.crawler.reports import catalog
 from swarm.crawler.reports.catalog import FindingType
 from swarm.crawler.reports.failures import FailureLog, PageFailure
+from swarm.crawler.reports.other_kinds import is_rowless, list_other_kinds
 from swarm.crawler.reports.report import JobFinding, JobReport, Severity
 from swarm.crawler.reports.samples import PageSamples, read_hints
 from swarm.crawler.reports.siblings import SiblingIndex
@@ -51,6 +52,8 @@ class _Totals:
     pages: int = 0
     pages_with_rows: int = 0
     sitemaps: int = 0
+    #: Pages that were read and gave no row.
+    rowless: int = 0
     #: Tasks that failed, were cancelled or opted out.
     failures: int = 0
     gaps: int = 0
@@ -143,6 +146,7 @@ class ReportBuilder:
         is_sitemap = any(page.is_sitemap_or_feed for page in pages)
         self._totals.sitemaps += is_sitemap
         self._totals.pages += not is_sitemap
+        self._totals.rowless += sum(map(is_rowless, pages))
         # Without fields, each page is a row.
         self._totals.pages_with_rows += bool(result.records) or any(page.record_count is None for page in pages)
         for page in pages:
@@ -242,6 +246,7 @@ class ReportBuilder:
         self._inspected = [*self.samples.inspect(spec, hints, self._siblings, lacks_data=lacks_data)]
         if has_values and empty:
             self._inspected.append(catalog.EMPTY_FIELDS.create(len(empty), fields=", ".join(empty)))
+        self._inspected += list_other_kinds(spec, self._totals.rowless)
 
     def build(self, *, imposed_max_pages: int = DEFAULT_MAX_PAGES) -> JobReport:
         """Return the report on what has been added and inspected so far."""

@@ -118,6 +118,14 @@ ASSUMED_PAGES: Final = _note(
     "omit `--since` to fetch every page",
 )
 EMPTY_PAGES: Final = _note("empty_pages", "{count} had 0 rows")
+OTHER_KINDS: Final = _note(
+    "other_kinds",
+    "{count} left out: only pages that match {condition} give rows",
+    "to include them, use the same `--extract` fields without `--each`",
+)
+OTHER_URLS: Final = _note(
+    "other_kinds", OTHER_KINDS.message, "to include them, use the same `--extract` fields without `--extract-from`"
+)
 SCROLL_LIMIT: Final = _note(
     "scroll_limit", "{count} reached a limit on scrolls or clicks", limit="--scroll or --max-clicks"
 )

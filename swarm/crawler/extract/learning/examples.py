@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
+from itertools import groupby, zip_longest
+from operator import itemgetter
 from typing import Any, Final
 
 from swarm.crawler.extract.errors import ExtractionError
@@ -109,11 +111,12 @@ def rank_links(pages: Sequence[tuple[HtmlPage | XmlPage, PageData]], *, like: st
         is_list: The selectors are for rows, so the list's other pages are the most similar ones.
 
     Returns:
-        ``similar``, the URLs with a similar pattern, best first, and ``parents``, those of overview pages.
+        ``similar``, the URLs with a similar pattern, best first; ``parents``, those of overview pages; and
+        ``others``, one URL for each other part of the site.
     """
     page, data = pages[0]
     if not isinstance(page, HtmlPage):
-        return {"similar": [], "parents": []}
+        return {"similar": [], "parents": [], "others": []}
     outlinks = extract_links(page, "", b"", url=data.url, keep_routes="#" in like)
     unsafe = {*outlinks.actions, *outlinks.feeds, like}
     links = [url for url in outlinks.links if url not in unsafe and host_of(url) == host_of(like)]
@@ -125,7 +128,18 @@ def rank_links(pages: Sequence[tuple[HtmlPage | XmlPage, PageData]], *, like: st
         (url for url in links if not scores[url] and "?" not in url and len(_split_url(url)) < len(own)),
         key=lambda url: (not like.startswith(url), -len(_split_url(url))),
     )
-    return {"similar": similar, "parents": parents}
+    return {"similar": similar, "parents": parents, "others": _list_others(scores, own)}
+
+
+def _list_others(scores: Mapping[str, float], own: Sequence[str]) -> list[str]:
+    """Return a URL for each other section and depth, alternating between the depths."""
+    parts: dict[tuple[str, int], str] = {}
+    for url in sorted(scores, key=scores.__getitem__):
+        segments = _split_url(url)
+        if segments and "?" not in url and (len(own) == 1 or not scores[url]):
+            parts.setdefault((_DIGITS.sub("0", segments[0]), len(segments)), url)
+    by_depth = [list(urls) for _, urls in groupby(sorted(parts, key=itemgetter(1)), itemgetter(1))]
+    return [parts[key] for keys in zip_longest(*by_depth) for key in keys if key]
 
 
 def _split_url(url: str) -> list[str]:

@@ -1,0 +1,49 @@
+"""The choice of options that leave out pages of other kinds than the example's."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
+from urllib.parse import urlsplit
+
+from swarm.crawler.extract.required import format_page_condition
+from swarm.crawler.links.scope import matches
+
+__all__: list[str] = []
+
+
+def choose_kind_options(kind: Mapping[str, Sequence[str]], unvisited: Sequence[str]) -> dict[str, Any]:
+    """Return ``each`` or ``extract_from``, or nothing if the pages need no telling apart or allow none.
+
+    Args:
+        kind: The result of ``describe_kind``.
+        unvisited: Links to parts of the site that were not sampled.
+    """
+    if not kind["unwanted"]:
+        return {}
+    if kind["markers"]:
+        return {"each": format_page_condition(kind["markers"])}
+    for globs in _propose_globs(kind["same"], unvisited):
+        if all(matches(url, globs) for url in kind["same"]) and not any(matches(url, globs) for url in kind["other"]):
+            return {"extract_from": list(globs)}
+    return {"each": format_page_condition(kind["hints"])} if kind["hints"] else {}
+
+
+def _propose_globs(same: Sequence[str], unvisited: Sequence[str]) -> Iterator[tuple[str, ...]]:
+    """Yield globs for URLs like the first, widest first, because other sections may have such pages too."""
+    depth = len(_split_path(same[0]))
+    if depth > 1:
+        yield ("/*" * depth,)
+        paths = [path for path in map(_split_path, (*same, *unvisited)) if len(path) == depth]
+        yield tuple(dict.fromkeys(_generalize(f"/{path[0]}/*") for path in paths))
+    elif len(same) > 1:  # otherwise, the glob could match nothing but the example
+        yield (_generalize("/" + same[0].split("/", 3)[-1]),)
+
+
+def _split_path(url: str) -> list[str]:
+    return urlsplit(url).path.strip("/").split("/")
+
+
+def _generalize(path: str) -> str:
+    return re.sub(r"\d+", "*", path)

@@ -1,0 +1,125 @@
+"""A crawl with examples returns only pages of the example's kind."""
+
+import json
+
+import pytest
+
+from swarm.cli.base import run
+from swarm.cli.swarm import cli
+from swarm.crawler.by_example.job import learn_selectors
+from swarm.crawler.extract.parse import extract
+from swarm.crawler.jobs.definition import JobDefinition
+from swarm.crawler.links.scope import matches
+from tests.sites import open_site, reply
+
+HTML = {"Content-Type": "text/html; charset=utf-8"}
+LOCAL = {"allow_private": True, "rate_per_s": 0}
+PRICES = {"Assam": "12.50", "Bancha": "9.90", "Ceylon": "7.20", "Dooars": "8.10", "Earl": "6.30", "Fujian": None}
+TEMPLATES = {
+    "bare": "<h1>{name}</h1>{price}",
+    "wrapped": "<div class='row product'><div class=row><h1>{name}</h1>{price}</div><p>Loose leaves</div>",
+    "beside": "<h1>{name}</h1>{price}<div class=brewing>Three minutes</div>",
+}
+
+
+def build_shop(template, path, prices=PRICES):
+    """Build a shop whose category has a heading and prices too. ``path`` formats the path of each product."""
+    paths = {name: path(name, number) for number, name in enumerate(prices)}
+    cards = "".join(f"<li><a href={paths[name]}>{name}</a> <span class=price>1.00</span>" for name in prices)
+    bodies = {"/": f"<h1>Shop</h1><ul>{cards}</ul>", "/teas": f"<h1>Teas</h1><ul>{cards}</ul>"}
+    bodies |= {"/contact": "<h1>Contact</h1>", "/terms": "<h1>Terms</h1><p>None"}
+    for name, price in prices.items():
+        bodies[paths[name]] = TEMPLATES[template].format(
+            name=name, price=f"<span class=price>{price}</span>" if price else ""
+        )
+    menu = "<nav><a href=/>Home</a> <a href=/teas>All</a> <a href=/contact>Mail</a> <a href=/terms>Law</a></nav>"
+    return {path: f"<!doctype html>{menu}<main>{body}</main>".encode() for path, body in bodies.items()}, paths["Assam"]
+
+
+def learn(bodies, start, examples=None, **options):
+    """Return the learned job, and the names in the rows that it gives on the whole site."""
+    with open_site({path: reply(body, headers=HTML) for path, body in bodies.items()}) as site:
+        values = {"example": examples or {"name": "Assam", "price": "12.50"}, **LOCAL, **options}
+        learned = learn_selectors(JobDefinition("crawl", [site.url + start], values), [site.url + start], None)
+    job, names = learned.job, set()
+    for path, body in bodies.items():
+        if not job["extract_from"] or matches(site.url + path, tuple(job["extract_from"])):
+            rows = extract(body, None, job["extract"], base_url=site.url, each=job["each"])
+            names.update(row["name"] for row in rows if any(row.values()))
+    return learned, names
+
+
+def in_section(name, number):
+    return f"/p/{name}"
+
+
+def in_own_section(name, number):
+    return f"/{name}/tea"
+
+
+def numbered(name, number):
+    return f"/item-{number}"
+
+
+def flat(name, number):
+    return f"/{name}"
+
+
+@pytest.mark.parametrize(
+    ("template", "path"),
+    [
+        *(("bare", path) for path in (in_section, in_own_section, numbered)),
+        *(("wrapped", path) for path in (in_section, in_own_section, flat)),
+        ("beside", flat),
+    ],
+)
+def test_every_product_and_no_other_page_gives_a_row(template, path):
+    learned, names = learn(*build_shop(template, path))
+
+    assert names == set(PRICES)
+    assert not any("another kind" in warning for warning in learned.warnings)
+
+
+@pytest.mark.parametrize("template", ["bare", "wrapped"])
+def test_a_sampled_product_without_a_price_keeps_its_row(template):
+    prices = {"Assam": "12.50", "Fujian": None} | PRICES
+
+    assert learn(*build_shop(template, in_section, prices))[1] == set(PRICES)
+
+
+def test_a_single_example_gives_pages_of_its_kind():
+    assert learn(*build_shop("wrapped", in_section), {"name": "Assam"})[1] == set(PRICES)
+
+
+def test_no_row_is_lost_if_the_kinds_cannot_be_told_apart():
+    learned, names = learn(*build_shop("bare", flat))
+
+    assert names > set(PRICES)
+    assert "looks like another kind of page" in learned.warnings[-1]
+    assert "--require" not in learned.warnings[-1]
+
+
+def test_the_users_choice_of_pages_is_kept():
+    learned, _ = learn(*build_shop("wrapped", in_section), extract_from=["/p/*", "/contact"])
+
+    assert learned.job["each"] is None
+    assert list(learned.job["extract_from"]) == ["/p/*", "/contact"]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("template", "option"), [("bare", "--extract-from"), ("beside", "--each")])
+def test_a_crawl_counts_the_pages_that_it_left_out(template, option, tmp_path, monkeypatch, capsys):
+    for name in ("CONFIG", "DATA", "STATE"):
+        monkeypatch.setenv(f"XDG_{name}_HOME", str(tmp_path / name))
+    bodies, start = build_shop(template, in_section if template == "bare" else flat)
+    with open_site({path: reply(body, headers=HTML) for path, body in bodies.items()}) as site:
+        examples = ("--example", "name=Assam", "--example", "price=12.50")
+        run(cli, ("crawl", site.url + start, *examples, "--allow-private", "on", "--rate", "0"), program="swarm")
+    out, err = capsys.readouterr()
+    err = " ".join(err.split())
+
+    rows = {row["name"]: row["price"] for row in map(json.loads, out.splitlines())}
+    assert rows == {name: price and float(price) for name, price in PRICES.items()}
+    assert "4 pages left out" in err
+    assert f"without {option}" in err
+    assert "Complete." in err
