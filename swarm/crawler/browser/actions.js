@@ -12,6 +12,9 @@ function createActions(page, history) {
   // A button that has loaded something gets a second chance, in case the page ignored a click.
   const TRIES_AFTER_LOADING = 2;
   const DISABLED = ":disabled, [aria-disabled=true], .disabled, li.disabled > *";
+  // A pager is at most this many levels above its Next button.
+  const PAGER_LEVELS = 3;
+  const CURRENT = "[aria-current]:not([aria-current=false]), [class*=active i], [class*=current i], [class*=selected i]";
 
   let action = {};
   let lastAdded = new Set();
@@ -57,6 +60,24 @@ function createActions(page, history) {
     const fresh = buttons.find((button) => !clicked.has(button));
     if (fresh) return idleClicks < Math.max(buttons.length, mostButtons) ? fresh : undefined;
     return buttons.find(isWorthRepeating);
+  }
+
+  const listAncestors = (element) => (element ? [element, ...listAncestors(element.parentElement)] : []);
+
+  // The page numbers that the pager around a button has marked as current, and the highest that it has shown.
+  const visitedPages = new Set();
+  let lastPage = 0;
+
+  function notePage(button) {
+    const isNumber = (element) => !element.children.length && /^\d+$/.test(element.textContent.trim());
+    for (const pager of listAncestors(button).slice(1, 1 + PAGER_LEVELS)) {
+      const numbers = [...pager.querySelectorAll("*")].filter(isNumber);
+      const current = numbers.find((element) => element.matches(CURRENT) || element.parentElement.matches(CURRENT));
+      if (!current || numbers.length < 2) continue;
+      visitedPages.add(Number(current.textContent));
+      lastPage = numbers.reduce((last, element) => Math.max(last, Number(element.textContent)), lastPage);
+      return;
+    }
   }
 
   return {
@@ -125,13 +146,23 @@ function createActions(page, history) {
 
     hasDisabledButton: (selector) => page.select(selector).some((match) => match?.matches(DISABLED)),
 
+    hasVisitedAllPages: () => lastPage > 1 && visitedPages.size === lastPage,
+
+    hasSkippedPages(selector) {
+      notePage(page.select(selector)[0]);
+      return !isLoadMore && Math.max(...visitedPages) - Math.min(...visitedPages) >= visitedPages.size;
+    },
+
     canClick: (selector) => Boolean(chooseButton(selector)),
 
     click(selector) {
       const button = chooseButton(selector);
       if (!button) return false;
       mostButtons = Math.max(mostButtons, findButtons(selector).length);
-      action = { button, rowButton: mostButtons > 1 ? button : null, isRepeated: hasClicked };
+      // The ancestors are noted now, because a row's button may remove itself.
+      const rowElements = mostButtons > 1 ? new Set(listAncestors(button)) : null;
+      action = { button, rowElements, isRepeated: hasClicked };
+      notePage(button);
       hasClicked = true;
       clicked.set(button, { label: getLabel(button), tries: (clicked.get(button)?.tries ?? 0) - 1 });
       idleClicks++;
@@ -142,7 +173,7 @@ function createActions(page, history) {
 
     record() {
       const { lost, added, hasNewRows, hasAppended, ...change } = history.record(action);
-      isLoadMore ||= hasAppended && Boolean(action.button) && !action.rowButton;
+      isLoadMore ||= hasAppended && Boolean(action.button) && !action.rowElements;
       // What one click has shown and the next has removed, such as a dialog, is lost however little it is.
       // Beside a button that appends rows, it is a ticker.
       const isOverwritten =

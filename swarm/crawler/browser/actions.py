@@ -1,7 +1,8 @@
 """Scrolling, clicking and screenshots.
 
-Loading ends when there is nothing more, when the button is gone or disabled, or at a limit that the user has set.
-Any other end is a warning. ``actions.js`` performs the steps, and ``history.js`` keeps the rows that they remove.
+Loading ends when there is nothing more, when the button is gone or disabled, when it wraps around after the pager's
+last page, or at a limit that the user has set. Any other end is a warning. ``actions.js`` performs the steps, and
+``history.js`` keeps the rows that they remove.
 """
 
 from __future__ import annotations
@@ -134,8 +135,10 @@ class Loader:
         elif not self._clicks:
             if self._options.expects_click and not await self._ask("hasDisabledButton", selector):
                 warn(f"nothing was clicked, because no visible element matches {selector!r}; check --click")
-        elif self._has_gone_back:
+        elif self._has_gone_back and not await self._ask("hasVisitedAllPages"):
             warn(f"clicking {selector!r} returned to earlier rows; make --click match only the Next button")
+        elif await self._ask("hasSkippedPages", selector):
+            warn(f"clicking {selector!r} skipped pages; make --click match only the Next button")
         elif not self._has_click_worked and await self._ask("hasButton", selector):
             warn(f"clicking {selector!r} had no effect; make --click match the button itself, or use --next for a link")
         return False

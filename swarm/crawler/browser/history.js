@@ -151,7 +151,7 @@ function createHistory(copyPage, rowSelector) {
     const counts = count(before.children.flatMap((child) => [...new Set(collect(child, "values"))]));
     const isLonger = !action.isScroll && after.children.length > before.children.length;
     function isUpdate(a, b) {
-      if (action.rowButton && a.element.contains(action.rowButton)) return true;
+      if (action.rowElements?.has(a.element)) return true;
       const own = collect(a, "values").filter((value) => counts.get(value) === 1);
       const left = own.length - subtract(own, collect(b, "values")).length;
       return left > (isLonger && isInPlace(a, b) ? 0 : own.length / 2);

@@ -1,11 +1,13 @@
-"""Buttons that would load more rows, for suggesting ``--click``."""
+"""Controls that would load more rows, for suggesting ``--click`` or ``--scroll``."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Sequence
+from itertools import pairwise
 from typing import TYPE_CHECKING, Final
 
+from swarm.crawler.extract.pagers import counts_up
 from swarm.formatting import shell
 
 if TYPE_CHECKING:
@@ -31,6 +33,10 @@ _MORE: Final = re.compile(r"(?:load|show|view|see)(?: \d+)? more\b.{0,30}|more (
 #: "Show more" also expands descriptions and filters.
 _SURELY_MORE: Final = re.compile(r"load(?: \d+)? more\b.{0,30}|(?:\w+ ){0,2}more (?:results|items)\W*", re.IGNORECASE)
 _NEXT: Final = re.compile(r"(?:go to )?next(?: page)?\W*", re.IGNORECASE)
+_ELLIPSIS: Final = re.compile(r"[.…·\s]*")
+#: htmx requests the URL in one of these attributes when the element is clicked, or on the trigger that it names.
+_HTMX: Final = ":is([hx-get], [data-hx-get])"
+_SCROLL_TRIGGER: Final = re.compile(r"\b(revealed|intersect)\b")
 _NAME: Final = re.compile(r"[a-zA-Z_][\w-]*")
 
 
@@ -43,15 +49,66 @@ def find_buttons(pages: Sequence[tuple[HtmlPage | XmlPage, PageData]]) -> list[s
 
 def find_button(page: HtmlPage, *, must_be_sure: bool = False) -> str | None:
     """Return a CSS selector for a "Load more" or Next button, if the page has one."""
-    active = f"{_BUTTON}:not({_INACTIVE})"
-    for css, label in ((active, _SURELY_MORE if must_be_sure else _MORE), (f"{_PAGER} {active}", _NEXT)):
-        buttons = [node for node in page.elements(css) if label.fullmatch(_read_label(node))]
+    for buttons in _list_candidates(page, _SURELY_MORE if must_be_sure else _MORE):
         if 0 < len(buttons) <= _MAX_BUTTONS:
             ids = {node.mem_id for node in buttons}
             for selector in _list_selectors(buttons[-1]):
                 if {node.mem_id for node in page.elements(selector)} <= ids:
                     return selector
     return None
+
+
+def loads_on_scroll(page: HtmlPage) -> bool:
+    """Return whether an element requests more rows when it comes into view, as in htmx's infinite scroll."""
+    for node in page.elements(_HTMX):
+        if _SCROLL_TRIGGER.search(_read_htmx(node, "trigger")):
+            appends = _read_htmx(node, "swap").startswith(("afterend", "beforeend"))
+            if appends or counts_up("", _read_htmx(node, "get")):
+                return True
+    return False
+
+
+def links_to_pages(page: HtmlPage) -> bool:
+    """Return whether a page has ordinary links to other pages of a list."""
+    links = page.elements("a[href]:not([href^='#'], [href^='javascript:'], [href=''])")
+    is_numbered = any(link.text().strip() == "2" or counts_up("", link.attributes["href"] or "") for link in links)
+    return is_numbered or bool(page.elements("[rel~=next i][href]:not([href^='#'])"))
+
+
+def _list_candidates(page: HtmlPage, more_label: re.Pattern[str]) -> Iterator[list[LexborNode]]:
+    """Yield the buttons that each kind of evidence points to."""
+    active = f"{_BUTTON}:not({_INACTIVE})"
+    buttons = page.elements(active)
+    yield [node for node in buttons if more_label.fullmatch(_read_label(node))]
+    if not buttons:
+        return
+    in_pagers = page.elements(f"{_PAGER} {active}")
+    yield [node for node in in_pagers if _NEXT.fullmatch(_read_label(node))]
+    yield [*_find_after_numbers(in_pagers)]
+    htmx_buttons = [node for node in buttons if counts_up("", _read_htmx(node, "get"))]
+    if len(htmx_buttons) == 1:  # several are a pager
+        yield htmx_buttons
+
+
+def _find_after_numbers(buttons: Sequence[LexborNode]) -> Iterator[LexborNode]:
+    """Yield the buttons that follow a pager's numbers. In any language, those lead to the next page."""
+    labelled = [(node, node.text().strip()) for node in buttons]
+    labelled = [(node, text) for node, text in labelled if not (text and _ELLIPSIS.fullmatch(text))]
+    for (number, number_text), (node, text) in pairwise(labelled):
+        if number_text.isdecimal() and number_text != "1" and not text.isdecimal() and _are_adjacent(number, node):
+            yield node
+
+
+def _are_adjacent(one: LexborNode, other: LexborNode) -> bool:
+    """Return whether two controls, or their wrappers, are siblings."""
+    parents = [(node.parent, node.parent and node.parent.parent) for node in (one, other)]
+    ids = [{parent.mem_id for parent in group if parent} for group in parents]
+    return not ids[0].isdisjoint(ids[1])
+
+
+def _read_htmx(node: LexborNode, name: str) -> str:
+    attributes = node.attributes
+    return attributes.get(f"hx-{name}") or attributes.get(f"data-hx-{name}") or ""
 
 
 def format_advice(selector: str, *, renders: bool) -> str:

@@ -59,8 +59,11 @@ def lies_between(url: str, target: str, following: str) -> bool:
 
 def counts_up(url: str, target: str) -> bool:
     """Return whether a link has a higher page number or offset than its page, as opposed to another cursor or day."""
-    old = _read_positions(url)
-    return any(number > old.get(name, 0) for name, number in _read_positions(target).items())
+    try:
+        old, new = map(_read_positions, (url, target))
+    except ValueError:
+        return False
+    return any(number > old.get(name, 0) for name, number in new.items())
 
 
 def _read_positions(url: str) -> dict[str, int]:

@@ -192,6 +192,34 @@ async def test_button_of_each_row_is_clicked_once():
     assert summarize(await render_all(cases)) == dict.fromkeys(cases, (expected, (), False))
 
 
+async def test_button_that_removes_itself_leaves_no_copy_of_its_row():
+    source = """main.innerHTML = '<table>' + range(0, 4).map((n) =>
+        `<tr><td>item ${n}<td><span>•••</span><td><button class=show>Show</button>`).join('');
+        document.querySelectorAll('button').forEach((button, n) => button.onclick = () =>
+        { button.closest('tr').querySelector('span').textContent = `555-${n}`; button.remove() })"""
+    cases = {"guessed": (source, "", {"click": ".show"}), "named": (source, "", {"click": ".show", "rows": "tr"})}
+
+    for rendered in (await render_all(cases)).values():
+        assert (select(rendered, "tr"), rendered.warnings) == ([f"item {n}555-{n}" for n in range(4)], ())
+
+
+async def test_pager_shows_whether_every_page_was_visited():
+    pager = """let at = 0; const turn = () => { draw(range(at * 4, Math.min(9, at * 4 + 4)));
+        $('ul').innerHTML = range(0, 3).map((n) => `<li class=${n == at ? 'active' : 'n'}><a>${n + 1}</a>`).join('') +
+        '<li><a class=next>›</a>'; $('.next').onclick = () => { at = advance(); turn() } }; turn();"""
+    cases = {
+        name: (f"const advance = () => {advance}; {REPLACE} {pager}", "<ul></ul>", {"click": ".next"})
+        for name, advance in (("wraps", "(at + 1) % 3"), ("early", "(at + 1) % 2"), ("jumps", "2"))
+    }
+
+    advice = "make --click match only the Next button"
+    assert summarize(await render_all(cases)) == {
+        "wraps": (items(9), (), False),
+        "early": (items(8), (f"clicking '.next' returned to earlier rows; {advice}",), False),
+        "jumps": ([*items(4), "item 8"], (f"clicking '.next' skipped pages; {advice}",), False),
+    }
+
+
 async def test_other_ends_are_warnings_with_a_remedy():
     def api(request):
         is_first = request.target.endswith("=0")
