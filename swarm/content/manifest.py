@@ -118,6 +118,8 @@ class UrlOutcome(Response, frozen=True):
     opt_outs: Annotated[tuple[Label, ...], Meta(max_length=16)] = ()
     #: Any other content that a plugin stored. The worker fills this in.
     attachments: tuple[ContentRef, ...] = ()
+    #: The first error that a JSON response reports beside its data, as GraphQL does.
+    partial_error: DetailText = ""
 
     def content_refs(self) -> tuple[ContentRef, ...]:
         """Return all content references, in order."""

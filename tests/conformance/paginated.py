@@ -16,6 +16,7 @@ from rendezvous.ledger.crawler.operations import KIND, key_of
 from rendezvous.ledger.models.ops import DoneItem, Granted, LeaseRef, Submit
 from swarm.api.results import Result as TaskResult
 from swarm.content.manifest import ResponseHead
+from swarm.content.steps import is_paginated
 from swarm.crawler.executors.crawl import Crawl
 from swarm.crawler.extract.pagination import parse_link_selector
 from swarm.crawler.parsing.parser import Parser
@@ -109,7 +110,8 @@ class Crawler:
             return _build_capture(url, site(dict(parse_qsl(f"{url.partition('?')[2]}&{form}"))))
 
         store = Store()
-        tools = Tools(fetch=fetch, download=fetch, store=store.put, worker="alice", parser=self.parser)
+        download = fetch if is_paginated(grant.task.spec) else None
+        tools = Tools(fetch=fetch, download=download, store=store.put, worker="alice", parser=self.parser)
         (outcome,) = (await Crawl().run(replace(grant.task, request=request), tools)).outcomes
         done = DoneItem(task=grant.task.id, fence=grant.fence, cid=CID, size_bytes=1)
         (follow,) = _build_follows(done, store.read(outcome.links), ALICE)

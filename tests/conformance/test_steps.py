@@ -233,6 +233,16 @@ def test_repeated_request_gets_new_rows_until_the_total_is_missed(swarm, client,
     assert (result.code, last_job(client).crawl.details) == (4, {"missing_rows": "7 of 30 rows"})
 
 
+@pytest.mark.parametrize("options", [{}, {"next-param": "after=json:data.next"}])
+def test_error_beside_data_is_reported_once_with_its_message(client, site, options):
+    errors = [{"message": "stock service unreachable", "path": ["results", 1]}]
+    site.pages["/"] = {"data": {"results": [{"n": 0}, None, {"n": 2}], "next": None}, "errors": errors}
+    rows = crawl(site.url, client=client, each="json:data.results", n="json:n", options=options)
+    assert [row["n"] for row in rows if row["n"] is not None] == [0, 2]
+    assert [gap.reason for gap in rows.verdict.gaps] == ["partial_page"]
+    assert "stock service unreachable" in str(rows.verdict)
+
+
 def test_css_selectors_on_a_json_response_give_no_rows_and_name_the_alternative(swarm, site):
     site.pages["/"] = {"html": "<h2>Café</h2>"}
     result = swarm("try", site.url, "--each", "h2", "-e", "name=::text", "--allow-private", "on")

@@ -174,3 +174,16 @@ async def test_rows_may_follow_empty_days_and_filtered_pages(crawl):
 
         result = await crawl(numbered(build, name), LIST | NEXT)
         assert (result.numbers, result.causes) == ([0, 1, 2, 3, 4], set())
+
+
+async def test_total_in_a_start_page_is_checked_without_pagination(crawl):
+    for fields, query, options, causes in (
+        ({"totalCount": 113}, "", {}, {"paginated"}),
+        ({"total": 113, "limit": 3}, "", {}, {"paginated"}),
+        ({"totalCount": 113}, "", {"ignore_total": True}, set()),
+        ({"totalCount": 113}, "?offset=110", {}, set()),
+        ({"totalCount": 3}, "", {}, set()),
+        ({"total": 4599}, "", {}, set()),
+    ):
+        result = await crawl(lambda _, fields=fields: items([0, 1, 2], **fields), API | options, query)
+        assert result.causes == causes, (fields, query)

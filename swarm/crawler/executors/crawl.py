@@ -275,7 +275,8 @@ async def _store_parsed(page: Capture, parsed: Parsed, outlinks: Outlinks, spec:
     if is_source and parsed.found and not missing:
         contents["records"], count = parsed.records, parsed.count
         outlinks = add_row_steps(outlinks, parsed.records, spec, page)
-        if _is_json(page) and not outlinks.links and announces_more(page, is_first=not spec.depth):
+        counted = None if spec.ignore_total else spec.each
+        if _is_json(page) and not outlinks.links and announces_more(page, is_first=not spec.depth, each=counted):
             outlinks = msgspec.structs.replace(outlinks, problems={page.url: Skip.PAGINATED})
     elif spec.extract or not is_source:
         outlinks, count = _without_rows(outlinks, page), 0

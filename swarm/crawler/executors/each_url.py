@@ -10,9 +10,12 @@ import time
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from typing import Final
 
+import orjson
+
 from swarm.content.login import suggest_authorization
 from swarm.content.manifest import MAX_RENDER_WARNINGS, Rendering, UrlOutcome
 from swarm.crawler.executors.render import RenderedCapture, RenderSpec
+from swarm.crawler.extract.claims import MAX_HINT_BYTES, read_partial_error
 from swarm.executors.base import Capture, Execution, TaskDeferred, TaskFailed, Tools
 from swarm.executors.details import MAX_DETAIL_CHARS, clean
 from swarm.model import PURPOSES, Reason
@@ -127,7 +130,18 @@ async def store_page(page: Capture, tools: Tools, extracted: Mapping[str, bytes]
         fields["rendering"] = Rendering(
             refs.pop("response"), refs.pop("screenshot", None), warnings, page.page.is_limited
         )
+    if "records" in extracted and (error := _read_partial_error(page.body)):
+        fields["partial_error"] = clean(error)
     return outcome_of(page, **refs, **fields)
+
+
+def _read_partial_error(body: bytes) -> str:
+    if len(body) > MAX_HINT_BYTES or not body[:100].lstrip().startswith(b"{") or b'"errors"' not in body:
+        return ""
+    try:
+        return read_partial_error(orjson.loads(body))
+    except orjson.JSONDecodeError:
+        return ""
 
 
 def _failed_outcome(url: str, capture: Capture | None, reason: str, detail: str) -> UrlOutcome:

@@ -5,7 +5,8 @@ from __future__ import annotations
 import contextlib
 import hashlib
 import re
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
+from functools import partial
 from typing import Any, Final
 from urllib.parse import parse_qsl, urlsplit
 
@@ -18,7 +19,14 @@ from swarm.content.outlinks import Outlinks
 from swarm.content.steps import MAX_KEYS, MAX_SAMPLE_ROWS, Progress, Sample, Step, read_increment, resolve_link
 from swarm.crawler.executors.counting import count_items, is_surely_misaligned, skips_rows
 from swarm.crawler.executors.render import RenderedCapture
-from swarm.crawler.extract.claims import OUT_OF_RANGE, Claims, read_json_claims, read_link_header, reports_outage
+from swarm.crawler.extract.claims import (
+    MAX_HINT_BYTES,
+    OUT_OF_RANGE,
+    Claims,
+    read_json_claims,
+    read_link_header,
+    reports_outage,
+)
 from swarm.crawler.extract.fields import JSON, source_of
 from swarm.crawler.extract.pagers import counts_up, leads_forward, lies_between
 from swarm.crawler.extract.pagination import read_bare_path, read_json_path, translate_header
@@ -47,8 +55,6 @@ _MAX_EMPTY_PAGES: Final = 3
 _NEXT: Final = "next"
 #: The limit on the parameters that a task sets in its body. An ASP.NET view state can be hundreds of kilobytes long.
 _MAX_BODY_PARAMS_BYTES: Final = 512 * 1024
-#: Larger responses are not searched for hints, because that would block the event loop.
-_MAX_HINT_BYTES: Final = 4 * 1024 * 1024
 #: The usual parameters for a position in a list, and their values on its first page.
 _POSITION: Final = re.compile(r"_?(p|pg|paged?|offset|start|skip|from|cursor|after|next)|page\W?(number|offset)\W?")
 _START_VALUES: Final = (None, "", "*", "0", "1", 0, 1)
@@ -259,11 +265,10 @@ class Pagination:
 
     def _starts_late(self) -> bool:
         """Return whether the first request names a position after the start of the list."""
-        query = parse_qsl(self.page.url.partition("?")[2])
-        values = [value for name, value in query if name in self.params or _POSITION.fullmatch(name.lower())]
         with contextlib.suppress(MalformedInput):
-            values += [read_body(self.body, name) for name in self.params]
-        return any(value not in _START_VALUES for value in values) or bool(re.search(r"/page/(?!1\b)\d", self.page.url))
+            if any(read_body(self.body, name) not in _START_VALUES for name in self.params):
+                return True
+        return _names_late_position(self.page.url, self.params)
 
     def _identify(self, sample: Sample, claims: Claims) -> str:
         """Return the digest of this page's rows, or of the page that it repeats except for a few."""
@@ -379,13 +384,29 @@ def read_headers(capture: Capture) -> dict[str, str]:
     return {name: ", ".join(values) for name, values in headers.items()}
 
 
-def announces_more(capture: Capture, *, is_first: bool) -> bool:
-    """Return whether a JSON response says that another page follows."""
+def announces_more(capture: Capture, *, is_first: bool, each: str | None = None) -> bool:
+    """Return whether a JSON response says that another page follows, or declares more rows than ``each`` selects."""
     data = None
-    if len(capture.body) <= _MAX_HINT_BYTES:
+    if len(capture.body) <= MAX_HINT_BYTES:
         with contextlib.suppress(orjson.JSONDecodeError):
             data = orjson.loads(capture.body)
-    return read_json_claims(data, read_headers(capture), url=capture.final_url, is_first=is_first).announces_more
+    read = partial(read_json_claims, data, read_headers(capture), url=capture.final_url, is_first=is_first)
+    if read().announces_more:
+        return True
+    if not (is_first and each) or _names_late_position(capture.final_url):
+        return False
+    claims = read(read_json_path(each))
+    # Beside a few line items, a bare ``total`` is often their price.
+    is_count = not claims.is_total_vague or claims.page_size is not None
+    may_continue = claims.has_more is None and not claims.has_previous
+    return is_count and may_continue and claims.items is not None and claims.items < (claims.total or 0)
+
+
+def _names_late_position(url: str, names: Container[str] = ()) -> bool:
+    """Return whether a URL names a position after the start of a list, in a usual parameter or one of ``names``."""
+    query = parse_qsl(url.partition("?")[2])
+    values = [value for name, value in query if name in names or _POSITION.fullmatch(name.lower())]
+    return any(value not in _START_VALUES for value in values) or bool(re.search(r"/page/(?!1\b)\d", url))
 
 
 def _add_empty_page(before: Progress, claims: Claims) -> Progress:

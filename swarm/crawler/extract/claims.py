@@ -14,7 +14,7 @@ import orjson
 from swarm.content.steps import ITEM_DIGEST_CHARS, MAX_KEYS
 from swarm.crawler.extract.page_data import PageData, absolute
 from swarm.crawler.extract.pagers import find_next_numbers, is_hidden, leads_forward
-from swarm.crawler.extract.printed_totals import PrintedRange, find_ranges
+from swarm.crawler.extract.printed_totals import PrintedRange, find_page_ranges
 from swarm.errors import MalformedInput
 
 if TYPE_CHECKING:
@@ -48,6 +48,8 @@ _STATUS: Final = re.compile(r"(status|err|error|ret|result)?code|status|errno|su
 _ID_KEYS: Final = ("id", "_id", "uuid")
 _MAX_DEPTH: Final = 4
 _MAX_ERROR_CHARS: Final = 200
+#: Larger responses are searched only in the parser process, because that would block the event loop.
+MAX_HINT_BYTES: Final = 4 * 1024 * 1024
 #: The statuses with which sites reject a page number that is too high.
 OUT_OF_RANGE: Final = frozenset({400, 404, 416, 422})
 
@@ -145,7 +147,7 @@ def read_claims(
     if not claims.is_json and isinstance(page, HtmlPage):
         _add_pager(claims, page, data, is_first=is_first)
         _add_notice(claims, page)
-        claims.ranges = find_ranges("".join(body.html or "" for body in page.elements("body")))
+        claims.ranges = find_page_ranges(page)
         if each and (claims.ranges or claims.total is not None):
             claims.item_digests = _identify_items(_read_markup(page, data, each))
     return claims

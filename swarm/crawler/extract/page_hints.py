@@ -5,7 +5,16 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from swarm.crawler.extract.printed_totals import PrintedRange, find_page_ranges
+
 __all__: list[str] = []
+
+
+class Continuation(NamedTuple):
+    """The signs that a list has more rows, on a page without links to them."""
+
+    loads_on_scroll: bool = False
+    ranges: Sequence[PrintedRange] = ()
 
 
 class PageHints(NamedTuple):
@@ -15,19 +24,23 @@ class PageHints(NamedTuple):
     is_unfinished: bool = False
     button: str | None = None
     is_blank: bool = False
+    continuation: Continuation = Continuation()
 
 
 def list_hints(pages: Sequence[tuple[object, object]]) -> list[PageHints]:
     """Return the hints of parsed pages. This runs in a parser process."""
     from swarm.crawler.extract.html_tree import HtmlPage
-    from swarm.crawler.extract.load_more import find_button
+    from swarm.crawler.extract.load_more import find_button, links_to_pages, loads_on_scroll
     from swarm.crawler.extract.script_signs import find_signs
 
     hints = []
     for page, _ in pages:
         if isinstance(page, HtmlPage):
             signs = find_signs(page)
-            hints.append(PageHints(signs.is_shell, signs.is_unfinished, find_button(page), signs.is_blank))
+            hint = PageHints(signs.is_shell, signs.is_unfinished, find_button(page), signs.is_blank)
+            if not links_to_pages(page):
+                hint = hint._replace(continuation=Continuation(loads_on_scroll(page), find_page_ranges(page)))
+            hints.append(hint)
         else:
             hints.append(PageHints())
     return hints

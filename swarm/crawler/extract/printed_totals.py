@@ -10,7 +10,10 @@ import html
 import re
 import unicodedata
 from collections.abc import Iterator
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+if TYPE_CHECKING:
+    from swarm.crawler.extract.html_tree import HtmlPage
 
 __all__: list[str] = []
 
@@ -43,8 +46,13 @@ class PrintedRange(NamedTuple):
         return self.last - self.first + 1
 
 
+def find_page_ranges(page: HtmlPage) -> list[PrintedRange]:
+    """Return the ranges that a parsed page prints."""
+    return find_ranges("".join(body.html or "" for body in page.elements("body")))
+
+
 def find_ranges(source: str) -> list[PrintedRange]:
-    """Return the ranges that an HTML page prints."""
+    """Return the ranges that HTML source prints."""
     texts = _TAG.split(_INLINE_TAG.sub("", _UNSEEN.sub("", source)))
     lines = (re.sub(r"[ \t\r\n]+", " ", html.unescape(text)).strip() for text in texts if re.search(r"\d", text))
     copies: dict[PrintedRange, int] = {}

@@ -159,6 +159,8 @@ class ReportBuilder:
     def _add_page(self, page: UrlOutcome) -> None:
         if not page.is_sitemap_or_feed:
             self._opt_outs.update(page.opt_outs)
+        if page.partial_error:
+            self.count(catalog.PARTIAL_DATA, f"{page.url}: {page.partial_error}")
         if page.is_assumed:
             self.count(catalog.ASSUMED_PAGES)
         if page.rendering and page.rendering.is_limited:
@@ -253,7 +255,7 @@ class ReportBuilder:
         totals = self._totals
         self._siblings.count()
         self._failures.judge(self._siblings, is_bad_run=any(warning.is_bad_run for warning in self.job.warnings))
-        status = [*list_status_findings(self.job, self._siblings, imposed_max_pages=imposed_max_pages)]
+        status = [*self._list_status(imposed_max_pages)]
         is_limited = any(finding.code in (Skip.MAX_PAGES, Skip.DEPTH) for finding in status)
         findings = [*self._failures.list_findings(), *self._siblings.list_findings()]
         findings += self._list_counted(is_limited=is_limited)
@@ -271,6 +273,12 @@ class ReportBuilder:
         return replace(
             report, findings=tuple(findings), pages=pages, has_only_failures=is_blocked and totals.failures > 0
         )
+
+    def _list_status(self, imposed_max_pages: int) -> Iterator[JobFinding]:
+        for finding in list_status_findings(self.job, self._siblings, imposed_max_pages=imposed_max_pages):
+            # The root counts the same pages of a pagination, but lacks the site's message.
+            if finding.code != Skip.PARTIAL_PAGE or catalog.PARTIAL_DATA not in self._counts:
+                yield finding
 
     def _list_counted(self, *, is_limited: bool) -> Iterator[JobFinding]:
         counts = dict(self._counts)

@@ -74,6 +74,12 @@ REPLACED_PAGES: Final = _gap(
     "{count} returned one and the same response, although similar URLs have their own rows",
     "the site may be limiting requests; run the job again with a lower `--rate`",
 )
+PARTIAL_DATA: Final = _gap(
+    "partial_page",
+    "{count} reported errors beside the data, so rows or values may be missing",
+    "use a query without the fields that fail, or a lower `--rate`",
+    "response",
+)
 LOST_ROWS: Final = _gap("lost_rows", "the job lost rows although no field broke", "for details: `swarm show {job}`")
 UNWRITTEN_FILES: Final = _gap("unwritten_files", "{count} not written to the output", noun="file")
 TRUNCATED_LIST: Final = _gap("truncated_list", "part of the URL list was not submitted")
@@ -102,6 +108,16 @@ SCRIPT_PAGES: Final = _doubt(
 )
 LOAD_MORE: Final = _doubt(
     "load_more", "a button may load more rows on {url}", "to click it, use `--render {mode} --click {selector}`"
+)
+SCROLL_FOR_MORE: Final = _doubt(
+    "scroll_for_more", "scrolling may load more rows on {url}", "to load them, use `--render {mode} --scroll 1000`"
+)
+PRINTED_TOTAL: Final = FindingType(
+    "printed_total",
+    Severity.DOUBT,
+    "the job has {count}, but {url} shows a total of {total}",
+    "`swarm try --render always` may find the list's button or JSON source",
+    "row",
 )
 ENDED_EARLY: Final = _doubt(
     "ended_early", "the crawl may have ended early, because links are marked nofollow", "use `--follow-nofollow`"

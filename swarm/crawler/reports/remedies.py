@@ -80,6 +80,8 @@ def format_options(step: RemedyStep) -> str:
 def _format_value(values: list[str]) -> str:
     if values == ["on"]:
         return "True"
+    if len(values) == 1 and values[0].isdecimal():
+        return values[0]
     return json.dumps(values[0] if len(values) == 1 else values, ensure_ascii=False)
 
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterator, Mapping
+from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import msgspec
@@ -14,6 +15,7 @@ import msgspec
 from swarm.crawler.extract.fields import wants_markdown
 from swarm.crawler.extract.load_more import MIN_ROWS
 from swarm.crawler.extract.page_hints import PageHints
+from swarm.crawler.extract.printed_totals import find_ranges
 from swarm.crawler.extract.render_policy import NO_ROWS, list_row_doubts
 from swarm.crawler.links.patterns import FEW_PAGES, is_unrelated, url_pattern
 from swarm.crawler.reports import catalog
@@ -35,8 +37,8 @@ INSPECTION_TIMEOUT_S: Final = 20.0
 
 
 def read_hints(bodies: Mapping[Cid, bytes], *, timeout_s: float = INSPECTION_TIMEOUT_S) -> dict[Cid, PageHints]:
-    """Inspect pages in a parser process, if they have scripts. Those that fail or exceed the time limit are omitted."""
-    hints = {cid: PageHints() for cid, body in bodies.items() if b"<script" not in body.lower()}
+    """Inspect pages in a parser process, if they may have hints. Omit those that fail or exceed the time limit."""
+    hints = {cid: PageHints() for cid, body in bodies.items() if not _may_have_hints(body)}
     # Slow pages are large, so they delay few others.
     if scripted := sorted(bodies.keys() - hints.keys(), key=lambda cid: len(bodies[cid])):
         from swarm.crawler.parsing.parser_client import PageSource, analyze_each
@@ -47,6 +49,11 @@ def read_hints(bodies: Mapping[Cid, bytes], *, timeout_s: float = INSPECTION_TIM
             with contextlib.suppress(msgspec.DecodeError):  # the result is empty, or the time limit cut it short
                 (hints[cid],) = msgspec.json.decode(result, type=list[PageHints])
     return hints
+
+
+def _may_have_hints(body: bytes) -> bool:
+    lowercase = body.lower()
+    return b"<script" in lowercase or b"hx-get" in lowercase or bool(find_ranges(body.decode(errors="replace")))
 
 
 class _Sample(NamedTuple):
@@ -62,6 +69,9 @@ class PageSamples:
         self._total = self._rendered = 0
         self._pages: dict[object, _Sample] = {}
         self._lists: dict[str, _Sample] = {}
+        self._rows = 0
+        #: The number of rows on each page of ``_lists``, unless a limit of the user's cut it short.
+        self._sizes: dict[Cid, int] = {}
 
     def add(self, result: Result, page: UrlOutcome) -> None:
         if not page.url:
@@ -70,10 +80,13 @@ class PageSamples:
             return
         self._total += 1
         self._rendered += page.rendering is not None
+        self._rows += len(result.records)
         if page.body.size_bytes > MAX_SAMPLE_BYTES:
             return
         if len(result.records) >= MIN_ROWS and len(self._lists) < MAX_SAMPLES:
-            self._lists.setdefault(url_pattern(page.url), _Sample(page.url, page.body.cid, set()))
+            sample = self._lists.setdefault(url_pattern(page.url), _Sample(page.url, page.body.cid, set()))
+            if sample.url == page.url and not (page.rendering and page.rendering.is_limited):
+                self._sizes[sample.body] = len(result.records)
         if page.rendering is None and len(self._pages) < MAX_SAMPLES:
             doubts = list_row_doubts(result.records[:1])
             if doubts or not self._pages:
@@ -99,11 +112,22 @@ class PageSamples:
             yield kind.create(self._rendered, rendered=self._rendered, total=self._total, others=others)
         elif url := self._find_script_built_page(spec, hints, siblings, lacks_data=lacks_data):
             yield catalog.SCRIPT_PAGES.create(example=url)
-        if not any(spec.get(name) for name in ("click", "next", "next_param")):
-            for sample in self._lists.values():
-                if selector := hints.get(sample.body, PageHints()).button:
-                    yield catalog.LOAD_MORE.create(url=sample.url, mode=mode or "auto", selector=selector)
-                    break
+        if not (spec.get("next") or spec.get("next_param")):
+            yield from islice(self._list_unloaded_rows(spec, hints), 1)
+
+    def _list_unloaded_rows(self, spec: Mapping[str, Any], hints: Mapping[Cid, PageHints]) -> Iterator[JobFinding]:
+        """Yield the signs that a list has rows that only a script would load."""
+        mode = spec.get("render") or "auto"
+        for sample in self._lists.values():
+            page = hints.get(sample.body, PageHints())
+            if page.button and not spec.get("click"):
+                yield catalog.LOAD_MORE.create(url=sample.url, mode=mode, selector=page.button)
+            if page.continuation.loads_on_scroll and not spec.get("scroll"):
+                yield catalog.SCROLL_FOR_MORE.create(url=sample.url, mode=mode)
+            for printed in page.continuation.ranges:
+                is_about_rows = self._sizes.get(sample.body) in (printed.size, printed.last)
+                if is_about_rows and self._rows < printed.total and not spec.get("ignore_total"):
+                    yield catalog.PRINTED_TOTAL.create(self._rows, url=sample.url, total=f"{printed.total:,}")
 
     def _find_script_built_page(
         self, spec: Mapping[str, Any], hints: Mapping[Cid, PageHints], siblings: SiblingIndex, *, lacks_data: bool

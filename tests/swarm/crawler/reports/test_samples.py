@@ -86,6 +86,14 @@ def test_rendering_is_suggested_for_a_field_that_no_page_has():
         ("<button class=btn>Buy</button><button class='btn more'>Show 20 more…</button>", "button.more"),
         ("<button>Buy</button><div id=end><button>Load more</button></div>", "'#end > button'"),
         ("<nav class=pagination><button>1</button><button class=on aria-label=Next>›</button></nav>", "button.on"),
+        ("<ul class=pagination><li><a href=#>Next</a></li></ul>", "a"),
+        (
+            "<p class=pager><button>1</button><button>2</button><button>…</button><button id=n>次へ</button><button>»",
+            "'#n'",
+        ),
+        ("<p class=pager><button>1</button><button>2</button><button disabled>Weiter</button>", None),
+        ("<button hx-get='/rows?page=2'>Daha fazla</button>", "button"),
+        ("<button hx-get='/cart'>Sepet</button>", None),
         ("<div class=carousel><button>Next</button></div>", None),
         ("<button disabled>Load more</button><a href='/?page=2'>Load more</a>", None),
         ("<p><button>Show more</button>" * 3, None),
@@ -96,6 +104,56 @@ def test_button_that_is_not_clicked_is_suggested(button, selector):
 
     assert summarize(page).partition("to click it, use --render auto --click ")[2] == (selector or "")
     assert "--click" not in summarize(page, spec={"render": "auto", "click": "button"})
+
+
+TEN_ROWS = [{"name": f"Tea {number}"} for number in range(10)]
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "Showing 1 to 10 of 1,113 rows",
+        "Showing <b>1</b> to <b>10</b> of <b>1113</b> results",
+        "Zeige Zeile 1 bis 10 von 1.113 Zeilen.",
+        "Записи с 1 по 10 из 1&nbsp;113",
+        "全1113件中 1〜10件を表示",
+        "1113 kayıttan 1-10 arası gösteriliyor",
+        "عرض ١ إلى ١٠ من أصل ١١١٣",
+    ],
+)
+def test_printed_total_is_compared_with_the_rows(line):
+    html = f"<p>{line}</p>"
+
+    assert "the job has 10 rows, but https://shop.example/0 shows a total of 1,113" in summarize((html, TEN_ROWS))
+    assert summarize((html, TEN_ROWS), spec={"ignore_total": True}) == ""
+
+
+@pytest.mark.parametrize(
+    "html",
+    [
+        "<p>Showing 1 to 10 of 10 rows",
+        "<p>Showing 1 to 20 of 113 comments",
+        "<p>Showing 1 to 10 of 113 rows <a href=?page=2>Next</a>",
+        "<p>1/10/2500<p>1-10 May 2024<p>Ages 1 to 10 for $25<p>1 10 113",
+        "<p>Delivery in 1-10 days to 40 countries" * 10,
+        "<template>1 to 10 of 113</template><!-- 1 to 10 of 113 -->",
+    ],
+)
+def test_other_numbers_are_not_a_total_that_was_missed(html):
+    assert summarize((html, TEN_ROWS)) == ""
+
+
+def test_page_without_scripts_is_inspected_if_it_prints_a_total():
+    (hints,) = read_hints({"page": b"<p>1 to 10 of 113"}, timeout_s=TEST_TIMEOUT_S).values()
+    assert list(hints.continuation.ranges) == [(1, 10, 113)]
+
+
+def test_rows_that_load_when_revealed_are_advised():
+    page = ("<table><tr hx-get='/?page=2' hx-trigger=revealed><td>Tea</table>", TEN_ROWS)
+
+    assert "use --render auto --scroll 1000" in summarize(page)
+    assert "--scroll" not in summarize(page, spec={"render": "auto", "scroll": 50})
+    assert summarize(("<div hx-get=/comments hx-trigger=revealed></div>", TEN_ROWS)) == ""
 
 
 def test_job_that_renders_reports_counts_instead():
