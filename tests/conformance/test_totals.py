@@ -187,3 +187,12 @@ async def test_total_in_a_start_page_is_checked_without_pagination(crawl):
     ):
         result = await crawl(lambda _, fields=fields: items([0, 1, 2], **fields), API | options, query)
         assert result.causes == causes, (fields, query)
+
+
+async def test_deeply_nested_values_do_not_fail_a_page(crawl):
+    nested: list = []
+    for _ in range(300):
+        nested = [nested]
+    page = {"items": [{"n": 0, "tree": nested}], "totalCount": 1, "status": nested}
+    result = await crawl(lambda _: page, API)
+    assert (result.numbers, result.causes) == ([0], set())

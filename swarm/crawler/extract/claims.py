@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import re
 from collections.abc import Iterator, Mapping, Sequence
@@ -221,19 +222,25 @@ def read_partial_error(data: Any) -> str:
 
 
 def _summarize(value: Any) -> str:
-    return orjson.dumps(value).decode()[:_MAX_ERROR_CHARS]
+    try:
+        return orjson.dumps(value).decode()[:_MAX_ERROR_CHARS]
+    except orjson.JSONEncodeError:  # orjson reads deeper nesting than it writes
+        return "(unprintable JSON)"
 
 
 def _digest(value: Any) -> str:
-    return hashlib.blake2b(repr(value).encode(), digest_size=ITEM_DIGEST_CHARS // 2).hexdigest()
+    return hashlib.blake2b(
+        orjson.dumps(value, option=orjson.OPT_SORT_KEYS), digest_size=ITEM_DIGEST_CHARS // 2
+    ).hexdigest()
 
 
 def _identify_items(items: Sequence[Any]) -> list[str]:
     """Return a digest of each item's ID, or else of the whole item. Return none if the page itself has equal items."""
     ids = [[item.get(key) if isinstance(item, dict) else None for item in items] for key in _ID_KEYS]
     for values in (*ids, items):
-        if None not in values and len(set(digests := [*map(_digest, values)])) == len(digests):
-            return digests
+        with contextlib.suppress(orjson.JSONEncodeError):
+            if None not in values and len(set(digests := [*map(_digest, values)])) == len(digests):
+                return digests
     return []
 
 
@@ -290,7 +297,7 @@ def _add_json_status(claims: Claims, data: Mapping[str, Any]) -> None:
         _add_json_message(claims, message)
     if not claims.items:
         _add_json_failure(claims, fields, [*status.values()], message)
-        claims.summary = _summarize(data)
+        claims.summary = _summarize(data) if claims.frame else ""
 
 
 def _add_json_message(claims: Claims, message: str) -> None:
