@@ -47,7 +47,7 @@ _MAX_SCANNED_BYTES: Final = 64 * 1024
 _TOO_MANY_REQUESTS: Final = 429
 _RATE_LIMITED: Final = "429 Too Many Requests"
 #: The first wait after a 429 without ``Retry-After``, which is what nginx sends.
-_DEFAULT_WAIT_S: Final = 5.0
+DEFAULT_WAIT_S: Final = 5.0
 
 
 def why_blocked(status: int, headers: Mapping[str, str], body: bytes) -> str | None:
@@ -77,7 +77,7 @@ def raise_if_blocked(url: str, status: int, headers: Mapping[str, str], body: by
         return
     wait_s = retry_after(headers, now=now)
     if wait_s is None and block == _RATE_LIMITED:
-        wait_s = _DEFAULT_WAIT_S
+        wait_s = DEFAULT_WAIT_S
     raise TaskFailed(Reason.BLOCKED, f"{url[:300]} responded with {block}", retry_after_s=wait_s)
 
 

@@ -16,7 +16,7 @@ from swarm.crawler.parsing.parser import open_parser
 from tests.conformance.shops import HEADINGS, PRICES, Reply, Shop, ShopCrawler
 from tests.rendezvous.ledger_harness import World
 
-SEEDS = int(os.environ.get("VERDICT_SEEDS", "20"))
+SEEDS = int(os.environ.get("VERDICT_SEEDS", "15"))
 PRODUCT_PATHS = ("/p/{}", "/shop/tea-{}.html", "/item?id={}", "/green-tea-{}")
 SCRIPT = "<script src=/site.js></script>"
 

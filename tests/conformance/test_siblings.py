@@ -39,6 +39,32 @@ async def test_a_response_that_replaces_many_pages_is_a_gap(crawl):
         assert (outcome.products, outcome.alarms) == (12, {code: 18}), block
 
 
+async def test_pages_are_retried_after_a_pause_if_a_sibling_now_has_the_same_response(crawl):
+    for block in (NOTICE, Reply("", 202), Reply(status=302, location="/verify"), Reply("", 406)):
+        outcome = await crawl(Shop(size=16, pages=PAGES, block=block, block_after=8, is_block_permanent=False))
+        assert (outcome.products, outcome.report.findings) == (16, ()), block
+
+
+async def test_pages_that_stay_replaced_fail_as_blocked(crawl):
+    outcome = await crawl(Shop(size=10, block=NOTICE, block_after=8))
+
+    assert (outcome.products, outcome.alarms) == (8, {"blocked": 2})
+
+
+async def test_a_notice_with_a_row_is_stopped_once_it_has_replaced_several_pages(crawl):
+    outcome = await crawl(Shop(block=NOTICE, is_block_permanent=False), HEADINGS)
+
+    assert (outcome.products, outcome.alarms) == (22, {"replaced_pages": 8})
+
+
+async def test_a_page_without_rows_costs_one_request_and_is_not_retried(crawl):
+    shop = Shop(size=20, pages={f"/p/{n}": Reply("Sold out") for n in (8, 16)})
+    outcome = await crawl(shop)
+
+    assert (outcome.products, outcome.alarms) == (18, {})
+    assert sum(shop.requests[path] for path in shop.products) == 21
+
+
 async def test_a_few_notices_in_a_row_are_a_gap_but_scattered_products_may_be_gone(crawl):
     sudden = await crawl(Shop(size=40, block=NOTICE, block_after=35), is_one_worker=False)
     scattered = await crawl(Shop(size=40, pages={f"/p/{n}": Reply("Sold out") for n in range(0, 40, 8)}))

@@ -20,6 +20,7 @@ from swarm.content.outlinks import MAX_LINKS, Fingerprint, Outlinks
 from swarm.content.previous import GONE_STATUS, PreviousPage
 from swarm.crawler.executors.each_url import check_status, each_url, outcome_of, store_page
 from swarm.crawler.executors.login import check_login, flag_login_form
+from swarm.crawler.executors.notices import NoticeCheck
 from swarm.crawler.executors.pagination import announces_more, read_headers
 from swarm.crawler.executors.render import read_page
 from swarm.crawler.executors.row_links import prepare_link, read_base_url
@@ -87,6 +88,9 @@ class Crawl:
 
     version = VERSIONS["crawl-page"]
 
+    def __init__(self) -> None:
+        self._notices = NoticeCheck()
+
     @staticmethod
     def read(spec: Mapping[str, Any]) -> CrawlSpec:
         """Parse and validate a spec.
@@ -116,7 +120,10 @@ class Crawl:
             def process(capture: Capture) -> Awaitable[UrlOutcome]:
                 if spec.is_step:
                     return process_step(capture, task, spec, page_tools, parser)
-                return _process_page(capture, task, spec, tools, parser, previous=previous)
+                processing = _process_page(capture, task, spec, tools, parser, previous=previous)
+                if spec.render:  # all pages of an application have the same response
+                    return processing
+                return self._notices.watch(task, capture, tools.fetch, processing)
 
             try:
                 return await each_url(task, page_tools, process)
