@@ -210,7 +210,7 @@ def test_the_verdict_follows_a_retry_that_fails_for_another_reason(session, site
     operator.retry_job(job)
     until(lambda: operator.job(job).done, "the retry")
 
-    assert "forbidden" in session.call("get_status", job=job)["gaps"][0]
+    assert "forbidden" in session.call("get_status", job=job)["notes"][0]
 
 
 def test_each_row_is_read_once_across_restarts(root, site, pages):
