@@ -30,6 +30,10 @@ MAX_KEYS: Final = 30
 MAX_RECENT_ITEMS: Final = 500
 ITEM_DIGEST_CHARS: Final = 10
 
+#: The row selector of ``--auto list``, and what precedes a ``Step.pattern`` that is appended to it.
+AUTO_LIST: Final = "auto:list"
+PATTERN_MARK: Final = "like="
+
 _COUNTER: Final = re.compile(r"\+([1-9][0-9]{0,8})")
 
 Role = Literal["next", "detail", "file"]
@@ -138,6 +142,8 @@ class Step(Response, frozen=True, kw_only=True):
     is_repeat: bool = False
     #: The state after the previous page. Set by the root, unless it or that page's worker is an older release.
     progress: Progress | None = None
+    #: Digests of the markup of the records that ``auto:list`` found on an earlier page.
+    pattern: Annotated[str, Meta(max_length=500, pattern=r"\A[0-9a-f/ ]*\Z")] = ""
 
 
 class Join(Response, frozen=True, kw_only=True):
@@ -171,6 +177,16 @@ def is_counted(spec: Mapping[str, Any]) -> bool:
 def selectors_of(spec: Mapping[str, Any]) -> dict[str, str]:
     """Return the selectors of a task's records."""
     return {**spec.get("extract", {}), **({DETAIL_URL: spec["detail"]} if spec.get("detail") else {})}
+
+
+def add_pattern(each: str | None, pattern: str) -> str | None:
+    """Return the row selector for a page that an earlier page has passed its pattern to."""
+    return f"{each} {PATTERN_MARK}{pattern}" if pattern and each == AUTO_LIST else each
+
+
+def get_row_selector(spec: Mapping[str, Any]) -> str | None:
+    """Return the row selector of a task's records."""
+    return add_pattern(spec.get("each"), (spec.get("step") or {}).get("pattern", ""))
 
 
 def resolve_link(value: object, base_url: str, *, keep_route: bool = False) -> str | None:

@@ -431,3 +431,21 @@ async def test_misused_option_is_answered_with_the_right_one(crawl):
         (PAGE | {"each": "items"}, "returned JSON; use --each json:items"),
     ):
         assert advice in str((await crawl(site, API | options)).verdict)
+
+
+@pytest.mark.parametrize("options", [NEXT, PAGE])
+async def test_a_short_last_page_of_an_auto_list_is_read_like_the_first(crawl, options):
+    sidebar = "".join(f"<li><a href=/c/{n}>Teas of region {n}</a> ({n})" for n in range(100, 106))
+
+    def build(number):
+        posts = "".join(
+            f"<div class=entry><a href=/p/{n}>Post {n}</a> <span>2024-01-11</span> <i>On brewing tea well.</i></div>"
+            for n in range(21)[10 * number - 10 : 10 * number]
+        )
+        pager = link(f"?page={number + 1}", number < 3)
+        return f"<div class=left>{posts}</div>{pager}<div class=right><ul>{sidebar}</ul></div>"
+
+    spec = {"each": "auto:list", "extract": {"n": "auto:title number:"}}
+    result = await crawl(numbered(build), spec | options, "?page=1")
+
+    assert (result.numbers, result.causes) == ([*range(21)], set())

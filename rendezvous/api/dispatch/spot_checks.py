@@ -41,7 +41,7 @@ from rendezvous.store.manifests import load_manifest
 from swarm.api.results import MAX_CONTENT_BYTES
 from swarm.content import cid
 from swarm.content.manifest import ContentRef, UrlOutcome, decode_manifest, encode_manifest
-from swarm.content.steps import is_paginated, selectors_of
+from swarm.content.steps import get_row_selector, is_paginated, selectors_of
 from swarm.crawler.extract.fields import AUTO, source_of
 from swarm.crawler.extract.mentions import leaves
 from swarm.crawler.extract.versions import VERSIONS
@@ -314,7 +314,7 @@ class SpotChecks:
             **decoding,
             "selectors": selectors_of(spec),
             "base_url": final_url,
-            "each": spec.get("each"),
+            "each": get_row_selector(spec),
             **({"schema": spec["schema"]} if spec.get("schema") is not None else {}),
             **({"links": {"url": final_url, "is_sitemap": spec.get("is_sitemap", False)}} if records is None else {}),
         }

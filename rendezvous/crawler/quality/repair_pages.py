@@ -22,7 +22,7 @@ from rendezvous.policy.crawler.fields import EMPTY, url_pattern
 from rendezvous.store import RootStore
 from rendezvous.store.manifests import load_manifests
 from swarm.content.manifest import Manifest, UrlOutcome
-from swarm.content.steps import selectors_of
+from swarm.content.steps import get_row_selector, selectors_of
 from swarm.content.walk import MAX_CONTENT_BYTES
 from swarm.crawler.links.scope import matches
 from swarm.crawler.parsing.parser_client import PageSource
@@ -100,7 +100,7 @@ class StoredPages:
         """Return a page's records and the number of valid ones, or None if it yields no rows."""
         page = await self.read_source(outcome)
         request: dict[str, Any] = {"charset": page.charset, "content_type": page.content_type, "base_url": page.url}
-        request |= {"selectors": selectors_of(spec), "each": spec.get("each"), "schema": spec.get("schema")}
+        request |= {"selectors": selectors_of(spec), "each": get_row_selector(spec), "schema": spec.get("schema")}
         response = await parser.parse(request, page.body)
         if response is None or "error" in response[0]:
             raise UnreadablePage

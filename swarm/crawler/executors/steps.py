@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from swarm.content.manifest import UrlOutcome
 from swarm.content.outlinks import Outlinks
-from swarm.content.steps import DETAIL_URL, Step
+from swarm.content.steps import AUTO_LIST, DETAIL_URL, Step, add_pattern
 from swarm.crawler.executors.each_url import check_status, outcome_of, store_page
 from swarm.crawler.executors.login import check_login
 from swarm.crawler.executors.pagination import Pagination, list_cursors
@@ -123,7 +123,8 @@ async def process_step(capture: Capture, task: TaskBody, spec: StepSpec, tools: 
     if page.role == "file":
         return await store_file(capture, page, tools)
 
-    parse = partial(parser.extract, selectors=spec.selectors, each=spec.each, schema=spec.schema)
+    each = add_pattern(spec.each, page.pattern)
+    parse = partial(parser.extract, selectors=spec.selectors, each=each, schema=spec.schema)
     capture, parsed = await read_page(
         capture, spec, tools.renderer, parse, fields=spec.selectors, may_be_empty=may_be_past_end, each=spec.each
     )
@@ -137,11 +138,22 @@ async def process_step(capture: Capture, task: TaskBody, spec: StepSpec, tools: 
         outlinks = pagination.report_rejection(capture)  # the site's API may have rejected the number
     else:
         outlinks = await pagination.report(capture, parsed, parser)
-    outlinks = replace(outlinks, steps=(*outlinks.steps, *_list_row_steps(records, spec, capture)))
+    following = await _pass_on_pattern(outlinks.steps, page, spec, capture, parser)
+    outlinks = replace(outlinks, steps=(*following, *_list_row_steps(records, spec, capture)))
     contents = {"links": msgspec.json.encode(outlinks)} | ({"records": records} if records else {})
     count = parsed.count if records else 0
     fields = {"base_url": read_base_url(capture) if outlinks.steps else None, "detail": missing[:MAX_DETAIL_CHARS]}
     return await store_page(capture, tools, contents, record_count=count, **fields)
+
+
+async def _pass_on_pattern(
+    steps: tuple[Step, ...], page: Step, spec: StepSpec, capture: Capture, parser: Parser
+) -> tuple[Step, ...]:
+    """Tell the next page of an ``auto:list`` how its records look, because it may have too few to show that."""
+    if spec.each != AUTO_LIST or not steps:
+        return steps
+    pattern = page.pattern or await parser.analyze("auto.lists.find.learn_pattern", [capture])
+    return tuple(replace(step, pattern=pattern) for step in steps)
 
 
 def add_row_steps(outlinks: Outlinks, records: bytes, spec: StepSpec, capture: Capture) -> Outlinks:
@@ -170,7 +182,7 @@ def _open_pagination(page: Step, task: TaskBody, spec: StepSpec) -> Pagination |
         link=spec.next,
         params=spec.next_param,
         body=task.request.body if task.request else b"",
-        each=spec.each,
+        each=add_pattern(spec.each, page.pattern),
         fields=spec.extract,
         keeps_routes=bool(spec.render),
         ignores_total=spec.ignore_total,

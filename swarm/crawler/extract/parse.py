@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any, Final
 import attrs
 import orjson
 
+from swarm.content.steps import PATTERN_MARK
 from swarm.crawler.extract.auto.page_types import GUESSED, PAGE_TYPES, find_rows
 from swarm.crawler.extract.auto.rows import AutoRow
 from swarm.crawler.extract.page_data import PageData, absolute, starts_as_pdf
@@ -180,8 +181,13 @@ def _find_auto_rows(
 
     if not isinstance(page, HtmlPage):
         return []
-    page_type, tables = _read_auto(row)
-    rows = find_rows(page_type, page, data, **({"within": page.elements(tables)} if tables else {}))
+    page_type, argument = _read_auto(row)
+    options: dict[str, Any] = {}
+    if argument and page_type == "table":
+        options["within"] = page.elements(argument)
+    elif argument:
+        options["pattern"] = argument
+    rows = find_rows(page_type, page, data, **options)
     if not PAGE_TYPES[page_type].is_whole_page:
         return [(page if one.element is None else page.context_of(one.element), one) for one in rows]
     overridden = {name for name, field in fields.items() if field.argument != name}
@@ -303,10 +309,12 @@ def _read_fields(
 
 
 def _read_auto(row: Field) -> tuple[str, str | None]:
-    """Return the page type of the row selector ``auto:TYPE``, and the CSS that may follow ``auto:table``."""
+    """Return the page type of the row selector ``auto:TYPE``, and the CSS of tables or the pattern of a list."""
     from swarm.crawler.extract.selectors import read_element_css
 
     page_type, _, tables = row.argument.partition(" ")
+    if page_type == "list" and tables.startswith(PATTERN_MARK):
+        return page_type, tables.removeprefix(PATTERN_MARK)
     if page_type not in PAGE_TYPES or row.steps or (tables and page_type != "table"):
         raise MalformedInput(f"selector 'each': auto: must be followed by one of {', '.join(PAGE_TYPES)}")
     css = read_element_css("each", tables) if tables else None

@@ -83,11 +83,13 @@ class Byline:
         """Return whether a paragraph only credits an author or states a date, as in "By Ann Lee"."""
         paragraph = self.outline.paragraphs[index]
         text = paragraph.text
-        if len(text) > MAX_LINE_CHARS or text.endswith(".") or paragraph.is_heading:
+        if len(text) > MAX_LINE_CHARS or text.endswith("."):
             return False
         if credit := _CREDIT.match(text):
-            return _read_names(text[credit.end() :]) is not None
-        return len(text) <= _MAX_DATE_CHARS and any(find_dates(text))
+            # A heading such as "By Land and Sea" has no link to an author.
+            is_title = paragraph.is_heading and not 0 < paragraph.link_chars < len(text)
+            return not is_title and _read_names(text[credit.end() :]) is not None
+        return not paragraph.is_heading and len(text) <= _MAX_DATE_CHARS and any(find_dates(text))
 
     def measure_distance(self, index: int) -> int:
         """Return a paragraph's distance from the headline. It counts double above, where bylines are rarer."""

@@ -18,6 +18,7 @@ from swarm.crawler.extract.auto.paragraph import Paragraph
 from swarm.crawler.extract.boilerplate import NEVER_CONTENT
 from swarm.crawler.extract.visible_text import BLOCK, SUPERSCRIPT, is_hidden, separate_superscripts
 
+_NEIGHBOUR_LINKS: Final = "a:is([rel~=prev], [rel~=next], *:is(.pager, .pagination, .previous, .prev, .next) *)"
 _DESCRIPTION: Final = 'meta[property="og:description"], meta[name=description]'
 #: A box with one of these is an advertisement, a teaser or a pull quote.
 _NOT_IN_NOTE: Final = "form, input, button, img, blockquote, q"
@@ -43,7 +44,8 @@ class Outline:
     def select_body(self, headline: int) -> tuple[list[int], bool]:
         """Return the indexes of the paragraphs that are a headline's text, and whether the choice is clear."""
         body, is_clear = choose_paragraphs(self.build_layout(headline))
-        while body and self.paragraphs[body[-1]].is_heading:
+        neighbours = self._find_neighbour_links()
+        while body and (self.paragraphs[body[-1]].is_heading or body[-1] in neighbours):
             body.pop()
         return sorted({*body, *self._find_other_lines(body), *self._find_notes(body)}), is_clear
 
@@ -52,6 +54,11 @@ class Outline:
         meta = self._root.css_first(_DESCRIPTION)
         description = (meta.attributes.get("content") if meta else None) or ""
         return Layout(self.paragraphs, self.locate, headline, " ".join(description.split()))
+
+    def _find_neighbour_links(self) -> set[int]:
+        """Return the paragraphs that link to the previous or the next article."""
+        indexes = {index for link in self._root.css(_NEIGHBOUR_LINKS) for index in self.locate(link) or ()}
+        return {index for index in indexes if 2 * self.paragraphs[index].link_chars > len(self.paragraphs[index].text)}
 
     def _find_other_lines(self, body: list[int]) -> Iterator[int]:
         """Yield the lines of each ``p`` element of which at least half was chosen, such as the verses of a poem."""

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import itertools
 from collections import Counter, defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from operator import attrgetter
 from typing import Final
 
 import attrs
 
-from swarm.crawler.extract.auto.lists.boxes import Box, Layout
+from swarm.crawler.extract.auto.lists.boxes import HEADINGS, Box, Layout
 
 __all__: list[str] = []
 
@@ -124,9 +124,43 @@ def _add_followers(layout: Layout, records: list[Box]) -> list[Box]:
         followers = itertools.islice(_iter_followers(layout, record, stop), longest)
         own = itertools.takewhile(lambda box: not box.size or box.kind in usual, followers)
         extended.append(_extend(layout, record, list(own)))
-    # If the followers come before the first box and not after the last, they begin the records.
-    before = [box.kind for box in layout.iter_children(first.parent or first) if box.size and box.index < first.index]
-    return [] if usual.intersection(before[-1:]) and extended[-1].size == records[-1].size else extended
+    constant = {kind for kind, count in counts.items() if count == len(gaps)}
+    if _starts_midway(layout, first, extended[-1], usual, constant):
+        return []
+    return extended[:-1] if _is_next_section(layout, records, extended[-1]) else extended
+
+
+def _is_next_section(layout: Layout, records: Sequence[Box], last: Box) -> bool:
+    """Return whether the last of several headings lacks both the link and the followers of the others."""
+    has_links = [any(box.href for box in layout.list_inside(record)) for record in records]
+    is_bare = last.tag in HEADINGS and not has_links[-1] and not is_extended(layout, last)
+    return is_bare and len(records) > 2 and all(has_links[:-1])
+
+
+def _starts_midway(layout: Layout, first: Box, last: Box, usual: set[str], constant: set[str]) -> bool:
+    """Return whether some followers really begin the records, so that each record has a part of the next.
+
+    Args:
+        layout: The page.
+        first: The first record, without followers.
+        last: The last record, with them.
+        usual: The kinds of followers that most records have.
+        constant: Those that all records but the last have.
+    """
+    before = [box for box in layout.iter_children(first.parent or first) if box.size and box.index < first.index]
+    lead = list(itertools.takewhile(lambda box: box.kind in usual, reversed(before)))
+    if not lead:
+        return False
+    if any(box.tag in HEADINGS for box in lead) and all(box.tag not in HEADINGS for box in layout.list_inside(first)):
+        return True
+    ending = {box.kind for box in layout.list_inside(last)[1:] if box.size and box.parent is last.parent}
+    return not is_extended(layout, last) or (lead[0].kind in constant and lead[0].kind not in ending)
+
+
+def extend_record(layout: Layout, record: Box, belongs: Callable[[Box], bool]) -> Box:
+    """Extend a record by the siblings that directly follow it and belong to it."""
+    followers = _iter_followers(layout, record, len(layout.boxes))
+    return _extend(layout, record, list(itertools.takewhile(lambda box: not box.size or belongs(box), followers)))
 
 
 def _iter_followers(layout: Layout, box: Box, stop: int) -> Iterator[Box]:

@@ -169,4 +169,13 @@ def _read_date(layout: Layout, record: Box, title: Box, language: str) -> str | 
     texts = [box.attributes.get("datetime") or "" for box in layout.list_inside(record) if box.tag == "time"]
     pieces = layout.texts[record.text_start : title.text_start] + layout.texts[title.text_stop : record.text_stop]
     texts += (piece for piece in pieces if len(piece) <= MAX_LABEL_CHARACTERS and YEAR.search(piece))
+    texts += _iter_tooltips(layout, record)
     return next((date for text in texts for date, _ in find_dates(text, language)), None)
+
+
+def _iter_tooltips(layout: Layout, record: Box) -> Iterator[str]:
+    """Yield the tooltips of short labels, which spell out an abbreviated or relative date. A link's is its name."""
+    for box in layout.list_inside(record):
+        tooltip = box.attributes.get("title")
+        if tooltip and box.size and box.tag != "a" and max(box.size, len(tooltip)) <= MAX_LABEL_CHARACTERS:
+            yield tooltip

@@ -17,11 +17,15 @@ from swarm.crawler.extract.page_data import PageData
 __all__: list[str] = []
 
 _SECONDARY_NAMES: Final = frozenset(
-    {"aside", "comment", "comments", "cookie", "drawer", "faq", "footer", "modal", "sidebar", "social"}
+    {"aside", "cookie", "drawer", "faq", "footer", "modal", "sidebar", "social"}
     | {"breadcrumb", "breadcrumbs", "dropdown", "megamenu", "menu", "nav", "navbar", "navigation", "submenu", "toc"}
     | {"facet", "facets", "filter", "filters", "pagination", "refinement", "refinements"}
     | {"popular", "recently", "recommendations", "recommended", "related", "similar", "upsell", "upsells"}
 )
+#: Comments are secondary below an article, but they are the content of a forum thread.
+_COMMENT_NAMES: Final = frozenset({"comment", "comments"})
+#: A page with this much prose apart from its comments has a subject of its own.
+MIN_SUBJECT_CHARACTERS: Final = 200
 _CAROUSEL_NAMES: Final = frozenset({"carousel", "slick", "slider", "splide", "swiper"})
 _BUY_BUTTON: Final = re.compile(r"add to (?:bag|basket|cart)\b", re.IGNORECASE)
 #: A product's own button is among this many texts below its name.
@@ -65,17 +69,37 @@ class Context:
         self.is_shared_as_article = head.css_first(_SHARED_AS_ARTICLE) is not None
         self.is_numbered = _PAGE_NUMBER.search(data.url) is not None
         self.has_pager = root.css_first(_PAGER) is not None
-        self._places = {layout.boxes[0]: Place.MAIN}
+        self._divide(_SECONDARY_NAMES | _COMMENT_NAMES)
+        if self.prose[-1] < MIN_SUBJECT_CHARACTERS and not self.is_single_item:
+            self._include_thread()
+        start = self.headline.text_start if self.headline else len(layout.texts)
+        below_headline = enumerate(layout.texts[start : start + MAX_PIECES_TO_BUTTON], start)
+        self.buy_button = next((index for index, text in below_headline if _BUY_BUTTON.match(text)), None)
+
+    def _divide(self, secondary_names: frozenset[str]) -> None:
+        """Set the names of the secondary parts, and measure the prose outside them."""
+        self._secondary_names = secondary_names
+        self._places = {self.layout.boxes[0]: Place.MAIN}
         lengths = (
             len(text)
             if len(text) > MAX_LABEL_CHARACTERS and not owner.href and self.find_place(owner) != Place.SECONDARY
             else 0
-            for text, owner in zip(layout.texts, layout.owners, strict=True)
+            for text, owner in zip(self.layout.texts, self.layout.owners, strict=True)
         )
         self.prose = [0, *itertools.accumulate(lengths)]
-        start = self.headline.text_start if self.headline else len(layout.texts)
-        below_headline = enumerate(layout.texts[start : start + MAX_PIECES_TO_BUTTON], start)
-        self.buy_button = next((index for index, text in below_headline if _BUY_BUTTON.match(text)), None)
+
+    def _include_thread(self) -> None:
+        """Take the comments for the main content if they are most of its text."""
+        if not any(box.is_named(_COMMENT_NAMES) or box.is_identified(_COMMENT_NAMES) for box in self.layout.boxes):
+            return
+        size = self.measure_main_text()
+        self._divide(_SECONDARY_NAMES)
+        if self.measure_main_text() <= 2 * size:
+            self._divide(_SECONDARY_NAMES | _COMMENT_NAMES)
+
+    def measure_main_text(self) -> int:
+        pieces = zip(self.layout.texts, self.layout.owners, strict=True)
+        return sum(len(text) for text, box in pieces if self.find_place(box) == Place.MAIN)
 
     def find_place(self, box: Box | None) -> Place:
         """Return the part of the page that a box is in, by its name and those of its ancestors."""
@@ -95,7 +119,7 @@ class Context:
         is_most_of_page = 2 * (box.stop - box.index) > len(self.layout.boxes)
         if headline and headline.index < box.index and is_most_of_page and box.tag not in ("aside", "ul", "ol"):
             return outer  # its class describes the page's layout
-        if box.is_named(_SECONDARY_NAMES) or box.is_identified(_SECONDARY_NAMES):
+        if box.is_named(self._secondary_names) or box.is_identified(self._secondary_names):
             return Place.SECONDARY
         return max(outer, Place.CAROUSEL) if box.is_named(_CAROUSEL_NAMES) else outer
 

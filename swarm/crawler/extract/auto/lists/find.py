@@ -7,6 +7,7 @@ surroundings, and the best is the page's list if its score is positive. ``script
 from __future__ import annotations
 
 import json
+import re
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
@@ -14,17 +15,19 @@ from typing import Final, NamedTuple
 
 from selectolax.lexbor import LexborNode
 
-from swarm.crawler.extract.auto.lists.boxes import Box
-from swarm.crawler.extract.auto.lists.candidates import build_records, group_boxes
+from swarm.crawler.extract.auto.lists.boxes import Box, Layout
+from swarm.crawler.extract.auto.lists.candidates import build_records, group_boxes, take_sample
 from swarm.crawler.extract.auto.lists.columns import find_shared_texts, read_columns
 from swarm.crawler.extract.auto.lists.context import Context, Place
 from swarm.crawler.extract.auto.lists.features import MAX_RELATED, describe_list
 from swarm.crawler.extract.auto.lists.links import find_own_links
 from swarm.crawler.extract.auto.lists.lone import find_lone_record
+from swarm.crawler.extract.auto.lists.pattern import Pattern
 from swarm.crawler.extract.auto.lists.siblings import find_siblings
 from swarm.crawler.extract.auto.rows import AutoRow
 from swarm.crawler.extract.html_tree import HtmlPage
 from swarm.crawler.extract.page_data import PageData
+from swarm.crawler.extract.xml_tree import XmlPage
 
 __all__ = ["find_records"]
 
@@ -40,6 +43,10 @@ MIN_EXAMPLE_SCORE: Final = -6.0
 MIN_DIRECTORY_SCORE: Final = -1.0
 #: Its records are built alike and fill a part of the page. These are the least values of their features.
 _DIRECTORY: Final = {"own_link": 1, "similarity": 0.9, "box_share": 1 / 3}
+#: Records with a linked title and this share of prose are preferred to a menu, however long that is.
+MIN_SUMMARY_SHARE: Final = 0.5
+MENU_SAMPLE_SIZE: Final = 5
+_COUNT: Final = re.compile(r"[(\[]?\d+[)\]]?|[()\[\]]")
 WEIGHTS_PATH: Final = Path(__file__).with_name("weights.json")
 _WEIGHTS: Final[Mapping[str, float]] = json.loads(WEIGHTS_PATH.read_bytes())["weights"]
 
@@ -53,10 +60,15 @@ class Candidate(NamedTuple):
         return sum(_WEIGHTS[name] * value for name, value in self.features.items())
 
 
-def find_records(page: HtmlPage, data: PageData) -> list[AutoRow]:
-    """Return the records of a page's main list, or none if the page is not a list."""
+def find_records(page: HtmlPage, data: PageData, *, pattern: str = "") -> list[AutoRow]:
+    """Return the records of a page's main list, or none if the page is not a list.
+
+    ``pattern`` is the result of ``learn_pattern`` for an earlier page of the same list.
+    """
     context = Context(page, data)
     layout, records = context.layout, _choose_records(context, data)
+    if pattern:
+        records = _apply_pattern(layout, records, Pattern.parse(pattern))
     shared = find_shared_texts(layout, records)
     return [
         AutoRow(
@@ -75,6 +87,25 @@ def find_records(page: HtmlPage, data: PageData) -> list[AutoRow]:
     ]
 
 
+def learn_pattern(pages: Sequence[tuple[HtmlPage | XmlPage, PageData]]) -> str:
+    """Describe the markup of the first page's records. Return "" if it has fewer than two."""
+    page, data = pages[0]
+    if not isinstance(page, HtmlPage):
+        return ""
+    context = Context(page, data)
+    records = _choose_records(context, data)
+    return Pattern.learn(context.layout, records).format() if len(records) > 1 else ""
+
+
+def _apply_pattern(layout: Layout, records: Sequence[Box], pattern: Pattern) -> Sequence[Box]:
+    """Return the records with the markup of earlier pages, unless the page's own choice includes them."""
+    matched = pattern.match(layout)
+    if not matched:  # the list has ended, or its first page has a layout of its own
+        return [] if _is_menu(layout, records) else records
+    is_included = {box.index for box in matched} <= {box.index for box in records}
+    return records if is_included and len(records) > 1 else matched
+
+
 def is_plausible_list(page: HtmlPage, data: PageData, elements: Sequence[LexborNode]) -> bool:
     """Return whether elements that the user pointed at could be the records of the page's main list."""
     context = Context(page, data)
@@ -85,12 +116,32 @@ def is_plausible_list(page: HtmlPage, data: PageData, elements: Sequence[LexborN
 
 
 def _choose_records(context: Context, data: PageData) -> Sequence[Box]:
-    best = max(iter_candidates(context), key=lambda candidate: candidate.score, default=None)
-    is_list = best is not None and best.score > _require_score(context, best)
-    may_be_menu = best and context.is_numbered and not best.features["linked_title"] and not best.features["fields"]
-    if (not is_list or may_be_menu) and (lone := find_lone_record(context, data)):
-        return [lone]
-    return best.records if best and is_list else []
+    candidates = sorted(iter_candidates(context), key=lambda candidate: -candidate.score)
+    if not candidates or candidates[0].score <= _require_score(context, candidates[0]):
+        lone = find_lone_record(context, data)
+        return [lone] if lone else []
+    best = candidates[0].records
+    if not _is_menu(context.layout, best):
+        return best
+    for other in candidates[1:]:
+        if _has_summaries(other) and other.score > _require_score(context, other):
+            return other.records
+    lone = find_lone_record(context, data) if context.is_numbered else None
+    return [lone] if lone else best
+
+
+def _is_menu(layout: Layout, records: Sequence[Box]) -> bool:
+    """Return whether records are only links, perhaps with counts, like the categories in a sidebar."""
+    for record in take_sample(records, MENU_SAMPLE_SIZE):
+        texts = [text for text in layout.list_texts(record) if not _COUNT.fullmatch(text)]
+        boxes = layout.list_inside(record)
+        if len(texts) > 1 or not any(box.href for box in boxes) or any(box.is_title for box in boxes):
+            return False
+    return True
+
+
+def _has_summaries(candidate: Candidate) -> bool:
+    return candidate.features["linked_prose"] > MIN_SUMMARY_SHARE
 
 
 def _require_score(context: Context, candidate: Candidate) -> float:
@@ -121,7 +172,7 @@ def iter_candidates(context: Context, min_share: float = MIN_SHARE) -> Iterator[
                 seen.add(indexes)
                 candidate = Candidate(records, describe_list(context, records))
                 yield candidate
-                if candidate.score > 0:
+                if candidate.score > 0 and not _is_menu(context.layout, records):
                     min_size = max(min_size, min_share * _measure(part))
 
 

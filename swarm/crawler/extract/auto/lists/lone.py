@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from swarm.crawler.extract.auto.lists.boxes import HEADINGS, Box
 from swarm.crawler.extract.auto.lists.context import Context, Place
 from swarm.crawler.extract.auto.lists.links import rate_title
@@ -19,7 +21,7 @@ def find_lone_record(context: Context, data: PageData) -> Box | None:
     if context.is_single_item and not context.is_numbered:
         return None
     titles: dict[str | None, tuple[int, Box]] = {}
-    for box in layout.boxes[context.headline.stop if context.headline else 0 :]:
+    for box in layout.boxes[_find_start(context) :]:
         is_link = box.tag == "a" and box.href and context.find_place(box) == Place.MAIN
         if is_link and (rank := rate_title(layout, body, box)):
             titles.setdefault(absolute(box.href.partition("#")[0], data.base_url), (rank, box))
@@ -28,9 +30,16 @@ def find_lone_record(context: Context, data: PageData) -> Box | None:
     if len(urls) != 1 or (urls[0] or "").rstrip("/") in data.url:
         return None
     record = _grow(context, titles[urls[0]][1])
-    pieces = zip(layout.texts, layout.owners, strict=True)
-    main_size = sum(len(text) for text, box in pieces if context.find_place(box) == Place.MAIN)
-    return record if context.is_numbered or 2 * record.size > main_size else None
+    return record if context.is_numbered or 2 * record.size > context.measure_main_text() else None
+
+
+def _find_start(context: Context) -> int:
+    """Return the index of the first box that can be a title. On a later page, the only ``h1`` may be the record's."""
+    headline = context.headline
+    if headline is None:
+        return 0
+    is_in_record = context.is_numbered and any(box.tag == "article" for box in headline.iter_lineage())
+    return headline.index if is_in_record else headline.stop
 
 
 def _grow(context: Context, title: Box) -> Box:
@@ -39,7 +48,7 @@ def _grow(context: Context, title: Box) -> Box:
     for outer in title.iter_lineage():
         before, after = layout.boxes[outer.index + 1 : inner.index], layout.boxes[inner.stop : outer.stop]
         has_heading = any(box.tag in HEADINGS and box.size and not box.contains(title) for box in before)
-        has_menu = any(box.size and context.find_place(box) != Place.MAIN for box in (*before, *after))
+        has_menu = _has_menu(context, outer, (*before, *after))
         if outer.tag in ("body", "main") or has_heading or has_menu:
             break
         if outer.size > record.size or outer.tag in ("article", "li", "tr"):
@@ -48,3 +57,9 @@ def _grow(context: Context, title: Box) -> Box:
             break
         inner = outer
     return record
+
+
+def _has_menu(context: Context, outer: Box, inside: Iterable[Box]) -> bool:
+    if any(box.tag == "article" for box in outer.iter_lineage()):  # its footer and its tags are its own
+        return False
+    return any(box.size and context.find_place(box) != Place.MAIN for box in inside)

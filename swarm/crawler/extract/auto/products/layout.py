@@ -27,6 +27,9 @@ _HIDDEN_PENALTY: Final = 0.5
 _MIN_HEADING_SCORE: Final = 0.25
 _MAX_IMAGES: Final = 100
 _MIN_ALT_OVERLAP: Final = 0.7
+_OWN_IMAGES: Final = "img:not(header *, aside *, [class*=logo i], [class*=logo i] *, [src*=logo i])"
+_ICON_WIDTH: Final = re.compile(r"\d|[1-5]\d")
+_ENLARGEMENT: Final = re.compile(r"^#|\.(?:avif|gif|jpe?g|png|webp)(?:\?|$)", re.IGNORECASE)
 
 IDENTIFIER: Final = re.compile(r"(?=[\w./-]*\d)[A-Za-z0-9][\w./-]{1,38}[A-Za-z0-9]", re.ASCII)
 #: Each character is a word in scripts that are written without spaces.
@@ -169,13 +172,27 @@ def _find_labelled(texts: Sequence[Text], label: re.Pattern[str]) -> Iterator[st
 
 
 def find_image(page: HtmlPage, name: str) -> str | None:
-    """Return the URL of the first image whose alternative text is the product's name."""
+    """Return the URL of the first image whose alternative text is the product's name, or else of the only image."""
     for image in page.elements("img[alt]")[:_MAX_IMAGES]:
-        attributes = image.attributes
-        url = (attributes.get("data-src") or attributes.get("src") or "").strip()
-        if url and not url.startswith("data:") and measure_overlap(name, attributes["alt"] or "") >= _MIN_ALT_OVERLAP:
+        if (url := _read_source(image)) and measure_overlap(name, image.attributes["alt"] or "") >= _MIN_ALT_OVERLAP:
             return url
-    return None
+    urls = {_read_source(image) for image in page.elements(_OWN_IMAGES)[:_MAX_IMAGES] if _may_show_product(image)}
+    urls.discard("")
+    return urls.pop() if len(urls) == 1 else None
+
+
+def _read_source(image: LexborNode) -> str:
+    url = (image.attributes.get("data-src") or image.attributes.get("src") or "").strip()
+    return "" if url.startswith("data:") else url
+
+
+def _may_show_product(image: LexborNode) -> bool:
+    """Return whether an image is visible and unnamed, and is neither an icon nor a link to another page."""
+    attributes, ancestors = image.attributes, list_ancestors(image)
+    if (attributes.get("alt") or "").strip() or _ICON_WIDTH.fullmatch(attributes.get("width") or ""):
+        return False
+    links = (element.attributes.get("href") or "#" for element in ancestors if element.tag == "a")
+    return all(map(_ENLARGEMENT.search, links)) and not any(map(_is_skipped, ancestors))
 
 
 def has_purchase_button(texts: Sequence[Text]) -> bool:

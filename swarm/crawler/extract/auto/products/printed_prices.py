@@ -60,6 +60,8 @@ _OTHER_NAME: Final = re.compile(
     r"|(?<![a-z])(?:unit|per|excl\w*|fee)(?![a-z])"
 )
 _RELATED_NAME: Final = re.compile(r"related|recommend|similar|(?:up|cross)-?sell|carousel|recent|mini-?cart")
+#: The limits of a price filter are the prices of a list's products. A bare "filter" is a style.
+_FILTER_NAME: Final = re.compile(r"price[-_]*filter|filter[-_]*(?:by[-_]*)?price|filters|facet")
 _OTHER_WORDS: Final = re.compile(
     r"\b(?:was|rrp|msrp|list price|save|saving|off|over|above|up to|spend|shipping|delivery|postage|month|mo|payments"
     r"|ex|excl?|uvp|statt|sparen|versand|livraison|économisez|mois|antes|envío|ahorr\w+|cuotas|spedizione|risparmi"
@@ -201,7 +203,8 @@ def _is_teaser(element: LexborNode) -> bool:
     attributes = element.attributes
     if element.tag == "a":
         return not (attributes.get("href") or "#").startswith(("#", "javascript"))
-    is_related = _RELATED_NAME.search((attributes.get("class") or "").lower()) is not None
+    classes = (attributes.get("class") or "").lower()
+    is_related = bool(_RELATED_NAME.search(classes) or _FILTER_NAME.search(classes))
     return is_related or (element.tag in ("li", "article") and _is_card(element))
 
 

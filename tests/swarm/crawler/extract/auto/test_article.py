@@ -390,3 +390,17 @@ def test_post_with_a_relative_date_has_its_author(age):
 def test_teaser_that_resembles_the_title_is_not_the_headline():
     after = "<h1><a href=/coffee>A good year for coffee</a></h1>"
     assert find_news(THREE, heading="A good spring", after=after).values["title"] == "A good spring"
+
+
+@pytest.mark.parametrize("tag", ["h6", "p"])
+@pytest.mark.parametrize("wrapper", ["<div>{}</div>", "{}"])
+def test_the_byline_and_links_to_neighbours_are_not_text(tag, wrapper):
+    byline = f"<{tag} class=post-meta>Posted by: <a href=/by/ann>Ann Lee</a> 2 years ago</{tag}>"
+    paragraphs = [f"{FIRST} {SECOND} {FIRST}", f"{SECOND} {FIRST} {FIRST}", f"{SECOND} {SECOND} {FIRST}"]
+    pager = "<ul class=pager><li class=previous><a href=/p/1>← A year with the kettle</a></ul>"
+    body = wrapper.format(byline + "".join(f"<p>{text}</p>" for text in paragraphs) + pager)
+
+    (row,) = find(f"<title>{TITLE}</title><h1>{TITLE}</h1>{body}")
+
+    assert row.values["text"] == "\n\n".join(paragraphs)
+    assert row.values["author"] == "Ann Lee"

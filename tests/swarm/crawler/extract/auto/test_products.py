@@ -247,3 +247,37 @@ def test_barcode_stands_in_for_a_missing_sku(rows, sku):
 @pytest.mark.parametrize(("path", "count"), [("/reviews/add/", 0), ("/write-a-review", 0), ("-review", 1)])
 def test_review_form_does_not_repeat_its_product(path, count):
     assert len(find(OFFER, url=URL + path)) == count
+
+
+@pytest.mark.parametrize("count", [3, 12])
+@pytest.mark.parametrize("high", ["$90.00", "$7.50"])
+def test_a_categorys_price_filter_is_not_a_product(count, high):
+    limits = f"<div><div class=price-filter><span>$7.50</span> <span>{high}</span></div></div>"
+    card = "<div class=card><a href=/tea/{0}><img src={0}.jpg>Tea {0}</a><b class=price>$8.{0}0</b></div>"
+    listed = "".join(card.format(number % 10) for number in range(count))
+
+    assert find(f"<h1>Teas</h1>{limits}<div>{listed}</div>") == []
+
+
+def test_a_price_range_above_related_products_is_a_product():
+    (row,) = find(f"<h1>Green tea</h1><p class=price><span>€1.00</span> - <span>€20.00</span></p>{BUY}{cards(6)}")
+
+    assert row["price"] == 1
+
+
+@pytest.mark.parametrize(
+    ("images", "expected"),
+    [
+        ("<img src=/tea.jpg>", "https://shop.example/tea.jpg"),
+        (
+            "<a href=/><img src=/shop.png></a><a href=/big.jpg><img src=/tea.jpg alt=''></a>",
+            "https://shop.example/tea.jpg",
+        ),
+        ("<img src=/cart.png width=16><img src=/logo.png><img src=/visa.png alt=Visa>", None),
+        ("<img src=/a.jpg><img src=/b.jpg>", None),
+    ],
+)
+def test_the_only_image_needs_no_alternative_text(images, expected):
+    (row,) = find(f"{images}<h1>Green tea</h1><p class=price>€4.50</p>{BUY}")
+
+    assert row["image"] == expected
