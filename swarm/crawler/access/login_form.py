@@ -141,6 +141,16 @@ def _choose_encoding(accepted: str, default: str) -> str:
     return "utf-8" if name.startswith("utf") else name
 
 
+def _name_encoding(codec: str) -> str:
+    """Return the Encoding Standard's name for a Python codec."""
+    import webencodings
+
+    name = next((name for name in webencodings.LABELS.values() if python_name(name) == codec), codec)
+    if name.startswith(("windows", "mac", "x-")):
+        return name
+    return {"shift_jis": "Shift_JIS", "big5": "Big5"}.get(name, name.upper())
+
+
 def _list_entries(
     form: Form, fields: Mapping[str, str], button: Control | None, encoding: str
 ) -> list[tuple[str, str]]:
@@ -155,7 +165,7 @@ def _list_entries(
             entries += [] if name in filled else [(name, fields[name])]
             filled.add(name)
         elif control.kind == "hidden" and name.lower() == "_charset_":
-            entries.append((name, encoding.upper()))
+            entries.append((name, _name_encoding(encoding)))
         elif name:
             entries += [(name, value) for value in control.values]
     return entries

@@ -72,7 +72,17 @@ def read_forms(html: str) -> list[Form]:
             owner = next((parent.mem_id for parent in _ancestors(node) if parent.tag == "form"), open_form)
         if owner in forms and (control := _read_control(node)):
             forms[owner].controls.append(control)
+    for form in forms.values():
+        _uncheck_radios(form.controls)
     return list(forms.values())
+
+
+def _uncheck_radios(controls: list[Control]) -> None:
+    """Keep only the last checked radio button of each group."""
+    checked = {one.name: one for one in controls if one.kind == "radio" and one.values}
+    for index, control in enumerate(controls):
+        if control.kind == "radio" and control is not checked.get(control.name):
+            controls[index] = msgspec.structs.replace(control, values=())
 
 
 def _read_form(node: LexborNode) -> Form:
@@ -84,26 +94,36 @@ def _read_control(node: LexborNode) -> Control | None:
     attributes = {name: (value or "").replace(_END_MARKER, "") for name, value in node.attributes.items()}
     kind = attributes.get("type", "").lower() or "text"
     if node.tag == "button":
-        kind = kind if kind in ("button", "reset") else "submit"
+        kind = _read_button_type(kind, attributes)
     elif node.tag != "input":
         kind = node.tag or ""
     if kind in ("button", "reset") or any(parent.tag == "datalist" for parent in _ancestors(node)):
         return None
-    values = [attributes.get("value", "")]
-    if kind in ("checkbox", "radio"):
-        values = [attributes.get("value", "on")] if "checked" in attributes else []
-    elif kind == "select":
-        values = _read_selection(node)
-    elif kind == "textarea":
-        values = [node.text().replace(_END_MARKER, "")]
     return Control(
         name=attributes.get("name", ""),
         kind=kind,
-        values=tuple(values),
+        values=tuple(_read_values(node, kind, attributes)),
         autocomplete=attributes.get("autocomplete", "").lower(),
         is_disabled=_is_disabled(node),
         overrides={name: attributes[f"form{name}"] for name in _SETTINGS if f"form{name}" in attributes},
     )
+
+
+def _read_values(node: LexborNode, kind: str, attributes: dict[str, str]) -> list[str]:
+    if kind in ("checkbox", "radio"):
+        return [attributes.get("value", "on")] if "checked" in attributes else []
+    if kind == "select":
+        return _read_selection(node)
+    if kind == "textarea":
+        return [node.text().replace(_END_MARKER, "")]
+    default = "Submit" if node.tag == "input" and kind == "submit" else ""
+    return [attributes.get("value", default)]
+
+
+def _read_button_type(declared: str, attributes: dict[str, str]) -> str:
+    if declared in ("submit", "button", "reset"):
+        return declared
+    return "button" if "command" in attributes or "commandfor" in attributes else "submit"
 
 
 def _read_selection(select: LexborNode) -> list[str]:

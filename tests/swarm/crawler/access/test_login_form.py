@@ -51,6 +51,9 @@ def test_login_form_is_filled_in_as_a_browser_would():
         ("<form method=post>{}<textarea name=t>\na\n</form></textarea>", "t=a%0D%0A%3C%2Fform%3E"),
         ("<form method=post>{}<input type=hidden name=_charset_><button type=button name=b>", "_charset_=UTF-8"),
         ("<form method=post>{}<!-- </form><input name=old> --><button name=b value=1 disabled>", "b=1"),
+        ("<form method=post>{}<input type=submit name=go>", "go=Submit"),
+        ("<form method=post>{}<input type=radio name=r value=1 checked><input type=radio name=r checked>", "r=on"),
+        ("<form method=post>{}<button name=help commandfor=d></button><button name=b value=1>", "b=1"),
     ],
 )
 def test_entry_list_follows_the_html_standard(page, entries):
@@ -91,6 +94,14 @@ def test_multipart_form():
 def test_values_are_sent_in_the_encoding_that_the_form_expects(attribute, encoding):
     body = submit(f"<form method=post {attribute}>{INPUTS}", {"pw": "é"}, "cp1252").body
     assert dict(parse_qsl(body.decode(), encoding=encoding)) == {"pw": "é"}
+
+
+@pytest.mark.parametrize(
+    ("codec", "name"), [("cp1252", "windows-1252"), ("cp932", "Shift_JIS"), ("euc_jp", "EUC-JP"), ("koi8-r", "KOI8-R")]
+)
+def test_charset_field_has_the_standard_name(codec, name):
+    body = submit(f"<form method=post>{INPUTS}<input type=hidden name=_charset_>", encoding=codec).body
+    assert body.decode().endswith(f"_charset_={name}")
 
 
 @pytest.mark.parametrize(
