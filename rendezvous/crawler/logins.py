@@ -60,7 +60,12 @@ class Logins:
             log.exception("login_failed")
             outcome = finish(error=f"cannot log in: unexpected {type(exc).__name__}; see the root's log")
         else:
-            outcome = finish(cookies=session.cookies.list_all(), is_verified=session.is_verified)
+            outcome = finish(
+                cookies=session.cookies.list_all(),
+                is_verified=session.is_verified,
+                evidence=session.evidence,
+                is_repeatable=session.is_repeatable,
+            )
             log.info("logged_in", domain=order.host, is_verified=session.is_verified)
         try:
             await self._ledger.call(outcome)

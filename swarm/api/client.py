@@ -52,7 +52,7 @@ from swarm.wire import (
     SigningKey,
     encode,
 )
-from swarm.wire.fetching import RobotsBatchRequest, RobotsBatchResponse
+from swarm.wire.fetching import CookiesSaved, RobotsBatchRequest, RobotsBatchResponse
 from swarm.wire.payments import EarningsView
 
 __all__ = ["ApiClient", "open_api_client"]
@@ -281,14 +281,14 @@ class ApiClient(ApiMember):
         body = await self._call("POST", "/v1/robots", body=request, timeout_s=ROBOTS_TIMEOUT_S)
         return self._decode(body, RobotsAnswer)
 
-    async def save_cookies(self, task: str, update: CookieUpdate) -> None:
-        """Update the cookie jar of a task's job.
+    async def save_cookies(self, task: str, update: CookieUpdate) -> int:
+        """Update the cookie jar of a task's job, and return the number of cookies that it had to drop.
 
         Raises:
             ApiError: this worker no longer holds the lease.
             ApiUnreachable: the root does not respond.
         """
-        await self._post(f"/v1/tasks/{task}/cookies", encode(update))
+        return self._decode(await self._post(f"/v1/tasks/{task}/cookies", encode(update)), CookiesSaved).dropped
 
     async def get_login_session(self, task: str, request: SessionRequest) -> LoginSession:
         """Get the login session of a task's job.

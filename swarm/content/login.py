@@ -24,6 +24,8 @@ UNVERIFIED_CAUSE: Final = "the login could not be verified, so the rows may be t
 UNVERIFIED_REMEDY: Final = "use --login-check SELECTOR, with an element that only members see"
 #: The failure reason of a task whose job could not log in.
 LOGIN_FAILED: Final = "login_failed"
+#: The failure reason of a page that was fetched after the job's session had ended for good.
+SESSION_LOST: Final = "session_lost"
 #: Only the start of a page is searched.
 MAX_SCANNED_BYTES: Final = 512 * 1024
 #: A page with more text than this has content of its own, whatever its heading says.

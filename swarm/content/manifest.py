@@ -120,6 +120,8 @@ class UrlOutcome(Response, frozen=True):
     attachments: tuple[ContentRef, ...] = ()
     #: The first error that a JSON response reports beside its data, as GraphQL does.
     partial_error: DetailText = ""
+    #: The number of things that were dropped or left unchecked, by code (see ``swarm.content.losses``).
+    losses: Annotated[dict[Label, Count], Meta(max_length=16)] = {}
 
     def content_refs(self) -> tuple[ContentRef, ...]:
         """Return all content references, in order."""

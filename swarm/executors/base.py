@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import attrs
 
+from swarm.content.losses import LossLog
 from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.web.capture import Capture, TaskDeferred, TaskFailed
 from swarm.web.response import BodyWriter
@@ -91,6 +92,7 @@ class Tools:
         open_writer: Like ``store``, for content that arrives in pieces. Pass it to ``download``.
         open_input: Given one of the task's inputs and a file name, returns a context manager that yields a read-only
             local path with that name. Raises ``TaskFailed`` or ``TaskDeferred``.
+        losses: Counts what had to be dropped for the current page, such as cookies, for the job's report.
     """
 
     fetch: Callable[[str], Awaitable[Capture]]
@@ -104,6 +106,7 @@ class Tools:
     renderer: Renderer | None = None
     open_writer: Callable[[], BodyWriter] | None = None
     open_input: OpenInput = reject_input
+    losses: LossLog = attrs.field(factory=LossLog, eq=False)
 
     @store_all.default
     def _default_store_all(self) -> Callable[..., Awaitable[Sequence[ContentRef]]]:

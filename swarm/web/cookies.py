@@ -5,7 +5,6 @@ A worker loads it with the job's cookies from a grant, and sends the changes bac
 
 from __future__ import annotations
 
-import contextlib
 import time
 from collections.abc import Iterable, Sequence
 
@@ -23,6 +22,7 @@ class Cookies:
         #: In order of creation.
         self._jar = {identify(cookie): _from_wire(cookie) for cookie in saved}
         self._saved = dict(self._jar)
+        self._dropped = 0
 
     def extract(self, url: str, set_cookies: Sequence[str]) -> None:
         """Apply the ``Set-Cookie`` headers of a response from ``url``."""
@@ -30,6 +30,7 @@ class Cookies:
             return
         source, now = CookieUrl.parse(url), time.time()
         protected = [] if source.is_secure else [cookie for cookie in self.list_unexpired() if cookie.secure]
+        self._dropped += len(set_cookies[MAX_COOKIES:])
         for header in set_cookies[:MAX_COOKIES]:
             cookie = parse_set_cookie(header, source, now=now)
             if cookie is None or any(is_shadowing(cookie, old) for old in protected):
@@ -54,12 +55,21 @@ class Cookies:
         saved, self._saved = self._saved, dict(self._jar)
         changes = []
         for key, cookie in (saved | self._jar).items():
-            with contextlib.suppress(msgspec.ValidationError):  # too long for the root: it lasts only for this task
+            try:
                 if key not in self._jar:
                     changes.append(_to_wire(cookie, max_age_s=0))
                 elif key not in saved or _has_changed(saved[key], cookie):
                     changes.append(_to_wire(cookie, max_age_s=_remaining_s(cookie)))
+            except msgspec.ValidationError:  # too long for the root: it lasts only for this task
+                self._dropped += 1
+        self._dropped += len(changes[MAX_COOKIES:])
         return tuple(changes[:MAX_COOKIES])
+
+    def take_dropped(self) -> int:
+        """Return the number of cookies that have exceeded a limit since the previous call."""
+        dropped = self._dropped
+        self._dropped = 0
+        return dropped
 
     def list_all(self) -> tuple[Cookie, ...]:
         """Return the valid cookies in the jar."""

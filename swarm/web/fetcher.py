@@ -16,9 +16,11 @@ from typing import Any, Final
 
 import anyio.to_thread
 import attrs
+import msgspec
 import trio
 
 from swarm.content.manifest import MAX_HEADS_CHARS, STORED_HEADERS, ContentRef, ResponseHead
+from swarm.errors import MalformedInput
 from swarm.model import AGENT, Address, Reason, is_retryable
 from swarm.urls.canonical import host_of
 from swarm.web.agent import trusted_cas, user_agent
@@ -29,13 +31,21 @@ from swarm.web.dns import DnsCache, Resolve, resolve_name
 from swarm.web.encodings import charset_of
 from swarm.web.gate import OPEN, Gate
 from swarm.web.guard import Guard
-from swarm.web.origins import OriginCache, OriginState
-from swarm.web.own_request import PLAIN, RequestBuilder, proxy_of
+from swarm.web.origins import OriginCache, OriginState, TdmFile
+from swarm.web.own_request import PLAIN, RequestBuilder, is_same_site, proxy_of
 from swarm.web.pool import ConnectionPool, open_pool
-from swarm.web.preferences import TDM_FILE_PATH, TDM_PURPOSES, parse_tdm_file, read_reservation
+from swarm.web.preferences import (
+    TDM_FILE_PATH,
+    TDM_PURPOSES,
+    TDM_UNREADABLE,
+    PathRules,
+    parse_tdm_file,
+    read_reservation,
+    read_usage,
+)
 from swarm.web.refresh import refresh_of
 from swarm.web.response import BodyWriter, Caps
-from swarm.web.robots import LONG_RULES_CHARS, RobotsRules
+from swarm.web.robots import LONG_RULES_CHARS, ROBOTS_PATH, RobotsRules
 from swarm.web.robots_source import (
     ROBOTS_UNAVAILABLE,
     DelegatingRobotsQuery,
@@ -253,10 +263,9 @@ class Fetcher:
                 caps.setting = "max-file" if settings is not self._settings else caps.setting
             for _ in range(settings.max_redirects + 1):
                 try:
-                    is_reserved = False
-                    if purpose:
-                        with _pause_deadline(timeout):
-                            is_reserved = await self._check_site_preferences(next_url, purpose, options.proxy, gate)
+                    with _pause_deadline(timeout):
+                        tdm_rules = await self._check_site(next_url, purpose, options, cookies, gate, site=url)
+                    is_reserved = tdm_rules is not None and tdm_rules.opts_out(next_url)
                     # Only the page can lift the site's reservation, and a 304 would not include it.
                     request = builder.build(next_url, {} if is_reserved else conditions.get(next_url, {}))
                     send_request = partial(
@@ -271,7 +280,7 @@ class Fetcher:
                 responses.append(ResponseHead(url=hop.url, head=hop.head, method=request.method))
                 target = hop.location or self._refresh_target(hop)
                 if target is None or options.is_exchange:
-                    opt_outs = self._check_page_preferences(hop, purpose, options.proxy, is_reserved=is_reserved)
+                    opt_outs = self._check_page_preferences(hop, purpose, options.proxy, tdm_rules)
                     return self._build_capture(url, hop, responses, opt_outs, took_s=trio.current_time() - started_at)
                 builder.follow(hop, target)
                 next_url = target
@@ -281,7 +290,16 @@ class Fetcher:
         raise TaskFailed(Reason.TIMEOUT, f"no complete response within {settings.timeout_s:g} s")
 
     async def send(
-        self, url: str, request: RequestParts, *, proxy: str | None, gate: Gate, on_admitted: Callable[[], None]
+        self,
+        url: str,
+        request: RequestParts,
+        *,
+        proxy: str | None,
+        gate: Gate,
+        on_admitted: Callable[[], None],
+        purpose: str | None = None,
+        options: RequestOptions = PLAIN,
+        cookies: Cookies | None = None,
     ) -> Hop:
         """Send one request for a browser, which handles redirects and cookies itself.
 
@@ -293,16 +311,24 @@ class Fetcher:
             proxy: The job's proxy.
             gate: Admits the request.
             on_admitted: Called when the request has passed the checks, the gate and the crawl delay.
+            purpose: The intended use of the response.
+            options: The credentials for the site's ``tdmrep.json``.
+            cookies: The session for that file, if ``options`` has a login.
         """
 
         async def send_request(*args: Any, **kwargs: Any) -> Hop:
             on_admitted()
             return await get_once(*args, caps=caps, sent=attrs.evolve(request, is_exchange=True), **kwargs)
 
+        url = canonical_or_refused(url)
+        options = msgspec.structs.replace(options, proxy=proxy)
+        tdm_rules = await self._check_site(url, purpose, options, cookies, gate, site=url)
         with trio.move_on_after(self._settings.timeout_s) as timeout:
             caps = _build_caps(self._settings, gate, timeout)
-            hop = await self._fetch_hop(canonical_or_refused(url), send_request, timeout, proxy, gate)
+            hop = await self._fetch_hop(url, send_request, timeout, proxy, gate)
             raise_if_blocked(hop.url, hop.status, hop.headers, hop.body, now=self._clock())
+            if purpose and hop.location is None:
+                self._check_page_preferences(hop, purpose, proxy, tdm_rules)
             return hop
         raise TaskFailed(Reason.TIMEOUT, f"no complete response within {self._settings.timeout_s:g} s")
 
@@ -316,7 +342,8 @@ class Fetcher:
             if (rules := origin.get_fresh_rules()) is None:
                 with _pause_deadline(timeout):
                     rules = await self._get_rules(origin_of(url), origin, proxy)
-            if not rules.allowed(url):
+            # Like robots.txt, tdmrep.json is addressed to crawlers.
+            if not rules.allowed(url) and url != origin_of(url) + TDM_FILE_PATH:
                 raise TaskFailed(Reason.ROBOTS, f"robots.txt of {origin_of(url)} disallows {url[:200]} for {AGENT}")
             host = url.split("/", 3)[2]
             with _pause_deadline(timeout):
@@ -337,8 +364,17 @@ class Fetcher:
                 origin.next_request_at = trio.current_time() + origin.crawl_delay_s
                 origin.lock.release()
 
-    async def _check_site_preferences(self, url: str, purpose: str, proxy: str | None, gate: Gate) -> bool:
-        """Reject a URL whose ``Content-Signal`` refuses a purpose. Return whether ``tdmrep.json`` reserves it."""
+    async def _check_site(
+        self, url: str, purpose: str | None, options: RequestOptions, cookies: Cookies | None, gate: Gate, *, site: str
+    ) -> PathRules | None:
+        """Reject a URL whose robots.txt refuses a purpose. Return the rules of ``tdmrep.json`` if they apply to it.
+
+        The file is requested with the job's credentials if it is on their site, which is ``site`` by default.
+        """
+        if not purpose:
+            return None
+        options = msgspec.structs.replace(options, sites=options.sites or (site,))
+        proxy = options.proxy
         self._check_hosts(url, proxy)
         await resolve_route(self._guard, url, proxy_of(proxy) if proxy else None)
         name = origin_of(url)
@@ -346,42 +382,61 @@ class Fetcher:
             rules = await self._get_rules(name, origin, proxy)
             if purpose in rules.list_opt_outs(url):
                 error = SiteOptedOut if rules.signals[purpose].covers_site else TaskFailed
-                raise error(Reason.OPTED_OUT, f"robots.txt of {name} has Content-Signal: {purpose}=no")
+                signal = f"Content-Signal: {purpose}=no, or an equivalent Content-Usage rule"
+                raise error(Reason.OPTED_OUT, f"robots.txt of {name} has {signal}")
             if purpose not in TDM_PURPOSES:
-                return False
+                return None
+            is_own = any(is_same_site(one, url) for one in options.sites)
+            key = (*options.headers.items(), None, *options.cookies.items(), options.login is None) if is_own else ()
             async with origin.tdm_lock:
-                if trio.current_time() >= origin.tdm_fresh_until:
-                    body = await self._fetch_tdm_file(name + TDM_FILE_PATH, proxy, gate)
-                    origin.tdm_rules = await anyio.to_thread.run_sync(parse_tdm_file, body)
-                    origin.tdm_fresh_until = trio.current_time() + _TDM_FILE_FRESH_S
-            return origin.tdm_rules.opts_out(url)
+                now = trio.current_time()
+                origin.tdm_files = {key: file for key, file in origin.tdm_files.items() if now < file.fresh_until}
+                if (file := origin.tdm_files.get(key)) is None:
+                    file = await self._fetch_tdm_file(name + TDM_FILE_PATH, options, cookies, gate)
+                    origin.tdm_files[key] = file
+        if file.problem:
+            raise TaskFailed(TDM_UNREADABLE, f"cannot read {name}{TDM_FILE_PATH}: {file.problem}", retryable=False)
+        return file.rules
 
-    async def _fetch_tdm_file(self, url: str, proxy: str | None, gate: Gate) -> bytes:
-        """Return a site's ``tdmrep.json``, or nothing if it has none. A temporary failure fails the page too."""
+    async def _fetch_tdm_file(self, url: str, options: RequestOptions, cookies: Cookies | None, gate: Gate) -> TdmFile:
+        """Read a site's ``tdmrep.json``. A temporary failure fails the page too."""
+        create = partial(TdmFile, fresh_until=trio.current_time() + _TDM_FILE_FRESH_S)
+        options = msgspec.structs.replace(options, method="GET", body=b"")
         try:
-            capture = await self.get(url, options=RequestOptions(proxy=proxy), gate=gate)
+            capture = await self.get(url, options=options, cookies=cookies if options.login else None, gate=gate)
+            if capture.status < 300:
+                return create(rules=await anyio.to_thread.run_sync(parse_tdm_file, capture.body))
+        except MalformedInput as exc:
+            return create(problem=str(exc))
         except TaskFailed as exc:
             if is_retryable(exc.reason, exc.retryable):
                 raise
-            return b""
+            # The file itself is never disallowed, so the site has redirected an unknown URL to one of its pages.
+            return create(problem="" if exc.reason == Reason.ROBOTS else exc.detail)
         if capture.status >= 500:
             raise TaskFailed(Reason.HTTP_5XX, f"{url} returned HTTP {capture.status}")
-        return capture.body if capture.status < 300 else b""
+        # Object stores respond with 403 if a file does not exist.
+        return create(problem="it needs authentication" if capture.status == 401 else "")
 
     def _check_page_preferences(
-        self, hop: Hop, purpose: str | None, proxy: str | None, *, is_reserved: bool
+        self, hop: Hop, purpose: str | None, proxy: str | None, tdm_rules: PathRules | None
     ) -> tuple[str, ...]:
-        """Reject a response that reserves TDM rights against a purpose. Return the purposes that it opts out of."""
+        """Reject a response that opts out of a purpose. Return all the purposes that it opts out of."""
         if hop.status >= 400:
             return ()
         origin = self._origins.get(origin_of(hop.url), proxy)
         opt_outs = origin.rules.list_opt_outs(hop.url) if origin.rules else []
+        if usage := hop.headers.get("content-usage"):
+            refused = [name for name, opts_out in read_usage(usage).items() if opts_out]
+            if purpose in refused:
+                raise TaskFailed(Reason.OPTED_OUT, f"the response's Content-Usage header opts out of {purpose}")
+            opt_outs += refused
         stated = read_reservation(hop.headers, hop.body if purpose else hop.body[:_REPORT_SCAN_BYTES])
-        if is_reserved if stated is None else stated:
-            if purpose in TDM_PURPOSES:
-                source = "the response" if stated else origin_of(hop.url) + TDM_FILE_PATH
-                error = SiteOptedOut if origin.tdm_rules.covers_site else TaskFailed
-                raise error(Reason.OPTED_OUT, f"{source} has tdm-reservation: 1")
+        if tdm_rules is not None and (stated or (stated is None and tdm_rules.opts_out(hop.url))):
+            source = "the response" if stated else origin_of(hop.url) + TDM_FILE_PATH
+            error = SiteOptedOut if tdm_rules.covers_site else TaskFailed
+            raise error(Reason.OPTED_OUT, f"{source} has tdm-reservation: 1")
+        if stated:
             opt_outs += TDM_PURPOSES
         return tuple(dict.fromkeys(opt_outs))
 
@@ -397,13 +452,13 @@ class Fetcher:
                 raise TaskDeclined(f"the proxy {reason}")
 
     async def sitemaps(self, url: str, *, options: RequestOptions = PLAIN) -> tuple[str, ...]:
-        """Return the sitemaps in the robots.txt of a URL's site, or none if it is unavailable."""
+        """Return the sitemaps in the robots.txt of a URL's site. If it is unavailable, it is listed itself."""
         name = origin_of(url)
         try:
             with self._origins.pin(name, options.proxy) as origin:
                 return (await self._get_rules(name, origin, options.proxy)).sitemaps
         except (TaskFailed, TaskDeferred):
-            return ()
+            return (ROBOTS_PATH,)
 
     async def _get_rules(self, name: str, origin: OriginState, proxy: str | None) -> RobotsRules:
         """Return an origin's rules. Concurrent callers share one request to the root."""

@@ -7,9 +7,8 @@ from __future__ import annotations
 
 import contextlib
 import itertools
-import math
 from collections import OrderedDict
-from collections.abc import Iterator
+from collections.abc import Hashable, Iterator
 from typing import Final
 
 import attrs
@@ -24,6 +23,15 @@ __all__: list[str] = []
 MAX_ORIGINS: Final = 1_000
 
 
+@attrs.frozen(kw_only=True)
+class TdmFile:
+    """A site's ``tdmrep.json``, or the reason why it cannot be read."""
+
+    rules: PathRules = attrs.field(factory=PathRules)
+    problem: str = ""
+    fresh_until: float
+
+
 @attrs.define(kw_only=True)
 class OriginState:
     """An origin's cached robots.txt rules and crawl delay state."""
@@ -34,9 +42,8 @@ class OriginState:
     crawl_delay_s: float = 0.0
     fresh_until: float = 0.0
     next_request_at: float = 0.0
-    #: The rules in ``tdmrep.json``, which is read only for jobs with a purpose.
-    tdm_rules: PathRules = attrs.field(factory=PathRules)
-    tdm_fresh_until: float = -math.inf
+    #: By the credentials with which it was requested. It is read only for jobs with a purpose.
+    tdm_files: dict[Hashable, TdmFile] = attrs.field(factory=dict)
     tdm_lock: trio.Lock = attrs.field(factory=trio.Lock)
 
     def get_fresh_rules(self) -> RobotsRules | None:

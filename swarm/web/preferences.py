@@ -1,4 +1,4 @@
-"""Sites' preferences on the use of their content: Content Signals and the TDM Reservation Protocol. No I/O.
+"""Sites' preferences on the use of their content: Content Signals, Content-Usage and TDM reservations. No I/O.
 
 See https://contentsignals.org/ and https://w3c.github.io/tdm-reservation-protocol/spec/.
 """
@@ -13,6 +13,7 @@ from urllib.parse import unquote
 
 import orjson
 
+from swarm.errors import MalformedInput
 from swarm.model import PURPOSES
 
 __all__: list[str] = []
@@ -21,6 +22,12 @@ TDM_FILE_PATH: Final = "/.well-known/tdmrep.json"
 #: The purposes that count as text and data mining. The protocol's authors exclude indexing for search.
 TDM_PURPOSES: Final = ("ai-input", "ai-train")
 
+#: The failure reason of the pages of a site whose ``tdmrep.json`` may exist, but cannot be read.
+TDM_UNREADABLE: Final = "tdm_unreadable"
+
+#: The categories of ``Content-Usage`` (IETF draft-ietf-aipref-vocab) that correspond to a purpose.
+_USAGE_PURPOSES: Final = {"train-ai": "ai-train", "search": "search"}
+_USAGE: Final = re.compile(r"(?:^|[\s,])([a-z-]+)=([yn])(?=$|[\s,;])")
 #: Any other value is a protocol error, and leaves the reservation unset.
 _RESERVATIONS: Final = {"0": False, "1": True}
 _SIGNAL: Final = re.compile(r"([\w-]+) ?= ?(yes|no)\b")
@@ -76,6 +83,18 @@ def _matches(parts: list[str], path: str) -> bool:
     return path.endswith(parts[-1], position)
 
 
+def read_usage(preferences: str) -> dict[str, bool]:
+    """Return whether a ``Content-Usage`` value opts out of each purpose that it mentions."""
+    return {_USAGE_PURPOSES[key]: value == "n" for key, value in _USAGE.findall(preferences) if key in _USAGE_PURPOSES}
+
+
+def convert_usage_rule(rule: str) -> str:
+    """Return the ``Content-Signal`` value that is equivalent to a ``Content-Usage`` rule of robots.txt."""
+    path = rule.split(maxsplit=1)[0] if rule.startswith(("/", "*")) else "/"
+    signals = (f"{purpose}={'no' if opts_out else 'yes'}" for purpose, opts_out in read_usage(rule).items())
+    return f"{path} {', '.join(signals)}"
+
+
 def parse_signals(lines: Iterable[str]) -> dict[str, PathRules]:
     """Return the rules for each purpose that some ``Content-Signal`` line refuses.
 
@@ -95,14 +114,23 @@ def parse_signals(lines: Iterable[str]) -> dict[str, PathRules]:
 
 
 def parse_tdm_file(body: bytes) -> PathRules:
-    """Return the valid rules of a ``tdmrep.json``."""
-    try:
-        rules = orjson.loads(body[:_MAX_DOCUMENT_BYTES].decode("utf-8-sig", "replace"))
-    except orjson.JSONDecodeError:
+    """Return the valid rules of a ``tdmrep.json``. Anything but a JSON array, such as an error page, has none.
+
+    Raises:
+        MalformedInput: The array is too large, or is not valid JSON.
+    """
+    text = body[: _MAX_DOCUMENT_BYTES + 1].decode("utf-8-sig", "replace")
+    if not text.lstrip().startswith("["):
         return PathRules()
+    if len(body) > _MAX_DOCUMENT_BYTES:
+        raise MalformedInput(f"it exceeds {_MAX_DOCUMENT_BYTES // 1024**2} MiB")
+    try:
+        rules = orjson.loads(text)
+    except orjson.JSONDecodeError as exc:
+        raise MalformedInput("it is not valid JSON") from exc
     return PathRules(
         (rule["location"], _RESERVATIONS.get(str(rule["tdm-reservation"]), False))
-        for rule in (rules if isinstance(rules, list) else ())
+        for rule in rules
         if isinstance(rule, dict) and isinstance(rule.get("location"), str) and "tdm-reservation" in rule
     )
 

@@ -15,7 +15,7 @@ from urllib.parse import quote
 from protego import Protego
 
 from swarm.model import AGENT
-from swarm.web.preferences import parse_signals
+from swarm.web.preferences import convert_usage_rule, parse_signals
 
 #: RFC 9309 requires at least 500 KiB.
 MAX_ROBOTS_BYTES: Final = 512 * 1024
@@ -30,7 +30,8 @@ MAX_CRAWL_DELAY_S: Final = 86_400.0
 #: All spellings that Protego accepts, so that reducing a file loses no rule.
 _DIRECTIVE: Final = re.compile(
     r"(?P<agent>user[- ]?agent)|(?P<allow>allow)|(?P<delay>crawl[- ]delay)|(?P<sitemap>site-?maps?)"
-    r"|(?P<disallow>disallow|dissallow|dissalow|disalow|diasllow|disallaw)|(?P<signal>content-signals?)",
+    r"|(?P<disallow>disallow|dissallow|dissalow|disalow|diasllow|disallaw)|(?P<signal>content-signals?)"
+    r"|(?P<usage>content-usage)",
     re.IGNORECASE,
 )
 #: The product token of RFC 9309: "task-swarm/1.0" matches "task-swarm".
@@ -145,6 +146,9 @@ def _lines(text: str) -> Iterator[tuple[set[str], str]]:
             yield agents, ""
         elif kind == "signal":
             yield delay_agents or {"*"}, f"{_NAMES[kind]}: {' '.join(map(_escape, value.split()))}"
+        elif kind == "usage":  # converted, so that workers of all releases obey it
+            signal = convert_usage_rule(value)
+            yield delay_agents or {"*"}, f"{_NAMES['signal']}: {' '.join(map(_escape, signal.split()))}"
         else:
             has_rules = has_rules or kind != "delay"
             yield delay_agents if kind == "delay" else agents, f"{_NAMES[kind]}: {_escape(value)}"

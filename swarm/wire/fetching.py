@@ -49,6 +49,26 @@ class CookieUpdate(Request, frozen=True):
     cookies: Annotated[tuple[Cookie, ...], Meta(max_length=MAX_COOKIES)]
 
 
+class CookiesSaved(Response, frozen=True):
+    """The outcome of a ``CookieUpdate``."""
+
+    #: The number of cookies that the jar's limits evicted or kept out.
+    dropped: Count = 0
+
+
+class LoginEvidence(Response, frozen=True, kw_only=True):
+    """What a page has with a job's session, and lacks for guests."""
+
+    url: Url
+    #: ``check``, ``logout_link``, ``no_login_link``, ``open``, or the digest of a text.
+    mark: _FormText
+    #: The selector, if the mark is ``check``.
+    check: _FormText | None = None
+    login_url: Url
+    #: A digest of the place in which only guests get a link to the login page.
+    guest_place: _FormText = ""
+
+
 class Login(Request, frozen=True):
     """A login form and the values to fill in. Only the root reads the values."""
 
@@ -78,6 +98,7 @@ class LoginSession(Response, frozen=True, kw_only=True):
     error: str | None = None
     #: Set if the error is temporary.
     retry_after_s: Seconds | None = None
+    evidence: LoginEvidence | None = None
 
 
 class RequestOptions(Request, frozen=True):

@@ -26,7 +26,7 @@ from swarm.wire.base import (
     Url,
     WeiText,
 )
-from swarm.wire.fetching import Cookie, RequestOptions
+from swarm.wire.fetching import Cookie, LoginEvidence, RequestOptions
 from swarm.wire.payments import PaymentStep
 
 
@@ -190,6 +190,8 @@ class TaskBody(Response, frozen=True):
     cookies: tuple[Cookie, ...] | None = None
     #: The page is not suspected of being in a crawler trap, so the root needs no other evidence if it has rows.
     trusts_rows: bool = False
+    #: How to tell that the session in ``cookies`` is still valid.
+    login_evidence: LoginEvidence | None = None
 
     @property
     def url(self) -> str:

@@ -11,18 +11,21 @@ from functools import partial
 from typing import Final, TypeVar
 
 import trio
+from msgspec.structs import replace
 
-from swarm.content.login import LOGIN_FAILED, LOGIN_REQUIRED
+from swarm.content.login import LOGIN_FAILED, LOGIN_REQUIRED, SESSION_LOST
+from swarm.content.losses import LossCode, LossLog
 from swarm.crawler.executors.login import describe_login_prompt
 from swarm.errors import ApiError, ApiUnreachable
 from swarm.protocol.poll import Grant
 from swarm.web.capture import Capture, TaskDeferred, TaskFailed
 from swarm.web.cookies import Cookies
 from swarm.wire import CookieUpdate, LoginSession, SessionRequest
+from swarm.worker.login_watch import LoginWatch
 
 __all__: list[str] = []
 
-SaveCookies = Callable[[str, CookieUpdate], Awaitable[None]]
+SaveCookies = Callable[[str, CookieUpdate], Awaitable[int | None]]
 GetSession = Callable[[str, SessionRequest], Awaitable[LoginSession]]
 _T = TypeVar("_T")
 
@@ -36,12 +39,23 @@ _MAX_RENEWALS: Final = 2
 class SharedCookies:
     """The cookies of a grant, with which pages are fetched and rendered."""
 
-    def __init__(self, grant: Grant, save: SaveCookies, get_session: GetSession | None = None) -> None:
+    def __init__(
+        self,
+        grant: Grant,
+        save: SaveCookies,
+        get_session: GetSession | None = None,
+        *,
+        losses: LossLog | None = None,
+        watch: LoginWatch | None = None,
+    ) -> None:
         self._task, self._fence, self._request = grant.task.id, grant.fence, grant.task.request
         self._login = None if self._request is None else self._request.login
         self._save, self._get_session = save, get_session
         self._jar = Cookies(grant.task.cookies or ())
         self._session = self._login.session if self._login else 0
+        self._evidence = grant.task.login_evidence
+        self._losses = losses or LossLog()
+        self._watch = watch
 
     async def fetch(self, fetch: Callable[..., Awaitable[Capture]], *args: object, **kwargs: object) -> Capture:
         """Call ``fetch`` with the cookies, save the changes, and renew an expired login."""
@@ -50,12 +64,26 @@ class SharedCookies:
             await self._renew_session()
         capture, renewals = await fetch_once(), 0
         # A login page's cookies are never saved: they could overwrite a session that has just been created.
-        while self._login is not None and describe_login_prompt(capture, self._request):
+        while self._login is not None:
+            is_prompt = describe_login_prompt(capture, self._request) is not None
+            if not is_prompt and await self._is_logged_in(capture, fetch):
+                break
             if renewals == _MAX_RENEWALS or not await self._renew_session():
-                return capture
+                if is_prompt and await self._is_logged_in(capture, fetch):  # the account has no access to this page
+                    return capture
+                raise TaskFailed(SESSION_LOST, "lacks the evidence of the login, which has ended", retryable=False)
+            if self._watch is not None:
+                self._watch.record_expiry(self._losses)
             capture, renewals = await fetch_once(), renewals + 1
         await self._save_changes()
         return capture
+
+    async def _is_logged_in(self, page: Capture, fetch: Callable[..., Awaitable[Capture]]) -> bool:
+        if self._watch is None or self._evidence is None or self._request is None:
+            return True
+        options = replace(self._request, method="GET", body=b"")
+        fetch_page = partial(fetch, options=options, cookies=self._jar, purpose=None)
+        return await self._watch.is_logged_in(page, options, self._evidence, fetch_page, self._losses)
 
     async def render(self, render: Callable[..., Awaitable[_T]], *args: object, **kwargs: object) -> _T:
         """Call ``render`` with the cookies. Use it within ``run_in_session``, which saves the changes."""
@@ -86,7 +114,10 @@ class SharedCookies:
 
     async def _save_changes(self) -> None:
         if changes := self._jar.take_changes():
-            await _call_with_retries(partial(self._save, self._task, CookieUpdate(fence=self._fence, cookies=changes)))
+            update = CookieUpdate(fence=self._fence, cookies=changes)
+            dropped = await _call_with_retries(partial(self._save, self._task, update))
+            self._losses.add(LossCode.DROPPED_COOKIE, dropped or 0)
+        self._losses.add(LossCode.DROPPED_COOKIE, self._jar.take_dropped())
 
     async def _renew_session(self) -> bool:
         """Replace the jar with the root's, and return whether it holds a newer session."""
@@ -99,6 +130,7 @@ class SharedCookies:
             raise TaskFailed(LOGIN_FAILED, new.error, retryable=is_retryable, retry_after_s=new.retry_after_s)
         is_newer = new.number > self._session
         self._jar, self._session = Cookies(new.cookies), new.number
+        self._evidence = new.evidence
         return is_newer
 
 

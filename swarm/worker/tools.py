@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
-from functools import partial
+from functools import lru_cache, partial
 from typing import Any, Final
 
 import attrs
@@ -12,6 +12,7 @@ import trio
 
 from swarm.api.client import ApiClient
 from swarm.api.robots import RobotsClient
+from swarm.content.losses import LossLog
 from swarm.content.manifest import ContentRef
 from swarm.crawler.browser.model import RenderedPage, RenderOptions
 from swarm.crawler.parsing.parser import Parser
@@ -27,6 +28,7 @@ from swarm.wire import REQUEST_DIGEST_KEY
 from swarm.worker.cookies import GetSession, SaveCookies, SharedCookies
 from swarm.worker.dispatch import Counters
 from swarm.worker.inputs.service import Inputs
+from swarm.worker.login_watch import LoginWatch
 from swarm.worker.outbox.storage import Storage
 from swarm.worker.rendering import SharedBrowser
 from swarm.worker.settings import WorkerSettings
@@ -144,6 +146,10 @@ def tools_for(
         (ref,) = await store_all(fence, data)
         return ref
 
+    @lru_cache
+    def get_watch(_job: str) -> LoginWatch:
+        return LoginWatch(parser)
+
     def build_tools(grant: Grant) -> Tools:
         learn(grant)
         if REQUEST_DIGEST_KEY in grant.task.spec:
@@ -153,12 +159,13 @@ def tools_for(
         shared: dict[str, Any] = {} if gate_for is None else {"gate": gate_for(grant)}
         if browser is not None and "render" in grant.task.spec:
             shared["cookies"] = Cookies()  # even without a jar, scripts need the cookies that their page has set
-        grant_fetch: Callable[..., Awaitable[Capture]] = partial(fetch, grant.fence, **options, **shared)
         if "purpose" in grant.task.spec and grant.task.kind in PURPOSE_KINDS:
-            grant_fetch = partial(grant_fetch, purpose=grant.task.spec["purpose"])
+            shared["purpose"] = grant.task.spec["purpose"]
+        grant_fetch: Callable[..., Awaitable[Capture]] = partial(fetch, grant.fence, **options, **shared)
         cookies = renderer = None
+        losses = LossLog()
         if save_cookies is not None and grant.task.cookies is not None:
-            cookies = SharedCookies(grant, save_cookies, get_session)
+            cookies = SharedCookies(grant, save_cookies, get_session, losses=losses, watch=get_watch(grant.task.job))
             grant_fetch = partial(cookies.fetch, grant_fetch)
         if browser is not None:
             renderer = Renderer(
@@ -184,6 +191,7 @@ def tools_for(
             renderer=renderer,
             open_writer=partial(storage.open_writer, grant.fence, check_size),
             open_input=reject_input if inputs is None else partial(inputs.open, grant.task),
+            losses=losses,
         )
 
     return build_tools

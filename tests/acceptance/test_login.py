@@ -7,6 +7,7 @@ from swarm.cli.base import run as run_command
 from swarm.cli.swarm import cli
 from swarm.client import Client
 from tests.acceptance.harness import Scene
+from tests.conformance.test_generated_logins import Club
 from tests.sites import open_site, redirect, reply
 from tests.swarm.crawler.access import login_sites
 
@@ -115,3 +116,12 @@ def test_unverified_login_is_a_notice_in_every_interface(scene: Scene, capsys, c
             request = {"login": {"url": login, "fields": {"user": "ada", "pw": password}}}
             assert [row["price"] for row in crawl(url, client=client, request=request, price=".price::text")] == [price]
             assert ('request["login"]["check"]' in caplog.text) == is_unverified
+
+    for club, verdict in ((Club(expires_at=2), "Complete."), (Club(cached=(2,)), "had the guests' link to log in")):
+        with open_site(club) as site:
+            options = ("--login", f"{site.url}/login", "--login-field", "user=ada", "--login-field", "pw=hunter2")
+            options += ("--login-check", ".me", "--next", "a.next", "-e", "price=.price::text", "-e", "name=h1::text")
+            assert run_command(cli, ("crawl", f"{site.url}/p/0", *options), program="swarm") == 0
+        output, errors = capsys.readouterr()
+        assert output.count("8.00") == club.size - len(club.cached)
+        assert verdict in errors

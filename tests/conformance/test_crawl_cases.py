@@ -740,6 +740,18 @@ def test_unreadable_and_truncated_sitemaps_are_reported(site, crawl):
     assert "truncated" in run.why("/cut.xml")
 
 
+def test_sitemaps_that_are_invalid_or_nested_too_deeply_are_reported(site, crawl):
+    site.page("/")
+    site.pages["/robots.txt"] = Response(b"Sitemap: /0.xml\nSitemap: http://[bad/map.xml", content_type="text/plain")
+    for number in range(4):
+        site.xml(f"/{number}.xml", f"<sitemapindex><sitemap><loc>%s/{number + 1}.xml</loc></sitemap></sitemapindex>")
+
+    run = crawl()
+
+    assert "Incomplete:\n  1 link not followed: a sitemap that is nested too deeply" in run.summary
+    assert "1 sitemap in robots.txt not read: the URL is invalid" in run.summary
+
+
 def test_linked_pdfs_are_read_or_reported_and_pass_spot_checks(swarm, site):
     root, client = swarm
     files = {f"/files/scan{number}.pdf": build_pdf(SCAN, title=str(number)) for number in range(3)}

@@ -93,8 +93,11 @@ def test_scripts_use_the_jobs_login_and_renew_it(client):
         return shop.order(request) if shop.posts > 1 else reply(b"", status=401)
 
     shop = Shop()
+    home = b"<h1>Home</h1><a href=/orders></a>"
     shop.routes |= {
-        "/": reply(b"<h1>Home</h1><a href=/orders></a>"),
+        "/": lambda request: reply(
+            home + (b"<a href=/logout></a>" if "sid=" in request.headers.get("cookie", "") else b"")
+        ),
         "/orders": reply(b"<body><script src=/app.js></script>"),
     }
     shop.routes |= {"/app.js": reply(ORDER_SCRIPT), "/order/7": order}
@@ -105,6 +108,22 @@ def test_scripts_use_the_jobs_login_and_renew_it(client):
 
         assert sorted(row["title"] for row in rows) == ["/order/7", "Home"]
     assert shop.posts == 2
+
+
+def test_purpose_applies_to_what_scripts_load(swarm):
+    pages = {
+        "/robots.txt": reply(b"User-agent: *\nContent-Signal: /closed ai-train=no"),
+        "/": reply(b"<h1>Home</h1><a href=/moved></a><a href=/loaded></a>"),
+        "/moved": reply(b"<body><script>location = '/closed'</script>"),
+        "/closed": reply(b"<h1>Closed</h1>"),
+        "/loaded": reply(b"<body><script>" + ORDER_SCRIPT + b"</script>"),
+        "/order/7": reply(b"<h1>Reserved</h1>", headers={"tdm-reservation": "1"}),
+    }
+    with open_site(pages) as site:
+        result = swarm("crawl", site.url, *RENDER, "-e", "title=h1::text", "--purpose", "ai-train")
+
+    assert titles(result) == ["Home"]
+    assert "2 pages skipped" in result.err
 
 
 def test_list_is_scrolled_and_its_hash_routes_are_detail_pages(swarm, site):

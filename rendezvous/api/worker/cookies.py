@@ -4,27 +4,27 @@ from __future__ import annotations
 
 from typing import Final
 
-from rendezvous.api.http.request import Empty, Posted
+from rendezvous.api.http.request import Posted
 from rendezvous.api.resources import ApiServer
 from rendezvous.ledger.crawler.logins import RequestSession
 from rendezvous.ledger.tasks.cookies import SaveCookies
 from swarm.model import Refusal, RefusalCode
 from swarm.wire import CookieUpdate, LoginSession, SessionRequest
+from swarm.wire.fetching import CookiesSaved
 
 __all__: list[str] = []
 
 _NOT_A_WORKER: Final = Refusal(RefusalCode.FORBIDDEN, "this API key does not belong to a worker; enrol first")
 
 
-async def save_cookies(server: ApiServer, call: Posted[CookieUpdate]) -> Empty | Refusal:
+async def save_cookies(server: ApiServer, call: Posted[CookieUpdate]) -> CookiesSaved | Refusal:
     """Save the cookies that a site set during a task, before you report its result."""
     worker, update = call.identity.worker, call.body
     if worker is None:
         return _NOT_A_WORKER
-    refusal = await server.ledger.call(
+    return await server.ledger.call(
         SaveCookies(worker=worker, task=call.path("id"), fence=update.fence, cookies=update.cookies)
     )
-    return Empty() if refusal is None else refusal
 
 
 async def login_session(server: ApiServer, call: Posted[SessionRequest]) -> LoginSession | Refusal:

@@ -24,6 +24,7 @@ from swarm.content.login import (
     LOGIN_FAILED,
     LOGIN_REQUIRED,
     MAX_SCANNED_BYTES,
+    SESSION_LOST,
     SHOWS_LOGIN_FORM,
     has_login_form,
     has_return_url,
@@ -147,7 +148,7 @@ def _describe_failure(task: FinishedTask) -> Page:
         return Page(url=task.url, depth=_read_depth(task), obstacle=LOGIN_REJECTED, is_failed=True)
     status = int(match[1]) if (match := _STATUS.search(task.detail)) else None
     obstacle = ""
-    if task.reason == LOGIN_REQUIRED:
+    if task.reason in (LOGIN_REQUIRED, SESSION_LOST):
         obstacle = task.detail
     elif status in (401, 403) and _sent_credentials(task.spec):
         obstacle = f"returns HTTP {status}"
@@ -155,7 +156,7 @@ def _describe_failure(task: FinishedTask) -> Page:
         url=task.url,
         depth=_read_depth(task),
         obstacle=obstacle,
-        needs_login=task.reason == LOGIN_REQUIRED or status == 401,
+        needs_login=task.reason in (LOGIN_REQUIRED, SESSION_LOST) or status == 401,
         is_removed=status in GONE_STATUS,
         is_failed=True,
     )

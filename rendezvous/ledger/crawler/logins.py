@@ -18,9 +18,11 @@ from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.cookies import Jar, LoginState, open_jar
 from rendezvous.ledger.tasks.request_options import request_of
 from rendezvous.policy.rate_limit import opens_at
-from swarm.content.login import LOGIN_REQUIRED
+from swarm.content.login import LOGIN_REQUIRED, SESSION_LOST
 from swarm.model import Refusal, RefusalCode, TaskId
+from swarm.web.cookie_rules import identify
 from swarm.wire import REQUEST_DIGEST_KEY, Cookie, LoginSession, RequestOptions
+from swarm.wire.fetching import LoginEvidence
 
 __all__: list[str] = []
 
@@ -38,7 +40,8 @@ _MARK_UNVERIFIED: Final = Sql("UPDATE jobs SET has_unverified_login = 1 WHERE n 
 _OUTCOMES: Final = Sql("""
     SELECT EXISTS (SELECT 1 FROM job_counts WHERE job = :job AND status = 'completed' AND tasks > 0), (
         SELECT count(*) FROM (
-            SELECT 1 FROM tasks WHERE job = :job AND status = 'failed' AND reason = :reason LIMIT :limit) AS hidden)
+            SELECT 1 FROM tasks WHERE job = :job AND status = 'failed' AND reason IN (:closed, :lost)
+            LIMIT :limit) AS hidden)
 """)
 
 
@@ -83,6 +86,8 @@ class FinishLogin(Operation[None], frozen=True, kw_only=True):
     is_retryable: bool = False
     #: False if there is no evidence that the site accepted the login.
     is_verified: bool = True
+    evidence: LoginEvidence | None = None
+    is_repeatable: bool = True
 
 
 def request_session(tx: Transaction, op: RequestSession) -> LoginSession | LoginOrder | Refusal:
@@ -98,10 +103,10 @@ def request_session(tx: Transaction, op: RequestSession) -> LoginSession | Login
         return IN_PROGRESS
     if state.error is not None and (age_s < RETRY_S or not state.is_retryable):
         return LoginSession(error=state.error, retry_after_s=RETRY_S - age_s if state.is_retryable else None)
-    if state.number > op.expired or (state.number and age_s < COOLDOWN_S and not _is_login_useful(tx, jar.job)):
-        return LoginSession(number=state.number, cookies=jar.load())
+    if state.number > op.expired or (state.number and not _may_repeat(tx, jar.job, state)):
+        return LoginSession(number=state.number, cookies=jar.load(), evidence=state.evidence)
     page_url = state.page_url or read_origins(tx.db, [op.task])[op.task].body["urls"][0]
-    jar.save_login(LoginState(number=state.number, changed_at=tx.now, is_pending=True, page_url=page_url))
+    jar.save_login(replace(state, changed_at=tx.now, is_pending=True, error=None, page_url=page_url))
     return LoginOrder(job=jar.job, digest=jar.digest, host=jar.host, options=options, page_url=page_url)
 
 
@@ -116,9 +121,15 @@ def pace_login(tx: Transaction, op: PaceLogin) -> float:
     return wait_s
 
 
-def _is_login_useful(tx: Transaction, job: int) -> bool:
-    """Check whether logging in has opened this job's pages. If not, repeating it might lock the account."""
-    ((has_results, hidden),) = tx.db.rows(_OUTCOMES, job=job, reason=LOGIN_REQUIRED, limit=MAX_HIDDEN_PAGES)
+def _may_repeat(tx: Transaction, job: int, state: LoginState) -> bool:
+    """Check whether another login is safe. If the last one has not opened any pages, it might lock the account."""
+    if not state.is_repeatable:
+        return False
+    if tx.now - state.changed_at >= COOLDOWN_S:
+        return True
+    ((has_results, hidden),) = tx.db.rows(
+        _OUTCOMES, job=job, closed=LOGIN_REQUIRED, lost=SESSION_LOST, limit=MAX_HIDDEN_PAGES
+    )
     return bool(has_results) and hidden < MAX_HIDDEN_PAGES
 
 
@@ -127,7 +138,10 @@ def finish_login(tx: Transaction, op: FinishLogin) -> None:
     state = replace(jar.load_login(), changed_at=tx.now, is_pending=False, error=op.error, is_retryable=op.is_retryable)
     if op.error is None:
         jar.clear()
-        jar.merge(op.cookies)
+        state = replace(
+            state, evidence=op.evidence, is_repeatable=op.is_repeatable, cookies=frozenset(map(identify, op.cookies))
+        )
+        jar.merge(op.cookies, protected=state.cookies)
         if state.number or jar.load():
             state = replace(state, number=state.number + 1)
         else:  # public pages would silently be scraped as an anonymous visitor

@@ -8,7 +8,7 @@ use different logins.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import Final
 
 import attrs
@@ -24,6 +24,7 @@ from rendezvous.ledger.tasks.request_options import COOKIE_WRITES, decrypt, encr
 from swarm.model import Refusal, TaskId
 from swarm.web.cookie_rules import identify, list_shared_domains, to_stored_host
 from swarm.wire import MAX_COOKIES, REQUEST_DIGEST_KEY, Cookie, Login, TaskBody
+from swarm.wire.fetching import CookiesSaved, LoginEvidence
 
 __all__: list[str] = []
 
@@ -31,12 +32,14 @@ log = structlog.get_logger()
 
 #: The limit per job. Cookies for further domains last only as long as their task.
 MAX_DOMAINS: Final = 10_000
-#: Per domain and per grant. By default, nginx and Apache reject a Cookie header above 8 KiB.
+#: For the cookies that one host receives. By default, nginx and Apache reject a Cookie header above 8 KiB.
 MAX_BYTES: Final = 7 * 1024
-#: This many cookies are kept whatever their size: some sites split a login across several cookies of 4 KiB.
+#: This many cookies are kept whatever their size, besides those of a login.
 MIN_COOKIES: Final = 8
 #: The row that holds the login state. No domain has this name.
 _LOGIN_ROW: Final = "#login"
+
+_Key = tuple[str, str, str]
 
 _CLEAR: Final = Sql("DELETE FROM job_cookies WHERE job = :job AND digest = :digest")
 _BODY: Final = Sql("SELECT body FROM task_bodies WHERE seq = :seq")
@@ -65,9 +68,14 @@ class LoginState(Value, frozen=True, kw_only=True):
     is_retryable: bool = False
     #: The URL of the task that first needed a session. Every login is tested on it.
     page_url: str | None = None
+    evidence: LoginEvidence | None = None
+    #: False if the site may have refused the password.
+    is_repeatable: bool = True
+    #: The keys of the cookies that the login set. They are never evicted.
+    cookies: frozenset[_Key] = frozenset()
 
 
-class SaveCookies(Operation[Refusal | None], frozen=True, kw_only=True):
+class SaveCookies(Operation[CookiesSaved | Refusal], frozen=True, kw_only=True):
     """The cookies that a site set or deleted during a task."""
 
     worker: WorkerRef
@@ -94,17 +102,19 @@ def attach_secrets(tx: Transaction, row: TaskRow, task: TaskBody) -> TaskBody:
         return msgspec.structs.replace(task, request=msgspec.structs.replace(request, cookie_jar=True))
     jar = Jar(tx, row.job, _get_digest(task), _get_host(row))
     if request is not None and request.login is not None:  # the password never leaves the root
-        request = msgspec.structs.replace(request, login=Login(request.login.url, session=jar.load_login().number))
+        state = jar.load_login()
+        request = msgspec.structs.replace(request, login=Login(request.login.url, session=state.number))
+        task = msgspec.structs.replace(task, login_evidence=state.evidence)
     return msgspec.structs.replace(task, request=request, cookies=jar.load() if tx.counter(COOKIE_WRITES) else ())
 
 
-def save_cookies(tx: Transaction, op: SaveCookies) -> Refusal | None:
+def save_cookies(tx: Transaction, op: SaveCookies) -> CookiesSaved | Refusal:
     """Merge a lease holder's cookies into the jar, ignoring those for hosts unrelated to its task."""
     jar = open_jar(tx, op.worker, op.task, op.fence)
     if isinstance(jar, Refusal):
         return jar
-    jar.merge(cookie for cookie in op.cookies if _is_related(cookie.domain.lstrip("."), jar.host))
-    return None
+    related = [cookie for cookie in op.cookies if _is_related(cookie.domain.lstrip("."), jar.host)]
+    return CookiesSaved(dropped=jar.merge(related, protected=jar.load_login().cookies))
 
 
 def _is_related(domain: str, host: str) -> bool:
@@ -135,17 +145,29 @@ class Jar:
     def load(self) -> tuple[Cookie, ...]:
         return _load(self.tx, self.job, self.digest, _list_domains(self.host))
 
-    def merge(self, cookies: Iterable[Cookie]) -> None:
-        by_domain: dict[str, list[Cookie]] = {}
-        for cookie in cookies:
-            by_domain.setdefault(cookie.domain.lstrip("."), []).append(cookie)
-        for domain, changes in by_domain.items():
-            if not self.tx.db.rows(_HAS_CAPACITY, job=self.job, digest=self.digest, domain=domain, limit=MAX_DOMAINS):
+    def merge(self, cookies: Collection[Cookie], *, protected: Collection[_Key]) -> int:
+        """Save cookies, and return the number that were dropped to stay within the limits."""
+        changed = dict.fromkeys(map(_get_domain, cookies))
+        own_domains = _list_domains(self.host)
+        # A host receives the cookies of all its domains in one header, so they share the limit.
+        groups = [own_domains, *([domain] for domain in changed if domain not in own_domains)]
+        return sum(self._merge_group(group, cookies, protected) for group in groups if changed.keys() & group)
+
+    def _merge_group(self, domains: list[str], cookies: Collection[Cookie], protected: Collection[_Key]) -> int:
+        changes = [cookie for cookie in cookies if _get_domain(cookie) in domains]
+        saved = _load(self.tx, self.job, self.digest, domains)
+        merged = {identify(cookie): cookie for cookie in (*saved, *changes)}
+        kept = [cookie for cookie in merged.values() if cookie.max_age_s > 0]
+        evicted = _evict(kept, protected)
+        dropped = len(evicted)
+        for domain in dict.fromkeys(map(_get_domain, (*changes, *evicted))):
+            remaining = [cookie for cookie in kept if _get_domain(cookie) == domain]
+            if self.tx.db.rows(_HAS_CAPACITY, job=self.job, digest=self.digest, domain=domain, limit=MAX_DOMAINS):
+                self._save(domain, remaining)
+            else:
                 log.warning("cookie_jar_full", domain=domain, limit=MAX_DOMAINS)
-                continue
-            saved = _load(self.tx, self.job, self.digest, [domain])
-            merged = {identify(cookie): cookie for cookie in (*saved, *changes)}
-            self._save(domain, _trim(merged.values()))
+                dropped += len(remaining)
+        return dropped
 
     def clear(self) -> None:
         self.tx.db.run(_CLEAR, job=self.job, digest=self.digest)
@@ -177,23 +199,31 @@ def _load(tx: Transaction, job: int, digest: str, domains: list[str]) -> tuple[C
     from cryptography.fernet import InvalidToken
 
     try:
-        return _trim(
+        aged = [
             msgspec.structs.replace(cookie, max_age_s=cookie.max_age_s - max(tx.now - saved_at, 0.0))
             for cookies, saved_at in _read_rows(tx, job, digest, domains)
             for cookie in msgspec.json.decode(decrypt(tx, cookies), type=list[Cookie])
-        )
+        ]
     except InvalidToken:  # the ledger was copied to a root with another key
         log.warning("cookies_unreadable", domain=domains[0])
         return ()
+    return tuple(cookie for cookie in aged if cookie.max_age_s > 0)
 
 
-def _trim(cookies: Iterable[Cookie]) -> tuple[Cookie, ...]:
-    """Drop expired cookies, then evict from the middle: the oldest hold the session, the newest the current state."""
-    live = [cookie for cookie in cookies if cookie.max_age_s > 0]
-    size_bytes = sum(map(_measure, live))
-    while len(live) > MAX_COOKIES or (len(live) > MIN_COOKIES and size_bytes > MAX_BYTES):
-        size_bytes -= _measure(live.pop(len(live) // 2))
-    return tuple(live)
+def _evict(cookies: list[Cookie], protected: Collection[_Key]) -> list[Cookie]:
+    """Remove and return cookies from the middle: the oldest hold the session, and the newest the current state."""
+    candidates = [cookie for cookie in cookies if identify(cookie) not in protected]
+    size_bytes = sum(map(_measure, cookies))
+    evicted = []
+    while candidates and (len(cookies) > MAX_COOKIES or (len(candidates) > MIN_COOKIES and size_bytes > MAX_BYTES)):
+        evicted.append(cookie := candidates.pop(len(candidates) // 2))
+        cookies.remove(cookie)
+        size_bytes -= _measure(cookie)
+    return evicted
+
+
+def _get_domain(cookie: Cookie) -> str:
+    return cookie.domain.lstrip(".")
 
 
 def _measure(cookie: Cookie) -> int:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
@@ -9,16 +10,17 @@ from swarm.content.login import LOGIN_FAILED, suggest_authorization
 from swarm.crawler.access.login_client import LoginClient, LoginServices, Visit
 from swarm.crawler.access.login_evidence import (
     CHECK_PASSWORD,
-    Objection,
-    differs,
-    find_objection,
-    grants_access,
+    asks_for_new_password,
+    find_mark,
+    find_refusal,
+    is_closed,
+    is_diverted,
     is_shown,
-    may_be_notice,
 )
 from swarm.crawler.access.login_form import Submission, build_submission, find_name_form, find_password_form
 from swarm.crawler.extract.actions import is_logout_url
 from swarm.crawler.extract.forms import Form
+from swarm.crawler.extract.login_page import Mark
 from swarm.errors import MalformedInput
 from swarm.model import Reason
 from swarm.urls.canonical import canonical
@@ -29,6 +31,7 @@ from swarm.web.own_request import is_same_site
 from swarm.web.refresh import refresh_of
 from swarm.web.transfer import origin_of
 from swarm.wire import Login, RequestOptions
+from swarm.wire.fetching import LoginEvidence
 
 __all__: list[str] = []
 
@@ -48,6 +51,10 @@ class Session(NamedTuple):
     cookies: Cookies
     #: False if there is no evidence that the site accepted it.
     is_verified: bool = True
+    #: What shows that the session is still valid.
+    evidence: LoginEvidence | None = None
+    #: False if the site may have refused the password, so that sending it again could lock the account.
+    is_repeatable: bool = True
 
 
 async def log_in(options: RequestOptions, services: LoginServices, *, page_url: str) -> Session:
@@ -59,22 +66,25 @@ async def log_in(options: RequestOptions, services: LoginServices, *, page_url: 
         page_url: The job's first page, which is requested with and without the session.
 
     Raises:
-        TaskFailed: ``login_failed``. It is retryable unless the site or its form rejected the login.
+        TaskFailed: ``login_failed``. It is retryable only if the site has not responded to the password.
     """
     if options.login is None:
         return Session(Cookies())
     url = canonical(options.login.url)
+    attempt = None
     try:
         # It may not be safe to repeat a POST.
         page_url = canonical(page_url) if options.method == "GET" else f"{origin_of(canonical(page_url))}/"
         attempt = _Attempt(options.login, LoginClient(options, services), page_url)
-        return Session(attempt.client.cookies, await attempt.run())
+        return await attempt.run()
     except MalformedInput as exc:
         problem, is_retryable = str(exc), False
     except TaskFailed as exc:
         problem, is_retryable = exc.detail, exc.reason in _TRANSIENT_REASONS
     except TaskDeferred as exc:
         problem, is_retryable = exc.detail, True
+    if attempt is not None and attempt.is_answered:
+        is_retryable = False
     raise TaskFailed(LOGIN_FAILED, f"cannot log in at {_shorten(url)}: {problem}", retryable=is_retryable)
 
 
@@ -86,51 +96,94 @@ class _Attempt:
         self._login = login
         self._url = canonical(login.url)
         self._page_url = page_url
+        self._responses_before_password = math.inf
 
-    async def run(self) -> bool:
-        """Log in, and return whether there is evidence that it worked."""
+    @property
+    def is_answered(self) -> bool:
+        """True if the site has responded to the password, and so may have refused it."""
+        return self.client.responses > self._responses_before_password
+
+    async def run(self) -> Session:
+        """Log in, and look for evidence that it worked. Raise ``MalformedInput`` on proof that it did not."""
         # The page comes first, because loading it later could replace the form's CSRF token.
         guests = await self._sample(self.client)
-        if self._login.check and any(guest.page.passes_check for guest in guests):
+        if any(Mark.CHECK in guest.page.marks for guest in guests):
             raise MalformedInput(f"--login-check also matches for guests on {_shorten(self._page_url)}")
         if guests and is_shown(guests[0]) and not self._login.check:
             guests += await self._sample(self.client)
         visit, form = await self._reach_password_form()
-        responses = await self._send_password(visit, form)
+        submission = self._build_submission(visit, form, self._login.fields, "the password")
+        last = await self._send_password(visit, form, submission)
+        # Workers get only the cookies that can be transmitted, so the session is tested with those.
+        self.client.cookies = Cookies(self.client.cookies.list_all())
+        fields = self._login.fields.keys() & form.kinds.keys()
+        refusal = find_refusal(last, target=submission.url, fields=fields, guest=next(iter(guests), None))
+        if not self.client.cookies.list_unexpired():
+            raise MalformedInput(refusal or "the site set no cookie")
         members = await self._sample(self.client)
-        objection = find_objection(responses, login_url=self._url, known=[visit, *guests])
-        if objection is None and not self.client.cookies.list_unexpired():
-            raise MalformedInput("the site set no cookie")
+        if guests and members and is_diverted(guests[0], members[0], self._page_url):
+            if asks_for_new_password(members[0]):
+                raise MalformedInput(f"the site asks for a new password at {_shorten(members[0].hop.url)}")
+            if not self._login.check:
+                members = []
         if self._login.check:
-            if any(one.page.passes_check for one in members) or (responses[-1].page.passes_check and not objection):
-                return True
-            problem = f"--login-check matches nothing on {_shorten(self._page_url)}; {CHECK_PASSWORD}, and the selector"
-            raise MalformedInput(objection.problem if objection else problem)
-        if guests and members and await self._has_gained_access(guests[-1], members[0], objection):
-            return True
-        has_changed = not (objection and objection.is_certain) and await self._has_changed(guests, members)
-        if objection and not has_changed:
-            raise MalformedInput(objection.problem)
-        return has_changed and not objection
+            return await self._apply_check(guests, members, last, refusal)
+        return await self._compare(guests, members, last, refusal)
 
-    async def _has_gained_access(self, guest: Visit, member: Visit, objection: Objection | None) -> bool:
-        """Test whether the login opened the page. A site may also open it for any visitor who has its cookies."""
-        if not grants_access(guest, member):
-            return False
-        if objection and objection.is_certain and may_be_notice(member, self._page_url):
-            return False
-        if objection or guest.hop.status >= 400:
-            return any(grants_access(other, member) for other in await self._sample_new_guest())
-        return True
+    async def _apply_check(
+        self, guests: list[Visit], members: list[Visit], last: Visit, refusal: str | None
+    ) -> Session:
+        """Judge the login by the user's selector."""
+        if any(Mark.CHECK in member.page.marks for member in members):
+            url = self._page_url
+        elif refusal:
+            raise MalformedInput(refusal)
+        elif Mark.CHECK in last.page.marks:
+            # It may not be safe to request the form's target.
+            url = last.hop.url if last.is_redirected else self._page_url
+        elif members and members[0].hop.status < 500 and members[0].hop.status not in _BUSY_STATUSES:
+            page = _shorten(self._page_url)
+            raise MalformedInput(f"--login-check matches nothing on {page}; {CHECK_PASSWORD}, and the selector")
+        else:
+            return Session(self.client.cookies, is_verified=False, is_repeatable=False)
+        # The selector may match a message that is shown only once.
+        if any(Mark.CHECK in visit.page.marks for visit in await self._sample(self.client, url)):
+            return self._accept(Mark.CHECK, url, guests, members)
+        return self._accept(await self._find_mark(guests, members), self._page_url, guests, members)
 
-    async def _has_changed(self, guests: Sequence[Visit], members: Sequence[Visit]) -> bool:
-        """Test whether a difference lasts, and whether a new guest who has seen the login page lacks it too."""
-        if not (guests and members and differs(guests, members)):
-            return False
+    async def _compare(self, guests: list[Visit], members: list[Visit], last: Visit, refusal: str | None) -> Session:
+        """Judge the login by the job's first page."""
+        mark = await self._find_mark(guests, members)
+        if mark is None and refusal:
+            raise MalformedInput(refusal)
+        if mark is not None and (not refusal or mark == Mark.LOGOUT_LINK or is_closed(guests[0])):
+            return self._accept(mark, self._page_url, guests, members)
+        has_new_link = Mark.LOGOUT_LINK in last.page.marks and not any(Mark.LOGOUT_LINK in g.page.marks for g in guests)
+        return Session(self.client.cookies, is_verified=False, is_repeatable=has_new_link)
+
+    async def _find_mark(self, guests: list[Visit], members: list[Visit]) -> str | None:
+        """Return a difference that lasts, and that a new guest who has the login page's cookies lacks too."""
+        mark = find_mark(guests, members) if guests and members else None
+        if mark in (None, Mark.LOGOUT_LINK):  # that link does not appear by chance
+            return mark
+        if is_closed(guests[0]):
+            other_guests = await self._sample_new_guest()
+            return find_mark([*guests, *other_guests], members) if other_guests else None
+        # The requests alternate, so that a text which changes with time does not seem to follow the session.
         members = [*members, *await self._sample(self.client)]
-        guests = [*guests, *await self._sample_new_guest()]
+        other_guests = await self._sample_new_guest()
         members += await self._sample(self.client)
-        return len(guests) == len(members) == 3 and differs(guests, members)
+        return find_mark([*guests, *other_guests], members) if other_guests and len(members) == 3 else None
+
+    def _accept(self, mark: str | None, url: str, guests: list[Visit], members: list[Visit]) -> Session:
+        if mark is None:
+            return Session(self.client.cookies)
+        guest_place = ""
+        if guests and members and is_shown(guests[0]) and guests[0].page.login_place != members[0].page.login_place:
+            guest_place = guests[0].page.login_place
+        check = self._login.check if mark == Mark.CHECK else None
+        evidence = LoginEvidence(url=url, mark=str(mark), check=check, login_url=self._url, guest_place=guest_place)
+        return Session(self.client.cookies, evidence=evidence)
 
     async def _sample_new_guest(self) -> list[Visit]:
         guest = LoginClient(self.client.options, self.client.services)
@@ -167,21 +220,22 @@ class _Attempt:
             visit = await self.client.submit(submission, page_url=hop.url)
         raise MalformedInput(f"the site did not ask for a password within {MAX_STEPS} pages")
 
-    async def _send_password(self, visit: Visit, form: Form) -> list[Visit]:
-        """Submit the form, and return its response and the pages that follow by themselves."""
-        submission = self._build_submission(visit, form, self._login.fields, "the password")
+    async def _send_password(self, visit: Visit, form: Form, submission: Submission) -> Visit:
+        """Submit the form, and return the last of the pages that follow by themselves."""
         if not submission.is_post:
             raise MalformedInput("the form does not use POST; if a script submits it, use --cookie")
+        self._responses_before_password = self.client.responses
         response = await self.client.submit(submission, page_url=visit.hop.url)
         if response.hop.status in (401, 403) and not response.is_redirected:
             raise MalformedInput(f"the site returned HTTP {response.hop.status}; {CHECK_PASSWORD}")
         if response.hop.status >= 500 or not response.is_redirected:
             _check_status(response)  # an error after a redirect concerns only the page that follows the login
         passwords = [value for name, value in self._login.fields.items() if form.kinds.get(name) == "password"]
-        responses = [response]
-        while len(responses) <= MAX_STEPS and (following := await self._continue(responses[-1], passwords)):
-            responses.append(following)
-        return responses
+        for _ in range(MAX_STEPS):
+            if (following := await self._continue(response, passwords)) is None:
+                break
+            response = following
+        return response
 
     async def _continue(self, visit: Visit, passwords: Sequence[str] = ()) -> Visit | None:
         """Follow a page's refresh, or submit its form if a script would do so at once."""

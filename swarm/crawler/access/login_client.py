@@ -10,11 +10,11 @@ import attrs
 import msgspec
 from msgspec.structs import replace
 
-from swarm.content.login import MAX_SCANNED_BYTES
 from swarm.crawler.access.login_form import Submission
 from swarm.crawler.extract.login_page import READ_LOGIN_PAGE, LoginPage
 from swarm.model import Reason
 from swarm.net.proxy import proxy_of
+from swarm.urls.canonical import canonical
 from swarm.web.access import SiteAccess
 from swarm.web.capture import Capture, TaskFailed
 from swarm.web.cookies import Cookies
@@ -30,6 +30,8 @@ __all__: list[str] = []
 #: For one request, not counting the wait for the rate limit.
 TIMEOUT_S: Final = 30.0
 MAX_REDIRECTS: Final = 10
+#: A larger page is an error, because the evidence of a login may be at its end.
+_MAX_PAGE_BYTES: Final = 10 * 1024 * 1024
 _FORM_HEADERS: Final = frozenset({"content-type", "origin", "referer"})
 
 #: Calls a function in the parser process, given its name, a response and its arguments. None means that it failed.
@@ -69,6 +71,8 @@ class LoginClient:
     options: RequestOptions
     services: LoginServices
     cookies: Cookies = attrs.field(factory=Cookies)
+    #: The number of responses so far, other than server errors.
+    responses: int = 0
 
     async def open(self, url: str) -> Visit:
         """Request a URL, and follow its redirects within the site."""
@@ -97,6 +101,8 @@ class LoginClient:
                 return await self._read(hops)
             await self.services.wait_turn(url, rules.crawl_delay_s or 0.0)
             hops.append(hop := await self._send(url, builder.build(url, {})))
+            if hop.status < 500:
+                self.responses += 1
             if hop.location is None or not is_same_site(url, hop.location):
                 return await self._read(hops)
             # A 307 asks for the body again. Unless the form has only moved, that would be a second login attempt.
@@ -114,7 +120,7 @@ class LoginClient:
                 addresses,
                 user_agent=access.agent,
                 tls=access.tls,
-                caps=Caps(max_bytes=2 * MAX_SCANNED_BYTES, max_decompressed_bytes=MAX_SCANNED_BYTES, truncate=True),
+                caps=Caps(max_bytes=_MAX_PAGE_BYTES, max_decompressed_bytes=_MAX_PAGE_BYTES),
                 cookies=self.cookies,
                 sent=request,
                 signer=access.signer,
@@ -125,8 +131,9 @@ class LoginClient:
     async def _read(self, hops: Sequence[Hop]) -> Visit:
         hop, page = hops[-1], LoginPage()
         if hop.body:
-            check = self.options.login.check if self.options.login else None
-            if (result := await self.services.analyze(READ_LOGIN_PAGE, _to_capture(hop), {"check": check})) is None:
+            login = self.options.login
+            arguments = {"check": login.check, "login_url": canonical(login.url)} if login else {}
+            if (result := await self.services.analyze(READ_LOGIN_PAGE, _to_capture(hop), arguments)) is None:
                 raise TaskFailed(Reason.TOO_LARGE, f"cannot parse {hop.url.partition('?')[0][:200]}")
             page = msgspec.convert(result, LoginPage)
         return Visit(hop=hop, page=page, is_redirected=hops[0].location is not None)

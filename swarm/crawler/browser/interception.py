@@ -26,6 +26,7 @@ from swarm.web.capture import Capture, TaskDeclined, TaskDeferred, TaskFailed
 from swarm.web.cookies import Cookies
 from swarm.web.fetcher import Fetcher
 from swarm.web.gate import Gate
+from swarm.web.own_request import PLAIN
 from swarm.web.robots_source import ROBOTS_UNAVAILABLE
 from swarm.web.transfer import RequestParts, canonical_or_refused
 from swarm.wire import RequestOptions
@@ -43,6 +44,8 @@ MAX_REPEATS: Final = 3
 MAX_THROTTLED_REQUESTS: Final = 100
 
 _DATA_TYPES: Final = frozenset({"XHR", "Fetch"})
+#: The responses that may become part of the page's text.
+_CONTENT_TYPES: Final = _DATA_TYPES | {"Document"}
 _ASSET_TYPES: Final = frozenset({"Script", "Stylesheet"})
 _SCREENSHOT_TYPES: Final = frozenset({"Image", "Font"})
 #: Rendering reads a site. Scripts also use POST for that, but not the other methods.
@@ -66,6 +69,7 @@ class JobAccess:
     cookies: Cookies | None
     gate: Gate
     cache: AssetCache
+    purpose: str | None = None
 
 
 @attrs.frozen(kw_only=True, eq=False)
@@ -257,7 +261,14 @@ class Interceptor:
             stack.callback(self._sent.discard, request)
             async with self._slots:
                 hop = await job.fetcher.send(
-                    url, parts, proxy=job.request.proxy, gate=job.gate, on_admitted=on_admitted
+                    url,
+                    parts,
+                    proxy=job.request.proxy,
+                    gate=job.gate,
+                    on_admitted=on_admitted,
+                    purpose=job.purpose if request.type in _CONTENT_TYPES else None,
+                    options=job.request if is_authorized else PLAIN,
+                    cookies=job.cookies,
                 )
         self._transfer_bytes += len(hop.body)
         response = convert_hop(hop)

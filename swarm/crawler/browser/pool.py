@@ -100,6 +100,7 @@ class Browser:
         request: RequestOptions = PLAIN,
         cookies: Cookies | None = None,
         gate: Gate = OPEN,
+        purpose: str | None = None,
     ) -> RenderedPage:
         """Run the scripts of a page, and return the result once it has settled.
 
@@ -111,6 +112,7 @@ class Browser:
             request: The job's headers, cookies and proxy.
             cookies: The jar to use and update.
             gate: Admits each request. It is entered concurrently.
+            purpose: The intended use of the documents and data that the page loads.
 
         Raises:
             TaskFailed: With reason ``render_timeout``, ``render_crash`` or ``render_memory``; ``selector_missing`` or
@@ -119,7 +121,13 @@ class Browser:
             TaskDeclined: A limit of the worker's owner rules out the page.
         """
         job = JobAccess(
-            context=context, fetcher=fetcher, request=request, cookies=cookies, gate=gate, cache=self._cache
+            context=context,
+            fetcher=fetcher,
+            request=request,
+            cookies=cookies,
+            gate=gate,
+            cache=self._cache,
+            purpose=purpose,
         )
         origin = origin_of(capture.final_url)
         key = (context, origin, options)

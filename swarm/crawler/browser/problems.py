@@ -68,9 +68,9 @@ class Problems:
         """Record that a script or data request failed.
 
         Raises:
-            TaskFailed: The page's own site has blocked the request, so no more may be sent.
+            TaskFailed: The page's own site has blocked the request, or its response opts out of the job's purpose.
         """
-        if failure.reason == Reason.BLOCKED and self._is_own(url):
+        if failure.reason in (Reason.BLOCKED, Reason.OPTED_OUT) and self._is_own(url):
             raise failure
         detail = f"the page's request for {shorten_url(url)} failed: {failure.detail.replace(url[:200], 'it')}"
         error = TaskFailed(failure.reason, detail, retryable=failure.retryable)

@@ -95,7 +95,14 @@ async def open_direct_site(
             async def render(response: Capture, options: RenderOptions, *, request: RequestOptions) -> RenderedPage:
                 options = attrs.evolve(options, record_json=record_json)
                 return await browser.render(
-                    response, options, context="", fetcher=fetcher, request=request, cookies=cookies, gate=gate
+                    response,
+                    options,
+                    context="",
+                    fetcher=fetcher,
+                    request=request,
+                    cookies=cookies,
+                    gate=gate,
+                    purpose=purpose,
                 )
 
             yield fetch, Renderer(render=render, policy=AdaptivePolicy(), parser=parser, job="", request=request)

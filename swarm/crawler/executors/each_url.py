@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable, Collection, Mapping
 from typing import Final
 
 import orjson
+from msgspec.structs import replace
 
 from swarm.content.login import suggest_authorization
 from swarm.content.manifest import MAX_RENDER_WARNINGS, Rendering, UrlOutcome
@@ -63,7 +64,10 @@ async def each_url(task: TaskBody, tools: Tools, process: ResponseHandler) -> Ex
         capture: Capture | None = None
         try:
             capture = await tools.fetch(url)
-            outcomes.append(await process(capture))
+            outcome = await process(capture)
+            if losses := tools.losses.take():
+                outcome = replace(outcome, losses=losses)
+            outcomes.append(outcome)
         except TaskFailed as exc:
             first_error = first_error or exc
             blocked = exc if exc.reason == Reason.BLOCKED else None

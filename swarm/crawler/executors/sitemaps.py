@@ -11,6 +11,7 @@ import anyio.to_thread
 import msgspec
 from msgspec.structs import replace
 
+from swarm.content.losses import LossCode
 from swarm.content.outlinks import MAX_LINKS, Outlinks
 from swarm.crawler.executors.each_url import check_status
 from swarm.crawler.executors.scrape import DEFAULT_OK_STATUS
@@ -32,7 +33,10 @@ async def add_sitemaps(outlinks: Outlinks, url: str, tools: Tools, parser: Parse
     Most sites have no ``/sitemap.xml``, so it is fetched here instead of in a task that would fail. If it may exist but
     can't be read now, it does get a task, with the usual retries and error report.
     """
-    if listed := resolve_all(url, await _list_sitemaps(url, tools)):
+    references = [*await _list_sitemaps(url, tools)]
+    listed = resolve_all(url, references)
+    tools.losses.add(LossCode.INVALID_SITEMAP, len(references) - len(listed))
+    if listed:
         return _with_tasks(outlinks, listed)
     default = canonical(join_url(url, "/sitemap.xml"))
     checked = replace(outlinks, problems={**outlinks.problems, default: DEFAULT_SITEMAP})

@@ -27,6 +27,7 @@ class Skip(StrEnum):
     REWRITTEN = "rewritten"
     INVALID = "invalid_url"
     INCOMPLETE = "incomplete"
+    NESTED_SITEMAP = "nested_sitemap"
     ROUTE = "hash_route"
     PAGINATED = "paginated"
     NO_NEXT_PAGE = "no_next_page"
@@ -76,7 +77,8 @@ PAGINATION_GAPS: Final[dict[str, str]] = {
 }
 #: Skips that may have lost rows although neither the user nor the site asked for them. These make a crawl incomplete.
 HEURISTIC_SKIPS: Final = frozenset(
-    {Skip.TRAP, Skip.ACTION, Skip.INCOMPLETE, Skip.ROUTE} | {*PAGINATION_ENDS, *PAGINATION_GAPS} - _NORMAL_ENDS
+    {Skip.TRAP, Skip.ACTION, Skip.INCOMPLETE, Skip.NESTED_SITEMAP, Skip.ROUTE}
+    | {*PAGINATION_ENDS, *PAGINATION_GAPS} - _NORMAL_ENDS
 )
 #: Recorded for ``/sitemap.xml``, which is fetched with the start page and has no task. It isn't counted as a skip.
 DEFAULT_SITEMAP: Final = "default_sitemap"
@@ -101,6 +103,7 @@ DESCRIPTIONS: Final[dict[str, str]] = {
     Skip.LOGIN: "the same login page with another return address",
     Skip.REWRITTEN: "replaced by the URL without session and tracking parameters",
     Skip.INVALID: "not a valid URL",
+    Skip.NESTED_SITEMAP: "a sitemap that is nested too deeply in sitemap indexes",
     Skip.INCOMPLETE: "read only in part, because it is truncated or has over 50,000 links",
     Skip.ROUTE: "a #/ route, which only a browser can open",
     **PAGINATION_GAPS,
@@ -112,6 +115,7 @@ _OVERRIDES: Final[dict[str, str]] = {
     Skip.DEPTH: "a higher `--depth`",
     Skip.MAX_PAGES: "a higher `--max-pages`",
     Skip.BUDGET: "a higher `--budget` or a lower `--reward`",
+    Skip.NESTED_SITEMAP: "that sitemap as a start URL",
     Skip.NOFOLLOW: "`--follow-nofollow`",
     Skip.MEDIA: "`--disable-guard file-types`",
     Skip.FILE_TYPE: "`--disable-guard file-types`",

@@ -151,6 +151,7 @@ class ReportBuilder:
         self._totals.pages_with_rows += bool(result.records) or any(page.record_count is None for page in pages)
         for page in pages:
             self._add_page(page)
+            self._add_losses(page)
             self.samples.add(result, page)
         rows = (*map(describe_rendering, pages), *result.records)
         if warning := next((row[WARNING] for row in rows if row.get(WARNING)), None):
@@ -170,6 +171,12 @@ class ReportBuilder:
                 self.count(catalog.EMPTY_PAGES, page.url)
         elif page.body is None and page.change != "gone" and (page.status or 0) < HTTPStatus.BAD_REQUEST:
             self.count(catalog.NOT_DOWNLOADED, page.url)
+
+    def _add_losses(self, page: UrlOutcome) -> None:
+        for code, count in page.losses.items():
+            kind = catalog.LOSSES.get(code)
+            if kind is not None and (kind is not catalog.GUEST_PAGES or page.record_count != 0):
+                self.count(kind, page.url, count)
 
     def _add_rows(self, result: Result) -> None:
         for row in result.broken:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 from swarm.content.login import UNVERIFIED_CAUSE
+from swarm.content.losses import LossCode
 from swarm.crawler.reports.remedies import build_remedy
 from swarm.crawler.reports.report import UNCHECKED as UNCHECKED_CODE
 from swarm.crawler.reports.report import JobFinding, Severity
@@ -100,6 +101,31 @@ UNCONFIRMED_CALLS: Final = FindingType(
 LOGIN_UNVERIFIED: Final = _doubt(
     "login_unverified", UNVERIFIED_CAUSE, "use `--login-check SELECTOR`, with an element that only members see"
 )
+GUEST_PAGES: Final = _doubt(
+    LossCode.GUEST_PAGE.value,
+    "{count} had the guests' link to log in, although the session was valid",
+    "compare the rows with a browser that is logged in; the site may cache pages",
+)
+UNCHECKED_SESSION: Final = _doubt(
+    LossCode.UNCHECKED_SESSION.value,
+    "{count} may have been fetched after the session ended",
+    "use `--login-check SELECTOR`, with an element that members see on every page",
+)
+DROPPED_COOKIES: Final = FindingType(
+    LossCode.DROPPED_COOKIE.value,
+    Severity.DOUBT,
+    "{count} dropped at the cookie jar's limits, so later pages may differ",
+    "pass the cookies that matter with `--cookie`",
+    "cookie",
+)
+INVALID_SITEMAPS: Final = FindingType(
+    LossCode.INVALID_SITEMAP.value,
+    Severity.NOTE,
+    "{count} in robots.txt not read: the URL is invalid",
+    noun="sitemap",
+)
+#: The findings for ``UrlOutcome.losses``, by code.
+LOSSES: Final = {kind.code: kind for kind in (GUEST_PAGES, UNCHECKED_SESSION, DROPPED_COOKIES, INVALID_SITEMAPS)}
 EMPTY_FIELDS: Final = _doubt("empty_fields", "no row has a value for {fields}", "check the selector with `swarm try`")
 SCRIPT_PAGES: Final = _doubt(
     "script_pages",

@@ -36,6 +36,8 @@ ADVICE: Final = {
     "no_route": "add a worker whose network has the IP version that the site needs",
     "opted_out": "the site does not want this page to be used for the given --purpose",
     "robots_unavailable": "a site is not crawled while its robots.txt is unreadable",
+    "session_lost": "run the command again; if the site binds sessions to an IP address, use `--proxy`",
+    "tdm_unreadable": "the site may reserve its pages against the given --purpose; ask its owner",
     "robots": "workers always obey robots.txt",
 }
 #: Most sites link to pages that do not exist or are closed to crawlers.

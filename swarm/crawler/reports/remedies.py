@@ -16,6 +16,7 @@ _REQUEST_KEYS: Final = {
     "cookie": 'request["cookies"]',
     "header": 'request["headers"]',
     "login": 'request["login"]',
+    "proxy": 'request["proxy"]',
     "login-check": 'request["login"]["check"]',
 }
 

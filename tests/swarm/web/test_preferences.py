@@ -17,7 +17,9 @@ from swarm.web.capture import TaskFailed
 from swarm.web.fetcher import FetchSettings
 from swarm.web.preferences import TDM_FILE_PATH, parse_tdm_file, read_reservation
 from swarm.web.robots import RobotsRules, reduce_robots
+from swarm.wire import RequestOptions
 from tests.conformance.kind_sites import Response, SiteModel, open_sites
+from tests.sites import open_site, reply
 
 SECTIONS = """
 User-Agent: *
@@ -68,6 +70,9 @@ ANY = "User-agent: *\nContent-Signal: "
         (ANY + "ai-train=no, search=no\nContent-Signal: /open/ ai-train=yes", "/open/a", "search"),
         (ANY + "ai-train=yes\nContent-Signal: ai-train=no", "/", "ai-train"),
         (ANY + "/*/café$\tsearch=no", "/fr/caf%C3%A9", "search"),
+        ("User-agent: *\nAllow: /\nContent-Usage: train-ai=n, search=y", "/", "ai-train"),
+        ("User-agent: *\nContent-Usage: train-ai=n\nContent-Usage: /open/ train-ai=y", "/open/a", ""),
+        ("User-agent: otherbot\nContent-Usage: train-ai=n", "/", ""),
     ],
 )
 def test_content_signals(robots, path, expected):
@@ -181,10 +186,45 @@ async def test_other_opt_outs_are_only_reported(served, purpose):
     assert TDM_FILE_PATH not in served.requests
 
 
-@pytest.mark.parametrize(("status", "expected"), [(404, ""), (403, ""), (503, "http_5xx")])
+@pytest.mark.parametrize(("status", "expected"), [(404, ""), (403, ""), (401, "tdm_unreadable"), (503, "http_5xx")])
 async def test_unavailable_tdm_file(served, status, expected):
     served.site.pages[TDM_FILE_PATH] = Response(tdm_file(("/", 1)), status)
     assert await fetch_all(served, "/file", purpose="ai-train") == [expected]
+
+
+@pytest.mark.parametrize("file", [tdm_file(("/", 1))[:-1], tdm_file(("/", 1), ("/" + "a" * 1024**2, 0))], ids=len)
+async def test_unreadable_tdm_file_fails_the_pages(served, file):
+    served.site.pages[TDM_FILE_PATH] = Response(file)
+    assert await fetch_all(served, "/file /file", purpose="ai-train") == ["tdm_unreadable"] * 2
+    assert served.requests[TDM_FILE_PATH] == 1
+
+
+@pytest.mark.parametrize("path", ["/*.json$", "/.well-known/"])
+async def test_robots_txt_does_not_hide_the_tdm_file(served, path):
+    served.site.pages["/robots.txt"] = Response(f"User-agent: *\nDisallow: {path}".encode(), content_type="text/plain")
+    assert await fetch_all(served, "/file", purpose="ai-train") == ["opted_out"]
+
+
+async def test_content_usage_header(served):
+    served.site.pages["/usage"] = Response(headers=(("Content-Usage", "search=y, train-ai=n"),))
+    assert await fetch_all(served, "/usage", purpose="ai-train") == ["opted_out"]
+    assert await fetch_all(served, "/usage", purpose="search") == ["ai-train"]
+
+
+async def test_tdm_file_gets_the_credentials_of_its_own_site_only():
+    def show_file(request):
+        return reply(tdm_file(("/", 1))) if "authorization" in request.headers else reply(status=403)
+
+    options = RequestOptions(headers={"Authorization": "Bearer secret"})
+    with (
+        open_site({"/": reply(b"Tea"), TDM_FILE_PATH: show_file}) as site,
+        open_site({"/": reply(status=302, headers={"Location": site.url})}) as other,
+    ):
+        async with open_direct_fetcher(FetchSettings(allow_private=True), role="test") as fetcher:
+            assert (await fetcher.get(other.url, options=options, purpose="ai-train")).body == b"Tea"
+            assert not any("authorization" in request.headers for request in site.requests)
+            with pytest.raises(TaskFailed, match=r"tdmrep\.json has tdm-reservation: 1"):
+                await fetcher.get(site.url, options=options, purpose="ai-train")
 
 
 @pytest.mark.filterwarnings("error")

@@ -173,7 +173,7 @@ class Frontier:
     def _check_rules(self, link: Link) -> tuple[Link, str | None]:
         """Return the link with the quotas that apply to it, and the rule that rejects it, if any."""
         if link.is_sitemap:
-            return link, Skip.DEPTH if self.spec.get("listed", 0) >= MAX_NESTED_SITEMAPS else None
+            return link, Skip.NESTED_SITEMAP if self.spec.get("listed", 0) >= MAX_NESTED_SITEMAPS else None
         if link.trail.step is not None:
             return link, Skip.EXCLUDED if matches(link.url, self.crawl.rules.exclude) else self._check_depth(link)
         reason = self.crawl.scope.refuses(link.url)

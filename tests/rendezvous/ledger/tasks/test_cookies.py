@@ -84,10 +84,21 @@ def test_other_jobs_and_other_logins_have_their_own_jars(world: World) -> None:
 
 def test_full_jar_keeps_the_oldest_and_newest_cookies(world: World) -> None:
     lease = start(world, "shop.example", "shop.example")
-    save(world, lease, cookie("session"), *(cookie(f"seen{number}", "x" * 100) for number in range(150)))
+    saved = save(world, lease, cookie("session"), *(cookie(f"seen{number}", "x" * 100) for number in range(150)))
     cookies = next_cookies(world)
+    assert saved.dropped == 151 - len(cookies)
     assert {"session", "seen149"} <= cookies.keys()
     assert len(str(cookies)) < MAX_BYTES
+
+
+def test_domains_of_one_host_share_the_limit(world: World) -> None:
+    lease = start(world, "de.shop.example", "de.shop.example")
+    dropped = [
+        save(world, lease, *(cookie(f"{domain}{number}", "x" * 200, domain) for number in range(25))).dropped
+        for domain in (".shop.example", "de.shop.example")
+    ]
+    assert dropped[0] == 0
+    assert 0 < dropped[1] == 50 - len(next_cookies(world))
 
 
 def test_jar_is_encrypted_and_deleted_when_the_job_ends(world: World) -> None:
@@ -97,7 +108,7 @@ def test_jar_is_encrypted_and_deleted_when_the_job_ends(world: World) -> None:
     assert "s3cret" not in world.value("SELECT cookies FROM job_cookies")
     world.complete(ALICE, lease)
     world.sweep()
-    assert save(world, lease, cookie("late")) is not None
+    assert save(world, lease, cookie("late")).code is not None
     assert world.value("SELECT count(*) FROM job_cookies") == 1  # a recheck may still need them
     world.advance(SECRET_RETENTION_S)
     assert world.value("SELECT count(*) FROM job_cookies") == 0

@@ -45,6 +45,7 @@ FAILURES = {
     "temporary redirect": redirect("/login?again=1", 307),
     "json": as_json(success=False, error="nope"),
     "code": html("Enter the 6-digit code <form method=post><input name=code></form><a href=/logout>Cancel</a>"),
+    "declared code": html("<form method=post><input name=code autocomplete=one-time-code></form>"),
     "refresh": html("<meta http-equiv=refresh content='2; url=/home'>Wrong password."),
     "status": html("No", 401),
     "silence": redirect("/home"),

@@ -49,10 +49,11 @@ async def log_in(pages, password=PASSWORD, *, check=None, tls=None, ca_file=None
     return outcome, [one.target for one in site.requests if password in one.target + one.body.decode()]
 
 
-@pytest.mark.parametrize("failure", sorted(FAILURES.keys() - {"silence"}))
-async def test_refusal_fails_the_login(failure):
+@pytest.mark.parametrize("failure", FAILURES)
+async def test_refusal_fails_the_login_if_it_is_proved(failure):
     outcome, sent = await log_in(Shop(failure=failure), "guess")
-    assert ("one-time code" if failure == "code" else "check the user name and password") in outcome
+    proofs = dict.fromkeys(("form", "temporary redirect", "json", "status"), "check the user name and password")
+    assert (proofs | {"declared code": "one-time code"}).get(failure, UNVERIFIED) in outcome
     assert sent == ["/login"]
 
 
@@ -135,9 +136,7 @@ def set_cookie(response):
     return response.replace(b"\r\n", b"\r\nSet-Cookie: sid=1; Path=/\r\n", 1)
 
 
-@pytest.mark.parametrize(
-    ("refusal", "expected"), [(form(), "showed the form again"), (FAILURES["page"], "reported an error")]
-)
+@pytest.mark.parametrize(("refusal", "expected"), [(form(), "showed the form again"), (FAILURES["page"], UNVERIFIED)])
 async def test_page_that_opens_with_any_cookie_does_not_outweigh_a_refusal(refusal, expected):
     pages = {
         "/login": lambda request: refusal if request.body else set_cookie(form()),
@@ -155,6 +154,97 @@ async def test_redirect_to_a_notice_does_not_outweigh_a_refusal():
     }
     outcome, _ = await log_in(pages, "guess")
     assert "showed the form again" in outcome
+
+
+DIALOG = f"<div class=modal><form method=post action=/login>{NAME}{SECRET}</form></div>"
+
+
+@pytest.mark.parametrize("has_prices", [True, False])
+@pytest.mark.parametrize(
+    "landing",
+    [
+        "<form method=post action=/email><input name=user><input type=password name=pw></form>",
+        DIALOG,
+        "<p>Last failed login: never",
+        "<a href=/a>A</a><a href=/b>B</a><form><input name=promo_code></form>",
+    ],
+)
+async def test_ordinary_page_after_the_form_is_no_refusal(landing, has_prices):
+    def show_prices(request):
+        return html(f"<h1>Tea</h1><p>{8 if has_prices and 'cookie' in request.headers else 10} EUR</p>")
+
+    pages = {
+        "/login": lambda request: set_cookie(redirect("/account")) if request.body else form(),
+        "/account": html(f"<h1>Account</h1>{landing}"),
+        "/prices": show_prices,
+    }
+    assert await log_in(pages) == (VERIFIED if has_prices else UNVERIFIED, ["/login"])
+
+
+async def test_form_that_every_page_has_is_no_refusal():
+    pages = {
+        "/login": lambda request: set_cookie(html(f"<h1>Welcome</h1>{DIALOG}")) if request.body else form(),
+        "/prices": html(f"<h1>Tea</h1>{DIALOG}"),
+    }
+    assert await log_in(pages) == (UNVERIFIED, ["/login"])
+
+
+@pytest.mark.parametrize("greeting", ["", "<p class=message>Hoş geldiniz"])
+async def test_new_message_does_not_verify_a_login(greeting):
+    message = "<p class=message>4 deneme hakkınız kaldı"
+    pages = {
+        "/login": lambda request: set_cookie(redirect("/prices")) if request.body else form(),
+        "/prices": lambda request: html("<h1>Çay</h1>" + (message if "cookie" in request.headers else greeting)),
+    }
+    assert await log_in(pages, "guess") == (UNVERIFIED, ["/login"])
+
+
+@pytest.mark.parametrize(
+    ("content", "expected"),
+    [
+        (
+            "<form method=post><input type=password name=a><input type=password name=b></form>",
+            "asks for a new password",
+        ),
+        ("<p>Your password has expired. Call us.", UNVERIFIED),
+        ("".join(f"<a href=/{number}>Orders</a>" for number in range(5)), VERIFIED),
+    ],
+)
+async def test_session_that_is_redirected_to_a_notice_is_not_verified(content, expected):
+    pages = {
+        "/login": lambda request: set_cookie(redirect("/prices")) if request.body else form(),
+        "/prices": lambda request: redirect("/next" if "cookie" in request.headers else "/login"),
+        "/next": html(f"<a href=/logout>Log out</a>{content}"),
+    }
+    outcome, _ = await log_in(pages)
+    assert outcome == expected or (expected != VERIFIED and expected in outcome)
+
+
+async def test_check_that_cannot_be_tested_leaves_the_login_unverified():
+    pages = {
+        "/login": lambda request: set_cookie(html("Welcome")) if request.body else form(),
+        "/prices": html("", 503),
+    }
+    assert await log_in(pages, check=".me") == (UNVERIFIED, ["/login"])
+
+
+async def test_check_may_match_at_the_end_of_a_large_page():
+    pages = {
+        "/login": lambda request: set_cookie(html("Welcome")) if request.body else form(),
+        "/prices": lambda request: html(" " * 600_000 + ("<b class=me>Ada" if "cookie" in request.headers else "")),
+    }
+    assert await log_in(pages, check=".me") == (VERIFIED, ["/login"])
+
+
+@pytest.mark.parametrize(("response", "is_retryable"), [(html("", 503), True), (redirect("/wrong-password"), False)])
+async def test_login_is_not_retried_once_the_site_has_responded_to_the_password(response, is_retryable):
+    pages = {"/login": lambda request: response if request.body else form(), "/wrong-password": html("", 503)}
+    settings, gate = FetchSettings(allow_private=True), CountingGate()
+    with open_site(pages) as site:
+        options = RequestOptions(login=Login(f"{site.url}/login", {"pw": "guess"}))
+        with pytest.raises(TaskFailed) as failure:
+            await log_in_directly(settings, options, role="test", page_url=site.url, analyze=analyze, gate=gate)
+    assert failure.value.retryable == is_retryable
 
 
 async def test_first_page_gets_no_credentials_unless_its_site_is_listed():
