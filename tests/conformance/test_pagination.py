@@ -48,6 +48,8 @@ async def test_error_with_status_200_is_retried_and_then_fails(crawl):
         (API, lambda n: items(page_of(n)), {"code": 500, "message": "Server error, no data"}),
         (API, lambda n: items(page_of(n)), "Busy"),
         (LIST, lambda n: listing(page_of(n)), "<h1>Please try again later</h1>"),
+        (LIST, lambda n: listing(page_of(n)), listing([], "<h1>Something went wrong</h1>")),
+        (API, lambda n: items(page_of(n)), items([], message="Busy, please try again")),
         (LIST, linked, "<h1>Bitte warten</h1>"),
     ):
         for times, numbers, causes in ((1, ALL, set()), (9, ALL[:6], {"error_page", "bad_run"})):
@@ -63,6 +65,7 @@ async def test_well_formed_empty_page_is_the_end(crawl):
         items([], total=0),
         {"items": None, "message": "OK"},
         {"kind": "books"},
+        {"success": False, "message": "No more results"},
         {"items": None, "message": "Nothing found"},
         items([], message="Nothing matched your search. Please try again with other keywords."),
         items([], errors={"count": 0}),

@@ -109,26 +109,44 @@ async def test_response_in_the_frame_of_the_list_is_its_end(crawl):
             assert (result.numbers, result.causes) == (rows, set()), end
 
 
-async def test_notice_is_the_end_only_after_a_short_page(crawl):
-    for text, (spec, build, wrap) in zip(
-        NO_MORE,
-        (
-            (API, items, lambda text: {"success": False, "message": text}),
-            (API, items, lambda text: {"success": False, "message": text}),
-            (API, items, lambda text: {"message": text}),
-            (API, lambda rows: items(rows, code=0), lambda text: items([], code=1003, msg=text)),
-            (LIST, listing, lambda text: f"<p>{text}</p>"),
-        ),
-        strict=True,
-    ):
+def ending_with(notice, pages):
+    return numbered(lambda n: pages[n - 1] if n <= len(pages) else notice)
+
+
+async def test_failure_is_the_end_only_after_a_short_page(crawl):
+    for notice in ({"success": False, "message": NO_MORE[1]}, {"message": NO_MORE[2]}):
         for pages, causes in (
             ([[0, 1, 2], [3, 4]], set()),
             ([[0, 1, 2], [3, 4, 5]], {"error_page", "bad_run"}),
             ([[0, 1, 2], [3, 4], [5, 6]], {"error_page", "bad_run"}),
         ):
-            replies = [*map(build, pages), wrap(text)]
-            result = await crawl(numbered(lambda n, replies=replies: replies[n - 1]), spec | PAGE, "?page=1")
-            assert (result.numbers, result.causes) == ([*itertools.chain(*pages)], causes), (text, pages)
+            result = await crawl(ending_with(notice, [*map(items, pages)]), API | PAGE, "?page=1")
+            assert (result.numbers, result.causes) == ([*itertools.chain(*pages)], causes), (notice, pages)
+
+
+async def test_notice_on_all_later_pages_is_the_end(crawl):
+    for spec, build, notice in (
+        (API, lambda rows: items(rows, code=0), items([], code=1003, msg=NO_MORE[3])),
+        (LIST, listing, f"<p>{NO_MORE[4]}</p>"),
+        (LIST, listing, f"<p>{NO_MORE[0]}</p>"),
+    ):
+        for rows in (ROWS[:5], ROWS[:6]):
+            result = await crawl(ending_with(notice, [build(rows[:3]), build(rows[3:])]), spec | PAGE, "?page=1")
+            assert (result.numbers, result.causes) == (rows, set()), notice
+
+
+async def test_notice_that_also_replaces_the_first_page_is_not_the_end(crawl):
+    for spec, build, notice in ((API, items, {"success": False, "message": "Langsamer"}), (LIST, listing, "Langsamer")):
+        for rows in (ROWS[:5], ROWS[:6]):
+            replies = iter([build(rows[:3]), build(rows[3:])])
+            result = await crawl(lambda _, replies=replies, n=notice: next(replies, n), spec | PAGE, "?page=1")
+            assert (result.numbers, result.causes) == (rows, {"error_page", "bad_run"}), notice
+
+
+async def test_last_link_may_lead_to_a_page_that_says_it_is_empty(crawl):
+    pages = [listing(page_of(n), link(f"?page={n + 1}")) for n in (1, 2)]
+    result = await crawl(ending_with(listing([], "<p>No more products</p>"), pages), LIST | NEXT)
+    assert (result.numbers, result.causes) == (ROWS[:6], set())
 
 
 async def test_rate_limit_after_a_short_page_is_not_the_end(crawl):

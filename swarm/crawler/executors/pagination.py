@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from swarm.content.outlinks import Outlinks
 from swarm.content.steps import MAX_KEYS, MAX_SAMPLE_ROWS, Progress, Sample, Step, read_increment, resolve_link
 from swarm.crawler.executors.counting import count_items, is_surely_misaligned, skips_rows
+from swarm.crawler.executors.end_probe import EndProbe
 from swarm.crawler.executors.render import RenderedCapture
 from swarm.crawler.extract.claims import (
     MAX_HINT_BYTES,
@@ -108,8 +109,10 @@ class Pagination:
         problem = judge_end(self.before, Skip.PAST_LAST_PAGE)
         return Outlinks(problems={capture.url: problem} if problem else {}, progress=self.page.progress)
 
-    async def report(self, capture: Capture, parsed: Parsed, parser: Parser) -> Outlinks:
+    async def report(self, capture: Capture, parsed: Parsed, parser: Parser, probe: EndProbe | None = None) -> Outlinks:
         """Report the next page, or else any doubt that this is the last one.
+
+        ``probe`` is None if the list's other pages cannot be requested.
 
         Raises:
             TaskFailed: The response is an error message or is cut off, or the next request cannot be built.
@@ -127,7 +130,7 @@ class Pagination:
             claims = replace(claims, total=None, count=None, ranges=[], item_digests=[])
         rows = parsed.records.splitlines() if parsed.found else []
         if not (rows or self.before.is_complete):
-            self._check_empty_page(capture, claims)
+            await self._check_empty_page(capture, claims, probe)
         is_closed = self._check_closing_tag(capture, claims, has_rows=bool(rows))
         progress = replace(self._advance(claims, rows), is_closed=is_closed)
         cursors = await self._read_cursors(capture, headers, parser)
@@ -175,7 +178,7 @@ class Pagination:
     def _check_closing_tag(self, capture: Capture, claims: Claims, *, has_rows: bool) -> bool | None:
         """Return whether a document has its closing tag. Raise ``TaskFailed`` if only the previous one has it."""
         is_closed = None if claims.is_json else _has_closing_tag(capture)
-        may_be_end = not has_rows and (self.may_be_past_end or self.before.looks_finished)
+        may_be_end = not has_rows and (self.may_be_past_end or self.before.looks_finished or claims.says_empty)
         if self.before.is_closed and is_closed is False and not may_be_end:
             detail = f"{capture.final_url[:200]} is cut off: it lacks the </html> that the previous page has"
             raise TaskFailed(TRUNCATED_HTML, detail, retryable=True)
@@ -196,7 +199,7 @@ class Pagination:
         """Return the text of a page without rows, if it reports a failure or is unlike the list's other pages."""
         before = self.before
         if claims.error:
-            return "" if claims.is_refusal and before.looks_finished else claims.error
+            return "" if claims.is_refusal and claims.says_empty else claims.error
         frame = set(_hash_texts(claims.frame))
         if before.frame is None:
             is_foreign = claims.is_notice
@@ -204,22 +207,38 @@ class Pagination:
             is_foreign = not frame.issubset(before.frame)
         else:
             is_foreign = bool(before.frame) and frame.isdisjoint(before.frame)
-        return claims.summary if is_foreign and not before.looks_finished else ""
+        return claims.summary if is_foreign and not claims.says_empty else ""
 
-    def _check_empty_page(self, capture: Capture, claims: Claims) -> None:
-        """Raise ``TaskFailed`` unless a page without rows is a well-formed empty list."""
+    async def _is_final_notice(self, capture: Capture, claims: Claims, probe: EndProbe | None) -> bool:
+        """Return whether a response that resembles an error is how the site ends its list."""
+        before = self.before
+        if before.looks_finished:
+            may_be_end = claims.is_refusal or not claims.error
+            return may_be_end and (probe is None or await probe.has_rows(self.page.origin))
+        is_announced = self.is_first or self.page.is_expected or before.is_short
+        # A site that limits the number of pages also sends one failure for all later ones.
+        if probe is None or is_announced or claims.error or claims.has_only_message:
+            return False
+        if not await probe.has_rows(self.page.origin):
+            return False
+        if list_cursors(self.link, self.params):
+            return claims.is_json
+        return await probe.repeats(build_next_step(self.page, self.body, self.params, {}).url, capture)
+
+    async def _check_empty_page(self, capture: Capture, claims: Claims, probe: EndProbe | None) -> None:
+        """Raise ``TaskFailed`` unless a page without rows is a well-formed empty list, or the notice of its end."""
         needs_json, is_retryable = source_of(self._row_selector) == JSON, True
         is_blank = capture.body.strip() in (b"", b"null", b"false", b"0")
         if is_blank:
             return
-        if error := self._find_error(claims):
+        if (error := self._find_error(claims)) and not await self._is_final_notice(capture, claims, probe):
             problem = f"an error: {error}"
         elif claims.is_json and not needs_json and self.is_first:
             advice = "select HTML in it with --each 'json:KEY css:SELECTOR'"
             if claims.items is not None:
                 advice = f"use --each json:{self.each}"
             problem, is_retryable = f"JSON; {advice}", False
-        elif claims.is_json or (self.before.looks_finished and not needs_json):
+        elif claims.is_json or claims.says_empty or (self.before.looks_finished and not needs_json):
             return
         elif needs_json:
             problem = f"{'HTML' if capture.body.lstrip().startswith(b'<') else 'text'} instead of JSON"
@@ -358,7 +377,7 @@ class Pagination:
         names_next = (claims.links_next or claims.later_urls) and claims.has_more is None
         if names_next and self.page.is_expected and not self.before.has_short_page:
             return Skip.EMPTY_PAGE
-        if not claims.is_json:
+        if not (claims.is_json or claims.says_empty):
             return None if self.may_be_past_end else Skip.EMPTY_PAGE
         has_more = self.before.has_more if claims.has_more is None else claims.has_more
         return Skip.EMPTY_PAGE if has_more or claims.items or self._is_malformed(claims) else None
@@ -367,7 +386,7 @@ class Pagination:
         # Some APIs omit an empty list, but the rest of the response is then as on the previous page.
         has_new_keys = bool(self.before.keys) and not set(_hash_texts(claims.keys)) <= set(self.before.keys)
         lacks_linked_list = claims.omits_list and bool(self.link) and self.page.is_expected
-        return claims.items is None and (has_new_keys or lacks_linked_list)
+        return claims.items is None and (has_new_keys or lacks_linked_list) and not claims.says_empty
 
 
 def list_cursors(link: str | None, params: Mapping[str, str]) -> dict[str, str]:

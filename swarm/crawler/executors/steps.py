@@ -18,6 +18,7 @@ from swarm.content.manifest import UrlOutcome
 from swarm.content.outlinks import Outlinks
 from swarm.content.steps import AUTO_LIST, DETAIL_URL, Step, add_pattern
 from swarm.crawler.executors.each_url import check_status, outcome_of, store_page
+from swarm.crawler.executors.end_probe import EndProbe
 from swarm.crawler.executors.login import check_login
 from swarm.crawler.executors.pagination import Pagination, list_cursors
 from swarm.crawler.executors.render import get_request_failure, read_page
@@ -137,13 +138,19 @@ async def process_step(capture: Capture, task: TaskBody, spec: StepSpec, tools: 
     elif may_be_past_end and not parsed.found and get_request_failure(capture):
         outlinks = pagination.report_rejection(capture)  # the site's API may have rejected the number
     else:
-        outlinks = await pagination.report(capture, parsed, parser)
+        probe = EndProbe(tools.fetch, parse) if _can_probe(task, spec) else None
+        outlinks = await pagination.report(capture, parsed, parser, probe)
     following = await _pass_on_pattern(outlinks.steps, page, spec, capture, parser)
     outlinks = replace(outlinks, steps=(*following, *_list_row_steps(records, spec, capture)))
     contents = {"links": msgspec.json.encode(outlinks)} | ({"records": records} if records else {})
     count = parsed.count if records else 0
     fields = {"base_url": read_base_url(capture) if outlinks.steps else None, "detail": missing[:MAX_DETAIL_CHARS]}
     return await store_page(capture, tools, contents, record_count=count, **fields)
+
+
+def _can_probe(task: TaskBody, spec: StepSpec) -> bool:
+    """Return whether a URL alone gives a list's rows, and is safe to request again."""
+    return not spec.render and (task.request is None or (task.request.method == "GET" and not task.request.body))
 
 
 async def _pass_on_pattern(

@@ -61,6 +61,13 @@ _OUTAGE_TEXT: Final = re.compile(
     r"|access denied|session (has )?expired|again later",
     re.IGNORECASE,
 )
+#: Unlike those of an outage, the additional phrases also occur on pages that do not exist.
+_ERROR_TEXT: Final = re.compile(rf"{_OUTAGE_TEXT.pattern}|try again(?! with| using)|went wrong", re.IGNORECASE)
+#: After a full page, only the wording tells ``"success": false`` at the end from a limit on the number of pages.
+_EMPTY_TEXT: Final = re.compile(
+    r"\bno (more|results|items|data|records|posts|products|entries|matches)\b|\bnothing (found|matched|to show)",
+    re.IGNORECASE,
+)
 #: On a longer page, only the headings can tell an error from a word in the navigation or in a hidden dialog.
 _MAX_NOTICE_CHARS: Final = 300
 _NEXT_LABEL: Final = re.compile(r"(next( page)?|(load|show) more\b.*|older( \w+)?)\W*|[>›»→]+", re.IGNORECASE)
@@ -80,6 +87,10 @@ class Claims(msgspec.Struct, kw_only=True):
     is_refusal: bool = False
     #: Its JSON has a message, but neither a status nor a place for the list.
     is_notice: bool = False
+    #: Its JSON has a message, and no list for the rows.
+    has_only_message: bool = False
+    #: It says in words that there are no further rows.
+    says_empty: bool = False
     #: It has data, and errors in place of the rest, as in GraphQL.
     is_partial: bool = False
     #: What the pages of a list share, even an empty one: the status in JSON, or a document's title, assets and links.
@@ -212,6 +223,14 @@ def reports_outage(body: bytes) -> bool:
     return len(body) <= _MAX_NOTICE_CHARS and bool(_OUTAGE_TEXT.search(body.decode(errors="replace")))
 
 
+def _says_empty(text: str) -> bool:
+    return bool(_EMPTY_TEXT.search(text)) and not _OUTAGE_TEXT.search(text)
+
+
+def _says_error(text: str) -> bool:
+    return bool(_ERROR_TEXT.search(text)) and not _says_empty(text)
+
+
 def read_partial_error(data: Any) -> str:
     """Return the first error that a JSON response reports beside its data, as GraphQL does, or an empty string."""
     if not (isinstance(data, dict) and data.get("data") and _has_value(errors := data.get("errors"))):
@@ -302,6 +321,8 @@ def _add_json_status(claims: Claims, data: Mapping[str, Any]) -> None:
 
 def _add_json_message(claims: Claims, message: str) -> None:
     """Add a message to the frame, unless it only explains an empty list or a status."""
+    claims.says_empty = _says_empty(message)
+    claims.has_only_message = claims.items is None
     claims.is_notice = claims.omits_list and not claims.frame
     if claims.items or claims.is_notice:
         claims.frame.append(message[:_MAX_ERROR_CHARS])
@@ -311,7 +332,7 @@ def _add_json_failure(claims: Claims, fields: Mapping[str, Any], codes: list[Any
     error = next(filter(_has_value, map(fields.get, ("error", "errors"))), None)
     http_errors = {code for code in codes if type(code) is int and 400 <= code < 600}
     has_failed = any(code is False or code in ("error", "fail", "failed") for code in codes)
-    is_outage = bool(http_errors - OUT_OF_RANGE or _OUTAGE_TEXT.search(f"{message} {error}"))
+    is_outage = bool(http_errors - OUT_OF_RANGE) or _says_error(f"{message} {error}")
     if error or http_errors or has_failed or is_outage:
         claims.error = _summarize(error or fields)
         claims.is_refusal = not (is_outage or _has_value(fields.get("errors")))
@@ -382,7 +403,8 @@ def _add_notice(claims: Claims, page: HtmlPage) -> None:
     if len(text) > _MAX_NOTICE_CHARS:
         text = " ".join(" ".join(node.text() for node in page.elements("title, h1")).split())
     claims.summary = text[:_MAX_ERROR_CHARS]
-    if _OUTAGE_TEXT.search(text):
+    claims.says_empty = _says_empty(text)
+    if _says_error(text):
         claims.error = claims.summary
     if titles := page.elements("head > title"):  # a fragment has only its rows
         nodes = page.elements("link[href], script[src], a[href]")
