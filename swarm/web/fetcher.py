@@ -411,12 +411,12 @@ class Fetcher:
         except TaskFailed as exc:
             if is_retryable(exc.reason, exc.retryable):
                 raise
-            # The file itself is never disallowed, so the site has redirected an unknown URL to one of its pages.
-            return create(problem="" if exc.reason == Reason.ROBOTS else exc.detail)
+            # Other failures, such as a redirect loop, are how the site treats unknown URLs.
+            return create(problem=exc.detail if exc.reason == Reason.TOO_LARGE else "")
         if capture.status >= 500:
             raise TaskFailed(Reason.HTTP_5XX, f"{url} returned HTTP {capture.status}")
-        # Object stores respond with 403 if a file does not exist.
-        return create(problem="it needs authentication" if capture.status == 401 else "")
+        # Object stores respond with 403 if a file does not exist, and many applications with 401.
+        return create()
 
     def _check_page_preferences(
         self, hop: Hop, purpose: str | None, proxy: str | None, tdm_rules: PathRules | None

@@ -30,6 +30,7 @@ _USAGE_PURPOSES: Final = {"train-ai": "ai-train", "search": "search"}
 _USAGE: Final = re.compile(r"(?:^|[\s,])([a-z-]+)=([yn])(?=$|[\s,;])")
 #: Any other value is a protocol error, and leaves the reservation unset.
 _RESERVATIONS: Final = {"0": False, "1": True}
+_RULES_START: Final = re.compile(r"\s*\[\s*\{")
 _SIGNAL: Final = re.compile(r"([\w-]+) ?= ?(yes|no)\b")
 #: Comments and scripts are matched so that tags inside them are skipped.
 _META_TAG: Final = re.compile(rb"<!--.*?(?:-->|\Z)|<script\b.*?(?:</script|\Z)|(<meta\s[^<>]*)", re.DOTALL)
@@ -114,13 +115,13 @@ def parse_signals(lines: Iterable[str]) -> dict[str, PathRules]:
 
 
 def parse_tdm_file(body: bytes) -> PathRules:
-    """Return the valid rules of a ``tdmrep.json``. Anything but a JSON array, such as an error page, has none.
+    """Return the valid rules of a ``tdmrep.json``. Anything but an array of objects, such as an error page, has none.
 
     Raises:
         MalformedInput: The array is too large, or is not valid JSON.
     """
     text = body[: _MAX_DOCUMENT_BYTES + 1].decode("utf-8-sig", "replace")
-    if not text.lstrip().startswith("["):
+    if not _RULES_START.match(text):
         return PathRules()
     if len(body) > _MAX_DOCUMENT_BYTES:
         raise MalformedInput(f"it exceeds {_MAX_DOCUMENT_BYTES // 1024**2} MiB")

@@ -186,10 +186,18 @@ async def test_other_opt_outs_are_only_reported(served, purpose):
     assert TDM_FILE_PATH not in served.requests
 
 
-@pytest.mark.parametrize(("status", "expected"), [(404, ""), (403, ""), (401, "tdm_unreadable"), (503, "http_5xx")])
+@pytest.mark.parametrize(("status", "expected"), [(404, ""), (403, ""), (401, ""), (503, "http_5xx")])
 async def test_unavailable_tdm_file(served, status, expected):
     served.site.pages[TDM_FILE_PATH] = Response(tdm_file(("/", 1)), status)
     assert await fetch_all(served, "/file", purpose="ai-train") == [expected]
+
+
+@pytest.mark.parametrize(
+    "response", [Response(status=302, headers=(("Location", TDM_FILE_PATH),)), Response(b"[404] Not found")]
+)
+async def test_response_for_unknown_urls_is_not_a_tdm_file(served, response):
+    served.site.pages[TDM_FILE_PATH] = response
+    assert await fetch_all(served, "/file", purpose="ai-train") == [""]
 
 
 @pytest.mark.parametrize("file", [tdm_file(("/", 1))[:-1], tdm_file(("/", 1), ("/" + "a" * 1024**2, 0))], ids=len)
