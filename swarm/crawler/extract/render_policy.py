@@ -29,6 +29,7 @@ SAMPLE_INTERVAL: Final = 100
 SHELL: Final = "shell"
 UNFINISHED: Final = "unfinished"
 NO_ROWS: Final = "no rows"
+_PLACEHOLDER: Final = "placeholder "
 
 #: A path segment that names an item: a slug of several words, or a long identifier.
 _ITEM_SEGMENT: Final = re.compile(r"(?<=/)(?:[^/]*(?:[-_][^/_-]+){2}|[^/]{20,})(?=/)")
@@ -115,15 +116,20 @@ def list_row_doubts(rows: Iterable[Mapping[str, Any]]) -> set[str]:
         elif any(
             isinstance(text, str) and is_placeholder(text) for text in (value if isinstance(value, list) else [value])
         ):
-            doubts.add(f"placeholder {name}")
+            doubts.add(f"{_PLACEHOLDER}{name}")
     return doubts
+
+
+def has_placeholder(doubts: Iterable[str]) -> bool:
+    """Return whether one of the doubts from ``list_row_doubts`` is about a placeholder."""
+    return any(doubt.startswith(_PLACEHOLDER) for doubt in doubts)
 
 
 def list_relevant_problems(
     signs: ScriptSigns, row_doubts: Collection[str], *, doubts: Iterable[str], notices: Iterable[str]
 ) -> tuple[str, ...]:
     """Return the minor problems of a rendered page that may explain what it lacks. See ``RenderedPage``."""
-    if signs.is_shell or any(doubt.startswith("placeholder ") for doubt in row_doubts):
+    if signs.is_shell or has_placeholder(row_doubts):
         return (*doubts, *notices)
     # A page without any row is usually an index.
     return tuple(doubts) if row_doubts and (NO_ROWS not in row_doubts or signs.is_unfinished) else ()

@@ -16,7 +16,7 @@ from swarm.crawler.extract.fields import wants_markdown
 from swarm.crawler.extract.load_more import MIN_ROWS
 from swarm.crawler.extract.page_hints import PageHints
 from swarm.crawler.extract.printed_totals import find_ranges
-from swarm.crawler.extract.render_policy import NO_ROWS, list_row_doubts
+from swarm.crawler.extract.render_policy import NO_ROWS, has_placeholder, list_row_doubts
 from swarm.crawler.links.patterns import FEW_PAGES, is_unrelated, url_pattern
 from swarm.crawler.reports import catalog
 
@@ -139,7 +139,7 @@ class PageSamples:
             page = hints.get(sample.body, PageHints())
             if not (page.is_shell or page.is_unfinished):
                 continue
-            if any(doubt.startswith("placeholder ") for doubt in sample.doubts):
+            if has_placeholder(sample.doubts):
                 return sample.url
             if lacks_data and (page.is_shell or sample.doubts):
                 return sample.url
