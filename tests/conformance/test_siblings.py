@@ -114,6 +114,16 @@ async def test_a_refused_list_is_a_gap_although_its_siblings_have_no_rows(crawl)
     assert outcome.alarms == {"forbidden": 1}
 
 
+async def test_a_list_for_members_is_a_gap_but_the_pages_of_an_account_are_not(crawl):
+    category = Reply(link_to("/p/1"))
+    for pages, alarms in (
+        ({"/c/green": category, "/c/black": TO_LOGIN}, {"login_required": 1}),
+        ({"/list?id=1": category, "/list?id=2": Reply("", 401)}, {"http_4xx": 1}),
+        ({"/account/login": Reply(LOGIN_FORM), "/account/help": category, "/account/orders": TO_LOGIN}, {}),
+    ):
+        assert (await crawl(build_shop(pages, size=2))).alarms == alarms, pages
+
+
 async def test_missing_pages_are_a_gap_if_they_stand_for_many_rows(crawl):
     for paths, status, alarms in (
         ([f"/p/{n}" for n in range(8)], 404, {"http_4xx": 8}),

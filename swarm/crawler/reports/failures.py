@@ -153,7 +153,9 @@ class FailureLog:
             if count > 1  # such as a link past the last page of a list
         )
         rules: dict[_Kind, Callable[[str, int], bool]] = {
-            _Kind.CLOSED: lambda url, count: is_shut_out or siblings.hides_rows(url, count),
+            _Kind.CLOSED: lambda url, count: (
+                is_shut_out or siblings.hides_rows(url, count) or siblings.may_be_list(url, count)
+            ),
             _Kind.REFUSED: lambda url, count: is_shut_out or siblings.breaks_series(url, count),
             _Kind.MISSING: lambda url, _: siblings.is_large_loss(missing_rows) and siblings.estimate_rows(url) > 0,
         }

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from msgspec.structs import replace
 
 from swarm.api.results import find_original
+from swarm.content.login import is_login_url
 from swarm.crawler.links.patterns import FEW_PAGES, is_top_level, is_unrelated, url_pattern
 from swarm.crawler.reports import catalog
 from swarm.model import MOVED_DETAIL
@@ -153,6 +154,16 @@ class SiblingIndex:
         if count > FEW_PAGES or has_number(url):
             return siblings > 0
         return siblings > FEW_PAGES and not is_top_level(url_pattern(url))
+
+    def may_be_list(self, url: str, count: int) -> bool:
+        """Return whether ``count`` closed URLs resemble pages that were served, and so may link to rows.
+
+        The siblings of a login page are the pages of an account.
+        """
+        pattern = url_pattern(url)
+        if not self.breaks_series(url, count) or (is_top_level(pattern) and not has_number(url)):
+            return False
+        return not any(map(is_login_url, self._database.select("SELECT url FROM page WHERE pattern = ?", pattern)))
 
     def breaks_series(self, url: str, count: int) -> bool:
         """Return whether the site served the siblings of ``count`` URLs that it refused. They may lead to rows."""
