@@ -5,7 +5,7 @@ They report only further steps, and none of their other links. See ``swarm.conte
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import Annotated
 
@@ -28,7 +28,7 @@ from swarm.crawler.extract.pagination import translate_header
 from swarm.crawler.extract.parse import check_selectors
 from swarm.crawler.extract.required import describe_missing
 from swarm.crawler.links.scope import clean_url
-from swarm.crawler.parsing.parser import Parser
+from swarm.crawler.parsing.parser import Parsed, Parser
 from swarm.errors import MalformedInput
 from swarm.executors.base import Capture, TaskFailed, Tools
 from swarm.executors.details import MAX_DETAIL_CHARS
@@ -138,8 +138,7 @@ async def process_step(capture: Capture, task: TaskBody, spec: StepSpec, tools: 
     elif may_be_past_end and not parsed.found and get_request_failure(capture):
         outlinks = pagination.report_rejection(capture)  # the site's API may have rejected the number
     else:
-        probe = EndProbe(tools.fetch, parse) if _can_probe(task, spec) else None
-        outlinks = await pagination.report(capture, parsed, parser, probe)
+        outlinks = await pagination.report(capture, parsed, parser, _open_probe(task, spec, tools, parse))
     following = await _pass_on_pattern(outlinks.steps, page, spec, capture, parser)
     outlinks = replace(outlinks, steps=(*following, *_list_row_steps(records, spec, capture)))
     contents = {"links": msgspec.json.encode(outlinks)} | ({"records": records} if records else {})
@@ -148,9 +147,12 @@ async def process_step(capture: Capture, task: TaskBody, spec: StepSpec, tools: 
     return await store_page(capture, tools, contents, record_count=count, **fields)
 
 
-def _can_probe(task: TaskBody, spec: StepSpec) -> bool:
-    """Return whether a URL alone gives a list's rows, and is safe to request again."""
-    return not spec.render and (task.request is None or (task.request.method == "GET" and not task.request.body))
+def _open_probe(
+    task: TaskBody, spec: StepSpec, tools: Tools, parse: Callable[[Capture], Awaitable[Parsed]]
+) -> EndProbe | None:
+    """Return a probe if a URL alone gives a list's rows, and is safe to request again."""
+    is_get = task.request is None or (task.request.method == "GET" and not task.request.body)
+    return EndProbe(tools.fetch, parse) if is_get and not spec.render else None
 
 
 async def _pass_on_pattern(
