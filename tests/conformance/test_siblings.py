@@ -135,6 +135,15 @@ async def test_missing_pages_are_a_gap_if_they_stand_for_many_rows(crawl):
         assert outcome.alarms == alarms, (paths, status)
 
 
+async def test_paths_in_a_query_have_their_own_siblings(crawl):
+    articles = {f"/index.php?title=Tea_{n}": Reply(f"<h1>Tea {n}</h1>") for n in range(10)}
+    special = {f"/index.php?title=Special:Links/Tea_{n}": Reply("", 404) for n in range(10)}
+    deleted = {f"/index.php?title=Cup_{n}": Reply("", 404) for n in range(10)}
+
+    assert (await crawl(build_shop(articles | special, size=2), HEADINGS)).alarms == {}
+    assert (await crawl(build_shop(articles | deleted, size=2), HEADINGS)).alarms == {"http_4xx": 10}
+
+
 async def test_routes_within_pages_are_notes(crawl):
     outcome = await crawl(Shop(size=6, menu=["/p/2#/1-size-s"]))
     assert (outcome.products, outcome.alarms, outcome.notes) == (6, {}, {"hash_route"})

@@ -12,6 +12,7 @@ FEW_PAGES: Final = 4
 
 #: A path segment that identifies a single item, such as ``a-light-in-the-attic_1000``.
 _ITEM_SLUG: Final = re.compile(r".*\d.*|.{25,}|(?:[^_-]+[_-]){3,}.*")
+_QUERY_DIRECTORY: Final = re.compile(r"=/?([^&/=]+)/")
 _WORD: Final = re.compile(r"[a-zA-Z_/]{1,20}")
 
 
@@ -25,6 +26,12 @@ def url_pattern(url: str) -> str:
     name = "*" if directories else _top_level_pattern(stem or last)
     path = [*("*" if _ITEM_SLUG.fullmatch(part) else part for part in directories), name]
     return "/".join([host, *path]) + (f".{extension}" if stem and dot else slash) + _query_pattern(query)
+
+
+def sibling_pattern(url: str) -> str:
+    """Return a URL's pattern, with the directory of any path in its query, as in ``?title=Special:Log/Tea``."""
+    directories = _QUERY_DIRECTORY.findall(url.partition("?")[2])
+    return " ".join([url_pattern(url), *(name for name in directories if not _ITEM_SLUG.fullmatch(name))])
 
 
 def _query_pattern(query: str) -> str:

@@ -10,7 +10,7 @@ from http import HTTPStatus
 from typing import Final, NamedTuple
 
 from swarm.content.login import LOGIN_REQUIRED
-from swarm.crawler.links.patterns import url_pattern
+from swarm.crawler.links.patterns import sibling_pattern
 from swarm.crawler.reports.remedies import Remedy, RemedyStep, build_remedy, format_remedy
 from swarm.crawler.reports.report import JobFinding, JobReport, Severity
 from swarm.crawler.reports.siblings import SiblingIndex, has_number
@@ -126,7 +126,7 @@ class FailureLog:
         if failure.reason == Reason.OPTED_OUT:
             kind = _Kind.HARMLESS
         elif self._job.crawl is not None and url not in self._start and "://" in url:
-            kind, pattern = _classify_link(failure, is_requested=is_requested), url_pattern(url)
+            kind, pattern = _classify_link(failure, is_requested=is_requested), sibling_pattern(url)
         if self._database is None:
             self._database = ScratchDatabase(
                 "failure (task, url, reason, detail, kind, pattern, has_number, crc, is_gap, UNIQUE (task, url))"

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from swarm.api.results import find_original
 from swarm.content.login import is_login_url
-from swarm.crawler.links.patterns import FEW_PAGES, is_top_level, is_unrelated, url_pattern
+from swarm.crawler.links.patterns import FEW_PAGES, is_top_level, is_unrelated, sibling_pattern
 from swarm.crawler.reports import catalog
 from swarm.model import MOVED_DETAIL
 from swarm.storage.scratch import ScratchDatabase
@@ -118,7 +118,16 @@ class SiblingIndex:
         if url.count("/") >= len("///"):  # a plugin may report anything
             self._is_counted = False
             name = url.partition("?")[0].rstrip("/").rpartition("/")[2]
-            values = (url, url_pattern(url), name, result.finished_at, rows, response, source or result.task, is_alias)
+            values = (
+                url,
+                sibling_pattern(url),
+                name,
+                result.finished_at,
+                rows,
+                response,
+                source or result.task,
+                is_alias,
+            )
             self._database.execute("REPLACE INTO page VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)", result.task, *values)
 
     def count(self) -> None:
@@ -132,7 +141,9 @@ class SiblingIndex:
 
     def find(self, url: str) -> Siblings:
         """Return the pages with a URL's pattern."""
-        return self._sum("SELECT pages, originals, with_rows, rows FROM pattern WHERE pattern = ?", url_pattern(url))
+        return self._sum(
+            "SELECT pages, originals, with_rows, rows FROM pattern WHERE pattern = ?", sibling_pattern(url)
+        )
 
     def _sum(self, sql: str, *values: object) -> Siblings:
         return Siblings(*(int(value or 0) for value in self._database.execute(sql, *values) or ()))
@@ -153,21 +164,21 @@ class SiblingIndex:
         siblings = self.find(url).pages_with_rows
         if count > FEW_PAGES or has_number(url):
             return siblings > 0
-        return siblings > FEW_PAGES and not is_top_level(url_pattern(url))
+        return siblings > FEW_PAGES and not is_top_level(sibling_pattern(url))
 
     def may_be_list(self, url: str, count: int) -> bool:
         """Return whether ``count`` closed URLs resemble pages that were served, and so may link to rows.
 
         The siblings of a login page are the pages of an account.
         """
-        pattern = url_pattern(url)
+        pattern = sibling_pattern(url)
         if not self.breaks_series(url, count) or (is_top_level(pattern) and not has_number(url)):
             return False
         return not any(map(is_login_url, self._database.select("SELECT url FROM page WHERE pattern = ?", pattern)))
 
     def breaks_series(self, url: str, count: int) -> bool:
         """Return whether the site served the siblings of ``count`` URLs that it refused. They may lead to rows."""
-        return self.find(url).pages > 0 and (count > FEW_PAGES or not is_unrelated(url_pattern(url)))
+        return self.find(url).pages > 0 and (count > FEW_PAGES or not is_unrelated(sibling_pattern(url)))
 
     def estimate_rows(self, url: str) -> float:
         """Return the usual number of rows of a URL's siblings."""
