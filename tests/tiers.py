@@ -16,6 +16,7 @@ LONG: Final = (
     # Crawls with real processes.
     "tests/conformance/test_archives.py",
     "tests/conformance/test_crawl_cases.py",
+    "tests/conformance/test_generated_logins.py",
     "tests/conformance/test_generated_pagination.py",
     "tests/conformance/test_generated_verdicts.py",
     "tests/conformance/test_kinds.py",
@@ -26,6 +27,11 @@ LONG: Final = (
     "tests/conformance/test_totals.py",
     "tests/ports/test_packs.py",
     "tests/upgrade/test_formats.py::test_crawls_survive_and_resume_on_postgresql",
+    # Function calls with real processes or peers.
+    "tests/rendezvous/test_function_calls.py",
+    "tests/rendezvous/test_tasks_without_urls.py",
+    "tests/swarm/functions/test_children.py",
+    "tests/swarm/worker/inputs/test_sharing.py",
     # The dashboard in a browser.
     "tests/rendezvous/dashboard/test_jobs.py",
     "tests/rendezvous/dashboard/test_pages.py",
@@ -35,6 +41,7 @@ LONG: Final = (
     "tests/project/test_in_venv.py::test_every_script_prints_its_help",
     "tests/rendezvous/ledger/tasks/test_transition_table.py::test_random_operations_follow_the_transition_table_on_postgresql",
     "tests/simulation/test_scenarios.py",
+    "tests/swarm/crawler/extract/test_browser_selectors.py",
     "tests/simulation/test_simulation.py::test_a_planted_bug_is_found_within_100_seeds",
 )
 
@@ -59,6 +66,7 @@ NOT_LONG: Final = (
     "tests/acceptance/test_lost_answer.py",
     "tests/acceptance/test_mcp.py::test_every_tool_works_over_stdio_with_the_local_swarm",
     "tests/acceptance/test_one_assignee.py",
+    "tests/acceptance/test_pool.py::test_example_runs_locally",
     "tests/acceptance/test_schedules.py",
     "tests/acceptance/test_scraping.py",
     "tests/acceptance/test_start_up.py",
