@@ -7,6 +7,7 @@ import json
 import statistics
 import sys
 import time
+import timeit
 from collections.abc import Callable, Iterable
 from pathlib import Path
 
@@ -25,9 +26,8 @@ def compute(number: int, steps: int) -> int:
 def count_steps(seconds: float) -> int:
     """Return the number of steps for which ``compute`` takes this much CPU time."""
     steps = 5_000_000
-    started_at = time.process_time()
-    compute(0, steps)
-    return int(steps * seconds / (time.process_time() - started_at))
+    times_s = timeit.repeat(lambda: compute(0, steps), timer=time.process_time, number=1, repeat=9)
+    return int(steps * seconds / statistics.median(times_s))
 
 
 def check(values: Iterable[int], count: int) -> None:
