@@ -138,10 +138,17 @@ async def test_missing_pages_are_a_gap_if_they_stand_for_many_rows(crawl):
 async def test_paths_in_a_query_have_their_own_siblings(crawl):
     articles = {f"/index.php?title=Tea_{n}": Reply(f"<h1>Tea {n}</h1>") for n in range(10)}
     special = {f"/index.php?title=Special:Links/Tea_{n}": Reply("", 404) for n in range(10)}
+    special["/index.php?title=Special:Links/Main"] = Reply("<h1>Links to Main</h1>")
     deleted = {f"/index.php?title=Cup_{n}": Reply("", 404) for n in range(10)}
 
     assert (await crawl(build_shop(articles | special, size=2), HEADINGS)).alarms == {}
     assert (await crawl(build_shop(articles | deleted, size=2), HEADINGS)).alarms == {"http_4xx": 10}
+
+
+async def test_missing_pages_are_a_gap_if_the_last_sibling_has_the_only_rows(crawl):
+    outcome = await crawl(build_shop({f"/p/{n}": Reply("", 404) for n in range(9)}, size=10))
+
+    assert (outcome.products, outcome.alarms) == (1, {"http_4xx": 9})
 
 
 async def test_routes_within_pages_are_notes(crawl):

@@ -181,8 +181,10 @@ class SiblingIndex:
         return self.find(url).pages > 0 and (count > FEW_PAGES or not is_unrelated(sibling_pattern(url)))
 
     def estimate_rows(self, url: str) -> float:
-        """Return the usual number of rows of a URL's siblings."""
+        """Return the usual number of rows of a URL's siblings. A lone one says nothing if others have the rows."""
         siblings = self.find(url)
+        if siblings.originals == 1 and self.total.pages_with_rows > FEW_PAGES:
+            return 0.0
         return siblings.rows / max(siblings.originals, 1)
 
     def is_large_loss(self, rows: float) -> bool:
