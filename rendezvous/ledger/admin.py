@@ -28,6 +28,7 @@ from rendezvous.ledger.state.audit_log import log_action
 from rendezvous.ledger.state.rules import ANTI_AFFINITY, OPERATION
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.assignee import not_found
+from rendezvous.ledger.tasks.call_checks import forfeit_disputed_runs
 from rendezvous.ledger.tasks.failures import fail, release_task
 from rendezvous.ledger.tasks.quarantine import requeue_held
 from rendezvous.ledger.tasks.spot_checks import discard_held_results
@@ -317,6 +318,7 @@ def cancel(tx: Transaction, op: Cancel) -> tuple[TaskOutcome, ...]:
         if row.status is not Status.ACTIVE or row.reward_wei == "0":
             row.lease_until = None  # a funded task keeps this as the deadline for an in-flight result
         row.wake_at = None
+        forfeit_disputed_runs(tx, row)
         tx.transition(row, Transition.CANCEL, Status.CANCELLED, _actor(op.owner), who=_operator(op))
         return row.status
 

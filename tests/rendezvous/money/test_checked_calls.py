@@ -188,6 +188,14 @@ def test_lost_lease_does_not_let_a_worker_confirm_itself(world: World) -> None:
     assert rewards(world) == {BOB: 1, CAROL: 1}
 
 
+@both_modes
+def test_cancelling_a_disputed_call_pays_neither_result(world: World, settle: Settle) -> None:
+    task = start(world, ALICE, BOB, CAROL, settle=settle)
+    assert [run(world, ALICE), run(world, BOB, WRONG)] == [PENDING, PENDING]
+    world.cancel(task)
+    assert (rewards(world), spent(world)) == ({}, 0)
+
+
 def test_disputed_result_does_not_complete_a_cancelled_call(world: World) -> None:
     task = start(world, ALICE, BOB, CAROL)
     run(world, ALICE)
