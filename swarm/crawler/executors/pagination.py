@@ -210,12 +210,14 @@ class Pagination:
     async def _is_final_notice(self, capture: Capture, claims: Claims, probe: EndProbe | None) -> bool:
         """Return whether a response that resembles an error is how the site ends its list."""
         before = self.before
+        if probe is None:
+            return False
         if before.looks_finished:
             may_be_end = claims.is_refusal or not claims.error
-            return may_be_end and (probe is None or await probe.has_rows(self.page.origin))
+            return may_be_end and await probe.has_rows(self.page.origin)
         is_announced = self.is_first or self.page.is_expected or before.is_short
         # A site that limits the number of pages also sends one failure for all later ones.
-        if probe is None or is_announced or claims.error or claims.has_only_message:
+        if is_announced or claims.error or claims.has_only_message:
             return False
         if not await probe.has_rows(self.page.origin):
             return False
