@@ -162,6 +162,8 @@ def test_failure_that_nobody_reads_is_reported_once(client, caplog):
     with swarm.Pool(client=client) as pool:
         read = pool.submit(identity, 0)
         pool.map(identity, [1, 2])
+        while 2 not in client.next_batch():  # a root cannot report a call that it has not received
+            pass
         for number in range(3):
             client.stream.put(
                 Result(task="t", urls=(), status=Status.FAILED, meta={"call": number}, reason=f"r{number}")
