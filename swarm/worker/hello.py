@@ -8,7 +8,17 @@ import msgspec
 
 import swarm
 from swarm.content.manifest import RENDER_LABEL
-from swarm.crawler.extract.fields import AUTO, EMBEDDED, FIELDS, LISTS, MARKDOWN, SELECTORS, VALUES, has_markdown
+from swarm.crawler.extract.fields import (
+    AUTO,
+    ELEMENT_MARKDOWN,
+    EMBEDDED,
+    FIELDS,
+    LISTS,
+    MARKDOWN,
+    SELECTORS,
+    VALUES,
+    has_markdown,
+)
 from swarm.crawler.extract.pdf import PDF
 from swarm.crawler.jobs.options import OPTIONS
 from swarm.executors.registry import Executors
@@ -44,7 +54,7 @@ def hello_of(settings: WorkerSettings, identity: Identity, executors: Executors)
             *option_labels,
             AUTO,
             PDF,
-            *((MARKDOWN,) if has_markdown() else ()),
+            *((MARKDOWN, ELEMENT_MARKDOWN) if has_markdown() else ()),
         )[:MAX_LABELS],
         region=settings.region,
         peer_id=identity.peer_id,

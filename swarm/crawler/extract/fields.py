@@ -6,6 +6,7 @@ filters are keywords that end in a colon, and do not collide with any HTML selec
     .price::text regex:[0-9.]+              part of the matched text
     .price number:                          the number in the element
     .description text:                      the element's text, including that of its descendants
+    main markdown:                          the whole element as Markdown
     a.tag::text all:                        a list of all matches; the other filters apply to each
     json:items[0].name                      a JMESPath query on a JSON response
     #__NEXT_DATA__::text json:props.title   a query on JSON embedded in the page
@@ -72,16 +73,18 @@ LISTS: Final = "lists"
 SELECTORS: Final = "selectors"
 #: The label of workers that support ``css:``, and ``headers:`` in the selectors of the next page.
 EMBEDDED: Final = "embedded"
+#: The label of workers that support ``markdown:`` after a selector.
+ELEMENT_MARKDOWN: Final = "element-markdown"
 _HEADERS: Final = re.compile(r"\s*headers:")
 #: ``css:`` outside quotes and JMESPath's braces.
 _CSS: Final = re.compile(r""""[^"]*"|'[^']*'|\{[^{}]*\}|(\scss:)""")
 #: A data source, which replaces the selector.
 _SOURCE: Final = re.compile(rf"\s*({JSON}|{JSONLD}|{LINKS}|{MARKDOWN}|{AUTO}):")
-#: A filter keyword outside quotes. ``text:``, ``number:`` and ``all:`` count only if their argument is empty or a
-#: decimal mark, so that the same words can appear in a regular expression.
+#: A filter keyword outside quotes. ``text:``, ``number:``, ``all:`` and ``markdown:`` count only if their argument is
+#: empty or a decimal mark, so that the same words can appear in a regular expression.
 _STEP: Final = re.compile(
-    rf""""[^"]*"|'[^']*'|\s(?:({JSON}|{REGEX}):|({TEXT}|{NUMBER}|{ALL}):"""
-    rf"""(?=[.,]?\s*$|[.,]?\s+(?:{JSON}|{REGEX}|{TEXT}|{NUMBER}|{ALL}):))"""
+    rf""""[^"]*"|'[^']*'|\s(?:({JSON}|{REGEX}):|({TEXT}|{NUMBER}|{ALL}|{MARKDOWN}):"""
+    rf"""(?=[.,]?\s*$|[.,]?\s+(?:{JSON}|{REGEX}|{TEXT}|{NUMBER}|{ALL}|{MARKDOWN}):))"""
 )
 
 Step = Callable[[Any], Any]
@@ -111,6 +114,7 @@ class Field:
         is_list: True if the field has the ``all:`` filter.
         markup: The part before ``css:``, which gives the HTML that ``selector`` searches.
         element_steps: For an ``auto`` field that starts with ``number:``, the filters for its column's element.
+        is_markdown: True if the selector's matches are converted to Markdown before ``steps`` are applied.
     """
 
     selector: Selector | None = None
@@ -121,6 +125,7 @@ class Field:
     is_list: bool = False
     markup: Field | None = None
     element_steps: tuple[Step, ...] = ()
+    is_markdown: bool = False
 
     def apply_steps(self, value: Any) -> Any:
         """Apply the filters to a value. For a list field with a selector, that is the list of its matches."""
@@ -155,8 +160,10 @@ def read_field(name: str, text: str, *, in_row: bool = False, in_xml: bool = Fal
     selector = None if source else read_selector(name, first, in_row=in_row)
     is_list = (ALL, "") in rest
     rest = [step for step in rest if step != (ALL, "")]
+    kind = _classify_input(selector, source, in_xml=in_xml)
     try:
-        steps = list(_build_steps(rest, _classify_input(selector, source, in_xml=in_xml), is_list=is_list))
+        is_markdown = _needs_conversion(rest, selector, kind)
+        steps = list(_build_steps(rest, kind, is_list=is_list))
         if is_list:
             steps = [functools.partial(_apply_to_items, steps)]
         if source not in ("", AUTO) and first:
@@ -175,7 +182,20 @@ def read_field(name: str, text: str, *, in_row: bool = False, in_xml: bool = Fal
         gives_json=last in (JSON, JSONLD, LINKS),
         is_list=is_list,
         element_steps=tuple(_build_steps(rest, _Input.MARKUP, is_list=False)) if reads_element else (),
+        is_markdown=is_markdown,
     )
+
+
+def _needs_conversion(steps: list[tuple[str, str]], selector: Selector | None, kind: _Input) -> bool:
+    """Return whether a field applies ``markdown:`` to HTML. Plain text is returned as it is."""
+    keywords = [keyword for keyword, _ in steps]
+    if MARKDOWN not in keywords:
+        return False
+    if selector is None or steps[0] != (MARKDOWN, "") or MARKDOWN in keywords[1:]:
+        raise ValueError(
+            "markdown: must directly follow a selector, as in 'main markdown:' or 'json:html css:body markdown:'"
+        )
+    return kind is not _Input.TEXT
 
 
 def split_embedded(text: str) -> tuple[str, str] | None:
@@ -200,7 +220,7 @@ def selector_of(text: str) -> str:
 
 def wants_markdown(fields: Iterable[str]) -> bool:
     """Return whether any of the fields needs the ``markdown`` extra."""
-    return any(source_of(text) == MARKDOWN for text in fields)
+    return any(source_of(text) == MARKDOWN or (MARKDOWN, "") in _split(text) for text in fields)
 
 
 def labels_of(spec: Mapping[str, Any]) -> tuple[str, ...]:
@@ -211,6 +231,7 @@ def labels_of(spec: Mapping[str, Any]) -> tuple[str, ...]:
     needed = {
         FIELDS: not is_plain or bool(spec.get("schema")),
         MARKDOWN: wants_markdown(fields),
+        ELEMENT_MARKDOWN: MARKDOWN in keywords,
         VALUES: not keywords.isdisjoint((TEXT, NUMBER)),
         LISTS: ALL in keywords,
         AUTO: any(source_of(text) == AUTO for text in fields),
@@ -339,6 +360,8 @@ def _build_steps(steps: Iterable[tuple[str, str]], kind: _Input, *, is_list: boo
             kind = _Input.TEXT if kind is _Input.MARKUP else kind
         elif keyword == NUMBER:
             yield _build_number_step(argument, kind)
+        elif keyword == MARKDOWN:  # applied with the selector, because links need the page's URL
+            kind = _Input.TEXT
         else:
             raise ValueError(f"{ALL}: takes no argument")
 

@@ -16,10 +16,16 @@ import attrs
 import trafilatura
 from selectolax.lexbor import LexborHTMLParser, LexborNode
 
-from swarm.crawler.extract.boilerplate import BOILERPLATE, COMMENTS, MAIN, NEVER_CONTENT, describe
+from swarm.crawler.extract.boilerplate import BOILERPLATE, CODE_LABELS, COMMENTS, MAIN, NEVER_CONTENT, describe
 from swarm.crawler.extract.document import is_streamed, place_streamed_content
 from swarm.crawler.extract.visible_text import BLOCK, is_hidden
 
+#: Elements whose text is not part of the document. The converter reads TeX from scripts.
+_NOT_TEXT: Final = (
+    ':is(script:not([type^="math/"]), style, template, iframe, select, textarea, video, audio,'
+    f" {CODE_LABELS}):not(body)"
+)
+_TABLE_PART: Final = re.compile(r"<(?:thead|tbody|tfoot|tr)[\s>]")
 _ARTICLE_META: Final = 'meta[property="og:type"][content=article i]'
 _ARTICLE_TYPE: Final = re.compile(r'(?:NewsArticle|BlogPosting)"')
 _FORUM_TYPE: Final = re.compile(r'(?:DiscussionForumPosting|QAPage)"')
@@ -99,6 +105,16 @@ def select_content(page: str) -> LexborNode | None:
         heading.insert_child(title)
         content.first_child.insert_before(heading)
     return content
+
+
+def parse_selection(fragment: str) -> LexborNode | None:
+    """Return a parent of the HTML that a user selected, which keeps its navigation and hidden elements."""
+    if _TABLE_PART.match(fragment):
+        fragment = f"<table>{fragment}"
+    body = LexborHTMLParser(fragment.encode("utf-8", "replace")).body
+    for element in reversed(body.css(_NOT_TEXT)) if body else ():
+        element.decompose()
+    return body
 
 
 def _attach_introduction(body: LexborNode, content: LexborNode, counts: dict[int, _Letters]) -> None:

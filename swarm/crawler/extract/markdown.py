@@ -44,7 +44,11 @@ def to_markdown(body: str, *, resolve_url: Callable[[str], str], content_type: s
             return body.strip() or None
         if content_type and "html" not in content_type.lower() and "<html" not in body:
             return None
-    content = select_content(body)
+    return convert_element(select_content(body), resolve_url)
+
+
+def convert_element(content: LexborNode | None, resolve_url: Callable[[str], str]) -> str | None:
+    """Return the children of an element as Markdown, or None if they have no text. This alters the element."""
     if content is None:
         return None
     _limit_depth(content)
@@ -87,7 +91,7 @@ def _flatten_code(content: LexborNode) -> None:
 
 def _resolve_links(content: LexborNode, resolve_url: Callable[[str], str]) -> None:
     """Make links absolute, and remove images and the permalink signs of headings."""
-    for image in content.css("img"):
+    for image in reversed(content.css("img, svg, annotation")):
         image.decompose()
     for link in reversed(content.css("a")):
         href, text = (link.attributes.get("href") or "").strip(), link.text().strip()

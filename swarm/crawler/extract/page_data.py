@@ -142,6 +142,13 @@ class PageData:
         resolve_url = partial(absolute, base_url=self.base_url)
         return to_markdown(self._text, resolve_url=resolve_url, content_type=self._content_type)
 
+    def convert_to_markdown(self, fragment: str) -> str | None:
+        """Return all of an HTML fragment from this page as Markdown, or None if it is empty."""
+        from swarm.crawler.extract.main_content import parse_selection
+        from swarm.crawler.extract.markdown import convert_element
+
+        return convert_element(parse_selection(fragment), partial(absolute, base_url=self.base_url))
+
     def _scripts(self) -> Iterator[str]:
         from swarm.crawler.extract.html_tree import HtmlPage
 

@@ -227,13 +227,17 @@ def _select_value(field: Field, name: str, context: Any, data: PageData, *, is_j
         context = _open_markup(field.markup, name, context, data, is_json_row=is_json_row)
     if field.is_list:
         values = [match.strip() for match in context.all(field.selector, name)]
+        if field.is_markdown:
+            return [data.convert_to_markdown(html) for html in values]
         if field.selector.is_url:
             return [absolute(url, data.base_url) for url in values]
         return list(filter(None, values)) if field.selector.gives_text else values
     value: str | None = context.first(field.selector, name)
     if value is not None:
         value = value.strip()
-        if field.selector.is_url:
+        if field.is_markdown:
+            value = data.convert_to_markdown(value)
+        elif field.selector.is_url:
             value = absolute(value, data.base_url)
     return value
 
