@@ -65,6 +65,7 @@ class Logins:
                 is_verified=session.is_verified,
                 evidence=session.evidence,
                 is_repeatable=session.is_repeatable,
+                agent=self._robots.access.agent,
             )
             log.info("logged_in", domain=order.host, is_verified=session.is_verified)
         try:

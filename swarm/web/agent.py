@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import re
 import ssl
 from pathlib import Path
 from typing import Final
@@ -14,6 +15,7 @@ from swarm.net.certificates import LazyTrustContext
 
 __all__ = ["trusted_cas", "user_agent"]
 
+_SWARM_AGENT: Final = re.compile(rf"{AGENT}/[\w.+-]+ \([ -'*-~]+\)", re.ASCII)
 #: Allows servers without secure renegotiation (RFC 5746), as browsers do. ``ssl`` has the constant from Python 3.12.
 #: The resulting prefix injection attack is harmless to a request without secrets.
 _LEGACY_SERVERS: Final = getattr(ssl, "OP_LEGACY_SERVER_CONNECT", 0x4)
@@ -36,6 +38,11 @@ def user_agent(contact: str | None, *, role: str) -> str:
             hint="use a URL or an email address without parentheses or semicolons",
         )
     return f"{AGENT}/{swarm.__version__} ({f'+{contact}; ' if contact else ''}{role})"
+
+
+def is_swarm_agent(agent: str) -> bool:
+    """Return whether a User-Agent has the form that ``user_agent`` builds, so that it cannot pose as a browser."""
+    return _SWARM_AGENT.fullmatch(agent) is not None
 
 
 @functools.lru_cache(maxsize=4)

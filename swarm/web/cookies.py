@@ -16,9 +16,13 @@ from swarm.wire import MAX_COOKIE_AGE_S, MAX_COOKIES, Cookie
 
 
 class Cookies:
-    """The cookies of one task, starting with those ``saved`` by earlier tasks."""
+    """The cookies of one task, starting with those ``saved`` by earlier tasks.
 
-    def __init__(self, saved: Iterable[Cookie] = ()) -> None:
+    ``agent`` is the User-Agent that logged in. It is sent with the cookies, because sites bind sessions to it.
+    """
+
+    def __init__(self, saved: Iterable[Cookie] = (), *, agent: str | None = None) -> None:
+        self.agent = agent
         #: In order of creation.
         self._jar = {identify(cookie): _from_wire(cookie) for cookie in saved}
         self._saved = dict(self._jar)

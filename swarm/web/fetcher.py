@@ -23,7 +23,7 @@ from swarm.content.manifest import MAX_HEADS_CHARS, STORED_HEADERS, ContentRef, 
 from swarm.errors import MalformedInput
 from swarm.model import AGENT, Address, Reason, is_retryable
 from swarm.urls.canonical import host_of
-from swarm.web.agent import trusted_cas, user_agent
+from swarm.web.agent import is_swarm_agent, trusted_cas, user_agent
 from swarm.web.blocked import raise_if_blocked
 from swarm.web.capture import Capture, SiteOptedOut, TaskDeclined, TaskDeferred, TaskFailed
 from swarm.web.cookies import Cookies
@@ -271,7 +271,7 @@ class Fetcher:
                     send_request = partial(
                         get_once, caps=caps, cookies=cookies, sent=request, skip_body=skip_body, keep_body=keep_body
                     )
-                    hop = await self._fetch_hop(next_url, send_request, timeout, options.proxy, gate)
+                    hop = await self._fetch_hop(next_url, send_request, timeout, options.proxy, gate, cookies=cookies)
                 except TaskDeferred as exc:
                     if not exc.site_held or host_of(next_url) == host_of(url):
                         raise
@@ -325,7 +325,7 @@ class Fetcher:
         tdm_rules = await self._check_site(url, purpose, options, cookies, gate, site=url)
         with trio.move_on_after(self._settings.timeout_s) as timeout:
             caps = _build_caps(self._settings, gate, timeout)
-            hop = await self._fetch_hop(url, send_request, timeout, proxy, gate)
+            hop = await self._fetch_hop(url, send_request, timeout, proxy, gate, cookies=cookies)
             raise_if_blocked(hop.url, hop.status, hop.headers, hop.body, now=self._clock())
             if purpose and hop.location is None:
                 self._check_page_preferences(hop, purpose, proxy, tdm_rules)
@@ -333,11 +333,21 @@ class Fetcher:
         raise TaskFailed(Reason.TIMEOUT, f"no complete response within {self._settings.timeout_s:g} s")
 
     async def _fetch_hop(
-        self, url: str, send: Callable[..., Awaitable[Hop]], timeout: trio.CancelScope, proxy: str | None, gate: Gate
+        self,
+        url: str,
+        send: Callable[..., Awaitable[Hop]],
+        timeout: trio.CancelScope,
+        proxy: str | None,
+        gate: Gate,
+        *,
+        cookies: Cookies | None,
     ) -> Hop:
         self._check_hosts(url, proxy)
         addresses, via = await resolve_route(self._guard, url, proxy_of(proxy) if proxy else None)
-        send_request = partial(send, user_agent=self._agent, tls=self._tls, signer=self._signer(), proxy=via)
+        agent = self._agent
+        if cookies is not None and cookies.agent and is_swarm_agent(cookies.agent):
+            agent = cookies.agent
+        send_request = partial(send, user_agent=agent, tls=self._tls, signer=self._signer(), proxy=via)
         with self._origins.pin(origin_of(url), proxy) as origin, contextlib.ExitStack() as stack:
             if (rules := origin.get_fresh_rules()) is None:
                 with _pause_deadline(timeout):

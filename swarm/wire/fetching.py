@@ -99,6 +99,8 @@ class LoginSession(Response, frozen=True, kw_only=True):
     #: Set if the error is temporary.
     retry_after_s: Seconds | None = None
     evidence: LoginEvidence | None = None
+    #: The User-Agent with which the session was opened.
+    agent: str | None = None
 
 
 class RequestOptions(Request, frozen=True):

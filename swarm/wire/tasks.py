@@ -192,6 +192,8 @@ class TaskBody(Response, frozen=True):
     trusts_rows: bool = False
     #: How to tell that the session in ``cookies`` is still valid.
     login_evidence: LoginEvidence | None = None
+    #: The User-Agent with which that session was opened.
+    login_agent: str | None = None
 
     @property
     def url(self) -> str:

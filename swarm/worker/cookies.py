@@ -51,7 +51,7 @@ class SharedCookies:
         self._task, self._fence, self._request = grant.task.id, grant.fence, grant.task.request
         self._login = None if self._request is None else self._request.login
         self._save, self._get_session = save, get_session
-        self._jar = Cookies(grant.task.cookies or ())
+        self._jar = Cookies(grant.task.cookies or (), agent=grant.task.login_agent)
         self._session = self._login.session if self._login else 0
         self._evidence = grant.task.login_evidence
         self._losses = losses or LossLog()
@@ -129,7 +129,7 @@ class SharedCookies:
             is_retryable = new.retry_after_s is not None
             raise TaskFailed(LOGIN_FAILED, new.error, retryable=is_retryable, retry_after_s=new.retry_after_s)
         is_newer = new.number > self._session
-        self._jar, self._session = Cookies(new.cookies), new.number
+        self._jar, self._session = Cookies(new.cookies, agent=new.agent), new.number
         self._evidence = new.evidence
         return is_newer
 

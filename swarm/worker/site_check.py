@@ -79,7 +79,8 @@ class SiteCheck:
     async def _refuses_everything(self, task: TaskBody, working_url: str | None) -> bool:
         home = f"{origin_of(task.urls[0])}/"
         options = msgspec.structs.replace(task.request or RequestOptions(), method="GET", body=b"")
-        if not await self._is_refused(working_url or home, options, Cookies(task.cookies or ())):
+        cookies = Cookies(task.cookies or (), agent=task.login_agent)
+        if not await self._is_refused(working_url or home, options, cookies):
             return False
         # An expired login is not a block: waiting would not help, and would delay a run with new credentials.
         return not has_credentials(options) or await self._is_refused(home, RequestOptions(proxy=options.proxy))

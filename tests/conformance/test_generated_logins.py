@@ -28,6 +28,7 @@ from swarm.crawler.parsing.parser import open_parser
 from swarm.crawler.reports.builder import ReportBuilder
 from swarm.executors.base import TaskFailed, Tools
 from swarm.model import Status
+from swarm.web.agent import user_agent
 from swarm.web.fetcher import FetchSettings
 from swarm.web.gate import OPEN
 from swarm.wire import REQUEST_DIGEST_KEY, Login, RequestOptions, encode
@@ -156,6 +157,8 @@ class Outcome(NamedTuple):
 class Swarm:
     world: World
     parser: object
+    #: The User-Agent that the root passes on with the session.
+    agent: str | None = None
 
     async def run(self, club, *, password=PASSWORD, other_pages=()):
         """Scrape the club's products in order, with the other pages after the first."""
@@ -217,7 +220,7 @@ class Swarm:
             outcome = session._asdict() | {"cookies": session.cookies.list_all()}
         except TaskFailed as exc:
             outcome = {"error": exc.detail}
-        self.world.apply(FinishLogin(job=order.job, digest=order.digest, host=order.host, **outcome))
+        self.world.apply(FinishLogin(job=order.job, digest=order.digest, host=order.host, agent=self.agent, **outcome))
         return self.world.apply(operation)
 
 
@@ -261,6 +264,17 @@ async def test_session_that_workers_cannot_use_is_a_gap_and_is_not_requested_for
     club = Club(size=8, is_bound_to_root=True)
     outcome = await swarm.run(club)
     assert (outcome.prices, outcome.alarms, club.passwords) == ([], {"session_lost": 8}, 1)
+
+
+async def test_workers_send_the_user_agent_that_logged_in(swarm):
+    swarm = attrs.evolve(swarm, agent=user_agent("https://bot.example/", role="root"))
+    outcome = await swarm.run(Club(is_bound_to_root=True, expires_at=3))
+    assert (outcome.prices, outcome.alarms) == ([MEMBER_PRICE] * 5, {})
+
+
+async def test_root_cannot_make_workers_pose_as_a_browser(swarm):
+    outcome = await attrs.evolve(swarm, agent="Mozilla/5.0 (root)").run(Club(is_bound_to_root=True))
+    assert outcome.alarms == {"session_lost": 5}
 
 
 async def test_unverified_login_is_not_repeated_for_a_closed_page(swarm, monkeypatch):

@@ -88,6 +88,8 @@ class FinishLogin(Operation[None], frozen=True, kw_only=True):
     is_verified: bool = True
     evidence: LoginEvidence | None = None
     is_repeatable: bool = True
+    #: The User-Agent that logged in.
+    agent: str | None = None
 
 
 def request_session(tx: Transaction, op: RequestSession) -> LoginSession | LoginOrder | Refusal:
@@ -104,7 +106,7 @@ def request_session(tx: Transaction, op: RequestSession) -> LoginSession | Login
     if state.error is not None and (age_s < RETRY_S or not state.is_retryable):
         return LoginSession(error=state.error, retry_after_s=RETRY_S - age_s if state.is_retryable else None)
     if state.number > op.expired or (state.number and not _may_repeat(tx, jar.job, state)):
-        return LoginSession(number=state.number, cookies=jar.load(), evidence=state.evidence)
+        return LoginSession(number=state.number, cookies=jar.load(), evidence=state.evidence, agent=state.agent)
     page_url = state.page_url or read_origins(tx.db, [op.task])[op.task].body["urls"][0]
     jar.save_login(replace(state, changed_at=tx.now, is_pending=True, error=None, page_url=page_url))
     return LoginOrder(job=jar.job, digest=jar.digest, host=jar.host, options=options, page_url=page_url)
@@ -139,7 +141,11 @@ def finish_login(tx: Transaction, op: FinishLogin) -> None:
     if op.error is None:
         jar.clear()
         state = replace(
-            state, evidence=op.evidence, is_repeatable=op.is_repeatable, cookies=frozenset(map(identify, op.cookies))
+            state,
+            evidence=op.evidence,
+            agent=op.agent,
+            is_repeatable=op.is_repeatable,
+            cookies=frozenset(map(identify, op.cookies)),
         )
         jar.merge(op.cookies, protected=state.cookies)
         if state.number or jar.load():

@@ -73,6 +73,8 @@ class LoginState(Value, frozen=True, kw_only=True):
     is_repeatable: bool = True
     #: The keys of the cookies that the login set. They are never evicted.
     cookies: frozenset[_Key] = frozenset()
+    #: The User-Agent of the root that logged in.
+    agent: str | None = None
 
 
 class SaveCookies(Operation[CookiesSaved | Refusal], frozen=True, kw_only=True):
@@ -104,7 +106,7 @@ def attach_secrets(tx: Transaction, row: TaskRow, task: TaskBody) -> TaskBody:
     if request is not None and request.login is not None:  # the password never leaves the root
         state = jar.load_login()
         request = msgspec.structs.replace(request, login=Login(request.login.url, session=state.number))
-        task = msgspec.structs.replace(task, login_evidence=state.evidence)
+        task = msgspec.structs.replace(task, login_evidence=state.evidence, login_agent=state.agent)
     return msgspec.structs.replace(task, request=request, cookies=jar.load() if tx.counter(COOKIE_WRITES) else ())
 
 

@@ -67,3 +67,18 @@ async def test_forbidden_form_suggests_a_wrong_password():
         await Logins(ledger, Robots()).get_session(None)
         outcome = await asyncio.wait_for(ledger.outcome, 10)
     assert outcome.error.endswith("HTTP 403; check the user name and password")
+
+
+@pytest.mark.asyncio
+async def test_session_is_recorded_with_the_user_agent_that_logged_in():
+    def show_form(request):
+        if request.body:
+            return reply(b"<h1>Welcome</h1>", headers={"Set-Cookie": "sid=1"})
+        return reply(b"<form method=post><input type=password name=pw>")
+
+    with open_site({"/login": show_form}) as site:
+        ledger = Ledger(f"{site.url}/login")
+        await Logins(ledger, Robots()).get_session(None)
+        outcome = await asyncio.wait_for(ledger.outcome, 10)
+    assert outcome.error is None
+    assert {request.headers["user-agent"] for request in site.requests} == {outcome.agent}
