@@ -63,9 +63,18 @@ def loads_on_scroll(page: HtmlPage) -> bool:
     for node in page.elements(_HTMX):
         if _SCROLL_TRIGGER.search(_read_htmx(node, "trigger")):
             appends = _read_htmx(node, "swap").startswith(("afterend", "beforeend"))
-            if appends or counts_up("", _read_htmx(node, "get")):
+            if appends or _ends_list(node) or counts_up("", _read_htmx(node, "get")):
                 return True
     return False
+
+
+def _ends_list(node: LexborNode) -> bool:
+    """Return whether an element follows the rows of a list, and is the only one among them that makes a request."""
+    *rows, last = [one for one in node.parent.iter() if one.is_element_node] if node.parent else [node]
+    if last.mem_id != node.mem_id or len(rows) < MIN_ROWS or any(_read_htmx(row, "trigger") for row in rows):
+        return False
+    classes = {row.attributes.get("class") for row in rows[-MIN_ROWS:]}
+    return rows[-1].tag in ("tr", "li", "article") or (len(classes) == 1 and all(classes))
 
 
 def links_to_pages(page: HtmlPage) -> bool:

@@ -129,7 +129,7 @@ def _find_gaps(nodes: Iterable[LexborNode]) -> Iterator[_Gap]:
     """Yield the empty containers that a script is likely to select. Most others are spacers and icons."""
     for node in nodes:
         tag = node.tag or ""
-        if (tag in _CONTAINERS or tag.find("-") > 0) and not any(map(_is_content, node.iter(include_text=True))):
+        if (tag in _CONTAINERS or tag.find("-") > 0) and _is_empty(node):
             name = node.id or next(iter((node.attributes.get("class") or "").split()), "")
             is_list = tag not in _INLINE and "search" not in name and bool(tag in _LISTS or _LIST_NAME.search(name))
             if node.id or is_list or tag not in {"div", *_INLINE}:
@@ -139,7 +139,7 @@ def _find_gaps(nodes: Iterable[LexborNode]) -> Iterator[_Gap]:
 def _find_slots(content: LexborNode) -> Iterator[LexborNode]:
     """Yield the empty ``div`` elements, whatever their names. Utility classes such as ``flex`` reveal no purpose."""
     for node in content.css("div:not(a *, button *)"):
-        if not any(map(_is_content, node.iter(include_text=True))) and not _DECORATION.search(node.html or ""):
+        if _is_empty(node) and not _DECORATION.search(node.html or ""):
             yield node
 
 
@@ -147,6 +147,13 @@ def _is_whole_section(node: LexborNode) -> bool:
     """Return whether an element is all that follows a heading."""
     siblings = [one for one in node.parent.iter(include_text=True) if _is_content(one)] if node.parent else []
     return len(siblings) > 1 and siblings[-1].mem_id == node.mem_id and bool(_HEADING.fullmatch(siblings[-2].tag or ""))
+
+
+def _is_empty(node: LexborNode) -> bool:
+    """Return whether an element has no content. A table's header row does not count."""
+    if node.tag == "table":
+        return node.css_first("td, tr + tr, tbody tr") is None
+    return not any(map(_is_content, node.iter(include_text=True)))
 
 
 def _is_content(node: LexborNode) -> bool:

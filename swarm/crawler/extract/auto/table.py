@@ -52,7 +52,7 @@ _PAGE_STRUCTURE: Final = "table, h1, main, nav, article, textarea, input[type=pa
 _CONTROLS: Final = "select, textarea, input:not([type=hidden i])"
 #: Controls whose text is not data by itself, unlike the text beside a check box.
 _ENTRIES: Final = f":is({_CONTROLS}):not([type=checkbox i], [type=radio i])"
-_BUTTON: Final = "button, [role=button], a.btn, a.button, a[href='#'], a[href^='javascript:']"
+_BUTTON: Final = "button, [role=button], a.btn, a.button, a[href='#'], a[href^='javascript:'], [hx-get], [data-hx-get]"
 _CHECKED: Final = "checked"
 #: The whole text of a pager: positions such as "1..50 out of 60", page numbers, and the names or arrows of its links.
 _PAGER: Final = re.compile(
@@ -374,7 +374,7 @@ def _list_records(body: list[_Row], starts: list[int]) -> list[tuple[_Row, str |
 
 def _is_button(row: _Row) -> bool:
     cell = row.cells[0]
-    return len(row.cells) == 1 and any(_read_cell(one, row.group) == cell.text for one in cell.element.css(_BUTTON))
+    return len(row.cells) == 1 and any(_read_cell(one, row.group) == cell.text for one in row.element.css(_BUTTON))
 
 
 def _has_marked_up_text(cell: LexborNode) -> bool:

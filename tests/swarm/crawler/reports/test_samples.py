@@ -156,6 +156,29 @@ def test_rows_that_load_when_revealed_are_advised():
     assert summarize(("<div hx-get=/comments hx-trigger=revealed></div>", TEN_ROWS)) == ""
 
 
+LOADER = "hx-get=/rows/b7 hx-trigger=revealed hx-swap=outerHTML"
+
+
+@pytest.mark.parametrize(
+    ("html", "is_advised"),
+    [
+        (f"<table>{'<tr><td>Tea' * 10}<tr {LOADER}><td>…</table>", True),
+        (f"<main>{'<div class=card>Tea</div>' * 10}<div {LOADER}></div></main>", True),
+        (f"<table>{f'<tr {LOADER}><td>Tea' * 10}</table>", False),
+        (f"<main>{'<p>Tea</p>' * 10}<div {LOADER}></div></main>", False),
+    ],
+)
+def test_a_loader_that_replaces_itself_is_advised_only_at_the_end_of_a_list(html, is_advised):
+    assert ("--scroll" in summarize((html, TEN_ROWS))) is is_advised
+
+
+def test_rendering_is_suggested_for_a_table_with_only_a_header():
+    table = f"{ARTICLE}<table><thead><tr><th>Name<th>Price</thead>"
+
+    assert summarize((f"{table}<tr><td>Tea<td>5</table>", None)) == ""
+    assert "use --render auto" in summarize((f"{table}</table>", None))
+
+
 def test_job_that_renders_reports_counts_instead():
     assert summarize((SHELL, None), spec={"render": "auto"}) == (
         "0 of 1 HTML pages rendered in a browser; 1 did not appear to need it; override: --render always"

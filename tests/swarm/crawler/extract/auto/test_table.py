@@ -315,6 +315,7 @@ def test_a_grid_around_a_table_gives_its_rows_once():
     [
         "<tr><td colspan=2><button>Load more</button>",
         "<tr><td><a href='#'>Mehr laden</a>",
+        "<tr hx-get=/rows/2 hx-trigger=revealed><td colspan=2>Chargement…",
         "<tfoot><tr><td colspan=2><div role=button>もっと見る <img src=wait.svg></div>",
     ],
 )
