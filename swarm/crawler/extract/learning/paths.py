@@ -39,6 +39,8 @@ _SEMANTIC_ATTRIBUTES: Final = (
     "data-qa",
     "data-label",
 )
+#: Grids name a cell's column in an attribute such as ``data-field``, ``col-id`` or ``aria-colindex``.
+_COLUMN_ATTRIBUTE: Final = re.compile(r"(?:[a-z]+-)*(?:field|col(?:umn)?-?(?:id|index|key))")
 _SEMANTIC_VALUE: Final = re.compile(r"(?!.*(?:noopener|noreferrer|nofollow))[\w:. -]+")
 _LABEL_TAGS: Final = frozenset({"th", "dt", "label"})
 _NAME: Final = re.compile(r"[A-Za-z_][\w-]*", re.ASCII)
@@ -137,7 +139,7 @@ def describe(element: LexborNode) -> list[tuple[str, float]]:
     tag, attributes = element.tag or "", element.attributes
     tag = tag if _NAME.fullmatch(tag) else "*"
     selectors = [(tag, _TAG_COSTS.get(tag, TAG_COST))]
-    for name in _SEMANTIC_ATTRIBUTES:
+    for name in (*_SEMANTIC_ATTRIBUTES, *_list_column_attributes(element)):
         if _SEMANTIC_VALUE.fullmatch(value := attributes.get(name) or "") and not _is_generated(value):
             prefix = tag if tag in ("meta", "link", "a") else ""
             selectors.append((f'{prefix}[{name}="{value}"]', SEMANTIC_COST))
@@ -159,6 +161,11 @@ def describe(element: LexborNode) -> list[tuple[str, float]]:
     if section := re.match(r"(?:https?://[^/]+)?(/[a-z-]+/)[^/]", attributes.get("href") or ""):
         selectors.append((f'{tag}[href*="{section[1]}"]', CLASS_COST + 1))
     return sorted(selectors, key=lambda selector: selector[1])
+
+
+def _list_column_attributes(element: LexborNode) -> list[str]:
+    is_cell = element.tag == "td" or element.attributes.get("role") in ("cell", "gridcell")
+    return list(filter(_COLUMN_ATTRIBUTE.fullmatch, element.attributes)) if is_cell else []
 
 
 def _is_generated(name: str) -> bool:

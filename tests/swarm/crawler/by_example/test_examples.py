@@ -54,6 +54,18 @@ def test_selectors_are_checked_on_similar_pages(site):
     assert {request.headers["cookie"] for request in site.requests[1:]} == {"session=1"}
 
 
+def test_a_cell_of_a_grid_is_selected_by_its_column(site, pages):
+    cell = '<div class="cell" role="gridcell" grid-field="{}">{}</div><span class="handle"></span>'
+    rows = (cell.format("a", f"Tea {number}") + cell.format("b", f"K-{number}") for number in range(5))
+    pages["/grid"] = reply("".join(f'<div class="line">{row}</div>' for row in rows).encode(), headers=HTML)
+    url = f"{site.url}/grid"
+    job = JobDefinition("crawl", [url], {"example": {"name": "Tea 1", "sku": "K-1"}, **LOCAL})
+    learned = learn_selectors(job, [url], None)
+
+    assert learned.job.spec["extract"] == {"name": '[grid-field="a"] text:', "sku": '[grid-field="b"] text:'}
+    assert learned.warnings == []
+
+
 def test_a_field_that_most_similar_pages_lack_gets_a_warning(site, pages):
     for name in ("green", "red"):
         pages[f"/p/{name}"] = product(name, "1,00", "<i class=stock>In stock</i>")
