@@ -15,6 +15,7 @@ function install(willScroll, rowSelector) {
   // A turn ends with a task of the lowest priority, so it lasts longer on a busy machine.
   const TURN_MS = 33;
   const QUIET_TURNS = 3;
+  const MAX_ALERT_CHARS = 200;
   // Content this far below the viewport is treated as visible, so that it loads without scrolling.
   const LAZY_MARGIN = "8000px";
   const WHOLE_PAGE_MARGIN = "10000000px";
@@ -413,6 +414,12 @@ function install(willScroll, rowSelector) {
     return () => mutations !== before || pending.size > 0;
   }
 
+  // A table that has failed may keep some rows and disable its pager. Without rows, an alert may only say so.
+  function readTableAlert(root) {
+    const rows = [...root.querySelectorAll("tr + tr:has(> [role=alert]:only-child), tr + tr[role=alert]")];
+    return rows.find((row) => row.previousElementSibling.querySelector("td + td"))?.textContent.trim() ?? "";
+  }
+
   let isRecordStale = watch();
   const states = createHistory(
     () => (storeFormState(), (isRecordStale = watch()), flatten()),
@@ -524,6 +531,7 @@ function install(willScroll, rowSelector) {
         unread: listRequests((request) => !request.isRead),
         optional: [...listRequests((request) => !request.isOwn), ...listAsyncScripts()],
         error,
+        alert: readTableAlert(root).slice(0, MAX_ALERT_CHARS).toWellFormed(),
       };
     },
 

@@ -41,6 +41,8 @@ class _Snapshot(msgspec.Struct, frozen=True, rename="camel"):
     optional: list[str]
     #: The first uncaught error in the site's scripts, if any.
     error: str
+    #: The text of an alert below a table's rows, if any.
+    alert: str
 
 
 async def render_page(
@@ -146,6 +148,8 @@ def _report_problems(snapshot: _Snapshot, problems: Problems, *, is_limited: boo
     if snapshot.error and not problems.list_messages(Severity.WARNING):  # a failed request is the better explanation
         causes = "".join(f"; {doubt}" for doubt in problems.list_messages(Severity.DOUBT)[:1])
         problems.warn(f"a script stopped with an error: {' '.join(snapshot.error.split())}{causes}")
+    if snapshot.alert:
+        problems.warn(f"a table shows an alert below its rows: {' '.join(snapshot.alert.split())}")
     if is_limited:
         return
     if snapshot.missing:

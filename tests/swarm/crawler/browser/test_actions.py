@@ -43,13 +43,16 @@ async def test_scrolling_waits_for_a_page_that_polls_its_position():
     assert (len(select(rendered)), rendered.warnings) == (30, ())
 
 
-async def test_grid_that_draws_only_some_rows_is_reported():
+async def test_grid_that_has_failed_or_draws_only_some_rows_is_reported():
     grid = "<div aria-rowcount={}><p aria-rowindex=1>a<p aria-rowindex=2>b</div>"
-    with open_site({"/": page(html=grid.format(50) + grid.format(2) + grid.format(-1))}) as site:
+    empty = "<table><tr><th>Name<th>Price<tr><td role=alert>No records</table>"
+    failed = "<table><tr><td>Tea<td>5<tr><td role=alert>An error happened</table>"
+    with open_site({"/": page(html=grid.format(50) + grid.format(2) + grid.format(-1) + empty + failed)}) as site:
         async with open_renderer() as renderer:
             rendered = await renderer.render(f"{site.url}/")
 
     assert rendered.warnings == (
+        "a table shows an alert below its rows: An error happened",
         "a grid has 48 more rows than it displays; load them with --scroll N, or with --click for a Next button",
     )
 
