@@ -205,7 +205,19 @@ def _is_teaser(element: LexborNode) -> bool:
         return not (attributes.get("href") or "#").startswith(("#", "javascript"))
     classes = (attributes.get("class") or "").lower()
     is_related = bool(_RELATED_NAME.search(classes) or _FILTER_NAME.search(classes))
-    return is_related or (element.tag in ("li", "article") and _is_card(element))
+    return is_related or (element.tag in ("li", "article") and _is_card(element)) or _is_lone_card(element)
+
+
+def _is_lone_card(element: LexborNode) -> bool:
+    """Return whether an element has a picture and begins with a name, which lead to the only page that it links to."""
+    if element.css_first("a[href] img") is None:
+        return False
+    links = element.css("a[href]")
+    targets = {link.attributes["href"] or "#" for link in links}
+    if len(targets) != 1 or targets.pop().startswith(("#", "javascript")):
+        return False
+    names = filter(None, (link.text(strip=True) for link in links))
+    return any(map(element.text(strip=True).startswith, names))
 
 
 def _mark_cards(prices: Sequence[Price]) -> None:

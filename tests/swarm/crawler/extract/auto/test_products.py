@@ -249,7 +249,7 @@ def test_review_form_does_not_repeat_its_product(path, count):
     assert len(find(OFFER, url=URL + path)) == count
 
 
-@pytest.mark.parametrize("count", [3, 12])
+@pytest.mark.parametrize("count", [1, 2, 3, 12])
 @pytest.mark.parametrize("high", ["$90.00", "$7.50"])
 def test_a_categorys_price_filter_is_not_a_product(count, high):
     limits = f"<div><div class=price-filter><span>$7.50</span> <span>{high}</span></div></div>"
@@ -257,6 +257,18 @@ def test_a_categorys_price_filter_is_not_a_product(count, high):
     listed = "".join(card.format(number % 10) for number in range(count))
 
     assert find(f"<h1>Teas</h1>{limits}<div>{listed}</div>") == []
+
+
+def test_a_price_inside_a_cards_link_is_not_a_product():
+    assert find("<h1>Teas</h1><a href=/tea/1><div><img src=1.jpg>Tea <b class=price>$8.10</b></div></a>") == []
+
+
+def test_a_price_beside_a_linked_logo_is_not_a_card():
+    (row,) = find(
+        f"<h1>Green tea</h1><div><b class=price>€5.00</b><a href=/pay><img src=a.png>Pay later</a></div>{BUY}"
+    )
+
+    assert row["price"] == 5
 
 
 def test_a_price_range_above_related_products_is_a_product():
