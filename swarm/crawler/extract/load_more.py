@@ -130,10 +130,10 @@ def _read_label(node: LexborNode) -> str:
 
 
 def _list_selectors(node: LexborNode) -> Iterator[str]:
-    """Yield ever longer selectors for an element."""
+    """Yield selectors for an element. Its label comes first, because later pages add a Previous button of its class."""
+    if re.fullmatch(r"(?:[^\W\d]| )+", label := node.attributes.get("aria-label") or ""):
+        yield f'{_format_tag(node)}[aria-label="{label}"]'
     yield from _list_names(node)
-    if re.fullmatch(r"[\w ]+", label := node.attributes.get("aria-label") or ""):
-        yield f'{node.tag}[aria-label="{label}"]'
     path = _format_position(node)
     while (parent := node.parent) is not None and parent.is_element_node:
         for name in _list_names(parent):

@@ -85,7 +85,11 @@ def test_rendering_is_suggested_for_a_field_that_no_page_has():
         ("<button>Load more</button>", "button"),
         ("<button class=btn>Buy</button><button class='btn more'>Show 20 more…</button>", "button.more"),
         ("<button>Buy</button><div id=end><button>Load more</button></div>", "'#end > button'"),
-        ("<nav class=pagination><button>1</button><button class=on aria-label=Next>›</button></nav>", "button.on"),
+        (
+            "<nav class=pagination><button>1</button><button class=on aria-label=Next>›</button></nav>",
+            "'button[aria-label=\"Next\"]'",
+        ),
+        ("<button class=more aria-label='Load 20 more'>+</button>", "button.more"),
         ("<ul class=pagination><li><a href=#>Next</a></li></ul>", "a"),
         (
             "<p class=pager><button>1</button><button>2</button><button>…</button><button id=n>次へ</button><button>»",
