@@ -62,6 +62,7 @@ def test_every_cell_of_a_missing_repeated_or_unknown_row_is_wrong() -> None:
         (ROWS, False, f"Complete.\nerror: {BROKEN_LINKS}", 4, []),
         (ROWS, False, "Complete.", 4, ["verdict"]),
         (ROWS, False, "", 0, ["verdict"]),
+        (ROWS, False, "warning: pages may need JavaScript\nComplete, unless it applies.", 0, ["needless warning"]),
         (ROWS, False, "Incomplete:", 4, ["verdict"]),
         (ROWS[1:], False, "Incomplete:", 4, ["cells"]),
         (ROWS[1:], False, "Complete.", 0, ["cells", "verdict"]),
@@ -75,6 +76,21 @@ def test_cells_and_verdict_are_targets(
 ) -> None:
     crawl = attrs.evolve(make_crawl([], exit_code=exit_code), summary=summary)
     assert score_job(Job("list", "/", ROWS, is_partial=is_partial), crawl, rows).missed_targets == missed
+
+
+@pytest.mark.parametrize(
+    ("summary", "exit_code", "missed"),
+    [
+        ("warning: use --scroll\nComplete, unless it applies.", 0, []),
+        ("Incomplete: use --scroll", 4, []),
+        ("Incomplete: use --click", 4, ["advice"]),
+        ("use --scroll\nComplete.", 0, ["verdict"]),
+    ],
+)
+def test_missing_options_must_be_suggested(summary: str, exit_code: int, missed: list[str]) -> None:
+    crawl = attrs.evolve(make_crawl([], exit_code=exit_code), summary=summary)
+    job = Job("list", "/", ROWS, is_partial=True, advice="--scroll")
+    assert score_job(job, crawl, ROWS[:9]).missed_targets == missed
 
 
 @pytest.mark.parametrize(

@@ -1,10 +1,12 @@
 """All sites, by name."""
 
 from .django_sites import Machina, Oscar
+from .evershop import EverShop
 from .file_sites import Autoindex, Cgit, HttpServer, Manual
-from .node_sites import NextJs, VitePress
+from .node_sites import Docusaurus, NextJs, VitePress
 from .php_sites import Adminer, DokuWiki, LoggedInWordPress, MediaWiki, WordPress
 from .python_sites import Datasette, DjangoAdmin, Pelican, Sphinx, Trac
+from .table_sites import Htmx, TableWidget
 from .trackers import Gitea, Redmine
 
 SITES = {
@@ -27,6 +29,12 @@ SITES = {
         Redmine(),
         Oscar(),
         Machina(),
+        EverShop(),
+        Docusaurus(),
+        TableWidget("bootstrap-table", "bootstrap-table@1.28.0", "bootstrap@5.3.9", "jquery@4.1.0"),
+        TableWidget("gridjs", "gridjs@6.2.0"),
+        TableWidget("tabulator", "tabulator-tables@6.7.1"),
+        Htmx("htmx", "htmx.org@4.0.1"),
         HttpServer(),
         Autoindex(),
         Manual("sqlite3-doc", "sqlite3"),

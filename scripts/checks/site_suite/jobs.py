@@ -6,8 +6,10 @@ import shlex
 from collections.abc import Callable, Iterable
 
 from .content import ITEMS, PASSWORD, Item, make_date, make_items, make_manual_page, make_text
+from .evershop import CATEGORIES
 from .php_sites import WordPress
 from .site import ORIGIN
+from .table_sites import TABLE_ROWS
 from .values import Job, Passage, Row
 
 
@@ -55,6 +57,18 @@ def log_in(path: str, fields: dict[str, str]) -> str:
 def break_url(job: Job, path: str) -> Job:
     """Return a variant of a job in which one URL responds with 404."""
     return Job(f"{job.name}-broken", f"{job.command} -H 'X-Fail: {path}'", job.rows, is_partial=True)
+
+
+def add_advice(job: Job, advice: str) -> list[Job]:
+    """Return a job that misses rows and must suggest some options, and the same job with those options."""
+    return [
+        Job(f"{job.name}-omitted", job.command, job.rows, is_partial=True, advice=advice),
+        Job(job.name, f"{job.command} {advice}", job.rows),
+    ]
+
+
+def format_examples(**values: object) -> str:
+    return shlex.join(f"--example={name}={value}" for name, value in values.items())
 
 
 def list_gitea_jobs() -> list[Job]:
@@ -304,6 +318,72 @@ def list_dokuwiki_jobs() -> list[Job]:
     return [Job("markdown", command, make_rows(make_short_items(80), title="{title}", markdown=find_text("Sitemap")))]
 
 
+def list_evershop_jobs() -> list[Job]:
+    first = ITEMS[0]
+    products = make_rows(name="{title}", price=get_price)
+    cards = make_rows(
+        CATEGORIES["Kitchen"], title="{title}", url=lambda item: f"{ORIGIN}/kitchen/{slugify(item)}", price=get_price
+    )
+    example = format_examples(name=first["title"], price=first["price"])
+    return [
+        Job("product", "/ --auto product", make_rows(name="{title}", price=get_price, sku="{sku}")),
+        Job("example", f"/kitchen/{slugify(first)} {example}", products),
+        Job("list", "/kitchen --auto list --next-param page=+1", cards),
+        *add_advice(
+            Job("click", "/kitchen --auto list --scope page", cards),
+            """--render auto --click 'a[aria-label="Go to next page"]'""",
+        ),
+    ]
+
+
+def list_docusaurus_jobs() -> list[Job]:
+    first = ITEMS[0]
+    post = format_examples(title=first["title"], author=first["author"])
+    parts = make_rows(Part="{sku}", Price="{price}")
+    return [
+        Job(
+            "markdown",
+            "/ --markdown --extract-from '/guide/*'",
+            make_rows(_url=ORIGIN + "/guide/{number}", markdown=format_manual_page),
+        ),
+        Job("table", "/ --auto table", [*parts, *make_rows(Part="{sku}-L", Price="2.5")]),
+        Job(
+            "article",
+            "/blog --include '/blog/*' --auto article",
+            make_rows(title="{title}", author="{author}", date="{date}", text=join_text),
+        ),
+        Job(
+            "list",
+            "/blog --auto list --next .pagination-nav__link--next",
+            make_rows(title="{title}", url=ORIGIN + "/blog/{sku}", date="{date}"),
+        ),
+        Job("example-post", f"/blog/{first['sku']} {post}", make_rows(title="{title}", author="{author}")),
+        Job(
+            "example-guide",
+            f"/guide/1 {format_examples(title=first['title'], sku=first['sku'])}",
+            make_rows(title="{title}", sku="{sku}"),
+        ),
+    ]
+
+
+def list_widget_jobs(button: str) -> list[Job]:
+    """Return jobs for a table that a script draws, with a pager."""
+    row = TABLE_ROWS[0]
+    example = f"/ --render auto --click {shlex.quote(button)} {format_examples(Name=row['Name'], SKU=row['SKU'])}"
+    return [
+        Job("render-omitted", "/ --auto table", TABLE_ROWS, is_partial=True, advice="--render auto"),
+        *add_advice(Job("click", "/ --auto table --render auto", TABLE_ROWS), shlex.join(["--click", button])),
+        Job("example", example, make_rows(make_items(len(TABLE_ROWS)), Name="{title}", SKU="{sku}")),
+    ]
+
+
+def list_htmx_jobs() -> list[Job]:
+    return [
+        *add_advice(Job("scroll", "/ --auto table", TABLE_ROWS), "--render auto --scroll 1000"),
+        *add_advice(Job("click", "/button.html --auto table", TABLE_ROWS), "--render auto --click button"),
+    ]
+
+
 JOBS = {
     "mediawiki": list_mediawiki_jobs(),
     "wordpress": list_wordpress_jobs(),
@@ -321,4 +401,14 @@ JOBS = {
     "redmine": list_redmine_jobs(),
     "oscar": list_oscar_jobs(),
     "machina": list_machina_jobs(),
+    "evershop": list_evershop_jobs(),
+    "docusaurus": list_docusaurus_jobs(),
+    "bootstrap-table": list_widget_jobs('a[aria-label="next page"]'),
+    "gridjs": list_widget_jobs('button[aria-label="Next"]'),
+    "tabulator": [
+        *list_widget_jobs('button[aria-label="Next Page"]'),
+        Job("scroll-omitted", "/?virtual --auto table --render auto", TABLE_ROWS, is_partial=True, advice="--scroll"),
+        Job("scroll", "/?virtual --auto table --render auto --scroll 50", TABLE_ROWS),
+    ],
+    "htmx": list_htmx_jobs(),
 }

@@ -42,6 +42,10 @@ class Crawl:
             expected_code = 6
         return verdict if self.exit_code == expected_code else f"{verdict}, exit code {self.exit_code}"
 
+    @property
+    def has_warning(self) -> bool:
+        return re.search(r"^warning: ", self.summary, re.MULTILINE) is not None
+
     def has_right_verdict(self, *, is_complete: bool) -> bool:
         return self.verdict == ("complete" if is_complete else "incomplete")
 

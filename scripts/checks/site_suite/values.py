@@ -34,6 +34,8 @@ class Job:
     rows: Sequence[Row]
     #: Whether the command cannot reach every row, in which case only the rows that it returns are checked.
     is_partial: bool = False
+    #: The options that a partial job lacks. Its summary must suggest them, and a warning may then replace "Incomplete".
+    advice: str = ""
 
 
 @attrs.frozen(kw_only=True)
@@ -47,14 +49,21 @@ class Score:
     #: Whether no row is missing, so that the verdict must be "complete".
     is_complete: bool
     errors: list[str]
+    advice: str
 
     @property
     def is_verdict_right(self) -> bool:
-        return self.crawl.has_right_verdict(is_complete=self.is_complete)
+        is_advised = bool(self.advice) and self.crawl.has_warning and self.crawl.verdict == "complete"
+        return is_advised or self.crawl.has_right_verdict(is_complete=self.is_complete)
 
     @property
     def missed_targets(self) -> list[str]:
-        checks = {"cells": self.right_cells >= MIN_RIGHT_FRACTION * self.cells, "verdict": self.is_verdict_right}
+        checks = {
+            "cells": self.right_cells >= MIN_RIGHT_FRACTION * self.cells,
+            "verdict": self.is_verdict_right,
+            "advice": self.advice in self.crawl.summary,
+            "needless warning": not (self.is_complete and self.crawl.has_warning),
+        }
         return [name for name, is_met in checks.items() if not is_met]
 
 
@@ -81,6 +90,7 @@ def score_job(job: Job, crawl: Crawl, rows: Sequence[Row]) -> Score:
         cells=width * (len(rows) + (0 if job.is_partial else len(missing))),
         is_complete=not missing and not any(row.get("_error") for row in rows),
         errors=errors,
+        advice=job.advice,
     )
 
 
@@ -97,7 +107,7 @@ def print_score(site: str, job: Job, score: Score) -> None:
 
 def print_total(scores: Sequence[Score]) -> None:
     right, cells = sum(score.right_cells for score in scores), sum(score.cells for score in scores)
-    verdicts = sum(score.is_verdict_right for score in scores)
+    verdicts = sum(set(score.missed_targets) <= {"cells"} for score in scores)
     print(f"\nRight: {right:,} of {cells:,} cells ({right / max(cells, 1):.2%}), {verdicts} of {len(scores)} verdicts")
 
 
