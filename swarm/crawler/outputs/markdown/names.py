@@ -1,4 +1,8 @@
-"""File names for pages. They are valid on Linux, macOS and Windows, and need no escaping in a link."""
+"""File names for pages. They are valid on Linux, macOS and Windows, and need no escaping in a link.
+
+A site chooses them, so none is a name that coding agents load as instructions. Nor does any start with a dot, which
+keeps pages out of the agents' own directories.
+"""
 
 from __future__ import annotations
 
@@ -19,6 +23,11 @@ _MAX_NAME_BYTES: Final = 120
 _MAX_DIRECTORY_BYTES: Final = 400
 _PAGE_EXTENSION: Final = re.compile(r"\.(?:[sx]?html?|php|aspx?|jsp|md)\Z", re.IGNORECASE)
 _WINDOWS_DEVICE: Final = re.compile(r"(?:con|prn|aux|nul|(?:com|lpt)[0-9¹²³])(?=\.|\Z)", re.IGNORECASE)
+#: The folded stems of instruction files. Case is ignored, because it is on macOS and Windows.
+_INSTRUCTION_STEM: Final = re.compile(
+    r"(?:agents?|claude|codebuddy|codex|copilot-instructions|crush|gemini|iflow|opencode|qwen|replit|skill|warp)"
+    r"(?:\.local|\.override)?|.+\.(?:agent|chatmode|instructions|prompt)"
+)
 
 
 def split_url(url: str, *, with_host: bool) -> tuple[list[str], str]:
@@ -29,7 +38,10 @@ def split_url(url: str, *, with_host: bool) -> tuple[list[str], str]:
     for name in map(_clean, filter(None, segments)):
         if (size_bytes := size_bytes + len(name.encode()) + 1) <= _MAX_DIRECTORY_BYTES:
             directories.append(name + "_" * fold(name).endswith(EXTENSION))  # such a name is for a file
-    return directories, _clean((_PAGE_EXTENSION.sub("", last) or "index") + (parts.query and f"_{parts.query}"))
+    stem = _clean((_PAGE_EXTENSION.sub("", last) or "index") + (parts.query and f"_{parts.query}"))
+    if _INSTRUCTION_STEM.fullmatch(fold(stem)):
+        stem += "_"
+    return directories, stem
 
 
 def list_names(stem: str, url: str) -> Iterator[str]:

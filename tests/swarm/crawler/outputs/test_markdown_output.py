@@ -53,6 +53,15 @@ def read_front_matter(text):
         ("/.git/config", "git/config.md"),
         ("/a%5Cb%00%0A%3A%20(c)", "a_b_____c_.md"),
         ("/con/NUL.txt", "_con/_NUL.txt.md"),
+        ("/AGENTS", "AGENTS_.md"),
+        ("/sub/agents.html", "sub/agents_.md"),
+        ("/#/%43laude.local.md", "Claude.local_.md"),
+        ("/..AGENTS.override.", "AGENTS.override_.md"),
+        ("/skills/tea/%C5%BFKILL", "skills/tea/\u017fKILL_.md"),
+        ("/.github/instructions/tea.instructions.md", "github/instructions/tea.instructions_.md"),
+        ("/%2Eclaude/rules/tea", "claude/rules/tea.md"),
+        ("/GEMINI.md/", "GEMINI.md_/index.md"),
+        ("/agents/user-agents", "agents/user-agents.md"),
         ("/a.md/b", "a.md_/b.md"),
         ("/cafe%CC%81/%E8%8C%B6", "café/茶.md"),
         ("/" + "%E8%8C%B6" * 200, "茶" * 40 + ".md"),
@@ -75,6 +84,17 @@ def test_similar_urls_get_distinct_names_in_any_order():
     assert len({name.lower() for name in urls}) == len(paths)
     assert urls == {name: read_front_matter(Path(name).read_text())["url"] for name in read_files()}
     assert urls["docs/a.md"] == f"{SITE}/a"
+
+
+def test_a_rerun_renames_the_instruction_file_of_an_earlier_release():
+    content = format_front_matter({"_url": f"{SITE}/AGENTS", "markdown": "old"}) + "old\n"
+    Path("docs").mkdir()
+    Path("docs/AGENTS.md").write_text(content)
+    Path("docs", INDEX).write_text(f"{hashlib.sha256(content.encode()).hexdigest()}  AGENTS.md\n")
+
+    write("/", "/AGENTS", text=f"[a]({SITE}/AGENTS)")
+
+    assert read_files() == {"docs/index.md": "[a](AGENTS_.md)", "docs/AGENTS_.md": "[a](AGENTS_.md)"}
 
 
 def test_each_of_several_hosts_has_a_folder():
