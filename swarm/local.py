@@ -128,7 +128,7 @@ class LocalClient(Client):
     """A client that leaves the local swarm when it is closed.
 
     Its workers run only the jobs that this client submits or queries. The root then pauses those that are unfinished.
-    A job that another program was running when it was first queried is only followed, and never taken over.
+    A job that another program was running when it was first queried is only followed, unless ``adopt`` is called.
 
     Args:
         programs: The processes to stop on close.
@@ -189,6 +189,11 @@ class LocalClient(Client):
     def only_follows(self, job: JobId) -> bool:
         """Return whether another program was running a job when this client first queried it."""
         return self._is_owner.get(job) is False
+
+    def adopt(self, job: JobId) -> None:
+        """Let the next query resume a job that this client has only followed, if its program has left."""
+        if self.only_follows(job) and self._root is not None and not self._root.membership.is_running(job):
+            self._is_owner.pop(job, None)
 
     def pause_others(self) -> None:
         """Pause all unfinished jobs, because the workers of a shared swarm run any job. Call this before they join."""

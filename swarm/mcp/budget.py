@@ -6,7 +6,6 @@ The total is read from the root, so it holds across restarts. The root enforces 
 from __future__ import annotations
 
 import contextlib
-import threading
 import time
 from collections.abc import Iterator
 from typing import Any, Final
@@ -16,6 +15,7 @@ from msgspec.structs import replace
 from swarm.client import Client
 from swarm.crawler.jobs.crawls import build_submission
 from swarm.crawler.jobs.definition import JobDefinition
+from swarm.crawler.jobs.locks import hold_lock
 from swarm.crawler.jobs.runner import Run, open_run
 from swarm.errors import SwarmError
 from swarm.eth.amounts import show_wei
@@ -29,8 +29,6 @@ __all__: list[str] = []
 SITEMAPS_PER_JOB: Final = 100
 #: The longest lease, during which a cancelled task can still earn its reward.
 LATE_RESULT_S: Final = 900.0
-
-_SUBMITTING: Final = threading.Lock()
 
 
 @contextlib.contextmanager
@@ -48,7 +46,8 @@ def open_run_within_budget(
         return replace(submission, tasks=tuple(replace(task, **task_fields) for task in submission.tasks))
 
     with contextlib.ExitStack() as stack:
-        with _SUBMITTING:
+        # The servers of other editor windows have the same budget.
+        with contextlib.nullcontext() if definition["budget"] is None else hold_lock("mcp", client.url, wait=True):
             run = stack.enter_context(open_run(client, definition, build=build, detach=detach))
         yield run
 

@@ -11,6 +11,8 @@ from anyio.to_thread import run_sync
 
 from swarm.client import Client
 from swarm.errors import SwarmError
+from swarm.local import LocalClient
+from swarm.wire import JobView
 
 __all__: list[str] = []
 
@@ -35,8 +37,10 @@ class Connection:
 
     @contextlib.asynccontextmanager
     async def use(self) -> AsyncIterator[Client]:
-        """Keep the client open during a call."""
+        """Keep the client open during a call. Replace one whose local swarm has stopped."""
         async with self._lock:
+            if not self._calls:
+                await run_sync(self._close_if_stopped)
             if self._client is None:
                 self._client = await run_sync(self._open_client)
             self._calls += 1
@@ -62,12 +66,27 @@ class Connection:
     def _has_running_jobs(self) -> bool:
         for job in list(self.jobs):
             with contextlib.suppress(SwarmError):  # the job was deleted, or the swarm needs a restart
-                if self._client is not None and not self._client.job(job).done:
+                if self._client is not None and not resume_job(self._client, job).done:
                     return True
             self.jobs.discard(job)
         return False
+
+    def _close_if_stopped(self) -> None:
+        # An editor may kill all of a server's descendants, including the root that it started for other servers too.
+        if isinstance(self._client, LocalClient):
+            try:
+                self._client.check_running()
+            except SwarmError:
+                self._close()
 
     def _close(self) -> None:
         client, self._client = self._client, None
         if client is not None:
             client.close()
+
+
+def resume_job(client: Client, job: str) -> JobView:
+    """Return a job's status. Run a local job that no program runs, such as that of an editor window that was closed."""
+    if isinstance(client, LocalClient):
+        client.adopt(job)
+    return client.job(job)

@@ -8,7 +8,6 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from typing import Any, Final
 
 import anyio
-import jsonschema_rs
 import orjson
 from mcp import MCPError, types
 from mcp.server import Server, ServerRequestContext
@@ -16,7 +15,8 @@ from mcp.server.stdio import stdio_server
 
 import swarm
 from swarm.client import Client
-from swarm.errors import MalformedInput, SwarmError
+from swarm.errors import SwarmError
+from swarm.mcp.arguments import read_arguments
 from swarm.mcp.connection import Connection
 from swarm.mcp.paging import CURSOR_PATTERN
 from swarm.mcp.policy import CRAWL_OPTIONS, FIELD_OPTIONS, RENDER_OPTIONS, Policy
@@ -57,9 +57,9 @@ def build_server(policy: Policy, open_client: Callable[[], Client]) -> Server[To
     ) -> types.CallToolResult:
         if call.name not in declared:
             raise MCPError(types.INVALID_PARAMS, f"unknown tool; the tools are {', '.join(declared)}")
-        tool, arguments = getattr(context.lifespan_context, call.name), call.arguments or {}
+        tool = getattr(context.lifespan_context, call.name)
         try:
-            _validate(arguments, declared[call.name].input_schema)
+            arguments = read_arguments(call.arguments or {}, declared[call.name].input_schema)
             response = await tool(context.session.report_progress, **arguments)
         except SwarmError as exc:
             message = "\n".join(shorten(filter(None, (exc, exc.hint))))
@@ -101,19 +101,8 @@ def _declare_tools(policy: Policy) -> Iterator[types.Tool]:
             description=inspect.getdoc(method),
             input_schema=schema | {"additionalProperties": False},
             annotations=types.ToolAnnotations(
-                read_only_hint=method not in (Tools.start_job, Tools.cancel_job),
+                # Clients run these without asking. A fetch can send private data in its URL, and costs a reward.
+                read_only_hint=method in (Tools.get_status, Tools.get_rows),
                 destructive_hint=method is Tools.cancel_job,
             ),
         )
-
-
-def _validate(arguments: dict[str, Any], schema: dict[str, Any]) -> None:
-    """Enforce a tool's schema, which is the allowlist of its options. Clients are not required to."""
-    if unknown := [name for name in arguments if name not in schema["properties"]]:
-        raise MalformedInput(
-            f"unknown argument {unknown[0]}", hint=f"valid arguments: {', '.join(schema['properties'])}"
-        )
-    try:
-        jsonschema_rs.validate(schema, arguments)
-    except jsonschema_rs.ValidationError as exc:
-        raise MalformedInput(": ".join(map(str, (*exc.instance_path[:1], exc.message)))) from exc

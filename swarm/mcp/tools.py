@@ -17,7 +17,7 @@ from swarm.crawler.jobs.definition import JobDefinition
 from swarm.crawler.jobs.runner import Run
 from swarm.errors import ApiError, SwarmError
 from swarm.mcp.budget import open_run_within_budget
-from swarm.mcp.connection import Connection
+from swarm.mcp.connection import Connection, resume_job
 from swarm.mcp.paging import PagedText
 from swarm.mcp.policy import Policy, is_mcp_job
 from swarm.mcp.results import JobRows, count_finished, explain_wait, load_rows
@@ -93,12 +93,12 @@ class Tools:
     async def get_status(self, report: ReportProgress, job: str, wait: int = 0) -> Response:
         """Get a job's progress and, once it is done, the verdict on whether its rows are complete.
 
-        This also resumes a local job after a restart of the server.
+        This also resumes a local job whose server has exited.
         """
         async with self._connection.use() as client:
             await self._check_access(client, job)
             self._connection.jobs.add(job)
-            view = await _wait_for(partial(client.job, job), wait, report)
+            view = await _wait_for(partial(resume_job, client, job), wait, report)
             status = {"job": job, "done": view.done, "tasks": view.counts}
             if not view.done:
                 return status | {"complete": False, "notes": await run_sync(explain_wait, client, view)}

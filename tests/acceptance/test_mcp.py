@@ -6,9 +6,13 @@ workers allow private addresses.
 
 import contextlib
 import json
+import os
+import signal
 import sys
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
+from pathlib import Path
 
 import mcp
 import pytest
@@ -19,6 +23,7 @@ from swarm.crawling import start_crawl
 from swarm.mcp.paging import MAX_PART_BYTES, PagedText
 from swarm.mcp.policy import Policy
 from swarm.mcp.server import build_server
+from swarm.protocol.identity import is_locked
 from swarm.web.guard import Guard
 from swarm.wire import CrawlRules
 from tests.acceptance.harness import Scene, command, until
@@ -53,10 +58,12 @@ class Session:
         return {tool.name: tool for tool in self._portal.call(self._client.list_tools).tools}
 
     def call(self, tool, **arguments):
+        return self.call_exactly(tool, {name.replace("_", "-"): value for name, value in arguments.items()})
+
+    def call_exactly(self, tool, arguments):
         async def record(progress, total, message):
             self.progress.append((progress, total))
 
-        arguments = {name.replace("_", "-"): value for name, value in arguments.items()}
         result = self._portal.call(partial(self._client.call_tool, tool, arguments, progress_callback=record))
         text = result.content[0].text
         assert len(text.encode()) < 2 * MAX_PART_BYTES
@@ -81,6 +88,14 @@ class Session:
 def open_session(server):
     with start_blocking_portal() as portal, portal.wrap_async_context_manager(mcp.Client(server)) as client:
         yield Session(portal, client)
+
+
+def open_window(home):
+    """Start a server process that uses the local swarm, as an editor's window does."""
+    program, *arguments = [*command("swarm"), "mcp", "--allow-private", "on", "--rate", "0"]
+    env = {name: str(home) for name in ("HOME", "XDG_DATA_HOME", "XDG_CONFIG_HOME", "XDG_STATE_HOME")}
+    server = mcp.StdioServerParameters(command=program, args=arguments, env=env)
+    return open_session(mcp.stdio_client(server, sys.__stderr__))
 
 
 @pytest.fixture(scope="module")
@@ -141,10 +156,7 @@ def test_every_tool_works_over_stdio_with_the_local_swarm(tmp_path):
         "/green": page("Green"),
         "/closed": page("Closed"),
     }
-    program, *arguments = [*command("swarm"), "mcp", "--allow-private", "on", "--rate", "0"]
-    env = {name: str(tmp_path) for name in ("HOME", "XDG_DATA_HOME", "XDG_CONFIG_HOME", "XDG_STATE_HOME")}
-    server = mcp.StdioServerParameters(command=program, args=arguments, env=env)
-    with open_site(pages) as site, open_session(mcp.stdio_client(server, sys.__stderr__)) as session:
+    with open_site(pages) as site, open_window(tmp_path) as session:
         tools = session.list_tools()
         assert list(tools) == ["read_page", "try_fields", "start_job", "get_status", "get_rows", "cancel_job"]
         assert tools["start_job"].input_schema["properties"]["max-pages"]["maximum"] == 1_000
@@ -167,6 +179,79 @@ def test_every_tool_works_over_stdio_with_the_local_swarm(tmp_path):
         assert session.progress[-1] == (3, 3)
         assert session.call("cancel_job", job=status["job"]) == status
         assert "/closed" not in site.paths
+
+
+def kill_local_root(home):
+    """Kill the process that has this local swarm's ledger open."""
+    ledger = str(home / "task-swarm/local/root/ledger.sqlite")
+    for descriptor in Path("/proc").glob("[0-9]*/fd/*"):
+        with contextlib.suppress(OSError):
+            if os.readlink(descriptor) == ledger:
+                os.kill(int(descriptor.parts[2]), signal.SIGKILL)
+                break
+    until(lambda: not is_locked(home / "task-swarm/local/root"), "the root's exit")
+
+
+@pytest.mark.parametrize("kills_root", [False, True], ids=["closed", "closed with its descendants"])
+def test_a_second_window_finishes_its_own_job_and_that_of_the_first(tmp_path, kills_root):
+    release = threading.Event()
+
+    def respond_later(request):
+        release.wait(TEST_TIMEOUT_S)
+        return page(request.target)
+
+    pages = {f"/{name}/": page(name, "", f"/{name}/1") for name in "ab"} | dict.fromkeys(
+        ("/a/1", "/b/1"), respond_later
+    )
+    with open_site(pages) as site, open_window(tmp_path) as second:
+        with open_window(tmp_path) as first:
+            jobs = {"a": first.call("start_job", urls=[f"{site.url}/a/"], extract=TITLE)["job"]}
+            until(lambda: "/a/1" in site.paths, "the first window's job")
+            jobs["b"] = second.call("start_job", urls=[f"{site.url}/b/"], extract=TITLE)["job"]
+            until(lambda: "/b/1" in site.paths, "the second window's job")
+            assert not second.call("get_status", job=jobs["a"])["done"]
+        if kills_root:
+            kill_local_root(tmp_path)
+        release.set()
+
+        for name, job in jobs.items():
+            until(lambda job=job: second.call("get_status", job=job, wait=5)["done"], f"job {name}")
+            result = second.call("get_rows", job=job)
+            assert ([row["title"] for row in result["rows"]], result["complete"]) == ([name, f"/{name}/1"], True)
+
+
+def test_only_tools_that_cannot_start_or_stop_a_job_are_read_only():
+    server = build_server(Policy({"max_pages": 20}, Guard()), partial(pytest.fail, "a client was opened"))
+    with open_session(server) as session:
+        tools = session.list_tools()
+    assert [name for name, tool in tools.items() if tool.annotations.read_only_hint] == ["get_status", "get_rows"]
+    assert [name for name, tool in tools.items() if tool.annotations.destructive_hint] == ["cancel_job"]
+
+
+@pytest.mark.parametrize("absent", [None, "", "null"])
+def test_optional_arguments_may_be_empty(root, site, pages, absent):
+    pages |= {"/": page("Teas", "", "/a", "/b"), "/a": page("a"), "/b": page("b")}
+    with start_server(root, max_pages=2) as session:
+        tools = session.list_tools()
+
+        def call(tool, **arguments):
+            return session.call(tool, **dict.fromkeys(tools[tool].input_schema["properties"], absent) | arguments)
+
+        assert call("read_page", url=site.url)["markdown"].startswith("# Teas")
+        job = call("start_job", urls=[site.url])["job"]
+        until(lambda: call("get_status", job=job)["done"], "the job")
+        assert call("get_rows", job=job)["total_rows"] == 2, "the server's page limit still applies"
+
+
+def test_arguments_may_be_encoded_as_text(session, site, pages):
+    pages |= {"/": page("Teas", "", "/a", "/b", "/c")} | {f"/{name}": page(name) for name in "abc"}
+    arguments = {"urls": json.dumps([site.url]), "extract": json.dumps(TITLE), "links": "false", "exclude": "/a"}
+    job = session.call_exactly("start_job", arguments | {"max_pages": "2", "depth": 1.0})["job"]
+    until(lambda: session.call("get_status", job=job, wait="5")["done"], "the job")
+    assert session.call("get_rows", job=job)["rows"] == [
+        {"_url": f"{site.url}/", "title": "Teas"},
+        {"_url": f"{site.url}/b", "title": "b"},
+    ]
 
 
 def test_a_long_page_is_fetched_once_and_leaves_no_job(session, site, pages, operator):
@@ -306,7 +391,9 @@ def test_a_waiting_job_is_explained_and_can_be_cancelled(root, site):
         {"since": "last"},
         {"disable_guard": ["actions"]},
         {"max_pages": 21},
-        {"max_pages": None},
+        {"max_pages": "21"},
+        {"exclude": '["/a/*"'},
+        {"urls": None},
         {"urls": [f"http://127.0.0.1/{number}" for number in range(21)]},
         {"urls": ["@urls.txt"]},
         {"urls": ["${HOME}"]},
