@@ -7,7 +7,9 @@ in the page's outcome, and each code becomes a finding of the job's report.
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Mapping
 from enum import StrEnum
+from typing import Final
 
 __all__: list[str] = []
 
@@ -23,6 +25,20 @@ class LossCode(StrEnum):
     UNCHECKED_SESSION = "unchecked_session"
     #: robots.txt names a sitemap whose URL is invalid.
     INVALID_SITEMAP = "invalid_sitemaps"
+    #: A cookie is larger than browsers accept.
+    OVERSIZED_COOKIE = "oversized_cookies"
+    #: The page's robots.txt exceeds the size limit, so its last rules were ignored.
+    TRUNCATED_ROBOTS = "truncated_robots"
+    #: A page has more links that cannot be followed than it can list.
+    UNLISTED_LINK = "unlisted_links"
+    #: A gzip file or an XML document could not be read to its end.
+    TRUNCATED_DOCUMENT = "truncated_documents"
+    #: The fields read JSON-LD that could not be parsed.
+    UNREADABLE_JSONLD = "unreadable_jsonld"
+
+
+#: The losses that depend on the fields, and that therefore change when a stored page is parsed again.
+FIELD_LOSSES: Final = frozenset({LossCode.TRUNCATED_DOCUMENT, LossCode.UNREADABLE_JSONLD})
 
 
 class LossLog:
@@ -34,6 +50,11 @@ class LossLog:
     def add(self, code: LossCode, count: int = 1) -> None:
         if count:
             self._counts[code.value] += count
+
+    def update(self, counts: Mapping[str, int]) -> None:
+        """Add the counts that were taken from another log."""
+        if counts:
+            self._counts.update(counts)
 
     def take(self) -> dict[str, int]:
         """Return the counts by code, and reset them."""

@@ -94,6 +94,7 @@ class Capture:
         full_head: For an exchange, the complete response head, including secret headers.
         stored_body: The body, if it was streamed into storage. ``body`` is then only its start.
         opt_outs: The purposes for which the site does not want this page to be used.
+        is_robots_truncated: The page was allowed by a robots.txt that was read only in part.
     """
 
     url: str
@@ -107,3 +108,4 @@ class Capture:
     full_head: str = attrs.field(default="", repr=False)
     stored_body: ContentRef | None = None
     opt_outs: tuple[str, ...] = ()
+    is_robots_truncated: bool = False

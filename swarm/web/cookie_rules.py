@@ -81,13 +81,10 @@ def identify(cookie: Cookie | StoredCookie) -> tuple[str, str, str]:
 
 def parse_set_cookie(header: str, url: CookieUrl, *, now: float) -> StoredCookie | None:
     """Parse a ``Set-Cookie`` header from ``url``. Return None if a browser would ignore it."""
-    pair, *texts = header.split(";")
-    name, equals, value = (part.strip(_BLANKS) for part in pair.partition("="))
-    if not equals:
-        name, value = "", name
-    if _CONTROL.search(header) or not 0 < len(name + value) <= MAX_PAIR_BYTES:
+    name, value = _split_pair(header)
+    if _CONTROL.search(header) or not (name or value) or is_oversized(header):
         return None
-    attributes = _parse_attributes(texts)
+    attributes = _parse_attributes(header.split(";")[1:])
     domain = _choose_domain(attributes.get("domain", "").removeprefix(".").lower(), url.host)
     if domain is None:
         return None
@@ -107,6 +104,16 @@ def parse_set_cookie(header: str, url: CookieUrl, *, now: float) -> StoredCookie
     if not cookie.secure and attributes.get("samesite", "").lower() == "none":
         return None
     return cookie if _satisfies_prefix(cookie, has_path="path" in attributes) else None
+
+
+def is_oversized(header: str) -> bool:
+    """Return whether a ``Set-Cookie`` header exceeds the limit on a cookie's name and value."""
+    return len(header) > MAX_PAIR_BYTES and sum(map(len, _split_pair(header))) > MAX_PAIR_BYTES
+
+
+def _split_pair(header: str) -> tuple[str, str]:
+    name, equals, value = (part.strip(_BLANKS) for part in header.partition(";")[0].partition("="))
+    return (name, value) if equals else ("", name)
 
 
 def _parse_attributes(texts: list[str]) -> dict[str, str]:

@@ -11,7 +11,16 @@ from collections.abc import Iterable, Sequence
 import attrs
 import msgspec
 
-from swarm.web.cookie_rules import CookieUrl, StoredCookie, identify, is_sent_to, is_shadowing, parse_set_cookie
+from swarm.content.losses import LossCode, LossLog
+from swarm.web.cookie_rules import (
+    CookieUrl,
+    StoredCookie,
+    identify,
+    is_oversized,
+    is_sent_to,
+    is_shadowing,
+    parse_set_cookie,
+)
 from swarm.wire import MAX_COOKIE_AGE_S, MAX_COOKIES, Cookie
 
 
@@ -19,14 +28,17 @@ class Cookies:
     """The cookies of one task, starting with those ``saved`` by earlier tasks.
 
     ``agent`` is the User-Agent that logged in. It is sent with the cookies, because sites bind sessions to it.
+    Cookies that exceed a limit are counted in ``losses``.
     """
 
-    def __init__(self, saved: Iterable[Cookie] = (), *, agent: str | None = None) -> None:
+    def __init__(
+        self, saved: Iterable[Cookie] = (), *, agent: str | None = None, losses: LossLog | None = None
+    ) -> None:
         self.agent = agent
         #: In order of creation.
         self._jar = {identify(cookie): _from_wire(cookie) for cookie in saved}
         self._saved = dict(self._jar)
-        self._dropped = 0
+        self._losses = losses or LossLog()
 
     def extract(self, url: str, set_cookies: Sequence[str]) -> None:
         """Apply the ``Set-Cookie`` headers of a response from ``url``."""
@@ -34,7 +46,8 @@ class Cookies:
             return
         source, now = CookieUrl.parse(url), time.time()
         protected = [] if source.is_secure else [cookie for cookie in self.list_unexpired() if cookie.secure]
-        self._dropped += len(set_cookies[MAX_COOKIES:])
+        self._losses.add(LossCode.DROPPED_COOKIE, len(set_cookies[MAX_COOKIES:]))
+        self._losses.add(LossCode.OVERSIZED_COOKIE, sum(map(is_oversized, set_cookies[:MAX_COOKIES])))
         for header in set_cookies[:MAX_COOKIES]:
             cookie = parse_set_cookie(header, source, now=now)
             if cookie is None or any(is_shadowing(cookie, old) for old in protected):
@@ -65,15 +78,9 @@ class Cookies:
                 elif key not in saved or _has_changed(saved[key], cookie):
                     changes.append(_to_wire(cookie, max_age_s=_remaining_s(cookie)))
             except msgspec.ValidationError:  # too long for the root: it lasts only for this task
-                self._dropped += 1
-        self._dropped += len(changes[MAX_COOKIES:])
+                self._losses.add(LossCode.DROPPED_COOKIE)
+        self._losses.add(LossCode.DROPPED_COOKIE, len(changes[MAX_COOKIES:]))
         return tuple(changes[:MAX_COOKIES])
-
-    def take_dropped(self) -> int:
-        """Return the number of cookies that have exceeded a limit since the previous call."""
-        dropped = self._dropped
-        self._dropped = 0
-        return dropped
 
     def list_all(self) -> tuple[Cookie, ...]:
         """Return the valid cookies in the jar."""

@@ -281,7 +281,8 @@ class Fetcher:
                 target = hop.location or self._refresh_target(hop)
                 if target is None or options.is_exchange:
                     opt_outs = self._check_page_preferences(hop, purpose, options.proxy, tdm_rules)
-                    return self._build_capture(url, hop, responses, opt_outs, took_s=trio.current_time() - started_at)
+                    took_s = trio.current_time() - started_at
+                    return self._build_capture(url, hop, responses, opt_outs, proxy=options.proxy, took_s=took_s)
                 builder.follow(hop, target)
                 next_url = target
             raise TaskFailed(
@@ -490,8 +491,16 @@ class Fetcher:
         return refresh_of(hop)
 
     def _build_capture(
-        self, url: str, hop: Hop, responses: Sequence[ResponseHead], opt_outs: tuple[str, ...], *, took_s: float
+        self,
+        url: str,
+        hop: Hop,
+        responses: Sequence[ResponseHead],
+        opt_outs: tuple[str, ...],
+        *,
+        proxy: str | None,
+        took_s: float,
     ) -> Capture:
+        rules = self._origins.get(origin_of(hop.url), proxy).rules
         return Capture(
             url=url,
             final_url=hop.url,
@@ -506,6 +515,7 @@ class Fetcher:
             full_head=hop.full_head,
             stored_body=hop.stored_body,
             opt_outs=opt_outs,
+            is_robots_truncated=rules is not None and rules.is_truncated,
         )
 
 

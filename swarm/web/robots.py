@@ -23,6 +23,7 @@ MAX_ROBOTS_BYTES: Final = 512 * 1024
 LONG_RULES_CHARS: Final = 16 * 1024
 #: A truncated file lists itself as a sitemap, so that a crawl reads the ``Sitemap`` lines beyond the size limit.
 ROBOTS_PATH: Final = "/robots.txt"
+_TRUNCATION_MARK: Final = f"Sitemap: {ROBOTS_PATH}\n"
 _OTHER_SCHEME: Final = re.compile(r"(?!https?:)[a-z][a-z0-9+.-]*:", re.IGNORECASE)
 #: Longer crawl delays are clamped to this.
 MAX_CRAWL_DELAY_S: Final = 86_400.0
@@ -69,6 +70,11 @@ class RobotsRules:
         return bool(self._parsed.can_fetch(_ESCAPED_QUESTION_MARK.sub("%253F", url), AGENT))
 
     @property
+    def is_truncated(self) -> bool:
+        """True if a reduced file lacks the rules beyond the size limit."""
+        return self.text.endswith(_TRUNCATION_MARK)
+
+    @property
     def sitemaps(self) -> tuple[str, ...]:
         return tuple(find_sitemaps(self.text))
 
@@ -95,7 +101,7 @@ def reduce_robots(text: str) -> str:
 
 def extract_rules(body: bytes) -> str:
     """Decode and reduce a downloaded robots.txt, which may have been truncated at the size limit."""
-    return reduce_robots(decode_robots(body)) + (f"Sitemap: {ROBOTS_PATH}\n" if len(body) >= MAX_ROBOTS_BYTES else "")
+    return reduce_robots(decode_robots(body)) + (_TRUNCATION_MARK if len(body) >= MAX_ROBOTS_BYTES else "")
 
 
 def find_sitemaps(text: str) -> list[str]:

@@ -51,10 +51,10 @@ class SharedCookies:
         self._task, self._fence, self._request = grant.task.id, grant.fence, grant.task.request
         self._login = None if self._request is None else self._request.login
         self._save, self._get_session = save, get_session
-        self._jar = Cookies(grant.task.cookies or (), agent=grant.task.login_agent)
+        self._losses = losses or LossLog()
+        self._jar = Cookies(grant.task.cookies or (), agent=grant.task.login_agent, losses=self._losses)
         self._session = self._login.session if self._login else 0
         self._evidence = grant.task.login_evidence
-        self._losses = losses or LossLog()
         self._watch = watch
 
     async def fetch(self, fetch: Callable[..., Awaitable[Capture]], *args: object, **kwargs: object) -> Capture:
@@ -117,7 +117,6 @@ class SharedCookies:
             update = CookieUpdate(fence=self._fence, cookies=changes)
             dropped = await _call_with_retries(partial(self._save, self._task, update))
             self._losses.add(LossCode.DROPPED_COOKIE, dropped or 0)
-        self._losses.add(LossCode.DROPPED_COOKIE, self._jar.take_dropped())
 
     async def _renew_session(self) -> bool:
         """Replace the jar with the root's, and return whether it holds a newer session."""
@@ -129,7 +128,8 @@ class SharedCookies:
             is_retryable = new.retry_after_s is not None
             raise TaskFailed(LOGIN_FAILED, new.error, retryable=is_retryable, retry_after_s=new.retry_after_s)
         is_newer = new.number > self._session
-        self._jar, self._session = Cookies(new.cookies, agent=new.agent), new.number
+        self._jar = Cookies(new.cookies, agent=new.agent, losses=self._losses)
+        self._session = new.number
         self._evidence = new.evidence
         return is_newer
 

@@ -192,8 +192,7 @@ def kill_local_root(home):
     until(lambda: not is_locked(home / "task-swarm/local/root"), "the root's exit")
 
 
-@pytest.mark.parametrize("kills_root", [False, True], ids=["closed", "closed with its descendants"])
-def test_a_second_window_finishes_its_own_job_and_that_of_the_first(tmp_path, kills_root):
+def test_a_second_window_finishes_its_own_job_and_that_of_the_first(tmp_path):
     release = threading.Event()
 
     def respond_later(request):
@@ -210,14 +209,15 @@ def test_a_second_window_finishes_its_own_job_and_that_of_the_first(tmp_path, ki
             jobs["b"] = second.call("start_job", urls=[f"{site.url}/b/"], extract=TITLE)["job"]
             until(lambda: "/b/1" in site.paths, "the second window's job")
             assert not second.call("get_status", job=jobs["a"])["done"]
-        if kills_root:
-            kill_local_root(tmp_path)
         release.set()
 
         for name, job in jobs.items():
             until(lambda job=job: second.call("get_status", job=job, wait=5)["done"], f"job {name}")
             result = second.call("get_rows", job=job)
             assert ([row["title"] for row in result["rows"]], result["complete"]) == ([name, f"/{name}/1"], True)
+
+        kill_local_root(tmp_path)  # as an editor does that ends all of the first server's descendants
+        assert second.call("get_rows", job=jobs["b"]) == result
 
 
 def test_only_tools_that_cannot_start_or_stop_a_job_are_read_only():

@@ -752,6 +752,19 @@ def test_sitemaps_that_are_invalid_or_nested_too_deeply_are_reported(site, crawl
     assert "1 sitemap in robots.txt not read: the URL is invalid" in run.summary
 
 
+def test_unreadable_json_ld_is_reported_for_the_fields_of_a_crawl_or_of_parse(swarm, site, crawl, tmp_path):
+    site.pages["/"] = html('<h1>Tea</h1><script type="application/ld+json">{"@type": "Product", "sku": "G</script>')
+    fields = {"t": "h1::text", "sku": "jsonld:Product[0].sku"}
+    env = {"SWARM_URL": swarm[0].url, "SWARM_KEY": swarm[0].operator_key, "XDG_STATE_HOME": str(tmp_path)}
+    warning = "1 page had malformed JSON-LD"
+
+    run = crawl(spec={"extract": fields})
+
+    assert warning in run.summary
+    assert warning not in run_command("swarm", "parse", run.job, "-e", "t=h1::text", env=env).stderr
+    assert warning in run_command("swarm", "parse", run.job, "-e", "t=h1::text", "--jsonld", env=env).stderr
+
+
 def test_linked_pdfs_are_read_or_reported_and_pass_spot_checks(swarm, site):
     root, client = swarm
     files = {f"/files/scan{number}.pdf": build_pdf(SCAN, title=str(number)) for number in range(3)}

@@ -21,6 +21,7 @@ from swarm.cli.options.extraction import extraction_options, task_spec
 from swarm.cli.options.output import output_options, target_of, without_ids
 from swarm.cli.results.archives import DEFAULT_NODE, DEFAULT_TIMEOUT_S, Source, ipfs_options, open_job
 from swarm.cli.results.verdicts import print_report, print_verdict
+from swarm.content.losses import FIELD_LOSSES
 from swarm.content.steps import JOIN_KEY
 from swarm.crawler.links.scope import matches
 from swarm.crawler.outputs.formats import write_rows
@@ -48,6 +49,7 @@ class _Parsed(NamedTuple):
 
     rows: Sequence[dict[str, Any]] = ()
     problem: str | None = None
+    losses: Mapping[str, int] = {}
 
 
 @click.command(
@@ -244,7 +246,8 @@ def _replace_rows(result: Result, pages: Mapping[str, _Parsed]) -> Result:
     rows: list[dict[str, Any]] = []
     for outcome in result.manifest.outcomes:
         page = pages.get(outcome.url, _Parsed())
-        outcomes.append(replace(outcome, record_count=len(page.rows)))
+        losses = {code: count for code, count in outcome.losses.items() if code not in FIELD_LOSSES}
+        outcomes.append(replace(outcome, record_count=len(page.rows), losses={**losses, **page.losses}))
         rows += page.rows
     return evolve(
         result,
@@ -289,8 +292,8 @@ async def _parse_page(parser: Any, page: Page, spec: Mapping[str, Any], is_markd
     except TaskFailed as exc:
         return _Parsed(problem=str(exc))
     if not (parsed.found and parsed.found.issuperset(spec.get("require", ()))):
-        return _Parsed()
+        return _Parsed(losses=parsed.losses)
     ids = {"_url": outcome.url, "_task": page.result.task, "_cid": page.result.cid}
     ids |= describe_page(page.result, outcome, page.body) if is_markdown else {}
     warning = {name: text for name, text in describe_rendering(outcome).items() if name == WARNING}
-    return _Parsed([ids | orjson.loads(line) | warning for line in parsed.records.splitlines()])
+    return _Parsed([ids | orjson.loads(line) | warning for line in parsed.records.splitlines()], losses=parsed.losses)

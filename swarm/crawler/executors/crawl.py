@@ -217,6 +217,7 @@ async def _parse_and_store(
     if (outcome := await _store_if_unparsable(capture, spec, tools)) is not None:
         return outcome
     page, parsed = await _parse_page(capture, task, spec, tools, parser)
+    tools.losses.update(parsed.losses)
     outlinks = await _collect_links(page, parsed, spec, tools, parser)
     return await _store_parsed(page, parsed, outlinks, spec, tools)
 

@@ -14,6 +14,7 @@ import orjson
 from msgspec.structs import replace
 
 from swarm.content.login import suggest_authorization
+from swarm.content.losses import LossCode
 from swarm.content.manifest import MAX_RENDER_WARNINGS, Rendering, UrlOutcome
 from swarm.crawler.executors.render import RenderedCapture, RenderSpec
 from swarm.crawler.extract.claims import MAX_HINT_BYTES, read_partial_error
@@ -65,8 +66,10 @@ async def each_url(task: TaskBody, tools: Tools, process: ResponseHandler) -> Ex
         try:
             capture = await tools.fetch(url)
             outcome = await process(capture)
+            if capture.is_robots_truncated:
+                tools.losses.add(LossCode.TRUNCATED_ROBOTS)
             if losses := tools.losses.take():
-                outcome = replace(outcome, losses=losses)
+                outcome = replace(outcome, losses=outcome.losses | losses)  # an unchanged page keeps its own
             outcomes.append(outcome)
         except TaskFailed as exc:
             first_error = first_error or exc

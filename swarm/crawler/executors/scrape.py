@@ -100,6 +100,7 @@ class Scrape:
                 )
                 if missing := describe_missing(spec.require, parsed.found):
                     raise TaskFailed(Reason.SELECTOR_MISSING, missing)
+                tools.losses.update(parsed.losses)
                 return await store_page(page, tools, {"records": parsed.records}, record_count=parsed.count)
 
             return await each_url(task, tools, process)

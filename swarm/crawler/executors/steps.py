@@ -141,6 +141,7 @@ async def process_step(capture: Capture, task: TaskBody, spec: StepSpec, tools: 
         outlinks = await pagination.report(capture, parsed, parser, _open_probe(task, spec, tools, parse))
     following = await _pass_on_pattern(outlinks.steps, page, spec, capture, parser)
     outlinks = replace(outlinks, steps=(*following, *_list_row_steps(records, spec, capture)))
+    tools.losses.update(parsed.losses)
     contents = {"links": msgspec.json.encode(outlinks)} | ({"records": records} if records else {})
     count = parsed.count if records else 0
     fields = {"base_url": read_base_url(capture) if outlinks.steps else None, "detail": missing[:MAX_DETAIL_CHARS]}

@@ -9,12 +9,14 @@ import functools
 import re
 from collections.abc import Callable, Iterable, Iterator
 from datetime import UTC, datetime, timedelta
+from itertools import islice
 from typing import Final
 from urllib.parse import quote
 
 from msgspec import Struct
 from msgspec.structs import replace
 
+from swarm.content.losses import LossCode, LossLog
 from swarm.content.outlinks import MAX_LINKS, MAX_PROBLEMS, Outlinks
 from swarm.crawler.extract.actions import is_action_label
 from swarm.crawler.extract.fingerprint import fingerprint
@@ -39,6 +41,8 @@ _NOT_HTTP: Final = re.compile(r"#(?![/!])|(?!https?:)[a-z][a-z0-9+.-]*:", re.IGN
 _PLAIN_PATH: Final = re.compile(r"/?+(?:[\w~+,=-][\w.~+,=-]*+/?+)++", re.ASCII)
 _NON_ASCII: Final = re.compile(r"[^\x00-\x7f]+")
 _URL_LINE: Final = re.compile(r"^[ \t\ufeff]*(https?://[^\s<>\"]+)[ \t]*\r?$", re.MULTILINE)
+#: Once a text is known to list URLs, these may also be relative or have spaces, as in an XML sitemap.
+_LISTED_URL: Final = re.compile(r"^[ \t\ufeff]*((?:https?://|/\w)[^\t\r\n<>]*)", re.MULTILINE | re.IGNORECASE)
 #: Rails, Turbo and Yii send such links as POST or DELETE requests.
 _ACTION_ATTRIBUTES: Final = frozenset({"data-method", "data-turbo-method", "data-confirm"})
 _MAX_INVALID_URL_CHARS: Final = 200
@@ -67,6 +71,8 @@ def extract_links(
     keep_routes: bool = False,
     finds_actions: bool = True,
     trusts_rows: bool = False,
+    is_truncated: bool = False,
+    losses: LossLog | None = None,
 ) -> Outlinks:
     """Extract the links and the fingerprint of a response.
 
@@ -80,13 +86,14 @@ def extract_links(
         keep_routes: Treat hash routes as separate pages. Otherwise they are reported as problems.
         finds_actions: Report the links that look like actions, which matter only in a crawl with credentials.
         trusts_rows: See ``fingerprint``.
+        is_truncated: The response is gzip data that is cut off.
+        losses: Counts the problems that exceed the limit.
     """
-    add_links = functools.partial(_add_links, url=url, keep_routes=keep_routes)
+    add_links = functools.partial(_add_links, url=url, keep_routes=keep_routes, losses=losses or LossLog())
     if isinstance(page, XmlPage):
-        outlinks = Outlinks(problems={url: Skip.INCOMPLETE} if page.is_truncated else {})
-        return add_links(outlinks, _xml_references(page), base=url)
-    if is_sitemap and (lines := _URL_LINE.findall(text)):
-        return add_links(Outlinks(), map(_Reference, lines), base=url)
+        return add_links(Outlinks(), _xml_references(page), base=url, is_truncated=page.is_truncated)
+    if is_sitemap and _URL_LINE.search(text):
+        return add_links(Outlinks(), _text_references(text, is_truncated), base=url, is_truncated=is_truncated)
     directives = {
         word
         for meta in page.elements('meta[name="robots" i][content]')
@@ -110,7 +117,7 @@ def extract_links(
     )
     if has_button:
         outlinks = replace(outlinks, problems={url: Skip.UNPRESSED_BUTTON})
-    return add_links(outlinks, references, base=base)
+    return add_links(outlinks, references, base=base, is_truncated=is_truncated)
 
 
 def _drop_heading_ids(references: list[_Reference], page: HtmlPage, *, url: str) -> list[_Reference]:
@@ -128,12 +135,20 @@ def _drop_heading_ids(references: list[_Reference], page: HtmlPage, *, url: str)
 
 
 def _add_links(
-    outlinks: Outlinks, references: Iterable[_Reference], *, url: str, base: str, keep_routes: bool
+    outlinks: Outlinks,
+    references: Iterable[_Reference],
+    *,
+    url: str,
+    base: str,
+    keep_routes: bool,
+    is_truncated: bool,
+    losses: LossLog,
 ) -> Outlinks:
     """Resolve references and sort them into the fields of ``outlinks``."""
     links: dict[str, int] = {}
     lists: dict[str, dict[str, None]] = {name: {} for name in ("sitemaps", "nofollow", "originals", "feeds", "actions")}
-    problems = dict(outlinks.problems)
+    routes: dict[str, str] = {}
+    invalid: dict[str, str] = {}
     seen: set[str] = set()
     origin, directory = _split_base(base)
     for reference in dict.fromkeys(references):
@@ -145,17 +160,16 @@ def _add_links(
         else:
             original = _resolve(base, href, keep_route=keep_routes)
         if original is None:
-            if len(problems) < MAX_PROBLEMS:
-                problems[quote(href, safe="%/:?#[]@&=", errors="replace")[:_MAX_INVALID_URL_CHARS]] = Skip.INVALID
+            invalid[quote(href, safe="%/:?#[]@&=", errors="replace")[:_MAX_INVALID_URL_CHARS]] = Skip.INVALID
             continue
         if not keep_routes and "#" in href:
-            if (route := route_of(href)) and len(problems) < MAX_PROBLEMS and host_of(original) == host_of(url):
-                problems[(original + route)[:MAX_URL_CHARACTERS]] = Skip.ROUTE
+            if (route := route_of(href)) and host_of(original) == host_of(url):
+                routes[(original + route)[:MAX_URL_CHARACTERS]] = Skip.ROUTE
             if href.startswith("#"):
                 continue
         seen.add(original)
         if len(seen) > MAX_LINKS:
-            problems[url] = Skip.INCOMPLETE
+            is_truncated = True
             break
         if reference.is_sitemap:
             lists["sitemaps"][original] = None
@@ -174,7 +188,15 @@ def _add_links(
     lists["nofollow"] = {link: None for link in lists["nofollow"] if link not in links}
     modified = tuple(links.values()) if any(links.values()) else ()
     fields = {name: tuple(urls) for name, urls in lists.items()}
+    problems = outlinks.problems | _limit_problems(routes | invalid, losses)  # routes first: they may have rows
+    if is_truncated:
+        problems[url] = Skip.INCOMPLETE
     return replace(outlinks, links=tuple(links), modified=modified, problems=problems, **fields)
+
+
+def _limit_problems(problems: dict[str, str], losses: LossLog) -> dict[str, str]:
+    losses.add(LossCode.UNLISTED_LINK, max(len(problems) - MAX_PROBLEMS, 0))
+    return dict(islice(problems.items(), MAX_PROBLEMS))
 
 
 def _split_base(base: str) -> tuple[str, str]:
@@ -216,6 +238,11 @@ def _encode_query(href: str, encoding: Callable[[], str]) -> str:
     if query.isascii() or encoding().startswith("utf"):
         return href
     return head + mark + _NON_ASCII.sub(lambda match: quote(match[0].encode(encoding(), "xmlcharrefreplace")), query)
+
+
+def _text_references(text: str, is_truncated: bool) -> Iterator[_Reference]:
+    """Collect the references of a text sitemap. A last line that is cut off would be another URL."""
+    return map(_Reference, _LISTED_URL.findall(text.rpartition("\n")[0] if is_truncated else text))
 
 
 def _xml_references(page: XmlPage) -> list[_Reference]:

@@ -149,6 +149,11 @@ class PageData:
 
         return convert_element(parse_selection(fragment), partial(absolute, base_url=self.base_url))
 
+    def list_unreadable_jsonld(self) -> list[str]:
+        """Return the JSON-LD scripts that have properties, but are cut off or give no object."""
+        parsed = ((script, *_parse_json(_strip_guards(script))) for script in self._scripts() if ":" in script)
+        return [script for script, value, is_truncated in parsed if is_truncated or not isinstance(value, dict | list)]
+
     def _scripts(self) -> Iterator[str]:
         from swarm.crawler.extract.html_tree import HtmlPage
 

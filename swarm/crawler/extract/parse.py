@@ -57,7 +57,7 @@ MAX_RECORD_CHARACTERS: Final = 32 * 1024 * 1024
 SELECTOR_CACHE_SIZE: Final = 1_024
 _SITEMAP_START: Final = re.compile(rb"<(?:urlset|sitemapindex)\b|^https?://")
 _NO_COLUMNS: Final = AutoRow({})
-_GZIP: Final = b"\x1f\x8b"
+GZIP_SIGNATURE: Final = b"\x1f\x8b"
 
 ExtractedRecord = dict[str, Any]
 
@@ -338,7 +338,7 @@ def _decompress(page: bytes) -> bytes:
     Raises:
         MalformedInput: The page is too large.
     """
-    if page.startswith(_GZIP):
+    if page.startswith(GZIP_SIGNATURE):
         decompressed = bytearray()
         # Keep the data before an error, because the file may be truncated or have trailing garbage.
         with contextlib.suppress(EOFError, OSError, zlib.error), gzip.open(io.BytesIO(page)) as file:

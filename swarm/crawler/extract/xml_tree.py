@@ -10,6 +10,7 @@ from __future__ import annotations
 import html
 import html.entities
 import re
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from typing import Final
 
@@ -43,6 +44,10 @@ _AMPERSAND: Final = re.compile(r"<!\[CDATA\[(?:.*?\]\]>|.*)|&(#?\w+;)?", re.DOTA
 _XML_ENTITIES: Final = frozenset({"amp;", "lt;", "gt;", "quot;", "apos;"})
 _USED_PREFIX: Final = re.compile(r"[<\s]([A-Za-z_][\w.-]*):[\w.-]+(?=[\s=>/])")
 _DECLARED_PREFIX: Final = re.compile(r"\sxmlns:([\w.-]+)\s*=")
+#: The local name in a start tag. CDATA sections and comments are matched so that they are skipped.
+_START_TAG: Final = re.compile(
+    r"<!\[CDATA\[(?:.*?\]\]>|.*)|<!--(?:.*?-->|.*)|<(?:[\w.-]++:)?([\w.-]++)[\s/>]", re.DOTALL
+)
 
 #: Names in an XPath, except functions and axes.
 _NAME: Final = re.compile(
@@ -67,6 +72,22 @@ def open_xml(text: str, content_type: str | None) -> XmlPage | None:
     return None
 
 
+def _is_read_in_part(text: str, root: etree._Element, *, is_malformed: bool) -> bool:
+    """Return whether the root is never closed, or the parser stopped early, as it does after a stray end tag."""
+    if len(root) == 0 or not is_malformed:
+        return False
+    ends = [match.end() for match in re.finditer(rf"</(?:[\w.-]+:)?{re.escape(_get_local_name(root))}\s*>", text)]
+    if not ends:
+        return True
+    written = Counter(_START_TAG.findall(text, 0, ends[-1]))
+    parsed = Counter(map(_get_local_name, root.iter(etree.Element)))
+    return any(written[name] > count for name, count in parsed.items())
+
+
+def _get_local_name(element: etree._Element) -> str:
+    return str(element.tag).rpartition("}")[2]
+
+
 class XmlPage:
     """A leniently parsed XML document.
 
@@ -82,10 +103,8 @@ class XmlPage:
         text = _ROOT.sub(rf"\g<0>{declared}", text, count=1)
         parser = etree.XMLParser(recover=True, resolve_entities=False, no_network=True, huge_tree=True)
         root = etree.fromstring(text.encode("utf-8", "replace"), parser)
-        #: The root element is never closed.
-        self.is_truncated = len(root) > 0 and not re.search(
-            rf"</(?:[\w.-]+:)?{re.escape(root.tag.rpartition('}')[2])}\s*>", text
-        )
+        #: Elements were lost, because the document is cut off or malformed.
+        self.is_truncated = _is_read_in_part(text, root, is_malformed=bool(parser.error_log))
         names: set[str] = set()
         attributes: set[str] = set()
         prefixes = {prefix: uri for prefix, uri in root.nsmap.items() if prefix}

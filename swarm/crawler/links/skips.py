@@ -104,7 +104,7 @@ DESCRIPTIONS: Final[dict[str, str]] = {
     Skip.REWRITTEN: "replaced by the URL without session and tracking parameters",
     Skip.INVALID: "not a valid URL",
     Skip.NESTED_SITEMAP: "a sitemap that is nested too deeply in sitemap indexes",
-    Skip.INCOMPLETE: "read only in part, because it is truncated or has over 50,000 links",
+    Skip.INCOMPLETE: "read only in part, because it is truncated or malformed, or has over 50,000 links",
     Skip.ROUTE: "a #/ route, which only a browser can open",
     **PAGINATION_GAPS,
     **PAGINATION_ENDS,

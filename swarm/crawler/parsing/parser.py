@@ -56,12 +56,14 @@ class Parsed:
         count: The number of records, excluding those that violate the schema.
         found: The fields that have a value in at least one record.
         links: The page's links as JSON (see ``swarm.content.outlinks``), or empty if they were not requested.
+        losses: What could not be read, by code (see ``swarm.content.losses``).
     """
 
     records: bytes
     count: int
     found: frozenset[str]
     links: bytes = b""
+    losses: Mapping[str, int] = attrs.field(factory=dict, hash=False)
 
 
 @contextlib.asynccontextmanager
@@ -144,6 +146,7 @@ class Parser:
             count=response["count"],
             found=frozenset(response["found"]),
             links=body[records_bytes:],
+            losses=response["losses"],
         )
 
     async def analyze(self, function: str, pages: Sequence[Capture], **arguments: object) -> Any:

@@ -7,7 +7,7 @@ when stdin closes. Imports are kept small so that it starts quickly.
 Requests and responses are frames (``swarm.process.frames``) with a JSON head. A request's head holds the
 arguments of ``swarm.crawler.extract.parse.extract``, and its body is the page. Optional keys are ``schema``, to
 validate the records, and ``links``, the options for link extraction. The response's head is ``{count, found,
-links_bytes}`` or ``{error}``. Its body holds the records as JSON Lines, followed by the links as JSON.
+links_bytes, losses}`` or ``{error}``. Its body holds the records as JSON Lines, followed by the links as JSON.
 
 A request with ``values`` only checks that those occur in the page. Its response is ``{mentions}``. A request with
 ``function`` runs an analysis (see ``swarm.crawler.parsing.parser_client.encode_analysis``).
@@ -28,6 +28,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import orjson
 
+from swarm.content.losses import LossLog
 from swarm.crawler.extract.errors import ExtractionError
 from swarm.crawler.extract.page_data import PageData, next_pages
 from swarm.crawler.extract.parse import is_found, open_page, open_response, records_of
@@ -50,7 +51,7 @@ def main() -> None:
     """Serve requests until stdin closes."""
     _set_limits()
     import_lean(
-        "swarm.crawler.extract.fields", "swarm.crawler.extract.links"
+        "swarm.crawler.extract.fields", "swarm.crawler.extract.links", "swarm.crawler.extract.unread"
     )  # while the first page is being downloaded
     while (frame := read_frame(sys.stdin.buffer)) is not None:
         signal.alarm(WATCHDOG_S)
@@ -61,6 +62,8 @@ def main() -> None:
 
 
 def _parse(head: bytes, page: bytes) -> tuple[bytes, bytes]:
+    from swarm.crawler.extract.unread import count_losses, is_read_in_part
+
     request = orjson.loads(head)
     link_options, schema = request.pop("links", None), request.pop("schema", None)
     try:
@@ -75,6 +78,9 @@ def _parse(head: bytes, page: bytes) -> tuple[bytes, bytes]:
         records = records_of(tree, data, **request) if request["selectors"] else []
         found_fields = sorted({name for record in records for name, value in record.items() if is_found(value)})
         count = len(records)
+        losses = LossLog()
+        is_truncated = is_read_in_part(page, tree)
+        count_losses(losses, data, records, is_truncated=is_truncated, has_links=link_options is not None, **request)
         if schema is not None:
             records, count = _validate_records(records, schema)
         lines = b"".join(orjson.dumps(record) + b"\n" for record in records)
@@ -84,7 +90,11 @@ def _parse(head: bytes, page: bytes) -> tuple[bytes, bytes]:
                 tree = _build_json_page(text, next_pages(data.json))
             if not set(link_options.pop("require", ())).issubset(found_fields):  # the rows will be rejected
                 link_options["trusts_rows"] = False
-            link_options["encoding"] = partial(encoding_of, page, charset)
+            link_options |= {
+                "encoding": partial(encoding_of, page, charset),
+                "is_truncated": is_truncated,
+                "losses": losses,
+            }
             links = _extract_links(tree, text, lines if found_fields else b"", link_options)
     except ExtractionError as exc:
         return orjson.dumps({"error": str(exc), "reason": exc.reason}), b""
@@ -92,7 +102,7 @@ def _parse(head: bytes, page: bytes) -> tuple[bytes, bytes]:
         return orjson.dumps({"error": str(exc)}), b""
     except MemoryError:
         return orjson.dumps({"error": "parsing the page exceeded the memory limit"}), b""
-    response = {"count": count, "found": found_fields, "links_bytes": len(links)}
+    response = {"count": count, "found": found_fields, "links_bytes": len(links), "losses": losses.take()}
     return orjson.dumps(response), lines + links
 
 

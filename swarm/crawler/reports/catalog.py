@@ -124,8 +124,43 @@ INVALID_SITEMAPS: Final = FindingType(
     "{count} in robots.txt not read: the URL is invalid",
     noun="sitemap",
 )
+OVERSIZED_COOKIES: Final = _note(
+    LossCode.OVERSIZED_COOKIE.value, "{count} ignored, as in browsers: larger than 4 KiB", noun="cookie"
+)
+TRUNCATED_ROBOTS: Final = _note(
+    LossCode.TRUNCATED_ROBOTS.value, "{count} checked against only the first 512 KiB of robots.txt"
+)
+UNLISTED_LINKS: Final = _note(
+    LossCode.UNLISTED_LINK.value,
+    "{count} not followed or listed: a page has over 500 invalid URLs or #/ routes",
+    noun="further link",
+)
+TRUNCATED_DOCUMENTS: Final = _gap(
+    LossCode.TRUNCATED_DOCUMENT.value,
+    "{count} read only in part: the gzip data or XML is truncated or malformed",
+    "run the job again, or tell the site's owner",
+    "response",
+)
+UNREADABLE_JSONLD: Final = _doubt(
+    LossCode.UNREADABLE_JSONLD.value,
+    "{count} had malformed JSON-LD, so values may be missing",
+    "extract them with CSS selectors instead",
+)
 #: The findings for ``UrlOutcome.losses``, by code.
-LOSSES: Final = {kind.code: kind for kind in (GUEST_PAGES, UNCHECKED_SESSION, DROPPED_COOKIES, INVALID_SITEMAPS)}
+LOSSES: Final = {
+    kind.code: kind
+    for kind in (
+        GUEST_PAGES,
+        UNCHECKED_SESSION,
+        DROPPED_COOKIES,
+        INVALID_SITEMAPS,
+        OVERSIZED_COOKIES,
+        TRUNCATED_ROBOTS,
+        UNLISTED_LINKS,
+        TRUNCATED_DOCUMENTS,
+        UNREADABLE_JSONLD,
+    )
+}
 EMPTY_FIELDS: Final = _doubt("empty_fields", "no row has a value for {fields}", "check the selector with `swarm try`")
 SCRIPT_PAGES: Final = _doubt(
     "script_pages",
