@@ -15,6 +15,7 @@ import orjson
 
 from swarm.api.downloads import name_file
 from swarm.api.results import SCREENSHOT, WARNING, Result
+from swarm.content.manifest import UNREADABLE_NUMBERS
 from swarm.content.steps import DETAIL_URL, JOIN_KEY, Join, Role, list_links, resolve_link
 from swarm.model import Cid
 from swarm.storage.scratch import DiskSet, ScratchDatabase
@@ -144,6 +145,7 @@ class Joiner:
             extra[DETAIL_URL] = resolve_link(link, base_url, keep_route=join.keeps_routes)
             if SCREENSHOT in detail.record:
                 extra[DETAIL_SCREENSHOT] = detail.record[SCREENSHOT]
+            row |= _merge_unreadable(row, detail.record)
             if WARNING in detail.record:
                 extra[WARNING] = "; ".join(filter(None, [row.get(WARNING), f"detail page: {detail.record[WARNING]}"]))
         for name in join.download:
@@ -168,6 +170,12 @@ class Joiner:
         """Record a row's key, and check whether it was seen before. A row without a key is never a repetition."""
         key = _read_key(row, join)
         return key is not None and not self._seen_keys.insert(key)
+
+
+def _merge_unreadable(row: Record, detail: Record) -> Record:
+    """Return the column of unreadable numbers for a row and its detail page, if either has one."""
+    parts = [part for record in (row, detail) if isinstance(part := record.get(UNREADABLE_NUMBERS), dict)]
+    return {UNREADABLE_NUMBERS: {name: text for part in parts for name, text in part.items()}} if parts else {}
 
 
 def _read_key(row: Record, join: Join) -> bytes | None:

@@ -47,6 +47,8 @@ RENDER_LABEL: Final = "render"
 MAX_RENDER_WARNINGS: Final = 16
 #: The ``_reason`` of a record that violates the schema. Its ``_detail`` lists the errors.
 SCHEMA_VIOLATION: Final = "schema"
+#: The column with the text of each field in which ``number:`` found digits but no certain value.
+UNREADABLE_NUMBERS: Final = "_unreadable"
 
 
 Change = Literal["new", "changed", "unchanged", "gone"]

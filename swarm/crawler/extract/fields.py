@@ -33,6 +33,7 @@ from swarm.errors import ConfigurationError, MalformedInput
 from swarm.process.extras import install_hint
 
 if TYPE_CHECKING:
+    from swarm.crawler.extract.numbers.context import NumberContext
     from swarm.crawler.extract.selectors import Selector
 
 __all__ = [
@@ -87,7 +88,7 @@ _STEP: Final = re.compile(
     rf"""(?=[.,]?\s*$|[.,]?\s+(?:{JSON}|{REGEX}|{TEXT}|{NUMBER}|{ALL}|{MARKDOWN}):))"""
 )
 
-Step = Callable[[Any], Any]
+Step = Callable[[Any, "NumberContext | None"], Any]
 
 
 class _Input(enum.Enum):
@@ -127,12 +128,12 @@ class Field:
     element_steps: tuple[Step, ...] = ()
     is_markdown: bool = False
 
-    def apply_steps(self, value: Any) -> Any:
+    def apply_steps(self, value: Any, context: NumberContext | None = None) -> Any:
         """Apply the filters to a value. For a list field with a selector, that is the list of its matches."""
         for step in self.steps:
             if value is None:
                 return [] if self.is_list else None
-            value = step(value)
+            value = step(value, context)
         return value
 
 
@@ -275,11 +276,11 @@ def _split(text: str) -> list[tuple[str, str]]:
     return [*parts, (keyword, text[start:].strip())]
 
 
-def _apply_to_items(steps: Iterable[Step], value: Any) -> list[Any]:
+def _apply_to_items(steps: Iterable[Step], value: Any, context: NumberContext | None) -> list[Any]:
     """Apply each step to each item of a list, as Scrapy's ``MapCompose`` does: flatten lists, and omit nulls."""
     items = _list_items(value)
     for step in steps:
-        items = [result for item in items for result in _list_items(step(item))]
+        items = [result for item in items for result in _list_items(step(item, context))]
     return items
 
 
@@ -291,7 +292,7 @@ def _build_regex_step(pattern: str, *, is_list: bool) -> Step:
     """Build a step that returns the first matching group, or else the whole match. In a list, every match counts."""
     compiled = re.compile(pattern)
 
-    def search(value: Any) -> list[str] | str | None:
+    def search(value: Any, _: NumberContext | None) -> list[str] | str | None:
         matches = compiled.finditer(value if isinstance(value, str) else orjson.dumps(value).decode())
         texts = (next((group for group in match.groups() if group is not None), match[0]) for match in matches)
         return list(filter(None, texts)) if is_list else next(texts, None)
@@ -304,9 +305,9 @@ def _build_json_step(path: str) -> Step:
 
     search = _compile_jmespath(path) if path else None
 
-    def read(value: Any) -> Any:
+    def read(value: Any, context: NumberContext | None) -> Any:
         data = read_json(value) if isinstance(value, str) else value
-        return data if search is None or data is None else search(data)
+        return data if search is None or data is None else search(data, context)
 
     return read
 
@@ -320,7 +321,7 @@ def _compile_jmespath(path: str) -> Step:
         if name not in Functions.FUNCTION_TABLE:
             raise ValueError(f"unknown function {name}()")
 
-    def search(data: Any) -> Any:
+    def search(data: Any, _: NumberContext | None) -> Any:
         try:
             return compiled.search(data)
         except (ValueError, TypeError, ArithmeticError):  # an invalid argument, as in length(null)
@@ -372,12 +373,21 @@ def _build_text_step(argument: str, kind: _Input) -> Step:
     if argument:
         raise ValueError(f"{TEXT}: takes no argument")
     if kind is _Input.TEXT:
-        return lambda value: " ".join(value.split()) if isinstance(value, str) else value
-    return lambda value: text_in(value) if isinstance(value, str) else value
+        return lambda value, _: " ".join(value.split()) if isinstance(value, str) else value
+    return lambda value, _: text_in(value) if isinstance(value, str) else value
 
 
 def _build_number_step(decimal_mark: str, kind: _Input) -> Step:
-    from swarm.crawler.extract.values import number_in, number_in_data, number_in_html
+    from swarm.crawler.extract.values import number_in, number_in_data, number_in_html, text_in
 
     read = {_Input.TEXT: number_in, _Input.MARKUP: number_in_html, _Input.DATA: number_in_data}[kind]
-    return lambda value: read(value, decimal_mark) if isinstance(value, str) else value
+
+    def convert(value: Any, context: NumberContext | None) -> Any:
+        if not isinstance(value, str):
+            return value
+        number = read(value, decimal_mark, context=context)
+        if number is None and context is not None:
+            context.add_unreadable(value if kind is _Input.TEXT else text_in(value))
+        return number
+
+    return convert

@@ -114,12 +114,17 @@ class LenientReader:
         return match
 
 
-def _evaluate(literal: str) -> bool | int | float | None:
+def read_integer(literal: str) -> int | str:
+    """Return an integer, or its digits if it has more than the 64 bits that orjson can write."""
+    return int(literal) if len(literal) <= 21 and -(2**63) <= int(literal) < 2**64 else literal
+
+
+def _evaluate(literal: str) -> bool | int | float | str | None:
     if not _NUMBER.fullmatch(literal):
         return _CONSTANTS.get(literal.lower())
+    if literal.lstrip("+-").isdecimal():
+        return read_integer(literal)
     number = float(literal)
-    if literal.lstrip("+-").isdecimal() and -(2**63) < number < 2**64:  # orjson cannot write larger integers
-        return int(literal)
     return number if math.isfinite(number) else None
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import html
+import json
 import re
 from collections.abc import Iterator
 from functools import cached_property, lru_cache, partial
@@ -16,6 +17,7 @@ from swarm.crawler.extract.errors import ExtractionError
 
 if TYPE_CHECKING:
     from swarm.crawler.extract.html_tree import HtmlPage
+    from swarm.crawler.extract.numbers.context import NumberContext
     from swarm.crawler.extract.xml_tree import XmlPage
 
 __all__ = ["PageData", "absolute", "next_pages", "read_json"]
@@ -31,6 +33,8 @@ _PLAIN_URL: Final = re.compile(
     r"(?P<origin>https?://[\w.:-]++)?(?:/[\w%~+,=@-][\w%~+,=@.-]*+)++/?(?:\?[\w%~+,=&.-]++)?", re.ASCII
 )
 _LINKED_DATA: Final = 'script[type*="application/ld+json" i]'
+_LANGUAGE_META: Final = 'meta[http-equiv="content-language" i], meta[property="og:locale"]'
+_DIGITS_TO_ZERO: Final = bytes.maketrans(b"123456789", b"0" * 9)
 
 
 class PageData:
@@ -117,6 +121,18 @@ class PageData:
         return index_by_type(self.jsonld)
 
     @cached_property
+    def numbers(self) -> NumberContext:
+        """The context in which the page's numbers are read."""
+        from swarm.crawler.extract.html_tree import HtmlPage
+        from swarm.crawler.extract.numbers.context import NumberContext
+
+        page = self._page
+        text = self._text  # a reference to self would be a cycle, which keeps the tree in memory
+        if not isinstance(page, HtmlPage):
+            return NumberContext()
+        return NumberContext(partial(_read_language, page), lambda: HtmlPage(text).take_text())
+
+    @cached_property
     def links(self) -> list[dict[str, str]]:
         """The URL, text and ``rel`` of each link of an HTML page, in document order."""
         from swarm.crawler.extract.html_tree import HtmlPage
@@ -162,6 +178,13 @@ class PageData:
                 yield script.text(deep=True)
 
 
+def _read_language(page: HtmlPage) -> str:
+    attributes = page.elements("html")[0].attributes
+    if language := attributes.get("lang") or attributes.get("xml:lang"):
+        return language
+    return next((meta.attributes.get("content") or "" for meta in page.elements(_LANGUAGE_META)), "")
+
+
 def next_pages(data: Any, *, within: int = MAX_NEXT_DEPTH) -> Iterator[str]:
     """Yield the next-page URLs of a JSON response. Items of lists are not searched."""
     if not isinstance(data, dict) or not within:
@@ -202,15 +225,27 @@ def _parse_json(text: str) -> tuple[Any, bool]:
     if '"' not in text and "&quot;" in text:
         text = html.unescape(text)
     with contextlib.suppress(orjson.JSONDecodeError):
-        return orjson.loads(text), False
+        return _load_json(text), False
     if len(lines := text.splitlines()) > 1:  # JSON Lines
         with contextlib.suppress(orjson.JSONDecodeError):
-            return [orjson.loads(line) for line in lines if line.strip()], False
+            return [_load_json(line) for line in lines if line.strip()], False
     from swarm.crawler.extract.lenient_json import LenientReader
 
     reader = LenientReader(text)
     values = reader.read_all()
     return values[0] if len(values) == 1 else values or None, reader.is_truncated
+
+
+def _load_json(text: str) -> Any:
+    """Parse strict JSON. An integer beyond 64 bits, which orjson would round, becomes a string."""
+    value = orjson.loads(text)
+    shape = text.encode().translate(_DIGITS_TO_ZERO)  # several times faster than a regular expression
+    if b"0" * 20 in shape or b"-" + b"0" * 19 in shape:
+        from swarm.crawler.extract.lenient_json import read_integer
+
+        with contextlib.suppress(RecursionError):
+            return json.loads(text, parse_int=read_integer)
+    return value
 
 
 @lru_cache(maxsize=16)

@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any, Final
 import attrs
 import orjson
 
+from swarm.content.manifest import UNREADABLE_NUMBERS
 from swarm.content.steps import PATTERN_MARK
 from swarm.crawler.extract.auto.page_types import GUESSED, PAGE_TYPES, find_rows
 from swarm.crawler.extract.auto.rows import AutoRow
@@ -157,9 +158,11 @@ def records_of(
         characters += _json_length(record) if record else 0
         for name, field in fields.items():
             if field.source == AUTO:
-                value = _read_column(field, auto)
+                value = _read_column(field, auto, data)
             else:
-                value = field.apply_steps(_select_value(field, name, context, data, is_json_row=is_json_row))
+                selected = _select_value(field, name, context, data, is_json_row=is_json_row)
+                value = field.apply_steps(selected, data.numbers)
+            data.numbers.finish_field(name)
             if isinstance(value, str):
                 characters += len(value)
             elif value is not None:
@@ -167,10 +170,14 @@ def records_of(
             if characters > MAX_RECORD_CHARACTERS:
                 raise MalformedInput(f"the records exceed the limit of {MAX_RECORD_CHARACTERS} characters per page")
             record[name] = value
-        if data.warning:
-            record["_warning"] = data.warning
-        records.append(record)
+        records.append(record | _build_metadata(data))
     return records
+
+
+def _build_metadata(data: PageData) -> ExtractedRecord:
+    """Return the columns that describe what the record that has just been read lacks."""
+    columns = {UNREADABLE_NUMBERS: data.numbers.finish_row(), "_warning": data.warning}
+    return {name: value for name, value in columns.items() if value}
 
 
 def _find_auto_rows(
@@ -197,11 +204,11 @@ def _find_auto_rows(
     ]
 
 
-def _read_column(field: Field, row: AutoRow) -> Any:
+def _read_column(field: Field, row: AutoRow, data: PageData) -> Any:
     """Return the value of an ``auto:`` field. ``number:`` sees a cell's markup, as it does after a selector."""
     if field.element_steps and (element := row.sources.get(field.argument)) is not None:
-        return attrs.evolve(field, steps=field.element_steps).apply_steps(element.html)
-    return field.apply_steps(row.values.get(field.argument))
+        return attrs.evolve(field, steps=field.element_steps).apply_steps(element.html, data.numbers)
+    return field.apply_steps(row.values.get(field.argument), data.numbers)
 
 
 def _select_rows(page: HtmlPage | XmlPage, data: PageData, row: Field, fields: Mapping[str, Field]) -> Sequence[Any]:

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 import orjson
 
-from swarm.content.manifest import SCHEMA_VIOLATION
+from swarm.content.manifest import SCHEMA_VIOLATION, UNREADABLE_NUMBERS
 from swarm.crawler.extract.auto.page_types import GUESSED
 from swarm.errors import MalformedInput
 
@@ -53,6 +53,7 @@ class RowSchema:
                 row[name] = orjson.loads(text)
         instance = {name: value for name, value in row.items() if value is not None or name in self._required}
         instance.pop(GUESSED, None)
+        instance.pop(UNREADABLE_NUMBERS, None)
         errors = []
         for error in self._validator.iter_errors(instance):
             path = ".".join(map(str, error.instance_path))

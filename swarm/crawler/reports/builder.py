@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from swarm.api.joins import ERROR
 from swarm.api.results import WARNING, describe_rendering
+from swarm.content.manifest import UNREADABLE_NUMBERS
 from swarm.crawler.extract.auto.page_types import GUESSED
 from swarm.crawler.extract.page_hints import PageHints
 from swarm.crawler.links.skips import Skip
@@ -185,6 +186,9 @@ class ReportBuilder:
             self._add_values(row)
             if isinstance(guessed := row.get(GUESSED), list):
                 self._guesses.update(map(str, guessed))
+            if isinstance(unreadable := row.get(UNREADABLE_NUMBERS), dict):
+                for name, text in unreadable.items():
+                    self.count(catalog.UNREADABLE_NUMBERS, f"{result.subject}: {name} is {text!r}")
         for name in [name for name in result.files if self._seen.insert(name)]:
             self.count(catalog.FILES)
             if name.endswith(".html"):

@@ -162,6 +162,13 @@ LOSSES: Final = {
     )
 }
 EMPTY_FIELDS: Final = _doubt("empty_fields", "no row has a value for {fields}", "check the selector with `swarm try`")
+UNREADABLE_NUMBERS: Final = FindingType(
+    "unreadable_numbers",
+    Severity.DOUBT,
+    "{count} left empty: the text is ambiguous or not a number",
+    "the _unreadable column has each text; set the decimal mark with 'number:,' or select the digits with 'regex:'",
+    "number",
+)
 SCRIPT_PAGES: Final = _doubt(
     "script_pages",
     "some pages appear to be built by JavaScript",

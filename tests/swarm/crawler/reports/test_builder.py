@@ -124,3 +124,16 @@ def test_a_skipped_action_is_a_gap_only_if_it_resembles_pages_with_rows(path, se
         builder.add(build_result(url, page=page, records=({"n": number},)))
 
     assert [(finding.code, finding.severity) for finding in builder.build().findings] == [("action", severity)]
+
+
+def test_unreadable_numbers_are_counted():
+    rows = (
+        {"price": None, "_unreadable": {"price": "3 B"}},
+        {"price": None, "_unreadable": {"price": "1½"}},
+        {"price": 2},
+    )
+
+    [finding] = build_report(build_result(records=rows)).findings
+
+    assert (finding.code, finding.severity, finding.count) == ("unreadable_numbers", "doubt", 2)
+    assert finding.example.endswith("price is '3 B'")

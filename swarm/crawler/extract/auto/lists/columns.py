@@ -6,14 +6,17 @@ import itertools
 import re
 from collections.abc import Collection, Iterator, Sequence
 from functools import lru_cache
+from html import escape
 from typing import Any, Final
 
 import attrs
 
 from swarm.crawler.extract.auto.dates import find_dates
 from swarm.crawler.extract.auto.lists.boxes import HEADINGS, Box, Layout
+from swarm.crawler.extract.numbers.amounts import expand_multipliers
+from swarm.crawler.extract.numbers.context import NumberContext
 from swarm.crawler.extract.page_data import absolute
-from swarm.crawler.extract.values import CURRENCY, number_in, number_in_html
+from swarm.crawler.extract.values import CURRENCY, number_in_html
 
 #: Longer text is a sentence that merely mentions an amount or a date.
 MAX_LABEL_CHARACTERS: Final = 60
@@ -49,6 +52,7 @@ def read_columns(
     language: str,
     is_button: bool = False,
     shared: Collection[str] = (),
+    numbers: NumberContext | None = None,
 ) -> dict[str, Any]:
     """Return a record's values.
 
@@ -61,7 +65,7 @@ def read_columns(
         "title": _complete_title(layout, record, title) or None,
         "url": absolute(anchor.href, base_url) if anchor.href else None,
         "image": image and absolute(image, base_url),
-        "price": _read_price(layout, record, title_box),
+        "price": _read_price(layout, record, title_box, numbers),
         "date": _read_date(layout, record, title_box, language),
         "text": layout.read_text(record) or None,
     }
@@ -125,7 +129,7 @@ def find_image(layout: Layout, record: Box) -> str | None:
     return None
 
 
-def _read_price(layout: Layout, record: Box, title: Box) -> int | float | None:
+def _read_price(layout: Layout, record: Box, title: Box, numbers: NumberContext | None) -> int | float | None:
     """Return the first amount of money that stands on its own and is not a former price or a discount."""
     for index, piece in enumerate(layout.list_texts(record), record.text_start):
         if len(piece) > MAX_LABEL_CHARACTERS or not _has_currency(piece):
@@ -134,9 +138,11 @@ def _read_price(layout: Layout, record: Box, title: Box) -> int | float | None:
         box, text, is_split = layout.owners[index], piece, False
         for outer in _iter_small_ancestors(box, record):
             wider = layout.read_text(outer)
-            if wider != text and AMOUNT.search(text) and not _CENTS.fullmatch(wider.removeprefix(text)):
+            is_amount = AMOUNT.search(expand_multipliers(text, numbers))
+            if wider != text and is_amount and not _CENTS.fullmatch(wider.removeprefix(text)):
                 break
             box, text, is_split = outer, wider, is_split or wider != text
+        text = expand_multipliers(text, numbers)
         if not AMOUNT.search(text) or len(text) > MAX_LABEL_CHARACTERS or _NOT_PRICE.search(text):
             continue
         if title.text_start <= index < title.text_stop and len(_LETTERS.findall(text)) > 1:
@@ -147,7 +153,8 @@ def _read_price(layout: Layout, record: Box, title: Box) -> int | float | None:
             if outer is not record and len(layout.read_text(outer)) <= MAX_LABEL_CHARACTERS
         )
         if not any(label.is_named(_NOT_PRICE_NAMES) for label in labels):
-            return number_in_html(box.element.html or "") if is_split else number_in(_OTHER_NUMBERS.sub("", text))
+            source = box.element.html if is_split else escape(_OTHER_NUMBERS.sub("", text))
+            return number_in_html(source or "", context=numbers)
     return None
 
 

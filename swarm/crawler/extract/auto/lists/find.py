@@ -78,6 +78,7 @@ def find_records(page: HtmlPage, data: PageData, *, pattern: str = "") -> list[A
                 link,
                 base_url=data.base_url,
                 language=context.language,
+                numbers=data.numbers,
                 is_button=is_button,
                 shared=shared,
             ),

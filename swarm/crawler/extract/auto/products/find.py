@@ -70,7 +70,7 @@ def find_products(page: HtmlPage, data: PageData) -> list[AutoRow]:
     titles = [meta.get("og:title", ""), *(" ".join(title.text().split()) for title in page.elements("title")[:1])]
     heading = layout.find_heading(page, titles)
     texts = layout.read_texts(heading) if heading else []
-    prices = find_prices(texts, heading) if heading else []
+    prices = find_prices(texts, heading, data.numbers) if heading else []
     skus = layout.find_skus(texts)
     names = [read_text(heading) if heading else "", *titles]
     products = list_products(page, data)

@@ -12,6 +12,8 @@ from selectolax.lexbor import LexborNode
 
 from swarm.crawler.extract.auto.products.currencies import MONEY
 from swarm.crawler.extract.auto.products.layout import MAX_LABEL_CHARS, Text, describe, list_ancestors
+from swarm.crawler.extract.numbers.amounts import expand_multipliers
+from swarm.crawler.extract.numbers.context import NumberContext
 from swarm.crawler.extract.values import number_in_html
 
 #: The evidence that an amount is the product's price. A "name" is a class or an ID.
@@ -105,7 +107,7 @@ class Price:
         return any(self.signals[name] for name in ("former", "other_name", "other_words", "other_product"))
 
 
-def find_prices(texts: Sequence[Text], heading: LexborNode) -> list[Price]:
+def find_prices(texts: Sequence[Text], heading: LexborNode, numbers: NumberContext | None = None) -> list[Price]:
     """Return the amounts among the texts, the most likely price first."""
     shared = {element.mem_id for element in list_ancestors(heading.parent)}
     prices: list[Price] = []
@@ -113,7 +115,7 @@ def find_prices(texts: Sequence[Text], heading: LexborNode) -> list[Price]:
         if len(prices) < _MAX_PRICES and _DIGIT.search(text.value):
             ancestors = [element for element in list_ancestors(text.element) if element.mem_id not in shared]
             label = texts[index - 1] if index and texts[index - 1].position > 0 else None
-            price = _read_price(text, ancestors or [text.element], label.value if label else "")
+            price = _read_price(text, ancestors or [text.element], label.value if label else "", numbers)
             if price and not (prices and prices[-1].ancestors[0].mem_id == price.ancestors[0].mem_id):
                 prices.append(price)
     _mark_cards(prices)
@@ -123,7 +125,7 @@ def find_prices(texts: Sequence[Text], heading: LexborNode) -> list[Price]:
     return sorted(prices, key=lambda price: -price.score)
 
 
-def _read_price(text: Text, ancestors: Sequence[LexborNode], label: str) -> Price | None:
+def _read_price(text: Text, ancestors: Sequence[LexborNode], label: str, numbers: NumberContext | None) -> Price | None:
     """Read the amount that a text is part of. Shops put the sign, the digits and the cents in separate elements."""
     printed, depth = text.value, 0
     max_digits = len(_DIGIT.findall(printed)) + _MAX_ADDED_DIGITS
@@ -137,6 +139,8 @@ def _read_price(text: Text, ancestors: Sequence[LexborNode], label: str) -> Pric
             break
         if wider != printed:
             printed, depth = wider, level
+    is_whole_text = printed == text.value
+    printed = expand_multipliers(printed, numbers)
     money = MONEY.search(printed)
     if not money and _NOT_AN_AMOUNT.search(printed):
         return None
@@ -144,10 +148,10 @@ def _read_price(text: Text, ancestors: Sequence[LexborNode], label: str) -> Pric
     has_price_name = any(map(_PRICE_NAME.search, names))
     if not (money or has_price_name):
         return None
-    source = printed if printed == text.value else ancestors[depth].html or ""
+    source = printed if is_whole_text else ancestors[depth].html or ""
     if money and source == printed:
         source = ("" if money[1] else _LEAD_IN.sub("", printed[: money.start()])) + printed[money.start() :]
-    if not (amount := number_in_html(source)):
+    if not (amount := number_in_html(source, context=numbers)):
         return None
     is_label = len(label) < _SENTENCE_CHARS and not _DIGIT.search(label)
     signals = {
