@@ -17,14 +17,8 @@ NEVER_CONTENT: Final = (
     ":is(script, style, template, iframe, svg, select, textarea, dialog, video, audio, annotation, nav,"
     f" [role=navigation], {CODE_LABELS}):not(body)"
 )
-#: Words in the tag, class or ID of elements that surround content.
-BOILERPLATE: Final = re.compile(
-    r"(?<![a-z])(?:ads?|advert\w*|aside|author\w*|banner|breadcrumbs?|button|byline|consent|cookies?|copyright|credits?"
-    r"|footer|form|gallery|hidden|menu|meta|modal|nav\w*|newsletter|noscript|pager|pagination|popup|promo\w*"
-    r"|recommend\w*|related\w*|shar(?:e|ing)\w*|sidebar|signup|slideshow|social\w*|sponsor\w*|subscri\w+|tags|toolbar"
-    r"|widget)(?![a-z])"
-)
-COMMENTS: Final = re.compile(r"comments?(?![a-z])")
+#: Controls that open a panel of an accordion or a tab.
+DISCLOSURE: Final = "summary, [role=tab], [aria-expanded], [aria-controls]"
 
 
 def describe(element: LexborNode) -> str:

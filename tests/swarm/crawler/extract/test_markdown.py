@@ -10,7 +10,7 @@ pytestmark = pytest.mark.filterwarnings("ignore:SOCKS support in urllib3")  # on
 
 BEFORE = "The leaves are steamed at once, so that they stay green, and rolled until they look like needles. " * 3
 AFTER = "Pour the water when it has cooled a little, and wait for one minute before you serve the first cup. " * 3
-ARTICLE = "<meta property=og:type content=article>"
+ARTICLE = "<meta property=og:type content=article><meta property=article:published_time content=2024-05-03>"
 on_any_page = pytest.mark.parametrize("head", ["", ARTICLE], ids=["page", "article"])
 
 
@@ -78,12 +78,6 @@ def test_comments_after_the_content_are_left_out(head: str) -> None:
 def test_the_posts_of_a_forum_are_content(tag: str) -> None:
     posts = f"<div id=comments><div class=comment><p>{BEFORE}</div><div class=comment><p>{AFTER}</div></div>"
     assert convert(f"<html><{tag}><h1>Tea?</h1>{posts}</{tag}>") == f"# Tea?\n\n{BEFORE.strip()}\n\n{AFTER.strip()}"
-
-
-def test_teasers_in_an_article_are_left_out() -> None:
-    teasers = "<div class=share>Share this</div><p><a href=/x>Ten coffees to try</a></p>"
-    page = f"<html>{ARTICLE}<article><p>{BEFORE}</p>{teasers}<p>{AFTER}</p></article>"
-    assert convert(page) == f"{BEFORE.strip()}\n\n{AFTER.strip()}"
 
 
 def test_a_hidden_copy_of_the_text_is_left_out() -> None:

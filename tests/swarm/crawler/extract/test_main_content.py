@@ -1,0 +1,112 @@
+"""What is kept and removed as a page's main content."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+
+from tests.swarm.crawler.extract.test_markdown import AFTER, ARTICLE, BEFORE, convert
+
+pytestmark = pytest.mark.filterwarnings("ignore:SOCKS support in urllib3")  # on importing trafilatura
+
+UNDATED = "<meta property=og:type content=article>"
+on_any_page = pytest.mark.parametrize("head", ["", UNDATED, ARTICLE], ids=["page", "undated", "article"])
+PROSE = f"<p>{BEFORE}</p><p>{AFTER}</p>"
+
+
+def read_added_words(page: str) -> str:
+    """Return the words of a page's Markdown, other than the two ordinary paragraphs."""
+    markdown = re.sub(r"\]\(.*?\)", "", convert(page))
+    assert BEFORE.strip() in markdown
+    assert AFTER.strip() in markdown
+    return " ".join(re.findall(r"\w+", markdown.replace(BEFORE.strip(), "").replace(AFTER.strip(), "")))
+
+
+@on_any_page
+@pytest.mark.parametrize(
+    ("html", "words"),
+    [
+        ("<h2><button aria-controls=a>Decaf?</button></h2><div id=a>Yes</div>", "Decaf Yes"),
+        ("<div><h2><button aria-controls=a>Decaf?</button></h2><div id=a hidden>Yes</div></div>", "Decaf Yes"),
+        ("<div><a href=#a>Decaf</a><br><div id=a class=d-none>Yes, always</div></div>", "Decaf Yes always"),
+        ("<div class=q>Decaf?</div><div class=a style=display:none>Yes</div>", "Decaf Yes"),
+        ("<details><summary>Decaf?</summary>Yes</details>", "Decaf Yes"),
+        (
+            "<nav><div role=tablist><button role=tab>Hot</button> <button role=tab>Cold</button></div></nav>"
+            "<div role=tabpanel>Boil</div><div role=tabpanel hidden>Chill</div>",
+            "Hot Cold Boil Chill",
+        ),
+        ("<div class='pane active'>Boil</div><div class=pane hidden>Chill</div>", "Boil Chill"),
+        ("<div class=card><h3>Pro</h3><div class=card-footer>€19 a month</div></div>", "Pro 19 a month"),
+        ("<div><header>Pro</header><footer>€19 a month</footer></div>", "Pro 19 a month"),
+        ("<ul class=menu><li class=menu-item>Miso soup</ul>", "Miso soup"),
+        ("<div class=elementor-widget><div class=elementor-widget-container>Open daily</div></div>", "Open daily"),
+        ("<dl class=product-meta><dt>Origin<dd>Uji</dl>", "Origin Uji"),
+        ("<div class='pt-[var(--navbar-height)]'>Open daily</div>", "Open daily"),
+        ("<table><tr><th>Size<tr><td><div>3</div><div>400</div></table>", "Size 3 400"),
+        ("<nav><a href=/>Home</a></nav><div role=search>Find</div><div role=dialog>Cookies?</div>", ""),
+        ("<div hidden>Thank you for your order</div>", ""),
+        ("<div><button>Copy</button><pre>pour</pre></div>", "pour"),
+        (
+            "<button aria-controls=m></button><p id=m hidden><a href=/a>A</a><a href=/b>B</a><a href=/c>C</a></p>",
+            "",
+        ),
+    ],
+)
+@pytest.mark.parametrize("layout", ["<main><p>{0}</p>{2}<p>{1}</p></main>", "<div><p>{0}</p><p>{1}</p>{2}</div>"])
+def test_only_navigation_and_unreachable_elements_are_removed(head: str, layout: str, html: str, words: str) -> None:
+    assert read_added_words(f"<html>{head}{layout.format(BEFORE, AFTER, html)}") == words
+
+
+@on_any_page
+def test_page_of_closed_questions_is_whole(head: str) -> None:
+    items = "".join(
+        f"<div><h2><button aria-controls=a{index}>Why {index}?</button></h2><div id=a{index} hidden>{text}</div></div>"
+        for index, text in enumerate((BEFORE, AFTER))
+    )
+    assert read_added_words(f"<html>{head}<main><h1>FAQ</h1>{items}</main>") == "FAQ Why 0 Why 1"
+
+
+@pytest.mark.parametrize("head", ["", UNDATED])
+def test_sections_of_a_page_without_main_are_content(head: str) -> None:
+    page = (
+        f"<html>{head}<header><a href=/>Home</a> Call us</header><section><h1>Tea</h1></section>"
+        f"<section>{PROSE}</section>"
+        "<section class=widget><div class=card-footer>From €19 a month <a href=/buy>Buy</a></div></section>"
+        "<div><a href=/terms>Terms</a></div><footer>All rights reserved</footer>"
+    )
+    assert read_added_words(page) == "Tea From 19 a month Buy"
+
+
+def test_links_and_forms_that_interrupt_an_article_are_left_out() -> None:
+    teasers = (
+        "<div class=share>Share: <a href=/mail>E-mail</a></div><p><a href=/x>Ten coffees to try</a></p>"
+        "<form>Subscribe <input name=address></form>"
+    )
+    byline = "<div class=byline>By our correspondent <a href=/ann>Ann</a></div>"
+    page = f"<html>{ARTICLE}<article><h1>Tea</h1>{byline}<p>{BEFORE}</p>{teasers}<p>{AFTER}</p></article>"
+    assert read_added_words(page) == "Tea"
+
+
+@on_any_page
+@pytest.mark.parametrize("tag", ["main", "div"])
+def test_all_of_several_articles_are_kept(head: str, tag: str) -> None:
+    articles = ""
+    for post in range(5):
+        paragraphs = "".join(f"<p>Part{post}{part} {BEFORE}</p>" for part in range(3 if post == 1 else 2))
+        articles += f"<article><h2>Post{post}</h2><div itemprop=articleBody>{paragraphs}</div></article>"
+    markdown = convert(f"<html>{head}<{tag}>{articles}</{tag}>")
+    assert re.findall(r"Post\d|Part\d\d", markdown) == re.findall(r"Post\d|Part\d\d", articles)
+
+
+def test_repeated_caption_in_an_article_is_kept_once() -> None:
+    caption = "Workers pick the first leaves of the year on a terraced hillside above the river at Uji"
+    gallery = f"<figure><figcaption>{caption}</figcaption></figure>" * 2
+    assert read_added_words(f"<html>{ARTICLE}<article><p>{BEFORE}</p>{gallery}<p>{AFTER}</p></article>") == caption
+
+
+def test_chapter_keeps_its_title_and_contents() -> None:
+    contents = "".join(f"<dt><a href={number}>Section</a>" for number in range(100))
+    chapter = f"<div><h2>Brewing</h2><dl>{contents}</dl><div>{PROSE}</div></div>"
+    assert read_added_words(f"<html><title>Brewing</title><body>{chapter}") == "Brewing" + " Section" * 100
