@@ -92,6 +92,8 @@ class Club(Mapping):
     tracker_bytes: int = 0
     #: The session works only for the program that logged in.
     is_bound_to_root: bool = False
+    #: The login leads to a page for members, and the products are the same for guests.
+    has_orders: bool = False
     passwords: int = 0
     _session: str = "none"
 
@@ -109,6 +111,10 @@ class Club(Mapping):
             return self._log_in(request)
         if request.target == "/blog":
             return html(f"<div class=blog><a href='{self.language.login}'>{self.language.label}</a><h1>News</h1></div>")
+        if request.target == "/orders" and self.has_orders:
+            is_member = f"sid={self._session}" in request.headers.get("cookie", "")
+            links = "".join(f"<a href=/p/{number}>Tea</a>" for number in range(5))
+            return html(f"<h1>Orders</h1>{links}") if is_member else redirect(self.language.login)
         if match := re.fullmatch(r"/p/(\d+)", request.target):
             if self.is_bound_to_root and "root" not in request.headers["user-agent"]:
                 return self._show_product(int(match[1]), [])
@@ -122,7 +128,9 @@ class Club(Mapping):
         if PASSWORD.encode() not in request.body or (self.is_locked_after_expiry and self.passwords > 1):
             return with_cookies(redirect("/print"), {"tries": "1"})
         self._session = f"s{self.passwords}"
-        return with_cookies(redirect("/print"), {"sid": self._session, **self.login_cookies})
+        return with_cookies(
+            redirect("/orders" if self.has_orders else "/print"), {"sid": self._session, **self.login_cookies}
+        )
 
     def _show_product(self, number, cookies):
         if number == self.expires_at and self._session == "s1":
@@ -135,7 +143,7 @@ class Club(Mapping):
             header = f"<a href='{self.language.login}'>{self.language.label}</a>" if has_link else ""
             notice = self.language.expired if any(one.startswith("sid=") for one in cookies) else ""
             notice = self.language.refused if "tries=1" in cookies else notice
-        price = MEMBER_PRICE if is_member else GUEST_PRICE
+        price = MEMBER_PRICE if is_member and not self.has_orders else GUEST_PRICE
         link = f"<a class=next href=/p/{number + 1}></a>" if number + 1 < self.size else ""
         page = html(f"<nav>{header}</nav><main><i>{notice}</i><h1>Tea {number}</h1><p class=price>{price}</p>{link}")
         return with_cookies(page, {f"seen{number}": "x" * self.tracker_bytes} if self.tracker_bytes else {})
@@ -282,6 +290,13 @@ async def test_unverified_login_is_not_repeated_for_a_closed_page(swarm, monkeyp
     club = Club(header="prices")
     outcome = await swarm.run(club, password="guess", other_pages=["/orders"])
     assert (outcome.alarms, club.passwords) == ({"login_required": 1, "login_unverified": 1}, 1)
+
+
+async def test_unverified_login_is_repeated_if_it_led_to_a_page_for_members(swarm):
+    for password, alarms, passwords in ((PASSWORD, set(), 2), ("guess", {"login_required"}, 1)):
+        club = Club(header="prices", size=2, has_orders=True, expires_at=1)
+        outcome = await swarm.run(club, password=password, other_pages=["/p/1", "/orders"])
+        assert (outcome.alarms.keys(), club.passwords) == ({"login_unverified", *alarms}, passwords)
 
 
 async def test_pages_without_the_evidence_are_checked_less_often_but_reported_after_an_expiry(swarm):

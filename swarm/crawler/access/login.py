@@ -15,6 +15,7 @@ from swarm.crawler.access.login_evidence import (
     find_refusal,
     is_closed,
     is_diverted,
+    is_members_page,
     is_shown,
 )
 from swarm.crawler.access.login_form import Submission, build_submission, find_name_form, find_password_form
@@ -159,7 +160,15 @@ class _Attempt:
         if mark is not None and (not refusal or mark == Mark.LOGOUT_LINK or is_closed(guests[0])):
             return self._accept(mark, self._page_url, guests, members)
         has_new_link = Mark.LOGOUT_LINK in last.page.marks and not any(Mark.LOGOUT_LINK in g.page.marks for g in guests)
-        return Session(self.client.cookies, is_verified=False, is_repeatable=has_new_link)
+        is_repeatable = has_new_link or (not refusal and await self._leads_to_closed_page(last))
+        return Session(self.client.cookies, is_verified=False, is_repeatable=is_repeatable)
+
+    async def _leads_to_closed_page(self, last: Visit) -> bool:
+        """Return whether the password led to a page that guests cannot open, such as that of the account."""
+        if not (last.is_redirected and is_members_page(last)):
+            return False
+        guests = await self._sample_new_guest(last.hop.url)
+        return bool(guests) and is_closed(guests[0])
 
     async def _find_mark(self, guests: list[Visit], members: list[Visit]) -> str | None:
         """Return a difference that lasts, and that a new guest who has the login page's cookies lacks too."""
@@ -185,10 +194,10 @@ class _Attempt:
         evidence = LoginEvidence(url=url, mark=str(mark), check=check, login_url=self._url, guest_place=guest_place)
         return Session(self.client.cookies, evidence=evidence)
 
-    async def _sample_new_guest(self) -> list[Visit]:
+    async def _sample_new_guest(self, url: str | None = None) -> list[Visit]:
         guest = LoginClient(self.client.options, self.client.services)
         await self._sample(guest, self._url)
-        return await self._sample(guest)
+        return await self._sample(guest, url)
 
     async def _sample(self, client: LoginClient, url: str | None = None) -> list[Visit]:
         """Return the response for the job's page, if there is one. Its task reports any error."""

@@ -98,6 +98,13 @@ def is_shown(visit: Visit) -> bool:
     return 200 <= visit.hop.status < 300 and not is_closed(visit)
 
 
+def is_members_page(visit: Visit) -> bool:
+    """Return whether a response is an ordinary page that neither asks for a login nor links to one."""
+    return (
+        is_shown(visit) and Mark.NO_LOGIN_LINK in visit.page.marks and bool(visit.page.links) and not _is_notice(visit)
+    )
+
+
 def find_mark(guests: Sequence[Visit], members: Sequence[Visit]) -> str | None:
     """Return the best mark that a page always has with the session, and never for guests."""
     if not all(map(is_shown, members)):
