@@ -74,10 +74,13 @@ class JobReports:
             await asyncio.to_thread(_add_all, builder, batch)
         await self._read_job(job.id)  # results may be missing if it was deleted meanwhile
         first = await self._ledger.read(lambda reader: reader.tasks(None, job.id, limit=1))
+        links = await load_files(self._store, builder.list_link_files(), MAX_SAMPLE_BYTES)
+        await asyncio.to_thread(builder.navigation.read, links)
         async with self._parser_lock:
             bodies = await load_files(self._store, builder.samples.urls, MAX_SAMPLE_BYTES)
             hints = await asyncio.to_thread(read_hints, bodies)
-        builder.inspect(first.items[0].spec if first.items else {}, hints)
+        task = next(iter(first.items), None)
+        builder.inspect(task.spec if task else {}, hints, task=task)
         return await asyncio.to_thread(builder.build)
 
     async def _read_job(self, job: str) -> JobView:

@@ -23,6 +23,14 @@ class LossCode(StrEnum):
     GUEST_PAGE = "guest_pages"
     #: A page lacks the evidence of the login, and the session may have ended before it was fetched.
     UNCHECKED_SESSION = "unchecked_session"
+    #: An earlier page was accepted, and its response later proved to be a notice.
+    ACCEPTED_NOTICE = "accepted_notices"
+    #: A notice that does not report a failure, or follows a short page, was taken for the end of a list.
+    ASSUMED_END = "assumed_end"
+    #: A failure follows a full page. It is either the end of the list or a limit on paging.
+    UNCONFIRMED_END = "unconfirmed_end"
+    #: A list ended before a round total, which was taken for an estimate.
+    ESTIMATED_TOTAL = "estimated_total"
     #: robots.txt names a sitemap whose URL is invalid.
     INVALID_SITEMAP = "invalid_sitemaps"
     #: A cookie is larger than browsers accept.

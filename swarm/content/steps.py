@@ -90,6 +90,8 @@ class Progress(Response, frozen=True, kw_only=True):
     #: The number of consecutive pages that had no rows and looked alike, and the digest of their appearance.
     empty_pages: Count = 0
     empty_digest: _Digest = ""
+    #: The URL of the latest page with rows.
+    latest_url: Url | None = None
 
     @property
     def has_short_page(self) -> bool:

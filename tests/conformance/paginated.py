@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections import Counter
 from collections.abc import Callable, Container, Mapping
 from typing import Any
 from urllib.parse import parse_qsl
@@ -54,6 +55,8 @@ class Result:
     numbers: list[int]
     job: JobView
     verdict: Verdict
+    #: The codes of what the workers had to assume.
+    losses: set[str]
 
     @property
     def causes(self) -> set[str]:
@@ -87,10 +90,12 @@ class Crawler:
         request = RequestOptions(method="POST", body=body) if body else None
         numbers = []
         builder = ReportBuilder(self.world.reader.job(job))
+        losses: Counter[str] = Counter()
         while grants := self.world.poll(ALICE, facts=facts(kinds=frozenset({KIND})), want=1, partial=True).granted:
             (grant,) = grants
             try:
-                numbers += await self._run(grant, site, request, is_old=grant.task.spec.get("depth", 0) in old_pages)
+                is_old = grant.task.spec.get("depth", 0) in old_pages
+                numbers += await self._run(grant, site, request, losses, is_old=is_old)
             except TaskFailed as exc:
                 lease = LeaseRef(grant.task.id, grant.fence)
                 if self.world.fail(ALICE, lease, exc.reason, detail=exc.detail, retryable=exc.retryable) == "failed":
@@ -102,9 +107,11 @@ class Crawler:
         has_failed_page = self.world.reader.find_failed_page(self.world.value("SELECT max(n) FROM jobs"))
         warnings = [FieldWarning(field=ROWS_LOST, message="a page failed", hint="")] if has_failed_page else []
         builder.job = replace(view, warnings=tuple(warnings))
-        return Result(numbers, view, Verdict.of(builder.build()))
+        return Result(numbers, view, Verdict.of(builder.build()), set(losses))
 
-    async def _run(self, grant: Granted, site: Site, request: RequestOptions | None, *, is_old: bool) -> list[int]:
+    async def _run(
+        self, grant: Granted, site: Site, request: RequestOptions | None, losses: Counter[str], *, is_old: bool
+    ) -> list[int]:
         async def fetch(url: str, options: RequestOptions | None = request) -> Capture:
             form = options.body.decode() if options else ""
             return _build_capture(url, site(dict(parse_qsl(f"{url.partition('?')[2]}&{form}"))))
@@ -113,6 +120,7 @@ class Crawler:
         download = fetch if is_paginated(grant.task.spec) else None
         tools = Tools(fetch=fetch, download=download, store=store.put, worker="alice", parser=self.parser)
         (outcome,) = (await Crawl().run(replace(grant.task, request=request), tools)).outcomes
+        losses.update(outcome.losses)
         done = DoneItem(task=grant.task.id, fence=grant.fence, cid=CID, size_bytes=1)
         (follow,) = _build_follows(done, store.read(outcome.links), ALICE)
         original = self.world.apply(replace(follow, progress=None) if is_old else follow)

@@ -31,6 +31,9 @@ from tests.swarm.crawler.executors.test_executors import Store
 ORIGIN = "https://shop.test"
 #: Longer than any delay before a retry.
 RETRY_S = 4_000
+#: Stands for a value that differs in each response of a block.
+REQUEST_ID = "REQUEST_ID"
+HEAD = "<!doctype html><meta charset=utf-8><title>The tea shop</title><link rel=stylesheet href=/static/site.css>"
 #: Only products have rows.
 PRICES = {"extract": {"text": ".price::text"}}
 #: Every page has a row, even a notice.
@@ -57,6 +60,8 @@ class Shop:
     block_after: int = 12
     #: Otherwise it ends when the crawler pauses.
     is_block_permanent: bool = True
+    #: The number of further products that the crawler cannot reach.
+    hidden: int = 0
     requests: Counter[str] = attrs.field(factory=Counter)
 
     @property
@@ -67,7 +72,7 @@ class Shop:
         self.requests[target] += 1
         products = self.products
         if self.block and target in products and len(self.requests.keys() & products) > self.block_after:
-            return self.block
+            return self.block._replace(body=self.block.body.replace(REQUEST_ID, f"{self.requests.total() * 7919:x}-1"))
         if target in self.pages:
             return self.pages[target]
         if target in products:
@@ -78,7 +83,7 @@ class Shop:
         return Reply("<h1>404</h1>", 404)
 
     def build_page(self, content: str) -> Reply:
-        return Reply(f"<nav>{link_to(*self.menu)}</nav>{content}")
+        return Reply(f"{HEAD}<nav>{link_to(*self.menu)}</nav>{content}")
 
     def pause(self) -> None:
         if not self.is_block_permanent:
@@ -159,6 +164,7 @@ class ShopCrawler:
                     texts.update(str(row.get("text")) for row in result.records)
                 self.world.advance(0.1)
         builder.job = self.world.reader.job(job)
+        builder.navigation.read({cid: store.contents[cid] for cid in builder.list_link_files()})
         bodies = [open_page(store.contents[cid], None, "text/html") for cid in builder.samples.urls]
         builder.inspect(spec, dict(zip(builder.samples.urls, list_hints(bodies), strict=True)))
         return Outcome(sum(text.startswith("Tea") for text in texts), builder.build())

@@ -42,6 +42,8 @@ RANGES = (
     "共 {2} 条，第 {0}-{1} 条",
     "{2} kayıttan {0}-{1}",
 )
+#: Lines with only a total.
+COUNTS = ("{} results", "Treffer: {}", "Найдено {}", "共{}条", "{} sonuç")
 COUNTED = ("number", "offset")
 
 
@@ -55,13 +57,15 @@ class GeneratedSite:
         self.numbers = [*range(rng.randint(1, 5 * self.size))]
         self.pages = -(-len(self.numbers) // self.size)
         self.first_number = rng.choice((0, 1))
-        self.total_in = rng.choice((None, "header", "text") if self.is_html else (None, None, "header", "body", "meta"))
+        self.total_in = rng.choice(
+            (None, "header", "text", "count") if self.is_html else (None, None, "header", "body", "meta")
+        )
         self.has_flag = not self.is_html and rng.random() < 0.3
         #: Counted pages link to each other.
         self.has_links = rng.random() < 0.5
         #: A full page has a next page, even if that is empty.
         self.is_lazy = not self.is_html and rng.random() < 0.3
-        self.past_end = rng.choice(("empty", 404, 400, "first", "last")) if self.style in COUNTED else "empty"
+        self.past_end = rng.choice(("empty", 404, 400, "first", "last", "notice")) if self.style in COUNTED else "empty"
         # An API that repeats its only page cannot be told from one that ignores the parameter.
         if self.is_lazy or (self.pages == 1 and not self.is_html and not (self.total_in or self.has_flag)):
             self.past_end = "empty"
@@ -71,6 +75,7 @@ class GeneratedSite:
         #: From the page with this index on, the list has these numbers.
         self.move: tuple[int, list[int]] | None = None
         self.failure: Any = None
+        self.body = b"q=tea" if self.style in COUNTED and not self.has_links and rng.random() < 0.5 else b""
         self.failing_page = self.failures_left = 0
 
     def inject_move(self, rng: random.Random) -> set[int]:
@@ -94,6 +99,8 @@ class GeneratedSite:
         if self.failing_page and (is_declared or self.has_links or self.style not in COUNTED):
             failures += [Reply("", 404), Reply("", 400), self._build(0), self._build(self.failing_page - 1)]
             failures += [listing([]), "<p>Bitte warten</p>"] if self.is_html else [items([])] * bool(is_declared)
+        if self.style in COUNTED and 1 < self.failing_page < self.pages - 1:
+            failures += [listing([], f"<p>{notice}</p>") if self.is_html else items([], message=notice)] * 3
         if is_declared and self.failing_page < self.pages - 1:
             failures.append(self._build(self.failing_page, hides_next=True))
         self.failure = rng.choice(failures)
@@ -107,6 +114,9 @@ class GeneratedSite:
             return self.failure
         if index * self.size < len(self._list_numbers(index)) or self.past_end == "empty":
             return self._build(index)
+        if self.past_end == "notice":
+            text = NO_RESULTS[self.language]
+            return f"<p>{text}</p>" if self.is_html else items([], code=1003, message=text)
         if isinstance(self.past_end, int):
             return Reply("", self.past_end)
         return self._build(0 if self.past_end == "first" else self.pages - 1)
@@ -128,7 +138,8 @@ class GeneratedSite:
         headers = {"X-Total-Count": str(total)} if self.total_in == "header" else {}
         if self.is_html:
             link = f'<a class=next href="{url}">Weiter</a>' if is_linked or (url and self.style == "link") else ""
-            return Reply(listing(numbers, f"<p>{self._describe(start, numbers, total)}</p>{link}"), headers=headers)
+            pager = f"<div class=pager>{link}</div>"
+            return Reply(listing(numbers, f"<p>{self._describe(start, numbers, total)}</p>{pager}"), headers=headers)
         if is_linked or (url and self.style == "link header"):
             headers["Link"] = f'<{url}>; rel="next"'
         if cursor and self.style == "cursor header":
@@ -141,6 +152,8 @@ class GeneratedSite:
     def _describe(self, start: int, numbers: list[int], total: int) -> str:
         if not numbers:
             return NO_RESULTS[self.language]
+        if self.total_in == "count":
+            return COUNTS[self.language].format(total)
         return RANGES[self.language].format(start + 1, start + len(numbers), total) if self.total_in == "text" else ""
 
 
@@ -152,16 +165,16 @@ async def test_crawl_returns_every_row_or_is_incomplete(tmp_path):
             for seed in range(SEEDS):
                 rng = random.Random(seed)
                 site = GeneratedSite(rng)
-                result = await crawl(site, site.spec, site.start)
+                result = await crawl(site, site.spec, site.start, body=site.body)
                 if result.numbers != site.numbers or result.causes:
                     violations.append((seed, "without a failure", result.numbers, result.causes, {**vars(site)}))
-                if site.total_in and site.pages > 1 and site.style != "last row":
+                if site.total_in not in (None, "count") and site.pages > 1 and site.style != "last row":
                     lasting = site.inject_move(rng)
-                    result = await crawl(site, site.spec, site.start)
+                    result = await crawl(site, site.spec, site.start, body=site.body)
                     if not (lasting <= set(result.numbers) or result.causes):
                         violations.append((seed, "complete although the list moved", result.numbers, {**vars(site)}))
                 site.inject_failure(rng)
-                result = await crawl(site, site.spec, site.start)
+                result = await crawl(site, site.spec, site.start, body=site.body)
                 if set(result.numbers) != set(site.numbers) and not result.causes:
                     violations.append((seed, "complete with rows missing", result.numbers, vars(site)))
     assert not violations, "\n".join(map(str, violations))

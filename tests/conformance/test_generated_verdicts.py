@@ -13,10 +13,10 @@ from contextlib import closing
 from typing import NamedTuple
 
 from swarm.crawler.parsing.parser import open_parser
-from tests.conformance.shops import HEADINGS, PRICES, Reply, Shop, ShopCrawler
+from tests.conformance.shops import HEADINGS, PRICES, REQUEST_ID, Reply, Shop, ShopCrawler, link_to
 from tests.rendezvous.ledger_harness import World
 
-SEEDS = int(os.environ.get("VERDICT_SEEDS", "15"))
+SEEDS = int(os.environ.get("VERDICT_SEEDS", "16"))
 PRODUCT_PATHS = ("/p/{}", "/shop/tea-{}.html", "/item?id={}", "/green-tea-{}")
 SCRIPT = "<script src=/site.js></script>"
 
@@ -58,7 +58,7 @@ def add_chat(shop, language, rng):
 
 
 def add_routes(shop, language, rng):
-    shop.menu += rng.choice((["#!menu"], [f"{path}#/{size}" for path in shop.products for size in "sml"]))
+    shop.menu += rng.choice((["#!menu"], ["#/cart"], [f"{path}#/{size}" for path in shop.products for size in "sml"]))
 
 
 def add_broken_links(shop, language, rng):
@@ -76,8 +76,14 @@ def add_form(shop, language, rng):
     add_link(shop, "/register", Reply(f"<h1>+</h1><ul class=messages></ul><form><input name=mail></form>{SCRIPT}"))
 
 
+def add_categories(shop, language, rng):
+    shop.menu[:0] = ["/green", "/black", "/about"]
+    for path, links in (("/green", shop.products[:3]), ("/black", shop.products[3:6]), ("/about", ())):
+        shop.pages[path] = shop.build_page(f"<h1>{path}</h1>{link_to(*links)}")
+
+
 def block(shop, language, rng):
-    notice = f"<h1>{language.notice}</h1>"
+    notice = f"<h1>{language.notice}</h1>{rng.choice(('', REQUEST_ID))}"
     shop.pages["/verify"] = Reply(notice)
     shop.block = rng.choice((Reply(notice), Reply("", 202), Reply(status=302, location="/verify"), Reply(notice, 406)))
     shop.block_after = rng.randint(2, shop.size - 5)
@@ -96,6 +102,23 @@ def lose_products(shop, language, rng):
     shop.pages |= dict.fromkeys(rng.sample(shop.products, shop.size // 2), Reply("", 404))
 
 
+def replace_few_products(shop, language, rng):
+    for number, path in enumerate(rng.sample(shop.products, rng.randint(2, 4))):
+        shop.pages[path] = Reply(f"<h1>{language.notice}</h1>{rng.choice(('', f'12:0{number}'))}")
+
+
+def close_category(shop, language, rng):
+    add_categories(shop, language, rng)
+    shop.menu.insert(rng.randint(1, 2), "/wholesale")
+    shop.pages["/wholesale"] = Reply(f"<h1>{language.denial}</h1>", rng.choice((401, 403, 503)))
+    shop.hidden = 3
+
+
+def route_products(shop, language, rng):
+    shop.menu += [f"/#/outlet/{number}" for number in range(3)]
+    shop.hidden = 3
+
+
 QUIRKS: list[Change] = [
     add_account,
     add_closed_directory,
@@ -104,15 +127,25 @@ QUIRKS: list[Change] = [
     add_broken_links,
     add_aliases,
     add_form,
+    add_categories,
 ]
-FAULTS: list[Change] = [block, block, block, fail_products, lose_products]
+FAULTS: list[Change] = [
+    block,
+    block,
+    block,
+    fail_products,
+    lose_products,
+    replace_few_products,
+    close_category,
+    route_products,
+]
 
 
 def generate_shop(seed: int, *, is_healthy: bool) -> Shop:
     rng = random.Random(seed)
     language = LANGUAGES[seed % len(LANGUAGES)]
-    shop = Shop(size=rng.randint(12, 16), product_path=rng.choice(PRODUCT_PATHS))
-    for change in rng.sample(QUIRKS, 3) + ([] if is_healthy else [rng.choice(FAULTS)]):
+    shop = Shop(size=rng.randint(10, 13), product_path=rng.choice(PRODUCT_PATHS))
+    for change in rng.sample(QUIRKS, 3) + ([] if is_healthy else [FAULTS[seed // 2 % len(FAULTS)]]):
         change(shop, language, rng)
     return shop
 
@@ -130,6 +163,8 @@ async def test_the_verdict_is_complete_exactly_if_no_product_is_missing(tmp_path
                     violations.append((seed, "healthy", outcome.products, outcome.alarms))
                 shop = generate_shop(seed, is_healthy=False)
                 outcome = await crawl(shop, spec, is_one_worker=seed % 3 > 0)
-                if outcome.products < shop.size and outcome.report.is_complete:
+                # A few notices prove nothing, because those products may have been discontinued.
+                is_reported = not outcome.report.is_complete or outcome.alarms.get("bare_pages", 5) < 5
+                if outcome.products < shop.size + shop.hidden and not is_reported:
                     violations.append((seed, "complete with rows missing", outcome.products, shop.size, shop.block))
     assert not violations, "\n".join(map(str, violations))

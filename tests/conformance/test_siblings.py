@@ -7,12 +7,14 @@ import attrs
 import pytest
 
 from swarm.crawler.parsing.parser import open_parser
-from tests.conformance.shops import HEADINGS, PRICES, Reply, Shop, ShopCrawler, link_to
+from swarm.wire import RequestOptions
+from tests.conformance.shops import HEADINGS, PRICES, REQUEST_ID, Reply, Shop, ShopCrawler, link_to
 from tests.rendezvous.ledger_harness import World
 
 NOTICE = Reply("<h1>Too many requests</h1>")
 LOGIN_FORM = "<form><input type=password></form>"
 TO_LOGIN = Reply(status=302, location="/login")
+SOLD_OUT = Shop().build_page("<h1>Sold out</h1>")
 PAGES = {"/verify": NOTICE, "/login": Reply(LOGIN_FORM)}
 
 
@@ -57,17 +59,32 @@ async def test_a_notice_with_a_row_is_stopped_once_it_has_replaced_several_pages
     assert (outcome.products, outcome.alarms) == (22, {"replaced_pages": 8})
 
 
+async def test_a_notice_in_the_template_is_recognised_although_its_bytes_vary(crawl):
+    notice = Shop().build_page(f"<h1>Bitte warten</h1>{REQUEST_ID}")
+    for spec, products, alarms in ((PRICES, 16, {}), (HEADINGS, 8, {"accepted_notices": 8})):
+        outcome = await crawl(Shop(size=16, block=notice, block_after=6, is_block_permanent=False), spec)
+        assert (outcome.products, outcome.alarms) == (products, alarms)
+
+
+async def test_a_job_with_a_cookie_waits_for_a_notice_but_not_for_a_login(crawl):
+    request = RequestOptions(headers={"Cookie": "sid=1"})
+    for block, products in ((NOTICE, 8), (Shop().build_page(f"{link_to(*'abcdefg')}{LOGIN_FORM}"), 6)):
+        outcome = await crawl(Shop(size=8, block=block, block_after=6, is_block_permanent=False), request=request)
+        assert outcome.products == products
+
+
 async def test_a_page_without_rows_costs_one_request_and_is_not_retried(crawl):
-    shop = Shop(size=20, pages={f"/p/{n}": Reply("Sold out") for n in (8, 16)})
+    shop = Shop(size=20, pages={f"/p/{n}": SOLD_OUT for n in (8, 16)})
     outcome = await crawl(shop)
 
     assert (outcome.products, outcome.alarms) == (18, {})
+    assert outcome.report.find("rowless_items").count == 2
     assert sum(shop.requests[path] for path in shop.products) == 21
 
 
 async def test_a_few_notices_in_a_row_are_a_gap_but_scattered_products_may_be_gone(crawl):
     sudden = await crawl(Shop(size=40, block=NOTICE, block_after=35), is_one_worker=False)
-    scattered = await crawl(Shop(size=40, pages={f"/p/{n}": Reply("Sold out") for n in range(0, 40, 8)}))
+    scattered = await crawl(Shop(size=40, pages={f"/p/{n}": SOLD_OUT for n in range(0, 40, 8)}))
 
     assert (sudden.alarms, scattered.alarms) == ({"replaced_pages": 5}, {})
 

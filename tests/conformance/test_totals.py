@@ -88,6 +88,22 @@ async def test_printed_total_must_be_reached(crawl):
         assert (result.numbers, result.causes) == (ROWS[:9], causes), line
 
 
+async def test_round_total_is_an_estimate_if_the_list_ends_with_a_short_page(crawl):
+    for line, rows, causes, losses in (
+        ("{}-{} of about 1,200", ROWS, set(), {"estimated_total"}),
+        ("{}-{} of 1,200", ROWS[:9], {"missing_rows"}, set()),
+        ("About 1,200 results", ROWS, set(), {"estimated_total"}),
+        ("113 results", ROWS, {"missing_rows"}, set()),
+    ):
+
+        def build(n, line=line, rows=rows):
+            text = line.format(3 * n - 2, min(3 * n, len(rows)))
+            return listing(page_of(n, rows), f"<p>{text}</p>{link(f'?page={n + 1}', 3 * n < len(rows))}")
+
+        result = await crawl(numbered(build), LIST | NEXT)
+        assert (result.numbers, result.causes, result.losses) == (rows, causes, losses), line
+
+
 async def test_estimated_total_can_be_ignored(crawl):
     site = numbered(lambda n: items(page_of(n), totalResults=1_000_000))
     result = await crawl(site, API | PAGE, "?page=1")
@@ -113,15 +129,15 @@ def ending_with(notice, pages):
     return numbered(lambda n: pages[n - 1] if n <= len(pages) else notice)
 
 
-async def test_failure_is_the_end_only_after_a_short_page(crawl):
+async def test_failure_is_the_end_after_a_short_page_and_a_doubt_after_a_full_one(crawl):
     for notice in ({"success": False, "message": NO_MORE[1]}, {"message": NO_MORE[2]}):
-        for pages, causes in (
-            ([[0, 1, 2], [3, 4]], set()),
-            ([[0, 1, 2], [3, 4, 5]], {"error_page", "bad_run"}),
-            ([[0, 1, 2], [3, 4], [5, 6]], {"error_page", "bad_run"}),
+        for pages, causes, losses in (
+            ([[0, 1, 2], [3, 4]], set(), {"assumed_end"}),
+            ([[0, 1, 2], [3, 4, 5]], set(), {"unconfirmed_end"}),
+            ([range(50), range(50, 100)], {"error_page", "bad_run"}, set()),
         ):
             result = await crawl(ending_with(notice, [*map(items, pages)]), API | PAGE, "?page=1")
-            assert (result.numbers, result.causes) == ([*itertools.chain(*pages)], causes), (notice, pages)
+            assert (result.numbers, result.causes, result.losses) == ([*itertools.chain(*pages)], causes, losses)
 
 
 async def test_notice_on_all_later_pages_is_the_end(crawl):
@@ -135,12 +151,17 @@ async def test_notice_on_all_later_pages_is_the_end(crawl):
             assert (result.numbers, result.causes) == (rows, set()), notice
 
 
-async def test_notice_that_also_replaces_the_first_page_is_not_the_end(crawl):
-    for spec, build, notice in ((API, items, {"success": False, "message": "Langsamer"}), (LIST, listing, "Langsamer")):
-        for rows in (ROWS[:5], ROWS[:6]):
-            replies = iter([build(rows[:3]), build(rows[3:])])
-            result = await crawl(lambda _, replies=replies, n=notice: next(replies, n), spec | PAGE, "?page=1")
-            assert (result.numbers, result.causes) == (rows, {"error_page", "bad_run"}), notice
+async def test_notice_that_also_replaces_the_previous_page_is_a_block(crawl):
+    for (spec, build, notice), rows, body in itertools.product(
+        ((API, items, {"success": False, "message": "Langsamer"}), (LIST, listing, "Langsamer")),
+        (ROWS[:5], ROWS[:6]),
+        (b"", b"q=tea"),
+    ):
+        second = iter([build(rows[3:])])
+        first = build(rows[:3])  # which is cached
+        site = numbered(lambda n, first=first, second=second, notice=notice: first if n == 1 else next(second, notice))
+        result = await crawl(site, spec | PAGE, "?page=1", body=body)
+        assert (result.numbers, result.causes) == (rows, {"blocked", "bad_run"}), (notice, body)
 
 
 async def test_last_link_may_lead_to_a_page_that_says_it_is_empty(crawl):

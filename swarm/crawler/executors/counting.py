@@ -15,6 +15,8 @@ __all__: list[str] = []
 _MIN_VISIBLE_SHARE: Final = 0.8
 #: After this many pages, their sizes are not a coincidence.
 _ENOUGH_PAGES: Final = 3
+#: Estimates and limits on paging are multiples of this many rows.
+_ROUND_ROWS: Final = 100
 
 
 def count_items(before: Progress, claims: Claims, size: int | None, *, is_probe: bool) -> Progress:
@@ -46,6 +48,8 @@ def _read_total(before: Progress, claims: Claims, size: int | None, *, is_probe:
         return None if claims.is_total_vague and is_last and claims.total != served else claims.total
     if claims.ranges:
         return _read_printed_total(before, claims, size, served)
+    if claims.printed_count is not None and not before.pages and size and claims.printed_count > size:
+        return claims.printed_count
     return _read_count(before, claims, size or 0, is_probe=is_probe)
 
 
@@ -64,6 +68,21 @@ def _read_printed_total(before: Progress, claims: Claims, size: int | None, serv
     # A line that does not advance with the pages is about something else.
     is_static = any(printed.first == 1 and printed.total == before.total for printed in claims.ranges)
     return None if is_static else before.total
+
+
+def may_be_capped(progress: Progress) -> bool:
+    """Return whether a list has reached a length at which sites stop paging."""
+    return not progress.rows or progress.rows % _ROUND_ROWS == 0
+
+
+def is_estimate(progress: Progress, claims: Claims) -> bool:
+    """Return whether a printed total is round, as in "about 1,200", and nothing else shows that rows are missing."""
+    if claims.is_json or claims.total is not None or claims.announces_more or claims.later_urls:
+        return False
+    is_round = progress.is_short and (progress.total or 0) % _ROUND_ROWS == 0
+    has_moved = progress.repeats or progress.removed
+    has_ended = progress.has_short_page and not (progress.is_uneven or may_be_capped(progress))
+    return is_round and has_ended and not has_moved
 
 
 def skips_rows(before: Progress, increment: int) -> bool:

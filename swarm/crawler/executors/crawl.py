@@ -118,12 +118,13 @@ class Crawl:
             await parser.warm_up()
 
             def process(capture: Capture) -> Awaitable[UrlOutcome]:
-                if spec.is_step:
-                    return process_step(capture, task, spec, page_tools, parser)
-                processing = _process_page(capture, task, spec, tools, parser, previous=previous)
-                if spec.render:  # all pages of an application have the same response
+                if not spec.is_step:
+                    processing = _process_page(capture, task, spec, tools, parser, previous=previous)
+                    return self._notices.watch(task, capture, tools, processing)
+                processing = process_step(capture, task, spec, page_tools, parser)
+                if spec.step is None or spec.step.role != "detail":  # a pagination checks its own notices
                     return processing
-                return self._notices.watch(task, capture, tools.fetch, processing)
+                return self._notices.watch(task, capture, prepare_fetch(task, spec, tools), processing)
 
             try:
                 return await each_url(task, page_tools, process)

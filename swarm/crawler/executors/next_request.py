@@ -29,7 +29,9 @@ def is_cursor(value: Any) -> bool:
     return bool(value) or (value == 0 and value is not False)
 
 
-def build_next_step(page: Step, body: bytes, params: Mapping[str, str], cursors: Mapping[str, Any]) -> Step:
+def build_next_step(
+    page: Step, body: bytes, params: Mapping[str, str], cursors: Mapping[str, Any], *, distance: int = 1
+) -> Step:
     """Build the request for the page after ``page``.
 
     Parameters are set on the first page's request, so a cursor that a response omits is not sent again. They go in the
@@ -40,6 +42,7 @@ def build_next_step(page: Step, body: bytes, params: Mapping[str, str], cursors:
         body: The first page's request body.
         params: The ``next_param`` option.
         cursors: The values of its selectors on the current page.
+        distance: The number of pages by which counters advance. It is -1 for the previous page.
 
     Raises:
         TaskFailed: A counter is not a number, or a value is too long.
@@ -65,7 +68,7 @@ def build_next_step(page: Step, body: bytes, params: Mapping[str, str], cursors:
                 )
                 # Numbering may start at 0 or 1. Assuming 0 costs one request at worst, and never skips a page.
                 is_probe = is_probe or (current is None and increment == 1)
-                number = int(current or 0) + increment
+                number = int(current or 0) + distance * increment
                 values[name] = str(number) if isinstance(current, str) else number
     except MalformedInput as exc:
         raise TaskFailed(Reason.BAD_SPEC, str(exc)) from exc

@@ -15,10 +15,11 @@ import msgspec
 import orjson
 from msgspec.structs import replace
 
+from swarm.content.losses import LossCode, LossLog
 from swarm.content.outlinks import Outlinks
 from swarm.content.steps import MAX_KEYS, MAX_SAMPLE_ROWS, Progress, Sample, Step, read_increment, resolve_link
-from swarm.crawler.executors.counting import count_items, is_surely_misaligned, skips_rows
-from swarm.crawler.executors.end_probe import EndProbe
+from swarm.crawler.executors.counting import count_items, is_estimate, is_surely_misaligned, skips_rows
+from swarm.crawler.executors.end_probe import EndCheck, EndProbe
 from swarm.crawler.executors.next_request import BAD_NEXT, build_next_step, is_cursor
 from swarm.crawler.executors.render import RenderedCapture
 from swarm.crawler.extract.claims import (
@@ -68,6 +69,7 @@ class Pagination:
         fields: The selectors of the fields.
         keeps_routes: Links keep their hash routes.
         ignores_total: The ``ignore_total`` option.
+        losses: Receives what had to be assumed about the end.
     """
 
     page: Step
@@ -79,6 +81,7 @@ class Pagination:
     fields: Mapping[str, str]
     keeps_routes: bool
     ignores_total: bool = False
+    losses: LossLog = attrs.field(factory=LossLog)
 
     @property
     def before(self) -> Progress:
@@ -102,10 +105,8 @@ class Pagination:
         problem = judge_end(self.before, Skip.PAST_LAST_PAGE)
         return Outlinks(problems={capture.url: problem} if problem else {}, progress=self.page.progress)
 
-    async def report(self, capture: Capture, parsed: Parsed, parser: Parser, probe: EndProbe | None = None) -> Outlinks:
+    async def report(self, capture: Capture, parsed: Parsed, parser: Parser, probe: EndProbe) -> Outlinks:
         """Report the next page, or else any doubt that this is the last one.
-
-        ``probe`` is None if the list's other pages cannot be requested.
 
         Raises:
             TaskFailed: The response is an error message or is cut off, or the next request cannot be built.
@@ -120,12 +121,13 @@ class Pagination:
         }
         claims = msgspec.convert(await parser.analyze("claims.read_claims", [capture], **arguments), Claims)
         if self.ignores_total:
-            claims = replace(claims, total=None, count=None, ranges=[], item_digests=[])
+            claims = replace(claims, total=None, count=None, printed_count=None, ranges=[], item_digests=[])
         rows = parsed.records.splitlines() if parsed.found else []
         if not (rows or self.before.is_complete):
             await self._check_empty_page(capture, claims, probe)
         is_closed = self._check_closing_tag(capture, claims, has_rows=bool(rows))
         progress = replace(self._advance(claims, rows), is_closed=is_closed)
+        progress = self._drop_estimate(progress, claims)
         cursors = await self._read_cursors(capture, headers, parser)
         following = self._find_next(capture, claims, cursors, len(rows)) if rows or not progress.is_complete else None
         problem = self._check_rows(claims, rows)
@@ -207,31 +209,30 @@ class Pagination:
         needs_json = source_of(self._row_selector) == JSON
         return claims.is_json or claims.says_empty or (self.before.looks_finished and not needs_json)
 
-    async def _is_final_notice(self, capture: Capture, claims: Claims, probe: EndProbe | None) -> bool:
-        """Return whether a response that resembles an error is how the site ends its list."""
-        before = self.before
-        if probe is None:
-            return False
-        if before.looks_finished:
-            may_be_end = claims.is_refusal or not claims.error
-            return may_be_end and await probe.has_rows(self.page.origin)
-        is_announced = self.is_first or self.page.is_expected or before.is_short
-        # A site that limits the number of pages also sends one failure for all later ones.
-        if is_announced or claims.error or claims.has_only_message:
-            return False
-        if not await probe.has_rows(self.page.origin):
-            return False
-        if list_cursors(self.link, self.params):
-            return claims.is_json
-        return await probe.repeats(build_next_step(self.page, self.body, self.params, {}).url, capture)
+    async def _check_notice(self, capture: Capture, claims: Claims, probe: EndProbe) -> str:
+        """Return the text of a page without rows, unless that is how the site ends its list."""
+        error = self._find_error(claims)
+        if self.is_first:
+            return error
+        is_counted = not list_cursors(self.link, self.params)
+        check = EndCheck(self.page, self.before, self.body, self.params if is_counted else {}, probe, capture)
+        if not error:
+            is_wordy = claims.has_message or not claims.is_json
+            return "a page without rows amid the list" if is_wordy and await check.is_interruption() else ""
+        assumption = await check.judge_notice(claims, error)
+        if assumption is None:
+            return error
+        self.losses.add(assumption)
+        claims.is_final_notice = True
+        return ""
 
-    async def _check_empty_page(self, capture: Capture, claims: Claims, probe: EndProbe | None) -> None:
+    async def _check_empty_page(self, capture: Capture, claims: Claims, probe: EndProbe) -> None:
         """Raise ``TaskFailed`` unless a page without rows is a well-formed empty list, or the notice of its end."""
         needs_json, is_retryable = source_of(self._row_selector) == JSON, True
         is_blank = capture.body.strip() in (b"", b"null", b"false", b"0")
         if is_blank:
             return
-        if (error := self._find_error(claims)) and not await self._is_final_notice(capture, claims, probe):
+        if error := await self._check_notice(capture, claims, probe):
             problem = f"an error: {error}"
         elif claims.is_json and not needs_json and self.is_first:
             advice = "select HTML in it with --each 'json:KEY css:SELECTOR'"
@@ -248,6 +249,12 @@ class Pagination:
             return
         done = f" after {done}" if (done := describe_progress(self.before)) else ""
         raise TaskFailed(ERROR_PAGE, f"{capture.final_url[:200]}{done} returned {problem}", retryable=is_retryable)
+
+    def _drop_estimate(self, progress: Progress, claims: Claims) -> Progress:
+        if not is_estimate(progress, claims):
+            return progress
+        self.losses.add(LossCode.ESTIMATED_TOTAL)
+        return replace(progress, total=None)
 
     def _advance(self, claims: Claims, rows: list[bytes]) -> Progress:
         """Return the state after this page."""
@@ -280,6 +287,7 @@ class Pagination:
             keys=_hash_texts(claims.keys),
             first=before.first if before.pages else sample,
             latest=sample,
+            latest_url=self.page.url,
         )
 
     def _starts_late(self) -> bool:
@@ -368,7 +376,7 @@ class Pagination:
             return None if not has_cursors else Skip.NO_NEXT_PAGE if claims.has_pager else Skip.ONLY_PAGE
         if has_rows:
             return Skip.PAGINATED if claims.later_urls else None
-        if self.before.looks_finished and not (claims.has_more or claims.items):
+        if (claims.is_final_notice or self.before.looks_finished) and not (claims.has_more or claims.items):
             return None
         return self._explain_empty_page(claims)
 

@@ -7,7 +7,7 @@ Each page is stored with its records, so it can be parsed again without being fe
 from __future__ import annotations
 
 from collections.abc import Mapping
-from functools import partial
+from functools import cached_property, partial
 from typing import Annotated, Any
 
 from msgspec import Meta
@@ -15,6 +15,7 @@ from msgspec import Meta
 from swarm.content.manifest import UrlOutcome
 from swarm.crawler.executors.each_url import PageSpec, check_status, each_url, store_page
 from swarm.crawler.executors.login import check_login
+from swarm.crawler.executors.notices import NoticeCheck
 from swarm.crawler.executors.render import read_page
 from swarm.crawler.extract.parse import check_selectors
 from swarm.crawler.extract.required import describe_missing
@@ -73,6 +74,10 @@ class Scrape:
 
     version = VERSIONS["scrape"]
 
+    @cached_property
+    def _notices(self) -> NoticeCheck:
+        return NoticeCheck()
+
     @staticmethod
     def read(spec: Mapping[str, Any]) -> ScrapeSpec:
         """Parse and validate a spec.
@@ -90,6 +95,7 @@ class Scrape:
         async with ensure_parser(tools.parser) as parser:
             await parser.warm_up()
             parse = partial(parser.extract, selectors=spec.extract, each=spec.each, schema=spec.schema)
+            empty: set[str] = set()
 
             async def process(capture: Capture) -> UrlOutcome:
                 check_status(capture, spec.ok_status)
@@ -101,6 +107,10 @@ class Scrape:
                 if missing := describe_missing(spec.require, parsed.found):
                     raise TaskFailed(Reason.SELECTOR_MISSING, missing)
                 tools.losses.update(parsed.losses)
+                if not parsed.found:
+                    empty.add(capture.url)
                 return await store_page(page, tools, {"records": parsed.records}, record_count=parsed.count)
 
-            return await each_url(task, tools, process)
+            return await each_url(
+                task, tools, lambda page: self._notices.watch(task, page, tools, process(page), empty)
+            )

@@ -14,11 +14,12 @@ import msgspec
 from msgspec import Meta
 from msgspec.structs import replace
 
+from swarm.content.losses import LossLog
 from swarm.content.manifest import UrlOutcome
 from swarm.content.outlinks import Outlinks
 from swarm.content.steps import AUTO_LIST, DETAIL_URL, Step, add_pattern
 from swarm.crawler.executors.each_url import check_status, outcome_of, store_page
-from swarm.crawler.executors.end_probe import EndProbe
+from swarm.crawler.executors.end_probe import ProbedPage
 from swarm.crawler.executors.login import check_login
 from swarm.crawler.executors.pagination import Pagination, list_cursors
 from swarm.crawler.executors.render import get_request_failure, read_page
@@ -108,13 +109,14 @@ def prepare_fetch(task: TaskBody, spec: StepSpec, tools: Tools) -> Tools:
         raise TaskFailed(Reason.BAD_SPEC, "this worker's fetch function cannot change the request options")
     options = replace(options, sites=(step.origin,))
     renderer = tools.renderer and attrs.evolve(tools.renderer, request=options)
-    return attrs.evolve(tools, fetch=partial(tools.download, options=options), renderer=renderer)
+    download = partial(tools.download, options=options)
+    return attrs.evolve(tools, fetch=download, download=download, renderer=renderer)
 
 
 async def process_step(capture: Capture, task: TaskBody, spec: StepSpec, tools: Tools, parser: Parser) -> UrlOutcome:
     """Store a response with its rows and steps."""
     page = spec.step or Step(role="next", url=capture.url, origin=capture.url)
-    pagination = _open_pagination(page, task, spec)
+    pagination = _open_pagination(page, task, spec, tools.losses)
     may_be_past_end = pagination is not None and pagination.may_be_past_end
     if pagination and pagination.is_past_end(capture):  # the body is not a page, so it is not stored
         links = await tools.store(msgspec.json.encode(pagination.report_rejection(capture)))
@@ -138,7 +140,7 @@ async def process_step(capture: Capture, task: TaskBody, spec: StepSpec, tools: 
     elif may_be_past_end and not parsed.found and get_request_failure(capture):
         outlinks = pagination.report_rejection(capture)  # the site's API may have rejected the number
     else:
-        outlinks = await pagination.report(capture, parsed, parser, _open_probe(task, spec, tools, parse))
+        outlinks = await pagination.report(capture, parsed, parser, partial(_probe, task, spec, tools, parse))
     following = await _pass_on_pattern(outlinks.steps, page, spec, capture, parser)
     outlinks = replace(outlinks, steps=(*following, *_list_row_steps(records, spec, capture)))
     tools.losses.update(parsed.losses)
@@ -148,12 +150,15 @@ async def process_step(capture: Capture, task: TaskBody, spec: StepSpec, tools: 
     return await store_page(capture, tools, contents, record_count=count, **fields)
 
 
-def _open_probe(
-    task: TaskBody, spec: StepSpec, tools: Tools, parse: Callable[[Capture], Awaitable[Parsed]]
-) -> EndProbe | None:
-    """Return a probe if a URL alone gives a list's rows, and is safe to request again."""
-    is_get = task.request is None or (task.request.method == "GET" and not task.request.body)
-    return EndProbe(tools.fetch, parse) if is_get and not spec.render else None
+async def _probe(
+    task: TaskBody, spec: StepSpec, tools: Tools, parse: Callable[[Capture], Awaitable[Parsed]], step: Step
+) -> ProbedPage:
+    tools = prepare_fetch(task, replace(spec, step=step), tools)
+    response = await tools.fetch(step.url)
+    page, parsed = await read_page(
+        response, spec, tools.renderer, parse, fields=spec.selectors, may_be_empty=True, each=spec.each
+    )
+    return ProbedPage(page, bool(parsed.found))
 
 
 async def _pass_on_pattern(
@@ -183,7 +188,7 @@ def _list_row_steps(records: bytes, spec: StepSpec, capture: Capture) -> tuple[S
     return list_row_steps(records, capture, origin=origin, download=spec.download, keep_route=bool(spec.render))
 
 
-def _open_pagination(page: Step, task: TaskBody, spec: StepSpec) -> Pagination | None:
+def _open_pagination(page: Step, task: TaskBody, spec: StepSpec, losses: LossLog) -> Pagination | None:
     if page.role != "next":
         return None
     return Pagination(
@@ -196,4 +201,5 @@ def _open_pagination(page: Step, task: TaskBody, spec: StepSpec) -> Pagination |
         fields=spec.extract,
         keeps_routes=bool(spec.render),
         ignores_total=spec.ignore_total,
+        losses=losses,
     )

@@ -15,7 +15,7 @@ import orjson
 from swarm.content.steps import ITEM_DIGEST_CHARS, MAX_KEYS
 from swarm.crawler.extract.page_data import PageData, absolute
 from swarm.crawler.extract.pagers import find_next_numbers, is_hidden, leads_forward
-from swarm.crawler.extract.printed_totals import PrintedRange, find_page_ranges
+from swarm.crawler.extract.printed_totals import PrintedRange, find_page_ranges, find_pager_count
 from swarm.errors import MalformedInput
 
 if TYPE_CHECKING:
@@ -89,6 +89,9 @@ class Claims(msgspec.Struct, kw_only=True):
     is_notice: bool = False
     #: Its JSON has a message, and no list for the rows.
     has_only_message: bool = False
+    has_message: bool = False
+    #: Further requests have shown that it is the notice with which the site ends its list.
+    is_final_notice: bool = False
     #: It says in words that there are no further rows.
     says_empty: bool = False
     #: It has data, and errors in place of the rest, as in GraphQL.
@@ -103,6 +106,8 @@ class Claims(msgspec.Struct, kw_only=True):
     item_digests: list[str] = []
     #: The ranges of rows that its HTML prints.
     ranges: list[PrintedRange] = []
+    #: The only number that its HTML prints beside a pager, as in "113 results".
+    printed_count: int | None = None
     #: The page size that its JSON declares.
     page_size: int | None = None
     #: The top-level keys of its JSON that have a value.
@@ -160,7 +165,8 @@ def read_claims(
         _add_pager(claims, page, data, is_first=is_first)
         _add_notice(claims, page)
         claims.ranges = find_page_ranges(page)
-        if each and (claims.ranges or claims.total is not None):
+        claims.printed_count = None if claims.ranges else find_pager_count(page)
+        if each and (claims.ranges or claims.printed_count or claims.total is not None):
             claims.item_digests = _identify_items(_read_markup(page, data, each))
     return claims
 
@@ -321,6 +327,7 @@ def _add_json_status(claims: Claims, data: Mapping[str, Any]) -> None:
 
 def _add_json_message(claims: Claims, message: str) -> None:
     """Add a message to the frame, unless it only explains an empty list or a status."""
+    claims.has_message = True
     claims.says_empty = _says_empty(message)
     claims.has_only_message = claims.items is None
     claims.is_notice = claims.omits_list and not claims.frame

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from swarm.crawler.extract.printed_totals import PrintedRange, find_page_ranges
+from swarm.crawler.extract.printed_totals import PrintedRange, find_page_ranges, find_pager_count
 
 __all__: list[str] = []
 
@@ -15,6 +15,8 @@ class Continuation(NamedTuple):
 
     loads_on_scroll: bool = False
     ranges: Sequence[PrintedRange] = ()
+    #: The number beside a pager.
+    pager_count: int | None = None
 
 
 class PageHints(NamedTuple):
@@ -39,7 +41,8 @@ def list_hints(pages: Sequence[tuple[object, object]]) -> list[PageHints]:
             signs = find_signs(page)
             hint = PageHints(signs.is_shell, signs.is_unfinished, find_button(page), signs.is_blank)
             if not links_to_pages(page):
-                hint = hint._replace(continuation=Continuation(loads_on_scroll(page), find_page_ranges(page)))
+                continuation = Continuation(loads_on_scroll(page), find_page_ranges(page), find_pager_count(page))
+                hint = hint._replace(continuation=continuation)
             hints.append(hint)
         else:
             hints.append(PageHints())

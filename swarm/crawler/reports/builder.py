@@ -22,6 +22,7 @@ from swarm.crawler.links.skips import Skip
 from swarm.crawler.reports import catalog
 from swarm.crawler.reports.catalog import FindingType
 from swarm.crawler.reports.failures import FailureLog, PageFailure
+from swarm.crawler.reports.navigation import Navigation
 from swarm.crawler.reports.other_kinds import is_rowless, list_other_kinds
 from swarm.crawler.reports.report import JobFinding, JobReport, Severity
 from swarm.crawler.reports.samples import PageSamples, read_hints
@@ -31,14 +32,14 @@ from swarm.errors import SwarmError
 from swarm.formatting.counts import number_of
 from swarm.model import DISCARDED, DUPLICATE, PURPOSES, UNCONFIRMED, Reason, Status
 from swarm.storage.scratch import DiskSet
-from swarm.wire import RECHECK_KEY
+from swarm.wire import LOGIN_LABEL, RECHECK_KEY
 
 if TYPE_CHECKING:
     from swarm.api.results import Result
     from swarm.client import Client
     from swarm.content.manifest import UrlOutcome
     from swarm.model import Cid
-    from swarm.wire import JobView
+    from swarm.wire import JobView, TaskView
 
 __all__: list[str] = []
 
@@ -46,6 +47,8 @@ __all__: list[str] = []
 MAX_JUDGED_TASKS: Final = 20_000
 #: Sites mostly use nofollow for edit forms and sort orders. It is worth overriding if it left fewer pages than this.
 _FEW_PAGES: Final = 5
+#: The version of the workers that do not look for the evidence of a login.
+_UNWATCHED_VERSION: Final = "0.1.0"
 
 
 @attrs.define
@@ -62,6 +65,8 @@ class _Totals:
     is_start_skipped: bool = False
     #: An interrupted export had written some results, so they came without their content.
     is_resumed: bool = False
+    #: Pages from workers that do not watch a session.
+    unwatched: int = 0
 
 
 class ReportBuilder:
@@ -82,6 +87,7 @@ class ReportBuilder:
         self._totals = _Totals()
         self._failures = FailureLog(job)
         self._siblings = SiblingIndex()
+        self.navigation = Navigation(self._siblings)
         self._opt_outs: Counter[str] = Counter()
         self._guesses: Counter[str] = Counter()
         self._fields_with_values: set[str] = set()
@@ -121,6 +127,8 @@ class ReportBuilder:
             totals.pages += 1
             totals.pages_with_rows += 1
         else:
+            if result.manifest.versions.get("swarm") == _UNWATCHED_VERSION:
+                totals.unwatched += len(result.urls)
             self._add_pages(result, result.manifest.outcomes)
             self._add_rows(result)
             self._add_joins(result)
@@ -154,6 +162,7 @@ class ReportBuilder:
             self._add_page(page)
             self._add_losses(page)
             self.samples.add(result, page)
+            self.navigation.add(page)
         rows = (*map(describe_rendering, pages), *result.records)
         if warning := next((row[WARNING] for row in rows if row.get(WARNING)), None):
             self.count(catalog.PARTIAL_PAGES, f"{result.subject}: {warning}")
@@ -216,15 +225,18 @@ class ReportBuilder:
     def finish(self, client: Client, *, imposed_max_pages: int = DEFAULT_MAX_PAGES) -> JobReport:
         """Return the report. ``imposed_max_pages`` is a page limit that the job's author could not raise."""
         self.refresh(client)
-        spec = self._spec or next((task.spec for task in client.tasks(job=self.job.id)), {})
+        first = next(iter(client.tasks(job=self.job.id)), None)
+        spec = self._spec or (first.spec if first else {})
         if self._totals.is_resumed:
             spec = self._find_written_values(client, spec)
-        samples = list(self.samples.urls)
-        bodies: dict[Cid, bytes] = {}
-        with contextlib.suppress(SwarmError):  # the rows have been delivered, so a missing page is only a doubt
-            bodies.update(zip(samples, client.contents(samples), strict=True))
-        self.inspect(spec, read_hints(bodies))
+        self.navigation.read(_download(client, self.list_link_files()))
+        self.inspect(spec, read_hints(_download(client, list(self.samples.urls))), task=first)
         return self.build(imposed_max_pages=imposed_max_pages)
+
+    def list_link_files(self) -> list[Cid]:
+        """Return the files for ``navigation.read``, if the crawl has closed links or skipped routes to judge."""
+        has_routes = self.job.crawl is not None and Skip.ROUTE in self.job.crawl.left_out
+        return self.navigation.files if has_routes or self._failures.count_closed() else []
 
     def refresh(self, client: Client) -> None:
         """Wait for the root's review of the job, and read its status. Raise ``ApiError`` if it has been deleted."""
@@ -250,8 +262,8 @@ class ReportBuilder:
             name for name, text in fields if name not in self._fields_with_values and not str(text).startswith("auto:")
         ]
 
-    def inspect(self, spec: Mapping[str, Any], hints: Mapping[Cid, PageHints]) -> None:
-        """Check the job's fields and the pages of ``samples``, once all results have been added."""
+    def inspect(self, spec: Mapping[str, Any], hints: Mapping[Cid, PageHints], *, task: TaskView | None = None) -> None:
+        """Check the fields, the pages of ``samples`` and any login of ``task``, once all results are added."""
         has_values = bool(self._fields_with_values)
         empty = self._list_empty_fields(spec)
         lacks_data = bool(empty) or not (has_values or self._totals.is_resumed)
@@ -260,12 +272,15 @@ class ReportBuilder:
         if has_values and empty:
             self._inspected.append(catalog.EMPTY_FIELDS.create(len(empty), fields=", ".join(empty)))
         self._inspected += list_other_kinds(spec, self._totals.rowless)
+        if self._totals.unwatched and task is not None and LOGIN_LABEL in task.requires.labels:
+            self._inspected.append(catalog.UNWATCHED_SESSION.create(self._totals.unwatched))
 
     def build(self, *, imposed_max_pages: int = DEFAULT_MAX_PAGES) -> JobReport:
         """Return the report on what has been added and inspected so far."""
         totals = self._totals
         self._siblings.count()
-        self._failures.judge(self._siblings, is_bad_run=any(warning.is_bad_run for warning in self.job.warnings))
+        is_bad_run = any(warning.is_bad_run for warning in self.job.warnings)
+        self._failures.judge(self._siblings, self.navigation, is_bad_run=is_bad_run)
         status = [*self._list_status(imposed_max_pages)]
         is_limited = any(finding.code in (Skip.MAX_PAGES, Skip.DEPTH) for finding in status)
         findings = [*self._failures.list_findings(), *self._siblings.list_findings()]
@@ -286,7 +301,9 @@ class ReportBuilder:
         )
 
     def _list_status(self, imposed_max_pages: int) -> Iterator[JobFinding]:
-        for finding in list_status_findings(self.job, self._siblings, imposed_max_pages=imposed_max_pages):
+        for finding in list_status_findings(
+            self.job, self._siblings, imposed_max_pages=imposed_max_pages, navigation=self.navigation
+        ):
             # The root counts the same pages of a pagination, but lacks the site's message.
             if finding.code != Skip.PARTIAL_PAGE or catalog.PARTIAL_DATA not in self._counts:
                 yield finding
@@ -305,6 +322,13 @@ class ReportBuilder:
         if self._guesses:
             columns = ", ".join(f"{name} in {number_of(count, 'row')}" for name, count in self._guesses.most_common())
             yield catalog.GUESSES.create(self._guesses.total(), columns=columns)
+
+
+def _download(client: Client, cids: list[Cid]) -> dict[Cid, bytes]:
+    contents: dict[Cid, bytes] = {}
+    with contextlib.suppress(SwarmError):  # the rows have been delivered, so a missing page is only a doubt
+        contents.update(zip(cids, client.contents(cids), strict=True))
+    return contents
 
 
 def read_error_reasons(row: Mapping[str, Any]) -> list[str]:

@@ -101,6 +101,16 @@ UNCONFIRMED_CALLS: Final = FindingType(
 LOGIN_UNVERIFIED: Final = _doubt(
     "login_unverified", UNVERIFIED_CAUSE, "use `--login-check SELECTOR`, with an element that only members see"
 )
+UNWATCHED_SESSION: Final = _doubt(
+    "unwatched_session",
+    "{count} fetched by an older worker, which does not notice if the site serves the guests' version",
+    "upgrade the workers, and run the job again",
+)
+BARE_PAGES: Final = _doubt(
+    "bare_pages",
+    "{count} may be notices: similar URLs are much larger and have their own rows",
+    "open the example; if it has data, run the job again with a lower `--rate`",
+)
 GUEST_PAGES: Final = _doubt(
     LossCode.GUEST_PAGE.value,
     "{count} had the guests' link to log in, although the session was valid",
@@ -146,10 +156,32 @@ UNREADABLE_JSONLD: Final = _doubt(
     "{count} had malformed JSON-LD, so values may be missing",
     "extract them with CSS selectors instead",
 )
+ACCEPTED_NOTICES: Final = _gap(
+    LossCode.ACCEPTED_NOTICE.value, "{count} returned a notice before it was recognised as one", REPLACED_PAGES.remedy
+)
+ASSUMED_END: Final = _note(
+    LossCode.ASSUMED_END.value,
+    "{count} taken for the end of a list, because earlier pages are still served",
+    noun="notice",
+)
+UNCONFIRMED_END: Final = FindingType(
+    LossCode.UNCONFIRMED_END.value,
+    Severity.DOUBT,
+    "{count} ended with a refusal after a full page, which may also be a limit on paging",
+    "read the site's message at that URL",
+    "list",
+)
+ESTIMATED_TOTAL: Final = _note(
+    LossCode.ESTIMATED_TOTAL.value, "{count} ended before a round total, which was taken for an estimate", noun="list"
+)
 #: The findings for ``UrlOutcome.losses``, by code.
 LOSSES: Final = {
     kind.code: kind
     for kind in (
+        ACCEPTED_NOTICES,
+        ASSUMED_END,
+        UNCONFIRMED_END,
+        ESTIMATED_TOTAL,
         GUEST_PAGES,
         UNCHECKED_SESSION,
         DROPPED_COOKIES,
@@ -201,6 +233,7 @@ ASSUMED_PAGES: Final = _note(
     "{count} not fetched: unchanged according to the sitemap's lastmod",
     "omit `--since` to fetch every page",
 )
+ROWLESS_ITEMS: Final = _note("rowless_items", "{count} had no row, unlike most pages with similar URLs")
 EMPTY_PAGES: Final = _note("empty_pages", "{count} had 0 rows")
 OTHER_KINDS: Final = _note(
     "other_kinds",

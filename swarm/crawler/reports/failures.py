@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 
 from swarm.content.login import LOGIN_REQUIRED
 from swarm.crawler.links.patterns import sibling_pattern
+from swarm.crawler.reports.navigation import Navigation
 from swarm.crawler.reports.remedies import Remedy, RemedyStep, build_remedy, format_remedy
 from swarm.crawler.reports.report import JobFinding, JobReport, Severity
 from swarm.crawler.reports.siblings import SiblingIndex, has_number
@@ -139,13 +140,17 @@ class FailureLog:
         if self._database is not None:
             self._database.execute("DELETE FROM failure WHERE task = ?", task)
 
-    def judge(self, siblings: SiblingIndex, *, is_bad_run: bool) -> None:
+    def count_closed(self) -> int:
+        """Return the number of links that the site closed or refused."""
+        sql = "SELECT count(*) FROM failure WHERE kind IN (?, ?)"
+        return int(self._database.execute(sql, _Kind.CLOSED, _Kind.REFUSED)[0]) if self._database else 0
+
+    def judge(self, siblings: SiblingIndex, navigation: Navigation, *, is_bad_run: bool) -> None:
         """Decide which of a crawl's failed links are gaps. In a bad run, any closed link may be the cause."""
         if (database := self._database) is None:
             return
         database.execute("CREATE INDEX IF NOT EXISTS by_group ON failure (kind, pattern, has_number)")
-        (closed,) = database.execute("SELECT count(*) FROM failure WHERE kind IN (?, ?)", _Kind.CLOSED, _Kind.REFUSED)
-        is_shut_out = is_bad_run or siblings.is_most_of_site(closed)
+        is_shut_out = is_bad_run or siblings.is_most_of_site(self.count_closed())
         groups = "SELECT url, count(*), pattern, has_number FROM failure WHERE kind = ? GROUP BY pattern, has_number"
         missing_rows = sum(
             count * siblings.estimate_rows(url)
@@ -163,6 +168,7 @@ class FailureLog:
         for kind, is_gap in rules.items():
             for url, count, *group in database.select_rows(groups, kind):
                 database.execute(update, is_gap(url, count), kind, *group)
+        _mark_categories(database, navigation)
 
     def list_findings(self) -> Iterator[JobFinding]:
         """Yield a finding for each reason and severity, with its first page as the example."""
@@ -173,6 +179,15 @@ class FailureLog:
             failure = PageFailure.read(url, reason, detail)
             severity = Severity.GAP if is_gap else Severity.NOTE
             yield _build_finding(self._job, failure, severity, count, checksum=checksum)
+
+
+def _mark_categories(database: ScratchDatabase, navigation: Navigation) -> None:
+    """Make closed links among a menu's categories gaps. "My account" asks for a login, and often ends that menu."""
+    sql = "SELECT url, reason, rowid FROM failure WHERE kind IN (?, ?) AND NOT is_gap"
+    for url, reason, row in database.select_rows(sql, _Kind.CLOSED, _Kind.REFUSED):
+        needed = 1 if reason in (Reason.FORBIDDEN, Reason.HTTP_4XX) else 2
+        if navigation.count_adjacent_lists(url) >= needed:
+            database.execute("UPDATE failure SET is_gap = 1 WHERE rowid = ?", row)
 
 
 def _classify_link(failure: PageFailure, *, is_requested: bool) -> _Kind:

@@ -14,7 +14,7 @@ import msgspec
 
 from swarm.crawler.extract.fields import wants_markdown
 from swarm.crawler.extract.load_more import MIN_ROWS
-from swarm.crawler.extract.page_hints import PageHints
+from swarm.crawler.extract.page_hints import Continuation, PageHints
 from swarm.crawler.extract.printed_totals import find_ranges
 from swarm.crawler.extract.render_policy import NO_ROWS, has_placeholder, list_row_doubts
 from swarm.crawler.links.patterns import FEW_PAGES, is_unrelated, url_pattern
@@ -124,10 +124,9 @@ class PageSamples:
                 yield catalog.LOAD_MORE.create(url=sample.url, mode=mode, selector=page.button)
             if page.continuation.loads_on_scroll and not spec.get("scroll"):
                 yield catalog.SCROLL_FOR_MORE.create(url=sample.url, mode=mode)
-            for printed in page.continuation.ranges:
-                is_about_rows = self._sizes.get(sample.body) in (printed.size, printed.last)
-                if is_about_rows and self._rows < printed.total and not spec.get("ignore_total"):
-                    yield catalog.PRINTED_TOTAL.create(self._rows, url=sample.url, total=f"{printed.total:,}")
+            total = _read_total(page.continuation, self._sizes.get(sample.body))
+            if self._rows < total and not spec.get("ignore_total"):
+                yield catalog.PRINTED_TOTAL.create(self._rows, url=sample.url, total=f"{total:,}")
 
     def _find_script_built_page(
         self, spec: Mapping[str, Any], hints: Mapping[Cid, PageHints], siblings: SiblingIndex, *, lacks_data: bool
@@ -146,6 +145,14 @@ class PageSamples:
             if page.is_shell and (wants_text or NO_ROWS in sample.doubts) and _is_data_page(sample.url, page, siblings):
                 return sample.url
         return None
+
+
+def _read_total(continuation: Continuation, size: int | None) -> int:
+    """Return the total that a page with ``size`` rows prints, or 0."""
+    totals = [printed.total for printed in continuation.ranges if size in (printed.size, printed.last)]
+    if size is None or totals:
+        return max(totals, default=0)
+    return continuation.pager_count or 0
 
 
 def _is_data_page(url: str, page: PageHints, siblings: SiblingIndex) -> bool:

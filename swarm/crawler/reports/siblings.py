@@ -22,6 +22,7 @@ from swarm.storage.scratch import ScratchDatabase
 
 if TYPE_CHECKING:
     from swarm.api.results import Result
+    from swarm.content.manifest import ContentRef, UrlOutcome
     from swarm.crawler.reports.report import JobFinding
 
 __all__: list[str] = []
@@ -32,23 +33,55 @@ MAX_MISSING_SHARE: Final = 0.2
 SUDDEN_SHARE: Final = 0.6
 #: If a response has less than this share of a pattern's repeated responses, aliases are normal for that pattern.
 ONLY_REPEAT_SHARE: Final = 0.9
+#: The copies of a notice differ in size by at most this much. Small pages that differ more have their own content.
+MAX_VARYING_BYTES: Final = 16
 _NUMBER: Final = re.compile(r"\d")
 
-#: ``response`` identifies the body, and ``source`` is the task that has it. A duplicate has only its source at first.
-#: One that redirects permanently is an alias, and never gets a response.
+#: ``body`` identifies the response, and ``source`` is the task that has it. A duplicate has only its source at first.
+#: One that redirects permanently is an alias, and never gets a body. ``content`` identifies the rows, and only HTML has
+#: a ``size``. Pages have the same ``response`` if they have the same body, or are the bare pages of one pattern.
 _TABLES: Final = (
-    "page (task, url, pattern, name, time, rows, response, source, is_alias, PRIMARY KEY (task, url))",
+    """page (task, url, pattern, name, time, rows, body, size, content, source, is_alias, response, is_bare,
+        PRIMARY KEY (task, url))""",
     "repeated (response PRIMARY KEY, pages)",
+    "template (pattern PRIMARY KEY, smallest, size)",
     "pattern (pattern PRIMARY KEY, pages, originals, with_rows, rows, own, repeats, has_names)",
 )
 _RESOLVE_DUPLICATES: Final = """
-    UPDATE page SET (rows, response) = (SELECT rows, response FROM page AS original WHERE original.task = page.source)
-    WHERE source != task AND response IS NULL AND NOT is_alias
+    UPDATE page SET (rows, body, response, size, content) = (
+        SELECT rows, body, body, size, content FROM page AS original WHERE original.task = page.source)
+    WHERE source != task AND body IS NULL AND NOT is_alias
 """
-#: A pattern's *own* pages have rows, and a response that at most a few URLs share.
-_COUNT_PAGES: Final = (
+#: Where each page is one item, even the smallest has the site's template. A *bare* page has less than half that size,
+#: and has no row or the same as other such pages. That holds for a notice even if it has a time or a request ID.
+_FIND_BARE_PAGES: Final = (
     "CREATE INDEX IF NOT EXISTS by_response ON page (response)",
     "CREATE INDEX IF NOT EXISTS by_time ON page (pattern, time)",
+    "DELETE FROM template",
+    "UPDATE page SET is_bare = NULL, response = body WHERE is_bare",
+    """
+    INSERT INTO template SELECT pattern, smallest, min(size) FROM page JOIN (
+        SELECT pattern, content AS smallest, min(size) AS least FROM page WHERE rows > 0 GROUP BY pattern
+    ) USING (pattern)
+    WHERE rows > 0 AND source = task AND content != smallest GROUP BY pattern
+    HAVING max(rows) = 1
+    """,
+    """
+    UPDATE page SET is_bare = 1 WHERE EXISTS (
+        SELECT 1 FROM template WHERE template.pattern = page.pattern AND 2 * page.size < template.size
+        AND (page.rows = 0 OR page.content = smallest))
+    """,
+    f"""
+    UPDATE page SET is_bare = NULL WHERE is_bare AND pattern IN (
+        SELECT pattern FROM page WHERE is_bare GROUP BY pattern HAVING max(size) - min(size) > {MAX_VARYING_BYTES})
+    """,  # noqa: S608 -- a constant
+    f"""
+    UPDATE page SET response = pattern WHERE is_bare AND body IN (
+        SELECT body FROM page WHERE is_bare GROUP BY body HAVING count(*) <= {FEW_PAGES})
+    """,  # noqa: S608 -- a constant
+)
+#: A pattern's *own* pages have rows, and a response that at most a few URLs share.
+_COUNT_PAGES: Final = (
     "DELETE FROM repeated",
     "DELETE FROM pattern",
     f"INSERT INTO repeated SELECT response, count(*) FROM page GROUP BY 1 HAVING count(response) > {FEW_PAGES}",  # noqa: S608
@@ -68,6 +101,13 @@ _SUSPECTS: Final = f"""
     HAVING count(DISTINCT CASE WHEN has_names THEN name ELSE url END) > {FEW_PAGES}
 """  # noqa: S608 -- a constant
 _PATTERNS: Final = "pattern IN (SELECT pattern FROM page WHERE response = ?1)"
+#: Per response, the bare pages and the pages without rows, in patterns where most have one.
+_ODD_PAGES: Final = f"""
+    SELECT response, count(*), min(url), is_bare AND count(DISTINCT CASE WHEN has_names THEN name ELSE url END) > 1
+    FROM page JOIN pattern USING (pattern) JOIN template USING (pattern)
+    WHERE body IS NOT NULL AND (is_bare OR (page.rows = 0 AND own > {FEW_PAGES} AND 2 * with_rows > originals))
+    GROUP BY response HAVING count(*) > 1 OR max(page.rows) = 0 ORDER BY min(url)
+"""  # noqa: S608 -- a constant
 
 
 class Siblings(NamedTuple):
@@ -99,11 +139,15 @@ class SiblingIndex:
             is_alias = str(result.detail).endswith(MOVED_DETAIL)
             self._insert(result, result.urls[0], source=original, is_alias=is_alias)
         elif result.manifest is None and result.reason is None:  # an interrupted export has written its rows
-            self._insert(result, result.urls[0], rows=1, response=result.task)
+            self._insert(result, result.urls[0], rows=1, body=result.task)
         for page in result.manifest.outcomes if result.manifest else ():
             if page.body is not None and page.reason is None and not page.is_sitemap_or_feed:
-                rows = 1 if page.record_count is None else page.record_count  # without fields, the page is the row
-                self._insert(result, page.url, rows=rows, response=page.body.cid)
+                self._add_page(result, page, page.body)
+
+    def _add_page(self, result: Result, page: UrlOutcome, body: ContentRef) -> None:
+        rows = 1 if page.record_count is None else page.record_count  # without fields, the page is the row
+        size = body.size_bytes if "html" in page.headers.get("content-type", "html") else None
+        self._insert(result, page.url, rows=rows, body=body.cid, size=size, content=(page.records or body).cid)
 
     def _insert(
         self,
@@ -111,31 +155,27 @@ class SiblingIndex:
         url: str,
         *,
         rows: int = 0,
-        response: str | None = None,
+        body: str | None = None,
+        size: int | None = None,
+        content: str | None = None,
         source: str | None = None,
         is_alias: bool = False,
     ) -> None:
         if url.count("/") >= len("///"):  # a plugin may report anything
             self._is_counted = False
             name = url.partition("?")[0].rstrip("/").rpartition("/")[2]
-            values = (
-                url,
-                sibling_pattern(url),
-                name,
-                result.finished_at,
-                rows,
-                response,
-                source or result.task,
-                is_alias,
+            place = (result.task, url, sibling_pattern(url), name, result.finished_at)
+            values = (rows, body, size, content, source or result.task, is_alias, body)
+            self._database.execute(
+                "REPLACE INTO page VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, NULL)", *place, *values
             )
-            self._database.execute("REPLACE INTO page VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)", result.task, *values)
 
     def count(self) -> None:
         """Summarise the pages that have been added."""
         if self._is_counted:
             return
         self._is_counted = True
-        for sql in (_RESOLVE_DUPLICATES, *_COUNT_PAGES):
+        for sql in (_RESOLVE_DUPLICATES, *_FIND_BARE_PAGES, *_COUNT_PAGES):
             self._database.execute(sql)
         self.total = self._sum("SELECT total(pages), total(originals), total(with_rows), total(rows) FROM pattern")
 
@@ -192,11 +232,13 @@ class SiblingIndex:
         return rows > FEW_PAGES and rows >= MAX_MISSING_SHARE * (rows + self.total.rows)
 
     def list_findings(self) -> Iterator[JobFinding]:
-        """Yield the finding on pages that were replaced by one response, such as a notice with status 200."""
+        """Yield the findings on pages that may have been replaced by a notice with status 200."""
+        notices = set()
         count = checksum = 0
         example = ""
         for response, *details in self._database.select_rows(_SUSPECTS):
             if self._is_notice(response, *details):
+                notices.add(response)
                 sql = "SELECT url FROM page JOIN pattern USING (pattern) WHERE response = ? AND own > 1 ORDER BY url"
                 for url in self._database.select(sql, response):
                     count += 1
@@ -204,6 +246,17 @@ class SiblingIndex:
                     example = example or url
         if count:
             yield replace(catalog.REPLACED_PAGES.create(count, example), checksum=checksum)
+        yield from self._list_odd_pages(notices)
+
+    def _list_odd_pages(self, notices: set[str]) -> Iterator[JobFinding]:
+        """Yield the findings on pages that are too few to prove a loss. An item may be sold out or discontinued."""
+        found: dict[catalog.FindingType, tuple[int, str]] = {}
+        for response, count, url, are_bare in self._database.select_rows(_ODD_PAGES):
+            if response not in notices:
+                kind = catalog.BARE_PAGES if are_bare else catalog.ROWLESS_ITEMS
+                total, example = found.get(kind, (0, url))
+                found[kind] = (total + count, example)
+        return (kind.create(count, example) for kind, (count, example) in found.items())
 
     def _is_notice(self, response: str, pages: int, rows: int, first: float | None, last: float | None) -> bool:
         sql = f"SELECT total(repeats), total(own) FROM pattern WHERE own > 1 AND {_PATTERNS}"  # noqa: S608

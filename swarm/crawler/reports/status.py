@@ -8,6 +8,7 @@ from typing import Final
 from swarm.crawler.links.patterns import FEW_PAGES
 from swarm.crawler.links.skips import HEURISTIC_SKIPS, PAGINATION_ENDS, PAGINATION_GAPS, Skip, explain_with_markup
 from swarm.crawler.reports import catalog
+from swarm.crawler.reports.navigation import Navigation
 from swarm.crawler.reports.remedies import build_remedy
 from swarm.crawler.reports.report import JobFinding, JobReport, Severity
 from swarm.crawler.reports.siblings import SiblingIndex
@@ -27,7 +28,11 @@ def report_status(job: JobView) -> JobReport:
 
 
 def list_status_findings(
-    job: JobView, siblings: SiblingIndex | None = None, *, imposed_max_pages: int = DEFAULT_MAX_PAGES
+    job: JobView,
+    siblings: SiblingIndex | None = None,
+    *,
+    imposed_max_pages: int = DEFAULT_MAX_PAGES,
+    navigation: Navigation | None = None,
 ) -> Iterator[JobFinding]:
     """Yield the findings of a job's status. Reaching a page limit that the user did not choose is a gap."""
     if cancelled := job.counts.get(Status.CANCELLED):
@@ -46,15 +51,17 @@ def list_status_findings(
         for reason in sorted(crawl.left_out, key=crawl.left_out.__getitem__, reverse=True):
             is_lost = is_gap(reason) or (reason == Skip.MAX_PAGES and is_imposed)
             if reason in (Skip.ACTION, Skip.ROUTE) and reason in crawl.examples:
-                is_lost = siblings is not None and _may_have_rows(reason, crawl, siblings)
+                is_lost = siblings is not None and _may_have_rows(reason, crawl, siblings, navigation)
             yield _describe_skip(reason, crawl, is_gap=is_lost)
 
 
-def _may_have_rows(reason: str, crawl: CrawlView, siblings: SiblingIndex) -> bool:
+def _may_have_rows(reason: str, crawl: CrawlView, siblings: SiblingIndex, navigation: Navigation | None) -> bool:
     """Judge skipped actions or hash routes by their example."""
     url, count = crawl.examples[reason], crawl.left_out[reason]
     if reason == Skip.ACTION:
         return siblings.hides_rows(url, count)
+    if navigation is not None and navigation.has_routed_pages():
+        return True
     # An application has one document, whereas a shop has routes for the sizes on each product's page.
     is_within_page = siblings.total.pages_with_rows > FEW_PAGES and siblings.has_rows(url.partition("#")[0])
     return not siblings.total.rows or (count > siblings.total.pages and not is_within_page)

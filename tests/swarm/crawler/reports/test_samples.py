@@ -122,6 +122,8 @@ TEN_ROWS = [{"name": f"Tea {number}"} for number in range(10)]
         "Записи с 1 по 10 из 1&nbsp;113",
         "全1113件中 1〜10件を表示",
         "1113 kayıttan 1-10 arası gösteriliyor",
+        "1,113 results</p><div class=pager><button>2</button></div><p>",
+        "</p><nav class=pagination>Treffer: <b>1113</b> <a href=#>2</a></nav><p>",
         "عرض ١ إلى ١٠ من أصل ١١١٣",
     ],
 )
@@ -140,6 +142,8 @@ def test_printed_total_is_compared_with_the_rows(line):
         "<p>Showing 1 to 10 of 113 rows <a href=?page=2>Next</a>",
         "<p>1/10/2500<p>1-10 May 2024<p>Ages 1 to 10 for $25<p>1 10 113",
         "<p>Delivery in 1-10 days to 40 countries" * 10,
+        "<p>113 reviews</p><p>Tea</p><div class=pager>Page 1</div><footer>Call 555</footer>",
+        "<div class=pager><a href=#>50 per page</a><select><option>100 rows</select></div>",
         "<template>1 to 10 of 113</template><!-- 1 to 10 of 113 -->",
     ],
 )
