@@ -17,7 +17,7 @@ PROSE = f"<p>{BEFORE}</p><p>{AFTER}</p>"
 
 def read_added_words(page: str) -> str:
     """Return the words of a page's Markdown, other than the two ordinary paragraphs."""
-    markdown = re.sub(r"\]\(.*?\)", "", convert(page))
+    markdown = re.sub(r"\]\(.*?\)|<br>", " ", convert(page))
     assert BEFORE.strip() in markdown
     assert AFTER.strip() in markdown
     return " ".join(re.findall(r"\w+", markdown.replace(BEFORE.strip(), "").replace(AFTER.strip(), "")))
