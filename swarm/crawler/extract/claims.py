@@ -373,7 +373,7 @@ def _add_pager(claims: Claims, page: HtmlPage, data: PageData, *, is_first: bool
         if not is_labelled:
             claims.has_pager |= label == "2" or bool(_SECOND_PAGE.search(href))
         elif _is_disabled(control):
-            claims.disabled_links.append(absolute(href, data.base_url))
+            claims.disabled_links.append(data.resolve(href))
         elif not (is_link and is_same_path and target.query == url.query):
             claims.has_pager = True
             claims.has_script_link |= href.startswith("#")

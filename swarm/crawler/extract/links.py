@@ -22,6 +22,7 @@ from swarm.crawler.extract.actions import is_action_label
 from swarm.crawler.extract.fingerprint import fingerprint
 from swarm.crawler.extract.html_tree import HtmlPage
 from swarm.crawler.extract.load_more import MIN_ROWS, find_button
+from swarm.crawler.extract.page_data import encode_query
 from swarm.crawler.extract.xml_tree import XmlPage
 from swarm.crawler.links.scope import strip_visitor_parameters
 from swarm.crawler.links.skips import Skip
@@ -39,7 +40,6 @@ _FEED_TYPE: Final = re.compile(r"(?:application|text)/(?:(?:rss|atom|rdf)\+)?xml
 _NOT_HTTP: Final = re.compile(r"#(?![/!])|(?!https?:)[a-z][a-z0-9+.-]*:", re.IGNORECASE)
 #: A path that URL parsing and canonicalization leave as it is: no scheme, host, query, escape or dot segment.
 _PLAIN_PATH: Final = re.compile(r"/?+(?:[\w~+,=-][\w.~+,=-]*+/?+)++", re.ASCII)
-_NON_ASCII: Final = re.compile(r"[^\x00-\x7f]+")
 _URL_LINE: Final = re.compile(r"^[ \t\ufeff]*(https?://[^\s<>\"]+)[ \t]*\r?$", re.MULTILINE)
 #: Once a text is known to list URLs, these may also be relative or have spaces, as in an XML sitemap.
 _LISTED_URL: Final = re.compile(r"^[ \t\ufeff]*((?:https?://|/\w)[^\t\r\n<>]*)", re.MULTILINE | re.IGNORECASE)
@@ -227,17 +227,9 @@ def _html_references(
             # Links to the sections of one page are then equal, and are resolved only once.
             target, mark, fragment = href.partition("#")
             route = fragment if fragment.startswith(("/", "!")) else ""
-            href = _encode_query(target, encoding) + mark + route if target or route else ""
+            href = encode_query(target, encoding) + mark + route if target or route else ""
         is_action = finds_actions and (is_action_label(node.text()) or not _ACTION_ATTRIBUTES.isdisjoint(attributes))
         yield _Reference(href, is_nofollow=nofollow or "nofollow" in rel, is_feed=is_feed, is_action=is_action)
-
-
-def _encode_query(href: str, encoding: Callable[[], str]) -> str:
-    """Escape the query in the page's encoding, as browsers do (WHATWG URL standard)."""
-    head, mark, query = href.partition("?")
-    if query.isascii() or encoding().startswith("utf"):
-        return href
-    return head + mark + _NON_ASCII.sub(lambda match: quote(match[0].encode(encoding(), "xmlcharrefreplace")), query)
 
 
 def _text_references(text: str, is_truncated: bool) -> Iterator[_Reference]:

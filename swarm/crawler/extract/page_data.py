@@ -6,10 +6,10 @@ import contextlib
 import html
 import json
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import cached_property, lru_cache, partial
 from typing import TYPE_CHECKING, Any, Final
-from urllib.parse import urljoin
+from urllib.parse import quote, urljoin
 
 import orjson
 
@@ -32,6 +32,7 @@ MAX_NEXT_DEPTH: Final = 3
 _PLAIN_URL: Final = re.compile(
     r"(?P<origin>https?://[\w.:-]++)?(?:/[\w%~+,=@-][\w%~+,=@.-]*+)++/?(?:\?[\w%~+,=&.-]++)?", re.ASCII
 )
+_NON_ASCII: Final = re.compile(r"[^\x00-\x7f]+")
 _LINKED_DATA: Final = 'script[type*="application/ld+json" i]'
 _LANGUAGE_META: Final = 'meta[http-equiv="content-language" i], meta[property="og:locale"]'
 _DIGITS_TO_ZERO: Final = bytes.maketrans(b"123456789", b"0" * 9)
@@ -47,6 +48,7 @@ class PageData:
         content_type: Its ``Content-Type`` header.
         pdf_text: The plain text of the PDF that ``page`` and ``text`` were made from, if any.
         warning: What is missing from that text.
+        encoding: Returns the Python name of the page's encoding.
     """
 
     def __init__(
@@ -58,18 +60,24 @@ class PageData:
         *,
         pdf_text: str | None = None,
         warning: str = "",
+        encoding: Callable[[], str] = lambda: "utf-8",
     ) -> None:
         self.warning = warning
         self._pdf_text = pdf_text
         self._page = page
         self._text = text
         self.url = url
+        self._encoding = encoding
         self._content_type = content_type or ""
 
     @cached_property
     def base_url(self) -> str:
         """The URL that relative links are resolved against."""
         return absolute(self._page.base or "", self.url)
+
+    def resolve(self, href: str) -> str:
+        """Return the URL that a browser requests for a link of this page."""
+        return absolute(href if href.isascii() else encode_query(href, self._encoding), self.base_url)
 
     @property
     def source(self) -> str:
@@ -141,7 +149,7 @@ class PageData:
             return []
         return [
             {
-                "url": absolute((link.attrs["href"] or "").strip(), self.base_url),
+                "url": self.resolve((link.attrs["href"] or "").strip()),
                 "text": " ".join(link.text(deep=True).split()),
                 "rel": " ".join((link.attributes.get("rel") or "").split()),
             }
@@ -155,15 +163,14 @@ class PageData:
             return self._pdf_text
         from swarm.crawler.extract.markdown import to_markdown
 
-        resolve_url = partial(absolute, base_url=self.base_url)
-        return to_markdown(self._text, resolve_url=resolve_url, content_type=self._content_type)
+        return to_markdown(self._text, resolve_url=self.resolve, content_type=self._content_type)
 
     def convert_to_markdown(self, fragment: str) -> str | None:
         """Return all of an HTML fragment from this page as Markdown, or None if it is empty."""
         from swarm.crawler.extract.main_content import parse_selection
         from swarm.crawler.extract.markdown import convert_element
 
-        return convert_element(parse_selection(fragment), partial(absolute, base_url=self.base_url))
+        return convert_element(parse_selection(fragment), self.resolve)
 
     def list_unreadable_jsonld(self) -> list[str]:
         """Return the JSON-LD scripts that have properties, but are cut off or give no object."""
@@ -251,6 +258,16 @@ def _load_json(text: str) -> Any:
 @lru_cache(maxsize=16)
 def _resolve_root(base_url: str) -> str:
     return urljoin(base_url, "/")
+
+
+def encode_query(href: str, encoding: Callable[[], str]) -> str:
+    """Escape the query in the page's encoding, as browsers do (WHATWG URL standard)."""
+    target, hash_mark, fragment = href.partition("#")
+    head, mark, query = target.partition("?")
+    if query.isascii() or encoding().startswith("utf"):
+        return href
+    query = _NON_ASCII.sub(lambda match: quote(match[0].encode(encoding(), "xmlcharrefreplace")), query)
+    return head + mark + query + hash_mark + fragment
 
 
 def absolute(url: str, base_url: str) -> str:

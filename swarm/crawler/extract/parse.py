@@ -25,9 +25,9 @@ from swarm.content.manifest import UNREADABLE_NUMBERS
 from swarm.content.steps import PATTERN_MARK
 from swarm.crawler.extract.auto.page_types import GUESSED, PAGE_TYPES, find_rows
 from swarm.crawler.extract.auto.rows import AutoRow
-from swarm.crawler.extract.page_data import PageData, absolute, starts_as_pdf
+from swarm.crawler.extract.page_data import PageData, starts_as_pdf
 from swarm.errors import MalformedInput
-from swarm.web.encodings import decode
+from swarm.web.encodings import decode, encoding_of
 
 if TYPE_CHECKING:
     from swarm.crawler.extract.fields import Field
@@ -109,7 +109,8 @@ def open_response(
             document = HtmlPage(html := pdf.html)
             return document, html, PageData(document, html, base_url, pdf_text=pdf.text, warning=pdf.warning)
     tree, text = open_page(page, charset, content_type)
-    return tree, text, PageData(tree, text, base_url, content_type)
+    encoding = functools.cache(functools.partial(encoding_of, page, charset))
+    return tree, text, PageData(tree, text, base_url, content_type, encoding=encoding)
 
 
 def open_page(page: bytes, charset: str | None, content_type: str | None = None) -> tuple[HtmlPage | XmlPage, str]:
@@ -237,7 +238,7 @@ def _select_value(field: Field, name: str, context: Any, data: PageData, *, is_j
         if field.is_markdown:
             return [data.convert_to_markdown(html) for html in values]
         if field.selector.is_url:
-            return [absolute(url, data.base_url) for url in values]
+            return [data.resolve(url) for url in values]
         return list(filter(None, values)) if field.selector.gives_text else values
     value: str | None = context.first(field.selector, name)
     if value is not None:
@@ -245,7 +246,7 @@ def _select_value(field: Field, name: str, context: Any, data: PageData, *, is_j
         if field.is_markdown:
             value = data.convert_to_markdown(value)
         elif field.selector.is_url:
-            value = absolute(value, data.base_url)
+            value = data.resolve(value)
     return value
 
 
