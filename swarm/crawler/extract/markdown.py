@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+import unicodedata
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from html_to_markdown import ConversionOptions, PreprocessingOptions, convert
 from selectolax.lexbor import LexborNode
 
+from swarm.crawler.extract.formulas import Formula, find_delimiters, find_formulas, read_delimited
 from swarm.crawler.extract.main_content import select_content
+from swarm.crawler.extract.markdown_labels import label_icons, label_tabs, number_lists
 
 _PLAIN_TYPE: Final = re.compile(r"\s*text/(?:plain|(?:x-)?markdown|x-rst)\b", re.IGNORECASE)
 _HTML_DOCUMENT: Final = re.compile(r"\s*<(?:!doctype html|html)", re.IGNORECASE)
@@ -18,6 +21,19 @@ _WHITESPACE: Final = re.compile(r"\s+", re.ASCII)
 _SPECIAL: Final = re.compile(r"`|<(?=[a-zA-Z/!?]|$)|&(?=#?\w+;)|(?<![^\W_])_|_(?![^\W_])|\](?=[(:])|~(?=~)")
 #: A noncharacter that stands for a backslash, which the converter would double.
 _ESCAPE: Final = "\ufdd0"
+#: Noncharacters around the hexadecimal UTF-8 of text that the converter must not escape.
+_VERBATIM: Final = re.compile("\ufdd3((?:[0-9a-f]{2})*)\ufdd4")
+#: Noncharacters around the content of a table cell. The converter writes line breaks at its edges.
+_CELL_START: Final = "\ufdd5"
+_CELL_END: Final = "\ufdd6"
+_CELL_EDGE: Final = re.compile(rf"{_CELL_START}(?:<br>| )*+|(?:<br>| ){{0,10}}{_CELL_END}")
+_MARKERS: Final = re.compile("[\ufdd0-\ufdd6]")
+_LITERAL: Final = ":is(pre, code, kbd, samp), *:is(pre, code, kbd, samp) *"
+_EMPHASIS: Final = "b, strong, i, em, s, del"
+_KEEPS_LINES: Final = re.compile(
+    r"(?:white-space\s*:\s*|(?<!\S)whitespace-)(pre(?:-wrap|-line)?|break-spaces)(?![\w-])"
+)
+_CODE_LINES: Final = 'div, p, .line, [data-line], [style*="display:block"], [style*="display: block"]'
 #: The converter drops what is nested more than 1,024 deep, as on pages that never close a tag.
 _MAX_DEPTH: Final = 200
 #: Highlighters make line numbers unselectable, by class or inline style.
@@ -25,6 +41,7 @@ _LINE_NUMBERS: Final = 'pre span:is(.ln, .lnt, .line-number, [style*="user-selec
 _CODE_WRAPPERS: Final = 'div:is([class*="language-"], [class*="highlight-source-"], [class*="highlight-"].notranslate)'
 _LANGUAGE: Final = re.compile(r"(?<!\S)(?:language|highlight(?:-source)?)-(?!(?:default|none|text)\b)([\w+#-]+)")
 _OPTIONS: Final = ConversionOptions(
+    br_in_tables=True,
     bullets="-",
     compact_tables=True,
     escape_asterisks=True,
@@ -33,6 +50,7 @@ _OPTIONS: Final = ConversionOptions(
     hidden_content="all",
     highlight_style="none",
     preprocessing=PreprocessingOptions(enabled=False),  # the content is already selected
+    sub_symbol="<sub>",
     sup_symbol="<sup>",  # 10<sup>3</sup> is not 103
 )
 
@@ -44,20 +62,43 @@ def to_markdown(body: str, *, resolve_url: Callable[[str], str], content_type: s
             return body.strip() or None
         if content_type and "html" not in content_type.lower() and "<html" not in body:
             return None
-    return convert_element(select_content(body), resolve_url)
+    return convert_element(select_content(body), resolve_url, page=body)
 
 
-def convert_element(content: LexborNode | None, resolve_url: Callable[[str], str]) -> str | None:
-    """Return the children of an element as Markdown, or None if they have no text. This alters the element."""
+def convert_element(content: LexborNode | None, resolve_url: Callable[[str], str], *, page: str) -> str | None:
+    """Return the children of an element of ``page`` as Markdown, or None if they have no text. This alters them."""
     if content is None:
         return None
     _limit_depth(content)
+    if _MARKERS.search(source := content.inner_html or ""):  # a page must not bypass the escaping
+        content.inner_html = _MARKERS.sub("", source)
+    _replace_formulas(content)
+    _replace_delimited_formulas(content, page)
+    label_icons(content)
+    label_tabs(content)
+    number_lists(content)
+    _keep_line_breaks(content)
     _flatten_code(content)
     _resolve_links(content, resolve_url)
-    _normalize_text(content)
+    _expand_row_spans(content)
     _normalize_tables(content)
+    _split_code_in_cells(content)
+    _protect_emphasis(content)
+    _normalize_text(content)
+    _mark_cells(content)
     markdown = convert(content.inner_html or "", _OPTIONS).content or ""
-    return markdown.replace(_ESCAPE, "\\").strip() or None
+    lines = markdown.replace(_ESCAPE, "\\").strip().split("\n")
+    return "\n".join(map(_restore_verbatim, lines)) or None
+
+
+def _make_verbatim(text: str) -> str:
+    return f"\ufdd3{text.encode(errors='replace').hex()}\ufdd4"
+
+
+def _restore_verbatim(line: str) -> str:
+    bar = "\\|" if _CELL_START in line else "|"  # it would end the cell
+    line = _CELL_EDGE.sub("", line)
+    return _VERBATIM.sub(lambda match: bytes.fromhex(match[1]).decode(errors="replace").replace("|", bar), line)
 
 
 def _limit_depth(content: LexborNode) -> None:
@@ -66,6 +107,69 @@ def _limit_depth(content: LexborNode) -> None:
         level = [child for element in level for child in element.iter() if child.is_element_node]
     for element in level:
         element.replace_with(element.text(separator=" "))
+
+
+def _replace_formulas(content: LexborNode) -> None:
+    found = find_formulas(content)
+    literal = {element.mem_id for element in content.css(_LITERAL)} if found else set()
+    for element, formula in found:
+        if element.mem_id in literal:
+            element.insert_before(formula.tex)
+        elif formula.tex:
+            _insert_formula(formula, element)
+        element.decompose()
+
+
+def _replace_delimited_formulas(content: LexborNode, page: str) -> None:
+    """Replace the TeX in prose that the page's scripts would typeset."""
+    text = content.text()
+    if not ("$" in text or "\\" in text) or (delimiters := find_delimiters(page)) is None:
+        return
+    for node in _list_prose(content):
+        text, end = node.text_content or "", 0
+        for match in delimiters.finditer(text):
+            node.insert_before(text[end : match.start()])
+            _insert_formula(read_delimited(match), node)
+            end = match.end()
+        if end:
+            node.replace_with(text[end:])
+
+
+def _insert_formula(formula: Formula, following: LexborNode) -> None:
+    # TeX ignores these spaces. Without them, a renderer that knows no formulas would find tags and links.
+    tex = re.sub(r"<(?=[a-zA-Z/!?])|\](?=\()", r"\g<0> ", formula.tex)
+    mark = "$$" if formula.is_displayed else "$"
+    element = following.parser.create_node("div" if formula.is_displayed else "span")
+    element.insert_child(_make_verbatim(mark + tex + mark))
+    following.insert_before(element)
+
+
+def _keep_line_breaks(content: LexborNode) -> None:
+    """Turn text that a style preformats into a code block, or into lines if it may also wrap."""
+    for element in reversed(content.css(':is(code, [style*="white-space"], [class*="whitespace-"]):not(pre, pre *)')):
+        attributes = element.attributes
+        match = _KEEPS_LINES.search(f"{attributes.get('style')} {attributes.get('class')}")
+        has_lines = match is not None and "\n" in element.text().strip() and not _has_blocks(element)
+        if element.tag == "code":
+            if has_lines or len(element.css(f"code > :is({_CODE_LINES})")) > 1:
+                element.replace_with(_copy_as("pre", element))
+        elif has_lines and match and match[1] == "pre" and element.tag != "span":
+            element.inner_html = f"<pre>{element.inner_html}</pre>"
+        elif has_lines:
+            for node in _list_prose(element):
+                _insert_lines((node.text_content or "").split("\n"), node)
+
+
+def _has_blocks(element: LexborNode) -> bool:
+    return any(child.is_element_node and child.css_first("p, pre, li, table") for child in element.iter())
+
+
+def _insert_lines(lines: Sequence[str | LexborNode], replaced: LexborNode) -> None:
+    for position, line in enumerate(lines):
+        if position:
+            replaced.insert_before(replaced.parser.create_node("br"))
+        replaced.insert_before(line)
+    replaced.decompose()
 
 
 def _flatten_code(content: LexborNode) -> None:
@@ -80,19 +184,17 @@ def _flatten_code(content: LexborNode) -> None:
             number.decompose()
     for line_break in content.css("pre br"):
         line_break.replace_with("\n")
+    for line in reversed(content.css(f"pre :is({_CODE_LINES})")):
+        if line.next and not line.text().endswith("\n") and line.next.text()[:1] != "\n":
+            line.insert_child("\n")
     for element in reversed(content.css("pre :not(pre > code:only-child)")):  # that one may name the language
-        following = element.next
-        if element.tag == "div" and following and not element.text().endswith("\n") and following.text()[:1] != "\n":
-            element.insert_child("\n")
         element.unwrap(delete_empty=True)
     for element in reversed(content.css("code :is(a, span, em, i, strong, b, var, code)")):
         element.unwrap(delete_empty=True)
 
 
 def _resolve_links(content: LexborNode, resolve_url: Callable[[str], str]) -> None:
-    """Make links absolute, and remove images and the permalink signs of headings."""
-    for image in reversed(content.css("img, svg, annotation")):
-        image.decompose()
+    """Make links absolute, and remove the permalink signs of headings."""
     for link in reversed(content.css("a")):
         href, text = (link.attributes.get("href") or "").strip(), link.text().strip()
         if href.startswith("#") and re.fullmatch("[¶#§🔗\u200b\ue000-\uf8ff]", text):
@@ -107,12 +209,53 @@ def _resolve_links(content: LexborNode, resolve_url: Callable[[str], str]) -> No
 
 def _normalize_text(content: LexborNode) -> None:
     """Escape prose, and collapse its whitespace: the converter mistakes indented source for list indentation."""
-    literal = {element.mem_id for element in content.css(":is(pre, code, kbd, samp), *:is(pre, code, kbd, samp) *")}
-    for node in list(content.traverse(include_text=True)):
-        if node.is_text_node and node.parent and node.parent.mem_id not in literal:
-            text = _SPECIAL.sub(rf"{_ESCAPE}\g<0>", _WHITESPACE.sub(" ", node.text_content or ""))
-            if text != node.text_content:
-                node.replace_with(text)
+    for node in _list_prose(content):
+        text = _SPECIAL.sub(rf"{_ESCAPE}\g<0>", _WHITESPACE.sub(" ", node.text_content or ""))
+        if text != node.text_content:
+            node.replace_with(text)
+
+
+def _list_prose(content: LexborNode) -> list[LexborNode]:
+    """Return the text nodes outside code."""
+    literal = {element.mem_id for element in content.css(_LITERAL)}
+    nodes = content.traverse(include_text=True)
+    return [node for node in nodes if node.is_text_node and node.parent and node.parent.mem_id not in literal]
+
+
+def _protect_emphasis(content: LexborNode) -> None:
+    """Keep the tags where Markdown would show asterisks: between punctuation and a letter, as in ``**Note:**text``."""
+    for element in reversed(content.css(f":is({_EMPHASIS}):not(code *)")):
+        text = element.text()
+        edges = ((_read_neighbour(element, "prev")[-1:], text[:1]), (_read_neighbour(element, "next")[:1], text[-1:]))
+        has_markup = element.css_first("a, code") is not None
+        if any(outer.isalnum() and inner.strip() and (has_markup or _is_punctuation(inner)) for outer, inner in edges):
+            element.insert_before(_make_verbatim(f"<{element.tag}>"))
+            element.insert_after(_make_verbatim(f"</{element.tag}>"))
+            element.unwrap()
+
+
+def _read_neighbour(element: LexborNode, side: str) -> str:
+    """Return the text that touches an element on the same line."""
+    while getattr(element, side) is None and element.parent and element.parent.tag == "span":
+        element = element.parent
+    neighbour: LexborNode | None = getattr(element, side)
+    return neighbour.text() if neighbour and (neighbour.is_text_node or neighbour.tag == "span") else ""
+
+
+def _is_punctuation(char: str) -> bool:
+    return unicodedata.category(char)[0] in "PS"
+
+
+def _split_code_in_cells(content: LexborNode) -> None:
+    """Give each line of code in a table cell its own span, because a cell cannot hold a code block."""
+    for code in reversed(content.css("*:is(td, th) :is(pre, code:has(br))")):
+        for line_break in code.css("br"):
+            line_break.replace_with("\n")
+        spans = []
+        for line in code.text().strip("\n").split("\n"):
+            spans.append(content.parser.create_node("code"))
+            spans[-1].insert_child(_make_verbatim(line) if line.startswith(" ") and "`" not in line else line)
+        _insert_lines(spans, code)
 
 
 def _normalize_tables(content: LexborNode) -> None:
@@ -128,6 +271,23 @@ def _normalize_tables(content: LexborNode) -> None:
             table.decompose()
         else:
             cells[0].replace_with(_copy_as("th", cells[0]))
+
+
+def _mark_cells(content: LexborNode) -> None:
+    for cell in content.css(":is(td, th):not(:has(table))"):
+        if cell.first_child and cell.text().strip():
+            cell.first_child.insert_before(_CELL_START)
+            cell.insert_child(_CELL_END)
+
+
+def _expand_row_spans(content: LexborNode) -> None:
+    """Replace ``rowspan=0``, which means the rest of the section."""
+    for section in content.css(':is(thead, tbody, tfoot):has(> tr > [rowspan="0"])'):
+        rows = [row for row in section.iter() if row.tag == "tr"]
+        for position, row in enumerate(rows):
+            for cell in row.iter():
+                if cell.is_element_node and cell.attributes.get("rowspan") == "0":
+                    cell.attrs["rowspan"] = str(len(rows) - position)
 
 
 def _copy_as(tag: str, element: LexborNode) -> LexborNode:

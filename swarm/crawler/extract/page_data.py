@@ -170,7 +170,7 @@ class PageData:
         from swarm.crawler.extract.main_content import parse_selection
         from swarm.crawler.extract.markdown import convert_element
 
-        return convert_element(parse_selection(fragment), self.resolve)
+        return convert_element(parse_selection(fragment), self.resolve, page=self._text)
 
     def list_unreadable_jsonld(self) -> list[str]:
         """Return the JSON-LD scripts that have properties, but are cut off or give no object."""

@@ -11,7 +11,7 @@ from swarm.crawler.extract.numbers.amounts import POINT, Amount, find_amounts, h
 from swarm.crawler.extract.numbers.cldr import normalize
 from swarm.crawler.extract.numbers.context import NumberContext
 from swarm.crawler.extract.numbers.multipliers import starts_with_multiplier
-from swarm.crawler.extract.visible_text import CURRENCY, LINE_BREAK, Run, join_text, read_runs
+from swarm.crawler.extract.visible_text import CURRENCY, LINE_BREAK, Run, join_text, read_runs, starts_with_expression
 
 __all__ = ["CURRENCY", "number_in", "text_in"]
 
@@ -88,6 +88,8 @@ def number_in_html(
 ) -> int | float | None:
     """Return the number in a string that may be HTML. Form values and text for screen readers are a last resort."""
     runs = [run for run in read_runs(fragment) if not run.is_footnote]
+    if starts_with_expression(runs):
+        return None
     printed = [run for run in runs if not (run.is_control or _is_spoken_label(run))]
     number = _number_in_runs(printed, decimal_mark, context)
     if number is None and len(printed) < len(runs) and not _has_digits(printed):

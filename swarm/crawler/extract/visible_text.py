@@ -8,6 +8,7 @@ Style sheets are not loaded, so an element is judged by its own markup, includin
 | text for screen readers | ``is_for_screen_readers``: read if nothing else is | ``text:``, lists and prose keep it |
 | footnote mark | ``is_footnote_mark``: not part of a value | ``text:``, lists and prose keep it |
 | form control | ``read_control``: its displayed value | A number beside a printed one; lists, products and prose |
+| formula | ``read_formula``: its TeX, once | |
 | superscript | ``separate_superscripts``: never extends a number | Markdown keeps the tag |
 """
 
@@ -23,6 +24,7 @@ from typing import Final, NamedTuple
 from selectolax.lexbor import LexborHTMLParser, LexborNode
 
 from swarm.crawler.extract.document import join_divided_text, may_have_divided_text
+from swarm.crawler.extract.formulas import read_formula
 
 #: Elements that start a new line or cell.
 BLOCK: Final = re.compile(
@@ -79,10 +81,14 @@ _STARTS_WITH_AMOUNT: Final = re.compile(rf"\s*{CURRENCY}?\s?\d")
 #: How many runs beside a control are examined: enough for a currency, an amount, cents and the gaps between tags.
 _AMOUNT_RUNS: Final = 10
 _RAISED_DIGITS: Final = re.compile(rf"(?<=\d){SUPERSCRIPT}(?=[-−+]?\d)")
+_DIGIT: Final = re.compile(r"\d")
+_PLAIN_NUMBER: Final = re.compile(r"[-+]?[\d.,]+")
+#: TeX that no script has typeset yet.
+_OPENS_FORMULA: Final = re.compile(r"\D*\\[(\[]")
 _HIDING_STYLE: Final = re.compile(r"(?<![\w-])(?:display\s*:\s*none|visibility\s*:\s*hidden)", re.IGNORECASE)
 _CENTS_CLASS: Final = re.compile(r"(?:(?<![a-zA-Z])c|C)ents?(?![a-z])|(?i:decimal|fraction)")
 #: Other elements pass on their parent's formatting.
-_STYLED_TAGS: Final = frozenset({"del", "s", "strike", "sup", "svg"})
+_STYLED_TAGS: Final = frozenset({"del", "s", "strike", "sub", "sup", "svg"})
 _STYLE_ATTRIBUTES: Final = frozenset({"class", "style", "role", "aria-hidden"})
 #: An end tag, a tag with an attribute, or one that is often left open. ``List<String>`` and ``a<b`` have none.
 _MARKUP: Final = re.compile(
@@ -107,6 +113,9 @@ class Run(NamedTuple):
     is_control: bool = False
     #: Text in an SVG image.
     is_drawn: bool = False
+    is_subscript: bool = False
+    #: The text is TeX.
+    is_formula: bool = False
 
 
 #: The edge of a block element. Compare by identity.
@@ -212,12 +221,18 @@ def join_text(runs: Iterable[Run]) -> str:
             pieces.append(_CENTS)
         elif run.is_superscript and not was_raised:
             pieces.append(SUPERSCRIPT)
+        elif run.is_subscript and _would_join_digits(pieces, run.text):
+            pieces.append("_")
         pieces.append(run.text)
         was_raised = run.is_superscript
     text = "".join(pieces)
     if _CENTS in text:
         text = _NAMED_CENTS.sub(_add_decimal_mark, text).replace(_CENTS, "")
     return " ".join(separate_superscripts(text).split())
+
+
+def _would_join_digits(pieces: list[str], text: str) -> bool:
+    return bool(pieces) and pieces[-1][-1:].isdecimal() and text[:1].isdecimal()
 
 
 def _is_beside_amount(runs: list[Run], index: int) -> bool:
@@ -229,6 +244,14 @@ def _is_beside_amount(runs: list[Run], index: int) -> bool:
     return runs[index].text.strip().isdecimal() and bool(
         _ENDS_IN_AMOUNT.search(before.rstrip()) or _STARTS_WITH_AMOUNT.match(after)
     )
+
+
+def starts_with_expression(runs: Iterable[Run]) -> bool:
+    """Return whether the first digit is in a formula that is not just a number, such as the square root of 49."""
+    first = next((run for run in runs if _DIGIT.search(run.text)), Run())
+    if first.is_formula:
+        return _PLAIN_NUMBER.fullmatch(first.text) is None
+    return _OPENS_FORMULA.match(first.text) is not None
 
 
 def read_runs(fragment: str) -> Iterator[Run]:
@@ -253,6 +276,9 @@ def read_runs(fragment: str) -> Iterator[Run]:
 
 def iter_runs(root: LexborNode) -> Iterator[Run]:
     """Yield the visible text inside an element."""
+    if formula := read_formula(root, root.tag, root.attributes):
+        yield Run(formula.tex, is_formula=True)
+        return
     pending: list[tuple[LexborNode | None, Run]] = [(root.first_child, Run())]
     while pending:  # pages nest too deeply for recursion
         node, style = pending.pop()
@@ -265,11 +291,8 @@ def iter_runs(root: LexborNode) -> Iterator[Run]:
             yield Run(node.text_content or "", *style[1:])
         elif node.is_element_node:
             tag, attributes = node.tag or "", node.attributes
-            if is_hidden_markup(tag, attributes) and node.css_first("main") is None:  # a script reveals the page
-                continue
-            if tag in ("input", "select"):
-                if value := read_control(node):
-                    yield Run(f" {value} ", is_control=True)
+            if (runs := _read_replacement(node, tag, attributes, style)) is not None:
+                yield from runs
             elif tag not in _METADATA or not node.css_matches("svg *, math *"):
                 if tag == "td":
                     yield _NEW_CELL
@@ -277,6 +300,20 @@ def iter_runs(root: LexborNode) -> Iterator[Run]:
                     yield LINE_BREAK
                     pending.append((None, LINE_BREAK))
                 pending.append((node.first_child, _inherit(style, node, tag, attributes)))
+
+
+def _read_replacement(
+    element: LexborNode, tag: str, attributes: Mapping[str, str | None], style: Run
+) -> list[Run] | None:
+    """Return what a reader sees instead of an element's children, or None if the children are shown."""
+    if formula := read_formula(element, tag, attributes):
+        return [style._replace(text=formula.tex, is_formula=True)]
+    if is_hidden_markup(tag, attributes) and element.css_first("main") is None:  # a script reveals the page
+        return []
+    if tag in ("input", "select"):
+        value = read_control(element)
+        return [Run(f" {value} ", is_control=True)] if value else []
+    return None
 
 
 def _inherit(style: Run, element: LexborNode, tag: str, attributes: Mapping[str, str | None]) -> Run:
@@ -290,4 +327,5 @@ def _inherit(style: Run, element: LexborNode, tag: str, attributes: Mapping[str,
         is_aria_hidden=style.is_aria_hidden or attributes.get("aria-hidden") == "true",
         is_for_screen_readers=style.is_for_screen_readers or is_for_screen_readers(attributes),
         is_drawn=style.is_drawn or tag == "svg",
+        is_subscript=tag == "sub",
     )

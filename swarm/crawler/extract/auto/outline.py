@@ -16,6 +16,7 @@ from swarm.crawler.extract.auto.body.layout import Layout, Totals
 from swarm.crawler.extract.auto.body.model import choose_paragraphs
 from swarm.crawler.extract.auto.paragraph import Paragraph
 from swarm.crawler.extract.boilerplate import NEVER_CONTENT
+from swarm.crawler.extract.formulas import map_tex
 from swarm.crawler.extract.visible_text import BLOCK, SUPERSCRIPT, is_hidden, separate_superscripts
 
 _NEIGHBOUR_LINKS: Final = "a:is([rel~=prev], [rel~=next], *:is(.pager, .pagination, .previous, .prev, .next) *)"
@@ -83,6 +84,7 @@ class Outline:
 
     def _read(self) -> None:
         skipped = {element.mem_id for element in self._root.css(f"head, {NEVER_CONTENT}")}
+        formulas = map_tex(self._root)
         runs: list[str] = []
         link_chars = link_depth = pre_depth = 0
         blocks = [self._root]
@@ -109,8 +111,7 @@ class Outline:
                     pre_depth -= tag == "pre"
                     blocks.pop()
                 self._spans[node.mem_id] = range(start, len(self.paragraphs) + (not _is_block(tag) and bool(runs)))
-            elif node.is_text_node:
-                text = node.text_content or ""
+            elif (text := formulas.get(node.mem_id, node.text_content)) is not None:
                 if runs or not text.isspace():
                     first = first if runs else node.parent
                     runs.append(text)

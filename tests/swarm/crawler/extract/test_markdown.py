@@ -33,7 +33,7 @@ def convert(page: str, content_type: str = "text/html") -> str:
         ("<pre>pip install <a href=t>tea</a></pre>", "```\npip install tea\n```"),
         ("<pre><code class=language-sh><div>a</div><div>b<br>c</div></code></pre>", "```sh\na\nb\nc\n```"),
         ("<table><td class=linenos><pre>1\n2</pre><td><pre>a\nb</pre></table>", "```\na\nb\n```"),
-        ("<p>on <time>3 May</time> then <math><mi>x</mi></math>.</p>", "on 3 May then x."),
+        ("<p>on <time>3 May</time> then <math><mi>x</mi></math>.</p>", "on 3 May then $x$."),
         (
             "<p>See <a href=pots.html>pots</a>, <a href=c>cups and saucers</a>.</p>",
             "See [pots](http://site/pots.html), [cups and saucers](http://site/c).",

@@ -11,6 +11,7 @@ from typing import Final
 import attrs
 from selectolax.lexbor import LexborNode
 
+from swarm.crawler.extract.formulas import map_tex
 from swarm.crawler.extract.visible_text import BLOCK, SUPERSCRIPT, is_hidden_markup, separate_superscripts
 
 HEADINGS: Final = frozenset({"h1", "h2", "h3", "h4", "h5", "h6"})
@@ -138,6 +139,7 @@ class Layout:
         bits: dict[str, int] = {}
         box = previous = boxes[0]
         rules = _Filter(box.element)
+        formulas = map_tex(box.element)
         gap, edges = " ", 0  # the separator and the number of tags since the last piece
         node = box.element.first_child
         while True:  # pages nest too deeply for recursion
@@ -150,8 +152,8 @@ class Layout:
                     parent.shape |= box.shape | 1 << bits.setdefault(box.kind, len(bits)) % SHAPE_BITS
                 gap, edges = " " if box.tag in _BLOCKS else gap, edges + 1
                 node, box, previous = box.element, parent, box
-            elif node.is_text_node:
-                if node.is_empty_text_node or not (text := " ".join((raw := node.text_content or "").split())):
+            elif (raw := formulas.get(node.mem_id, node.text_content)) is not None:
+                if not (text := " ".join(raw.split())):
                     gap = " "
                 else:
                     # Style sheets set apart the words in neighbouring inline elements: <i>1999</i><i>2h</i>.
