@@ -101,6 +101,14 @@ def canonical(url: str, *, keep_route: bool = False) -> str:
     return _check_length(text)
 
 
+def sort_parameters(url: str) -> str:
+    """Order a URL's parameters by name. Those with the same name keep their order."""
+    if "&" not in url:
+        return url
+    head, mark, query = url.partition("?")
+    return head + mark + "&".join(sorted(query.split("&"), key=lambda pair: pair.partition("=")[0]))
+
+
 def route_of(url: str) -> str:
     """Return the canonical hash route of a URL or link, including the ``#``, or an empty string if it has none.
 

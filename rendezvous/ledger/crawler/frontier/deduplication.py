@@ -19,6 +19,7 @@ from rendezvous.ledger.models.rows import TaskRow
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.submit import dedupe_digest
 from swarm.model import DISCARDED, TERMINAL, Status
+from swarm.urls.canonical import sort_parameters
 
 _SEEN: Final = Sql("""
     SELECT dedupes.digest, dedupes.seq, TRUE, NULL FROM json_each(:digests) AS j
@@ -48,10 +49,7 @@ class SeenEntry(msgspec.Struct, frozen=True, gc=False):
 
 def key_of(job: str, name: str) -> str:
     """Return the dedupe key of a URL, or of another name of a page, in a crawl. Parameter order is ignored."""
-    if "&" in name:
-        head, mark, query = name.partition("?")
-        name = head + mark + "&".join(sorted(query.split("&"), key=lambda pair: pair.partition("=")[0]))
-    return f"job:{job}:url:{name}"
+    return f"job:{job}:url:{sort_parameters(name)}"
 
 
 class Digests(dict[str, str]):

@@ -11,6 +11,7 @@ from typing import IO, TYPE_CHECKING, Any, Final
 import orjson
 
 from swarm.api.results import find_original
+from swarm.crawler.outputs.markdown.anchors import describe_targets
 from swarm.web.encodings import charset_of, decode
 
 if TYPE_CHECKING:
@@ -27,8 +28,10 @@ TEXT: Final = "markdown"
 URLS: Final = "_urls"
 #: Added to rows: the page's task. For a duplicate, it is the task that has the page.
 PAGE_ID: Final = "_page"
+#: Added to rows: the result of ``describe_targets``.
+TARGETS: Final = "_targets"
 _TITLE: Final = "_title"
-_OMITTED: Final = frozenset({TEXT, URLS, PAGE_ID, _TITLE, "title", "_url", "_task", "_cid", "_change"})
+_OMITTED: Final = frozenset({TEXT, URLS, PAGE_ID, TARGETS, _TITLE, "title", "_url", "_task", "_cid", "_change"})
 
 #: Skips the elements that may contain another title.
 _HTML_TITLE: Final = re.compile(
@@ -54,8 +57,8 @@ def build_entries(result: Result, rows: Iterable[Row], pages: Iterable[Page]) ->
 
 
 def needs_page(result: Result) -> bool:
-    """Return whether a result's rows take their title from its stored page."""
-    return any(map(_is_html, _list_stored(result))) and not all(row.get("title") for row in result.records)
+    """Return whether a result's rows take their title and anchors from its stored page."""
+    return any(map(_is_html, _list_stored(result))) and bool(result.records)
 
 
 def _list_stored(result: Result) -> list[UrlOutcome]:
@@ -68,14 +71,17 @@ def _is_html(outcome: UrlOutcome) -> bool:
 
 def describe_page(result: Result, outcome: UrlOutcome, body: bytes) -> dict[str, Any]:
     """Return the fields that a stored page adds to its rows."""
-    title = ""
-    if _is_html(outcome):
-        matches = _HTML_TITLE.finditer(decode(body, charset_of(outcome.headers.get("content-type", ""))))
-        title = next((match[2][:_MAX_TITLE_CHARS] for match in matches if match[2] is not None), "")
+    page = decode(body, charset_of(outcome.headers.get("content-type", ""))) if _is_html(outcome) else ""
+    title = next((match[2][:_MAX_TITLE_CHARS] for match in _HTML_TITLE.finditer(page) if match[2] is not None), "")
     urls = [outcome.url, *(answer.url for answer in outcome.answers), outcome.final_url or outcome.url]
     if "#" in outcome.url:  # responses do not have the hash route
         urls = [outcome.url]
-    return {PAGE_ID: result.task, URLS: urls, _TITLE: " ".join(html.unescape(title).split())}
+    return {
+        PAGE_ID: result.task,
+        URLS: urls,
+        _TITLE: " ".join(html.unescape(title).split()),
+        TARGETS: describe_targets(page),
+    }
 
 
 def is_document(row: Row) -> bool:

@@ -13,13 +13,15 @@ import contextlib
 import hashlib
 import os
 import posixpath
-from collections.abc import Container, Iterable
+from collections.abc import Container, Iterable, Mapping
 from pathlib import Path
 from typing import Final, NamedTuple
 from urllib.parse import urlsplit
 
+from swarm.crawler.outputs.markdown.anchors import insert_anchors
 from swarm.crawler.outputs.markdown.documents import (
     PAGE_ID,
+    TARGETS,
     Row,
     format_front_matter,
     is_document,
@@ -27,11 +29,12 @@ from swarm.crawler.outputs.markdown.documents import (
     read_text,
     read_url,
 )
-from swarm.crawler.outputs.markdown.links import rewrite_links, to_key
+from swarm.crawler.outputs.markdown.links import find_path, list_fragments, rewrite_links, to_key
 from swarm.crawler.outputs.markdown.names import EXTENSION, fold, list_names, split_url
 from swarm.errors import BadRun, ConfigurationError
 from swarm.formatting.counts import number_of
 from swarm.storage.outfile import open_outfile, translate_write_errors
+from swarm.urls.canonical import sort_parameters
 
 __all__: list[str] = []
 
@@ -87,13 +90,18 @@ class Folder:
         """Replace the pages of earlier runs, and return the number of new ones. ``rows`` is read three times."""
         previous = {path: page.digest for path, page in self.list_pages().items()}
         written = {}
-        names = self._choose_paths([list_urls(row)[-1] for row in rows if is_document(row)], previous)
+        urls, linked = _scan_documents(rows)
+        names = self._choose_paths(urls, previous)
         paths = _map_urls(rows, names)
+        fragments = _group_fragments(linked, paths)
         self._root.mkdir(exist_ok=True)
         with translate_write_errors(str(self._root)), self._index.open("a", encoding="utf-8", buffering=1) as index:
             index.write("\n")  # an interrupted run may have left half a line
             for row, path in zip(filter(is_document, rows), names, strict=True):
-                content = f"{format_front_matter(row)}{rewrite_links(read_text(row), path, paths)}\n".encode()
+                text = read_text(row)
+                if path in fragments and TARGETS in row:
+                    text = insert_anchors(text, row[TARGETS], fragments[path])
+                content = f"{format_front_matter(row)}{rewrite_links(text, path, paths)}\n".encode()
                 written[path] = _hash(content)
                 if previous.pop(path, None) != written[path]:
                     index.write(f"{written[path]}  {path}\n")  # first, so that a crash leaves no unlisted file
@@ -163,7 +171,25 @@ def _map_urls(rows: Iterable[Row], names: Iterable[str]) -> dict[str, str]:
                 paths.setdefault(to_key(url), path)
         elif PAGE_ID in row:
             aliases |= dict.fromkeys(map(to_key, list_urls(row)), row[PAGE_ID])
-    return {url: by_page[page] for url, page in aliases.items() if page in by_page} | paths
+    paths = {url: by_page[page] for url, page in aliases.items() if page in by_page} | paths
+    return {sort_parameters(url): path for url, path in paths.items()} | paths
+
+
+def _scan_documents(rows: Iterable[Row]) -> tuple[list[str], set[tuple[str, str]]]:
+    """Return the URL of each page, and the ``list_fragments`` of them all."""
+    urls = []
+    linked: set[tuple[str, str]] = set()
+    for row in filter(is_document, rows):
+        urls.append(list_urls(row)[-1])
+        linked.update(list_fragments(read_text(row)))
+    return urls, linked
+
+
+def _group_fragments(linked: Iterable[tuple[str, str]], paths: Mapping[str, str]) -> dict[str | None, set[str]]:
+    fragments: dict[str | None, set[str]] = {}
+    for key, fragment in linked:
+        fragments.setdefault(find_path(key, paths), set()).add(fragment)
+    return fragments
 
 
 def _hash(content: bytes) -> str:
