@@ -23,3 +23,14 @@ def test_a_query_is_escaped_in_the_encoding_of_its_page(encoding: str, query: st
             "text": f"See [saws]({quote(url, safe=':/?=#%')}).",
         }
     ]
+
+
+def test_the_links_of_an_automatic_list_are_escaped_too() -> None:
+    page = "".join(
+        f'<article><h2><a href="/d?q=я{number}">Saw {number}</a></h2><p>It cuts {number} logs an hour.</p></article>'
+        for number in range(5)
+    )
+    rows = extract(
+        page.encode("cp1251"), "windows-1251", {"url": "auto:url"}, base_url="http://site/", each="auto:list"
+    )
+    assert [row["url"] for row in rows] == [f"http://site/d?q=%FF{number}" for number in range(5)]

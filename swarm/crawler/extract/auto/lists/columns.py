@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import itertools
 import re
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import lru_cache
 from html import escape
 from typing import Any, Final
@@ -15,7 +15,6 @@ from swarm.crawler.extract.auto.dates import find_dates
 from swarm.crawler.extract.auto.lists.boxes import HEADINGS, Box, Layout
 from swarm.crawler.extract.numbers.amounts import expand_multipliers
 from swarm.crawler.extract.numbers.context import NumberContext
-from swarm.crawler.extract.page_data import absolute
 from swarm.crawler.extract.values import CURRENCY, number_in_html
 
 #: Longer text is a sentence that merely mentions an amount or a date.
@@ -48,7 +47,7 @@ def read_columns(
     record: Box,
     anchor: Box,
     *,
-    base_url: str,
+    resolve_url: Callable[[str], str],
     language: str,
     is_button: bool = False,
     shared: Collection[str] = (),
@@ -63,8 +62,8 @@ def read_columns(
     image = find_image(layout, record)
     return {
         "title": _complete_title(layout, record, title) or None,
-        "url": absolute(anchor.href, base_url) if anchor.href else None,
-        "image": image and absolute(image, base_url),
+        "url": resolve_url(anchor.href) if anchor.href else None,
+        "image": image and resolve_url(image),
         "price": _read_price(layout, record, title_box, numbers),
         "date": _read_date(layout, record, title_box, language),
         "text": layout.read_text(record) or None,

@@ -76,7 +76,7 @@ def find_records(page: HtmlPage, data: PageData, *, pattern: str = "") -> list[A
                 layout,
                 record,
                 link,
-                base_url=data.base_url,
+                resolve_url=data.resolve,
                 language=context.language,
                 numbers=data.numbers,
                 is_button=is_button,
