@@ -67,7 +67,7 @@ class PageData:
         self._page = page
         self._text = text
         self.url = url
-        self._encoding = encoding
+        self.encoding = encoding
         self._content_type = content_type or ""
 
     @cached_property
@@ -77,7 +77,7 @@ class PageData:
 
     def resolve(self, href: str) -> str:
         """Return the URL that a browser requests for a link of this page."""
-        return absolute(href if href.isascii() else encode_query(href, self._encoding), self.base_url)
+        return absolute(href if href.isascii() else encode_query(href, self.encoding), self.base_url)
 
     @property
     def source(self) -> str:

@@ -15,6 +15,7 @@ from swarm.crawler.extract.auto.dates import find_dates
 from swarm.crawler.extract.auto.lists.boxes import HEADINGS, Box, Layout
 from swarm.crawler.extract.numbers.amounts import expand_multipliers
 from swarm.crawler.extract.numbers.context import NumberContext
+from swarm.crawler.extract.page_data import absolute, encode_query
 from swarm.crawler.extract.values import CURRENCY, number_in_html
 
 #: Longer text is a sentence that merely mentions an amount or a date.
@@ -47,11 +48,12 @@ def read_columns(
     record: Box,
     anchor: Box,
     *,
-    resolve_url: Callable[[str], str],
+    base_url: str,
     language: str,
     is_button: bool = False,
     shared: Collection[str] = (),
     numbers: NumberContext | None = None,
+    encoding: Callable[[], str] = lambda: "utf-8",
 ) -> dict[str, Any]:
     """Return a record's values.
 
@@ -62,8 +64,8 @@ def read_columns(
     image = find_image(layout, record)
     return {
         "title": _complete_title(layout, record, title) or None,
-        "url": resolve_url(anchor.href) if anchor.href else None,
-        "image": image and resolve_url(image),
+        "url": absolute(encode_query(anchor.href, encoding), base_url) if anchor.href else None,
+        "image": image and absolute(encode_query(image, encoding), base_url),
         "price": _read_price(layout, record, title_box, numbers),
         "date": _read_date(layout, record, title_box, language),
         "text": layout.read_text(record) or None,
