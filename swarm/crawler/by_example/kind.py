@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any
+from typing import Any, Final
 from urllib.parse import urlsplit
 
 from swarm.crawler.extract.required import format_page_condition
 from swarm.crawler.links.scope import matches
 
 __all__: list[str] = []
+
+_YEAR: Final = re.compile(r"(?:19|20)\d\d")
 
 
 def choose_kind_options(kind: Mapping[str, Sequence[str]], unvisited: Sequence[str]) -> dict[str, Any]:
@@ -33,6 +35,8 @@ def choose_kind_options(kind: Mapping[str, Sequence[str]], unvisited: Sequence[s
 def _propose_globs(same: Sequence[str], unvisited: Sequence[str]) -> Iterator[tuple[str, ...]]:
     """Yield globs for URLs like the first, widest first, because other sections may have such pages too."""
     depth = len(_split_path(same[0]))
+    if depth > 1 and all(_YEAR.fullmatch(_split_path(url)[0]) for url in same):  # all years are one section
+        yield tuple(f"/{century}*" + "/*" * (depth - 1) for century in ("19", "20"))
     if depth > 1:
         yield ("/*" * depth,)
         paths = [path for path in map(_split_path, (*same, *unvisited)) if len(path) == depth]

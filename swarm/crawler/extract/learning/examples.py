@@ -132,12 +132,12 @@ def rank_links(pages: Sequence[tuple[HtmlPage | XmlPage, PageData]], *, like: st
 
 
 def _list_others(scores: Mapping[str, float], own: Sequence[str]) -> list[str]:
-    """Return a URL for each other section and depth, alternating between the depths."""
+    """Return a URL for the home page and for each other section and depth, alternating between the depths."""
     parts: dict[tuple[str, int], str] = {}
     for url in sorted(scores, key=scores.__getitem__):
         segments = _split_url(url)
-        if segments and "?" not in url and (len(own) == 1 or not scores[url]):
-            parts.setdefault((_DIGITS.sub("0", segments[0]), len(segments)), url)
+        if "?" not in url and (len(own) == 1 or not scores[url]):
+            parts.setdefault((_DIGITS.sub("0", "".join(segments[:1])), len(segments)), url)
     by_depth = [list(urls) for _, urls in groupby(sorted(parts, key=itemgetter(1)), itemgetter(1))]
     return [parts[key] for keys in zip_longest(*by_depth) for key in keys if key]
 

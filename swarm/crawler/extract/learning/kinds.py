@@ -52,6 +52,9 @@ class _Page:
     def has(self, css: str) -> bool:
         return bool(self.tree.elements(css))
 
+    def count(self, path: int | None) -> int:
+        return sum(one == path for one in self.paths.values())
+
 
 def describe_kind(
     pages: Sequence[tuple[HtmlPage | XmlPage, PageData]],
@@ -152,8 +155,15 @@ def _select_alike(
         common = (page.shape & own.shape) - frame
         is_alike = bool(common) and len(common) >= MIN_SIMILARITY * len((page.shape | own.shape) - frame)
         has_places = len(places) > 1 and places <= page.shape
-        if is_alike or (page.found >= own.found and (has_places or page.data.url in related)):
+        has_fields = page.found >= own.found and (has_places or page.data.url in related)
+        if (is_alike or has_fields) and not _is_list(page, own, places):
             yield page
+
+
+def _is_list(page: _Page, own: _Page, places: Collection[int | None]) -> bool:
+    """Return whether a page repeats the example's template, as a blog's home page repeats that of a post."""
+    present = page.shape.intersection(places)
+    return bool(present) and all(own.count(place) == 1 < page.count(place) for place in present)
 
 
 def _list_classes(element: LexborNode) -> list[str]:

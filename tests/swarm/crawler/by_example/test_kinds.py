@@ -91,6 +91,27 @@ def test_a_single_example_gives_pages_of_its_kind():
     assert learn(*build_shop("wrapped", in_section), {"name": "Assam"})[1] == set(PRICES)
 
 
+def test_lists_that_repeat_the_template_of_a_post_give_no_rows():
+    def show(name, heading):
+        link = f"<h1><a href={paths[name]}>{name}</a></h1>"
+        return (
+            f"<article class=post><time>{dates[name]}</time>{heading or link}<div class=text><p>Leaves</div></article>"
+        )
+
+    dates = {name: f"{1998 + number}-05-01" for number, name in enumerate(PRICES)}
+    paths = {name: f"/{date[:4]}/05/{name}" for name, date in dates.items()}
+    lists = {"/": [*PRICES][:5], "/page/2": ["Fujian"], "/tags/tea/2": ["Dooars", "Earl"]}
+    bodies = {path: "".join(show(name, "") for name in names) for path, names in lists.items()}
+    bodies |= {paths[name]: show(name, f"<h1>{name}</h1>") for name in PRICES}
+    menu = f"<nav><a href=/>Home</a> <a href={paths['Bancha']}>Latest</a></nav>"
+    bodies = {path: f"<!doctype html>{menu}<main>{body}</main>".encode() for path, body in bodies.items()}
+
+    job = learn(bodies, paths["Assam"], {"name": "Assam", "date": dates["Assam"]})[0].job
+
+    globs = tuple(job["extract_from"])
+    assert {path for path in bodies if matches(f"http://blog.example{path}", globs)} == set(paths.values())
+
+
 def test_no_row_is_lost_if_the_kinds_cannot_be_told_apart():
     learned, names = learn(*build_shop("bare", flat))
 
