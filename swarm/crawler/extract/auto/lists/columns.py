@@ -23,6 +23,8 @@ MAX_LABEL_CHARACTERS: Final = 60
 MAX_TITLE_CHARACTERS: Final = 250
 #: An element with more descendants is not one title or price. This also bounds the work in deeply nested pages.
 MAX_VALUE_ELEMENTS: Final = 30
+#: A heading is preferred to a longer one of a lower level, which is its subheading.
+_HEADING_RANKS: Final = {tag: rank for rank, tag in enumerate(sorted(HEADINGS, reverse=True), 1)}
 AMOUNT: Final = re.compile(rf"{CURRENCY}\.?\s?\d|\d\s?{CURRENCY}")
 _CURRENCY: Final = re.compile(CURRENCY)
 _NOT_PRICE_NAMES: Final = frozenset(
@@ -80,7 +82,7 @@ def find_shared_texts(layout: Layout, records: Sequence[Box]) -> set[str]:
 
 def find_title(layout: Layout, record: Box, anchor: Box, shared: Collection[str] = ()) -> tuple[Box, str]:
     """Return the element that names a record, and its text: a heading or title, else its link, else its first text."""
-    best, best_rank = None, (False, False, False, 0)
+    best, best_rank = None, (False, False, 0, 0)
     for box in layout.list_inside(record):
         is_link = box.tag == "a" and box.href == anchor.href != ""
         if not box.size or not (is_link or (box.is_title and box.stop - box.index <= MAX_VALUE_ELEMENTS)):
@@ -91,7 +93,7 @@ def find_title(layout: Layout, record: Box, anchor: Box, shared: Collection[str]
         # Links before the record's own are part of its title, as in "owner / project". Later ones are labels.
         if is_linked and hrefs[-1] != anchor.href:
             continue
-        rank = (is_heading or (box.is_title and is_linked), is_linked, is_heading, len(text))
+        rank = (is_heading or (box.is_title and is_linked), is_linked, _HEADING_RANKS.get(box.tag, 0), len(text))
         if rank > best_rank and len(text) <= MAX_TITLE_CHARACTERS and (is_link or _LETTERS.search(text)):
             best, best_rank = box, rank
     if best:

@@ -20,7 +20,7 @@ _SECONDARY_NAMES: Final = frozenset(
     {"aside", "cookie", "drawer", "faq", "footer", "modal", "sidebar", "social"}
     | {"breadcrumb", "breadcrumbs", "dropdown", "megamenu", "menu", "nav", "navbar", "navigation", "submenu", "toc"}
     | {"facet", "facets", "filter", "filters", "pagination", "refinement", "refinements"}
-    | {"popular", "recently", "recommendations", "recommended", "related", "similar", "upsell", "upsells"}
+    | {"popular", "random", "recently", "recommendations", "recommended", "related", "similar", "upsell", "upsells"}
 )
 #: Comments are secondary below an article, but they are the content of a forum thread.
 _COMMENT_NAMES: Final = frozenset({"comment", "comments"})

@@ -116,3 +116,15 @@ def test_a_tooltip_completes_a_date():
     rows = find(repeat(f"<div class=topic><h3><a href=/p/{{n}}>Title {{n}}</a></h3>{date}</div>", 5))
 
     assert [row["date"] for row in rows] == ["2024-03-10"] * 5
+
+
+def test_a_longer_subheading_is_not_the_title():
+    entry = "<div class=entry><h2>Title {n}</h2><h5>What is title {n}?</h5><p>{text}</p><a href=/p/{n}>Open</a></div>"
+
+    assert [row["title"] for row in find(repeat(entry, 10))] == [f"Title {n}" for n in range(10)]
+
+
+def test_a_box_of_random_records_is_not_part_of_the_list():
+    box = f"<div class='posts random-posts'><h2>Discover</h2>{repeat(PLAIN, 3)}</div>"
+
+    assert_posts(find(f"{box}<div class=posts><h2>All</h2>{repeat(PLAIN, 10)}</div>"), 10)
