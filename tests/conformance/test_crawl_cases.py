@@ -599,6 +599,17 @@ def test_feeds_exports_and_images_are_sampled(site, crawl):
     assert not any("oembed" in target for target in run.served.requests)
 
 
+@pytest.mark.parametrize("link", ["", '<link rel="next" href="/feed?page=2"/>'])
+def test_a_feed_gives_rows_if_it_is_the_start_url(site, crawl, link):
+    feed = f"<feed>{link}<entry><title>Tea</title></entry><entry><title>Pot</title></entry></feed>"
+    site.pages["/feed"] = Response(feed.encode(), content_type=XML)
+
+    run = crawl("/feed", selector="title::text", spec={"each": "entry"})
+
+    assert run.rows == ["Tea", "Pot"]
+    assert ("paginated" in run.skipped) == bool(link)
+
+
 def test_a_pattern_that_only_returns_files_is_learned(site, crawl):
     site.page("/", site.paginate("/list/{}", [f"/get?id={n}" for n in range(120)], by=5))
     site.fallback = lambda target: Response(b"PK", content_type="application/zip") if "/get" in target else MISSING

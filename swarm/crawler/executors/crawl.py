@@ -1,7 +1,7 @@
 """The ``crawl-page`` executor: fetch a page, extract its rows as ``scrape`` does, and report its links.
 
-The root decides which links become tasks (``ledger.crawler.frontier``). Sitemaps and feeds give links but no rows.
-A page on which no selector matches gives no row either.
+The root decides which links become tasks (``ledger.crawler.frontier``). Sitemaps and feeds give links but no rows,
+except a start URL with a row selector. A page on which no selector matches gives no row either.
 """
 
 from __future__ import annotations
@@ -48,6 +48,7 @@ NOT_MODIFIED: Final = 304
 _MARKUP_TYPE: Final = re.compile(r"html|\bxml\b|gzip")
 #: Text without markup, which is read only if it is a start URL.
 _TEXT_EXPORTS: Final = frozenset({"text/calendar", "text/css", "text/csv", "text/tab-separated-values", "text/vcard"})
+_NEXT_FEED_PAGE: Final = re.compile(rb"""[<:]link\s[^<>]{0,2000}\brel=["']next["']""")
 #: The failure reason of a sitemap whose response is something else.
 _BAD_SITEMAP: Final = "bad_sitemap"
 _FILE: Final = msgspec.json.encode(Outlinks(fingerprint=Fingerprint(is_file=True)))
@@ -278,20 +279,33 @@ async def _collect_links(page: Capture, parsed: Parsed, spec: CrawlSpec, tools: 
 
 async def _store_parsed(page: Capture, parsed: Parsed, outlinks: Outlinks, spec: CrawlSpec, tools: Tools) -> UrlOutcome:
     """Store a page with its links, and with its rows unless the spec rejects them."""
-    is_source = spec.extracts_from(page.final_url) and bool(outlinks.names)  # sitemaps and feeds have no names
+    is_source = _is_source(page, outlinks, spec)
     missing = describe_missing(spec.require, parsed.found) if is_source else ""
     contents, count = {}, None
     if is_source and parsed.found and not missing:
         contents["records"], count = parsed.records, parsed.count
         outlinks = add_row_steps(outlinks, parsed.records, spec, page)
-        counted = None if spec.ignore_total else spec.each
-        if _is_json(page) and not outlinks.links and announces_more(page, is_first=not spec.depth, each=counted):
+        if _has_unread_pages(page, outlinks, spec):
             outlinks = msgspec.structs.replace(outlinks, problems={page.url: Skip.PAGINATED})
     elif spec.extract or not is_source:
         outlinks, count = _without_rows(outlinks, page), 0
     contents["links"] = msgspec.json.encode(outlinks)
     fields = {"base_url": read_base_url(page) if outlinks.steps else None, "detail": missing[:MAX_DETAIL_CHARS]}
     return await store_page(page, tools, contents, record_count=count, **fields)
+
+
+def _is_source(page: Capture, outlinks: Outlinks, spec: CrawlSpec) -> bool:
+    """Return whether a response may yield rows. XML documents, which have no names, must be asked for."""
+    is_requested = spec.is_given_url and bool(spec.each) and not spec.is_sitemap
+    return spec.extracts_from(page.final_url) and (bool(outlinks.names) or is_requested)
+
+
+def _has_unread_pages(page: Capture, outlinks: Outlinks, spec: CrawlSpec) -> bool:
+    """Return whether a feed or a JSON response continues on pages from which the crawl takes no rows."""
+    if not outlinks.names:
+        return _NEXT_FEED_PAGE.search(page.body) is not None
+    counted = None if spec.ignore_total else spec.each
+    return _is_json(page) and not outlinks.links and announces_more(page, is_first=not spec.depth, each=counted)
 
 
 def _add_next_page(outlinks: Outlinks, capture: Capture) -> Outlinks:
