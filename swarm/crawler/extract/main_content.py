@@ -62,8 +62,7 @@ def select_content(page: str) -> LexborNode | None:
     for element in reversed(body.css(f":is({NOT_TEXT}, {NAVIGATION})")):
         if not element.css_first(MAIN):  # an unclosed nav swallows the rest of the page
             element.decompose()
-    headings = body.css("h1")
-    title = " ".join(headings[0].text().split()) if len(headings) == 1 else ""
+    title = _read_title(body)
     prune_page(body, count_letters(body, evidence))
 
     counts = count_letters(body, evidence)
@@ -244,8 +243,18 @@ def _is_outside(element: LexborNode, letters: Letters, *, is_article: bool) -> b
     return letters.is_mostly_links or (is_article and element.css_first(_ARTICLE_FRAME) is not None)
 
 
+def _read_title(body: LexborNode) -> str:
+    """Return the text of the page's only ``h1``, or of the only one in its content. Another may name the site."""
+    for css in ("h1", f"*:is({MAIN}, article) h1"):
+        if len(headings := body.css(css)) == 1:
+            return " ".join(headings[0].text().split())
+    return ""
+
+
 def _attach_introduction(body: LexborNode, content: LexborNode, counts: Counts) -> None:
     """Add the block before the content if it starts with the title and has prose, like a man page's NAME section."""
+    if content.css_first("h1"):
+        return
     for block in body.css(":is(div, header):has(> h1:first-child):has(p)"):
         letters, following = counts[block.mem_id], block.next
         while following and not following.is_element_node:

@@ -140,3 +140,11 @@ def test_prose_between_the_title_and_the_content_is_kept(below_title, markdown):
     page = f"<div id=header><h1>brew(1)</h1>{below_title}</div>\n<div id=content><p>{BEFORE}<p>{AFTER}</div>"
 
     assert convert(page) == f"# brew(1)\n\n{markdown}{BEFORE.strip()}\n\n{AFTER.strip()}"
+
+
+def test_the_title_is_kept_if_the_name_of_the_site_is_a_headline_too():
+    post = f"<article><header><h1>Brewing</h1></header><div itemprop=articleBody><p>{BEFORE}<p>{AFTER}</div></article>"
+    head = "<head><meta property=og:type content=article></head>"
+    page = f"<html>{head}<body><header><h1><a href=/>Notes</a></h1></header>{post}</body></html>"
+
+    assert convert(page) == f"# Brewing\n\n{BEFORE.strip()}\n\n{AFTER.strip()}"
