@@ -279,6 +279,13 @@ def test_summary_reports_identical_rows_and_an_unmatched_next_selector(swarm, si
     assert result.code == 4
 
 
+def test_summary_reports_rows_that_a_later_page_repeats(swarm, site):
+    site.pages["/"] = "<li>tea</li><li>pot</li><a href=/all>Show all</a>"
+    site.pages["/all"] = "<li>tea</li><li>pot</li><li>cup</li>"
+    result = swarm("crawl", site.url, "--each", "li", "-e", "name=::text", "--next", "a")
+    assert "2 rows identical to an earlier one" in result.err
+
+
 def test_headers_without_sites_are_not_sent_to_a_detail_page_on_another_site(client, site, other_site):
     site.pages["/"] = {"items": [{"n": f"{other_site.url}/"}]}
     other_site.pages["/"] = "<i>1</i>"

@@ -208,7 +208,7 @@ class ReportBuilder:
         self._fields_with_values.update(name for name in names if row[name] not in (None, "", []))
 
     def _add_joins(self, result: Result) -> None:
-        if result.role is None:
+        if result.role is None and not (self.job.crawl and self.job.crawl.rules.has_steps):
             return
         self.count(catalog.REPEATED_ROWS, count=result.repeated_rows)
         self.count(catalog.ROWS_WITHOUT_KEY, count=result.rows_without_key)
