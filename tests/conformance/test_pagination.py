@@ -144,6 +144,12 @@ async def test_declared_total_must_be_reached(crawl):
             assert result.job.crawl.details == {"missing_rows": "9 of 30 rows"}
 
 
+async def test_filter_may_leave_no_rows_on_the_last_page(crawl):
+    site = numbered(lambda n: items(page_of(n), **({"after": n + 1} if n < 5 else {})))
+    result = await crawl(site, API | {"each": "json:items[?n < `4`]", "next_param": {"page": "json:after"}})
+    assert (result.numbers, result.causes) == (ALL[:4], set())
+
+
 async def test_numbers_that_are_not_the_total_of_the_rows_are_ignored(crawl):
     for fields, each, start, numbers in (
         ({"total": 3}, "json:items", 1, ALL),  # the page size

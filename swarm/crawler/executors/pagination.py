@@ -129,7 +129,7 @@ class Pagination:
         progress = replace(self._advance(claims, rows), is_closed=is_closed)
         progress = self._drop_estimate(progress, claims)
         cursors = await self._read_cursors(capture, headers, parser)
-        following = self._find_next(capture, claims, cursors, len(rows)) if rows or not progress.is_complete else None
+        following = self._find_next(capture, claims, cursors, parsed) if rows or not progress.is_complete else None
         problem = self._check_rows(claims, rows)
         if isinstance(following, Step) and _is_endless(progress, capture.final_url, following.url):
             following = None if progress.looks_finished else Skip.EMPTY_PAGE
@@ -321,10 +321,13 @@ class Pagination:
             values |= orjson.loads((await parser.extract(page, queries)).records) if queries else {}
         return {name: values[name] for name in selectors}
 
-    def _find_next(self, capture: Capture, claims: Claims, cursors: Mapping[str, Any], rows: int) -> Step | Skip | None:
+    def _find_next(
+        self, capture: Capture, claims: Claims, cursors: Mapping[str, Any], parsed: Parsed
+    ) -> Step | Skip | None:
         """Return the next page or, if there is none, what that suggests."""
-        if not (any(map(is_cursor, cursors.values())) if cursors else rows):
-            return self._explain_last_page(claims, has_cursors=bool(cursors), has_rows=bool(rows))
+        if not (any(map(is_cursor, cursors.values())) if cursors else parsed.found):
+            has_rows = bool(parsed.found) or (bool(cursors) and _is_filtered_out(parsed, claims))
+            return self._explain_last_page(claims, has_cursors=bool(cursors), has_rows=has_rows)
         if self.link:
             return self._follow_link(cursors[_NEXT], capture, claims)
         self._check_cursors(cursors, capture.final_url)
@@ -434,6 +437,11 @@ def _names_late_position(url: str, names: Container[str] = ()) -> bool:
     query = parse_qsl(url.partition("?")[2])
     values = [value for name, value in query if name in names or _POSITION.fullmatch(name.lower())]
     return any(value not in _START_VALUES for value in values) or bool(re.search(r"/page/(?!1\b)\d", url))
+
+
+def _is_filtered_out(parsed: Parsed, claims: Claims) -> bool:
+    """Return whether a JSON list has items, but a filter in the row selector left none."""
+    return bool(claims.items) and not parsed.records
 
 
 def _add_empty_page(before: Progress, claims: Claims) -> Progress:
