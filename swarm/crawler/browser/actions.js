@@ -73,7 +73,8 @@ function createActions(page, history) {
     for (const pager of listAncestors(button).slice(1, 1 + PAGER_LEVELS)) {
       const numbers = [...pager.querySelectorAll("*")].filter(isNumber);
       const current = numbers.find((element) => element.matches(CURRENT) || element.parentElement.matches(CURRENT));
-      if (!current || numbers.length < 2) continue;
+      // Between its ends, a narrow pager may show only the current number.
+      if (!current || (numbers.length < 2 && !visitedPages.size)) continue;
       visitedPages.add(Number(current.textContent));
       lastPage = numbers.reduce((last, element) => Math.max(last, Number(element.textContent)), lastPage);
       return;

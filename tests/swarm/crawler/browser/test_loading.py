@@ -211,10 +211,13 @@ async def test_pager_shows_whether_every_page_was_visited():
         name: (f"const advance = () => {advance}; {REPLACE} {pager}", "<ul></ul>", {"click": ".next"})
         for name, advance in (("wraps", "(at + 1) % 3"), ("early", "(at + 1) % 2"), ("jumps", "2"))
     }
+    narrow = pager.replace("range(0, 3)", "(at == 1 ? [1] : range(0, 3))")
+    cases["narrow"] = (f"const advance = () => (at + 1) % 3; {REPLACE} {narrow}", "<ul></ul>", {"click": ".next"})
 
     advice = "make --click match only the Next button"
     assert summarize(await render_all(cases)) == {
         "wraps": (items(9), (), False),
+        "narrow": (items(9), (), False),
         "early": (items(8), (f"clicking '.next' returned to earlier rows; {advice}",), False),
         "jumps": ([*items(4), "item 8"], (f"clicking '.next' skipped pages; {advice}",), False),
     }
