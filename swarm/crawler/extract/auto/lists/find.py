@@ -68,7 +68,7 @@ def find_records(page: HtmlPage, data: PageData, *, pattern: str = "") -> list[A
     context = Context(page, data)
     layout, records = context.layout, _choose_records(context, data)
     if pattern:
-        records = _apply_pattern(layout, records, Pattern.parse(pattern))
+        records = _apply_pattern(context, records, Pattern.parse(pattern))
     shared = find_shared_texts(layout, records)
     return [
         AutoRow(
@@ -99,11 +99,14 @@ def learn_pattern(pages: Sequence[tuple[HtmlPage | XmlPage, PageData]]) -> str:
     return Pattern.learn(context.layout, records).format() if len(records) > 1 else ""
 
 
-def _apply_pattern(layout: Layout, records: Sequence[Box], pattern: Pattern) -> Sequence[Box]:
+def _apply_pattern(context: Context, records: Sequence[Box], pattern: Pattern) -> Sequence[Box]:
     """Return the records with the markup of earlier pages, unless the page's own choice includes them."""
-    matched = pattern.match(layout)
+    matched = pattern.match(context.layout)
+    # A box of recommendations may have the same markup.
+    places = {box: context.find_place(context.layout.boxes[box.index]) for box in matched}
+    matched = [box for box in matched if places[box] != Place.SECONDARY] or matched
     if not matched:  # the list has ended, or its first page has a layout of its own
-        return [] if _is_menu(layout, records) else records
+        return [] if _is_menu(context.layout, records) else records
     is_included = {box.index for box in matched} <= {box.index for box in records}
     return records if is_included and len(records) > 1 else matched
 

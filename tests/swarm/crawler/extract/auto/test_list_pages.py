@@ -126,5 +126,7 @@ def test_a_longer_subheading_is_not_the_title():
 
 def test_a_box_of_random_records_is_not_part_of_the_list():
     box = f"<div class='posts random-posts'><h2>Discover</h2>{repeat(PLAIN, 3)}</div>"
+    page = f"{box}<div class=posts><h2>All</h2>{repeat(PLAIN, 10)}</div>"
 
-    assert_posts(find(f"{box}<div class=posts><h2>All</h2>{repeat(PLAIN, 10)}</div>"), 10)
+    assert_posts(find(page), 10)
+    assert_posts(find(page, LAST, first_page=page), 10)
