@@ -74,4 +74,5 @@ class Docusaurus(Site):
                 [f"---\n{json.dumps(header | {'slug': item['sku']})}\n---", summary, "<!-- truncate -->", *rest]
             )
             write_file(directory / f"blog/{item['date']}-post.md", post)
-        run("node_modules/.bin/docusaurus", "build", cwd=directory)
+        # The bundler's cache would be shared with earlier builds, through node_modules.
+        run("env", "DOCUSAURUS_NO_PERSISTENT_CACHE=1", "node_modules/.bin/docusaurus", "build", cwd=directory)
