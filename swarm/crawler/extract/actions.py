@@ -19,6 +19,13 @@ _COMMAND: Final = re.compile(
 )
 #: A verb with any object counts if the URL also passes it an ID, as in ``delete_invoice.php?id=3``.
 _COMMAND_WITH_ID: Final = re.compile(rf"[/=_]{_VERB}[\w.-]{{0,30}}(?:/|[?&]\w*id=)\d+(?:[/&]|$)", re.IGNORECASE)
+#: In a path or a search, these are ordinary words. They count as a bare flag or an action: ``?take``, ``?do=publish``.
+_QUERY_COMMAND: Final = re.compile(
+    r"[?&](?:(?:action|cmd|do|op)=)?"
+    r"(?:un|re|up|down)?(?:approve|assign|claim|close|follow|lock|publish|reject|resolve|subscribe|take|vote|watch)"
+    r"(?:&|$)",
+    re.IGNORECASE,
+)
 #: Applications put a CSRF token only in links that change something.
 _CSRF_TOKEN: Final = re.compile(
     r"[?&][\w-]*(?:(?<![a-z])(?:wp)?nonce|csrf|xsrf|sesskey|sectok)[\w-]*=[^&]", re.IGNORECASE
@@ -34,7 +41,9 @@ def is_logout_url(url: str) -> bool:
 
 def is_action_url(url: str) -> bool:
     """Check whether a canonical URL names a command or carries a CSRF token."""
-    return any(map(_COMMAND.fullmatch, _split(url))) or bool(_COMMAND_WITH_ID.search(url) or _CSRF_TOKEN.search(url))
+    if any(map(_COMMAND.fullmatch, _split(url))):
+        return True
+    return any(pattern.search(url) for pattern in (_COMMAND_WITH_ID, _QUERY_COMMAND, _CSRF_TOKEN))
 
 
 def is_action_label(label: str) -> bool:
