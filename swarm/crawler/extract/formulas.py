@@ -27,6 +27,8 @@ _UNREADABLE: Final = r"\text{[formula]}"
 _TAGS: Final = frozenset({"math", "mjx-container", "script"})
 #: The output of KaTeX, MediaWiki and MathJax 2.
 _TYPESET_CLASS: Final = re.compile(r"(?<!\S)(?:katex|mwe-math-element|MathJax(?:_(?:Preview|CHTML|SVG|MathML))?)(?!\S)")
+#: An element with one of these is not a formula, whatever its class.
+_PROSE: Final = "p, li, h1, h2, h3, h4, h5, h6"
 #: Elements that hold source, or an image whose ``alt`` is the source.
 _SOURCE_CLASS: Final = re.compile(r"(?<!\S)(?:math|arithmatex|tex|latex)(?!\S)")
 _DISPLAYED: Final = (
@@ -47,7 +49,8 @@ _DELIMITED: Final = (
     r"|(?P<environment>\\begin\{(?P<name>[a-zA-Z]++\*?)\}(?:(?!\\begin\{(?P=name)\}).){1,5000}?\\end\{(?P=name)\})"
 )
 _WITHOUT_DOLLARS: Final = re.compile(_DELIMITED, re.DOTALL)
-_WITH_DOLLARS: Final = re.compile(rf"{_DELIMITED}|(?<!\\)\$(?P<single>(?:[^\\$]|\\.)++)\$", re.DOTALL)
+#: A dollar sign before a digit starts a price, and does not end a formula.
+_WITH_DOLLARS: Final = re.compile(rf"{_DELIMITED}|(?<!\\)\$(?P<single>(?:[^\\$]|\\.)++)\$(?!\d)", re.DOTALL)
 _LOADS_TYPESETTER: Final = re.compile(r"<script\b[^<>]*(?i:mathjax|katex)|MathJax(?:\.Hub|\s*=)|renderMathInElement")
 #: Both typesetters ignore single dollar signs unless they are configured to read them.
 _ENABLES_DOLLARS: Final = re.compile(r"""(?:\[|left["']?\s*:)\s*["']\$["']\s*,""")
@@ -87,7 +90,7 @@ def read_formula(element: LexborNode, tag: str | None, attributes: Mapping[str, 
         return _read_script(element, attributes.get("type") or "")
     if "MathJax_Preview" in classes or _precedes_source(element):
         return Formula("")
-    if tag in _TAGS or _TYPESET_CLASS.search(classes):
+    if tag in _TAGS or _is_typeset(element, classes):
         return _read_typeset(element)
     source = (attributes.get("alt") or element.text()).strip()
     if match := _WITH_DOLLARS.fullmatch(source):
@@ -99,6 +102,10 @@ def read_formula(element: LexborNode, tag: str | None, attributes: Mapping[str, 
 @lru_cache(maxsize=4096)
 def _may_name_formula(classes: str) -> bool:
     return bool(_TYPESET_CLASS.search(classes) or _SOURCE_CLASS.search(classes))
+
+
+def _is_typeset(element: LexborNode, classes: str) -> bool:
+    return _TYPESET_CLASS.search(classes) is not None and element.css_first(_PROSE) is None
 
 
 def _read_script(script: LexborNode, media_type: str) -> Formula | None:
@@ -138,6 +145,7 @@ def _clean(tex: str) -> str:
     return re.sub(r"(?<!\\)\\$", "", line)  # the rest of a final "\ " would escape the closing delimiter
 
 
+@lru_cache(maxsize=1)  # every row of a page asks
 def find_delimiters(page: str) -> re.Pattern[str] | None:
     """Return a pattern for the formulas that a page's scripts would typeset, or None if it has no such script."""
     if not _LOADS_TYPESETTER.search(page):

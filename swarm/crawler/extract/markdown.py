@@ -21,13 +21,25 @@ _WHITESPACE: Final = re.compile(r"\s+", re.ASCII)
 _SPECIAL: Final = re.compile(r"`|<(?=[a-zA-Z/!?]|$)|&(?=#?\w+;)|(?<![^\W_])_|_(?![^\W_])|\](?=[(:])|~(?=~)")
 #: A noncharacter that stands for a backslash, which the converter would double.
 _ESCAPE: Final = "\ufdd0"
+#: A noncharacter after text that could form markup with the next element, as in ``Sale!<a>``.
+_SEAM: Final = "\ufdd1"
+#: How to keep the two sides of a seam apart.
+_SEAM_REPAIRS: Final = {
+    f"!{_SEAM}[": "\\![",
+    f"]{_SEAM}(": "]\\(",
+    f"]{_SEAM}:": "]\\:",
+    f"`{_SEAM}`": "` `",
+    f"${_SEAM}$": "$ $",
+    _SEAM: "",
+}
 #: Noncharacters around the hexadecimal UTF-8 of text that the converter must not escape.
 _VERBATIM: Final = re.compile("\ufdd3((?:[0-9a-f]{2})*)\ufdd4")
 #: Noncharacters around the content of a table cell. The converter writes line breaks at its edges.
 _CELL_START: Final = "\ufdd5"
 _CELL_END: Final = "\ufdd6"
 _CELL_EDGE: Final = re.compile(rf"{_CELL_START}(?:<br>| )*+|(?:<br>| ){{0,10}}{_CELL_END}")
-_MARKERS: Final = re.compile("[\ufdd0-\ufdd6]")
+#: These markers would let a page bypass the escaping, and control characters would let it command a terminal.
+_FORBIDDEN: Final = re.compile("[\ufdd0-\ufdd6\x00-\x08\x0e-\x1f\x7f-\x84\x86-\x9f]")
 _LITERAL: Final = ":is(pre, code, kbd, samp), *:is(pre, code, kbd, samp) *"
 _EMPHASIS: Final = "b, strong, i, em, s, del"
 _KEEPS_LINES: Final = re.compile(
@@ -70,14 +82,15 @@ def convert_element(content: LexborNode | None, resolve_url: Callable[[str], str
     if content is None:
         return None
     _limit_depth(content)
-    if _MARKERS.search(source := content.inner_html or ""):  # a page must not bypass the escaping
-        content.inner_html = _MARKERS.sub("", source)
+    if _FORBIDDEN.search(source := content.inner_html or ""):
+        content.inner_html = _FORBIDDEN.sub("", source)
     _replace_formulas(content)
     _replace_delimited_formulas(content, page)
     label_icons(content)
     label_tabs(content)
     number_lists(content)
     _keep_line_breaks(content)
+    _set_code_languages(content)
     _flatten_code(content)
     _resolve_links(content, resolve_url)
     _expand_row_spans(content)
@@ -85,8 +98,11 @@ def convert_element(content: LexborNode | None, resolve_url: Callable[[str], str
     _split_code_in_cells(content)
     _protect_emphasis(content)
     _normalize_text(content)
+    _mark_code_ends(content)
     _mark_cells(content)
     markdown = convert(content.inner_html or "", _OPTIONS).content or ""
+    for seam, repair in _SEAM_REPAIRS.items():
+        markdown = markdown.replace(seam, repair)
     lines = markdown.replace(_ESCAPE, "\\").strip().split("\n")
     return "\n".join(map(_restore_verbatim, lines)) or None
 
@@ -113,10 +129,11 @@ def _replace_formulas(content: LexborNode) -> None:
     found = find_formulas(content)
     literal = {element.mem_id for element in content.css(_LITERAL)} if found else set()
     for element, formula in found:
+        tex = _FORBIDDEN.sub("", formula.tex)  # MathML in a script has only now been decoded
         if element.mem_id in literal:
-            element.insert_before(formula.tex)
-        elif formula.tex:
-            _insert_formula(formula, element)
+            element.insert_before(tex)
+        elif tex:
+            _insert_formula(formula._replace(tex=tex), element)
         element.decompose()
 
 
@@ -138,9 +155,11 @@ def _replace_delimited_formulas(content: LexborNode, page: str) -> None:
 def _insert_formula(formula: Formula, following: LexborNode) -> None:
     # TeX ignores these spaces. Without them, a renderer that knows no formulas would find tags and links.
     tex = re.sub(r"<(?=[a-zA-Z/!?])|\](?=\()", r"\g<0> ", formula.tex)
+    # A backtick would pair with that of later code, and expose the code as markup. TeX prints it as this quote.
+    tex = re.sub(r"(\\.)|`", lambda match: match[1] or "\N{LEFT SINGLE QUOTATION MARK}", tex)
     mark = "$$" if formula.is_displayed else "$"
     element = following.parser.create_node("div" if formula.is_displayed else "span")
-    element.insert_child(_make_verbatim(mark + tex + mark))
+    element.insert_child(mark + _make_verbatim(tex) + mark + _SEAM)
     following.insert_before(element)
 
 
@@ -172,13 +191,18 @@ def _insert_lines(lines: Sequence[str | LexborNode], replaced: LexborNode) -> No
     replaced.decompose()
 
 
+def _set_code_languages(content: LexborNode) -> None:
+    for wrapper in content.css(_CODE_WRAPPERS):  # the converter looks only at the block itself
+        if (match := _LANGUAGE.search(wrapper.attributes["class"] or "")) and len(blocks := wrapper.css("pre")) == 1:
+            blocks[0].attrs["class"] = f"language-{match[1]}"
+    for block in content.css(':is(pre, code)[class*="`"]'):  # a fence with such a language is not a fence
+        del block.attrs["class"]
+
+
 def _flatten_code(content: LexborNode) -> None:
     """Reduce code to its text, without line numbers. Markdown has no links or emphasis inside code."""
     for button in reversed(content.css("pre button")):
         button.decompose()
-    for wrapper in content.css(_CODE_WRAPPERS):  # the converter looks only at the block itself
-        if (match := _LANGUAGE.search(wrapper.attributes["class"] or "")) and len(blocks := wrapper.css("pre")) == 1:
-            blocks[0].attrs["class"] = f"language-{match[1]}"
     for number in reversed(content.css(_LINE_NUMBERS)):
         if number.text().strip().isdigit():
             number.decompose()
@@ -196,7 +220,8 @@ def _flatten_code(content: LexborNode) -> None:
 def _resolve_links(content: LexborNode, resolve_url: Callable[[str], str]) -> None:
     """Make links absolute, and remove the permalink signs of headings."""
     for link in reversed(content.css("a")):
-        href, text = (link.attributes.get("href") or "").strip(), link.text().strip()
+        href = re.sub(r"[\t\n\r]", "", link.attributes.get("href") or "").strip()  # as browsers do
+        text = link.text().strip()
         if href.startswith("#") and re.fullmatch("[¶#§🔗\u200b\ue000-\uf8ff]", text):
             link.decompose()
         elif not href or not text or href.lower().startswith(("javascript:", "data:")):
@@ -211,8 +236,16 @@ def _normalize_text(content: LexborNode) -> None:
     """Escape prose, and collapse its whitespace: the converter mistakes indented source for list indentation."""
     for node in _list_prose(content):
         text = _SPECIAL.sub(rf"{_ESCAPE}\g<0>", _WHITESPACE.sub(" ", node.text_content or ""))
+        if text.endswith(("!", "]")):
+            text += _SEAM
         if text != node.text_content:
             node.replace_with(text)
+
+
+def _mark_code_ends(content: LexborNode) -> None:
+    for code in content.css(":is(code, kbd, samp):not(*:is(pre, code, kbd, samp) *)"):
+        if code.text().strip() and not code.css_first("pre"):
+            code.insert_after(_SEAM)
 
 
 def _list_prose(content: LexborNode) -> list[LexborNode]:
@@ -252,7 +285,7 @@ def _split_code_in_cells(content: LexborNode) -> None:
         for line_break in code.css("br"):
             line_break.replace_with("\n")
         spans = []
-        for line in code.text().strip("\n").split("\n"):
+        for line in code.text().strip("\n").splitlines():
             spans.append(content.parser.create_node("code"))
             spans[-1].insert_child(_make_verbatim(line) if line.startswith(" ") and "`" not in line else line)
         _insert_lines(spans, code)

@@ -115,10 +115,12 @@ def label_tabs(content: LexborNode) -> None:
 
 
 def _move_label(tab: LexborNode, panel: LexborNode | None) -> None:
-    paragraph = tab.parser.create_node("p")
-    paragraph.insert_child(tab.text())
+    paragraph = tab.parser.create_node("div")
+    for child in tab.iter(include_text=True):
+        paragraph.insert_child(child)
     if panel and panel.first_child and not _contains(tab, panel):
-        panel.first_child.insert_before(paragraph)
+        start = panel if panel.tag in ("pre", "code") else panel.first_child
+        start.insert_before(paragraph)
         item = tab.parent
         tab.decompose(recursive=False)
         if item and item.tag == "li" and not item.text().strip():

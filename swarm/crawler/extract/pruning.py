@@ -42,7 +42,7 @@ _MIN_CAPTION_LETTERS: Final = 60
 #: Marks a panel that a link or button opens, for the later steps.
 _PANEL: Final = "data-swarm-panel"
 #: An element with one of these is not a teaser.
-STRUCTURED_CONTENT: Final = f"table, math, [data-tex], [{_PANEL}], [role=tabpanel], {DISCLOSURE}"
+STRUCTURED_CONTENT: Final = f"table, math, [{_PANEL}], [role=tabpanel], {DISCLOSURE}"
 
 
 def prune_page(body: LexborNode, counts: Counts) -> None:

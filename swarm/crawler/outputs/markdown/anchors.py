@@ -6,7 +6,6 @@ kept them all. Instead, the blocks of the stored page are aligned with those of 
 
 from __future__ import annotations
 
-import html
 import re
 import zlib
 from bisect import bisect_left
@@ -22,14 +21,18 @@ from swarm.crawler.outputs.markdown.links import CONTAINERS, FENCED_CODE
 
 __all__: list[str] = []
 
-#: A block of Markdown: code, a table cell, or a line after its markers. Rules and escaped bars are not separators.
+#: A block of Markdown: code, a table cell, or a line after its markers. Bars separate only the cells of a row.
 _MARKDOWN_BLOCK: Final = re.compile(
-    rf"{FENCED_CODE} | (?:^{CONTAINERS}(?:\#{{1,6}}[ ]|\|[ ]?)?|\|[ ]?|<br>) (?P<text>(?:\\.|(?!<br>)[^\n|])*+)",
+    rf"""{FENCED_CODE}
+    | (?: (?P<line>^{CONTAINERS}(?:\#{{1,6}}[ ])?(?!\|)) | \|[ ]? | <br> )
+      (?P<text> (?(line) .*+ | (?:\\.|(?!<br>)[^\n|])*+ ) )""",
     re.MULTILINE | re.VERBOSE,
 )
 _NOT_TEXT: Final = re.compile(r"\]\(<?\w+:(?:\\.|[^\n()\\]|\([^\s()]*+\))*+\)|</?(?:su[bp]|[bis]|em|strong|del)>")
 #: A more frequent text, such as "Yes" in a table, does not help to align the others, and would take quadratic time.
 _MAX_REPEATS: Final = 50
+#: In an ID, these could end the tag, the table cell or the paragraph, or command a terminal.
+_UNSAFE_IN_ID: Final = re.compile(r"""[&<>"`|\\\]\x00-\x1f\x7f-\x9f]""")
 _NOT_LETTER: Final = re.compile(r"[\W_]+")
 
 
@@ -78,7 +81,7 @@ def insert_anchors(text: str, targets: Mapping[str, Any], fragments: Set[str]) -
     positions = _align(targets["blocks"], [checksum for _, checksum in found])
     anchors: dict[int, str] = {}
     for name, block in wanted.items():
-        anchor = '<a id="{}"></a>'.format(html.escape(name).replace("|", "&#124;").replace("\n", "&#10;"))
+        anchor = '<a id="{}"></a>'.format(_UNSAFE_IN_ID.sub(lambda match: f"&#{ord(match[0])};", name))
         anchors[positions[block]] = anchors.get(positions[block], "") + anchor
     pieces, end = [], 0
     for position, anchor in sorted(anchors.items()):

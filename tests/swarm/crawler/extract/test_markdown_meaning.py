@@ -135,6 +135,7 @@ DOLLARS = "<script>MathJax = {tex: {inlineMath: [['$', '$']]}}</script>"
         (LOADER, r"\begin{align}a_{1}\end{align}", r"$$\begin{align}a_{1}\end{align}$$"),
         (LOADER, r"Type <code>\(a\)</code>.", r"Type `\(a\)`."),
         (DOLLARS, r"So $\{a\}_{1}$.", r"So $\{a\}_{1}$."),
+        (DOLLARS, "From $5 to $6.", "From $5 to $6."),
         ("", r"Match \(a*\).", r"Match \\(a\*\\)."),
     ],
 )
@@ -149,6 +150,10 @@ def test_tex_in_prose_is_a_formula_if_the_page_would_typeset_it(head: str, text:
         (f"<p>Take <span class=katex>{GLYPHS}</span></p>", r"Take $\text{[formula]}$"),
         (f"<p>Take {write_katex('&lt;img src=a> [a](b)')}</p>", "Take $< img src=a> [a] (b)$"),
         ("<p>Take &#xfdd3;3c623e&#xfdd4;</p>", "Take 3c623e"),
+        (f"<p>{write_katex('a')}{write_katex('b')}</p>", "$a$ $b$"),
+        (f"<div class=katex><h2>Pots</h2><p>Take {write_katex('a')}</div>", "## Pots\n\nTake $a$"),
+        ("<div><div role=tab><div>10</div><div>20</div></div></div>", "10\n\n20"),
+        ("<div><a role=tab href=#a>Linux</a></div><pre id=a>apt</pre>", "Linux\n\n```\napt\n```"),
         ("<p>Take <span class=math>algebra</span></p>", "Take algebra"),
         ("<ul><li><svg aria-label=No></svg>Backups<li><img alt=Yes>Mail</ul>", "- No Backups\n- Yes Mail"),
         ("<p>Rated <span role=img aria-label='4 of 5'><i></i></span></p>", "Rated 4 of 5"),
@@ -178,6 +183,24 @@ def test_meaning_is_kept(html: str, markdown: str) -> None:
 @pytest.mark.parametrize(
     ("html", "markdown"),
     [
+        ("<p>Sale!<a href=/a>Buy</a> now!</p>", r"Sale\![Buy](http://site/a) now!"),
+        ("<p>[a]<span>(b)</span> [c]</p>", r"[a]\(b) [c]"),
+        ("<p>[a]<span>: b</span></p>", r"[a]\: b"),
+        ("<p><code>a</code><code>`&lt;img></code></p>", "`a` `` `<img> ``"),
+        ("<p><script type=math/tex>`\\`a</script> <code>&lt;img></code></p>", "$\u2018\\`a$ `<img>`"),
+        ("<code><script type=math/mml><math>&#xfdd3;60&#xfdd4;</math></script></code>", "`60`"),
+        ("<pre class='language-a`'>&lt;img></pre>", "```\n<img>\n```"),
+        ("<p><a href='java&#9;script:a'>Tin</a> <a href='&#1;javascript:a'>Gold</a></p>", "Tin Gold"),
+        ("<p>a\x1b[2J <img class=icon alt='b\x07'> <\x1bimg></p>", r"a[2J b \<img>"),
+    ],
+)
+def test_text_does_not_become_markup_or_a_terminal_command(html: str, markdown: str) -> None:
+    assert convert(html) == markdown
+
+
+@pytest.mark.parametrize(
+    ("html", "markdown"),
+    [
         ("<img src=a.png alt=Yes>", "Yes"),
         ("<svg aria-label=No><path d=M0></path></svg>", "No"),
         ("<svg><title>No</title></svg>", "No"),
@@ -190,6 +213,7 @@ def test_meaning_is_kept(html: str, markdown: str) -> None:
         ("1<br>200", "1<br>200"),
         ("<div>3</div><div>400</div>", "3<br>400"),
         ("<pre>if a | b:\n    c</pre>", "`if a \\| b:`<br>`    c`"),
+        ("<pre> a&#13;b</pre>", "` a`<br>`b`"),
         ("<ol start=2><li>Tin<li>Gold</ol>", "2. Tin<br>3. Gold"),
         (write_katex("|x|"), r"$\|x\|$"),
     ],

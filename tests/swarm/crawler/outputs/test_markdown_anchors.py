@@ -38,6 +38,7 @@ def save(folder: Path, pages: dict[str, str]) -> dict[str, str]:
         ("<blockquote><pre id=x>a\n\nb</pre></blockquote>", f"> {ANCHOR}\n> ```\n> a\n>\n> b\n> ```"),
         ("<p>Clay</p><a id=x></a>", f"Clay\n\n{ANCHOR}"),
         ("<p>Clay", "Clay"),
+        ("<p><code>a | b</code><p id=x><code>c | d</code>", f"`a | b`\n\n{ANCHOR}`c | d`"),
     ],
 )
 def test_a_linked_id_becomes_an_anchor(tmp_path: Path, html: str, markdown: str) -> None:
@@ -46,8 +47,8 @@ def test_a_linked_id_becomes_an_anchor(tmp_path: Path, html: str, markdown: str)
 
 
 def test_an_id_is_decoded_and_escaped(tmp_path: Path) -> None:
-    page = "<main><p id='茶\"'>Tea</p><a href=#%E8%8C%B6%22>Up</a></main>"
-    assert save(tmp_path, {"a": page}) == {"a": '<a id="茶&quot;"></a>Tea\n\n[Up](a.md#%E8%8C%B6%22)'}
+    page = "<main><p id='茶\"&#13;'>Tea</p><a href=#%E8%8C%B6%22%0D>Up</a></main>"
+    assert save(tmp_path, {"a": page}) == {"a": '<a id="茶&#34;&#13;"></a>Tea\n\n[Up](a.md#%E8%8C%B6%22%0D)'}
 
 
 @pytest.mark.parametrize(("href", "path", "name"), [("b c", "b%20c", "b_c"), ("b?y=2&x=1", "b?x=1&y=2", "b_x_1_y_2")])
