@@ -43,10 +43,12 @@ class LossCode(StrEnum):
     TRUNCATED_DOCUMENT = "truncated_documents"
     #: The fields read JSON-LD that could not be parsed.
     UNREADABLE_JSONLD = "unreadable_jsonld"
+    #: A ``json:`` filter read text that ends inside an object or array.
+    CUT_JSON = "cut_json"
 
 
 #: The losses that depend on the fields, and that therefore change when a stored page is parsed again.
-FIELD_LOSSES: Final = frozenset({LossCode.TRUNCATED_DOCUMENT, LossCode.UNREADABLE_JSONLD})
+FIELD_LOSSES: Final = frozenset({LossCode.TRUNCATED_DOCUMENT, LossCode.UNREADABLE_JSONLD, LossCode.CUT_JSON})
 
 
 class LossLog:

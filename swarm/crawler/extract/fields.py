@@ -33,7 +33,7 @@ from swarm.errors import ConfigurationError, MalformedInput
 from swarm.process.extras import install_hint
 
 if TYPE_CHECKING:
-    from swarm.crawler.extract.numbers.context import NumberContext
+    from swarm.crawler.extract.page_data import PageData
     from swarm.crawler.extract.selectors import Selector
 
 __all__ = [
@@ -88,7 +88,21 @@ _STEP: Final = re.compile(
     rf"""(?=[.,]?\s*$|[.,]?\s+(?:{JSON}|{REGEX}|{TEXT}|{NUMBER}|{ALL}|{MARKDOWN}):))"""
 )
 
-Step = Callable[[Any, "NumberContext | None"], Any]
+Step = Callable[[Any], Any]
+
+
+@attrs.frozen
+class _PageStep:
+    """A step that consults the value's page, or reports to it what could not be read."""
+
+    apply: Callable[[Any, PageData | None], Any]
+
+    def __call__(self, value: Any) -> Any:
+        return self.apply(value, None)
+
+
+def _apply_step(step: Step, value: Any, page: PageData | None) -> Any:
+    return step.apply(value, page) if isinstance(step, _PageStep) else step(value)
 
 
 class _Input(enum.Enum):
@@ -128,12 +142,12 @@ class Field:
     element_steps: tuple[Step, ...] = ()
     is_markdown: bool = False
 
-    def apply_steps(self, value: Any, context: NumberContext | None = None) -> Any:
+    def apply_steps(self, value: Any, page: PageData | None = None) -> Any:
         """Apply the filters to a value. For a list field with a selector, that is the list of its matches."""
         for step in self.steps:
             if value is None:
                 return [] if self.is_list else None
-            value = step(value, context)
+            value = _apply_step(step, value, page)
         return value
 
 
@@ -166,7 +180,7 @@ def read_field(name: str, text: str, *, in_row: bool = False, in_xml: bool = Fal
         is_markdown = _needs_conversion(rest, selector, kind)
         steps = list(_build_steps(rest, kind, is_list=is_list))
         if is_list:
-            steps = [functools.partial(_apply_to_items, steps)]
+            steps = [_PageStep(functools.partial(_apply_to_items, steps))]
         if source not in ("", AUTO) and first:
             if source == MARKDOWN:
                 raise ValueError("markdown: takes no argument; use regex: to extract part of the text")
@@ -276,11 +290,11 @@ def _split(text: str) -> list[tuple[str, str]]:
     return [*parts, (keyword, text[start:].strip())]
 
 
-def _apply_to_items(steps: Iterable[Step], value: Any, context: NumberContext | None) -> list[Any]:
+def _apply_to_items(steps: Iterable[Step], value: Any, page: PageData | None) -> list[Any]:
     """Apply each step to each item of a list, as Scrapy's ``MapCompose`` does: flatten lists, and omit nulls."""
     items = _list_items(value)
     for step in steps:
-        items = [result for item in items for result in _list_items(step(item, context))]
+        items = [result for item in items for result in _list_items(_apply_step(step, item, page))]
     return items
 
 
@@ -292,7 +306,7 @@ def _build_regex_step(pattern: str, *, is_list: bool) -> Step:
     """Build a step that returns the first matching group, or else the whole match. In a list, every match counts."""
     compiled = re.compile(pattern)
 
-    def search(value: Any, _: NumberContext | None) -> list[str] | str | None:
+    def search(value: Any) -> list[str] | str | None:
         matches = compiled.finditer(value if isinstance(value, str) else orjson.dumps(value).decode())
         texts = (next((group for group in match.groups() if group is not None), match[0]) for match in matches)
         return list(filter(None, texts)) if is_list else next(texts, None)
@@ -300,16 +314,26 @@ def _build_regex_step(pattern: str, *, is_list: bool) -> Step:
     return search
 
 
-def _build_json_step(path: str) -> Step:
-    from swarm.crawler.extract.page_data import read_json
+def _build_json_step(path: str, *, is_list: bool) -> Step:
+    from swarm.crawler.extract.page_data import parse_json
 
     search = _compile_jmespath(path) if path else None
 
-    def read(value: Any, context: NumberContext | None) -> Any:
-        data = read_json(value) if isinstance(value, str) else value
-        return data if search is None or data is None else search(data, context)
+    def read(value: Any, page: PageData | None) -> Any:
+        data, is_truncated = parse_json(value) if isinstance(value, str) else (value, False)
+        result = data if search is None or data is None else search(data)
+        if is_truncated and page is not None and _may_lack_data(value, result, is_list=is_list):
+            page.has_cut_json = True
+        return result
 
-    return read
+    return _PageStep(read)
+
+
+def _may_lack_data(text: str, result: Any, *, is_list: bool) -> bool:
+    """Return whether the result of a ``json:`` filter could change if its text, which ends in a literal, went on."""
+    if result is None:  # a list field may search every script, and some complete code reads as an unclosed literal
+        return not (is_list and text.rstrip().endswith((";", "}", ")", "*/")))
+    return isinstance(result, list | dict)
 
 
 def _compile_jmespath(path: str) -> Step:
@@ -321,7 +345,7 @@ def _compile_jmespath(path: str) -> Step:
         if name not in Functions.FUNCTION_TABLE:
             raise ValueError(f"unknown function {name}()")
 
-    def search(data: Any, _: NumberContext | None) -> Any:
+    def search(data: Any) -> Any:
         try:
             return compiled.search(data)
         except (ValueError, TypeError, ArithmeticError):  # an invalid argument, as in length(null)
@@ -351,7 +375,7 @@ def _build_steps(steps: Iterable[tuple[str, str]], kind: _Input, *, is_list: boo
     """Yield a function per step, tracking the kind of string that each passes to the next."""
     for keyword, argument in steps:
         if keyword == JSON:
-            yield _build_json_step(argument)
+            yield _build_json_step(argument, is_list=is_list)
             kind = _Input.DATA
         elif keyword == REGEX:
             yield _build_regex_step(argument, is_list=is_list)
@@ -373,8 +397,8 @@ def _build_text_step(argument: str, kind: _Input) -> Step:
     if argument:
         raise ValueError(f"{TEXT}: takes no argument")
     if kind is _Input.TEXT:
-        return lambda value, _: " ".join(value.split()) if isinstance(value, str) else value
-    return lambda value, _: text_in(value) if isinstance(value, str) else value
+        return lambda value: " ".join(value.split()) if isinstance(value, str) else value
+    return lambda value: text_in(value) if isinstance(value, str) else value
 
 
 def _build_number_step(decimal_mark: str, kind: _Input) -> Step:
@@ -382,12 +406,13 @@ def _build_number_step(decimal_mark: str, kind: _Input) -> Step:
 
     read = {_Input.TEXT: number_in, _Input.MARKUP: number_in_html, _Input.DATA: number_in_data}[kind]
 
-    def convert(value: Any, context: NumberContext | None) -> Any:
+    def convert(value: Any, page: PageData | None) -> Any:
         if not isinstance(value, str):
             return value
+        context = page.numbers if page else None
         number = read(value, decimal_mark, context=context)
         if number is None and context is not None:
             context.add_unreadable(value if kind is _Input.TEXT else text_in(value))
         return number
 
-    return convert
+    return _PageStep(convert)

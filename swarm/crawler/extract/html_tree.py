@@ -16,7 +16,7 @@ The tree adapts to the selector, so that selectors written for other parsers sti
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from functools import cached_property
 from typing import Final, NamedTuple
 
@@ -75,13 +75,17 @@ class HtmlPage:
         """Return all matches of a selector in document order. Raises the same error as ``first``."""
         return self._tree(selector, selector).page.all(selector, name)
 
+    def find_language(self, selector: Selector, *, is_list: bool) -> str:
+        """Return the ``lang`` of a selector's first match, or that of all matches if they agree. It may be ""."""
+        return self._tree(selector, selector).page.find_language(selector, is_list=is_list)
+
     def elements(self, css: str) -> list[LexborNode]:
         """Return the elements that match a trusted CSS selector."""
         return self._document.css(adapt_css(css))
 
-    def context_of(self, element: LexborNode) -> _Context:
+    def context_of(self, element: LexborNode) -> HtmlRow:
         """Return a row for one of the results of ``elements``."""
-        return _Context(self._tree(_BASE), element, None)
+        return HtmlRow(self._tree(_BASE), element, None)
 
     def take_text(self) -> str:
         """Return the text outside scripts and styles. This alters the tree, so a later query parses the page again."""
@@ -95,7 +99,7 @@ class HtmlPage:
     def _document(self) -> LexborHTMLParser:
         return self._tree(_BASE).lexbor
 
-    def rows(self, each: Selector, fields: Iterable[Selector]) -> list[_Context]:
+    def rows(self, each: Selector, fields: Iterable[Selector]) -> list[HtmlRow]:
         """Return the matches of ``each`` in document order, from a tree that also suits ``fields``.
 
         Raises:
@@ -135,13 +139,13 @@ class _Tree:
                     body.unwrap()
 
     @property
-    def page(self) -> _Context:
-        return _Context(self, None, None)
+    def page(self) -> HtmlRow:
+        return HtmlRow(self, None, None)
 
-    def rows(self, each: Selector) -> list[_Context]:
+    def rows(self, each: Selector) -> list[HtmlRow]:
         if each.css is None or self.has_templates:
-            return [_Context(self, None, node) for node in nodes_of(self.copy.page, each.html, each, "each")]
-        return [_Context(self, node, None) for node in self.lexbor.css(each.css)]
+            return [HtmlRow(self, None, node) for node in nodes_of(self.copy.page, each.html, each, "each")]
+        return [HtmlRow(self, node, None) for node in self.lexbor.css(each.css)]
 
     @cached_property
     def copy(self) -> _LxmlCopy:
@@ -157,7 +161,7 @@ class _Tree:
 
 
 @attrs.frozen
-class _Context:
+class HtmlRow:
     """The context of a search: a row as a lexbor or libxml2 node, or the whole page if both are None."""
 
     tree: _Tree
@@ -180,10 +184,16 @@ class _Context:
             values = _extract_values(matches, selector.take)
         return [value.replace(_TBODY_MARKER, "") for value in values] if self.tree.is_marked else values
 
+    def find_language(self, selector: Selector, *, is_list: bool) -> str:
+        """See ``HtmlPage.find_language``. The matches of an XPath are taken to have the language of their row."""
+        matches: Sequence[LexborNode | None] = self._match(selector) or [self.row]
+        languages = {_inherit_language(node) for node in (matches if is_list else matches[:1])}
+        return languages.pop() if len(languages) == 1 else ""
+
     def _match(self, selector: Selector) -> list[LexborNode] | None:
         """Return the elements that lexbor matches, or None if the selector needs libxml2."""
         if not selector.html and self.node is not None and (row := self.tree.copy.originals.get(self.node.root)):
-            return _Context(self.tree, row, None)._match(selector)
+            return HtmlRow(self.tree, row, None)._match(selector)
         css = selector.css if self.row is None else selector.css_in_row
         return None if css is None or self.node is not None or self.tree.has_templates else self._select(css)
 
@@ -208,6 +218,14 @@ class _Context:
         matches = self.row.css(css)
         del self.row.attrs[ROW]
         return matches
+
+
+def _inherit_language(node: LexborNode | None) -> str:
+    while node is not None and node.is_element_node:
+        if language := node.attributes.get("lang"):
+            return language
+        node = node.parent
+    return ""
 
 
 def _remove_doctype(document: LexborHTMLParser) -> None:

@@ -63,6 +63,8 @@ class PageData:
         encoding: Callable[[], str] = lambda: "utf-8",
     ) -> None:
         self.warning = warning
+        #: Set by a ``json:`` filter whose result may be incomplete, because its input is cut off.
+        self.has_cut_json = False
         self._pdf_text = pdf_text
         self._page = page
         self._text = text
@@ -174,7 +176,7 @@ class PageData:
 
     def list_unreadable_jsonld(self) -> list[str]:
         """Return the JSON-LD scripts that have properties, but are cut off or give no object."""
-        parsed = ((script, *_parse_json(_strip_guards(script))) for script in self._scripts() if ":" in script)
+        parsed = ((script, *parse_json(script)) for script in self._scripts() if ":" in script)
         return [script for script, value, is_truncated in parsed if is_truncated or not isinstance(value, dict | list)]
 
     def _scripts(self) -> Iterator[str]:
@@ -217,7 +219,12 @@ def is_pdf(text: str) -> bool:
 
 def read_json(text: str) -> Any:
     """Parse JSON, malformed JSON or the literals in a script. Several values give a list, and none gives None."""
-    return _parse_json(_strip_guards(text))[0]
+    return parse_json(text)[0]
+
+
+def parse_json(text: str) -> tuple[Any, bool]:
+    """Return the result of ``read_json``, and whether the text ends in the middle of it."""
+    return _parse_json(_strip_guards(text))
 
 
 def _strip_guards(text: str) -> str:

@@ -162,7 +162,7 @@ def records_of(
                 value = _read_column(field, auto, data)
             else:
                 selected = _select_value(field, name, context, data, is_json_row=is_json_row)
-                value = field.apply_steps(selected, data.numbers)
+                value = _apply_filters(field, selected, context, data)
             data.numbers.finish_field(name)
             if isinstance(value, str):
                 characters += len(value)
@@ -171,13 +171,30 @@ def records_of(
             if characters > MAX_RECORD_CHARACTERS:
                 raise MalformedInput(f"the records exceed the limit of {MAX_RECORD_CHARACTERS} characters per page")
             record[name] = value
-        records.append(record | _build_metadata(data))
+        records.append(record | _build_metadata(data, auto, fields))
     return records
 
 
-def _build_metadata(data: PageData) -> ExtractedRecord:
+def _apply_filters(field: Field, value: Any, context: Any, data: PageData) -> Any:
+    if not field.steps:
+        return value
+    data.numbers.start_field(functools.partial(_find_language, field, context))
+    return field.apply_steps(value, data)
+
+
+def _find_language(field: Field, context: Any) -> str:
+    """Return the language that a field's elements declare or inherit, or "" if they are not HTML elements."""
+    from swarm.crawler.extract.html_tree import HtmlPage, HtmlRow
+
+    if field.selector is None or field.markup is not None or not isinstance(context, HtmlPage | HtmlRow):
+        return ""
+    return context.find_language(field.selector, is_list=field.is_list)
+
+
+def _build_metadata(data: PageData, auto: AutoRow, fields: Mapping[str, Field]) -> ExtractedRecord:
     """Return the columns that describe what the record that has just been read lacks."""
-    columns = {UNREADABLE_NUMBERS: data.numbers.finish_row(), "_warning": data.warning}
+    unreadable = {name: text for name, text in auto.unreadable.items() if not _is_overridden(name, fields)}
+    columns = {UNREADABLE_NUMBERS: unreadable | data.numbers.finish_row(), "_warning": data.warning}
     return {name: value for name, value in columns.items() if value}
 
 
@@ -198,18 +215,23 @@ def _find_auto_rows(
     rows = find_rows(page_type, page, data, **options)
     if not PAGE_TYPES[page_type].is_whole_page:
         return [(page if one.element is None else page.context_of(one.element), one) for one in rows]
-    overridden = {name for name, field in fields.items() if field.argument != name}
-    return [
-        (page, AutoRow({**one.values, GUESSED: [name for name in one.guessed if name not in overridden]}))
-        for one in rows
-    ]
+    found: list[tuple[Any, AutoRow]] = []
+    for one in rows:
+        guessed = [name for name in one.guessed if not _is_overridden(name, fields)]
+        found.append((page, AutoRow({**one.values, GUESSED: guessed}, unreadable=one.unreadable)))
+    return found
+
+
+def _is_overridden(column: str, fields: Mapping[str, Field]) -> bool:
+    """Return whether one of the user's own fields replaces a column that ``auto:TYPE`` finds."""
+    return column in fields and fields[column].argument != column
 
 
 def _read_column(field: Field, row: AutoRow, data: PageData) -> Any:
     """Return the value of an ``auto:`` field. ``number:`` sees a cell's markup, as it does after a selector."""
     if field.element_steps and (element := row.sources.get(field.argument)) is not None:
-        return attrs.evolve(field, steps=field.element_steps).apply_steps(element.html, data.numbers)
-    return field.apply_steps(row.values.get(field.argument), data.numbers)
+        return attrs.evolve(field, steps=field.element_steps).apply_steps(element.html, data)
+    return field.apply_steps(row.values.get(field.argument), data)
 
 
 def _select_rows(page: HtmlPage | XmlPage, data: PageData, row: Field, fields: Mapping[str, Field]) -> Sequence[Any]:
@@ -218,7 +240,7 @@ def _select_rows(page: HtmlPage | XmlPage, data: PageData, row: Field, fields: M
         if row.markup is not None:
             page = _open_markup(row.markup, "each", page, data, is_json_row=False)
         return page.rows(row.selector, [field.selector for field in fields.values() if field.selector is not None])
-    value = row.apply_steps(_select_value(row, "each", page, data, is_json_row=False))
+    value = row.apply_steps(_select_value(row, "each", page, data, is_json_row=False), data)
     if isinstance(value, list):
         return value
     return [] if value is None else [value]
@@ -254,7 +276,7 @@ def _open_markup(field: Field, name: str, context: Any, data: PageData, *, is_js
     """Parse the HTML in a JSON string, or in a list of them."""
     from swarm.crawler.extract.html_tree import HtmlPage
 
-    value = field.apply_steps(_select_value(field, name, context, data, is_json_row=is_json_row))
+    value = field.apply_steps(_select_value(field, name, context, data, is_json_row=is_json_row), data)
     return HtmlPage("".join(part for part in (value if isinstance(value, list) else [value]) if isinstance(part, str)))
 
 

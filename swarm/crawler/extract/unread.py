@@ -61,6 +61,8 @@ def count_losses(
         losses.add(LossCode.TRUNCATED_DOCUMENT)
     if selectors and _lacks_jsonld(data, records, selectors, each):
         losses.add(LossCode.UNREADABLE_JSONLD)
+    if data.has_cut_json:
+        losses.add(LossCode.CUT_JSON)
 
 
 def _may_lack_values(records: Records, names: Iterable[str]) -> bool:

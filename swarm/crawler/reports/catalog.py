@@ -174,6 +174,11 @@ UNCONFIRMED_END: Final = FindingType(
 ESTIMATED_TOTAL: Final = _note(
     LossCode.ESTIMATED_TOTAL.value, "{count} ended before a round total, which was taken for an estimate", noun="list"
 )
+CUT_JSON: Final = _doubt(
+    LossCode.CUT_JSON.value,
+    "{count} had embedded JSON that is cut off, so values may be missing",
+    "check that the selector or 'regex:' before 'json:' returns all of it",
+)
 #: The findings for ``UrlOutcome.losses``, by code.
 LOSSES: Final = {
     kind.code: kind
@@ -191,6 +196,7 @@ LOSSES: Final = {
         UNLISTED_LINKS,
         TRUNCATED_DOCUMENTS,
         UNREADABLE_JSONLD,
+        CUT_JSON,
     )
 }
 EMPTY_FIELDS: Final = _doubt("empty_fields", "no row has a value for {fields}", "check the selector with `swarm try`")

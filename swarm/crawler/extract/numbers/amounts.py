@@ -27,6 +27,8 @@ __all__: list[str] = []
 MAX_DIGITS: Final = 15
 #: A decimal mark in every locale.
 POINT: Final = "\N{ARABIC DECIMAL SEPARATOR}"
+#: Stands in for an ambiguous amount. It has too many marks to be read as a number.
+_NO_VALUE: Final = "0.0.0"
 #: How many characters on either side of a number are examined.
 _WINDOW: Final = 60
 #: As in 1億2千3百4十万, with room to spare.
@@ -34,6 +36,10 @@ _MAX_TERMS: Final = 12
 _COMMON_FRACTION: Final = re.compile(r"(?: \d\d?)?⁄\d| \d/\d\d?(?![\d/])")
 _RANGE_MARK: Final = re.compile(r" ?[-–~〜～] ?[$€£¥₹]?(?=\d)| (?:to|bis|à|a|до) (?=\d)")
 _NO_BREAK_SPACE: Final = re.compile(r"\d[\xa0\u202f][^\W\d]")
+#: As in "1.299,-", where the dash stands for zero cents.
+_NO_CENTS: Final = re.compile("[.,][-–]")
+#: The yen and the won. CLDR lacks these symbols, or shares them with the yuan.
+_WHOLE_CURRENCIES: Final = ("¥", "円", "원")
 _LETTER_SYMBOL: Final = re.compile("[a-zA-Z]{1,2}")
 _DIGIT_AND_LETTER: Final = re.compile(r"\d\s?[^\W\d]")
 
@@ -92,7 +98,7 @@ def expand_multipliers(text: str, context: NumberContext | None) -> str:
     found = find_amounts(expanded, context=context, is_formatted=has_no_break_space(text))
     amounts = [amount for amount in found if amount.is_compact and amount.is_money]
     for amount in reversed(amounts):
-        digits = "" if amount.value is None else str(abs(amount.value))
+        digits = _NO_VALUE if amount.value is None else str(abs(amount.value))
         expanded = expanded[: amount.start] + digits + expanded[amount.end :]
     return expanded if amounts else text
 
@@ -251,10 +257,14 @@ class _Reader:
         """Return whether the only mark of a number, before exactly three digits, is its decimal mark."""
         if multiplier:
             return self._is_decimal_before(multiplier.word, mark)
+        if mark == "." and self._after.lstrip().startswith("%"):
+            return self._is_decimal_percentage()
         if cldr.index_currencies().get(self._currency) == 3:
             if self._context.locale is None and mark == ",":
                 raise _AmbiguousError
             return self._context.locale is None or self._is_decimal(mark)
+        if multipliers.is_counted(self._after) or _NO_CENTS.match(self._after):
+            return False
         if self._currency:
             is_decimal = self._is_decimal_in_price(mark, is_small=digits < 10_000)
         else:
@@ -273,6 +283,12 @@ class _Reader:
             raise _AmbiguousError
         return True
 
+    def _is_decimal_percentage(self) -> bool:
+        """Decide for a percentage such as 99.999%, which is seldom in the thousands."""
+        if self._context.locale is None:
+            raise _AmbiguousError
+        return self._is_decimal(".")
+
     def _is_decimal_before(self, word: str, mark: str) -> bool:
         locale = self._context.locale
         if locale and word in locale.suffixes:
@@ -285,7 +301,7 @@ class _Reader:
     def _is_decimal_in_price(self, mark: str, *, is_small: bool) -> bool:
         """Decide for a price, which has three decimals only if it is that of a small unit."""
         locale = self._context.locale
-        decimals = cldr.index_currencies().get(self._currency)
+        decimals = 0 if self._currency in _WHOLE_CURRENCIES else cldr.index_currencies().get(self._currency)
         if decimals == 0 or locale is None or locale.decimal_mark != mark:
             return False
         if usual := self._context.find_decimal_mark(in_prices=True):

@@ -37,8 +37,14 @@ class NumberContext:
     def __init__(self, read_language: Callable[[], str] = str, read_text: Callable[[], str] = str) -> None:
         self._read_language = read_language
         self._read_text = read_text
+        self._read_field_language: Callable[[], str] | None = None
+        self._field_locale: Locale | None = None
         self._unreadable_text = ""
         self._unreadable_fields: dict[str, str] = {}
+
+    def start_field(self, read_language: Callable[[], str]) -> None:
+        """Prefer the language of a field's element to the page's, until ``finish_field`` is called."""
+        self._read_field_language = read_language
 
     def add_unreadable(self, text: str) -> None:
         """Record a text that gave null in the current field, unless it has no digits."""
@@ -47,6 +53,8 @@ class NumberContext:
 
     def finish_field(self, name: str) -> None:
         """Assign the recorded text, if any, to a field."""
+        self._read_field_language = None
+        self._field_locale = None
         if self._unreadable_text:
             self._unreadable_fields[name] = self._unreadable_text
             self._unreadable_text = ""
@@ -57,9 +65,16 @@ class NumberContext:
         self._unreadable_fields = {}
         return fields
 
-    @cached_property
+    @property
     def locale(self) -> Locale | None:
         """The declared locale, which may be a template's default."""
+        if self._read_field_language is not None:
+            self._field_locale = find_locale(self._read_field_language())
+            self._read_field_language = None
+        return self._field_locale or self._page_locale
+
+    @cached_property
+    def _page_locale(self) -> Locale | None:
         return find_locale(self._read_language())
 
     def find_decimal_mark(self, *, in_prices: bool) -> str:

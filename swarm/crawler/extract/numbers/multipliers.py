@@ -31,8 +31,8 @@ _COUNTED: Final = re.compile(
 )
 _WORD: Final = re.compile(r"[^\W\d]{2}")
 _VOWEL: Final = re.compile("[aeiou]", re.IGNORECASE)
-#: As in "T-shirt" and "m2".
-_CONTINUATION: Final = re.compile(r"-[^\W\d]|[\d²³]")
+#: As in "T-shirt", "B&B" and "m2".
+_CONTINUATION: Final = re.compile(r"[-&][^\W\d]|[\d²³]")
 
 
 class Candidate(NamedTuple):
@@ -73,6 +73,11 @@ class Candidate(NamedTuple):
     def has_mark_of(self, form: Form | Locale) -> bool:
         """Return whether the number's decimal mark, if it has one, is that of a locale."""
         return self.decimal_mark not in (".", ",") or self.decimal_mark == form.decimal_mark
+
+
+def is_counted(after: str) -> bool:
+    """Return whether the text after a number shows it to be a count, such as " reviews"."""
+    return _COUNTED.match(after, 1) is not None
 
 
 def starts_with_multiplier(text: str) -> bool:
@@ -161,7 +166,7 @@ def _judge_symbol(candidate: Candidate, context: NumberContext, *, is_own: bool)
         return False
     if not is_own and len(match_start(word + candidate.after, index_currencies())) > len(word):
         return None if candidate.is_formatted else False  # G$ is Guyana's dollar, and Quebec's billion
-    if candidate.has_currency_after or _COUNTED.match(candidate.after, 1):
+    if candidate.has_currency_after or is_counted(candidate.after):
         return True
     if candidate.is_price:
         return True if is_own or not candidate.is_spaced else None

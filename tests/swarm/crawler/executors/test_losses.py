@@ -31,6 +31,8 @@ CUT_BREADCRUMBS = '{"@type": "BreadcrumbList", "name": "Te'
 SKU = {"extract": {"sku": "jsonld:Product[0].sku"}}
 GAP = {"truncated_documents": ("gap", 1)}
 DOUBT = {"unreadable_jsonld": ("doubt", 1)}
+CUT_SCRIPT = b'<script>window.data = {"name": "Shop", "teas": [1, 2, 3</script>'
+CUT = {"cut_json": ("doubt", 1)}
 
 
 def cut_gzip(data):
@@ -97,6 +99,16 @@ CASES = {
     "JSON-LD of another type": (Scrape, with_jsonld(CUT_BREADCRUMBS), SKU, {}),
     "JSON-LD whose value was found": (Scrape, with_jsonld(PRODUCT, CUT_PRODUCT), SKU, {}),
     "empty JSON-LD": (Scrape, with_jsonld("", "{}", "null"), {"extract": {"all": "jsonld:"}}, {}),
+    "cut script": (Scrape, CUT_SCRIPT, {"extract": {"sku": "script::text json:sku"}}, CUT),
+    "rows of a cut script": (Scrape, CUT_SCRIPT, {"each": "script::text json:teas", "extract": {"n": "json:"}}, CUT),
+    "cut script whose value was found": (Scrape, CUT_SCRIPT, {"extract": {"name": "script::text json:name"}}, {}),
+    "code among all scripts": (
+        Scrape,
+        b"<script>/* run({a: (1 */</script><script>data = {b: 1}</script>",
+        {"extract": {"b": "script::text json:b all:"}},
+        {},
+    ),
+    "whole script": (Scrape, b"<script>data = {a: 1}; run()</script>", {"extract": {"b": "script::text json:b"}}, {}),
     "many invalid links": (
         Crawl,
         b"".join(b"<a href=http://[%d>x</a>" % number for number in range(MAX_PROBLEMS + 2)) + b"<a href=#/teas>x</a>",

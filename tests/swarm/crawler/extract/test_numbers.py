@@ -6,6 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from swarm.crawler.extract.fields import Field, read_field
 from swarm.crawler.extract.numbers.context import NumberContext
 from swarm.crawler.extract.parse import extract
 from swarm.crawler.extract.row_schema import read_schema
@@ -50,6 +51,11 @@ def read(markup: str, language: str = "", rest: str = "") -> object:
         ("id", "Rp 12.500", 12_500),
         ("de", "1.299 €", 1299),
         ("de", "$1.2B", 1_200_000_000),
+        ("de", "1,234 reviews", 1234),
+        ("de", "¥1,200", 1200),
+        ("de", "1,200円", 1200),
+        ("da", "1.299,-", 1299),
+        ("es", "$20 B&B", 20),
         ("de", "5 m", 5),
         ("de", "30 min", 30),
         ("de", "10 K", 10),
@@ -84,6 +90,7 @@ def test_a_clear_text_gives_one_result_with_its_language_a_wrong_one_or_none(lan
     [
         ("1,234", {"de": 1.234, "de-CH": 1234, "en": 1234, "": 1234}),
         ("1.234", {"de": 1234, "ja": 1.234, "en": None, "": 1234}),
+        ("99.999%", {"en": 99.999, "de": 99_999, "": None}),
         ("1,250 млн", {"ru": 1_250_000, "en": None, "": None}),
         ("12,500 KWD", {"fr": 12.5, "en": 12_500, "": None}),
         ("5 mil", {"es": 5000, "cs": 5_000_000, "en": None, "": None}),
@@ -123,6 +130,22 @@ def test_a_meta_element_may_declare_the_language():
     assert read_rows('<meta property="og:locale" content="es_MX"><p>5 mil', {"n": "p number:"}) == [{"n": 5000}]
 
 
+def test_the_nearest_lang_attribute_decides():
+    page = "<html lang=en><ul lang=de><li><b>1,234</b><i lang=ja>1,234</i><li lang=en><b>1,234</b></ul><p>1,234"
+    fields = {"b": "b number:", "xpath": ".//b number:", "i": "i number:"}
+
+    assert read_rows(page, fields, "li") == [
+        {"b": 1.234, "xpath": 1.234, "i": 1234},
+        {"b": 1234, "xpath": 1234, "i": None},
+    ]
+    assert read_rows(page, {"b": "b::text number:", "p": "p number:"}) == [{"b": 1.234, "p": 1234}]
+
+
+def test_a_step_takes_one_argument():
+    assert Field(steps=(str.upper,)).apply_steps("tea") == "TEA"
+    assert [step("1.2K") for step in read_field("n", "p number:").steps] == [1200]
+
+
 def test_a_bare_number_in_data_does_not_follow_the_language():
     page = '<html lang=de><meta content="1,299">'
 
@@ -157,6 +180,21 @@ def test_auto_reads_compact_prices(text, price):
     assert [row["price"] for row in read_rows(product, {}, "auto:product")] == [price]
     assert [row["price"] for row in read_rows(cards, {}, "auto:list")] == [price] * 6
     assert [row["n"] for row in read_rows(table, {"n": "auto:Price number:"}, "auto:table")] == [price] * 2
+
+
+@pytest.mark.parametrize("text", ["$1.299", "1,2 B €"])
+def test_auto_reports_an_ambiguous_price_and_takes_no_other_amount(text):
+    prices = f"<p class=price>{text}</p><p class=price>$5</p>"
+    product = f"<html lang=en><h1>Green tea</h1>{prices}<button>Add to cart</button>"
+    card = '<li><a href="/p/{0}"><img src="/{0}.jpg"><h2>Green tea number {0}</h2></a>{1}</li>'
+    cards = "<html lang=en><ul>" + "".join(card.format(n, prices if n == 1 else "<p>$7</p>") for n in range(6))
+
+    def read_prices(page, page_type, **fields):
+        return [(row["price"], row.get("_unreadable")) for row in read_rows(page, fields, f"auto:{page_type}")]
+
+    assert read_prices(product, "product", price="auto:price") == [(None, {"price": text})]
+    assert read_prices(product, "product", price="p + p number:") == [(5, None)]
+    assert read_prices(cards, "list") == [(7, None), (None, {"price": text}), *[(7, None)] * 4]
 
 
 @pytest.mark.parametrize("template", ['{{"id": {}}}', "{{id: {},}}", '{{"id": {}}}\n{{"id": 1}}'])

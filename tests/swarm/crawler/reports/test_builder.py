@@ -61,6 +61,21 @@ def test_older_worker_is_reported_only_in_a_job_with_a_login():
         assert [finding.code for finding in builder.build().findings] == codes
 
 
+def test_the_unreadable_numbers_of_a_row_and_of_its_detail_page_are_merged():
+    joiner = Joiner()
+    url = "https://shop.example/green"
+    row = {"price": None, "_unreadable": {"price": "3 B"}, "_detail_url": url}
+    page = build_result(meta={"_join": {"detail_fields": ["size"]}}, records=(row,))
+    record = {"size": None, "_unreadable": {"size": "512B"}}
+    detail = build_result(url, meta={"_join": {"role": "detail"}}, records=(record,))
+
+    results = joiner.add([page, detail])
+    report = build_report(*results)
+
+    assert [row["_unreadable"] for result in results for row in result.records] == [{"price": "3 B", "size": "512B"}]
+    assert {finding.code: finding.count for finding in report.findings}["unreadable_numbers"] == 2
+
+
 def test_guesses_are_counted():
     report = build_report(build_result(records=({"_guessed": ["brand", "price"]}, {"_guessed": ["price"]}, {})))
 

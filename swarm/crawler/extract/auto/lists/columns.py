@@ -145,7 +145,8 @@ def _read_price(layout: Layout, record: Box, title: Box, numbers: NumberContext 
             if wider != text and is_amount and not _CENTS.fullmatch(wider.removeprefix(text)):
                 break
             box, text, is_split = outer, wider, is_split or wider != text
-        text = expand_multipliers(text, numbers)
+        printed = text
+        text = expand_multipliers(printed, numbers)
         if not AMOUNT.search(text) or len(text) > MAX_LABEL_CHARACTERS or _NOT_PRICE.search(text):
             continue
         if title.text_start <= index < title.text_stop and len(_LETTERS.findall(text)) > 1:
@@ -157,8 +158,16 @@ def _read_price(layout: Layout, record: Box, title: Box, numbers: NumberContext 
         )
         if not any(label.is_named(_NOT_PRICE_NAMES) for label in labels):
             source = box.element.html if is_split else escape(_OTHER_NUMBERS.sub("", text))
-            return number_in_html(source or "", context=numbers)
+            return _read_amount(source or "", printed, numbers)
     return None
+
+
+def _read_amount(source: str, printed: str, numbers: NumberContext | None) -> int | float | None:
+    amount = number_in_html(source, context=numbers)
+    if amount is None and numbers is not None:
+        numbers.add_unreadable(printed)
+        numbers.finish_field("price")
+    return amount
 
 
 @lru_cache(maxsize=1024)  # records repeat their labels

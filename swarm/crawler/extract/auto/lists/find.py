@@ -84,6 +84,7 @@ def find_records(page: HtmlPage, data: PageData, *, pattern: str = "") -> list[A
                 shared=shared,
             ),
             record.element,
+            unreadable=data.numbers.finish_row(),
         )
         for record, (link, is_button) in zip(records, find_own_links(layout, records), strict=True)
     ]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
@@ -100,9 +101,10 @@ def find_products(page: HtmlPage, data: PageData) -> list[AutoRow]:
         return []
     name = stated.get("name") or next(filter(None, names), "")
     image = stated.get("image") or layout.find_image(page, name)
+    offer, unreadable = _omit_ambiguous(_select_price(prices, stated, page, url.hostname or ""), prices)
     values = {
         "name": name or None,
-        **_select_price(prices, stated, page, url.hostname or ""),
+        **offer,
         "sku": _select_sku(skus, stated, page, data.url) or layout.find_barcode(texts),
         "brand": stated.get("brand") or layout.find_brand(texts),
         "availability": availability,
@@ -110,7 +112,9 @@ def find_products(page: HtmlPage, data: PageData) -> list[AutoRow]:
     }
     stated.setdefault("sku", stated.get("id"))
     guessed = tuple(column for column, value in values.items() if value not in (None, stated.get(column)))
-    return [AutoRow(values | {"image": image and absolute(image, data.base_url)}, guessed=guessed)]
+    return [
+        AutoRow(values | {"image": image and absolute(image, data.base_url)}, guessed=guessed, unreadable=unreadable)
+    ]
 
 
 def _select_items(products: Sequence[Item], titles: Sequence[str], *, is_list: bool) -> list[Item]:
@@ -143,6 +147,13 @@ def _select_price(prices: Sequence[Price], stated: Mapping[str, Any], page: Html
     ):
         currency = guess_code(printed.sign, host=host, scripts=_read_scripts(page))
     return {"price": amount, "currency": currency}
+
+
+def _omit_ambiguous(offer: dict[str, Any], prices: Sequence[Price]) -> tuple[dict[str, Any], dict[str, str]]:
+    """Return the offer with no amount if the best printed one is ambiguous, and that amount's text by column."""
+    if offer["price"] is None or not math.isnan(offer["price"]):
+        return offer, {}
+    return offer | {"price": None}, {"price": prices[0].text}
 
 
 def _overrules(best: Price, stated: Mapping[str, Any], printed: Price | None) -> bool:

@@ -77,11 +77,13 @@ class Price:
     """A printed amount.
 
     Args:
+        amount: NaN if the text is ambiguous. It still competes, so that a lesser amount is not taken for the price.
         sign: The currency sign, or "".
         position: That of its first text.
         ancestors: Its element and the ancestors that do not contain the heading, from the inside out.
         is_struck: It is styled or named as a former price.
         signals: The evidence, by the keys of ``WEIGHTS``.
+        text: The amount as printed.
     """
 
     amount: int | float
@@ -90,6 +92,7 @@ class Price:
     ancestors: Sequence[LexborNode]
     is_struck: bool
     signals: dict[str, int]
+    text: str = ""
 
     @property
     def score(self) -> float:
@@ -139,8 +142,8 @@ def _read_price(text: Text, ancestors: Sequence[LexborNode], label: str, numbers
             break
         if wider != printed:
             printed, depth = wider, level
-    is_whole_text = printed == text.value
-    printed = expand_multipliers(printed, numbers)
+    original = printed
+    printed = expand_multipliers(original, numbers)
     money = MONEY.search(printed)
     if not money and _NOT_AN_AMOUNT.search(printed):
         return None
@@ -148,10 +151,10 @@ def _read_price(text: Text, ancestors: Sequence[LexborNode], label: str, numbers
     has_price_name = any(map(_PRICE_NAME.search, names))
     if not (money or has_price_name):
         return None
-    source = printed if is_whole_text else ancestors[depth].html or ""
+    source = printed if original == text.value else ancestors[depth].html or ""
     if money and source == printed:
         source = ("" if money[1] else _LEAD_IN.sub("", printed[: money.start()])) + printed[money.start() :]
-    if not (amount := number_in_html(source, context=numbers)):
+    if not (amount := _read_amount(source, numbers, is_money=money is not None)):
         return None
     is_label = len(label) < _SENTENCE_CHARS and not _DIGIT.search(label)
     signals = {
@@ -168,7 +171,14 @@ def _read_price(text: Text, ancestors: Sequence[LexborNode], label: str, numbers
     }
     sign = (money[1] or money[2]) if money else ""
     is_struck = any(map(_FORMER_NAME.search, names[: depth + 2]))
-    return Price(abs(amount), sign, text.position, ancestors[depth:], is_struck, signals)
+    return Price(amount, sign, text.position, ancestors[depth:], is_struck, signals, original)
+
+
+def _read_amount(source: str, numbers: NumberContext | None, *, is_money: bool) -> int | float | None:
+    amount = number_in_html(source, context=numbers)
+    if amount is None:
+        return float("nan") if is_money else None  # not math.nan: a set would treat all uses of that as one amount
+    return abs(amount)
 
 
 def _mark_former(prices: Sequence[Price]) -> None:
