@@ -20,6 +20,7 @@ from anyio.from_thread import start_blocking_portal
 
 from swarm.client import Client
 from swarm.crawling import start_crawl
+from swarm.mcp.arguments import read_arguments
 from swarm.mcp.paging import MAX_PART_BYTES, PagedText
 from swarm.mcp.policy import Policy
 from swarm.mcp.server import build_server
@@ -228,14 +229,20 @@ def test_only_tools_that_cannot_start_or_stop_a_job_are_read_only():
     assert [name for name, tool in tools.items() if tool.annotations.destructive_hint] == ["cancel_job"]
 
 
-@pytest.mark.parametrize("absent", [None, "", "null"])
-def test_optional_arguments_may_be_empty(root, site, pages, absent):
+@pytest.mark.parametrize("absent", [None, "", "null", ["null"]])
+def test_an_empty_argument_is_omitted(absent):
+    properties = {name: {"type": name} for name in ("string", "integer", "boolean", "array", "object")}
+
+    assert read_arguments(dict.fromkeys(properties, absent), {"properties": properties}) == {}
+
+
+def test_optional_arguments_may_be_empty(root, site, pages):
     pages |= {"/": page("Teas", "", "/a", "/b"), "/a": page("a"), "/b": page("b")}
     with start_server(root, max_pages=2) as session:
         tools = session.list_tools()
 
         def call(tool, **arguments):
-            return session.call(tool, **dict.fromkeys(tools[tool].input_schema["properties"], absent) | arguments)
+            return session.call(tool, **dict.fromkeys(tools[tool].input_schema["properties"]) | arguments)
 
         assert call("read_page", url=site.url)["markdown"].startswith("# Teas")
         job = call("start_job", urls=[site.url])["job"]
