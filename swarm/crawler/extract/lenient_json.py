@@ -10,6 +10,9 @@ import math
 import re
 from typing import Any, Final
 
+#: Deeper text is not read. The interpreter's own limit differs between processes, and so would the rows.
+_MAX_DEPTH: Final = 200
+
 _STRING: Final = r""""(?:[^"\\]|\\.)*+"|'(?:[^'\\]|\\.)*+'|`(?:[^`\\]|\\.)*+`"""
 _SPACE: Final = r"(?:\s|//[^\n]*|/\*.*?\*/|<!--.*?-->)*+"
 _KEY: Final = rf"({_STRING}|[\w$@-]++)\s*:"
@@ -55,16 +58,18 @@ class LenientReader:
         while start := _START.search(self._text, self._position):
             self._position = start.start()
             try:
-                values.append(self._read_value())
+                values.append(self._read_value(0))
             except RecursionError:
                 return []
         return [value for value in values if value]
 
-    def _read_value(self, *, is_json_member: bool = False) -> Any:
+    def _read_value(self, depth: int, *, is_json_member: bool = False) -> Any:
+        if depth > _MAX_DEPTH:
+            raise RecursionError
         if self._peek() == "{":
-            return self._read_object()
+            return self._read_object(depth + 1)
         if self._peek() == "[":
-            return self._read_array()
+            return self._read_array(depth + 1)
         if string := (is_json_member and self._take(_BADLY_QUOTED)) or self._take(_QUOTED):
             return None if string[0][0] == "`" and "${" in string[0] else _unquote(string[0])
         if literal := self._take(_LITERAL):
@@ -72,22 +77,22 @@ class LenientReader:
         self._skip_expression()
         return None
 
-    def _read_object(self) -> dict[str, Any]:
+    def _read_object(self, depth: int) -> dict[str, Any]:
         self._position += 1
         members = {}
         while self._has_next():
             if key := self._take(_MEMBER):
                 name = _unquote(key[1]) if key[1][0] in "\"'`" else key[1]
-                members[name] = self._read_value(is_json_member=key[1][0] == '"')
+                members[name] = self._read_value(depth, is_json_member=key[1][0] == '"')
             else:
                 self._skip_expression()
         return members
 
-    def _read_array(self) -> list[Any]:
+    def _read_array(self, depth: int) -> list[Any]:
         self._position += 1
         items = []
         while self._has_next():
-            items.append(self._read_value())
+            items.append(self._read_value(depth))
         return items
 
     def _has_next(self) -> bool:

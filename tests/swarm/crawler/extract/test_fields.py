@@ -130,6 +130,11 @@ def test_degenerate_json_yields_none(page: str) -> None:
     assert extract_field(f"<script type=application/ld+json>{page}</script>", "jsonld:Product[0]") is None
 
 
+def test_depth_of_malformed_json_is_limited_in_every_process() -> None:
+    assert extract_field("[" * 150 + "7,", "json:") is not None
+    assert extract_field("[" * 250 + "7,", "json:") is None
+
+
 async def test_main_content_is_converted_to_markdown(monkeypatch: pytest.MonkeyPatch) -> None:
     story = "It is steamed at once, so that it stays green, and rolled until it looks like needles. " * 3
     page = f"<nav><a href=/>Home</a></nav><main><h1>Sencha</h1><p>{story}<a href=/uji>Uji</a><ul><li>50 g</ul></main>"
