@@ -112,6 +112,7 @@ def open_site(
 
     server = socketserver.ThreadingTCPServer((host, port), Handler)
     server.daemon_threads = True
+    server.socket.listen(128)  # the default backlog of 5 delays concurrent clients by a second
     site = Site(server.server_address[1], "https" if tls else "http", host=host)
     thread = threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.01})
     thread.start()

@@ -61,7 +61,10 @@ OPTIONAL = {"preconnect"} if "shell" in PROGRAM else {"speculation", "disallowed
 
 def main(mode):
     assert [name for _, name in socket.if_nameindex()] == ["lo"], "run this in a new network namespace"
-    cable = ("link add v0 type veth peer v1", "link set v0 up", "link set v1 up")
+    # An IPv6 address would appear a second later, and Chromium aborts its requests when the network changes.
+    cable = ["link add v0 type veth peer v1"]
+    for end in ("v0", "v1"):
+        cable += [f"link set {end} addrgenmode none", f"link set {end} up"]
     for command in (*cable, f"address add {CABLE_HOST}/24 dev v0", "route add default dev v0"):
         subprocess.run(["ip", *command.split()], check=True)
     listeners, hosts = {}, {}
@@ -86,14 +89,22 @@ def main(mode):
         async with open_renderer() as renderer:
             assert b"<p>done</p>" in (await renderer.render(f"{site.url}/")).html
 
+    def list_missing():
+        return {*KINDS, "disallowed"} - OPTIONAL - list_arrivals()
+
+    def browse():
+        with open_plain_browser(f"{site.url}/"):
+            deadline = time.monotonic() + TEST_TIMEOUT_S / 9
+            while list_missing() and time.monotonic() < deadline:
+                time.sleep(0.05)
+
     with open_site(pages) as site:
         if mode == "guarded":
             trio.run(render)
         else:
-            with open_plain_browser(f"{site.url}/"):
-                deadline = time.monotonic() + TEST_TIMEOUT_S / 3
-                while {*KINDS, "disallowed"} - OPTIONAL - list_arrivals() and time.monotonic() < deadline:
-                    time.sleep(0.05)
+            for _ in range(3):  # a browser on a busy machine may drop a request, such as a prefetch
+                if list_missing():
+                    browse()
         print("arrived:", *sorted(list_arrivals()))
 
 
