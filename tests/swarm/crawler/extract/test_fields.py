@@ -131,8 +131,8 @@ def test_degenerate_json_yields_none(page: str) -> None:
 
 
 def test_depth_of_malformed_json_is_limited_in_every_process() -> None:
-    assert extract_field("[" * 150 + "7,", "json:") is not None
-    assert extract_field("[" * 250 + "7,", "json:") is None
+    assert extract_field("[" * 150 + "7," + "]" * 150, "json:") is not None
+    assert extract_field("[" * 250 + "7," + "]" * 250, "json:") is None
 
 
 async def test_main_content_is_converted_to_markdown(monkeypatch: pytest.MonkeyPatch) -> None:
