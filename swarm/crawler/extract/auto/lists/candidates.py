@@ -49,6 +49,8 @@ def build_records(layout: Layout, group: Sequence[Box]) -> list[Box]:
     records = [box for box in group if _is_like(layout, box, model)]
     if len(records) > 2 and _is_header(layout, records[0], records[1:]):
         del records[0]
+    if model.tag == "dt":
+        return [extend_record(layout, term, lambda box: box.tag == "dd") for term in records]
     return _add_followers(layout, records) if len(records) > 1 else records
 
 
@@ -107,14 +109,14 @@ def is_extended(layout: Layout, record: Box) -> bool:
 
 
 def _add_followers(layout: Layout, records: list[Box]) -> list[Box]:
-    """Extend records that have no element of their own, such as a heading and a paragraph, or ``dt`` and ``dd``."""
+    """Extend records that have no element of their own, such as a heading and a paragraph."""
     pairs = [(left, right) for left, right in itertools.pairwise(records) if left.parent is right.parent]
     apart = [(left, right) for left, right in pairs if left.text_stop < right.text_start]
     if 2 * len(apart) <= len(pairs):
         return records
     gaps = [list(_iter_followers(layout, left, right.index)) for left, right in apart]
     first = apart[0][0]
-    if any(box.tag == first.tag and compare_shapes(box, first) > MIN_SIMILARITY for box in gaps[0]):
+    if 2 * sum(any(_is_twin(box, first) for box in gap) for gap in gaps) > len(gaps):
         return records  # the records between these have another class, such as "even"
     counts = Counter(kind for gap in gaps for kind in {box.kind for box in gap if box.size})
     usual = {kind for kind, count in counts.items() if 2 * count >= len(gaps)}
@@ -128,6 +130,10 @@ def _add_followers(layout: Layout, records: list[Box]) -> list[Box]:
     if _starts_midway(layout, first, extended[-1], usual, constant):
         return []
     return extended[:-1] if _is_next_section(layout, records, extended[-1]) else extended
+
+
+def _is_twin(box: Box, record: Box) -> bool:
+    return box.tag == record.tag and compare_shapes(box, record) > MIN_SIMILARITY
 
 
 def _is_next_section(layout: Layout, records: Sequence[Box], last: Box) -> bool:

@@ -187,6 +187,9 @@ def _iter_small_ancestors(box: Box, record: Box) -> Iterator[Box]:
 def _read_date(layout: Layout, record: Box, title: Box, language: str) -> str | None:
     texts = [box.attributes.get("datetime") or "" for box in layout.list_inside(record) if box.tag == "time"]
     pieces = layout.texts[record.text_start : title.text_start] + layout.texts[title.text_stop : record.text_stop]
+    inside = range(title.text_start, title.text_stop)
+    if any(layout.owners[index].href for index in inside):  # only the link names the record
+        pieces += (layout.texts[index] for index in inside if not layout.owners[index].href)
     texts += (piece for piece in pieces if len(piece) <= MAX_LABEL_CHARACTERS and YEAR.search(piece))
     texts += _iter_tooltips(layout, record)
     return next((date for text in texts for date, _ in find_dates(text, language)), None)

@@ -31,6 +31,22 @@ def titles_of(html):
     return [row.values["title"] for row in find(html)]
 
 
+def test_a_term_with_its_definitions_is_a_record_whatever_their_classes():
+    entries = [f"<dt><a href=/t/{name}>{name}</a><dd>A tea that is sold loose" for name in (*TEAS, "Bancha", "Ceylon")]
+    entries[1] = "<dt><a href=/t/Assam>Assam</a><dd class=wide>A malty tea<dd>From India"
+    rows = find(f"<h1>Teas</h1><dl>{''.join(entries)}</dl>")
+
+    assert [row.values["title"] for row in rows] == [*TEAS, "Bancha", "Ceylon"]
+    assert rows[1].values["text"] == "Assam A malty tea From India"
+
+
+def test_a_date_in_a_heading_counts_only_beside_its_link():
+    html = "".join(f"<h3>2022-12-10 - <a href=/t/{name}>{name} of 2021-01-31</a></h3>{PROSE}" for name in TEAS)
+
+    assert [row.values["date"] for row in find(html)] == ["2022-12-10"] * len(TEAS)
+    assert [row.values["date"] for row in find(html.replace("2022-12-10 - ", ""))] == [None] * len(TEAS)
+
+
 def test_record_has_typed_columns_and_its_element():
     first, *rest = find(cards(details='<b>1.299,50 €</b> <time datetime="2024-03-01T10:00">Friday</time>'))
     assert first.values == {
