@@ -94,8 +94,9 @@ class Evidence:
         return [orjson.loads(line) for line in parsed.records.splitlines()]
 
     def is_similar(self, rows: Rows) -> bool:
-        """Return whether a page has most of the fields, by any candidate."""
-        found = [any(list_values(rows, one.expression) for one in field) for field in self.candidates.values()]
+        """Return whether a page has most of the fields, by the best candidates for it. ``td`` matches anywhere."""
+        chosen = [choose_candidate(field, self.own, rows, []) for field in self.candidates.values()]
+        found = [bool(list_values(rows, one.expression)) for one in chosen]
         return 2 * sum(found) > len(found)
 
 

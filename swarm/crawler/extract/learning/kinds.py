@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import islice
 from typing import Final
 
@@ -16,6 +16,7 @@ from selectolax.lexbor import LexborNode
 
 from swarm.crawler.extract.html_tree import HtmlPage
 from swarm.crawler.extract.learning.locate import find_matches, parse_example
+from swarm.crawler.extract.learning.paths import iter_ancestors
 from swarm.crawler.extract.page_data import PageData
 from swarm.crawler.extract.parse import is_found, records_of
 from swarm.crawler.extract.required import format_page_condition
@@ -54,6 +55,11 @@ class _Page:
 
     def count(self, path: int | None) -> int:
         return sum(one == path for one in self.paths.values())
+
+    def find_unique_path(self, element: LexborNode) -> int | None:
+        """Return the path of an element, or of its nearest ancestor, that occurs only once."""
+        paths = (self.paths.get(node.mem_id) for node in (element, *iter_ancestors(element)))
+        return next((path for path in paths if self.count(path) == 1), None)
 
 
 def describe_kind(
@@ -156,14 +162,14 @@ def _select_alike(
         is_alike = bool(common) and len(common) >= MIN_SIMILARITY * len((page.shape | own.shape) - frame)
         has_places = len(places) > 1 and places <= page.shape
         has_fields = page.found >= own.found and (has_places or page.data.url in related)
-        if (is_alike or has_fields) and not _is_list(page, own, places):
+        if (is_alike or has_fields) and not _is_list(page, own, elements.values()):
             yield page
 
 
-def _is_list(page: _Page, own: _Page, places: Collection[int | None]) -> bool:
+def _is_list(page: _Page, own: _Page, elements: Iterable[LexborNode]) -> bool:
     """Return whether a page repeats the example's template, as a blog's home page repeats that of a post."""
-    present = page.shape.intersection(places)
-    return bool(present) and all(own.count(place) == 1 < page.count(place) for place in present)
+    present = [element for element in elements if own.paths.get(element.mem_id) in page.shape]
+    return bool(present) and all(page.count(own.find_unique_path(element)) > 1 for element in present)
 
 
 def _list_classes(element: LexborNode) -> list[str]:

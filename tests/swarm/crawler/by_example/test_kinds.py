@@ -91,12 +91,12 @@ def test_a_single_example_gives_pages_of_its_kind():
     assert learn(*build_shop("wrapped", in_section), {"name": "Assam"})[1] == set(PRICES)
 
 
-def test_lists_that_repeat_the_template_of_a_post_give_no_rows():
+@pytest.mark.parametrize("byline", ["<time>{}</time>", "<ul><li>Ann<li>{}</ul>"])
+def test_lists_that_repeat_the_template_of_a_post_give_no_rows(byline):
     def show(name, heading):
         link = f"<h1><a href={paths[name]}>{name}</a></h1>"
-        return (
-            f"<article class=post><time>{dates[name]}</time>{heading or link}<div class=text><p>Leaves</div></article>"
-        )
+        header = byline.format(dates[name]) + (heading or link)
+        return f"<article class=post>{header}<div class=text><p>Leaves</div></article>"
 
     dates = {name: f"{1998 + number}-05-01" for number, name in enumerate(PRICES)}
     paths = {name: f"/{date[:4]}/05/{name}" for name, date in dates.items()}
