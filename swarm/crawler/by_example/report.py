@@ -14,6 +14,8 @@ from swarm.formatting import shell
 __all__: list[str] = []
 
 MAX_SHOWN_CHARS: Final = 50
+#: If every field leaves this many values unread, they are other items.
+MIN_SURPLUS: Final = 3
 
 
 def describe_learning(evidence: Evidence, fields: Mapping[str, str], *, check: bool) -> Iterator[str]:
@@ -53,6 +55,16 @@ def list_warnings(evidence: Evidence, chosen: Mapping[str, Candidate], job: JobD
             yield f"{name} has the same value on every checked page, so its selector may match the wrong element"
         if candidate.cost >= FRAGILE_COST:
             yield f"{name} is selected by its position or the text around it, which may differ on other pages"
+    yield from _list_row_warnings(evidence, chosen, job)
+
+
+def _list_row_warnings(evidence: Evidence, chosen: Mapping[str, Candidate], job: JobDefinition) -> Iterator[str]:
+    """Yield the signs of too few or too many rows."""
+    if (evidence.each or len(chosen) > 1) and all(one.surplus >= MIN_SURPLUS for one in chosen.values()):
+        yield (
+            f"{'a row' if evidence.each else 'the page'} seems to have several items, but only one is extracted; "
+            f"to choose the rows, use {job.spell(OPTIONS['each'])}"
+        )
     if evidence.unwanted and not evidence.kind_options:
         yield (
             f"{evidence.unwanted[-1]} looks like another kind of page, but also gives a row; "

@@ -8,6 +8,8 @@ from itertools import groupby, zip_longest
 from operator import itemgetter
 from typing import Any, Final
 
+from selectolax.lexbor import LexborNode
+
 from swarm.crawler.extract.errors import ExtractionError
 from swarm.crawler.extract.fields import read_field
 from swarm.crawler.extract.hints import needs_javascript
@@ -21,6 +23,7 @@ from swarm.crawler.extract.learning.locate import (
     parse_example,
     query_json,
 )
+from swarm.crawler.extract.learning.paths import list_followers
 from swarm.crawler.extract.learning.repeats import find_row_selector
 from swarm.crawler.extract.links import extract_links
 from swarm.crawler.extract.page_data import PageData, absolute
@@ -90,16 +93,21 @@ def _read_example(page: HtmlPage, data: PageData, name: str, text: str) -> Value
 
 
 def _find_row(page: HtmlPage, data: PageData, values: Mapping[str, Value], each: str) -> tuple[int, int]:
-    """Return the index of the first row that has the most values, and the number of rows."""
+    """Return the index of the first row that has the most values, in it and then after it, and the number of rows."""
     if read_field("each", each).gives_json:
         items = [row["item"] for row in records_of(page, data, {"item": "json:"}, each=each)]
-        counts = [sum(any(query_json(item, value)) for value in values.values()) for item in items]
+        counts = [[sum(any(query_json(item, value)) for value in values.values())] for item in items]
     else:
         rows = list_rows(page, each)
-        counts = [sum(bool(find_matches(row, value, data.base_url)) for value in values.values()) for row in rows]
+        ids = {row.mem_id for row in rows}
+        counts = [[_count_values(parts, values, data) for parts in ([row], list_followers(row, ids))] for row in rows]
     if not counts:
         raise ExtractionError(f"the row selector {each} matches nothing", reason="bad_spec")
     return counts.index(max(counts)), len(counts)
+
+
+def _count_values(parts: Sequence[LexborNode], values: Mapping[str, Value], data: PageData) -> int:
+    return sum(any(find_matches(part, value, data.base_url) for part in parts) for value in values.values())
 
 
 def rank_links(pages: Sequence[tuple[HtmlPage | XmlPage, PageData]], *, like: str, is_list: bool) -> dict[str, Any]:

@@ -7,6 +7,7 @@ with the ordinary extraction code, so a learned expression behaves exactly like 
 from __future__ import annotations
 
 import re
+import statistics
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
@@ -14,8 +15,8 @@ from typing import TYPE_CHECKING, Any, Final
 import attrs
 
 from swarm.crawler.extract.fields import read_field, selector_of
-from swarm.crawler.extract.learning.locate import Match, find_matches, find_queries, fold, is_same, query_json
-from swarm.crawler.extract.learning.paths import iter_ancestors, list_selectors
+from swarm.crawler.extract.learning.locate import Match, Value, find_matches, find_queries, fold, is_same, query_json
+from swarm.crawler.extract.learning.paths import iter_ancestors, list_follower_selectors, list_followers, list_selectors
 from swarm.crawler.extract.parse import is_found, records_of
 from swarm.crawler.extract.values import number_in
 from swarm.errors import MalformedInput
@@ -60,6 +61,7 @@ STRUCK_COST: Final = 7.0
 FRAGILE_COST: Final = 7.0
 #: Complete paths, which always find their element.
 _LAST_RESORT: Final = ("body > ", "/html/", ":scope", "./")
+_POSITION: Final = re.compile(r":nth-of-type\(\d+\)")
 _STRUCK: Final = "del, s, strike, [style*=line-through]"
 _SYNONYMS: Final = dict.fromkeys(("name", "title"), r"name(?!=)|title|headline|\bh1\b")
 _BOILERPLATE: Final = re.compile(r"(?<![a-z])(?:nav|aside|footer|menu|sidebar|related|comments?)(?![a-z])")
@@ -82,11 +84,13 @@ class Candidate:
         expression: The expression, as for ``-e``.
         cost: An estimate of how likely it is to fail on other pages.
         hits: The number of known values that it returns.
+        surplus: How many more values of its kind the fullest row has than a usual row. A whole page usually has one.
     """
 
     expression: str
     cost: float
     hits: int
+    surplus: int = 0
 
 
 def learn_field(
@@ -195,17 +199,31 @@ def propose_expressions(name: str, sample: Sample, index: int, each: str | None)
         for query, cost in find_queries(sample.page, sample.data, value):
             expression = re.sub(r"\[0\](?!.*\[)", "[]", query) if suffix else query
             yield expression + suffix, cost + _rate_name(name, query), expression
-    matches = find_matches(row or sample.page.elements("html")[0], value, sample.data.base_url)[:MAX_MATCHES]
+    followers = [] if row is None else list_followers(row, {one.mem_id for one in rows if one is not None})
+    for count, part in enumerate([row or sample.page.elements("html")[0], *followers]):
+        matches = find_matches(part, value, sample.data.base_url)[:MAX_MATCHES]
+        for expression, cost, place in _propose_for_matches(name, value, matches, row, followers[:count]):
+            yield expression + suffix, cost, place
+
+
+def _propose_for_matches(
+    name: str, value: Value, matches: Sequence[Match], row: LexborNode | None, followers: Sequence[LexborNode]
+) -> Iterator[tuple[str, float, str]]:
+    """Yield the expressions for matches in the page, in a row, or in the last of the row's ``followers``."""
     # Outside a row, a bare number is often unrelated, like that of a step or a page.
     has_exact = row is not None and not isinstance(value, str) and any(map(_is_bare_number, matches))
     for match in matches:
         is_embedded = has_exact and not match.attribute and not _is_bare_number(match)
         cost = match.cost + BOILERPLATE_COST * (row is None and is_boilerplate(match.element))
-        for selector, selector_cost in list_selectors(match, name, row):
+        if row is not None and followers:
+            selectors = list_follower_selectors(match, name, row, followers)
+        else:
+            selectors = list_selectors(match, name, row)
+        for selector, selector_cost in selectors:
             has_value = isinstance(value, str) and len(value) > 3 and fold(value) in fold(selector)
             name_cost = _rate_name(name, selector) or EMBEDDED_COST * is_embedded
             total = cost + selector_cost + name_cost + VALUE_COST * has_value
-            yield selector + match.filters + suffix, total, str(match.element.mem_id)
+            yield selector + match.filters, total, str(match.element.mem_id)
 
 
 def _is_bare_number(match: Match) -> bool:
@@ -243,6 +261,7 @@ def _verify(
 ) -> tuple[Candidate, list[list[Any]]] | None:
     """Run an expression, and return it with its values on each page if it gives a known one."""
     hits, rows, empty, is_ambiguous, values = 0, 0, 0, False, []
+    surplus = 0
     try:
         field = read_field("field", expression, in_row=each is not None)
         for sample in samples:
@@ -254,13 +273,24 @@ def _verify(
                 for value, wanted in zip(found, sample.values, strict=False)
             )
         if hits and field.selector is not None and not field.is_list:
-            matches = _extract(samples[0], f"{selector_of(expression)} all:", each)
+            selector = selector_of(expression)
+            matches = _extract(samples[0], f"{selector} all:", each)
             is_ambiguous = any(len(set(row)) > 1 for row in matches)
+            surplus = _count_surplus(samples[0], selector, each, matches)
     except MalformedInput:  # a name in the page is not valid in a selector, or the matches exceed a limit
         return None
     if not hits:
         return None
-    return Candidate(expression, cost + AMBIGUITY_COST * is_ambiguous + EMPTY_ROWS_COST * empty / rows, hits), values
+    cost += AMBIGUITY_COST * is_ambiguous + EMPTY_ROWS_COST * empty / rows
+    return Candidate(expression, cost, hits, surplus), values
+
+
+def _count_surplus(sample: Sample, selector: str, each: str | None, matches: Sequence[Sequence[str]]) -> int:
+    """Return ``Candidate.surplus``. A selector with a position picks one of the matches that it has without it."""
+    if _POSITION.search(selector):
+        matches = _extract(sample, f"{_POSITION.sub('', selector)} all:", each)
+    counts = [len(row) for row in matches]
+    return max(counts) - (statistics.median_low(counts) if each else 1)
 
 
 def _extract(sample: Sample, expression: str, each: str | None) -> list[Any]:

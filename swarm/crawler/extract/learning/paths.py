@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
-from itertools import islice
-from typing import Final
+from collections.abc import Container, Iterator, Sequence
+from itertools import islice, takewhile
+from typing import Final, Literal
 
 from selectolax.lexbor import LexborNode
 
@@ -27,6 +27,8 @@ UNCERTAIN_LABEL_COST: Final = 7.0
 POSITION_COST: Final = 6.0
 MAX_ANCESTORS: Final = 8
 MAX_LABEL_CHARS: Final = 40
+#: An item without a wrapper has at most this many elements after its first.
+MAX_FOLLOWERS: Final = 5
 
 _TAG_COSTS: Final = {"h1": 0.5, "title": 2.0, "main": 2.0, "article": 2.5, "time": 2.0, "h2": 3.0, "h3": 3.0}
 _SEMANTIC_ATTRIBUTES: Final = (
@@ -78,6 +80,47 @@ def list_selectors(match: Match, name: str, row: LexborNode | None) -> Iterator[
         texts = [child.mem_id for child in element.iter(include_text=True) if child.is_text_node]
         path = _build_position(element, row, as_xpath=True)
         yield f"{path}/text()[{texts.index(node.mem_id) + 1}]", 2 * POSITION_COST + 1
+
+
+def list_follower_selectors(
+    match: Match, name: str, row: LexborNode, followers: Sequence[LexborNode]
+) -> Iterator[tuple[str, float]]:
+    """Yield selectors that lead from a row through its followers to a match in the last one.
+
+    Each step is to the adjacent element, so a row that lacks a follower does not get the value of the next row.
+    """
+    *between, last = followers
+    start = " + ".join([":scope", *(_describe_follower(one, row)[0][0] for one in between)])
+    xpath = "." + "".join(f"/following-sibling::*[1]/self::{one.tag}" for one in followers)
+    for selector, cost in list_selectors(match, name, last):
+        if selector.startswith(("/", "./")):
+            yield xpath + selector.removeprefix("."), cost + ANCESTOR_COST + POSITION_COST * (last.tag == row.tag)
+            continue
+        inner = selector.removeprefix(":scope") if selector.startswith(":scope") else f" {selector}"
+        is_whole = match.element.mem_id == last.mem_id and selector == ":scope"
+        for step, step_cost in _describe_follower(last, row)[:3]:
+            yield f"{start} + {step}{inner}", step_cost if is_whole else cost + step_cost / 4
+
+
+def _describe_follower(follower: LexborNode, row: LexborNode) -> list[tuple[str, float]]:
+    """Return the simple selectors of a follower, narrowed where they would also match the next row."""
+    own, others = dict(describe(follower)), dict(describe(row))
+    exclusion = next((f":not({css})" for css in others if css not in own), "")
+    return [(css + exclusion * (css in others), cost) for css, cost in own.items()]
+
+
+def list_followers(row: LexborNode, rows: Container[int]) -> list[LexborNode]:
+    """Return the elements between a row and the next, such as the ``dd`` of a ``dt``. ``rows`` has their IDs."""
+    siblings = islice(iter_siblings(row, "next"), MAX_FOLLOWERS)
+    return list(takewhile(lambda sibling: sibling.mem_id not in rows, siblings))
+
+
+def iter_siblings(element: LexborNode, side: Literal["prev", "next"]) -> Iterator[LexborNode]:
+    """Yield the elements on one side of an element, nearest first."""
+    node = element
+    while (node := getattr(node, side)) is not None:
+        if node.is_element_node:
+            yield node
 
 
 def list_css(element: LexborNode, row: LexborNode | None) -> Iterator[tuple[str, float]]:
@@ -207,11 +250,7 @@ def _find_previous(node: LexborNode, *, with_text: bool) -> LexborNode | None:
 
 
 def _count_position(element: LexborNode) -> int:
-    position, sibling = 1, element.prev
-    while sibling is not None:
-        position += sibling.tag == element.tag
-        sibling = sibling.prev
-    return position
+    return 1 + sum(sibling.tag == element.tag for sibling in iter_siblings(element, "prev"))
 
 
 def _build_steps(element: LexborNode, ancestor: LexborNode | None, *, as_xpath: bool = False) -> str:

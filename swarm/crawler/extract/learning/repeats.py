@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import islice
 from typing import Final
 
 from selectolax.lexbor import LexborNode
@@ -13,10 +14,13 @@ from swarm.crawler.extract.html_tree import HtmlPage
 from swarm.crawler.extract.learning.learn import MAX_MATCHES, is_boilerplate, list_rows
 from swarm.crawler.extract.learning.locate import REGEX_COST, Match, Value, find_matches, query_json, walk_json
 from swarm.crawler.extract.learning.paths import (
+    MAX_FOLLOWERS,
     UNCERTAIN_LABEL_COST,
     is_item_class,
     iter_ancestors,
+    iter_siblings,
     list_css,
+    list_followers,
     list_labelled,
 )
 from swarm.crawler.extract.page_data import PageData
@@ -26,6 +30,8 @@ from swarm.errors import MalformedInput
 #: One value repeats by chance more easily than several do together.
 MIN_ROWS: Final = 2
 MIN_ROWS_OF_ONE_FIELD: Final = 3
+#: A parent that has a run of siblings no more often than this is one item, not a list of them.
+MAX_RUNS_PER_ITEM: Final = 2
 #: For a selector that matches only other elements than the rows.
 EXTRA_ROWS_COST: Final = 20.0
 _ITEM_TAGS: Final = frozenset({"li", "tr", "option", "article"})
@@ -76,22 +82,78 @@ class _Layout:
         return self._peers[element.mem_id]
 
     def find_rows(self, seed: LexborNode, matches: Sequence[Mapping[int, Match]]) -> list[LexborNode]:
-        """Return the smallest repeated element that holds a seed and a match of each field, followed by its peers."""
+        """Return the smallest repeated element that holds a seed and a match of each field, followed by its peers.
+
+        An item without a wrapper, such as a ``dt`` and its ``dd``, is represented by its first element: its head.
+        """
         for row in (seed, *iter_ancestors(seed)):
-            inside = [field.get(row.mem_id) for field in matches]
-            if None in inside or row.tag in ("td", "th") or (len(matches) == 1 and _is_bare(row, seed)):
+            if row.tag in ("td", "th") or (len(matches) == 1 and _is_bare(row, seed)):
                 continue
-            holders = [self._find_holders(match.element) for match in inside if match is not None]
-            counts = [(peer, sum(peer.mem_id in ids for ids in holders)) for peer in self.list_peers(row)]
-            if sum(count == len(matches) for _, count in counts) >= (
-                MIN_ROWS if len(matches) > 1 else MIN_ROWS_OF_ONE_FIELD
-            ):
-                return _widen([row, *(peer for peer, count in counts if count and peer.mem_id != row.mem_id)])
+            inside = [field[row.mem_id] for field in matches if row.mem_id in field]
+            # A description may mention the name that precedes it.
+            has_values = sum(match.cost < REGEX_COST for match in inside) == len(matches)
+            if not has_values and (heads := self._find_heads(row, matches)):
+                return heads
+            if len(inside) == len(matches) and (rows := self._find_wrappers(row, inside)):
+                return rows
         return []
+
+    def _find_wrappers(self, row: LexborNode, inside: Sequence[Match]) -> list[LexborNode]:
+        """Return an element and its peers, if enough of them have a counterpart of each match."""
+        holders = [self._find_holders(match.element) for match in inside]
+        counts = [(peer, sum(peer.mem_id in ids for ids in holders)) for peer in self.list_peers(row)]
+        needed = MIN_ROWS if len(inside) > 1 else MIN_ROWS_OF_ONE_FIELD
+        if sum(count == len(inside) for _, count in counts) < needed:
+            return []
+        return _widen([row, *(peer for peer, count in counts if count and peer.mem_id != row.mem_id)])
+
+    def _find_heads(self, part: LexborNode, matches: Sequence[Mapping[int, Match]]) -> list[LexborNode]:
+        """Return the first elements of items that are runs of siblings, beginning with the item that has ``part``."""
+        for head in (part, *islice(iter_siblings(part, "prev"), MAX_FOLLOWERS)):
+            own = _find_cheapest(field.get(head.mem_id) for field in matches)
+            # If all siblings have one tag, as table rows do, only their content tells the heads apart.
+            for holders in map(self._find_holders, (own.element, _unwrap(own.element)) if own else ()):
+                heads = {one.mem_id: one for one in (head, *self.list_peers(head)) if one.mem_id in holders}
+                elements = _locate_in_run(heads, matches)
+                if elements and self._are_repeated(heads, elements):
+                    return list(heads.values())
+        return []
+
+    def _are_repeated(self, heads: Mapping[int, LexborNode], elements: Sequence[LexborNode]) -> bool:
+        """Return whether the runs that have a peer of each element are a list, and not the parts of larger items."""
+        runs = [[head, *list_followers(head, heads)] for head in heads.values()]
+        for holders in map(self._find_holders, elements):
+            runs = [run for run in runs if any(part.mem_id in holders for part in run)]
+        parents = {head.parent.mem_id for head, *_ in runs if head.parent}
+        is_terms = all(head.tag == "dt" for head in heads.values())
+        return len(runs) > len(parents) * (1 if is_terms else MAX_RUNS_PER_ITEM)
 
     def _find_holders(self, element: LexborNode) -> set[int]:
         """Return the IDs of an element's peers and of their ancestors."""
         return {node.mem_id for peer in self.list_peers(element) for node in (peer, *iter_ancestors(peer))}
+
+
+def _unwrap(element: LexborNode) -> LexborNode:
+    """Return the innermost element that has all the text of an element."""
+    text = element.text(strip=True)
+    while inner := next((child for child in element.iter() if child.text(strip=True) == text), None):
+        element = inner
+    return element
+
+
+def _find_cheapest(matches: Iterable[Match | None]) -> Match | None:
+    return min(filter(None, matches), key=lambda match: match.cost, default=None)
+
+
+def _locate_in_run(heads: Mapping[int, LexborNode], matches: Sequence[Mapping[int, Match]]) -> list[LexborNode]:
+    """Return the element of each value in the first run, or nothing if one is missing or all are in its head."""
+    head = next(iter(heads.values()))
+    # Siblings that no selector tells from the heads are the cells of a grid, or the properties of one item.
+    classes = set.intersection(*map(_list_classes, heads.values()))
+    parts = [head, *(one for one in list_followers(head, heads) if one.tag != head.tag or classes - _list_classes(one))]
+    found = [_find_cheapest(field.get(part.mem_id) for part in parts) for field in matches]
+    elements = [match.element for match in found if match is not None]
+    return [] if None in found or all(_contains(head, element) for element in elements) else elements
 
 
 def _index_by_ancestor(matches: Sequence[Match]) -> dict[int, Match]:
@@ -99,15 +161,16 @@ def _index_by_ancestor(matches: Sequence[Match]) -> dict[int, Match]:
     return {node.mem_id: one for one in reversed(matches) for node in (one.element, *iter_ancestors(one.element))}
 
 
+def _list_classes(element: LexborNode) -> set[str]:
+    return {name for name in (element.attributes.get("class") or "").split() if not is_item_class(name)}
+
+
 def _is_similar(one: LexborNode, other: LexborNode) -> bool:
     if one.tag != other.tag:
         return False
-    first, second = (
-        {name for name in (node.attributes.get("class") or "").split() if not is_item_class(name)}
-        for node in (one, other)
-    )
+    first, second = map(_list_classes, (one, other))
     if not (first and second):
-        return one.tag in _ITEM_TAGS or (first == second and bool(one.id) == bool(other.id))
+        return one.tag in (*_ITEM_TAGS, "dt", "dd") or (first == second and bool(one.id) == bool(other.id))
     return 2 * len(first & second) > min(len(first), len(second))
 
 

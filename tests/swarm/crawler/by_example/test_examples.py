@@ -83,6 +83,28 @@ def test_selectors_that_miss_the_users_other_page_get_a_warning(site, pages):
     assert f"the selectors miss most fields on {site.url}/b" in learn_selectors(job, urls, None).warnings[0]
 
 
+def test_items_that_cannot_be_told_apart_get_a_warning(site, pages):
+    items = [f"<p>Tea {name}</p><p>Grown in {name}land</p>" for name in "ABCDEFG"]
+    sections = (f"<div class=section>{''.join(part)}</div>" for part in (items[:2], items[2:]))
+    pages["/teas"] = reply("".join(sections).encode(), headers=HTML)
+    url = f"{site.url}/teas"
+    job = JobDefinition("crawl", [url], {"example": {"name": "Tea B", "origin": "Grown in Bland"}, **LOCAL})
+
+    assert "a row seems to have several items" in learn_selectors(job, [url], None, check=False).warnings[-1]
+
+
+def test_a_page_that_only_the_worst_candidates_match_is_not_similar(site, pages):
+    table = "<table class=form><tr><th>{}<td>{}<tr><th>{}<td>{}</table><a href=/note7>Note</a>"
+    pages["/ticket3"] = reply(table.format("Title", "Leaking pot", "Status", "open").encode(), headers=HTML)
+    pages["/note7"] = reply(table.format("Author", "Ann", "Date", "today").encode(), headers=HTML)
+    url = f"{site.url}/ticket3"
+    job = JobDefinition("crawl", [url], {"example": {"title": "Leaking pot", "status": "open"}, **LOCAL})
+    learned = learn_selectors(job, [url], None)
+
+    assert f"  skipped {site.url}/note7: it does not have most of the fields" in learned.report
+    assert learned.warnings == []
+
+
 def test_a_resumed_crawl_keeps_its_selectors(site, pages, tmp_path, monkeypatch):
     for name in ("CONFIG", "DATA", "STATE"):
         monkeypatch.setenv(f"XDG_{name}_HOME", str(tmp_path / name))

@@ -79,6 +79,10 @@ def test_a_given_row_selector_is_kept():
         (f"{DETAIL}{repeat(CARD, TEAS[1:])}", ROWS[0]),
         (f"{DETAIL}<section>{repeat(CARD)}</section>", {"price": 12.5}),
         ("<table><tr><th>Origin<td>Japan<tr><th>Weight<td>1 kg<tr><th>Year<td>2024</table>", {"x": "Japan"}),
+        (
+            "<table>" + "".join(f"<tr><th>Farm<td><a>Hill {name}</a><tr><th>Grade<td>Fine {name}" for name in "ABC"),
+            {"farm": "Hill A", "grade": "Fine A"},
+        ),
         ('<ol class="breadcrumb"><li>Home<li>Teas<li>Green tea</ol>', {"category": "Teas"}),
         ("<div><p>A mild tea.<p>Keep it dry.<p>Sold loose.</div>", {"summary": "A mild tea."}),
     ],
@@ -187,3 +191,57 @@ def test_a_former_price_is_not_learned(usual, reduced, price):
     cells = {"Ash": usual.format("$2.00"), "Elm": reduced, "Oak": usual.format("$3.00")}
     html = "".join(f"<div class=card><h3>{name}</h3>{cell}</div>" for name, cell in cells.items())
     assert [row["price"] for row in learn(html, {"name": "Ash", "price": "2.00"})[1]] == [2, price, 3]
+
+
+TREES = {name: f"Wood for {name.lower()}-frames" for name in "ABCDEFG"}
+
+
+def list_trees(template, names):
+    return "".join(template.format(name=f"Tree {name}", use=TREES[name]) for name in names)
+
+
+@pytest.mark.parametrize(
+    ("tag", "template"),
+    [
+        ("dl", "<dt><a href=/t>{name}</a><dd>{use}"),
+        ("dl", "<dt>{name}<dd><b>Size:</b> tall <b>Use:</b> {use}"),
+        ("div", "<h3>{name}</h3><p class=meta>Native</p><p>{use}</p>"),
+        ("table", "<tr class=tree><td><a href=/t>{name}</a><tr><td>{use}"),
+    ],
+)
+def test_items_without_a_wrapper_are_rows_in_every_section(tag, template):
+    html = "".join(
+        f"<div class=section><h2>Trees</h2><{tag}>{list_trees(template, names)}</{tag}></div>"
+        for names in ("AB", "CDEFG")
+    )
+    rows = [{"name": f"Tree {name}", "use": use} for name, use in TREES.items()]
+    assert learn(html, rows[1])[1] == rows
+
+
+@pytest.mark.parametrize(
+    "template",
+    [
+        "<dl><dt>{}<dd class=wide>{}<dt>{}<dt>{}<dd>{}<dt>{}<dd>{}</dl>",
+        "<table><tr class=a><td><b>{}</b><tr><td>{}<tr class=a><td><b>{}</b>"
+        + "<tr class=a><td><b>{}</b><tr><td>{}" * 2,
+    ],
+)
+def test_a_term_gets_only_its_own_description(template):
+    html = template.format("Ash", "Ash makes oars", "Box", "Elm", "For pegs", "Yew", "For bows")
+    assert learn(html, {"name": "Ash", "use": "Ash makes oars"})[1] == [
+        {"name": "Ash", "use": "Ash makes oars"},
+        {"name": "Box", "use": None},
+        {"name": "Elm", "use": "For pegs"},
+        {"name": "Yew", "use": "For bows"},
+    ]
+
+
+@pytest.mark.parametrize(
+    "parts",
+    [
+        "<h3>{name}</h3><p>{price}</p><h3>Origin</h3><p>Japan</p>",
+        "<div><a>{name}</a></div><div>{price}</div>" + "<div><a>Japan</a></div><div>Loose</div>" * 2,
+    ],
+)
+def test_the_parts_of_an_item_are_not_rows(parts):
+    assert learn(repeat(f"<div class=card>{parts}</div>"), BOTH) == (".card", ROWS)
