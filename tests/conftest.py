@@ -18,6 +18,7 @@ from pathlib import Path
 import pytest
 import structlog
 from hypothesis import HealthCheck, settings
+from hypothesis.internal.conjecture import providers
 
 from tests.postgres import Postgres, postgres_cluster
 from tests.tiers import is_long
@@ -83,6 +84,12 @@ def postgres_database(postgres: Postgres) -> Iterator[str]:
     url = postgres.new_database()
     yield url
     postgres.drop(url)
+
+
+def pytest_sessionstart() -> None:
+    """Keep Hypothesis from drawing constants from imported modules, which depend on the other tests in the run."""
+    if settings().derandomize:
+        pytest.MonkeyPatch().setattr(providers, "is_local_module_file", lambda path: False)
 
 
 @pytest.hookimpl(wrapper=True)

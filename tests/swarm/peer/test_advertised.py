@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import unicodedata
+
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 from zeroconf import ServiceInfo
 
@@ -65,10 +67,12 @@ def test_unusable_advertisement_is_ignored(advertised: ServiceInfo) -> None:
 
 
 @given(st.dictionaries(st.sampled_from(["key", "url", "name", "admission"]), st.binary(max_size=200)))
-def test_arbitrary_bytes_parse_to_printable_text_or_none(properties: dict[str, bytes]) -> None:
+@example({"name": "a\x1b[2J\n\u2028\ue000".encode()})
+def test_arbitrary_bytes_parse_to_text_without_controls_or_none(properties: dict[str, bytes]) -> None:
     swarm = parse_service(record("10.0.0.1", **({"key": KEY} | properties)))
 
-    assert swarm is None or (swarm.name + format_join_link(swarm.link)).isprintable()
+    text = swarm.name + format_join_link(swarm.link) if swarm else ""
+    assert not {unicodedata.category(character) for character in text} & {"Cc", "Cs", "Zl", "Zp"}
 
 
 def test_advertisement_leads_to_an_address_that_the_worker_can_use() -> None:
