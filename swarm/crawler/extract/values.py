@@ -44,8 +44,10 @@ _PRICE_INTRODUCTION: Final = re.compile(
 )
 _DIGITS: Final = r"\d[\d.,]{0,20}"
 _DISCOUNT: Final = re.compile(rf"{_DIGITS}\s?%|(?i:\bsave):?\s*{CURRENCY}?\s?{_DIGITS}|{_DIGITS}\s(?i:off\b)")
-#: Without a currency, ``10<sup>12</sup>`` may be a power or a price.
-_POWER_OF_TEN: Final = re.compile(rf"(?!.*{CURRENCY})\s*(?:{_DIGITS}\s?[×x·]\s?)?10\^[-−]?\d", re.DOTALL)
+#: Without a currency, ``2<sup>31</sup>`` may be a power or a price. Exponents such as 00 and 99 are cents.
+_POWER: Final = re.compile(
+    rf"(?!.*{CURRENCY})\D*(?:{_DIGITS}\s?[×x·]\s?)?(?:[2-9]|10|16)\^(?!00|9\d)[-−]?\d", re.DOTALL
+)
 _BARE_NUMBER: Final = re.compile(r"\s*[+-]?\d*[.,]\d+\s*")
 
 #: How many characters before an element boundary are examined: more than any number has.
@@ -107,7 +109,7 @@ def _is_spoken_label(run: Run) -> bool:
 
 def _number_in_runs(runs: Sequence[Run], decimal_mark: str, context: NumberContext | None) -> int | float | None:
     """Return the number in formatted text. A struck-out number counts only if none replaces it."""
-    if _POWER_OF_TEN.match("".join("^" * (run.is_superscript and not run.is_cents) + run.text for run in runs)):
+    if _POWER.match("".join("^" * (run.is_superscript and not run.is_cents) + run.text for run in runs)):
         return None
     if struck := "".join(run.text for run in runs if run.is_struck):
         current = _join_runs([LINE_BREAK if run.is_struck else run for run in runs])

@@ -208,9 +208,19 @@ def test_a_value_is_read_according_to_its_source(page: str, field: str, value: o
 
 
 @pytest.mark.parametrize(
-    ("markup", "number"), [("10<sup>12</sup>", None), ("5.97 × 10<sup>24</sup> kg", None), ("10<sup>12</sup> €", 10.12)]
+    ("markup", "number"),
+    [
+        ("10<sup>12</sup>", None),
+        ("5.97 × 10<sup>24</sup> kg", None),
+        ("2<sup>31</sup>", None),
+        ("up to 2<sup>8</sup> bytes", None),
+        ("10<sup>12</sup> €", 10.12),
+        ("$2<sup>31</sup>", 2.31),
+        ("4<sup>99</sup>", 4.99),
+        ("12<sup>50</sup>", 12.5),
+    ],
 )
-def test_a_power_of_ten_is_not_read_as_cents(markup, number):
+def test_a_power_is_not_read_as_cents(markup, number):
     assert number_in_html(markup) == number
 
 
