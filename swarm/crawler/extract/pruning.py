@@ -17,10 +17,12 @@ from swarm.crawler.extract.visible_text import BLOCK, is_hidden
 
 __all__: list[str] = []
 
+#: Buttons beside code, alone or in a toolbar.
+_CODE_BUTTONS: Final = "pre + button, button:has(+ pre), pre + div > button:is(:last-child, :has(+ button))"
 #: Elements whose text is not part of the document. The converter reads TeX from scripts.
 NOT_TEXT: Final = (
     ':is(script:not([type^="math/"]), style, template, iframe, select, textarea, video, audio,'
-    f" {CODE_LABELS}, *:is(pre + button, pre + div > button, button:has(+ pre)):not({DISCLOSURE})):not(body)"
+    f" {CODE_LABELS}, *:is({_CODE_BUTTONS}):not({DISCLOSURE})):not(body)"
 )
 NAVIGATION: Final = ":is(nav, dialog, [role=navigation]):not(body, [role=tablist], :has(> [role=tablist]))"
 SITE_FRAME: Final = (
@@ -35,11 +37,13 @@ _PANEL_TITLE: Final = f"{DISCLOSURE}, button, h2, h3, h4, h5, h6, dt"
 _MAX_TITLE_LETTERS: Final = 150
 #: A panel that is mostly links is a menu if it has this many.
 _MIN_MENU_LINKS: Final = 3
+#: A panel with a form and more text than this is not just a login or search box.
+_MAX_FORM_LETTERS: Final = 150
 #: A teaser has a summary beside its link.
 _MIN_TEASER_LINK_SHARE: Final = 0.3
 #: Galleries have a copy of each caption for every layout. A shorter text may be repeated on purpose.
 _MIN_CAPTION_LETTERS: Final = 60
-#: Marks a panel that a link or button opens, for the later steps.
+#: Marks a panel that a reader can open, for the later steps.
 _PANEL: Final = "data-swarm-panel"
 #: An element with one of these is not a teaser.
 STRUCTURED_CONTENT: Final = f"table, math, [{_PANEL}], [role=tabpanel], {DISCLOSURE}"
@@ -64,8 +68,7 @@ def prune_page(body: LexborNode, counts: Counts) -> None:
             return 2 * letters.kept <= page.kept
         if not is_hidden(element) or letters.kept > 0.75 * page.kept:  # a script reveals the whole content
             return False
-        if element.id in targets:
-            element.attrs[_PANEL] = ""
+        element.attrs[_PANEL] = ""
         return not _is_hidden_content(element, counts, targets)
 
     _prune(body, is_unwanted)
@@ -117,7 +120,8 @@ def _is_hidden_content(element: LexborNode, counts: Counts, targets: set[str]) -
     if element.css_first('math, script[type^="math/"]'):
         return True
     is_menu = letters.is_mostly_links and len(element.css("a")) >= _MIN_MENU_LINKS
-    if is_menu or element.css_first("input"):
+    is_form = letters.total <= _MAX_FORM_LETTERS and element.css_first("form input") is not None
+    if is_menu or is_form:
         return False
     return element.id in targets or "aria-labelledby" in attributes or _follows_title_or_panel(element, counts)
 

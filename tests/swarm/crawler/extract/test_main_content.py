@@ -47,7 +47,11 @@ def read_added_words(page: str) -> str:
         ("<table><tr><th>Size<tr><td><div>3</div><div>400</div></table>", "Size 3 400"),
         ("<nav><a href=/>Home</a></nav><div role=search>Find</div><div role=dialog>Cookies?</div>", ""),
         ("<div hidden>Thank you for your order</div>", ""),
+        ("<div><h2>Decaf?</h2><div hidden><input type=checkbox disabled> Yes</div></div>", "Decaf Yes"),
+        ("<button aria-controls=f></button><div id=f hidden><form>Password <input></form></div>", ""),
         ("<div><button>Copy</button><pre>pour</pre></div>", "pour"),
+        ("<div><pre>pour</pre><div><button>Wrap</button><button>Copy</button></div></div>", "pour"),
+        ("<div><pre>pour</pre><div><button>Decaf?</button><div hidden>Yes</div></div></div>", "pour Decaf Yes"),
         (
             "<button aria-controls=m></button><p id=m hidden><a href=/a>A</a><a href=/b>B</a><a href=/c>C</a></p>",
             "",
