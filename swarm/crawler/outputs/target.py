@@ -138,8 +138,8 @@ def read_target(output: str, output_format: str | None = None, *, table: str = T
 
 
 def has_markdown_field(fields: object) -> bool:
-    """Return whether a job's fields include that of ``--markdown``."""
-    return isinstance(fields, Mapping) and fields.get("markdown") == "markdown:"
+    """Return whether a job has the field of ``--markdown``, or one like it: ``markdown=#content markdown:``."""
+    return isinstance(fields, Mapping) and fields.get("markdown", "").split()[-1:] == ["markdown:"]
 
 
 def describe_unknown_extension(target: Target) -> str | None:

@@ -226,6 +226,12 @@ def test_a_saved_job_keeps_the_slash_of_its_folder(swarm, api):
     assert 'output = "docs/"' in Path("job.toml").read_text()
 
 
+def test_a_selected_element_can_fill_a_folder(swarm, api):
+    run_job(swarm, api, "one", options=("-e", "markdown=#content markdown:"))
+    swarm("results", "-o", "docs/")
+    assert read_files() == {"docs/0.md": "one"}
+
+
 def test_one_file(swarm, api):
     run_job(swarm, api, "one", "two")
     swarm("results", "-o", "all.md")
