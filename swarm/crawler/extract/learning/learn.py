@@ -61,7 +61,9 @@ STRUCK_COST: Final = 7.0
 FRAGILE_COST: Final = 7.0
 #: Complete paths, which always find their element.
 _LAST_RESORT: Final = ("body > ", "/html/", ":scope", "./")
-_POSITION: Final = re.compile(r":nth-of-type\(\d+\)")
+_POSITION: Final = re.compile(r":nth-of-type\(\d+\)|^\w+ \+ ")
+#: Unlike the cells of a table, more paragraphs than this are unusual even if every row has them.
+MAX_USUAL_PARAGRAPHS: Final = 3
 _STRUCK: Final = "del, s, strike, [style*=line-through]"
 _SYNONYMS: Final = dict.fromkeys(("name", "title"), r"name(?!=)|title|headline|\bh1\b")
 _BOILERPLATE: Final = re.compile(r"(?<![a-z])(?:nav|aside|footer|menu|sidebar|related|comments?)(?![a-z])")
@@ -288,9 +290,13 @@ def _verify(
 def _count_surplus(sample: Sample, selector: str, each: str | None, matches: Sequence[Sequence[str]]) -> int:
     """Return ``Candidate.surplus``. A selector with a position picks one of the matches that it has without it."""
     if _POSITION.search(selector):
-        matches = _extract(sample, f"{_POSITION.sub('', selector)} all:", each)
+        selector = _POSITION.sub("", selector)
+        matches = _extract(sample, f"{selector} all:", each)
     counts = [len(row) for row in matches]
-    return max(counts) - (statistics.median_low(counts) if each else 1)
+    usual = statistics.median_low(counts) if each else 1
+    if selector.split()[-1] == "p":
+        usual = min(usual, MAX_USUAL_PARAGRAPHS)
+    return max(counts) - usual
 
 
 def _extract(sample: Sample, expression: str, each: str | None) -> list[Any]:

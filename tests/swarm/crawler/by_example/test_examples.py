@@ -83,12 +83,14 @@ def test_selectors_that_miss_the_users_other_page_get_a_warning(site, pages):
     assert f"the selectors miss most fields on {site.url}/b" in learn_selectors(job, urls, None).warnings[0]
 
 
-def test_items_that_cannot_be_told_apart_get_a_warning(site, pages):
-    items = [f"<p>Tea {name}</p><p>Grown in {name}land</p>" for name in "ABCDEFG"]
-    sections = (f"<div class=section>{''.join(part)}</div>" for part in (items[:2], items[2:]))
+@pytest.mark.parametrize("split", [2, 4], ids=["unequal", "equal"])
+@pytest.mark.parametrize("name", "AB")
+def test_items_that_cannot_be_told_apart_get_a_warning(site, pages, split, name):
+    items = [f"<p>Tea {letter}</p><p>Grown in {letter}land</p>" for letter in "ABCDEFGH"]
+    sections = (f"<div class=section><h2>Teas</h2>{''.join(part)}</div>" for part in (items[:split], items[split:]))
     pages["/teas"] = reply("".join(sections).encode(), headers=HTML)
     url = f"{site.url}/teas"
-    job = JobDefinition("crawl", [url], {"example": {"name": "Tea B", "origin": "Grown in Bland"}, **LOCAL})
+    job = JobDefinition("crawl", [url], {"example": {"name": f"Tea {name}", "origin": f"Grown in {name}land"}, **LOCAL})
 
     assert "a row seems to have several items" in learn_selectors(job, [url], None, check=False).warnings[-1]
 
