@@ -11,6 +11,7 @@ import click
 import orjson
 
 from swarm.cli.output import number_of
+from swarm.content.manifest import UNREADABLE_NUMBERS
 from swarm.crawler.extract.fields import ALL, AUTO, JSONLD, MARKDOWN, read_field, selector_of, source_of
 from swarm.crawler.extract.hints import list_row_traps, near_selectors, needs_javascript
 from swarm.crawler.extract.load_more import MIN_ROWS, format_advice
@@ -19,6 +20,7 @@ from swarm.crawler.extract.pagination import read_bare_path
 from swarm.crawler.extract.parse import check_selectors, is_found
 from swarm.crawler.extract.pdf import wants_pdf
 from swarm.crawler.jobs.definition import format_arguments
+from swarm.crawler.reports.catalog import NUMBER_REMEDY
 from swarm.errors import MalformedInput
 from swarm.formatting import shell
 from swarm.web.capture import Capture, TaskFailed
@@ -47,7 +49,8 @@ async def explain_fields(
     if each and records:
         await _warn_of_row_traps(capture, parser, fields, each)
     await _report_further_matches(capture, parser, fields, each)
-    missing = [name for name in fields if not any(is_found(record[name]) for record in records)]
+    unreadable = _report_unreadable_numbers(url, records)
+    missing = [name for name in fields if name not in unreadable and not any(is_found(row[name]) for row in records)]
     if missing:
         warn_if_javascript(capture, spec)
     if each and not records:
@@ -59,19 +62,24 @@ async def explain_fields(
             await _suggest(capture, page, parser, each, "--each ", each=None)
         return
     for name in missing:
-        selector = fields[name]
-        part, source = selector_of(selector), source_of(selector)
-        if source == AUTO:
-            await _explain_column(capture, parser, read_field(name, selector).argument, each=each)
-            continue
-        click.echo(f"{url}: no match for {name}={selector}", err=True)
-        if source == MARKDOWN:
-            await _print_unfiltered_match(capture, parser, f"{MARKDOWN}:", each=each)
-        elif source:
-            await print_keys(capture, parser, source, each=each)
-        elif part == selector or not await _print_unfiltered_match(capture, parser, part, each=each):
-            filters = selector.strip().removeprefix(part)
-            await _suggest(capture, page, parser, part, f"-e {shell.quote(name)}=", each=each, filters=filters)
+        await _explain_missing_field(capture, page, parser, name, fields[name], each=each)
+
+
+async def _explain_missing_field(
+    capture: Capture, page: str, parser: Parser, name: str, selector: str, *, each: str | None
+) -> None:
+    part, source = selector_of(selector), source_of(selector)
+    if source == AUTO:
+        await _explain_column(capture, parser, read_field(name, selector).argument, each=each)
+        return
+    click.echo(f"{capture.url}: no match for {name}={selector}", err=True)
+    if source == MARKDOWN:
+        await _print_unfiltered_match(capture, parser, f"{MARKDOWN}:", each=each)
+    elif source:
+        await print_keys(capture, parser, source, each=each)
+    elif part == selector or not await _print_unfiltered_match(capture, parser, part, each=each):
+        filters = selector.strip().removeprefix(part)
+        await _suggest(capture, page, parser, part, f"-e {shell.quote(name)}=", each=each, filters=filters)
 
 
 async def suggest_page_types(
@@ -122,6 +130,16 @@ async def suggest_endpoint(
         advice = "; to read the other responses, use --next-param" if items < len(records) else ""
         click.echo(f"  it has {items} rows, and the page has {len(records)}{advice}", err=True)
     click.echo("  compare the rows of several pages first, because scripts may change the values", err=True)
+
+
+def _report_unreadable_numbers(url: str, records: Rows) -> dict[str, str]:
+    """Report the fields in which ``number:`` refused a text, and return an example of each."""
+    texts = {name: text for record in records for name, text in (record.get(UNREADABLE_NUMBERS) or {}).items()}
+    for name, text in texts.items():
+        click.echo(f"{url}: {name} is null, because {abbreviate(text)!r} is ambiguous or not a number", err=True)
+    if texts:
+        click.echo(f"  {NUMBER_REMEDY}", err=True)
+    return texts
 
 
 async def _explain_column(capture: Capture, parser: Parser, column: str, *, each: str | None) -> None:

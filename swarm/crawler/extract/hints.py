@@ -31,6 +31,7 @@ _NAMES: Final = re.compile(r"\b(?:class|id)\s*=\s*(?:\"([^\"]*)\"|'([^']*)'|([^\
 #: A trailing ``::text`` or ``::attr(name)``.
 _PSEUDO_ELEMENT: Final = re.compile(r"\s*::[\w-]+(?:\([^)]*\))?\s*$")
 _CSS_NAME: Final = re.compile(r"(?:([.#])|(?<![\w.#:\['\"-]))([a-zA-Z_][\w-]*)(?![\w(=-])")
+_FILTER_WITHOUT_COLON: Final = re.compile(r"\s(?:text|number|markdown|all)$")
 _QUOTED: Final = re.compile(r"(['\"])([^'\"]+)\1")
 _BY_COLUMN: Final = re.compile(r":(?:nth|first)-(?:child|of-type)|\bt[dh]\[\d|^t[dh]\b(?![.#:\[])")
 #: A loading message, a request to enable scripts, or the expression of a client-side template.
@@ -110,6 +111,8 @@ def near_selectors(selector: str, page: str) -> list[str]:
     tags = {tag.lower() for tag in _TAG.findall(page)}
     xpaths = _similar_xpaths(selector, names) if selector[:1] in "/.(@" and not re.match(r"\.[\w-]", selector) else None
     seen: dict[str, None] = {}
+    if _FILTER_WITHOUT_COLON.search(selector):
+        seen[f"{selector}:"] = None
     for candidate in xpaths if xpaths is not None else _similar_css(selector, names, tags):
         if candidate != selector:
             seen.setdefault(candidate)

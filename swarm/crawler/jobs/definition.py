@@ -173,8 +173,8 @@ class JobDefinition:
             check_selectors(fields, each=each or None)
         except MalformedInput as exc:
             hint = (
-                "use CSS such as title=h1::text ('title=h1 text:' includes nested text), or XPath that starts "
-                "with // or ./"
+                "use CSS such as title=h1::text, or XPath that starts with // or ./; filters follow the selector, "
+                "as in 'title=h1 text:'"
             )
             raise InvalidOption("extract", f"{extract}: {exc}", hint=hint) from exc
         if unknown := [name for name in self["require"] if name not in fields and name not in self["example"]]:

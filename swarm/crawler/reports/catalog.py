@@ -200,11 +200,12 @@ LOSSES: Final = {
     )
 }
 EMPTY_FIELDS: Final = _doubt("empty_fields", "no row has a value for {fields}", "check the selector with `swarm try`")
+NUMBER_REMEDY: Final = "set the decimal mark with 'number:,', select the digits with 'regex:', or use 'text:'"
 UNREADABLE_NUMBERS: Final = FindingType(
     "unreadable_numbers",
     Severity.DOUBT,
     "{count} left empty: the text is ambiguous or not a number",
-    "the _unreadable column has each text; set the decimal mark with 'number:,' or select the digits with 'regex:'",
+    f"the _unreadable column has each text; {NUMBER_REMEDY}",
     "number",
 )
 SCRIPT_PAGES: Final = _doubt(

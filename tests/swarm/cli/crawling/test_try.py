@@ -185,6 +185,20 @@ def test_unfiltered_match_is_shown_if_regex_fails(site: Site, capsys: pytest.Cap
     assert ".product-price::text matches '4.20', but the field's filters return nothing" in errors
 
 
+def test_a_refused_number_is_explained(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
+    _, [row], errors = run_try(capsys, f"{site.url}/tea", "-e", "size=concat('3-5', ' million') number:")
+
+    assert row["size"] is None
+    assert "size is null, because '3-5 million' is ambiguous or not a number" in errors
+    assert "no match" not in errors
+
+
+def test_a_filter_without_its_colon_is_corrected(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
+    _, _, errors = run_try(capsys, f"{site.url}/tea", "-e", "price=.product-price number")
+
+    assert "-e price='.product-price number:'" in errors
+
+
 def test_invalid_row_is_omitted_and_reported(site: Site, capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
     schema = tmp_path / "row.json"
     schema.write_text('{"properties": {"price": {"type": "number"}}, "required": ["price"]}')
