@@ -30,7 +30,9 @@ LONG: Final = (
     "tests/ports/test_packs.py",
     "tests/rendezvous/schedules/test_deliveries.py",
     "tests/swarm/cli/results/test_archive_files.py",
+    "tests/swarm/crawler/outputs/test_outputs.py",
     "tests/upgrade/test_commands.py",
+    "tests/upgrade/test_format_1.py",
     "tests/upgrade/test_formats.py",
     # Function calls with real processes or peers.
     "tests/rendezvous/test_function_calls.py",
