@@ -39,6 +39,15 @@ LONG: Final = (
     "tests/rendezvous/test_tasks_without_urls.py",
     "tests/swarm/functions/test_children.py",
     "tests/swarm/worker/inputs/test_sharing.py",
+    # Rendering in a browser.
+    "tests/swarm/crawler/browser/test_actions.py",
+    "tests/swarm/crawler/browser/test_loading.py",
+    "tests/swarm/crawler/browser/test_safety.py",
+    "tests/swarm/crawler/browser/test_settling.py",
+    # Commands that start a process for each case.
+    "tests/rendezvous/commands",
+    "tests/rendezvous/test_root.py",
+    "tests/swarm/cli/crawling/test_try.py",
     # The dashboard in a browser.
     "tests/rendezvous/dashboard/test_jobs.py",
     "tests/rendezvous/dashboard/test_network.py",
@@ -47,6 +56,7 @@ LONG: Final = (
     "tests/rendezvous/dashboard/test_workers.py",
     # Other tests that need several seconds of CPU time.
     "tests/project/test_in_venv.py::test_every_script_prints_its_help",
+    "tests/rendezvous/chain/test_edges.py",
     "tests/rendezvous/chain/test_gas.py",
     "tests/rendezvous/chain/test_simulation.py",
     "tests/rendezvous/ledger/tasks/test_transition_table.py::test_random_operations_follow_the_transition_table",
