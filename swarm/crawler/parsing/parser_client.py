@@ -40,7 +40,12 @@ KILL_TIMEOUT_S: Final = 5.0
 #: -P keeps the current directory off ``sys.path``, where a user's ``html.py`` would shadow the standard library.
 _COMMAND: Final = (sys.executable, "-P", "-m", "swarm.crawler.parsing.parser_process")
 #: Nothing is inherited, so the parser sees none of its parent's secrets.
-_ENVIRONMENT: Final = {"PYTHONPATH": str(Path(swarm.__file__).parent.parent)}
+_ENVIRONMENT: Final = {
+    "PYTHONPATH": str(Path(swarm.__file__).parent.parent),
+    # By default, glibc can return a tree's memory to the system after each page, and fault it in again for the next.
+    "MALLOC_TRIM_THRESHOLD_": str(16 * 1024 * 1024),
+    "MALLOC_MMAP_THRESHOLD_": str(8 * 1024 * 1024),
+}
 
 log = structlog.get_logger()
 
