@@ -138,11 +138,12 @@ class Client(ScheduleCalls, OpenJobCalls):
             url, key, file=roots_file, on_headers=self._on_headers, timeout_s=timeout_s, transport=transport
         )
         rng = rng or random.Random()  # noqa: S311 -- used only for jitter
+        self._closed = roots.http.clients.closed
+        self._sleep = self._closed.sleep if sleep is time.sleep else sleep
         self._connection = Connection(
-            roots.http, patience_s=patience_s, sleep=sleep, clock=clock, rng=rng, failover=roots
+            roots.http, patience_s=patience_s, sleep=self._wait_to_retry, clock=clock, rng=rng, failover=roots
         )
         self._reader = ContentReader(self._connection)
-        self._sleep = sleep
         self._api_key = key
 
     def __enter__(self) -> Self:
@@ -154,7 +155,7 @@ class Client(ScheduleCalls, OpenJobCalls):
         self.close()
 
     def close(self) -> None:
-        """Close the client's connections."""
+        """Close the client's connections. Calls that are in progress in other threads raise ``ClosedError``."""
         self._connection.close()
 
     # Submitting
@@ -420,8 +421,7 @@ class Client(ScheduleCalls, OpenJobCalls):
         """Iterate over the results of a job's finished tasks.
 
         A result that cannot be read or verified has ``problem`` set instead of raising an error, so that it does not
-        hide the others. Results are prefetched in threads. Stopping early, including with Ctrl-C, does not wait for
-        them.
+        hide the others. Results are prefetched in threads, which end when the iterator or the client is closed.
 
         Args:
             job: The job ID.
@@ -438,7 +438,7 @@ class Client(ScheduleCalls, OpenJobCalls):
             for batch in self.results_together(job):
                 yield from batch
         else:
-            for batch in join_batches(split_results(prefetch(self._list_results(job), self._reader.read_results))):
+            for batch in join_batches(split_results(self._prefetch_results(job))):
                 yield from batch
 
     def results_together(self, job: JobId, *, known: Container[TaskId] = ()) -> Iterator[list[Result]]:
@@ -464,8 +464,8 @@ class Client(ScheduleCalls, OpenJobCalls):
 
     def pages(self, job: JobId) -> Iterator[list[Page]]:
         """Iterate over a job's stored pages in batches, in task order. No requests are sent to the sites."""
-        batches = prefetch(self._list_results(job), self._reader.read_results)
-        return prefetch((result for batch in batches for result in batch), self.pages_of, measure_result)
+        results = (result for batch in self._prefetch_results(job) for result in batch)
+        return prefetch(results, self.pages_of, measure_result, closed=self._closed)
 
     def pages_of(self, results: Iterable[Result], *, with_responses: bool = False) -> list[Page]:
         """Download the stored pages of some results as one batch, optionally with each ``Page.response``."""
@@ -506,6 +506,12 @@ class Client(ScheduleCalls, OpenJobCalls):
             self.fields(job)
             return self.job(job)
         return view
+
+    def _wait_to_retry(self, delay_s: float) -> None:
+        self._sleep(delay_s)
+
+    def _prefetch_results(self, job: JobId) -> Iterator[Iterator[Result]]:
+        return prefetch(self._list_results(job), self._reader.read_results, closed=self._closed)
 
     def _list_results(self, job: JobId) -> Iterator[ResultView]:
         return self._connection.paginate(f"/v1/jobs/{job}/results", ResultView)

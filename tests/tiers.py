@@ -74,6 +74,7 @@ NOT_LONG: Final = (
     "tests/acceptance/test_paid_crawl.py",
     # A short end-to-end test of each main feature.
     "tests/acceptance/test_away.py::test_killed_worker_resubmits_results_accepted_after_backup",
+    "tests/acceptance/test_closing.py",
     "tests/acceptance/test_crawl.py::test_another_machine_joins_with_printed_command",
     "tests/acceptance/test_crawl.py::test_interrupted_submit_with_output_resumes_the_same_job",
     "tests/acceptance/test_discovery.py::test_offer_is_relayed_by_an_ineligible_worker",

@@ -6,6 +6,7 @@ import contextlib
 import sys
 from collections import deque
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
+from concurrent.futures import Future
 from functools import partial
 from types import MappingProxyType
 from typing import Final, TypeVar
@@ -21,6 +22,7 @@ from swarm.content.steps import JOIN_KEY
 from swarm.content.walk import FileWalk
 from swarm.errors import ApiError, ContentMismatch, MalformedInput
 from swarm.model import DISCARDED, Cid, TaskId
+from swarm.net.interruption import Interruption, ThreadGroup, get_thread_interruption
 from swarm.wire import MAX_CONTENTS_PER_CALL, ResultView, encode
 
 #: Results per prefetched batch.
@@ -187,23 +189,29 @@ def split_results(batches: Iterable[Iterable[Result]]) -> Iterator[list[Result]]
 
 
 def prefetch(
-    views: Iterable[Item], read: Callable[[Sequence[Item]], T], measure: Callable[[Item], int] = lambda _: 0
+    views: Iterable[Item],
+    read: Callable[[Sequence[Item]], T],
+    measure: Callable[[Item], int] = lambda _: 0,
+    *,
+    closed: Interruption | None = None,
 ) -> Iterator[T]:
     """Yield ``read(batch)`` for each batch in order, while threads read the following batches.
 
-    ``measure`` returns the number of bytes that an item takes once it has been read.
+    ``measure`` returns the number of bytes that an item takes once it has been read. The threads are stopped when the
+    iterator is closed, when ``closed`` is set, or when the thread that started the iteration is stopped.
     """
-    from multiprocessing.pool import AsyncResult, ThreadPool
-
-    # ThreadPoolExecutor joins its threads at exit, which could delay Ctrl-C by 60 s per request.
-    with ThreadPool(CONCURRENT_REQUESTS) as pool:
-        pending: deque[tuple[AsyncResult[T], int]] = deque()
+    with (
+        ThreadGroup() as threads,
+        (closed or Interruption()).calling(threads.stop),
+        get_thread_interruption().calling(threads.stop),
+    ):
+        pending: deque[tuple[Future[T], int]] = deque()
         for batch in _batches(views, BATCH_SIZE, measure):
-            pending.append((pool.apply_async(read, (batch,)), sum(map(measure, batch))))
-            while len(pending) > CONCURRENT_REQUESTS or sum(size for _, size in pending) > PREFETCH_BYTES:
-                yield pending.popleft()[0].get()
+            pending.append((threads.submit(partial(read, batch), "prefetch"), sum(map(measure, batch))))
+            while len(pending) >= CONCURRENT_REQUESTS or sum(size for _, size in pending) > PREFETCH_BYTES:
+                yield pending.popleft()[0].result()
         while pending:
-            yield pending.popleft()[0].get()
+            yield pending.popleft()[0].result()
 
 
 def _batches(items: Iterable[T], size: int, measure: Callable[[T], int] = lambda _: 0) -> Iterator[list[T]]:

@@ -22,6 +22,7 @@ from swarm.api.address import add_key_id, is_https, split_key_id
 from swarm.api.http import ApiHttp
 from swarm.api.root_urls import RootUrls, check_term
 from swarm.errors import ApiError, ApiUnreachable, MalformedInput, SwarmError, UntrustedSettings
+from swarm.net.http_clients import HttpClients
 from swarm.storage.outfile import open_outfile
 from swarm.urls.canonical import is_same
 from swarm.wire import decode, encode
@@ -71,7 +72,9 @@ class Failover:
         self._login = hashlib.sha256(f"{url.rstrip('/')} {key}".encode()).hexdigest()
         url, self._pinned_key_id = split_key_id(url)
         self._login_url = url
-        self._key, self._on_headers, self._options = key, on_headers, options
+        self._key = key
+        self._on_headers = on_headers
+        self._options = {**options, "clients": HttpClients()}
         self._file = None if file is None else Path(file)
         self._roots = RootUrls(issuer=url)
         self._key_id = self._pinned_key_id
@@ -82,15 +85,12 @@ class Failover:
         self._latest_digest: str | None = None
         self._refresh_at = self._searched_at = -math.inf
         self._lock = threading.Lock()
-        self._is_closed = False
         self._connections: dict[tuple[str, str | None, int | None], ApiHttp] = {}
         self._saved_url = self._load()
         self.http = self._connect(url, key)
 
     def close(self) -> None:
-        self._is_closed = True
-        for http in tuple(self._connections.values()):
-            http.close()
+        self.http.close()  # the connections share their clients
 
     def choose(self) -> ApiHttp:
         """Return the connection for the next request.
@@ -156,8 +156,6 @@ class Failover:
             address = add_key_id(url, self._pinned_key_id)
             http = ApiHttp(address, key, lost_after_s=lost_after_s, **{**self._options, **options})
             self._connections[url, key, lost_after_s] = http
-            if self._is_closed:
-                http.close()
         return self._connections[url, key, lost_after_s]
 
     def _read_headers(self, headers: Mapping[str, str]) -> None:

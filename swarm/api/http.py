@@ -18,10 +18,11 @@ import msgspec
 
 from swarm.api.address import is_https, split_key_id
 from swarm.api.parts import BodySplitter, RejectedByProxy, explain_part_error
-from swarm.errors import ApiError, ApiUnreachable, ClosedError, MalformedInput
+from swarm.errors import ApiError, ApiUnreachable, MalformedInput
 from swarm.model import AGENT
 from swarm.net.certificates import WrongSwarmKey, find_tls_error, plain_hint, speaks_plain_http, trust_certificates
 from swarm.net.error_text import is_untrusted, reason_of
+from swarm.net.http_clients import HttpClients
 from swarm.process.platform import detect_lost_peer
 from swarm.urls.canonical import is_this_machine
 from swarm.wire import MAX_POLL_BYTES, ErrorBody, Response, decode
@@ -107,12 +108,6 @@ def _create_tls_context(key_id: str | None, ca_file: Path | None) -> ssl.SSLCont
     return trust_swarm_key(key_id)
 
 
-def _watch_connection(lost_after_s: int, event: str, info: Mapping[str, Any]) -> None:
-    """Configure each new socket. This is an httpcore trace callback, because a custom transport disables proxies."""
-    if event == "connection.connect_tcp.complete":
-        detect_lost_peer(info["return_value"].get_extra_info("socket"), lost_after_s)
-
-
 class ApiHttp:
     """A thread-safe HTTP client for one root and one API key. Use it as a context manager, or call ``close``.
 
@@ -126,6 +121,7 @@ class ApiHttp:
         ca_file: Additional CA certificates to trust.
         on_headers: Called with the headers of each successful response.
         lost_after_s: Fail a request once the root's machine has accepted no data and answered no probe for this long.
+        clients: A pool to share with other instances. Closing one of them closes all.
 
     Attributes:
         url: The root's URL, without a key ID.
@@ -144,6 +140,7 @@ class ApiHttp:
         ca_file: Path | None = None,
         on_headers: Callable[[Mapping[str, str]], None] = lambda _: None,
         lost_after_s: int | None = None,
+        clients: HttpClients | None = None,
     ) -> None:
         import httpx
 
@@ -153,8 +150,10 @@ class ApiHttp:
         self._hint = hint
         self._on_headers = on_headers
         self._splitter = BodySplitter()
-        self._extensions = {} if lost_after_s is None else {"trace": partial(_watch_connection, lost_after_s)}
-        self._http = httpx.Client(
+        self._on_connect = None if lost_after_s is None else lambda sock: detect_lost_peer(sock, lost_after_s)
+        self.clients: Final = clients or HttpClients()
+        self._create_client = partial(
+            httpx.Client,
             base_url=self.url,
             headers={"User-Agent": AGENT} | ({} if key is None else {"Authorization": f"Bearer {key}"}),
             timeout=timeout_s if lost_after_s is None else httpx.Timeout(timeout_s, connect=lost_after_s),
@@ -170,7 +169,8 @@ class ApiHttp:
         self.close()
 
     def close(self) -> None:
-        self._http.close()
+        """Close the connections. Requests that other threads are sending raise ``ClosedError``."""
+        self.clients.close()
 
     def send(self, method: str, path: str, *, body: bytes | None = None, **options: Any) -> bytes:
         """Send a request and return the body of a successful response.
@@ -194,13 +194,14 @@ class ApiHttp:
         """Send a request like ``send``, and stream the response."""
         import httpx
 
-        if self._http.is_closed:  # a prefetch thread may outlive the thread that closed the client
-            raise ClosedError("the client is closed")
         headers = options.pop("headers", None) or {}
         if body is not None:
             headers = {"Content-Type": "application/json", **headers}
         try:
-            with contextlib.closing(self._request(method, path, body, headers, options)) as response:
+            with (
+                self.clients.borrow(self._create_client, on_connect=self._on_connect) as http,
+                contextlib.closing(self._request(http, method, path, body, headers=headers, **options)) as response,
+            ):
                 self._on_headers(response.headers)
                 yield response
             # A response and its stream form a cycle, which would keep the request's body until a garbage collection.
@@ -209,29 +210,27 @@ class ApiHttp:
             raise unreachable(self.url, exc, hint=_MISSING_KEY_HINT if is_untrusted(exc) else self._hint) from exc
 
     def _request(
-        self, method: str, path: str, body: bytes | None, headers: Mapping[str, str], options: Mapping[str, Any]
+        self, http: httpx.Client, method: str, path: str, body: bytes | None, headers: Mapping[str, str], **options: Any
     ) -> httpx.Response:
         while True:
             transfer = self._splitter.split(body)
             try:
                 for part_path, part in transfer.parts:
-                    self._put_part(part_path, part)
-                return self._open(
-                    method, path, content=transfer.body, headers={**headers, **transfer.headers}, **options
-                )
+                    self._put_part(http, part_path, part)
+                all_headers = {**headers, **transfer.headers}
+                return self._open(http, method, path, content=transfer.body, headers=all_headers, **options)
             except ApiError as exc:
                 self._splitter.handle_error(self.url, transfer, exc)
 
-    def _put_part(self, path: str, part: bytes) -> None:
+    def _put_part(self, http: httpx.Client, path: str, part: bytes) -> None:
         try:
-            self._open("PUT", path, content=part).read()
+            self._open(http, "PUT", path, content=part).read()
         except ApiError as exc:
             raise explain_part_error(self.url, exc) from None
 
-    def _open(self, method: str, path: str, **options: Any) -> httpx.Response:
+    def _open(self, http: httpx.Client, method: str, path: str, **options: Any) -> httpx.Response:
         """Return a successful response, which the caller must read or close."""
-        request = self._http.build_request(method, path, extensions=self._extensions, **options)
-        response = self._http.send(request, stream=True)
+        response = http.send(http.build_request(method, path, **options), stream=True)
         if response.is_success:
             return response
         status = response.status_code

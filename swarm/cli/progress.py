@@ -6,7 +6,6 @@ import contextlib
 import os
 import re
 import sys
-import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
 from itertools import islice
@@ -21,6 +20,7 @@ from swarm.errors import ApiError, SwarmError
 from swarm.formatting.forecast import Forecast, Sample
 from swarm.formatting.terminal import escape_line, unwrap
 from swarm.model import TERMINAL, RefusalCode, Status, TaskId
+from swarm.net.interruption import ThreadGroup
 from swarm.wire.workers import AWAITING_FUNDING
 
 if TYPE_CHECKING:
@@ -64,22 +64,16 @@ def show_progress(client: Client, job: str) -> JobView:
 @contextlib.contextmanager
 def progress_shown(client: Client, job: str, *, only_problems: bool = False) -> Iterator[None]:
     """Show a job's progress, or only its problems, on stderr from a background thread."""
-    stop = threading.Event()
-    with _open_display(client, job, only_problems=only_problems) as update:
+    with _open_display(client, job, only_problems=only_problems) as update, ThreadGroup() as threads:
 
         def poll() -> None:
             with contextlib.suppress(SwarmError):  # the main thread gets the same error
-                while not stop.is_set():
+                while True:
                     update(client.job(job))
-                    stop.wait(POLL_INTERVAL_S)
+                    threads.stopped.sleep(POLL_INTERVAL_S)
 
-        thread = threading.Thread(target=poll, name="progress", daemon=True)
-        thread.start()
-        try:
-            yield
-        finally:
-            stop.set()
-            thread.join(POLL_INTERVAL_S)  # do not wait for an unresponsive root
+        threads.start(poll, "progress")
+        yield
 
 
 @contextlib.contextmanager

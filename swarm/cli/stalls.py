@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import contextlib
 import sys
-import threading
 import time
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Final
 
 from swarm.errors import ApiUnreachable, UnreachableError
+from swarm.net.interruption import ThreadGroup
 
 if TYPE_CHECKING:
     from swarm.wire import JobView
@@ -61,17 +61,19 @@ def open_notices(job: str) -> Iterator[Notices]:
     Raises:
         UnreachableError: The root did not come back in time. The hint explains how to resume.
     """
-    notices, stop = Notices(), threading.Event()
+    notices = Notices()
+    threads = ThreadGroup()
 
     def check() -> None:
-        while not stop.wait(CHECK_INTERVAL_S):
+        while True:
+            threads.stopped.sleep(CHECK_INTERVAL_S)
             notices.check_silence()
 
-    threading.Thread(target=check, name="notices", daemon=True).start()
+    threads.start(check, "notices")
     try:
         yield notices
     except ApiUnreachable as exc:
         hint = f"job {job} is saved; once the root is back, rerun this command to resume, or run: swarm watch {job}"
         raise UnreachableError(exc.address, f"lost the root: {exc.reason}", hint=hint) from exc
     finally:
-        stop.set()
+        threads.stop()

@@ -22,6 +22,7 @@ from swarm.content.manifest import ContentRef
 from swarm.crawler.jobs.runner import Run
 from swarm.errors import ApiError, SwarmError, TaskError
 from swarm.model import Status
+from swarm.net.interruption import ThreadGroup
 from swarm.pool.calls import PendingCall, read_result
 from swarm.pool.watcher import Watcher
 from swarm.wire import MAX_SUBMISSION_BYTES, MAX_TASKS_PER_SUBMISSION
@@ -62,10 +63,11 @@ class Dispatcher:
         self._error: BaseException | None = None
         self._stopped: Final = threading.Event()
         #: The threads that run the futures' callbacks before the dispatcher can stop.
-        self._threads: Final[set[threading.Thread]] = set()
+        self._callback_threads: Final[set[threading.Thread]] = set()
+        self._threads: Final = ThreadGroup()
         _running.add(self)
         for loop in (self._send, self._receive, self._watch):
-            threading.Thread(target=self._supervise, args=(loop,), name=f"pool{loop.__name__}", daemon=True).start()
+            self._threads.start(partial(self._supervise, loop), f"pool{loop.__name__}")
 
     def add(self, call: PendingCall) -> Future[Any]:
         """Queue a call, and return its future."""
@@ -90,13 +92,14 @@ class Dispatcher:
 
     def wait(self) -> None:
         """Wait until the dispatcher has stopped. If the wait is interrupted, cancel the calls."""
-        if threading.current_thread() in self._threads:  # a callback would wait for itself
+        if threading.current_thread() in self._callback_threads:  # a callback would wait for itself
             return
         try:
             self._stopped.wait()
         except BaseException:
             self.abort()
             raise
+        self._threads.stop()  # one of them may have stopped the others
 
     def abort(self) -> None:
         """Cancel the unfinished calls, and stop."""
@@ -109,7 +112,7 @@ class Dispatcher:
             raise RuntimeError("cannot schedule new futures after shutdown")
 
     def _supervise(self, loop: Callable[[], None]) -> None:
-        self._threads.add(threading.current_thread())
+        self._callback_threads.add(threading.current_thread())
         try:
             loop()
         except BaseException as exc:  # noqa: BLE001 -- no future may be left waiting
@@ -120,7 +123,7 @@ class Dispatcher:
         with self._changed:
             if self._is_stopping:
                 return
-            self._threads.add(threading.current_thread())
+            self._callback_threads.add(threading.current_thread())
             self._is_stopping = True
             self._is_closed = True
             self._error = error
@@ -136,6 +139,7 @@ class Dispatcher:
             try:
                 self._resources.close()
             finally:
+                self._threads.stop()
                 _running.discard(self)
                 self._stopped.set()
 
@@ -235,7 +239,8 @@ class Dispatcher:
             self._forget(call)
 
     def _watch(self) -> None:
-        while not self._stopped.wait(CHECK_INTERVAL_S):
+        while True:
+            self._threads.stopped.sleep(CHECK_INTERVAL_S)
             if self._watcher.check(self._list_pending()):
                 for result in self._client.results(self.job):
                     self._deliver(result)

@@ -43,18 +43,19 @@ class LocalFunctions:
             )
 
 
-class _RetryWaiter:
-    """A client's ``sleep``, which warns when the retries have reached their longest delay."""
+class _PatientClient(Client):
+    """A client that never gives up, which would lose the futures of a job that continues when the root is back."""
 
-    def __init__(self, url: str) -> None:
-        self._url = url.partition("#")[0]
+    def __init__(self, environment: Mapping[str, str]) -> None:
+        profile = read_profile(environment)
+        super().__init__(profile.url, profile.key, patience_s=math.inf, roots_file=roots_path(environment))
         self._warned_at = -math.inf
 
-    def __call__(self, delay_s: float) -> None:
+    def _wait_to_retry(self, delay_s: float) -> None:
         if delay_s >= MAX_RETRY_DELAY_S and time.monotonic() - self._warned_at > WARNING_INTERVAL_S:
             self._warned_at = time.monotonic()
-            _log.warning("The root at %s is unavailable or busy. The pool will wait for it.", self._url)
-        time.sleep(delay_s)
+            _log.warning("The root at %s is unavailable or busy. The pool will wait for it.", self.url)
+        super()._wait_to_retry(delay_s)
 
 
 def check_not_importing(environment: Mapping[str, str]) -> None:
@@ -69,16 +70,7 @@ def check_not_importing(environment: Mapping[str, str]) -> None:
 def open_swarm(job: JobDefinition, environment: Mapping[str, str]) -> tuple[Client, LocalFunctions | None]:
     """Return a client, and the functions of its worker if the swarm is local."""
     if has_login(environment):
-        profile = read_profile(environment)
-        # Giving up would lose the futures of a job that continues when the root is back.
-        client = Client(
-            profile.url,
-            profile.key,
-            patience_s=math.inf,
-            sleep=_RetryWaiter(profile.url),
-            roots_file=roots_path(environment),
-        )
-        return client, None
+        return _PatientClient(environment), None
     if job["reward"]:
         raise ConfigurationError("the local swarm cannot pay rewards", hint="omit reward, or run: swarm login URL")
     targets = []

@@ -6,6 +6,7 @@ Errors include the server's address and the cause. Passwords never appear in err
 from __future__ import annotations
 
 import contextlib
+import socket
 from collections.abc import Callable, Collection, Iterator
 from concurrent.futures import CancelledError, ThreadPoolExecutor
 from typing import TYPE_CHECKING, Final, TypeVar
@@ -108,7 +109,7 @@ class TimeoutExecutor:
     """A thread pool that enforces a total timeout on Redis calls.
 
     Socket timeouts restart with every byte and do not cover DNS lookups, so each call runs in another thread. On a
-    timeout, all of the client's connections are closed. This ends the call, and also fails any concurrent calls.
+    timeout, the client's busy connections are shut down. This ends the call, and also fails any concurrent calls.
 
     ``close`` releases the threads and the client. Running calls then finish or fail with a connection error, and queued
     calls raise ``ClosedError``.
@@ -145,12 +146,21 @@ class TimeoutExecutor:
             if future.done():  # the call itself raised TimeoutError, or has only just finished
                 return future.result()
             future.cancel()
-            self._client.connection_pool.disconnect()
+            self._interrupt_calls()
             raise QueueUnreachable(self._where.shown, f"no complete response within {self._limit_s:g} s") from exc
 
     def close(self) -> None:
         self._threads.shutdown(wait=False, cancel_futures=True)
+        self._interrupt_calls()
+        self._threads.shutdown()
         self._client.close()
+
+    def _interrupt_calls(self) -> None:
+        """Make the running calls fail. redis-py's ``disconnect`` would close their sockets while they use them."""
+        for connection in self._client.connection_pool._in_use_connections.copy():
+            if (connected := connection._sock) is not None:
+                with contextlib.suppress(OSError):
+                    socket.socket.shutdown(connected, socket.SHUT_RDWR)  # SSLSocket's method also drops its TLS state
 
     def _closed_error(self) -> ClosedError:
         return ClosedError(f"the connection to {self._where.shown} was closed")

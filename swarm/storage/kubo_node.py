@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterator
+from functools import partial
 from typing import IO, Any, Final
 
 import httpx
@@ -15,6 +16,7 @@ from swarm.errors import InvalidArchive, IpfsUnreachable
 from swarm.model import Cid
 from swarm.net.certificates import trust_certificates
 from swarm.net.error_text import reason_of
+from swarm.net.http_clients import HttpClients
 from swarm.storage.kubo_rpc import NOT_FOUND, rpc_url
 from swarm.urls.canonical import is_this_machine
 
@@ -41,7 +43,9 @@ class KuboNode:
         self.address = multiaddr
         self._timeout_s = timeout_s
         url = httpx.URL(f"{rpc_url(multiaddr)}/api/v0/")
-        self._http = httpx.Client(
+        self._clients = HttpClients()
+        self._create_client = partial(
+            httpx.Client,
             base_url=url,
             headers={"Authorization": f"Bearer {token}"} if token else {},
             timeout=timeout_s + RESPONSE_TIMEOUT_S,
@@ -50,7 +54,7 @@ class KuboNode:
         )
 
     def close(self) -> None:
-        self._http.close()
+        self._clients.close()
 
     def check(self) -> None:
         """Raise ``IpfsUnreachable`` unless the node responds."""
@@ -91,7 +95,7 @@ class KuboNode:
     @contextlib.contextmanager
     def _request(self, command: str, **options: Any) -> Iterator[httpx.Response]:
         try:
-            with self._http.stream("POST", command, **options) as response:
+            with self._clients.borrow(self._create_client) as http, http.stream("POST", command, **options) as response:
                 if not response.is_success:
                     text = next(response.iter_text(), "")[:300].strip()
                     raise IpfsUnreachable(self.address, f"HTTP {response.status_code}: {text}")

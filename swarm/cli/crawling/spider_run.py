@@ -159,6 +159,7 @@ def _wait_for_spider(bridge: Bridge) -> bool:
         exc.hint = exc.hint or "the spider was stopped; rerun this command to continue"
         raise
     finally:
+        bridge.stop()
         signal.signal(signal.SIGTERM, previous_handler)
     return False
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 import os
-import threading
 import uuid
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
@@ -20,6 +19,7 @@ from swarm.crawler.jobs.locks import hold_lock
 from swarm.crawler.outputs.target import Target
 from swarm.errors import SwarmError
 from swarm.model import JobId
+from swarm.net.interruption import ThreadGroup
 from swarm.web.exposure import EXPOSURE_WARNING
 from swarm.wire import Submission
 
@@ -155,18 +155,17 @@ def _ensure_token(path: Path) -> str:
 
 def _cancel(client: Client, job: JobId) -> bool:
     """Cancel a job, and return whether the root confirmed it in time. The client alone would retry for a minute."""
-    is_cancelled = threading.Event()
 
-    def cancel() -> None:
-        with suppress(SwarmError, RuntimeError):  # the latter once the client is closed
+    def cancel() -> bool:
+        with suppress(SwarmError):
             client.cancel_job(job)
-            is_cancelled.set()
+            return True
+        return False
 
-    thread = threading.Thread(target=cancel, name="cancel-job", daemon=True)
-    try:
-        thread.start()
-    except RuntimeError:  # the interpreter is exiting
-        cancel()
-    else:
-        thread.join(CANCEL_TIMEOUT_S)
-    return is_cancelled.is_set()
+    with ThreadGroup() as threads:
+        try:
+            return threads.submit(cancel, "cancel-job").result(CANCEL_TIMEOUT_S)
+        except TimeoutError:
+            return False
+        except RuntimeError:  # the interpreter is exiting
+            return cancel()

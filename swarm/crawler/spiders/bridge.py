@@ -15,10 +15,10 @@ import queue
 import socket
 import struct
 import threading
-import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
-from typing import Any, Final, TypeVar
+from functools import partial
+from typing import Any, Final
 
 import attrs
 import msgspec
@@ -27,13 +27,13 @@ from swarm.api.open_jobs import ExchangeResponse
 from swarm.client import Client
 from swarm.errors import MalformedInput, SwarmError
 from swarm.model import JobId, Reason, Status, is_retryable
+from swarm.net.interruption import ThreadGroup
 from swarm.urls.canonical import canonical
 from swarm.web.own_request import is_reserved_header
 from swarm.wire import Dedupe, NewTask, ResultView, encode
 
 __all__: list[str] = []
 
-T = TypeVar("T")
 
 _LENGTHS: Final = struct.Struct(">II")
 #: The key in a task's ``meta`` that holds the request's key.
@@ -145,12 +145,12 @@ class Bridge:
         self._losses: Counter[str] = Counter()
         self._replayed: set[str] = set()
         self._failed: dict[str, tuple[str, str, str]] = {}
-        self._submissions: queue.SimpleQueue[NewTask] = queue.SimpleQueue()
+        self._submissions: queue.SimpleQueue[NewTask | None] = queue.SimpleQueue()
         #: Finished tasks, and messages that are ready to send.
-        self._deliveries: queue.SimpleQueue[ResultView | dict[str, Any]] = queue.SimpleQueue()
+        self._deliveries: queue.SimpleQueue[ResultView | dict[str, Any] | None] = queue.SimpleQueue()
         #: Receives None when the spider has exited, or a thread's error.
         self._outcome: queue.SimpleQueue[Exception | None] = queue.SimpleQueue()
-        self._is_stopped = False
+        self._threads = ThreadGroup()
         self._totals = Totals()
         self.finish_reason: str | None = None
 
@@ -167,7 +167,15 @@ class Bridge:
         """Let the spider run. ``salt`` keeps request keys from being used to guess secrets."""
         self._deliveries.put({"type": "ready", "salt": salt, "stored_keys": list(self._stored)})
         for target in (lambda: self._receive(messages), self._submit, self._poll, self._deliver):
-            threading.Thread(target=self._supervise, args=(target,), daemon=True).start()
+            self._threads.start(partial(self._supervise, target), "bridge")
+
+    def stop(self) -> None:
+        """Stop the threads. Call this before the client or the spider's socket is closed."""
+        self._submissions.put(None)
+        self._deliveries.put(None)
+        with contextlib.suppress(OSError):  # the spider has exited
+            self._connection.shutdown(socket.SHUT_RDWR)
+        self._threads.stop()
 
     def wait(self) -> None:
         """Wait for the spider to exit.
@@ -176,7 +184,6 @@ class Bridge:
             SwarmError: The root is unreachable or rejected a request, or the job was cancelled.
         """
         error = self._outcome.get()
-        self._is_stopped = True
         if error is not None:
             raise error
 
@@ -247,7 +254,7 @@ class Bridge:
             self._delay_if_busy()
 
     def _poll(self) -> None:
-        while not self._is_stopped:
+        while True:
             page = self._client.completions(self._job, self._cursor, wait_s=_WAIT_S)
             self._cursor = page.cursor
             if not (page.items or page.has_more) and not self._client.job(self._job).is_open:
@@ -304,19 +311,18 @@ class Bridge:
         self._failed[key] = (reason, url, detail)
         return {"type": "failure", "key": key, "reason": reason, "detail": detail, "is_retryable": is_retryable(reason)}
 
-    def _take_batch(self, items: queue.SimpleQueue[T]) -> list[T]:
+    def _take_batch(self, items: queue.SimpleQueue[Any]) -> list[Any]:
         """Wait for an item, and return it with those behind it. Return an empty list once the bridge has stopped."""
-        batch: list[T] = []
-        while not (batch or self._is_stopped):
-            with contextlib.suppress(queue.Empty):
-                batch.append(items.get(timeout=_WAIT_S))
-        while batch and len(batch) < _MAX_BATCH and not items.empty():
-            batch.append(items.get())
-        return batch
+        batch = []
+        while (item := items.get()) is not None:
+            batch.append(item)
+            if len(batch) == _MAX_BATCH or items.empty():
+                return batch
+        return []
 
     def _delay_if_busy(self) -> None:
         if len(self._waiting) >= _BUSY_REQUESTS:
-            time.sleep(_BATCH_DELAY_S)
+            self._threads.stopped.sleep(_BATCH_DELAY_S)
 
     def _warn_once(self, warning: str) -> None:
         if warning not in self._warnings:

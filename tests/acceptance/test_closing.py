@@ -1,0 +1,28 @@
+"""Ending a pool or a client leaves no thread that could use a descriptor after it is closed."""
+
+import sys
+
+import pytest
+
+from tests.acceptance import closing_program, pool_tasks
+from tests.acceptance.harness import PROJECT, Scene
+from tests.patience import TEST_TIMEOUT_S
+
+
+@pytest.fixture(scope="module")
+def swarm_over_tls(tmp_path_factory):
+    with Scene(tmp_path_factory.mktemp("closing")) as scene:
+        options = ("--p2p", "off", "--allow-private", "on")
+        root = scene.root(*options, "--tls", "--host-rate", "0")
+        environment = {"PYTHONPATH": str(PROJECT)}
+        scene.worker(root, *options, "--tasks", pool_tasks.__name__, name="worker", env=environment, wait=False)
+        yield scene, scene.site()
+
+
+@pytest.mark.parametrize("rounds", [len(closing_program.ENDINGS), pytest.param(200, marks=pytest.mark.long)])
+def test_files_are_intact_and_no_thread_remains(swarm_over_tls, tmp_path, rounds):
+    scene, site = swarm_over_tls
+    command = [sys.executable, closing_program.__file__, str(tmp_path), site, str(rounds)]
+    program = scene.start(f"program-{rounds}", command, env={"PYTHONPATH": str(PROJECT)})
+    assert program.wait(3 * TEST_TIMEOUT_S) == 0, scene.tails()
+    assert len(program.out.read_text().splitlines()) == rounds
