@@ -9,12 +9,14 @@ from __future__ import annotations
 import hashlib
 from typing import Final
 
+from rendezvous.chain import escrow
+from rendezvous.chain.contract import PayerOnChain
 from rendezvous.chain.escrow import NO_ADDRESS
 from rendezvous.chain.rpc import Call, Rpc, check_results
 from swarm.errors import RpcError
 from swarm.eth.abi import WORD_BYTES
 from swarm.eth.calldata import selector
-from swarm.eth.gas import GasPrice
+from swarm.eth.gas import CREATE_GAS, GasPrice
 from swarm.eth.json_rpc import is_rate_limited, is_unknown_method
 from swarm.model import Wei
 
@@ -27,19 +29,23 @@ ARBITRUM_ORACLE: Final = "0x00000000000000000000000000000000000000C8"
 #: stands for the fields that every transaction has.
 SMALL_SAMPLE_BYTES: Final = 64
 LARGE_SAMPLE_BYTES: Final = 2_048
+#: The size of the batch that measures the storage scale, and the latest deadline that the contract can store.
+SAMPLE_TASKS: Final = 11
+SAMPLE_DEADLINE: Final = 2**40 - 1
 
 
-async def fetch_gas_price(rpc: Rpc, *, least_tip_wei: Wei = 0) -> GasPrice:
+async def fetch_gas_price(chain: PayerOnChain, *, least_tip_wei: Wei = 0) -> GasPrice:
     """Fetch the price that a transaction would pay now.
 
     Args:
-        rpc: The node client.
+        chain: Contract queries for the payer.
         least_tip_wei: The minimum tip that the node's mempool has reported.
 
     Raises:
         RpcUnreachable: The node did not respond.
         RpcError: A query failed, so part of the price is unknown.
     """
+    rpc = chain.rpc
     block, tip = await rpc.batch([("eth_getBlockByNumber", ["latest", False]), ("eth_maxPriorityFeePerGas", [])])
     if isinstance(tip, RpcError) and is_unknown_method(tip):
         tip = "0x0"
@@ -53,7 +59,23 @@ async def fetch_gas_price(rpc: Rpc, *, least_tip_wei: Wei = 0) -> GasPrice:
         tip_wei=max(least_tip_wei, int(tip, 16)),
         l1_fee_wei=l1_fee_wei,
         l1_byte_fee_wei=extra_wei // (LARGE_SAMPLE_BYTES - SMALL_SAMPLE_BYTES),
+        storage_scale=await _fetch_storage_scale(chain),
     )
+
+
+async def _fetch_storage_scale(chain: PayerOnChain) -> float:
+    """Estimate two fundings of 1 wei per task. Their difference excludes the gas that every transaction needs."""
+    tasks = [hashlib.sha256(bytes([number])).digest() for number in range(SAMPLE_TASKS)]
+    try:
+        small, large = [
+            await chain.estimate_gas(escrow.call("createBatch", batch, 1, SAMPLE_DEADLINE), value_wei=len(batch))
+            for batch in (tasks[:1], tasks)
+        ]
+    except RpcError as exc:
+        if is_rate_limited(exc):
+            raise
+        return 1.0  # for example, the wallet is empty
+    return max(1.0, round((large - small) / (SAMPLE_TASKS - 1) / CREATE_GAS, 1))
 
 
 async def _fetch_l1_fee(rpc: Rpc, size_bytes: int) -> Wei:

@@ -152,7 +152,7 @@ class Reconciler:
         """Return the price that a transaction would pay now, or None if it is unavailable."""
         least_tip_wei = 0 if self._poller is None else self._poller.outbox.required_tip_wei
         try:
-            return await fetch_gas_price(self._chain.rpc, least_tip_wei=least_tip_wei)
+            return await fetch_gas_price(self._chain, least_tip_wei=least_tip_wei)
         except (RpcUnreachable, RpcError):
             return None
 

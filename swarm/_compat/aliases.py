@@ -43,6 +43,7 @@ MOVED: Final = {
     "swarm.cli.joins": "swarm.crawler.reports.builder",
     "swarm.cli.login": "swarm.cli.network.login",
     "swarm.cli.look": "swarm.cli.jobs.show",
+    "swarm.cli.options.gas_costs": "swarm.eth.job_costs",
     "swarm.cli.outfile": "swarm.storage.outfile",
     "swarm.cli.parse": "swarm.cli.results.parse",
     "swarm.cli.pause": "swarm.cli.jobs.pause",

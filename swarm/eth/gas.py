@@ -1,7 +1,8 @@
 """Estimates of the gas and fees for funding and paying tasks.
 
 A test compares the constants with ``tests/contracts/gas.json``, and ``scripts/checks/geth`` compares the estimates
-with real jobs.
+with real jobs. The constants are those of the Prague EVM version. Later versions charge more for new storage, by a
+factor that the root measures: the *storage scale*.
 """
 
 from __future__ import annotations
@@ -32,6 +33,8 @@ OPEN_TASKS: Final = 192
 TOP_UP_TASKS: Final = 256
 #: The extra gas for the first payment to an empty account, such as a new worker's.
 NEW_ACCOUNT_GAS: Final = 25_000
+#: Where storage is charged by size, an account counts as this many slots.
+ACCOUNT_SLOTS: Final = 2
 #: Tasks per transaction while a job runs. At one page a second, batches are sent long before they are full.
 PACED_BATCH: Final = 15
 #: The incompressible calldata per item: a task ID; an ID and a digest; or an address, an amount and a digest.
@@ -58,12 +61,14 @@ class GasPrice:
         tip_wei: The priority fee per gas that the root offers.
         l1_fee_wei: A rollup's fee for posting a transaction to Ethereum.
         l1_byte_fee_wei: Its further fee per byte of calldata.
+        storage_scale: The gas for new storage, relative to the Prague EVM version.
     """
 
     base_fee_wei: Wei
     tip_wei: Wei = 0
     l1_fee_wei: Wei = 0
     l1_byte_fee_wei: Wei = 0
+    storage_scale: float = 1.0
 
     def compute_l1_fees(self, usage: Usage) -> Wei:
         return usage.transactions * self.l1_fee_wei + usage.data_bytes * self.l1_byte_fee_wei
@@ -73,12 +78,22 @@ class GasPrice:
         return usage.gas * (self.base_fee_wei + self.tip_wei) + self.compute_l1_fees(usage)
 
 
-def estimate_usage(tasks: int, *, settle: str | None, workers: int, is_crawl: bool = False) -> Usage:
+def estimate_usage(
+    tasks: int, *, settle: str | None, workers: int, is_crawl: bool = False, storage_scale: float = 1.0
+) -> Usage:
     """Estimate what the payments of a job use. A crawl funds its pages as it finds them, and a list all at once."""
     if settle == Settle.CHANNEL:
         usage = _estimate_channels(tasks, workers)
-        return attrs.evolve(usage, gas=usage.gas + min(tasks, workers) * NEW_ACCOUNT_GAS)
-    return _estimate_escrow(tasks, create_batch=PACED_BATCH if is_crawl else CREATE_BATCH, complete_batch=PACED_BATCH)
+        channels = min(tasks, workers)
+        storage_gas = channels * (OPEN_GAS + ACCOUNT_SLOTS * NEW_ACCOUNT_GAS)
+        gas = usage.gas + channels * NEW_ACCOUNT_GAS
+    else:
+        usage = _estimate_escrow(
+            tasks, create_batch=PACED_BATCH if is_crawl else CREATE_BATCH, complete_batch=PACED_BATCH
+        )
+        storage_gas = tasks * CREATE_GAS
+        gas = usage.gas
+    return attrs.evolve(usage, gas=gas + round(storage_gas * (storage_scale - 1)))
 
 
 def path_a_gas(tasks: int) -> int:

@@ -25,7 +25,7 @@ from swarm.model import JobId, Settle
 from swarm.pool.calls import CallBuilder, resolve_function
 from swarm.pool.dispatcher import Dispatcher
 from swarm.pool.swarms import LocalFunctions, check_not_importing, open_swarm
-from swarm.pool.watcher import Watcher
+from swarm.pool.watcher import Watcher, warn_of_gas
 from swarm.wire import AcceptedBy
 
 __all__: list[str] = []
@@ -200,6 +200,8 @@ class Pool(Executor):
             if client is None:
                 client, self._local_functions = open_swarm(self._job, os.environ)
                 resources.enter_context(client)
+            if self._job["reward"]:
+                warn_of_gas(client, self._job)
             submission = build_submission(self._job, default_name=default_name)
             run = resources.enter_context(open_run(client, self._job, build=lambda _: submission))
             watcher = Watcher(client, run.job, self._job["label"], is_local=self._local_functions is not None)

@@ -1,4 +1,4 @@
-"""Checks that keep a pool from waiting in silence."""
+"""Checks that keep a pool from waiting or wasting gas in silence."""
 
 from __future__ import annotations
 
@@ -7,7 +7,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from swarm.client import Client, Result
+from swarm.crawler.jobs.definition import JobDefinition
 from swarm.errors import ConfigurationError
+from swarm.eth.job_costs import PaidJob, find_warnings
 from swarm.formatting import shell
 from swarm.formatting.terminal import escape_text
 from swarm.functions.definitions import Definition
@@ -30,6 +32,13 @@ _LASTING: Final = _MISSING | {
 MAX_DELIVERY_CHECKS: Final = 30
 
 _log = logging.getLogger("swarm.pool")
+
+
+def warn_of_gas(client: Client, job: JobDefinition) -> None:
+    """Warn if the gas for a job's calls would cost more than their rewards."""
+    paid_job = PaidJob.growing("call", reward_wei=job["reward"], budget_wei=job["budget"], settle=job["settle"])
+    for warning in find_warnings(paid_job, client.account(), channel_option='settle="channel"'):
+        _log.warning("%s", warning)
 
 
 class Watcher:

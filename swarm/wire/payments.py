@@ -55,6 +55,8 @@ class AccountView(Response, frozen=True):
     workers: int | None = None
     #: The ether in the root's wallet and its free balance in the contract, when the root last read them.
     funds_wei: WeiText | None = None
+    #: The gas that the node estimates for funding a task, relative to the Prague EVM version.
+    storage_scale: float | None = None
 
 
 class JobCost(Response, frozen=True, kw_only=True):

@@ -67,6 +67,19 @@ def count_rewards(root: Root, paid: Paid, workers: Sequence[Worker], job: str, s
     return until(read_balanced, "the job's cost to equal the workers' balances", guard=[root.process])
 
 
+def test_pool_warns_once_if_gas_exceeds_the_reward(scene: Scene, paid: Paid, caplog) -> None:
+    root = scene.root(*paid.options)
+    with Client(root.url, root.operator_key) as client:
+        for reward, settle in [("1eth", "task"), ("5000gwei", "channel"), ("50gwei", "task")]:
+            pool = swarm.Pool(client=client, reward=reward, settle=settle)
+            pool.submit(square, 1)
+            pool.submit(square, 2)
+            pool.shutdown(cancel_futures=True)
+    (warning,) = [message for message in caplog.messages if "gas" in message]
+    assert warning.startswith("gas exceeds the rewards: each call pays workers 0.00000005 eth")
+    assert 'with settle="channel", about' in warning
+
+
 def test_map_is_paid_once_despite_kills(scene: Scene, paid: Paid, tmp_path: Path) -> None:
     root = scene.root(*paid.options)
     workers = start_workers(scene, root, "alice")

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import attrs
 
 from rendezvous.api.http.request import Call
@@ -13,9 +15,9 @@ from swarm.wire import AccountView
 async def account(server: ApiServer, call: Call) -> AccountView:
     """Get your reward allowance, your spending and the current gas price."""
     caller, ethereum = call.identity, server.publisher.charter.ethereum
-    amounts: dict[str, str] = {}
+    amounts: dict[str, Any] = {}
     if (price := await server.gas_price()) is not None:
-        amounts = {name: str(wei) for name, wei in attrs.asdict(price).items()}
+        amounts = {name: str(value) if name.endswith("_wei") else value for name, value in attrs.asdict(price).items()}
     if (seen := server.chain_seen()) is not None:
         amounts["funds_wei"] = str(seen.wallet_wei + seen.escrow_wei)
     if ethereum is not None and caller.role is not Role.OPERATOR:

@@ -14,8 +14,7 @@ import click
 from swarm._compat import resume_keys
 from swarm.cli.base import EXIT_INTERRUPTED, EXIT_REFUSED, print_warning
 from swarm.cli.local import open_swarm
-from swarm.cli.options.gas_costs import warn_of_crawl_gas
-from swarm.cli.options.payment import check_paid
+from swarm.cli.options.payment import check_paid, warn_of_costs
 from swarm.cli.output import failure_text
 from swarm.client import Client
 from swarm.crawler.jobs.crawls import build_submission
@@ -31,6 +30,7 @@ from swarm.crawler.spiders.bridge import Bridge, Totals, read_messages
 from swarm.crawler.spiders.process import find_project, find_python, start_spider
 from swarm.crawler.spiders.state import RunState
 from swarm.errors import ConfigurationError, SwarmError
+from swarm.eth.job_costs import PaidJob
 from swarm.formatting.counts import number_of
 from swarm.model import JobId, Reason
 from swarm.wire import Requires
@@ -99,7 +99,8 @@ def run_spider(
     ):
         if job["reward"]:
             check_paid(account := client.account())
-            warn_of_crawl_gas(account, reward_wei=job["reward"], budget_wei=job["budget"], settle=job["settle"])
+            paid_job = PaidJob.growing("page", reward_wei=job["reward"], budget_wei=job["budget"], settle=job["settle"])
+            warn_of_costs(paid_job, account)
         messages = read_messages(connection)
         start, _ = next(messages, (None, b""))
         if start is None:  # Scrapy has printed the error

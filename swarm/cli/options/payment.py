@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from swarm.cli.options.gas_costs import PaidJob, warn_of_crawl_gas, warn_of_funds, warn_of_gas
+from swarm.cli.base import print_warning
 from swarm.cli.output import number_of
 from swarm.errors import ApiError, ConfigurationError
 from swarm.eth.amounts import show_wei
+from swarm.eth.job_costs import PaidJob, find_warnings
 from swarm.protocol.refetches import estimate_refetches
 
 if TYPE_CHECKING:
@@ -29,16 +30,18 @@ def check_account(job: JobDefinition, account: AccountView, tasks: int, *, max_p
     """Check that the swarm can pay for a job, and warn if gas exceeds its rewards. A crawl has ``max_pages``."""
     check_paid(account)
     _check_allowance(job, account, tasks)
-    reward_wei = job["reward"] or 0
-    if max_pages is not None:
-        warn_of_crawl_gas(
-            account, reward_wei=reward_wei, budget_wei=job["budget"], settle=job["settle"], max_pages=max_pages
-        )
-    elif reward_wei:
-        payments = tasks + _estimate_checks(job, tasks)
-        paid_job = PaidJob(payments=payments, reward_wei=reward_wei, settle=job["settle"])
-        warn_of_gas(paid_job, account)
-        warn_of_funds(paid_job, account)
+    if not job["reward"]:
+        return
+    terms = {"reward_wei": job["reward"], "settle": job["settle"]}
+    if max_pages is None:
+        warn_of_costs(PaidJob(payments=tasks + _estimate_checks(job, tasks), **terms), account)
+    else:
+        warn_of_costs(PaidJob.growing("page", budget_wei=job["budget"], max_tasks=max_pages, **terms), account)
+
+
+def warn_of_costs(job: PaidJob, account: AccountView) -> None:
+    for warning in find_warnings(job, account):
+        print_warning(warning)
 
 
 def _check_allowance(job: JobDefinition, account: AccountView, tasks: int) -> None:

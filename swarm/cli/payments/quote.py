@@ -8,12 +8,12 @@ import click
 
 from swarm.cli.base import Command, acceptance_option, as_json, connect, print_notice
 from swarm.cli.flags import add_flags
-from swarm.cli.options.gas_costs import PaidJob, read_gas_price, warn_of_funds, warn_of_gas
-from swarm.cli.options.payment import check_paid
+from swarm.cli.options.payment import check_paid, warn_of_costs
 from swarm.cli.options.sources import InputOptions, encoding_option, open_urls, url_column_option
 from swarm.cli.output import print_json
 from swarm.cli.tables import print_pairs
 from swarm.eth.amounts import format_eth, parse_wei, show_wei
+from swarm.eth.job_costs import PaidJob, read_gas_price
 from swarm.formatting.counts import number_of
 from swarm.model import Settle
 from swarm.protocol.refetches import estimate_refetches
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
         ),
         (
             "submit only if your allowance covers it",
-            "swarm quote urls.txt --reward 20gwei && swarm submit urls.txt --reward 20gwei",
+            "swarm quote urls.txt --reward 0.001eth && swarm submit urls.txt --reward 0.001eth",
         ),
     ],
 )
@@ -65,8 +65,6 @@ def quote(
 ) -> int:
     """Estimate the rewards, spot checks and current gas cost for one task per URL.
 
-    The amounts of gas are those of the Prague EVM version. A chain with other costs can need several times as much.
-
     Nothing is submitted or reserved. Exits with code 1 if the rewards exceed your remaining allowance.
     """
     reward_wei = parse_wei(reward)
@@ -81,8 +79,7 @@ def quote(
     rewards_wei, refetches_wei = tasks * reward_wei, refetches * reward_wei
     total_wei, payments = rewards_wei + refetches_wei, tasks + refetches if reward_wei else 0
     job = PaidJob(payments=payments, reward_wei=reward_wei, settle=settle, workers=workers)
-    warn_of_gas(job, account)
-    warn_of_funds(job, account)
+    warn_of_costs(job, account)
     left_wei = None
     if account.allowance_wei is not None:
         left_wei = max(0, int(account.allowance_wei) - int(account.spent_wei or 0))

@@ -8,7 +8,10 @@ from typing import Any
 import pytest
 from eth_abi.abi import decode, encode
 
+from rendezvous.chain.contract import PayerOnChain
+from rendezvous.chain.finality import Finality
 from rendezvous.chain.prices import ARBITRUM_ORACLE, OP_ORACLE, fetch_gas_price
+from rendezvous.chain.view import OutboxRules
 from swarm.errors import RpcError
 from swarm.eth.gas import GasPrice
 from tests.rendezvous.chain.failures import FlakyRpc
@@ -17,10 +20,14 @@ from tests.rendezvous.chain.hardhat import Chain
 GWEI = 10**9
 
 
+def query(chain: Chain, rpc) -> PayerOnChain:
+    return PayerOnChain(rpc, chain.contract, chain.signer.address, Finality(OutboxRules()))
+
+
 async def test_price_includes_the_suggested_or_required_tip(chain: Chain) -> None:
     base_fee_wei = int((await chain.rpc.call("eth_getBlockByNumber", "latest", False))["baseFeePerGas"], 16)
-    assert await fetch_gas_price(chain.rpc) == GasPrice(base_fee_wei=base_fee_wei, tip_wei=GWEI)
-    assert (await fetch_gas_price(chain.rpc, least_tip_wei=25 * GWEI)).tip_wei == 25 * GWEI
+    assert await fetch_gas_price(query(chain, chain.rpc)) == GasPrice(base_fee_wei=base_fee_wei, tip_wei=GWEI)
+    assert (await fetch_gas_price(query(chain, chain.rpc), least_tip_wei=25 * GWEI)).tip_wei == 25 * GWEI
 
 
 @pytest.mark.parametrize("oracle", [OP_ORACLE, ARBITRUM_ORACLE])
@@ -38,13 +45,19 @@ async def test_rollup_fee_is_split_into_a_fixed_part_and_one_per_byte(chain: Cha
 
     rpc = FlakyRpc(chain.rpc)
     rpc.tamper = answer
-    price = await fetch_gas_price(rpc)
+    price = await fetch_gas_price(query(chain, rpc))
     assert (price.l1_fee_wei, price.l1_byte_fee_wei) == ((68 + 64) * 600, 600)
 
 
-@pytest.mark.parametrize("failing", ["eth_maxPriorityFeePerGas", "eth_call"])
+@pytest.mark.parametrize("failing", ["eth_maxPriorityFeePerGas", "eth_call", "eth_estimateGas"])
 async def test_failed_query_is_not_taken_for_a_price_of_zero(chain: Chain, failing: str) -> None:
     rpc = FlakyRpc(chain.rpc)
     rpc.tamper = lambda method, _, result: RpcError(429, "too many requests") if method == failing else result
     with pytest.raises(RpcError):
-        await fetch_gas_price(rpc)
+        await fetch_gas_price(query(chain, rpc))
+
+
+async def test_storage_scale_ignores_the_gas_that_every_transaction_needs(chain: Chain) -> None:
+    rpc = FlakyRpc(chain.rpc)
+    rpc.tamper = lambda method, _, result: hex(3 * int(result, 16) + 10**6) if method == "eth_estimateGas" else result
+    assert (await fetch_gas_price(query(chain, rpc))).storage_scale == 3.0

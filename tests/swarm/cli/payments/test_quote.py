@@ -6,8 +6,8 @@ import json
 
 import pytest
 
-from swarm.cli.options.gas_costs import warn_of_crawl_gas
 from swarm.eth.gas import path_a_gas, path_b_gas
+from swarm.eth.job_costs import PaidJob, find_warnings
 from swarm.protocol.refetches import estimate_refetches
 from swarm.wire import AccountView
 from tests.fake_api import FakeApi
@@ -83,12 +83,16 @@ def test_rewards_above_the_roots_funds_cause_a_warning(
 @pytest.mark.parametrize(
     ("settle", "budget", "is_warned"), [("task", 10_000, True), ("channel", 100, True), ("channel", 150, False)]
 )
-def test_warning_for_a_crawl_assumes_that_it_spends_its_budget(
-    capsys: pytest.CaptureFixture[str], settle: str, budget: int, is_warned: bool
-) -> None:
+def test_warning_for_a_crawl_assumes_that_it_spends_its_budget(settle: str, budget: int, is_warned: bool) -> None:
     account = AccountView(owner="alice", role="requester", base_fee_wei="1", workers=2)
-    warn_of_crawl_gas(account, reward_wei=1_500, budget_wei=budget * 1_500, settle=settle)
-    assert ("each page pays workers" in capsys.readouterr().err) == is_warned
+    job = PaidJob.growing("page", reward_wei=1_500, budget_wei=budget * 1_500, settle=settle)
+    assert any("each page pays workers" in warning for warning in find_warnings(job, account)) == is_warned
+
+
+def test_quote_scales_the_gas_for_new_storage(api: FakeApi, capsys: pytest.CaptureFixture[str]) -> None:
+    api.account["storage_scale"] = 4.5
+    quote = json.loads(swarm(capsys, "quote", "urls.txt", "--reward", "0.01eth", "--json")[1])
+    assert quote["gas"] == path_a_gas(4) + 4 * 25_500 * 3.5
 
 
 def test_gas_estimates_match_measurements() -> None:
