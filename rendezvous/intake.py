@@ -25,6 +25,7 @@ from rendezvous.alerts.watch import AlertMonitor
 from rendezvous.api.metrics import Metrics
 from rendezvous.api.requester.submit import TASKS_PER_SLICE, check_reward, prepare
 from rendezvous.ledger.ledger import Ledger
+from rendezvous.ledger.models.admin_ops import SetAllowance
 from rendezvous.ledger.models.ops import PreparedTask, Submit, SubmitResult
 from rendezvous.wiring import OPERATOR
 from swarm.errors import ConfigurationError, LedgerUnavailable, MalformedInput, QueueUnreachable
@@ -92,6 +93,7 @@ class Intake:
         self._paid: Final = paid
         self._watch: Final = watch
         self._owner, self._name = _owner_and_name(url)
+        self._needs_allowance = paid and self._owner != OPERATOR
         self._dedupe: Final = option(url, "dedupe", switch, True)
         self._backlog: Final = option(url, "backlog", count(1, 10_000_000), DEFAULT_BACKLOG)
         #: The subject of alerts. It includes the server, because queue names are not unique across servers.
@@ -108,12 +110,19 @@ class Intake:
         delay_s = MIN_POLL_S
         while True:
             try:
+                await self._open_allowance()
                 delay_s = await self._import_batch(delay_s)
                 self._report_recovery()
             except (QueueUnreachable, LedgerUnavailable, ConfigurationError) as exc:
                 delay_s = min(MAX_RETRY_S, max(MIN_RETRY_S, delay_s * 2))
                 self._report_outage(str(exc))
             await asyncio.sleep(delay_s)
+
+    async def _open_allowance(self) -> None:
+        """Give the owner an allowance of zero unless they have one, so that a name without a key is limited too."""
+        if self._needs_allowance:
+            await self._ledger.call(SetAllowance(owner=self._owner, amount_wei=0, relative=True))
+            self._needs_allowance = False
 
     def _report_outage(self, error: str) -> None:
         if self.error is None:
@@ -221,7 +230,6 @@ class Intake:
             job_named=False,
             name=self._name[:64],
             tasks=(task,),
-            charged=self._paid and self._owner != OPERATOR,
             idempotency_key=f"intake:{key}",
             body_digest=hashlib.sha256(delivery.message).digest(),
         )

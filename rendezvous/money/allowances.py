@@ -3,6 +3,7 @@
 A reward is checked before anything is written, and charged in the transaction that submits or replays the task, so
 commitments never exceed a limit. A charge is returned once, when the refund is final or the funding is abandoned. A
 reorg that undoes the refund reinstates the charge. An operator's jobs have no allowance, but their budgets still apply.
+Which limits apply depends only on the job and its owner, not on how a task reaches the ledger.
 
 Amounts are summed in Python because wei overflow SQL integers. This is safe because the ledger has a single writer.
 """
@@ -19,7 +20,7 @@ import msgspec
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.admin_ops import AllowanceView, SetAllowance
 from swarm.eth.amounts import show_wei
-from swarm.model import JobId, Refusal, RefusalCode, TaskId, Wei
+from swarm.model import JobId, Refusal, RefusalCode, Role, TaskId, Wei
 from swarm.protocol.refetches import estimate_refetches
 
 if TYPE_CHECKING:
@@ -41,6 +42,16 @@ LIVE_TASKS: Final = Sql("""
     SELECT coalesce(sum(tasks), 0) FROM job_counts WHERE job = :job AND status IN ('waiting', 'pending', 'active')
 """)
 BUDGET: Final = Sql("SELECT owner, budget_wei, spent_wei, extra_wei FROM budgets WHERE job = :job")
+_OWNER: Final = Sql("SELECT owner FROM jobs WHERE n = :job")
+#: A valid key outranks a revoked one, and then a requester's key outranks an operator's.
+_ROLE: Final = Sql("""
+    SELECT role FROM api_keys WHERE owner = :owner AND role IN ('requester', 'operator')
+    ORDER BY revoked_at IS NOT NULL, role DESC LIMIT 1
+""")
+_SET_PAYER: Final = Sql("""
+    INSERT INTO budgets (job, owner, spent_wei) VALUES (:job, :owner, '0')
+    ON CONFLICT (job) DO UPDATE SET owner = excluded.owner
+""")
 _EXTEND_BUDGET: Final = Sql("UPDATE budgets SET extra_wei = :extra_wei WHERE job = :job")
 INSERT_BUDGET: Final = Sql("""
     INSERT INTO budgets (job, owner, budget_wei, spent_wei)
@@ -98,7 +109,7 @@ def check(tx: Transaction, job: JobId, total_wei: Wei, opened_by: Submit | None)
     number, acceptance = next(iter(tx.db.rows(JOB, id=job)), (None, opened_by and opened_by.acceptance))
     payer = None if number is None else _payer_of(tx, number)
     if payer is None and opened_by is not None:
-        payer = Payer(owner=opened_by.owner if opened_by.charged else None, budget_wei=opened_by.budget_wei)
+        payer = Payer(owner=_find_requester(tx, opened_by.owner), budget_wei=opened_by.budget_wei)
     if payer is None:
         return None
     reserve_wei = 0
@@ -141,10 +152,9 @@ def count_live_tasks(tx: Transaction, job: int) -> int:
 
 
 def open_budget(tx: Transaction, op: Submit) -> None:
-    """Record a job's limits when it is first charged or is created with a budget."""
-    if op.charged or op.budget_wei is not None:
-        budget_wei = None if op.budget_wei is None else str(op.budget_wei)
-        tx.db.run(INSERT_BUDGET, id=op.job, owner=op.owner if op.charged else None, budget_wei=budget_wei)
+    """Record the budget of a new job."""
+    if op.budget_wei is not None:
+        tx.db.run(INSERT_BUDGET, id=op.job, owner=_find_requester(tx, op.owner), budget_wei=str(op.budget_wei))
 
 
 def charge(tx: Transaction, rows: Sequence[TaskRow]) -> None:
@@ -215,7 +225,28 @@ def extend_budget(tx: Transaction, job: JobId, amount_wei: Wei) -> None:
             tx.db.run(_EXTEND_BUDGET, job=number, extra_wei=str(int(extra_wei or 0) + amount_wei))
 
 
+def _find_requester(tx: Transaction, owner: str) -> str | None:
+    """Return the owner if an allowance limits them. An owner without a key is limited once they have an allowance."""
+    for (role,) in tx.db.rows(_ROLE, owner=owner):
+        return owner if role == Role.REQUESTER else None
+    return owner if tx.db.rows(ALLOWANCE, owner=owner) else None
+
+
 def _payer_of(tx: Transaction, job: int) -> Payer | None:
+    """Return a job's limits, if any. What the job spent before its owner became a requester is charged now."""
+    payer = _load_payer(tx, job)
+    if payer is not None and payer.owner is not None:
+        return payer
+    requester = next((_find_requester(tx, owner) for (owner,) in tx.db.rows(_OWNER, job=job)), None)
+    if requester is None:
+        return payer
+    tx.db.run(_SET_PAYER, job=job, owner=requester)
+    if payer is not None:
+        _spend_allowance(tx, requester, payer.spent_wei)
+    return _load_payer(tx, job)
+
+
+def _load_payer(tx: Transaction, job: int) -> Payer | None:
     for owner, budget_wei, spent_wei, extra_wei in tx.db.rows(BUDGET, job=job):
         limit_wei = None if budget_wei is None else int(budget_wei) + int(extra_wei or 0)
         return Payer(owner=owner, budget_wei=limit_wei, spent_wei=int(spent_wei))

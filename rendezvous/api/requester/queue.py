@@ -2,7 +2,7 @@
 
 Exports are JSON Lines in the format of ``swarm.queue``: one task per line, with its ``id``, ``job``, ``owner`` and the
 one-way digest of its dedupe key. An import preserves the owner, job and dedupe key, so importing or submitting a task
-again creates no duplicate. Imported tasks get new IDs and are not charged to an allowance.
+again creates no duplicate. Imported tasks get new IDs and count towards their owners' allowances.
 """
 
 from __future__ import annotations

@@ -78,7 +78,6 @@ async def add(server: ApiServer, call: Posted[NewSchedule]) -> ScheduleView | Re
             owner=call.identity.owner,
             name=body.name,
             timing=timing,
-            charged=server.publisher.is_paid and call.identity.role is Role.REQUESTER,
             paused=body.paused,
             submission=prepared[0],
             request=prepared[1],
@@ -221,9 +220,7 @@ async def start_run(
         return await ledger.call(op)
     submission = decode(run.submission, Submission)
     submission = msgspec.structs.replace(submission, job=run.job, name=submission.name or run.name)
-    submit = await validate_submission(
-        submission, owner=run.owner, charged=run.charged, paid=paid, ledger=ledger, review=review
-    )
+    submit = await validate_submission(submission, owner=run.owner, paid=paid, ledger=ledger, review=review)
     if by_hand is not None and not isinstance(submit, Refusal):
         submit = msgspec.structs.replace(submit, idempotency_key=by_hand, body_digest=run.name.encode())
     return await ledger.call(msgspec.structs.replace(op, submit=submit, by_hand=by_hand is not None, who=who, why=why))
@@ -239,7 +236,7 @@ async def _prepare_submission(
     if isinstance(marked, Refusal):
         return marked
     refusal = await validate_submission(
-        marked[0], owner=call.identity.owner, charged=False, paid=server.publisher.is_paid, ledger=server.ledger
+        marked[0], owner=call.identity.owner, paid=server.publisher.is_paid, ledger=server.ledger
     )
     if isinstance(refusal, Refusal):
         return refusal

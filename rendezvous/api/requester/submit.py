@@ -32,7 +32,7 @@ from swarm.content.calls import KIND_PREFIX, is_call
 from swarm.content.login import ANONYMOUS, has_credentials
 from swarm.errors import MalformedInput
 from swarm.eth.vouchers import MAX_WEI
-from swarm.model import JobId, Refusal, RefusalCode, Role, Settle
+from swarm.model import JobId, Refusal, RefusalCode, Settle
 from swarm.urls.canonical import canonical
 from swarm.web.exposure import EXPOSURE_WARNING, has_secrets
 from swarm.web.own_request import check_options
@@ -93,7 +93,6 @@ async def submit(
     op = await validate_submission(
         submission,
         owner=call.identity.owner,
-        charged=server.publisher.is_paid and call.identity.role is Role.REQUESTER,
         paid=server.publisher.is_paid,
         ledger=server.ledger,
         review=server.fields.review,
@@ -131,7 +130,7 @@ async def validate_submission(
     submission: Submission,
     *,
     owner: str,
-    charged: bool,
+    charged: bool = False,
     paid: bool,
     ledger: Ledger,
     review: Review | None = None,
@@ -142,7 +141,7 @@ async def validate_submission(
     Args:
         submission: a submission returned by ``mark_request``.
         owner: the owner of the tasks.
-        charged: whether rewards are charged to the owner's allowance.
+        charged: ignored, like ``Submit.charged``.
         paid: whether the swarm has an escrow contract.
         ledger: used to find the baseline of an incremental crawl.
         review: checks that the baseline was a good run.
@@ -177,7 +176,6 @@ async def validate_submission(
         job_named=submission.job is not None,
         name=submission.name,
         tasks=tasks,
-        charged=charged,
         budget_wei=int(submission.budget_wei) if paid and submission.budget_wei is not None else None,
         settle=submission.settle or Settle.TASK,
         crawl=rules,

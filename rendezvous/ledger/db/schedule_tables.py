@@ -25,8 +25,6 @@ schedules = Table(
     Column("timezone", String, nullable=False),
     Column("after_downtime", String, nullable=False),
     Column("overlap", String, nullable=False),
-    #: 1 if rewards are charged to the owner's allowance.
-    Column("charged", Integer, nullable=False),
     Column("created_at", Double, nullable=False),
     Column("paused_at", Double),
     #: The time of the next run, if any.

@@ -188,8 +188,6 @@ crawls = Table(
     Column("rules", Text, nullable=False),
     #: JSON: the redirect targets of the start URLs.
     Column("reached", Text, nullable=False),
-    #: 1 if rewards are charged to the owner's allowance.
-    Column("charged", Integer, nullable=False),
     #: The number of tasks created, excluding sitemaps.
     Column("pages", Number, nullable=False),
     #: JSON: the number of skipped URLs per reason.

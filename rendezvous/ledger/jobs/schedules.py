@@ -57,7 +57,8 @@ class AddSchedule(Operation[Refusal | None], frozen=True, kw_only=True):
     owner: str
     name: str
     timing: Timing
-    charged: bool
+    #: Ignored, like ``Submit.charged``.
+    charged: bool = False
     paused: bool
     #: ``swarm.wire.Submission`` as JSON.
     submission: str
@@ -133,7 +134,8 @@ class DueRun(Value, frozen=True, kw_only=True):
     name: str
     owner: str
     due_at: float | None
-    charged: bool
+    #: Unused.
+    charged: bool = False
     overlap: str
     #: The previous run has not finished.
     last_goes: bool
@@ -165,9 +167,9 @@ BY_NUMBER: Final = Sql(f"""
 """)  # noqa: S608 -- interpolates only a constant
 BY_NAME: Final = Sql("SELECT n FROM schedules WHERE owner = :owner AND name = :name")
 INSERT: Final = Sql("""
-    INSERT INTO schedules (n, id, owner, name, cron, timezone, after_downtime, overlap, charged, created_at, paused_at,
+    INSERT INTO schedules (n, id, owner, name, cron, timezone, after_downtime, overlap, created_at, paused_at,
         due_at, wake_at, request, output)
-    VALUES (:n, :id, :owner, :name, :cron, :timezone, :after_downtime, :overlap, :charged, :created_at, :paused_at,
+    VALUES (:n, :id, :owner, :name, :cron, :timezone, :after_downtime, :overlap, :created_at, :paused_at,
         :due_at, :wake_at, :request, :output)
 """)
 SET_TIMING: Final = Sql("""
@@ -249,7 +251,7 @@ def add(tx: Transaction, op: AddSchedule) -> Refusal | None:
         return Refusal(RefusalCode.WRONG_STATUS, f"schedule {op.name} already exists; edit it or choose another name")
     number, due_at = tx.next("schedule"), None if op.paused else due_after(op.timing, tx.now)
     row = _timing_columns(op.timing) | {"n": number, "id": op.id, "owner": op.owner, "name": op.name}
-    row |= {"charged": int(op.charged), "created_at": tx.now, "paused_at": tx.now if op.paused else None}
+    row |= {"created_at": tx.now, "paused_at": tx.now if op.paused else None}
     row |= {"due_at": due_at, "wake_at": due_at, "request": _encrypt_request(tx, op.request), "output": op.output}
     tx.db.write(INSERT, [row])
     tx.db.write(PUT_PART, [{"schedule": number, "part": 0, "submission": op.submission}])

@@ -65,7 +65,7 @@ class Submit(Operation["SubmitResult | Refusal"], frozen=True, kw_only=True):
     job_named: bool
     name: str | None
     tasks: tuple[PreparedTask, ...]
-    #: Charge rewards to the owner's allowance. False for operators.
+    #: Ignored, because the ledger derives a job's limits from its owner.
     charged: bool = False
     #: The spending cap of a new job.
     budget_wei: Wei | None = None

@@ -21,7 +21,7 @@ MAX_RUNS: Final = 500
 MAX_RUN_CHARACTERS: Final = 16_000_000
 
 DUE: Final = f"""
-    SELECT schedules.n AS schedule, schedules.name, schedules.owner, due_at, charged, overlap, {IS_RUNNING} AS
+    SELECT schedules.n AS schedule, schedules.name, schedules.owner, due_at, overlap, {IS_RUNNING} AS
     last_goes,
         coalesce(part, 0) AS part, jobs.id AS job, wake_at,
         (SELECT submission FROM schedule_parts
@@ -179,5 +179,5 @@ class ScheduleReader(DeliveryReader):
 
 
 def _due_run(row: Any) -> DueRun:
-    run = {name: getattr(row, name) for name in DueRun.__struct_fields__}
-    return DueRun(**run | {name: bool(run[name]) for name in ("charged", "last_goes", "has_more")})
+    run = {name: getattr(row, name) for name in DueRun.__struct_fields__ if name != "charged"}
+    return DueRun(**run | {name: bool(run[name]) for name in ("last_goes", "has_more")})

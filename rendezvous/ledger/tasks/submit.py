@@ -42,8 +42,8 @@ INSERT_JOB: Final = Sql("""
 SPOT_CHECKED: Final = "spot_checked"
 #: The frontier maintains these counts from then on.
 INSERT_CRAWL: Final = Sql("""
-    INSERT INTO crawls (job, rules, reached, charged, pages, left_out, asked_to)
-    VALUES (:job, :rules, '[]', :charged, :pages, '{}', :asked_to)
+    INSERT INTO crawls (job, rules, reached, pages, left_out, asked_to)
+    VALUES (:job, :rules, '[]', :pages, '{}', :asked_to)
 """)
 INSERT_FIELDS: Final = Sql("""
     INSERT INTO job_fields (job, run, counts, on_drop) VALUES (:job, :run, :counts, :on_drop)
@@ -276,7 +276,7 @@ def _resolve_jobs(
             if op.crawl is not None:
                 rules = msgspec.json.encode(op.crawl).decode()
                 revisit_cursor = None if baseline is None else 0
-                rows[INSERT_CRAWL].append((job.n, rules, int(op.charged), len(op.tasks), revisit_cursor))
+                rows[INSERT_CRAWL].append((job.n, rules, len(op.tasks), revisit_cursor))
             if op.on_drop is not None:
                 rows[INSERT_FIELDS].append((job.n, "", b"", op.on_drop))
             if op.repairs is not None:

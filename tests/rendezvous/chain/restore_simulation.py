@@ -127,7 +127,6 @@ class RestoreSimulation(Simulation):
             name=None,
             tasks=(replace(tasks[0], urls=(url,), dedupe_key=key_of(job, url)),) if is_crawl else tuple(tasks),
             crawl=CrawlRules(start=(url,)) if is_crawl else None,
-            charged=owner == "owner",
             budget_wei=reward_wei * (len(ids) * (1 + is_checked) + rng.choice((0, 0, 3))),
             settle=rng.choice(list(Settle)),
             acceptance="spot-check" if is_checked else None,
@@ -472,7 +471,7 @@ class RestoreSimulation(Simulation):
             assert int(spent_wei) == paid_wei[job], job
         costs = read_costs(self.world.reader, list(self.jobs), sums=self.tally.update(self.world.reader))
         assert {job: int(cost.cost_wei) for job, cost in costs.items()} == {job: paid_wei[job] for job in costs}
-        charged_wei = sum(wei for job, wei in paid_wei.items() if self.jobs[job].charged)
+        charged_wei = sum(wei for job, wei in paid_wei.items() if self.jobs[job].owner == "owner")
         assert self.world.reader.allowance("owner").spent_wei == charged_wei
 
     def check_marks(self) -> None:

@@ -229,7 +229,6 @@ class Simulation:
                 ),
                 job=ids[0],
                 owner=MISER if is_miser else "owner",
-                charged=is_miser,
                 settle=Settle.CHANNEL if self.uses_channels and self.rng.random() < 0.6 else Settle.TASK,
             )
 

@@ -20,7 +20,7 @@ def allow(world: PayWorld, amount_wei: int) -> None:
 
 async def test_final_refund_restores_allowance(chain: Chain, world: PayWorld) -> None:
     allow(world, 2 * REWARD)
-    world.submit(new_task(reward_wei=REWARD), new_task(reward_wei=REWARD), charged=True)
+    world.submit(new_task(reward_wei=REWARD), new_task(reward_wei=REWARD))
     assert spent(world) == 2 * REWARD
     await world.rounds()
     world.run_task(ALICE)
@@ -37,7 +37,7 @@ async def test_reorged_refund_is_charged_until_final_again(chain: Chain, world: 
     allow(world, REWARD)
     await world.claim_key()
     await chain.automine(False)
-    (task,) = world.submit(new_task(reward_wei=REWARD), charged=True)
+    (task,) = world.submit(new_task(reward_wei=REWARD))
     await world.run_until_final(times=1)
     snapshot = await chain.rpc.call("evm_snapshot")
     world.fail_task(ALICE)
@@ -60,7 +60,7 @@ async def test_reorged_refund_is_charged_until_final_again(chain: Chain, world: 
 
 async def test_replayed_task_is_charged_only_for_new_funding(chain: Chain, world: PayWorld) -> None:
     allow(world, REWARD)
-    (task,) = world.submit(new_task(reward_wei=REWARD), charged=True)
+    (task,) = world.submit(new_task(reward_wei=REWARD))
     await world.rounds()
     world.fail_task(ALICE)
     await world.run_until_final()

@@ -353,7 +353,7 @@ GAS_WEI = 2 * 10**15
 def alice(root: Root) -> dict:
     """Return the arguments for submitting as a requester with a tiny allowance."""
     root.world.apply(SetAllowance(owner="alice", amount_wei=1000, gas_wei=GAS_WEI))
-    return {"owner": "alice", "charged": True}
+    return {"owner": "alice"}
 
 
 async def test_submitting_and_cancelling_cannot_exceed_the_requesters_gas(root: Root, alice) -> None:
@@ -405,7 +405,7 @@ async def test_requesters_job_continues_the_next_day(root: Root, alice) -> None:
 async def test_small_allowance_funds_a_task_whose_gas_is_less_than_its_reward(root: Root) -> None:
     root.chain.base_fee = 15 * GWEI
     root.world.apply(SetAllowance(owner="bob", amount_wei=4 * REWARD))
-    root.submit(1, 4 * REWARD, owner="bob", charged=True)
+    root.submit(1, 4 * REWARD, owner="bob")
     await root.run(2)
     assert root.work() == 1
 

@@ -214,7 +214,7 @@ def test_ious_from_before_the_backup_do_not_delay_a_lost_reward(world: Restorabl
 def test_job_submitted_after_the_backup_is_paid_from_its_owners_allowance(world: Restorable) -> None:
     world.apply(SetAllowance(owner="owner", amount_wei=5 * REWARD))
     world.back_up()
-    submit(world, 2, charged=True)
+    submit(world, 2)
     world.work(ALICE, want=2)
     world.restore()
     world.send_statement(ALICE)

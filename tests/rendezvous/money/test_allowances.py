@@ -8,23 +8,32 @@ from typing import Any
 import pytest
 import uuid_utils
 
-from rendezvous.ledger.models.admin_ops import AllowanceView, SetAllowance
+from rendezvous.ledger.db.engine import open_engine
+from rendezvous.ledger.db.migrate import migrate
+from rendezvous.ledger.models.admin_ops import AllowanceView, PutKey, SetAllowance
 from rendezvous.ledger.models.ops import Submit, SubmitResult
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.money.ops import ClaimSender, Deferred, ItemOutcome, RetryParked, Sender, Verdict, WriteJournal
-from swarm.model import Refusal, RefusalCode, Settle, Status
+from swarm.model import Refusal, RefusalCode, Role, Settle, Status
 from tests.rendezvous.ledger_harness import ALICE, World, check_consistency, new_task
 
 PAYER = "0x" + "9" * 40
+ETHER = 10**18
 
 
 @pytest.fixture
 def world(database: str) -> Iterator[World]:
     world = World(database, LedgerSettings(host_rate_per_s=0, payer=PAYER))
+    add_key(world, "owner", Role.REQUESTER)
+    add_key(world, "operator", Role.OPERATOR)
     yield world
     check_consistency(world)
     check_charges(world)
     world.close()
+
+
+def add_key(world: World, owner: str, role: Role) -> None:
+    world.apply(PutKey(digest=uuid_utils.uuid7().bytes, role=role, owner=owner))
 
 
 def check_charges(world: World) -> None:
@@ -55,10 +64,10 @@ def remaining_wei(world: World, owner: str = "owner") -> int:
     return view.left_wei
 
 
-def submit(world: World, *rewards: int, owner: str = "owner", charged: bool = True, **op: Any) -> Any:
+def submit(world: World, *rewards: int, owner: str = "owner", **op: Any) -> Any:
     tasks = tuple(new_task(reward_wei=reward) for reward in rewards)
     values = {"job": str(uuid_utils.uuid7()), "job_named": False, "name": None, "tasks": tasks, **op}
-    return world.apply(Submit(owner=owner, charged=charged, **values))
+    return world.apply(Submit(owner=owner, **values))
 
 
 def is_refusal(result: Any, code: RefusalCode) -> bool:
@@ -87,19 +96,30 @@ def test_default_allowance_is_zero(world: World) -> None:
 
 
 def test_operator_rewards_are_not_charged(world: World) -> None:
-    assert isinstance(submit(world, 10**24, charged=False), SubmitResult)
-    assert remaining_wei(world) == 0
+    assert isinstance(submit(world, 10**24, owner="operator"), SubmitResult)
+    assert remaining_wei(world, "operator") == 0
+    assert isinstance(submit(world, 10**24, owner="operator"), SubmitResult), "even with an allowance"
+
+
+@pytest.mark.parametrize("charged", [True, False])
+def test_submission_cannot_choose_whether_it_is_charged(world: World, charged: bool) -> None:
+    assert is_refusal(submit(world, 1, charged=charged), RefusalCode.ALLOWANCE_EXCEEDED)
+
+
+def test_job_is_charged_once_its_owner_becomes_a_requester(world: World) -> None:
+    job = submit(world, 60, owner="dora", budget_wei=1_000).job
+    add_key(world, "dora", Role.REQUESTER)
+    allow(world, 100, owner="dora")
+    assert is_refusal(submit(world, 60, owner="dora", job=job, job_named=True), RefusalCode.ALLOWANCE_EXCEEDED)
+    assert remaining_wei(world, "dora") == 40
 
 
 def test_concurrent_submissions_cannot_exceed_allowance(world: World) -> None:
     allow(world, 100)
     ops = [
-        Submit(
-            owner="owner", job=str(uuid_utils.uuid7()), job_named=False, name=None, tasks=(new_task(reward_wei=60),),
-            charged=True,
-        )
+        Submit(owner="owner", job=str(uuid_utils.uuid7()), job_named=False, name=None, tasks=(new_task(reward_wei=60),))
         for _ in range(2)
-    ]  # fmt: skip
+    ]
     results = world.apply_group(*ops)
     assert [isinstance(result, SubmitResult) for result in results] == [True, False]
     assert is_refusal(results[1], RefusalCode.ALLOWANCE_EXCEEDED)
@@ -125,17 +145,17 @@ def test_duplicates_are_not_charged_and_not_counted_against_the_allowance(world:
 
 def test_job_budget_applies_with_or_without_allowance(world: World) -> None:
     allow(world, 1_000)
-    for charged in (True, False):
-        job = submit(world, 60, budget_wei=100, charged=charged).job
-        result = submit(world, 60, job=job, job_named=True, charged=charged)
+    for owner in ("owner", "operator"):
+        job = submit(world, 60, budget_wei=100, owner=owner).job
+        result = submit(world, 60, job=job, job_named=True, owner=owner)
         assert is_refusal(result, RefusalCode.BUDGET_EXCEEDED)
         assert result.details["left_wei"] == "40"
-        assert isinstance(submit(world, 40, job=job, job_named=True, charged=charged), SubmitResult)
+        assert isinstance(submit(world, 40, job=job, job_named=True, owner=owner), SubmitResult)
     assert remaining_wei(world) == 900
 
 
 def test_job_is_not_created_if_rewards_exceed_budget(world: World) -> None:
-    assert is_refusal(submit(world, 60, 60, budget_wei=100, charged=False), RefusalCode.BUDGET_EXCEEDED)
+    assert is_refusal(submit(world, 60, 60, budget_wei=100, owner="operator"), RefusalCode.BUDGET_EXCEEDED)
     assert world.value("SELECT count(*) FROM jobs") == 0
 
 
@@ -244,3 +264,28 @@ def test_unchanged_page_costs_no_reward(world: World, settle: Settle) -> None:
     assert remaining_wei(world) == 80
     assert world.complete(ALICE, second) is Status.COMPLETED
     assert remaining_wei(world) == 80
+
+
+def test_migration_charges_the_jobs_that_bypassed_an_allowance(database: str) -> None:
+    settings = LedgerSettings(host_rate_per_s=0, payer=PAYER)
+    world = World(database, settings)
+    allow(world, 100 * ETHER, owner="alice")
+    submit(world, 7, owner="alice")
+    for owner in ("alice", "alice", "bob", "operator"):
+        submit(world, 10 * ETHER, owner=f"{owner} uncharged", budget_wei=100 * ETHER)
+        add_key(world, owner, Role.OPERATOR if owner == "operator" else Role.REQUESTER)
+    world.close()
+    engine = open_engine(database)
+    with engine.begin() as old:
+        old.exec_driver_sql("UPDATE jobs SET owner = replace(owner, ' uncharged', '')")
+        old.exec_driver_sql("ALTER TABLE crawls ADD COLUMN charged INTEGER")
+        old.exec_driver_sql("ALTER TABLE schedules ADD COLUMN charged INTEGER")
+        old.exec_driver_sql("UPDATE alembic_version SET version_num = '0044'")
+    migrate(engine)
+    engine.dispose()
+
+    world = World(database, settings)
+    spent = {owner: allow(world, 0, owner=owner, relative=True).spent_wei for owner in ("alice", "bob", "operator")}
+    assert spent == {"alice": 20 * ETHER + 7, "bob": 10 * ETHER, "operator": 0}
+    check_charges(world)
+    world.close()

@@ -167,7 +167,7 @@ def test_each_worker_has_own_channel(world: World) -> None:
 
 def test_failed_and_cancelled_tasks_return_charge_without_voucher(world: World) -> None:
     world.apply(SetAllowance(owner="owner", amount_wei=10 * REWARD))
-    failed, cancelled = submit(world, 2, charged=True)
+    failed, cancelled = submit(world, 2)
     assert world.reader.allowance("owner").spent_wei == 2 * REWARD
     (lease,) = world.claim(ALICE)
     assert world.fail(ALICE, lease, reason="http_4xx") is Status.FAILED
@@ -195,7 +195,7 @@ def test_replayed_task_is_paid_once_in_its_next_generation(world: World) -> None
 
 def test_late_result_for_cancelled_task_is_owed_and_charged(world: World) -> None:
     world.apply(SetAllowance(owner="owner", amount_wei=10 * REWARD))
-    (task,) = submit(world, charged=True)
+    (task,) = submit(world)
     (lease,) = world.claim(ALICE)
     assert world.cancel(task) == [Status.CANCELLED]
     assert world.reader.allowance("owner").spent_wei == 0
@@ -206,10 +206,10 @@ def test_late_result_for_cancelled_task_is_owed_and_charged(world: World) -> Non
 
 def test_late_result_for_cancelled_task_is_refused_once_its_reward_is_spent(world: World) -> None:
     world.apply(SetAllowance(owner="owner", amount_wei=REWARD))
-    (task,) = submit(world, charged=True)
+    (task,) = submit(world)
     (lease,) = world.claim(ALICE)
     world.cancel(task)
-    submit(world, charged=True)
+    submit(world)
     assert world.complete(ALICE, lease, cid=raw_cid(b"late")) is not Status.COMPLETED
     assert world.reader.allowance("owner").spent_wei == REWARD
 

@@ -25,7 +25,9 @@ __all__ = ["world"]
 _pages = itertools.count()
 
 
-def start_crawl(world: World, *, max_pages: int = 100_000, **limits: Any) -> None:
+def start_crawl(world: World, *, max_pages: int = 100_000, allowance_wei: int = 0, **limits: Any) -> None:
+    if allowance_wei:
+        world.apply(SetAllowance(owner="owner", amount_wei=allowance_wei))
     job, url = str(uuid_utils.uuid7()), f"{SITE}/"
     start = new_task(kind=KIND, urls=(url,), host="shop.example", dedupe_key=key_of(job, url), reward_wei=REWARD)
     fields = {"job": job, "job_named": False, "name": None, "settle": Settle.CHANNEL, **limits}
@@ -62,13 +64,12 @@ def list_targets(world: World) -> list[int]:
         ({}, [257, 257]),
         ({"max_pages": 40}, [21, 19]),
         ({"budget_wei": 40 * REWARD}, [21, 19]),
-        ({"charged": True}, [21, 19]),
+        ({"allowance_wei": 40 * REWARD}, [21, 19]),
     ],
 )
 def test_crawl_needs_one_deposit_per_worker_within_its_limits(
     world: World, limits: dict[str, Any], targets: list[int]
 ) -> None:
-    world.apply(SetAllowance(owner="owner", amount_wei=40 * REWARD))
     start_crawl(world, **limits)
     for worker in (ALICE, BOB) * 19:
         fetch(world, worker)

@@ -145,8 +145,8 @@ def test_held_result_cannot_be_paid_again_by_resending_it(world: World) -> None:
 
 @pytest.mark.parametrize("limit", ["budget", "allowance"])
 def test_submission_must_leave_room_for_refetches(world: World, limit: str) -> None:
-    world.apply(SetAllowance(owner="owner", amount_wei=3 * REWARD))
-    limits = {"budget_wei": 3 * REWARD} if limit == "budget" else {"charged": True}
+    world.apply(SetAllowance(owner="owner", amount_wei=3 * REWARD if limit == "allowance" else 100 * REWARD))
+    limits = {"budget_wei": 3 * REWARD} if limit == "budget" else {}
     tasks = (new_task(reward_wei=REWARD), new_task(reward_wei=REWARD))
     job = {"owner": "owner", "job": str(uuid_utils.uuid7()), "job_named": False, "name": None}
     refusal = world.apply(Submit(tasks=tasks, acceptance="spot-check", **job, **limits))
@@ -166,8 +166,8 @@ def test_crawl_leaves_room_for_refetches(world: World) -> None:
 
 @pytest.mark.parametrize("limit", ["budget", "allowance"])
 def test_page_is_marked_as_unverified_when_the_funds_are_spent(world: World, limit: str) -> None:
-    world.apply(SetAllowance(owner="owner", amount_wei=2 * REWARD))
-    limits = {"budget_wei": 2 * REWARD} if limit == "budget" else {"charged": True}
+    world.apply(SetAllowance(owner="owner", amount_wei=2 * REWARD if limit == "allowance" else 100 * REWARD))
+    limits = {"budget_wei": 2 * REWARD} if limit == "budget" else {}
     (task,) = world.submit(new_task(reward_wei=REWARD), acceptance="spot-check", **limits)
     fetch(world, ALICE)
     assert fetch(world, BOB, GOLD) is Status.COMPLETED

@@ -142,7 +142,6 @@ async def add(ledger: Ledger, name: str, submission: Submission | None = None) -
         owner="carol",
         name=name,
         timing=Timing(cron="0 * * * *", timezone="UTC"),
-        charged=False,
         paused=False,
         submission=encode(submission or Submission(tasks=(PAGE,))).decode(),
         request=None,

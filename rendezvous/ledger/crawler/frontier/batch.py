@@ -25,7 +25,7 @@ from swarm.model import Refusal
 from swarm.wire import CrawlRules
 
 _CRAWLS: Final = Sql("""
-    SELECT job, jobs.id, owner, charged, rules, reached, pages, left_out
+    SELECT job, jobs.id, owner, rules, reached, pages, left_out
     FROM json_each(:jobs) AS j JOIN crawls ON job = j.value JOIN jobs ON jobs.n = job
 """)
 _UPDATE_CRAWL: Final = Sql(
@@ -49,7 +49,7 @@ class CrawlState:
 
     def __init__(self, tx: Transaction, columns: Sequence[Any]) -> None:
         self._tx = tx
-        self._job, self._job_id, self._owner, self._charged, self._rules, self._reached, self.pages, skips = columns
+        self._job, self._job_id, self._owner, self._rules, self._reached, self.pages, skips = columns
         self._stored = (self._reached, self.pages, skips)
         self._new_tasks: list[PreparedTask] = []
         self.skips: Counter[str] = Counter(orjson.loads(skips))
@@ -73,7 +73,7 @@ class CrawlState:
 
     def _submit(self, *tasks: PreparedTask) -> bool:
         owner, job = self._owner, self._job_id
-        op = Submit(owner=owner, job=job, job_named=True, name=None, tasks=tasks, charged=bool(self._charged))
+        op = Submit(owner=owner, job=job, job_named=True, name=None, tasks=tasks)
         return not isinstance(submit(self._tx, [op])[0], Refusal)
 
     def save(self) -> None:

@@ -48,7 +48,6 @@ def add(world: World, name: str = "hourly", *, request: tuple[str, str] | None =
         owner="owner",
         name=name,
         timing=chosen,
-        charged=False,
         paused=False,
         submission=SUBMISSION,
         request=request,
