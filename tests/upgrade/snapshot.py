@@ -56,6 +56,7 @@ def skip_downtime(location: str) -> None:
     """Make a recorded ledger look as if its root had just stopped, so that a new root moves none of its deadlines."""
     engine = open_engine(location)
     with engine.begin() as connection:
+        connection.execute(text("DELETE FROM counters WHERE name = 'ledger_time'"))  # stored since format 5
         connection.execute(text("INSERT INTO counters VALUES ('ledger_time', :now)"), {"now": int(time.time())})
     engine.dispose()
 

@@ -27,7 +27,7 @@ from swarm.crawler.outputs.target import TABLE, read_target
 from tests.acceptance.harness import RootApi, until
 from tests.postgres import Postgres, find_binary
 from tests.upgrade.recorded_site import PageHandler, RecordedSite
-from tests.upgrade.store_crawls import FUTURE_CLOCK, ROOT_OPTIONS, WORKER_OPTIONS
+from tests.upgrade.store_crawls import FUTURE_CLOCK, ROOT_OPTIONS, WORKER_OPTIONS, delete_machine_files
 
 #: Fixed, because the stored URLs contain it. No other test listens on this loopback address.
 ADDRESS: Final = ("127.0.0.84", 18084)
@@ -273,3 +273,4 @@ def record(code: Path, data_format: int, directory: Path, cluster: Postgres) -> 
                         recorder.interrupt(command, output, api)
             script = f"{_CRASH_BEFORE_DELETING}\nfrom swarm.cli.swarm import main; main()"
             recorder.crash(script, *build_submission(data_format), name="submission")
+    delete_machine_files(directory)

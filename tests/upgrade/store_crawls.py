@@ -14,17 +14,19 @@ import argparse
 import json
 import os
 import signal
+import sqlite3
 import subprocess
 import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import parse_qsl
 
 import httpx
+import psycopg
 
 from tests.upgrade.recorded_site import PageHandler, RecordedSite
 
@@ -206,7 +208,7 @@ def _run_rendered_and_paid_jobs(home: Path, rpc: str, *ledger_options: str, expo
         if exports:
             _export_jobs(home, api)
             _leave_funding_unmined(home, rpc)
-    _delete_machine_files(home)
+    delete_machine_files(home)
 
 
 def _run_crawls(home: Path, paused: tuple[str, ...], *options: str) -> None:
@@ -228,10 +230,22 @@ def _record_responses(api: httpx.Client) -> dict[str, object]:
     return {path: api.get(path).raise_for_status().json()["data"] for path in paths}
 
 
-def _delete_machine_files(home: Path) -> None:
-    for pattern in ("*.log", "profile.json", "ready.json"):
+def delete_machine_files(home: Path) -> None:
+    """Delete the files that contain paths of the recording machine."""
+    for pattern in ("*.log", "profile.json", "ready.json", "status.json", "last-start.txt"):
         for file in list(home.rglob(pattern)):
             file.unlink()
+
+
+def _replace_holder(home: Path, ledger: str | None) -> None:
+    """Replace the host name and path of the root that last used the wallet."""
+    update = "UPDATE senders SET holder = 'example:/var/lib/task-swarm/root'"
+    if ledger is not None:
+        with psycopg.connect(ledger) as server:
+            server.execute(update)
+        return
+    with closing(sqlite3.connect(home / ROOT_DATA / "ledger.sqlite")) as file:
+        file.executescript(f"{update}; VACUUM")
 
 
 def record(home: Path, ledger: str | None, rpc: str | None, exports: bool) -> None:
@@ -254,7 +268,8 @@ def record(home: Path, ledger: str | None, rpc: str | None, exports: bool) -> No
                     _run_crawls(home, paused)
             subprocess.run(["swarm", "schedule", "add", "tea", "@yearly", *paused], check=True)
             (home / "responses.json").write_text(json.dumps(_record_responses(api)))
-    _delete_machine_files(home)
+    _replace_holder(home, ledger)
+    delete_machine_files(home)
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Data stored in formats 2 to 4 opens whole, and its paused crawls resume."""
+"""Data stored in formats 2 to 5 opens whole, and its paused crawls resume."""
 
 from __future__ import annotations
 
@@ -28,7 +28,9 @@ from tests.upgrade import store_crawls as recorded
 from tests.upgrade.snapshot import Snapshot, check, skip_downtime, without_new_fields
 
 HERE = Path(__file__).parent
-PAUSED_CRAWLS = {"format_2": recorded.PAUSED_CRAWL, "format_3": recorded.LOGIN_CRAWL, "format_4": recorded.LOGIN_CRAWL}
+#: The formats that were recorded with ``--exports``.
+WITH_EXPORTS = ("format_4", "format_5")
+PAUSED_CRAWLS = {"format_2": recorded.PAUSED_CRAWL, **dict.fromkeys(("format_3", *WITH_EXPORTS), recorded.LOGIN_CRAWL)}
 
 
 @pytest.fixture(params=PAUSED_CRAWLS)
@@ -87,7 +89,7 @@ def _check_resume(scene: Scene, home: Path, shop: recorded.Shop, release: str, *
     assert sorted(titles) == [*recorded.BEFORE_PAUSE, *recorded.AFTER_PAUSE]
     requests = [path for path in shop.requests if path != "/robots.txt"]
     expected = {"/more", *(f"/tea/{name}" for name in recorded.AFTER_PAUSE)}
-    if release == "format_4":  # its jobs verify each new login on the start page
+    if release not in ("format_2", "format_3"):  # later jobs verify each new login on the start page
         expected.add("/")
     assert set(requests) - {"/login"} == expected
     # The stored session opens the first page. If it then expires, the stored password renews it.
@@ -174,7 +176,7 @@ def _find_job(scene: Scene, name: str) -> dict[str, Any]:
     return job
 
 
-@pytest.mark.parametrize("release", ["format_3", pytest.param("format_4", marks=pytest.mark.long)])
+@pytest.mark.parametrize("release", ["format_3", *WITH_EXPORTS])
 @pytest.mark.usefixtures("root")
 def test_a_rendered_job_keeps_its_rows_dom_and_response(scene: Scene) -> None:
     job, archive = _find_job(scene, "rendered")["id"], scene.directory / "app.warc"
@@ -187,7 +189,7 @@ def test_a_rendered_job_keeps_its_rows_dom_and_response(scene: Scene) -> None:
     assert "<h1>Rooibos</h1>" in dom
 
 
-@pytest.mark.parametrize("release", ["format_3", "format_4"])
+@pytest.mark.parametrize("release", ["format_3", *WITH_EXPORTS])
 def test_paid_jobs_keep_their_payments_receipts_and_vouchers(scene: Scene, root: Root, home: Path) -> None:
     worker_data, receipts = home / "data/task-swarm/worker", scene.directory / "receipts.jsonl"
     worker = json.loads((worker_data / "eth.key").read_text())["address"]
@@ -218,7 +220,7 @@ def test_paid_jobs_keep_their_payments_receipts_and_vouchers(scene: Scene, root:
     assert (voucher["requester"], voucher["worker"], voucher["cumulative_wei"]) == (payer, worker, earned)
 
 
-@pytest.mark.parametrize("release", ["format_4"])
+@pytest.mark.parametrize("release", WITH_EXPORTS)
 def test_a_transaction_that_is_not_mined_keeps_its_nonce_signature_and_items(
     home: Path, request: pytest.FixtureRequest
 ) -> None:
@@ -242,8 +244,9 @@ def test_a_transaction_that_is_not_mined_keeps_its_nonce_signature_and_items(
     assert [(item.kind, item.amount_wei) for item in transaction.intents] == [(IntentKind.CREATE, recorded.REWARD_WEI)]
 
 
-def test_a_job_archive_keeps_its_rows_pages_and_signature(scene: Scene) -> None:
-    home = _unpack("format_4.crawls.tar.xz", scene.directory) / "sqlite"
+@pytest.mark.parametrize("release", WITH_EXPORTS)
+def test_a_job_archive_keeps_its_rows_pages_and_signature(release: str, scene: Scene) -> None:
+    home = _unpack(f"{release}.crawls.tar.xz", scene.directory) / "sqlite"
     archive = str(home / "job.car")
     signer = _start_root(scene, home).join_link.rpartition(".")[2]
 
@@ -256,10 +259,12 @@ def test_a_job_archive_keeps_its_rows_pages_and_signature(scene: Scene) -> None:
 
 @pytest.mark.long
 @pytest.mark.xdist_group("recorded-shop")
-@pytest.mark.parametrize("release", ["format_4"])
+@pytest.mark.parametrize("release", WITH_EXPORTS)
 @pytest.mark.usefixtures("shop")
-def test_a_repeated_crawl_updates_a_markdown_folder(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
-    home = _unpack("format_4.crawls.tar.xz", scene.directory) / "sqlite"
+def test_a_repeated_crawl_updates_a_markdown_folder(
+    release: str, scene: Scene, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    home = _unpack(f"{release}.crawls.tar.xz", scene.directory) / "sqlite"
     folder = home / "docs"
     before = {file.name: file.read_text() for file in folder.glob("tea/*")}
     assert before.keys() == {f"{name}.md" for name in recorded.BEFORE_PAUSE}
