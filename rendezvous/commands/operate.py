@@ -266,7 +266,7 @@ def policy(api: ApiHttp) -> None:
 
 
 @_command(
-    ("allow only one worker version", 'swarm-root approve-version worker 0.2.0 --why "tested on two machines"'),
+    ("allow only one worker version", 'swarm-root approve-version worker 0.3.0 --why "tested on two machines"'),
     ("allow only one executor version", 'swarm-root approve-version scrape 2 --why "audited"'),
     (
         "withdraw an approval",

@@ -1,7 +1,7 @@
 """Version compatibility between workers and the root, and operator-approved versions.
 
-A worker and a root are compatible if they have the same major version and their minor versions differ by at most one,
-in either direction. Before 1.0, a minor release may contain breaking changes. Patch versions are ignored.
+A root accepts every earlier worker of its major version, and workers that are one minor version ahead of it. Patch
+versions are ignored.
 
 All compatible versions get tasks unless the operator pins a set of approved versions.
 """
@@ -29,7 +29,7 @@ def check_release(theirs: str, ours: str) -> Refusal | None:
             f"{theirs!r} is not a valid task-swarm version; install {ours} to match the root",
         )
     (root_major, root_minor), (major, minor) = root, worker
-    if root_major == major and abs(root_minor - minor) <= 1:
+    if root_major == major and minor <= root_minor + 1:
         return None
     if (major, minor) < (root_major, root_minor):
         message = f"worker version {theirs} is too old for root version {ours}; upgrade the worker"

@@ -135,7 +135,7 @@ def _check_version(root_version: str) -> Finding:
     message = f"the root runs {root_version or 'an unknown version'}, this machine {__version__}"
     if root_version.split(".")[:2] == __version__.split(".")[:2]:
         return ok("version", message)
-    return warning("version", message, "upgrade the older one; only consecutive releases are compatible")
+    return warning("version", message, "upgrade the older one; a worker can be at most one release ahead of its root")
 
 
 def _check_admission(url: str, settings: Settings) -> Iterator[Finding]:

@@ -8,6 +8,7 @@ import subprocess
 from collections import Counter
 from pathlib import Path
 
+from swarm import __version__
 from swarm.wire.network import DIRECT, HOLE_PUNCH, WEBSOCKET
 from tests.acceptance.harness import PROJECT
 from tests.acceptance.internet import PRIVATE_IPV4, Host
@@ -144,7 +145,7 @@ def check_releases(swarm: Deployment) -> None:
             host = swarm.internet.add_router("router").add_host("old")
             worker = swarm.start_worker(f"release-{commit}", host, release=source)
             swarm.wait_for_gossip()
-        assert "transports" not in swarm.read_listing(worker).get("network", {}), "it ran the code of this checkout"
+        assert swarm.read_listing(worker)["version"] != __version__, "it ran the code of this checkout"
 
 
 def check_paid_crawl(swarm: Deployment) -> None:

@@ -14,14 +14,14 @@ from swarm import __version__
 from swarm.model import RefusalCode
 
 
-@pytest.mark.parametrize("theirs", ["1.4.0", "1.4.9", "1.3.0", "1.5.2", "1.4.0rc1", "1.4"])
-def test_adjacent_minor_versions_are_compatible(theirs: str) -> None:
+@pytest.mark.parametrize("theirs", ["1.4.0", "1.4.9", "1.3.0", "1.0.0", "1.5.2", "1.4.0rc1", "1.4"])
+def test_earlier_minor_versions_and_the_next_are_compatible(theirs: str) -> None:
     assert check_release(theirs, "1.4.2") is None
 
 
 @pytest.mark.parametrize(
     ("theirs", "who"),
-    [("1.2.9", "upgrade the worker"), ("0.4.2", "upgrade the worker"), ("1.6.0", "operator"), ("2.4.2", "operator")],
+    [("0.4.2", "upgrade the worker"), ("1.6.0", "operator"), ("2.4.2", "operator")],
 )
 def test_incompatible_version_names_side_to_upgrade(theirs: str, who: str) -> None:
     refusal = check_release(theirs, "1.4.2")
@@ -31,9 +31,13 @@ def test_incompatible_version_names_side_to_upgrade(theirs: str, who: str) -> No
     assert refusal.details == {"root": "1.4.2", "worker": theirs}
 
 
-def test_this_version_is_compatible_with_the_first_in_both_directions() -> None:
-    assert check_release("0.1.0", __version__) is None
-    assert check_release(__version__, "0.1.0") is None, "raise only the last number; see docs/reference/releases.md"
+@pytest.mark.parametrize("released", ["0.1.0", "0.2.0"])
+def test_this_root_accepts_the_workers_of_every_release(released: str) -> None:
+    assert check_release(released, __version__) is None
+
+
+def test_the_root_of_the_previous_release_accepts_this_worker() -> None:
+    assert check_release(__version__, "0.2.0") is None
 
 
 def test_the_package_has_the_version_that_its_programs_report() -> None:
