@@ -22,12 +22,12 @@ from swarm.crawler.jobs.iterators import AsyncRows, CrawlState, Row, Rows
 from swarm.crawler.jobs.keywords import split_keywords
 from swarm.crawler.jobs.options import OPTIONS, Part, options_of
 from swarm.crawler.jobs.resume import ResumeFile, compute_key
-from swarm.crawler.jobs.runner import list_job_options, open_run
 from swarm.crawler.outputs.downloads import save_files
 from swarm.crawler.reports.builder import ReportBuilder
 from swarm.crawler.reports.catalog import UNREADABLE
 from swarm.crawler.reports.verdict import Verdict, log_report, raise_for_report
 from swarm.errors import MalformedInput
+from swarm.jobs.runner import list_job_options, open_run
 from swarm.model import DISCARDED, Reason
 from swarm.web.exposure import EXPOSURE_WARNING
 from swarm.web.own_request import read_options
@@ -198,7 +198,7 @@ def _run_crawl(
 ) -> Iterator[Row | None]:
     """Yield a crawl's rows as its pages finish, and None after each poll."""
     client = client or state.enter(partial(_open_local, job))
-    run = state.enter(partial(open_run, client, job, build=partial(_learn_and_build, request), resume=resume))
+    run = state.enter(partial(open_run, client, partial(_learn_and_build, job, request), resume=resume))
     if job["on_drop"] == "repair":
         _log.info("Rows are yielded when the crawl has finished, because a repair may change them")
     builder = ReportBuilder(client.job(run.job))
@@ -220,7 +220,7 @@ def _open_local(job: JobDefinition) -> Client:
     return open_local(LocalSettings(workers=1, render=bool(job["render"]), **job.select(Part.LOCAL)), os.environ)
 
 
-def _learn_and_build(request: RequestOptions | None, job: JobDefinition) -> Submission:
+def _learn_and_build(job: JobDefinition, request: RequestOptions | None) -> Submission:
     if job["example"]:
         from swarm.crawler.by_example.job import learn_selectors
 

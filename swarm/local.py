@@ -26,10 +26,10 @@ import orjson
 
 from swarm.client import Client, Receipt
 from swarm.content.manifest import RENDER_LABEL
-from swarm.crawler.browser.program import find_browser
 from swarm.errors import ApiError, SwarmError
 from swarm.model import Address, JobId
 from swarm.net.proxy import list_proxy_variables
+from swarm.process.browser import find_browser
 from swarm.process.children import Child, ChildProcesses, can_fork, start_detached
 from swarm.process.fast_import import import_lean
 from swarm.protocol.identity import ETH_FILE, is_locked, open_identity, read_address

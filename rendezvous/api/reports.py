@@ -18,10 +18,10 @@ from rendezvous.store import RootStore
 from swarm.api.results import Result
 from swarm.crawler.reports.builder import MAX_JUDGED_TASKS, ReportBuilder
 from swarm.crawler.reports.catalog import UNINSPECTED, UNREADABLE
-from swarm.crawler.reports.report import JobReport
 from swarm.crawler.reports.samples import MAX_SAMPLE_BYTES, read_hints
 from swarm.crawler.reports.status import report_status
 from swarm.errors import SwarmError
+from swarm.jobs.report import JobReport
 from swarm.wire import JobView, encode
 
 __all__: list[str] = []

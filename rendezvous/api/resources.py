@@ -46,8 +46,8 @@ from rendezvous.robots.cache import RobotsCache
 from rendezvous.store import RootStore
 from rendezvous.store.cleanup import Cleanup
 from rendezvous.store.inputs import InputStore
-from swarm.crawler.reports.report import JobReport
 from swarm.eth.gas import GasPrice
+from swarm.jobs.report import JobReport
 from swarm.model import Address, Refusal, Wei
 
 log = structlog.get_logger()

@@ -24,7 +24,7 @@ from swarm.content.manifest import Manifest
 from swarm.content.previous import PreviousPage
 from swarm.crawler.extract.versions import VERSIONS
 from swarm.crawler.jobs.options import list_spec_keys
-from swarm.crawler.jobs.options.types import Affects
+from swarm.jobs.option_types import Affects
 from swarm.model import JobId, Refusal, RefusalCode, TaskId
 from swarm.wire import LAST, REQUEST_DIGEST_KEY, CrawlRules, TaskBody
 

@@ -24,8 +24,8 @@ from rendezvous.policy.pauses import Scope
 from swarm.crawler.jobs.crawls import format_command, submission_of
 from swarm.crawler.links.skips import explain
 from swarm.crawler.reports.builder import MAX_JUDGED_TASKS
-from swarm.crawler.reports.remedies import format_remedy
 from swarm.formatting.forecast import Forecast
+from swarm.jobs.remedies import format_remedy
 from swarm.model import Refusal, RefusalCode
 from swarm.wire import AcceptedBy, CrawlRules, JobView, OnDrop
 

@@ -17,8 +17,8 @@ from swarm.cli.crawling.scheduled_job import open_scheduled_job, refuse_options
 from swarm.cli.options.output import NO_OUTPUT as NO_OUTPUT  # noqa: PLC0414 -- a released name
 from swarm.client import Receipt
 from swarm.crawler.jobs.definition import format_arguments
-from swarm.crawler.jobs.resume import state_directory
-from swarm.crawler.jobs.runner import list_job_options
+from swarm.jobs.locks import state_directory
+from swarm.jobs.runner import list_job_options
 from swarm.wire import NewTask
 
 __all__ = ["SubmissionRecorder", "active_recorder", "run_recorded"]

@@ -94,7 +94,7 @@ def _warn_of_exposure(link: str) -> None:
 
 
 def _has_browser() -> bool:
-    from swarm.crawler.browser.program import find_browser
+    from swarm.process.browser import find_browser
 
     try:
         find_browser(os.environ.get("SWARM_BROWSER"))

@@ -15,10 +15,10 @@ import orjson
 
 from swarm.cli.base import is_logged_in
 from swarm.crawler.reports.failures import PageFailure
-from swarm.crawler.reports.remedies import Remedy, RemedyStep, format_remedy
 from swarm.formatting.counts import number_of
 from swarm.formatting.durations import age
 from swarm.formatting.terminal import wrap
+from swarm.jobs.remedies import Remedy, RemedyStep, format_remedy
 from swarm.model import Status
 
 if TYPE_CHECKING:

@@ -11,7 +11,6 @@ from typing import Any, Final
 import attrs
 
 from swarm.api.address import add_key_id, is_https, split_key_id
-from swarm.crawler.browser.program import find_browser
 from swarm.doctor.account import check_account
 from swarm.doctor.connectivity import check_connectivity
 from swarm.doctor.directory import Home, check_root, check_worker, find_home
@@ -19,6 +18,7 @@ from swarm.doctor.finding import Finding, from_error, ok, wrong
 from swarm.doctor.moved import successor_of
 from swarm.errors import ConfigurationError
 from swarm.formatting.shell import quote
+from swarm.process.browser import find_browser
 from swarm.process.settings import ENVIRONMENT_PREFIX, directory, load, setting
 from swarm.protocol.identity import is_locked
 from swarm.urls.canonical import is_same

@@ -15,10 +15,10 @@ from msgspec.structs import replace
 from swarm.client import Client
 from swarm.crawler.jobs.crawls import build_submission
 from swarm.crawler.jobs.definition import JobDefinition
-from swarm.crawler.jobs.locks import hold_lock
-from swarm.crawler.jobs.runner import Run, open_run
 from swarm.errors import SwarmError
 from swarm.eth.amounts import show_wei
+from swarm.jobs.locks import hold_lock
+from swarm.jobs.runner import Run, open_run
 from swarm.mcp.policy import is_mcp_job
 from swarm.model import Settle, Status
 from swarm.wire import JobView, Submission
@@ -41,14 +41,14 @@ def open_run_within_budget(
         SwarmError: The rest of the budget does not cover the start URLs.
     """
 
-    def build(job: JobDefinition) -> Submission:
-        submission = _limit_budget(client, build_submission(job))
+    def build() -> Submission:
+        submission = _limit_budget(client, build_submission(definition))
         return replace(submission, tasks=tuple(replace(task, **task_fields) for task in submission.tasks))
 
     with contextlib.ExitStack() as stack:
         # The servers of other editor windows have the same budget.
         with contextlib.nullcontext() if definition["budget"] is None else hold_lock("mcp", client.url, wait=True):
-            run = stack.enter_context(open_run(client, definition, build=build, detach=detach))
+            run = stack.enter_context(open_run(client, build, detach=detach))
         yield run
 
 

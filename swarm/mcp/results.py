@@ -13,10 +13,10 @@ from swarm.crawler.jobs.options import OPTIONS
 from swarm.crawler.links.skips import Skip
 from swarm.crawler.reports.builder import ReportBuilder
 from swarm.crawler.reports.catalog import UNINSPECTED, UNREADABLE
-from swarm.crawler.reports.remedies import RemedyStep, format_flags, format_options, format_remedy
-from swarm.crawler.reports.report import JobFinding, JobReport, Severity
 from swarm.crawler.reports.status import DEFAULT_MAX_PAGES
 from swarm.errors import SwarmError
+from swarm.jobs.remedies import RemedyStep, format_flags, format_options, format_remedy
+from swarm.jobs.report import JobFinding, JobReport, Severity
 from swarm.mcp.paging import PagedText
 from swarm.mcp.policy import CRAWL_OPTIONS
 from swarm.model import TERMINAL, Status

@@ -14,8 +14,8 @@ from cachetools import LRUCache
 
 from swarm.client import Client, Result
 from swarm.crawler.jobs.definition import JobDefinition
-from swarm.crawler.jobs.runner import Run
 from swarm.errors import ApiError, SwarmError
+from swarm.jobs.runner import Run
 from swarm.mcp.budget import open_run_within_budget
 from swarm.mcp.connection import Connection, resume_job
 from swarm.mcp.paging import PagedText

@@ -17,11 +17,11 @@ from swarm.client import Result
 from swarm.content.call_values import InputFile, dump_json, from_json, to_json
 from swarm.content.calls import MAX_INLINE_BYTES, NUMBER_KEY, RESULT_KEY, Call, name_kind
 from swarm.content.manifest import ContentRef
-from swarm.crawler.jobs.definition import JobDefinition
 from swarm.errors import ConfigurationError, MalformedInput, TaskError, UnsupportedValue
 from swarm.executors.details import split_exception
 from swarm.formatting.terminal import escape_line
 from swarm.functions.definitions import Definition, get_definition, name_module
+from swarm.jobs.job_options import JobOptions
 from swarm.model import Reason, Status, TaskId
 from swarm.wire import MAX_TASK_BYTES, NewTask, Requires, encode
 
@@ -112,10 +112,10 @@ def resolve_function(
 class CallBuilder:
     """The builder of one job's calls."""
 
-    def __init__(self, job: JobDefinition) -> None:
-        self._labels: Final = tuple(job["label"])
-        self._reward_wei: Final = str(job["reward"] or 0)
-        self._is_checked: Final = job["acceptance"] == "spot-check"
+    def __init__(self, options: JobOptions) -> None:
+        self._labels: Final = options.labels
+        self._reward_wei: Final = str(options.reward_wei)
+        self._is_checked: Final = options.is_spot_checked
         self._numbers: Final = itertools.count()
         self._files: Final[set[InputFile]] = set()
         self._has_reported_unread = False

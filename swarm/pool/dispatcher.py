@@ -19,8 +19,8 @@ from typing import Any, Final
 from swarm.client import Result
 from swarm.content.calls import NUMBER_KEY
 from swarm.content.manifest import ContentRef
-from swarm.crawler.jobs.runner import Run
 from swarm.errors import ApiError, SwarmError, TaskError
+from swarm.jobs.runner import Run
 from swarm.model import Status
 from swarm.net.interruption import ThreadGroup
 from swarm.pool.calls import PendingCall, read_result

@@ -17,16 +17,15 @@ from typing import Any, Final, ParamSpec, TypeVar
 
 from swarm.client import Client
 from swarm.content.call_values import InputFile
-from swarm.crawler.jobs.crawls import build_submission
-from swarm.crawler.jobs.definition import JobDefinition
-from swarm.crawler.jobs.runner import open_run
 from swarm.functions.definitions import Definition
+from swarm.jobs.job_options import JobOptions
+from swarm.jobs.runner import open_run
 from swarm.model import JobId, Settle
 from swarm.pool.calls import CallBuilder, resolve_function
 from swarm.pool.dispatcher import Dispatcher
 from swarm.pool.swarms import LocalFunctions, check_not_importing, open_swarm
 from swarm.pool.watcher import Watcher, warn_of_gas
-from swarm.wire import AcceptedBy
+from swarm.wire import AcceptedBy, Submission
 
 __all__: list[str] = []
 
@@ -74,19 +73,17 @@ class Pool(Executor):
         settle: Settle | str | None = None,
     ) -> None:
         check_not_importing(os.environ)
-        options = {
-            "name": name,
-            "label": [labels] if isinstance(labels, str) else list(labels),
-            "trusted-only": trusted_only,
-            "acceptance": acceptance,
-            "reward": reward,
-            "budget": budget,
-            "settle": settle,
-        }
-        self._job: Final = JobDefinition("submit", (), options, interface="python")
-        build_submission(self._job)  # checks the combination of options
+        self._options: Final = JobOptions.parse(
+            name=name,
+            labels=[labels] if isinstance(labels, str) else list(labels),
+            trusted_only=trusted_only,
+            acceptance=acceptance,
+            reward=reward,
+            budget=budget,
+            settle=settle,
+        )
         self._client: Final = client
-        self._calls: Final = CallBuilder(self._job)
+        self._calls: Final = CallBuilder(self._options)
         self._local_functions: LocalFunctions | None = None
         self._dispatcher: Dispatcher | None = None
         self._is_shut_down = False
@@ -198,13 +195,13 @@ class Pool(Executor):
         with ExitStack() as resources:
             client = self._client
             if client is None:
-                client, self._local_functions = open_swarm(self._job, os.environ)
+                client, self._local_functions = open_swarm(self._options, os.environ)
                 resources.enter_context(client)
-            if self._job["reward"]:
-                warn_of_gas(client, self._job)
-            submission = build_submission(self._job, default_name=default_name)
-            run = resources.enter_context(open_run(client, self._job, build=lambda _: submission))
-            watcher = Watcher(client, run.job, self._job["label"], is_local=self._local_functions is not None)
+            if self._options.reward_wei:
+                warn_of_gas(client, self._options)
+            submission = self._options.apply_to(Submission(tasks=(), name=default_name))
+            run = resources.enter_context(open_run(client, lambda: submission))
+            watcher = Watcher(client, run.job, self._options.labels, is_local=self._local_functions is not None)
             return Dispatcher(run, resources.pop_all(), watcher)
 
 

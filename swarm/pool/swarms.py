@@ -14,10 +14,10 @@ import attrs
 from swarm.api.connection import MAX_RETRY_DELAY_S
 from swarm.api.profile import has_login, read_profile, roots_path
 from swarm.client import Client
-from swarm.crawler.jobs.definition import JobDefinition
 from swarm.errors import ConfigurationError
 from swarm.functions.definitions import Definition, list_definitions, list_task_modules, name_module
 from swarm.functions.modules import IMPORTING_VARIABLE
+from swarm.jobs.job_options import JobOptions
 from swarm.local import LocalSettings, open_local
 
 __all__: list[str] = []
@@ -67,11 +67,11 @@ def check_not_importing(environment: Mapping[str, str]) -> None:
         )
 
 
-def open_swarm(job: JobDefinition, environment: Mapping[str, str]) -> tuple[Client, LocalFunctions | None]:
+def open_swarm(options: JobOptions, environment: Mapping[str, str]) -> tuple[Client, LocalFunctions | None]:
     """Return a client, and the functions of its worker if the swarm is local."""
     if has_login(environment):
         return _PatientClient(environment), None
-    if job["reward"]:
+    if options.reward_wei:
         raise ConfigurationError("the local swarm cannot pay rewards", hint="omit reward, or run: swarm login URL")
     targets = []
     versions: dict[str, str] = {}
@@ -82,5 +82,5 @@ def open_swarm(job: JobDefinition, environment: Mapping[str, str]) -> tuple[Clie
             is_script = getattr(module, "__spec__", None) is None and module.__file__ is not None
             targets.append(str(module.__file__) if is_script else name)
             versions |= {definition.name: definition.version for definition in definitions}
-    settings = LocalSettings(workers=1, labels=tuple(job["label"]), tasks=tuple(targets), python_path=tuple(sys.path))
+    settings = LocalSettings(workers=1, labels=options.labels, tasks=tuple(targets), python_path=tuple(sys.path))
     return open_local(settings, environment), LocalFunctions(versions)

@@ -7,12 +7,12 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from swarm.client import Client, Result
-from swarm.crawler.jobs.definition import JobDefinition
 from swarm.errors import ConfigurationError
 from swarm.eth.job_costs import PaidJob, find_warnings
 from swarm.formatting import shell
 from swarm.formatting.terminal import escape_text
 from swarm.functions.definitions import Definition
+from swarm.jobs.job_options import JobOptions
 from swarm.model import TERMINAL, UNCONFIRMED, JobId, RefusalCode, Status, TaskId
 from swarm.pool.calls import PendingCall
 
@@ -34,9 +34,11 @@ MAX_DELIVERY_CHECKS: Final = 30
 _log = logging.getLogger("swarm.pool")
 
 
-def warn_of_gas(client: Client, job: JobDefinition) -> None:
+def warn_of_gas(client: Client, options: JobOptions) -> None:
     """Warn if the gas for a job's calls would cost more than their rewards."""
-    paid_job = PaidJob.growing("call", reward_wei=job["reward"], budget_wei=job["budget"], settle=job["settle"])
+    paid_job = PaidJob.growing(
+        "call", reward_wei=options.reward_wei, budget_wei=options.budget_wei, settle=options.settle
+    )
     for warning in find_warnings(paid_job, client.account(), channel_option='settle="channel"'):
         _log.warning("%s", warning)
 

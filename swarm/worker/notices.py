@@ -10,10 +10,10 @@ import structlog
 import trio
 
 from swarm.api.client import ApiClient
-from swarm.crawler.browser.program import find_browser
 from swarm.eth.amounts import show_wei
 from swarm.formatting.sizes import format_bytes
 from swarm.net.proxy import list_proxy_variables
+from swarm.process.browser import find_browser
 from swarm.protocol.identity import ETH_FILE, Identity
 from swarm.wire import Settings
 from swarm.worker.leasing.concurrency import resolve_concurrency

@@ -39,8 +39,8 @@ async def open_shared_browser(settings: WorkerSettings, fetcher: Fetcher) -> Asy
         yield None
         return
     from swarm.crawler.browser.pool import open_browser
-    from swarm.crawler.browser.program import find_browser
     from swarm.crawler.executors.adaptive import AdaptivePolicy
+    from swarm.process.browser import find_browser
 
     program = find_browser(settings.browser)
     async with open_browser(BrowserSettings(program=program, max_tabs=settings.render_tabs)) as browser:

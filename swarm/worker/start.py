@@ -15,11 +15,11 @@ import structlog
 import trio
 
 from swarm.api.credentials import read_membership
-from swarm.crawler.browser.program import find_browser
 from swarm.crawler.parsing.parser_client import ParserProcess
 from swarm.errors import ConfigurationError, MalformedInput
 from swarm.executors.base import Executor
 from swarm.net.certificates import write_ca_bundle
+from swarm.process.browser import find_browser
 from swarm.process.exception_groups import single_exception
 from swarm.process.extras import explain_missing_libp2p
 from swarm.process.sd_notify import notify_ready

@@ -21,8 +21,8 @@ from swarm.crawler.extract.page_hints import list_hints
 from swarm.crawler.extract.parse import open_page
 from swarm.crawler.parsing.parser import Parser
 from swarm.crawler.reports.builder import ReportBuilder
-from swarm.crawler.reports.report import JobReport
 from swarm.executors.base import Capture, TaskFailed, Tools
+from swarm.jobs.report import JobReport
 from swarm.model import Reason, Status
 from swarm.wire import CrawlRules, RequestOptions
 from tests.rendezvous.ledger_harness import ALICE, CID, World, facts, new_task

@@ -21,10 +21,10 @@ from swarm.crawler.outputs.rows import rows_of
 from swarm.crawler.outputs.saving import default_rows, save
 from swarm.crawler.reports.builder import read_report
 from swarm.crawler.reports.decisions import exit_code
-from swarm.crawler.reports.report import JobReport
 from swarm.crawling import crawl as crawl_from_python
 from swarm.crawling import normalize_start_urls, start_crawl
 from swarm.errors import SwarmError
+from swarm.jobs.report import JobReport
 from swarm.wire import CrawlRules, RequestOptions
 from tests.acceptance.harness import Scene, command
 from tests.conformance.kind_sites import MISSING, WORDS, XML, Response, RunningSite, SiteModel, open_sites, urlset

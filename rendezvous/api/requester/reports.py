@@ -7,7 +7,7 @@ from typing import Final
 from rendezvous.api.http.request import Call
 from rendezvous.api.requester.tasks import find_job
 from rendezvous.api.resources import ApiServer
-from swarm.crawler.reports.report import JobReport
+from swarm.jobs.report import JobReport
 from swarm.model import Refusal
 
 __all__: list[str] = []

@@ -22,7 +22,7 @@ from rendezvous.ledger.reader import LedgerReader
 from rendezvous.policy.crawler.field_counts import Recheck
 from swarm.content.steps import selectors_of
 from swarm.crawler.jobs.options import list_spec_keys
-from swarm.crawler.jobs.options.types import Affects
+from swarm.jobs.option_types import Affects
 from swarm.model import TERMINAL, Cid, Refusal, Status
 from swarm.wire import RECHECK_KEY, REQUEST_DIGEST_KEY, TaskView
 

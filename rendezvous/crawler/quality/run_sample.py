@@ -33,9 +33,9 @@ from swarm.content.login import (
 from swarm.content.manifest import UrlOutcome
 from swarm.content.previous import GONE_STATUS
 from swarm.crawler.jobs.options import list_spec_keys
-from swarm.crawler.jobs.options.types import Affects
 from swarm.crawler.links.patterns import FEW_PAGES
 from swarm.errors import ContentMismatch, MalformedInput
+from swarm.jobs.option_types import Affects
 from swarm.model import DUPLICATE, GONE
 from swarm.wire import REQUEST_DIGEST_KEY, SelectorRepair
 

@@ -17,7 +17,6 @@ from swarm.cli.results.archives import report_archive
 from swarm.cli.results.bad_runs import has_content, report_kept_output
 from swarm.crawler.jobs.definition import JobDefinition, format_arguments
 from swarm.crawler.jobs.options import Part, options_of
-from swarm.crawler.jobs.runner import Run
 from swarm.crawler.links.skips import Skip
 from swarm.crawler.outputs.downloads import save_files
 from swarm.crawler.outputs.formats import write_rows
@@ -26,10 +25,11 @@ from swarm.crawler.outputs.target import MARKDOWN_FORMATS, Target
 from swarm.crawler.reports import catalog
 from swarm.crawler.reports.builder import ReportBuilder
 from swarm.crawler.reports.decisions import ExitCode, exit_code
-from swarm.crawler.reports.report import JobReport, Severity
 from swarm.errors import BadRun
 from swarm.formatting import shell
 from swarm.formatting.counts import number_of
+from swarm.jobs.report import JobReport, Severity
+from swarm.jobs.runner import Run
 from swarm.storage.outfile import clean_up_on_signals
 
 if TYPE_CHECKING:

@@ -22,12 +22,12 @@ from swarm.crawler.jobs.crawls import build_rules, build_submission
 from swarm.crawler.jobs.definition import JobDefinition
 from swarm.crawler.jobs.options import Part
 from swarm.crawler.jobs.resume import ResumeFile, compute_key
-from swarm.crawler.jobs.runner import open_run
 from swarm.crawler.outputs.target import describe_bare_name, has_markdown_field
 from swarm.errors import ConfigurationError, JobPaused
 from swarm.eth.amounts import show_wei
 from swarm.formatting import shell
 from swarm.formatting.counts import number_of
+from swarm.jobs.runner import open_run
 from swarm.wire import RequestOptions, Submission
 
 __all__: list[str] = []
@@ -44,16 +44,16 @@ def run_crawl(definition: JobDefinition) -> int:
     rules = build_rules(definition)
     resume = ResumeFile.of_key(compute_key(definition, request), resume_keys.find_crawl(definition, request))
 
-    def build(job: JobDefinition) -> Submission:
+    def build() -> Submission:
         nonlocal definition
-        definition = apply_examples(job, rules.start, request)  # a resumed job keeps its selectors
-        if job["reward"]:
-            check_account(job, client.account(), len(rules.start), max_pages=rules.max_pages)
+        definition = apply_examples(definition, rules.start, request)  # a resumed job keeps its selectors
+        if definition["reward"]:
+            check_account(definition, client.account(), len(rules.start), max_pages=rules.max_pages)
         return build_submission(definition, request)
 
     with (
         open_swarm(select_local_settings(definition), render=bool(definition["render"])) as client,
-        open_run(client, definition, build=build, resume=resume, target=target, warn=print_warning) as run,
+        open_run(client, build, resume=resume, target=target, warn=print_warning) as run,
     ):
         if run.receipt is None:
             click.echo("resuming the crawl", err=True)

@@ -17,10 +17,10 @@ from swarm.crawler.links.suggestions import (
     suggest_required_field,
 )
 from swarm.crawler.reports import catalog
-from swarm.crawler.reports.report import JobReport, Severity
 from swarm.errors import ApiError
 from swarm.formatting import shell
 from swarm.formatting.counts import number_of
+from swarm.jobs.report import JobReport, Severity
 from swarm.wire import LAST
 
 if TYPE_CHECKING:

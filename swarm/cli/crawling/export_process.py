@@ -23,9 +23,9 @@ from swarm.crawler.outputs.target import ARCHIVE_FORMATS, Target, read_target
 from swarm.crawler.reports import catalog
 from swarm.crawler.reports.builder import ReportBuilder
 from swarm.crawler.reports.decisions import PendingOutput, Replacement, may_replace
-from swarm.crawler.reports.report import JobReport, Severity
 from swarm.errors import BadRun, SwarmError
 from swarm.formatting.counts import number_of
+from swarm.jobs.report import JobReport, Severity
 from swarm.model import Status
 from swarm.process.platform import exit_with_parent
 from swarm.protocol.deliveries import DeliveryState, DeliveryView, ExportRequest

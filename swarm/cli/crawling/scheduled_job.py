@@ -16,8 +16,8 @@ from swarm.cli.options.job import is_job_file
 from swarm.cli.options.output import NO_OUTPUT
 from swarm.crawler.jobs.crawls import build_rules, build_submission
 from swarm.crawler.jobs.definition import JobDefinition
-from swarm.crawler.jobs.runner import list_job_options
 from swarm.errors import ConfigurationError
+from swarm.jobs.runner import list_job_options
 from swarm.web.exposure import EXPOSURE_WARNING, has_secrets
 from swarm.wire import Submission
 

@@ -19,11 +19,8 @@ from swarm.cli.output import failure_text
 from swarm.client import Client
 from swarm.crawler.jobs.crawls import build_submission
 from swarm.crawler.jobs.definition import JobDefinition
-from swarm.crawler.jobs.limits import check_limit
-from swarm.crawler.jobs.locks import hold_lock
 from swarm.crawler.jobs.options import Part
 from swarm.crawler.jobs.resume import ResumeFile, compute_key
-from swarm.crawler.jobs.runner import Run, Warn, open_run
 from swarm.crawler.reports.decisions import exit_code
 from swarm.crawler.reports.failures import report_requests
 from swarm.crawler.spiders.bridge import Bridge, Totals, read_messages
@@ -32,6 +29,9 @@ from swarm.crawler.spiders.state import RunState
 from swarm.errors import ConfigurationError, SwarmError
 from swarm.eth.job_costs import PaidJob
 from swarm.formatting.counts import number_of
+from swarm.jobs.limits import check_limit
+from swarm.jobs.locks import hold_lock
+from swarm.jobs.runner import Run, Warn, open_run
 from swarm.model import JobId, Reason
 from swarm.wire import Requires
 from swarm.wire.tasks import NewJob
@@ -108,8 +108,8 @@ def run_spider(
         for note in start.notes:
             click.echo(f"note: {note}", err=True)
         resume = _SpiderResume(file, start.feeds, restart)
-        build = partial(build_submission, default_name=start.spider)
-        with open_run(client, job, build=build, resume=resume, warn=print_warning) as run:
+        build = partial(build_submission, job, default_name=start.spider)
+        with open_run(client, build, resume=resume, warn=print_warning) as run:
             task_fields = {"requires": Requires(labels=job["label"]), "reward_wei": str(job["reward"] or 0)}
             bridge = Bridge(client, run.job, connection, task_fields=task_fields, warn=print_warning)
             stored = bridge.load()

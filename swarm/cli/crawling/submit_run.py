@@ -26,8 +26,7 @@ from swarm.client import Receipt
 from swarm.crawler.jobs.crawls import build_submission, build_template
 from swarm.crawler.jobs.definition import JobDefinition
 from swarm.crawler.jobs.options import Part
-from swarm.crawler.jobs.resume import ResumeFile, compute_key, state_directory
-from swarm.crawler.jobs.runner import Run, open_run
+from swarm.crawler.jobs.resume import ResumeFile, compute_key
 from swarm.crawler.outputs.columns import COLUMNS_KEY
 from swarm.crawler.outputs.rows import URL_FIELDS
 from swarm.crawler.outputs.target import TABLE, Target
@@ -35,6 +34,8 @@ from swarm.crawler.reports.decisions import ExitCode
 from swarm.errors import ConfigurationError
 from swarm.formatting.counts import number_of
 from swarm.formatting.terminal import unwrap
+from swarm.jobs.locks import state_directory
+from swarm.jobs.runner import Run, open_run
 from swarm.storage.outfile import clean_up_on_signals
 from swarm.urls.canonical import host_of
 from swarm.wire import MAX_META_BYTES, RequestOptions, Submission, encode
@@ -56,20 +57,20 @@ def run_list(definition: JobDefinition, *, as_json: bool) -> int:
         released = resume_keys.adopt_list(definition, request, urls, name, token_file)
         resume = ResumeFile.of_key((key, definition["output"]), released) if target else None
 
-        def build(job: JobDefinition) -> Submission:
-            default_name = name or _find_host(job, urls)
+        def build() -> Submission:
+            default_name = name or _find_host(definition, urls)
             if token_file.exists():
                 click.echo("resuming the interrupted submission", err=True)
                 default_name = name or resume_keys.find_list_name(client, urls, default_name)
-            elif job["reward"]:
-                check_account(job, client.account(), len(urls))
-            return build_submission(job, request, default_name=default_name, urls=urls)
+            elif definition["reward"]:
+                check_account(definition, client.account(), len(urls))
+            return build_submission(definition, request, default_name=default_name, urls=urls)
 
         options: dict[str, Any] = {"target": target, "token_file": token_file}
         options["on_progress"] = partial(_show_progress, len(urls))
         with (
             open_swarm(local_settings, render=bool(definition["render"])) as client,
-            open_run(client, definition, build=build, resume=resume, detach=True, warn=print_warning, **options) as run,
+            open_run(client, build, resume=resume, detach=True, warn=print_warning, **options) as run,
         ):
             if run.receipt is not None and as_json:
                 _print_receipt(run.receipt, urls)

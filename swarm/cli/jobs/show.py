@@ -21,7 +21,6 @@ from swarm.cli.results.verdicts import print_verdict
 from swarm.cli.tables import Short, print_pairs, print_table
 from swarm.content.manifest import decode_manifest
 from swarm.content.task_names import name_task
-from swarm.crawler.reports.report import JobReport
 from swarm.crawler.reports.status import report_status
 from swarm.errors import ApiError, ConfigurationError, SwarmError
 from swarm.eth.amounts import format_eth
@@ -29,6 +28,7 @@ from swarm.eth.descriptions import describe_budget, describe_cost, describe_step
 from swarm.executors.details import split_traceback
 from swarm.formatting.ids import shorten_address, shorten_id
 from swarm.formatting.terminal import fit
+from swarm.jobs.report import JobReport
 from swarm.model import Status
 from swarm.wire import EventView, JobView, TaskView
 

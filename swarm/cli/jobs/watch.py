@@ -31,9 +31,9 @@ from swarm.cli.results.verdicts import print_report
 from swarm.content.task_names import name_task
 from swarm.crawler.reports.builder import MAX_JUDGED_TASKS, read_report
 from swarm.crawler.reports.decisions import exit_code
-from swarm.crawler.reports.report import UNCHECKED, JobReport
 from swarm.crawler.reports.status import report_status
 from swarm.errors import JobPaused, UnreachableError
+from swarm.jobs.report import UNCHECKED, JobReport
 from swarm.model import Status
 
 if TYPE_CHECKING:

@@ -61,7 +61,7 @@ from swarm.storage.outfile import clean_up_on_signals, open_outfile
 if TYPE_CHECKING:
     from swarm.client import Client, Result
     from swarm.crawler.outputs.car.writer import WrittenArchive
-    from swarm.crawler.reports.report import JobReport
+    from swarm.jobs.report import JobReport
     from swarm.protocol.schedules import RunView
 
 __all__: list[str] = []

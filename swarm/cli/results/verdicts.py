@@ -10,8 +10,8 @@ from swarm.cli.output import format_advice
 from swarm.cli.results.fields import print_repairs, print_warnings
 from swarm.crawler.links.skips import Skip
 from swarm.crawler.reports import catalog
-from swarm.crawler.reports.report import JobFinding, JobReport, Severity
 from swarm.crawler.reports.status import report_status
+from swarm.jobs.report import JobFinding, JobReport, Severity
 from swarm.wire import JobView
 
 __all__: list[str] = []

@@ -86,8 +86,8 @@ async def open_direct_site(
             yield fetch, None
             return
         from swarm.crawler.browser.pool import open_browser
-        from swarm.crawler.browser.program import find_browser
         from swarm.crawler.executors.adaptive import AdaptivePolicy
+        from swarm.process.browser import find_browser
 
         program = find_browser(os.environ.get("SWARM_BROWSER"))
         async with open_browser(BrowserSettings(program=program, max_tabs=1)) as browser:

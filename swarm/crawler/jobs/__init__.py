@@ -1,4 +1,4 @@
-"""The job definition and the runner that the command line, job files, Python, schedules and the dashboard share.
+"""The definition of a crawl or a list, which the command line, job files, Python, schedules and the dashboard share.
 
-It may import ``swarm.client``, ``outputs`` and the lower layers.
+It may import ``swarm.jobs``, ``outputs`` and the lower layers.
 """

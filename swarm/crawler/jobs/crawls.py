@@ -10,13 +10,14 @@ import msgspec
 from swarm.crawler.extract.fields import labels_of
 from swarm.crawler.jobs.auto import collapse_auto
 from swarm.crawler.jobs.definition import InvalidOption, JobDefinition, format_arguments
-from swarm.crawler.jobs.limits import check_limit
 from swarm.crawler.jobs.options import OPTIONS, Part, list_spec_keys, options_of
-from swarm.crawler.jobs.options.types import Affects
 from swarm.crawler.jobs.steps import build_meta, check_steps, list_selectors
 from swarm.errors import ConfigurationError, MalformedInput
 from swarm.eth.amounts import show_wei
 from swarm.formatting import shell
+from swarm.jobs.job_options import MAX_NAME_CHARS
+from swarm.jobs.limits import check_limit
+from swarm.jobs.option_types import Affects
 from swarm.model import PURPOSE_KINDS
 from swarm.urls.canonical import canonical, host_of, with_scheme
 from swarm.wire import (
@@ -36,7 +37,6 @@ from swarm.wire import (
 MAX_TIME_S: Final[float] = JobDefinition("crawl", (), {})["max_time"]
 #: A rendered page waits for a tab, and for the rate limit on each of its requests. A large file takes as long.
 RENDER_MAX_RUN_S: Final = 900.0
-MAX_NAME_CHARS: Final = 64
 
 
 class UrlList(Protocol):
@@ -85,25 +85,24 @@ def build_submission(
     The tasks of a list are an iterator over ``urls``, so that only ``Client.submit`` and schedules can send them. A job
     that is neither a crawl nor a list, such as a spider's, is open and starts without tasks.
     """
-    if urls is None and not job["reward"] and (job["budget"] is not None or job["settle"]):
-        budget, settle, reward = (job.spell(OPTIONS[name]) for name in ("budget", "settle", "reward"))
-        raise InvalidOption("reward", f"{budget} and {settle} require {reward}", hint=f"example: {reward} 20gwei")
-    name = job["name"] or default_name
+    options = job.options
+    if urls is None:
+        options.check_payment()
     if job.command == "crawl":
         check_steps(job, request)
-        options = {"max_time_s": job["max_time"], "labels": job["label"], "reward_wei": job["reward"] or 0}
-        submission = submission_of(build_rules(job), job.spec, name=name, request=request, **options)
+        submission = submission_of(
+            build_rules(job),
+            job.spec,
+            name=default_name,
+            max_time_s=job["max_time"],
+            request=request,
+            labels=options.labels,
+            reward_wei=options.reward_wei,
+        )
     else:
         tasks = () if urls is None else cast("tuple[NewTask, ...]", _iter_tasks(job, urls))
-        submission = Submission(tasks=tasks, name=name and name[:MAX_NAME_CHARS], request=request)
-    return msgspec.structs.replace(
-        submission,
-        on_drop=job["on_drop"],
-        acceptance=job["acceptance"],
-        trusted_only=bool(job["trusted_only"]),
-        budget_wei=None if job["budget"] is None else str(job["budget"]),
-        settle=job["settle"],
-    )
+        submission = Submission(tasks=tasks, name=default_name, request=request)
+    return msgspec.structs.replace(options.apply_to(submission), on_drop=job["on_drop"])
 
 
 def _iter_tasks(job: JobDefinition, urls: UrlList) -> Iterator[NewTask]:

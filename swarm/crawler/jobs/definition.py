@@ -2,22 +2,27 @@
 
 from __future__ import annotations
 
-import contextlib
-import math
 import re
-import sys
 from collections.abc import Iterable, Iterator, Mapping
-from pathlib import Path
-from typing import Any, Final, Literal
+from typing import Any, Final
 
 import orjson
 
-from swarm import wire
 from swarm.crawler.extract.parse import check_selectors
-from swarm.crawler.jobs.limits import check_limit
 from swarm.crawler.jobs.options import OPTIONS, Kind, Option, Part, find_option, options_of
-from swarm.errors import ConfigurationError, MalformedInput, SwarmError
+from swarm.errors import ConfigurationError, MalformedInput
 from swarm.formatting import shell
+from swarm.jobs.job_options import JobOptions
+from swarm.jobs.validation import (
+    Interface,
+    InvalidOption,
+    attribute_errors,
+    is_set,
+    normalize_value,
+    parse_option,
+    spell_option,
+    split_pairs,
+)
 
 __all__ = [
     "InvalidOption",
@@ -29,20 +34,9 @@ __all__ = [
     "split_pairs",
 ]
 
-#: Where the values come from. It decides how errors name options, and only the command line may name files.
-Interface = Literal["command line", "python", "form"]
-
 #: The pseudo-element at the end of a CSS selector.
 _PSEUDO_ELEMENT: Final = re.compile(r"::(?:text|attr\([^()]*\))(?=\s*(?:,|$))")
 _UNSET: Final[Mapping[Kind, Any]] = {Kind.FLAG: False, Kind.SWITCH: False, Kind.LIST: ()}
-
-
-class InvalidOption(ConfigurationError, MalformedInput):
-    """An option is unknown or has an invalid value. ``option`` is its name."""
-
-    def __init__(self, option: str, message: str, *, hint: str | None = None) -> None:
-        super().__init__(message, hint=hint)
-        self.option = option
 
 
 class JobDefinition:
@@ -56,6 +50,7 @@ class JobDefinition:
 
     Attributes:
         values: The options that are set, by name, before they are parsed.
+        options: The options that every job has.
         spec: The spec of the job's tasks.
 
     Raises:
@@ -72,10 +67,9 @@ class JobDefinition:
         self._parsed: dict[str, Any] = {}
         for key, value in values.items():
             option = resolve_option(key, command)
-            if value is not None and not (value in ((), [], {}) and option.kind is not Kind.TEXT):
-                with self._errors_of(option):
-                    self.values[option.name] = normalize_value(option, value, self.spell(option))
-                    self._parsed[option.name] = self._parse(option, self.values[option.name])
+            if is_set(option, value):
+                self.values[option.name], self._parsed[option.name] = parse_option(option, value, interface)
+        self.options = JobOptions.from_parsed(self._parsed, interface)
         self.spec = self._build_spec()
 
     def __getitem__(self, name: str) -> Any:
@@ -92,34 +86,11 @@ class JobDefinition:
 
     def spell(self, option: Option) -> str:
         """Return an option's name as the user wrote it."""
-        return {"command line": option.flag, "python": option.name, "form": option.key}[self._interface]
-
-    @contextlib.contextmanager
-    def _errors_of(self, option: Option) -> Iterator[None]:
-        """Attribute errors to an option, and add its example if they have no hint."""
-        try:
-            yield
-        except SwarmError as exc:
-            example = option.example and f"example: {self.spell(option)} {shell.quote(option.example)}"
-            raise InvalidOption(option.name, str(exc), hint=exc.hint or example) from exc
-
-    def _parse(self, option: Option, value: Any) -> Any:
-        label = self.spell(option)
-        if option.kind is Kind.OBJECT and isinstance(value, str):
-            is_file = option.is_path and self._interface == "command line" and not value.lstrip().startswith("{")
-            label += f" {value}" if is_file else ""
-            value = _parse_object(_read_file(value, label) if is_file else value, label)
-        _check_range(option, value, label)
-        try:
-            return option.parse(value) if option.parse else value
-        except ValueError as exc:
-            raise ConfigurationError(f"{label} {exc}") from exc
-        except SwarmError as exc:
-            raise ConfigurationError(f"{label}: {exc}", hint=exc.hint) from exc
+        return spell_option(option, self._interface)
 
     def _build_spec(self) -> dict[str, Any]:
-        page_fields = [name for name, is_set in self.values.items() if OPTIONS[name].part is Part.FIELD and is_set]
-        with self._errors_of(OPTIONS["extract"]):
+        page_fields = [name for name, is_on in self.values.items() if OPTIONS[name].part is Part.FIELD and is_on]
+        with attribute_errors(OPTIONS["extract"], self._interface):
             if repeated := [name for name in page_fields if name in self["extract"]]:
                 raise ConfigurationError(f"{self.spell(OPTIONS['extract'])}: {repeated[0]} is given twice")
         if page_fields:
@@ -201,82 +172,6 @@ def resolve_option(key: str, command: str, *, other_keys: Iterable[str] = ()) ->
         f"unknown option {key}" + (f"; did you mean {similar}?" if similar else ""),
         hint=None if similar else f"list the options with: swarm {command} --help",
     )
-
-
-def normalize_value(option: Option, value: Any, label: str) -> Any:
-    """Check a value's type, and convert its alternative forms, such as one string for a list.
-
-    Raises:
-        ConfigurationError: The type is wrong. The message calls the option ``label``, and omits the value.
-    """
-    match option.kind, value:
-        case (Kind.TEXT, str()) | (Kind.FLAG | Kind.SWITCH, bool()) | (Kind.OBJECT, str()):
-            return value
-        case Kind.OBJECT, Mapping():
-            return dict(value)
-        case Kind.INTEGER, _ if type(value) is int:
-            return value
-        case Kind.NUMBER, _ if type(value) in (int, float) and math.isfinite(value):
-            return value
-        case Kind.LIST | Kind.PAIRS, str():
-            return normalize_value(option, [value], label)
-        case Kind.LIST, Mapping() if option.separator and _are_strings(value.values()):
-            return tuple(f"{name}{option.separator}{text}" for name, text in value.items())
-        case Kind.LIST, list() | tuple() | set() | frozenset() if _are_strings(value):
-            return tuple(value)
-        case Kind.PAIRS, Mapping() if _are_strings(value.values()):
-            return dict(value)
-        case Kind.PAIRS, list() | tuple() if _are_strings(value):
-            return dict(split_pairs(label, value, example=option.example or "NAME=VALUE"))
-    raise ConfigurationError(f"{label} must be {option.kind.value}")
-
-
-def split_pairs(option: str, pairs: Iterable[str], *, example: str) -> Iterator[tuple[str, str]]:
-    """Parse ``NAME=VALUE`` options, rejecting duplicate names."""
-    seen = set()
-    for pair in pairs:
-        name, equals, value = pair.partition("=")
-        if not (name and equals and value):
-            raise ConfigurationError(f"{option} {pair}: expected NAME=VALUE", hint=f"example: {option} {example}")
-        if name in seen:
-            raise ConfigurationError(f"{option}: {name} is given twice")
-        seen.add(name)
-        yield name, value
-
-
-def _are_strings(values: Iterable[object]) -> bool:
-    return all(isinstance(value, str) for value in values)
-
-
-def _check_range(option: Option, value: Any, label: str) -> None:
-    choices = option.list_choices()
-    for entry in value if option.kind is Kind.LIST else [value]:
-        if choices and entry not in choices:
-            raise ConfigurationError(f"{label} must be one of {', '.join(choices)}, not {entry!r}")
-    if option.bounds:
-        low, high = option.bounds
-        if value < low or (high is not None and value > high):
-            raise ConfigurationError(f"{label} must be " + (f"from {low} to {high}" if high else f"at least {low}"))
-    if option.limit:
-        request_type, field = option.limit.split(".")
-        check_limit(label, value, getattr(wire, request_type), field)
-
-
-def _read_file(name: str, label: str) -> bytes:
-    try:
-        return sys.stdin.buffer.read() if name == "-" else Path(name).read_bytes()
-    except OSError as exc:
-        raise ConfigurationError(f"{label}: {exc.strerror}") from exc
-
-
-def _parse_object(text: str | bytes, label: str) -> dict[str, Any]:
-    try:
-        value = orjson.loads(text)
-    except orjson.JSONDecodeError as exc:
-        raise ConfigurationError(f"{label} is not valid JSON: {exc}") from exc
-    if not isinstance(value, dict):
-        raise ConfigurationError(f"{label} must be a JSON object")
-    return value
 
 
 def format_arguments(values: Mapping[str, Any]) -> Iterator[str]:

@@ -14,6 +14,7 @@ from swarm.crawler.jobs.crawls import UrlList, build_rules
 from swarm.crawler.jobs.definition import JobDefinition
 from swarm.crawler.jobs.options import Part
 from swarm.errors import ApiError
+from swarm.jobs.locks import state_directory
 from swarm.model import RefusalCode
 from swarm.wire import RequestOptions, encode
 
@@ -47,11 +48,6 @@ def compute_key(job: JobDefinition, request: RequestOptions | None, *scope: obje
     for url, columns in urls.texts() if urls is not None else ():
         digest.update(f"\n{url} {columns}".encode())
     return digest.hexdigest()[:32]
-
-
-def state_directory(environment: Mapping[str, str]) -> Path:
-    """Return the directory that holds the records of unfinished runs."""
-    return Path(environment.get("XDG_STATE_HOME") or "~/.local/state").expanduser() / "swarm"
 
 
 def _read_job(path: Path) -> str | None:

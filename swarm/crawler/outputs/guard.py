@@ -8,8 +8,8 @@ from typing import Any
 from swarm.crawler.outputs.incomplete import Identify, list_repeated_gaps
 from swarm.crawler.outputs.target import DATABASES, Target
 from swarm.crawler.reports.decisions import PendingOutput, Replacement, may_replace
-from swarm.crawler.reports.report import JobReport, Severity
 from swarm.errors import BadRun
+from swarm.jobs.report import JobReport, Severity
 
 __all__: list[str] = []
 

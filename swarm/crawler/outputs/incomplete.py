@@ -20,9 +20,9 @@ from swarm.api.results import WARNING
 from swarm.crawler.outputs.spool import spool_directory
 from swarm.crawler.outputs.target import DATABASES, Target
 from swarm.crawler.reports.catalog import UNFINISHED
-from swarm.crawler.reports.report import JobFinding, JobReport
 from swarm.errors import BadRun
 from swarm.formatting.counts import number_of
+from swarm.jobs.report import JobFinding, JobReport
 from swarm.model import TaskId
 
 __all__: list[str] = []

@@ -24,12 +24,12 @@ from swarm.crawler.reports.catalog import FindingType
 from swarm.crawler.reports.failures import FailureLog, PageFailure
 from swarm.crawler.reports.navigation import Navigation
 from swarm.crawler.reports.other_kinds import is_rowless, list_other_kinds
-from swarm.crawler.reports.report import JobFinding, JobReport, Severity
 from swarm.crawler.reports.samples import PageSamples, read_hints
 from swarm.crawler.reports.siblings import SiblingIndex
 from swarm.crawler.reports.status import DEFAULT_MAX_PAGES, list_status_findings
 from swarm.errors import SwarmError
 from swarm.formatting.counts import number_of
+from swarm.jobs.report import JobFinding, JobReport, Severity
 from swarm.model import DISCARDED, DUPLICATE, PURPOSES, UNCONFIRMED, Reason, Status
 from swarm.storage.scratch import DiskSet
 from swarm.wire import LOGIN_LABEL, RECHECK_KEY

@@ -6,10 +6,10 @@ from typing import Final, NamedTuple
 
 from swarm.content.login import UNVERIFIED_CAUSE
 from swarm.content.losses import LossCode
-from swarm.crawler.reports.remedies import build_remedy
-from swarm.crawler.reports.report import UNCHECKED as UNCHECKED_CODE
-from swarm.crawler.reports.report import JobFinding, Severity
 from swarm.formatting.counts import number_of
+from swarm.jobs.remedies import build_remedy
+from swarm.jobs.report import UNCHECKED as UNCHECKED_CODE
+from swarm.jobs.report import JobFinding, Severity
 from swarm.model import UNCONFIRMED
 
 __all__: list[str] = []

@@ -8,7 +8,7 @@ from typing import Final, Literal, NamedTuple
 
 from swarm.crawler.links.skips import Skip
 from swarm.crawler.reports import catalog
-from swarm.crawler.reports.report import JobFinding, JobReport, Severity
+from swarm.jobs.report import JobFinding, JobReport, Severity
 from swarm.model import Reason, Status
 
 __all__: list[str] = []

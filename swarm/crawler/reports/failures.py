@@ -12,10 +12,10 @@ from typing import Final, NamedTuple
 from swarm.content.login import LOGIN_REQUIRED
 from swarm.crawler.links.patterns import sibling_pattern
 from swarm.crawler.reports.navigation import Navigation
-from swarm.crawler.reports.remedies import Remedy, RemedyStep, build_remedy, format_remedy
-from swarm.crawler.reports.report import JobFinding, JobReport, Severity
 from swarm.crawler.reports.siblings import SiblingIndex, has_number
 from swarm.formatting.counts import number_of
+from swarm.jobs.remedies import Remedy, RemedyStep, build_remedy, format_remedy
+from swarm.jobs.report import JobFinding, JobReport, Severity
 from swarm.model import Reason
 from swarm.storage.scratch import ScratchDatabase
 from swarm.wire import JobView

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from swarm.crawler.extract.required import PAGE_CONDITION
 from swarm.crawler.reports import catalog
-from swarm.crawler.reports.report import JobFinding
+from swarm.jobs.report import JobFinding
 
 if TYPE_CHECKING:
     from swarm.content.manifest import UrlOutcome

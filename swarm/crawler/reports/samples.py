@@ -23,8 +23,8 @@ from swarm.crawler.reports import catalog
 if TYPE_CHECKING:
     from swarm.api.results import Result
     from swarm.content.manifest import UrlOutcome
-    from swarm.crawler.reports.report import JobFinding
     from swarm.crawler.reports.siblings import SiblingIndex
+    from swarm.jobs.report import JobFinding
     from swarm.model import Cid
 
 __all__: list[str] = []

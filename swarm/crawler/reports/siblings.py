@@ -23,7 +23,7 @@ from swarm.storage.scratch import ScratchDatabase
 if TYPE_CHECKING:
     from swarm.api.results import Result
     from swarm.content.manifest import ContentRef, UrlOutcome
-    from swarm.crawler.reports.report import JobFinding
+    from swarm.jobs.report import JobFinding
 
 __all__: list[str] = []
 

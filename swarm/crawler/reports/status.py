@@ -9,10 +9,10 @@ from swarm.crawler.links.patterns import FEW_PAGES
 from swarm.crawler.links.skips import HEURISTIC_SKIPS, PAGINATION_ENDS, PAGINATION_GAPS, Skip, explain_with_markup
 from swarm.crawler.reports import catalog
 from swarm.crawler.reports.navigation import Navigation
-from swarm.crawler.reports.remedies import build_remedy
-from swarm.crawler.reports.report import JobFinding, JobReport, Severity
 from swarm.crawler.reports.siblings import SiblingIndex
 from swarm.formatting.counts import number_of
+from swarm.jobs.remedies import build_remedy
+from swarm.jobs.report import JobFinding, JobReport, Severity
 from swarm.model import TERMINAL, Status
 from swarm.wire import CrawlRules, CrawlView, JobView
 

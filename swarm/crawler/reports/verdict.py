@@ -12,9 +12,9 @@ from swarm.crawler.links.skips import Skip
 from swarm.crawler.reports import catalog
 from swarm.crawler.reports.builder import read_report
 from swarm.crawler.reports.decisions import ExitCode, exit_code
-from swarm.crawler.reports.remedies import format_keywords, format_remedy
-from swarm.crawler.reports.report import JobFinding, JobReport, Severity
 from swarm.errors import BadRun, IncompleteRun, SwarmError
+from swarm.jobs.remedies import RemedyStep, format_flags, format_options, format_remedy
+from swarm.jobs.report import JobFinding, JobReport, Severity
 
 if TYPE_CHECKING:
     from swarm.client import Client
@@ -23,6 +23,14 @@ __all__: list[str] = []
 
 #: Besides failures and limits, these notes are logged as warnings, which Python prints by default.
 _WARNED_NOTES: Final = (Skip.NOFOLLOW, catalog.OPT_OUTS.code, catalog.GUESSES.code, catalog.ROWS_WITHOUT_KEY.code)
+#: The options that ``crawl()`` takes in its ``request`` argument.
+_REQUEST_KEYS: Final = {
+    "cookie": 'request["cookies"]',
+    "header": 'request["headers"]',
+    "login": 'request["login"]',
+    "proxy": 'request["proxy"]',
+    "login-check": 'request["login"]["check"]',
+}
 
 
 @attrs.frozen
@@ -83,6 +91,16 @@ class Verdict:
         if self.gaps:
             return "Incomplete: " + ". ".join(map(str, self.gaps))
         return f"Complete, up to {' and '.join(self.limits)}" if self.limits else "Complete"
+
+
+def format_keywords(step: RemedyStep) -> str:
+    """Word a step for a caller of ``crawl()``."""
+    if step.command:
+        return format_flags(step)
+    name = next(iter(step.options))
+    if name in _REQUEST_KEYS:
+        return _REQUEST_KEYS[name]
+    return f"options={format_options(step)}" if all(step.options.values()) else f'options["{name}"]'
 
 
 def _describe(finding: JobFinding) -> Gap:

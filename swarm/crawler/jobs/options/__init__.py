@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from swarm.crawler.jobs.options import content, execution, transfer
-from swarm.crawler.jobs.options.types import Affects, Kind, Option, Part
+from swarm.jobs.option_types import Affects, Kind, Option, Part
 
 __all__ = ["OPTIONS", "SECTIONS", "Kind", "Option", "Part", "find_option", "options_of"]
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
-from swarm.crawler.jobs.options.types import ALL, CRAWL, Affects, Kind, Option, Part
+from swarm.jobs.option_types import ALL, CRAWL, Affects, Kind, Option, Part
 from swarm.model import PURPOSES
 
 

@@ -6,24 +6,13 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from swarm.crawler.jobs.options.types import ALL, CRAWL, SUBMIT, Kind, Option, Part
-
-
-def _parse_amount(text: str) -> int:
-    from swarm.eth.amounts import parse_wei
-
-    return parse_wei(text)
-
-
-def _parse_settle(text: str) -> object:
-    from swarm.model import Settle
-
-    return Settle(text)
+from swarm.jobs import common_options
+from swarm.jobs.option_types import ALL, CRAWL, SUBMIT, Kind, Option, Part
 
 
 def _parse_duration(text: str, *, field: str, unit: str) -> float:
     """Parse a duration within the limit of a field of ``NewTask``. An error gives the limit in ``unit``."""
-    from swarm.crawler.jobs.limits import field_constraints
+    from swarm.jobs.limits import field_constraints
     from swarm.process.settings import duration_s
     from swarm.wire import NewTask
 
@@ -40,7 +29,7 @@ def _parse_duration(text: str, *, field: str, unit: str) -> float:
 
 
 JOB: Final = (
-    Option("name", Kind.TEXT, Part.JOB, "Job name.  [default: the host, or the name of the URL list]", metavar="TEXT"),
+    common_options.NAME,
     Option(
         "since",
         Kind.TEXT,
@@ -68,13 +57,8 @@ JOB: Final = (
         "Exit with code 4 if the crawl is incomplete or a link is broken.",
         commands=CRAWL,
     ),
-    Option("label", Kind.LIST, Part.JOB, "Run only on workers with this label.", "LABEL", limit="Requires.labels"),
-    Option(
-        "trusted-only",
-        Kind.FLAG,
-        Part.JOB,
-        "Give the job and its credentials only to workers that the operator trusts.",
-    ),
+    common_options.LABEL,
+    common_options.TRUSTED_ONLY,
     Option(
         "on-drop",
         Kind.TEXT,
@@ -83,13 +67,7 @@ JOB: Final = (
         "[default: warn]",
         choices=("warn", "pause", "repair"),
     ),
-    Option(
-        "acceptance",
-        Kind.TEXT,
-        Part.JOB,
-        "Trust workers' rows, or check a sample against the stored pages before accepting them.  [default: trust]",
-        choices=("trust", "spot-check"),
-    ),
+    common_options.ACCEPTANCE,
     Option(
         "detach", Kind.FLAG, Part.COMMAND, "Print the job ID and exit without watching.", short="-d", commands=SUBMIT
     ),
@@ -170,25 +148,7 @@ TASKS: Final = (
         example="batch=2026-11",
     ),
 )
-PAYMENTS: Final = (
-    Option(
-        "reward",
-        Kind.TEXT,
-        Part.JOB,
-        "Reward per task (one page), such as 0.001eth, 20gwei or 5000wei.",
-        metavar="AMOUNT",
-        parse=_parse_amount,
-    ),
-    Option("budget", Kind.TEXT, Part.JOB, "Maximum total of the job's rewards.", "AMOUNT", parse=_parse_amount),
-    Option(
-        "settle",
-        Kind.TEXT,
-        Part.JOB,
-        "Pay each task on chain, or use vouchers on a payment channel, which costs far less gas.  [default: task]",
-        choices=("task", "channel"),
-        parse=_parse_settle,
-    ),
-)
+PAYMENTS: Final = (common_options.REWARD, common_options.BUDGET, common_options.SETTLE)
 LOCAL_CRAWLS: Final = (
     Option(
         "rate",

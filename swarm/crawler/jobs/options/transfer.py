@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from swarm.crawler.jobs.options.types import ALL, CRAWL, Kind, Option, Part
+from swarm.jobs.option_types import ALL, CRAWL, Kind, Option, Part
 
 
 def _list_formats() -> Sequence[str]:

@@ -8,6 +8,7 @@ import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 
 import httpx
@@ -16,11 +17,12 @@ import pytest
 from swarm.cli.crawling.submit import Token
 from swarm.cli.jobs.watch import watch_job
 from swarm.client import Client
+from swarm.crawler.jobs.crawls import build_submission
 from swarm.crawler.jobs.definition import JobDefinition
 from swarm.crawler.jobs.resume import ResumeFile
-from swarm.crawler.jobs.runner import open_run
 from swarm.crawler.outputs.target import read_target
 from swarm.errors import ApiError, SwarmError, UnreachableError
+from swarm.jobs.runner import open_run
 from swarm.wire import NewTask
 from tests.command import CommandResult, Swarm
 from tests.fake_api import KEY, FakeApi
@@ -99,8 +101,8 @@ def test_command_keeps_a_job_whose_results_are_unreadable(swarm: Swarm, api: Fak
 
 
 def open_crawl(client: Client, output: str):
-    definition = JobDefinition("crawl", ["http://site/1"], {})
-    return open_run(client, definition, resume=ResumeFile.of(["key"], os.environ), target=read_target(output, None))
+    build = partial(build_submission, JobDefinition("crawl", ["http://site/1"], {}))
+    return open_run(client, build, resume=ResumeFile.of(["key"], os.environ), target=read_target(output, None))
 
 
 def test_identical_run_is_refused_only_for_the_same_output_and_swarm(url: str) -> None:

@@ -12,7 +12,7 @@ import trio
 
 from swarm.crawler.browser.model import BrowserSettings, RenderOptions
 from swarm.crawler.browser.pool import Browser, open_browser
-from swarm.crawler.browser.program import find_browser
+from swarm.process.browser import find_browser
 from swarm.web.capture import TaskFailed
 from swarm.web.fetcher import Fetcher, FetchSettings, open_fetcher
 from swarm.web.gate import OPEN

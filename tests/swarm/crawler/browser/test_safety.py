@@ -13,8 +13,8 @@ import pytest
 import trio
 
 from swarm.crawler.browser.pool import verify_browser
-from swarm.crawler.browser.program import find_browser
 from swarm.errors import ConfigurationError
+from swarm.process.browser import find_browser
 from swarm.process.settings import load
 from swarm.worker.settings import WorkerSettings
 from swarm.worker.start import _validate_settings

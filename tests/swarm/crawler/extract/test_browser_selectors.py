@@ -11,9 +11,9 @@ import subprocess
 
 import pytest
 
-from swarm.crawler.browser.program import find_browser
 from swarm.crawler.extract.html_tree import HtmlPage
 from swarm.crawler.extract.selectors import read_selector
+from swarm.process.browser import find_browser
 from tests.patience import TEST_TIMEOUT_S
 from tests.swarm.crawler.browser.harness import PROGRAM
 

@@ -11,8 +11,8 @@ from swarm.crawler.outputs.target import read_target
 from swarm.crawler.reports.catalog import CANCELLED, PARTIAL_PAGES, PARTIAL_ROWS
 from swarm.crawler.reports.decisions import Replacement
 from swarm.crawler.reports.failures import FailureLog, PageFailure
-from swarm.crawler.reports.report import JobFinding, JobReport, Severity
 from swarm.errors import BadRun
+from swarm.jobs.report import JobFinding, JobReport, Severity
 from tests.swarm.crawler.outputs.test_outputs import bucket  # noqa: F401 -- a fixture
 from tests.swarm.crawler.reports.jobs import JOB
 

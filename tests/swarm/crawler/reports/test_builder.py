@@ -12,10 +12,10 @@ from swarm.api.results import Result
 from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.crawler.extract.page_hints import PageHints
 from swarm.crawler.reports.builder import ReportBuilder
-from swarm.crawler.reports.report import JobReport
 from swarm.crawler.reports.status import report_status
 from swarm.crawler.reports.verdict import raise_for_report
 from swarm.errors import SwarmError
+from swarm.jobs.report import JobReport
 from swarm.model import Status
 from swarm.wire import LOGIN_LABEL, CrawlRules, CrawlView, Requires, TaskView, decode, encode
 from tests.swarm.crawler.reports.jobs import JOB, build_result

@@ -10,7 +10,8 @@ from swarm.crawler.jobs.options import OPTIONS, Part
 from swarm.crawler.links.skips import Skip, explain_with_markup
 from swarm.crawler.reports import catalog
 from swarm.crawler.reports.failures import ADVICE
-from swarm.crawler.reports.remedies import RemedyStep, build_remedy, format_keywords, format_options, format_remedy
+from swarm.crawler.reports.verdict import format_keywords
+from swarm.jobs.remedies import RemedyStep, build_remedy, format_options, format_remedy
 from swarm.wire import CrawlRules
 
 

@@ -4,21 +4,11 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
-from typing import Final
 
 from swarm.formatting import shell
 from swarm.wire import Response
 
 __all__: list[str] = []
-
-#: The options that ``crawl()`` takes in its ``request`` argument.
-_REQUEST_KEYS: Final = {
-    "cookie": 'request["cookies"]',
-    "header": 'request["headers"]',
-    "login": 'request["login"]',
-    "proxy": 'request["proxy"]',
-    "login-check": 'request["login"]["check"]',
-}
 
 
 class RemedyStep(Response, frozen=True):
@@ -61,16 +51,6 @@ def format_flags(step: RemedyStep) -> str:
     for name, values in step.options.items():
         words += [word for value in values if value != "on" for word in (f"--{name}", value)] or [f"--{name}"]
     return shell.join(words)
-
-
-def format_keywords(step: RemedyStep) -> str:
-    """Word a step for a caller of ``crawl()``."""
-    if step.command:
-        return format_flags(step)
-    name = next(iter(step.options))
-    if name in _REQUEST_KEYS:
-        return _REQUEST_KEYS[name]
-    return f"options={format_options(step)}" if all(step.options.values()) else f'options["{name}"]'
 
 
 def format_options(step: RemedyStep) -> str:

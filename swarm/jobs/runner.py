@@ -13,11 +13,8 @@ from typing import Any, Final, Protocol
 import attrs
 
 from swarm.client import Client, Receipt
-from swarm.crawler.jobs.crawls import build_submission
-from swarm.crawler.jobs.definition import JobDefinition
-from swarm.crawler.jobs.locks import hold_lock
-from swarm.crawler.outputs.target import Target
 from swarm.errors import SwarmError
+from swarm.jobs.locks import hold_lock
 from swarm.model import JobId
 from swarm.net.interruption import ThreadGroup
 from swarm.web.exposure import EXPOSURE_WARNING
@@ -46,6 +43,19 @@ class ResumePoint(Protocol):
     def delete(self) -> None: ...
 
 
+class Output(Protocol):
+    """The destination of a job's results."""
+
+    @property
+    def location(self) -> str: ...
+
+    @property
+    def table(self) -> str: ...
+
+    @property
+    def is_stream(self) -> bool: ...
+
+
 @attrs.define(eq=False)
 class Run:
     """A job that has been submitted or resumed.
@@ -64,11 +74,10 @@ class Run:
 @contextmanager
 def open_run(
     client: Client,
-    definition: JobDefinition,
+    build: Callable[[], Submission],
     *,
-    build: Callable[[JobDefinition], Submission] = build_submission,
     resume: ResumePoint | None = None,
-    target: Target | None = None,
+    target: Output | None = None,
     token_file: Path | None = None,
     detach: bool = False,
     warn: Warn = _log.warning,
@@ -78,7 +87,6 @@ def open_run(
 
     Args:
         client: A client for the swarm.
-        definition: The job.
         build: Builds the submission. It is not called for a job that is resumed.
         resume: Where the job is recorded until it has finished.
         target: The output. An identical run that writes to it is refused, and others follow the same job.
@@ -91,7 +99,7 @@ def open_run(
     def start() -> Run:
         if resume is not None and (job := resume.job(client, warn=warn)):
             return Run(client, job, None)
-        submission = build(definition)
+        submission = build()
         receipt = _submit(client, submission, token_file, on_progress)
         if resume is not None:
             resume.save(receipt.job)
@@ -114,7 +122,7 @@ def open_run(
                 warn(f"job {run.job} may still be running; to cancel it: swarm cancel {run.job}")
 
 
-def _lock_output(client: Client, resume: ResumePoint | None, target: Target | None) -> AbstractContextManager[None]:
+def _lock_output(client: Client, resume: ResumePoint | None, target: Output | None) -> AbstractContextManager[None]:
     if resume is None or target is None or target.is_stream:
         return nullcontext()
     location = target.location if "://" in target.location else os.path.realpath(target.location)

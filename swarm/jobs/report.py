@@ -1,4 +1,4 @@
-"""A job's report and its findings. Every interface only formats them; ``decisions.py`` draws the conclusions."""
+"""A job's report and its findings. Every interface only formats them."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Final, Literal
 
 from msgspec.structs import force_setattr
 
-from swarm.crawler.reports.remedies import Remedy, format_remedy
+from swarm.jobs.remedies import Remedy, format_remedy
 from swarm.wire import JobView, Response
 
 __all__: list[str] = []

@@ -6,17 +6,21 @@ import fcntl
 import hashlib
 import os
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import IO, Final
 
-from swarm.crawler.jobs.resume import state_directory
 from swarm.errors import SwarmError
 
 __all__: list[str] = []
 
 POLL_INTERVAL_S: Final = 0.05
+
+
+def state_directory(environment: Mapping[str, str]) -> Path:
+    """Return the directory that holds the records of unfinished runs."""
+    return Path(environment.get("XDG_STATE_HOME") or "~/.local/state").expanduser() / "swarm"
 
 
 @contextmanager
