@@ -19,6 +19,11 @@ def square(number):
     return number * number
 
 
+@swarm.task(version=os.environ.get("POOL_TASKS_VERSION", "2"))
+def outdated():
+    """The shared worker has version 1."""
+
+
 @swarm.task()
 async def add(first, second):
     await asyncio.sleep(0)

@@ -1,6 +1,7 @@
 """``swarm.Pool`` with a real root and a real worker, and on the local swarm."""
 
 import asyncio
+import base64
 import concurrent.futures
 import functools
 import hashlib
@@ -12,11 +13,12 @@ import sys
 import textwrap
 from pathlib import Path
 
-import attrs
 import pytest
 
 import swarm
 from swarm.client import Client
+from swarm.content import cid
+from swarm.content.manifest import decode_manifest
 from swarm.errors import ApiError
 from tests.acceptance import pool_tasks as tasks
 from tests.acceptance.harness import PROJECT, Scene, until
@@ -24,12 +26,15 @@ from tests.patience import TEST_TIMEOUT_S
 
 EXAMPLE = PROJECT / "docs" / "examples" / "words.py"
 
+pytestmark = pytest.mark.xdist_group("pool")  # so that the swarm is started only once
+
 
 @pytest.fixture(scope="module")
 def shared(tmp_path_factory):
     with Scene(tmp_path_factory.mktemp("pool")) as scene:
         root = scene.root("--p2p", "off")
-        scene.worker(root, "--p2p", "off", "--tasks", tasks.__name__, name="worker", env={"PYTHONPATH": str(PROJECT)})
+        environment = {"PYTHONPATH": str(PROJECT), "POOL_TASKS_VERSION": "1"}
+        scene.worker(root, "--p2p", "off", "--tasks", tasks.__name__, name="worker", env=environment)
         with Client(root.url, root.operator_key) as client:
             yield scene, client
 
@@ -84,9 +89,16 @@ def test_values_arrive_unchanged(pool):
     assert repr(result(pool.submit(tasks.echo, value, fn=(1, 2)))) == repr([[value], {"fn": [1, 2]}])
 
 
-def test_large_values_travel_by_cid(pool):
+def test_large_values_travel_by_cid(pool, client):
     data = random.Random(1).randbytes(3_000_000)
     assert result(pool.submit(tasks.echo, data)) == [[data], {}]
+
+    (task,) = client.tasks(job=pool.job)
+    encoded = {"$bytes": base64.b64encode(data).decode()}
+    arguments = json.dumps([[encoded], {}], separators=(",", ":")).encode()
+    assert task.spec["arguments"] == {"cid": cid.build(arguments).root, "size_bytes": len(arguments)}
+    (outcome,) = decode_manifest(client.content(task.result)).outcomes
+    assert json.loads(client.content(outcome.records.cid)) == {"result": [[encoded], {}]}
 
 
 def test_uploaded_file_arrives_as_a_path(pool, tmp_path):
@@ -154,11 +166,10 @@ def test_rejected_submission_fails_its_calls(client):
         result(pool.submit(tasks.square, 2))
 
 
-def test_caller_is_told_that_no_worker_has_the_version(pool, caplog, monkeypatch):
-    monkeypatch.setattr(tasks.square, "__swarm_task__", attrs.evolve(tasks.square.__swarm_task__, version="2"))
-    pool.submit(tasks.square, 2)
+def test_caller_is_told_that_no_worker_has_the_version(pool, caplog):
+    pool.submit(tasks.outdated)
     warning = until(lambda: caplog.text, "the warning")
-    assert f"No worker can run version 2 of {tasks.__name__}.square()" in warning
+    assert f"No worker can run version 2 of {tasks.__name__}.outdated()" in warning
     assert f"swarm-worker LINK --tasks {tasks.__name__}" in warning
 
 

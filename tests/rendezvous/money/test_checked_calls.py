@@ -165,27 +165,42 @@ def test_exception_stands_unless_another_worker_confirms_the_result(world: World
     assert (rewards(world), streaks(world)[0]) == ({ALICE: 1, BOB: 1}, 0)
 
 
+@pytest.mark.parametrize("worker", [ALICE, DAVE], ids=["untrusted", "trusted"])
 @pytest.mark.parametrize(("value", "reason", "paid"), [(RIGHT, UNCONFIRMED, 1), (WRONG, Reason.DISPUTED, 0)])
-def test_worker_that_is_left_alone_cannot_confirm_itself(world: World, value: str, reason: str, paid: int) -> None:
-    task = start(world, ALICE, BOB)
-    run(world, ALICE)
+def test_worker_that_is_left_alone_cannot_confirm_itself(
+    world: World, worker: WorkerRef, value: str, reason: str, paid: int
+) -> None:
+    task = start(world, worker, BOB)
+    run(world, worker)
     world.advance(60)  # Bob leaves
-    run(world, ALICE, value)
+    run(world, worker, value)
     assert (world.task(task).reason, spent(world), streaks(world)) == (reason, paid, [0, 0])
 
 
-def test_lost_lease_does_not_let_a_worker_confirm_itself(world: World) -> None:
-    start(world, ALICE, BOB, CAROL)
-    run(world, ALICE, WRONG)
+def lose_lease_of_bob(world: World) -> None:
     world.claim(BOB)
     world.now = world.value("SELECT lease_until FROM tasks") + 1
     world.sweep()
     for worker in (BOB, CAROL):
         world.poll(worker)
+
+
+def test_lost_lease_does_not_let_a_worker_confirm_itself(world: World) -> None:
+    start(world, ALICE, BOB, CAROL)
+    run(world, ALICE, WRONG)
+    lose_lease_of_bob(world)
     assert run(world, ALICE, WRONG) is PENDING
     assert world.claim(ALICE) == []
     assert [run(world, CAROL), run(world, BOB)] == [PENDING, COMPLETED]
     assert rewards(world) == {BOB: 1, CAROL: 1}
+
+
+def test_trusted_worker_cannot_confirm_its_own_undisputed_result(world: World) -> None:
+    start(world, DAVE, BOB, CAROL)
+    run(world, DAVE)
+    lose_lease_of_bob(world)
+    assert [run(world, DAVE), run(world, CAROL)] == [PENDING, COMPLETED]
+    assert rewards(world) == {DAVE: 1, CAROL: 1}
 
 
 @both_modes

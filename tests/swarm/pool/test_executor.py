@@ -8,21 +8,26 @@ import re
 import sys
 import threading
 import types
-from concurrent.futures import BrokenExecutor, wait
+from concurrent.futures import BrokenExecutor, Future, wait
+from contextlib import ExitStack
 
 import attrs
 import pytest
 
 import swarm
+from swarm.api.submissions import chunks
 from swarm.client import Receipt, Result
 from swarm.content.call_values import InputFile
-from swarm.errors import ApiUnreachable, ConfigurationError, UnsupportedValue
+from swarm.content.calls import MAX_INLINE_BYTES
+from swarm.errors import ApiError, ApiUnreachable, ConfigurationError, UnsupportedValue
 from swarm.functions.definitions import get_definition
+from swarm.jobs.runner import Run
 from swarm.model import Status
-from swarm.pool import dispatcher, watcher
+from swarm.pool import watcher
 from swarm.pool.calls import PendingCall
+from swarm.pool.dispatcher import Dispatcher
 from swarm.pool.swarms import LocalFunctions
-from swarm.wire import JobView
+from swarm.wire import MAX_SUBMISSION_BYTES, JobView, NewTask
 from tests.acceptance.harness import until
 from tests.patience import TEST_TIMEOUT_S
 
@@ -42,6 +47,8 @@ class FakeClient:
         self.cancelled = []
         self.endings = []
         self.stored = []
+        self.submission_errors = []
+        self.requests_per_batch = []
         self.explanation = {"status": "active"}
 
     def open_job(self, name, **options):
@@ -52,8 +59,11 @@ class FakeClient:
 
     def submit(self, tasks, job):
         numbers = [task.meta["call"] for task in tasks]
+        self.requests_per_batch.append(len(list(chunks(tasks))))
         self.batches.put(numbers)
         self.permits.acquire()
+        if self.submission_errors:
+            raise self.submission_errors.pop()
         return Receipt(job=job, created=len(tasks), duplicates=0, tasks=tuple(f"t{number}" for number in numbers))
 
     def as_completed(self, job):
@@ -73,9 +83,16 @@ class FakeClient:
 
     def close_job(self, job):
         self.endings.append("closed")
+        self.unblock()
 
     def cancel_job(self, job):
         self.endings.append("cancelled")
+        self.unblock()
+
+    def unblock(self):
+        """End the requests in progress, which the pool cannot interrupt as it does real ones."""
+        self.permits.release(100)
+        self.stream.put(None)
 
     def next_batch(self):
         return self.batches.get(timeout=TEST_TIMEOUT_S)
@@ -90,8 +107,7 @@ def completed(number, value=None, **fields):
 def client():
     client = FakeClient()
     yield client
-    client.permits.release(100)
-    client.stream.put(None)
+    client.unblock()
 
 
 @pytest.fixture
@@ -108,6 +124,40 @@ def test_calls_that_accumulate_are_sent_together(pool, client):
         pool.submit(identity, number)
     client.permits.release(3)
     assert [len(client.next_batch()), len(client.next_batch())] == [1000, 200]
+
+
+def test_each_batch_of_large_calls_fits_in_one_request(pool, client):
+    pool.submit(identity, 0)
+    sent = client.next_batch()
+    text = "x" * (MAX_INLINE_BYTES - 100)
+    count = 2 * MAX_SUBMISSION_BYTES // len(text)
+    for _ in range(count):
+        pool.submit(identity, text)
+    client.permits.release(count)
+    while len(sent) <= count:
+        sent += client.next_batch()
+    assert sent == list(range(count + 1))
+    assert set(client.requests_per_batch) == {1}
+
+
+def test_rejected_batch_fails_only_its_own_calls(pool, client):
+    rejection = ApiError("budget_exceeded", "over budget", status=402)
+    client.submission_errors.append(rejection)
+    client.permits.release(2)
+    assert pool.submit(identity, 0).exception(TEST_TIMEOUT_S) is rejection
+    future = pool.submit(identity, 1)
+    client.stream.put(completed(1, "one"))
+    assert future.result(TEST_TIMEOUT_S) == "one"
+
+
+@pytest.mark.parametrize("status", [500, 503])
+def test_server_error_cancels_the_job_because_the_calls_may_be_stored(pool, client, status):
+    server_error = ApiError("internal", "the ledger failed", status=status)
+    client.submission_errors.append(server_error)
+    client.permits.release()
+    error = pool.submit(identity, 0).exception(TEST_TIMEOUT_S)
+    pool.shutdown()
+    assert (type(error), error.__cause__, client.endings) == (BrokenExecutor, server_error, ["cancelled"])
 
 
 def test_cancelled_calls_are_withdrawn_or_never_sent(pool, client):
@@ -239,13 +289,19 @@ def test_error_is_safe_to_print_and_can_be_pickled(pool, client):
     assert (type(copy), str(copy), vars(copy)) == (swarm.TaskError, str(error), vars(error))
 
 
-def test_result_that_the_stream_missed_is_recovered(client, monkeypatch):
-    monkeypatch.setattr(dispatcher, "CHECK_INTERVAL_S", 0.001)
+def test_result_that_the_stream_missed_is_recovered(client):
     client.explanation = {"status": "completed"}
     client.stored = [completed(0, "late")]
     client.permits.release()
-    with swarm.Pool(client=client) as pool:
-        assert pool.submit(identity, 0).result(TEST_TIMEOUT_S) == "late"
+    call = PendingCall(0, get_definition(identity), None, 0, Future(), "t0")
+    checker = watcher.Watcher(client, "job", [])
+    assert not any(checker.check([call]) for _ in range(watcher.MAX_DELIVERY_CHECKS - 1))
+    call.task = NewTask(kind="fn.identity", meta={"call": 0})
+
+    dispatcher = Dispatcher(Run(client, "job", None), ExitStack(), checker)  # makes the last check
+
+    assert dispatcher.add(call).result(TEST_TIMEOUT_S) == "late"
+    dispatcher.abort()
 
 
 @pytest.mark.parametrize(
@@ -284,23 +340,34 @@ def test_pool_refuses_calls_after_shutdown(pool):
         pool.submit(identity, 0)
 
 
-def test_functions_that_workers_cannot_import_are_refused(pool, monkeypatch):
+def define_nested_function():
     @swarm.task
     def nested():
         pass
 
+    return nested
+
+
+@pytest.mark.parametrize(
+    ("function", "message"),
+    [
+        (len, "len is not a task function"),
+        (functools.cache(identity), "identity is not a task function"),
+        (define_nested_function(), "not at the top level"),
+    ],
+)
+def test_function_that_workers_cannot_import_is_refused(pool, function, message):
+    with pytest.raises(ConfigurationError, match=message):
+        pool.submit(function)
+    assert pool.job is None
+
+
+def test_function_in_a_notebook_is_refused(pool, monkeypatch):
     notebook = types.ModuleType("__main__")
     monkeypatch.setitem(sys.modules, "__main__", notebook)
     exec("import swarm\n@swarm.task\ndef in_cell(): pass", vars(notebook))  # noqa: S102
-    messages = {
-        len: "len is not a task function",
-        functools.cache(identity): "identity is not a task function",
-        nested: "not at the top level",
-        notebook.in_cell: "not defined in a file",
-    }
-    for function, message in messages.items():
-        with pytest.raises(ConfigurationError, match=message):
-            pool.submit(function)
+    with pytest.raises(ConfigurationError, match="not defined in a file"):
+        pool.submit(notebook.in_cell)
     assert pool.job is None
 
 

@@ -9,8 +9,7 @@ from typing import Any
 import pytest
 
 from rendezvous.policy.spot_checks import REFETCH_UNTIL
-from rendezvous.store import call_results
-from rendezvous.store.call_results import digest_record
+from rendezvous.store.call_results import MAX_PARSED_BYTES, digest_record
 from swarm.content import cid
 from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.wire import Hello, NewTask
@@ -64,22 +63,32 @@ def test_comparison_is_exact_except_for_the_order_of_keys() -> None:
     assert digest_record(b'{"result":[{"a":1,"b":2}]}\n') == digest_record(b'{"result": [{"b": 2, "a": 1}]}')
 
 
+MALFORMED_RECORDS = [b"", b"1\n", b"{}\n", b'{"value":1}\n', b'{"result":1,"x":2}\n', b'{"result":}', b'{"result":\n1}']
+
+
 @pytest.mark.parametrize("acceptance", ["trust", "spot-check"])
-async def test_malformed_results_are_rejected(tmp_path: Path, acceptance: str) -> None:
-    records = [b"", b"1\n", b"{}\n", b'{"value":1}\n', b'{"result":1,"x":2}\n', b'{"result":}', b'{"result":\n1}']
-    cases: list[dict[str, Any]] = [
-        *({"record": record} for record in [*records, ONE * 2]),
-        *({"outcomes": 0}, {"outcomes": 2}, {"records": None}, {"record_count": 2}, {"reason": "timeout"}),
+@pytest.mark.parametrize(
+    "fields",
+    [
+        *({"record": record} for record in MALFORMED_RECORDS),
+        {"record": ONE * 2},
+        {"outcomes": 0},
+        {"outcomes": 2},
+        {"records": None},
+        {"record_count": 2},
+        {"reason": "timeout"},
         {"change": "unchanged"},
         {"kind": "noop", "record": b"{}"},
-    ]
+    ],
+    ids=str,
+)
+async def test_malformed_result_is_rejected(tmp_path: Path, acceptance: str, fields: dict[str, Any]) -> None:
     async with running_api(tmp_path) as api:
-        job = await submit(api, len(cases), acceptance)
-        for number, case in enumerate(cases):
-            assert await run(api, await join(api, f"worker{number}"), **case) == "result_refuted", case
-        finished = await list_finished(api, job)
-        assert [(item["status"], item["reason"]) for item in finished] == [("failed", "refuted")] * len(cases)
-        assert 'exactly one record, of the form {"result": VALUE}' in finished[0]["detail"]
+        job = await submit(api, acceptance=acceptance)
+        assert await run(api, await join(api, "mallory"), **fields) == "result_refuted"
+        (finished,) = await list_finished(api, job)
+        assert (finished["status"], finished["reason"]) == ("failed", "refuted")
+        assert 'exactly one record, of the form {"result": VALUE}' in finished["detail"]
 
 
 async def test_requester_sees_only_the_result_of_the_majority(tmp_path: Path, database: str) -> None:
@@ -174,9 +183,10 @@ async def test_job_with_spot_checks_refuses_other_functions(tmp_path: Path) -> N
         assert (await api.operator.post("/v1/tasks", {"tasks": tasks, "job": trusting})).data["job"] == trusting
 
 
-async def test_large_results_are_compared_without_being_parsed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    first, second = (b'{"result":[%b%d]}\n' % (b"[]," * 1_400_000, number) for number in range(2))
-    monkeypatch.delattr(call_results, "orjson")
+async def test_large_results_are_compared_byte_for_byte(tmp_path: Path) -> None:
+    text = b"x" * MAX_PARSED_BYTES
+    first = b'{"result":{"a":"%b","b":1}}\n' % text
+    second = b'{"result":{"b":1,"a":"%b"}}\n' % text  # equal to the first if it were parsed
     async with running_api(tmp_path) as api:
         await submit(api)
         mallory, alice, bob = [await join(api, name) for name in ("mallory", "alice", "bob")]
