@@ -34,11 +34,6 @@ LONG: Final = (
     "tests/upgrade/test_commands.py",
     "tests/upgrade/test_format_1.py",
     "tests/upgrade/test_formats.py",
-    # Function calls with real processes or peers.
-    "tests/rendezvous/test_function_calls.py",
-    "tests/rendezvous/test_tasks_without_urls.py",
-    "tests/swarm/functions/test_children.py",
-    "tests/swarm/worker/inputs/test_sharing.py",
     # Rendering in a browser.
     "tests/swarm/crawler/browser/test_actions.py",
     "tests/swarm/crawler/browser/test_loading.py",
@@ -62,7 +57,7 @@ LONG: Final = (
     "tests/rendezvous/ledger/tasks/test_transition_table.py::test_random_operations_follow_the_transition_table",
     "tests/rendezvous/ledger/tasks/test_transition_table.py::test_random_operations_follow_the_transition_table_on_postgresql",
     "tests/simulation/test_scenarios.py",
-    "tests/swarm/crawler/extract/test_browser_selectors.py",
+    "tests/swarm/crawler/extract/test_browser_selectors.py::test_generated_selectors_match_as_in_chromium",
     "tests/simulation/test_simulation.py::test_a_planted_bug_is_found_within_100_seeds",
 )
 
@@ -72,6 +67,9 @@ NOT_LONG: Final = (
     "tests/acceptance/test_demo.py::test_demo_prints_summary_and_cleans_up",
     "tests/acceptance/test_paid.py::test_completed_tasks_are_paid_and_failed_ones_refunded",
     "tests/acceptance/test_paid_crawl.py",
+    # Pools and child processes.
+    "tests/acceptance/test_child_processes.py",
+    "tests/acceptance/test_pool.py",
     # A short end-to-end test of each main feature.
     "tests/acceptance/test_away.py::test_killed_worker_resubmits_results_accepted_after_backup",
     "tests/acceptance/test_closing.py",
@@ -86,7 +84,6 @@ NOT_LONG: Final = (
     "tests/acceptance/test_lost_answer.py",
     "tests/acceptance/test_mcp.py::test_every_tool_works_over_stdio_with_the_local_swarm",
     "tests/acceptance/test_one_assignee.py",
-    "tests/acceptance/test_pool.py::test_example_runs_locally",
     "tests/acceptance/test_schedules.py",
     "tests/acceptance/test_scraping.py",
     "tests/acceptance/test_start_up.py",

@@ -4,6 +4,7 @@ import re
 import signal
 
 import msgspec
+import pytest
 
 from tests.acceptance.harness import until
 from tests.patience import TEST_TIMEOUT_S
@@ -12,6 +13,11 @@ from tests.rendezvous.test_function_calls import build_call
 from tests.swarm.functions.test_children import ONE_FUNCTION, SAMPLES
 
 OPTIONS = ("--tasks", SAMPLES, "--p2p", "off")
+
+
+@pytest.fixture
+def root(scene):
+    return scene.root("--p2p", "off")
 
 
 def submit(root, *calls):
@@ -29,12 +35,12 @@ def wait_for_exit(pids):
     until(lambda: not pids & list_processes().keys(), "the processes to exit")
 
 
-def test_worker_survives_100_hanging_calls_and_sigterm_leaves_no_process(scene, tmp_path):
-    root = scene.root()
+@pytest.mark.parametrize("calls", [3, pytest.param(100, marks=pytest.mark.long)])
+def test_worker_survives_hanging_calls_and_sigterm_leaves_no_process(scene, root, tmp_path, calls):
     alice = scene.worker(root, *OPTIONS, "--processes", "2", "--grace", "0.1", name="alice")
 
-    job = submit(root, *(build_call("hang", number=n, max_run_s=0.01, max_attempts=1) for n in range(100)))
-    assert root.api.wait_done(job)["counts"] == {"failed": 100}
+    job = submit(root, *(build_call("hang", number=n, max_run_s=0.01, max_attempts=1) for n in range(calls)))
+    assert root.api.wait_done(job)["counts"] == {"failed": calls}
     assert {task["reason"] for task in root.api.tasks_of(job)} == {"run_too_long"}
     assert root.api.wait_done(submit(root, build_call("echo")))["counts"] == {"completed": 1}
 
@@ -45,8 +51,7 @@ def test_worker_survives_100_hanging_calls_and_sigterm_leaves_no_process(scene, 
     wait_for_exit(descendants)
 
 
-def test_cancelling_a_call_or_killing_the_worker_ends_its_processes(scene, tmp_path):
-    root = scene.root()
+def test_cancelling_a_call_or_killing_the_worker_ends_its_processes(scene, root, tmp_path):
     alice = scene.worker(root, *OPTIONS, name="alice")
 
     job, pids = start_hanging(root, tmp_path / "cancelled")
@@ -58,8 +63,7 @@ def test_cancelling_a_call_or_killing_the_worker_ends_its_processes(scene, tmp_p
     wait_for_exit(pids)
 
 
-def test_workers_share_slow_calls_and_finish_them_after_ctrl_c(scene, tmp_path):
-    root = scene.root()
+def test_workers_share_slow_calls_and_finish_them_after_ctrl_c(scene, root, tmp_path):
     gate = tmp_path / "gate"
     job = submit(root, *(build_call("wait_for", str(gate), number=n) for n in range(4)))
     workers = scene.workers(root, *OPTIONS, "--processes", "1", "--grace", "1h", names=("alice", "bob"))
@@ -76,32 +80,34 @@ def test_workers_share_slow_calls_and_finish_them_after_ctrl_c(scene, tmp_path):
     assert not any(worker.process.events("task_deferred") for worker in workers)
 
 
-def test_unusable_module_stops_the_worker_with_one_error(scene, tmp_path):
-    sources = {
-        "broken": ("try:\n    {}[1]\nexcept KeyError:\n    import missing", 'broken.py", line 4'),
-        "many": ("".join(ONE_FUNCTION.replace("one", f"f{n}") for n in range(300)), "among several workers"),
-    }
-    for name, (source, hint) in sources.items():
-        (tmp_path / f"{name}.py").write_text(source)
-        options = ["--tasks", str(tmp_path / f"{name}.py"), "--data", str(tmp_path / name), "--p2p", "off"]
-        process = scene.start(name, ["swarm-worker", "http://127.0.0.1:9", *options])
+@pytest.mark.parametrize(
+    ("source", "hint"),
+    [
+        ("try:\n    {}[1]\nexcept KeyError:\n    import missing", 'unusable.py", line 4'),
+        ("".join(ONE_FUNCTION.replace("one", f"f{n}") for n in range(300)), "among several workers"),
+    ],
+    ids=["broken", "too_many_functions"],
+)
+def test_unusable_module_stops_the_worker_with_one_error(scene, tmp_path, source, hint):
+    module = tmp_path / "unusable.py"
+    module.write_text(source)
+    options = ["--tasks", str(module), "--data", str(tmp_path / "worker"), "--p2p", "off"]
+    process = scene.start("worker", ["swarm-worker", "http://127.0.0.1:9", *options])
 
-        assert process.wait(TEST_TIMEOUT_S) == 2
-        error = re.search(r"(?m)^error: --tasks.+\n((?: +.+\n)*)\Z", process.log.read_text())
-        assert hint in error[1]
+    assert process.wait(TEST_TIMEOUT_S) == 2
+    error = re.search(r"(?m)^error: --tasks.+\n((?: +.+\n)*)\Z", process.log.read_text())
+    assert hint in error[1]
 
 
-def test_worker_offers_more_than_64_functions(scene, tmp_path):
+def test_worker_offers_more_than_64_functions(scene, root, tmp_path):
     script = tmp_path / "many.py"
     script.write_text("".join(ONE_FUNCTION.replace("one", f"{'f' * 25}{n}") for n in range(240)))
-    root = scene.root()
     scene.worker(root, "--tasks", str(script), "--p2p", "off", name="alice")
 
     assert root.api.wait_done(submit(root, build_call(f"many.{'f' * 25}239")))["counts"] == {"completed": 1}
 
 
-def test_slow_calls_are_shared_even_right_after_quick_ones(scene, tmp_path):
-    root = scene.root()
+def test_slow_calls_are_shared_even_right_after_quick_ones(scene, root, tmp_path):
     scene.workers(root, *OPTIONS, "--processes", "1", names=("alice", "bob"))
     root.api.wait_done(submit(root, *(build_call("get_pid", number=n) for n in range(200))))
 
