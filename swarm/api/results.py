@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from http import HTTPStatus
 from typing import Any, Final
@@ -75,6 +75,11 @@ class Result:
     def subject(self) -> str:
         """The task's first URL or, if it has none, a name such as ``call 3``."""
         return name_result(self.task, self.urls, self.meta)
+
+
+def list_pages(result: Result) -> Sequence[UrlOutcome]:
+    """Return the outcomes of a result's pages. The outcome of a task without URLs is not one."""
+    return result.manifest.outcomes if result.manifest and result.urls else ()
 
 
 def find_original(result: Result) -> TaskId | None:

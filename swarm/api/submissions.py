@@ -7,6 +7,7 @@ from typing import Any, Final
 
 import msgspec
 
+from swarm.content.task_names import get_naming
 from swarm.errors import MalformedInput
 from swarm.model import Settle
 from swarm.wire import (
@@ -61,7 +62,7 @@ def chunks(tasks: Iterable[NewTask]) -> Iterator[list[msgspec.Raw]]:
         encoded = encode(task)
         size_bytes = len(encoded if task.request is None else encode(msgspec.structs.replace(task, request=None)))
         if size_bytes > MAX_TASK_BYTES:
-            subject = f"the task for {task.urls[0]}" if task.urls else f"a task of kind {task.kind}"
+            subject = get_naming(task.urls, task.meta, task.kind).name_new_task(task)
             raise MalformedInput(f"{subject} is {size_bytes} bytes; the limit is {MAX_TASK_BYTES}")
         if len(chunk) == MAX_TASKS_PER_SUBMISSION or chunk_bytes + len(encoded) + 1 > MAX_SUBMISSION_BYTES:
             yield chunk

@@ -1,15 +1,87 @@
-"""The names by which messages and lists refer to tasks. A task's name is its URL, if it has one."""
+"""How messages, lists and rows refer to each family of tasks: pages, function calls and other tasks without URLs."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any
+from typing import Any, Final
 
 from swarm.content.calls import NUMBER_KEY, is_call
 from swarm.formatting.ids import shorten_id
-from swarm.wire import TaskView
+from swarm.wire import NewTask, TaskView
 
 __all__: list[str] = []
+
+
+class TaskNaming:
+    """The naming of tasks that have no URL and call no function. The other families override it."""
+
+    #: The heading of a column of such names.
+    heading = "name"
+
+    def name_result(self, task: str, urls: Sequence[str], meta: Mapping[str, Any]) -> str:
+        return f"task {shorten_id(task)}"
+
+    def name_task(self, task: TaskView) -> str:
+        return f"{task.kind} ({self.name_result(task.id, task.urls, task.meta)})"
+
+    def name_new_task(self, task: NewTask) -> str:
+        return f"a task of kind {task.kind}"
+
+    def describe_subject(self, task: TaskView) -> tuple[str, str]:
+        """Return the label and the text of the line that says what a task works on."""
+        return self.heading, self.name_task(task)
+
+    def identify_row(self, task: str, urls: Sequence[str], meta: Mapping[str, Any]) -> dict[str, Any]:
+        """Return the fields that say which task a row belongs to."""
+        return {"_task": task, "_meta": meta} if meta else {"_task": task}
+
+
+class _PageNaming(TaskNaming):
+    heading = "url"
+
+    def name_result(self, task: str, urls: Sequence[str], meta: Mapping[str, Any]) -> str:
+        return urls[0]
+
+    def name_task(self, task: TaskView) -> str:
+        return task.urls[0]
+
+    def name_new_task(self, task: NewTask) -> str:
+        return f"the task for {task.urls[0]}"
+
+    def describe_subject(self, task: TaskView) -> tuple[str, str]:
+        return "urls", " ".join(task.urls)
+
+    def identify_row(self, task: str, urls: Sequence[str], meta: Mapping[str, Any]) -> dict[str, Any]:
+        return {"_url": urls[0], **super().identify_row(task, urls, meta)}
+
+
+class _CallNaming(TaskNaming):
+    """The naming of calls. Only those that a pool submits have a number."""
+
+    def name_result(self, task: str, urls: Sequence[str], meta: Mapping[str, Any]) -> str:
+        number = read_call_number(urls, meta)
+        return super().name_result(task, urls, meta) if number is None else f"call {number}"
+
+    def name_task(self, task: TaskView) -> str:
+        return f"{task.spec.get('function', task.kind)} ({self.name_result(task.id, task.urls, task.meta)})"
+
+    def identify_row(self, task: str, urls: Sequence[str], meta: Mapping[str, Any]) -> dict[str, Any]:
+        number = read_call_number(urls, meta)
+        return super().identify_row(task, urls, meta) if number is None else {NUMBER_KEY: number, "_task": task}
+
+
+_PAGE: Final = _PageNaming()
+_CALL: Final = _CallNaming()
+_PLUGIN: Final = TaskNaming()
+
+
+def get_naming(urls: Sequence[str], meta: Mapping[str, Any], kind: str = "") -> TaskNaming:
+    """Return the naming of a task's family. A result does not say which kind its task has."""
+    if urls:
+        return _PAGE
+    if is_call(kind, has_urls=False) or read_call_number(urls, meta) is not None:
+        return _CALL
+    return _PLUGIN
 
 
 def read_call_number(urls: Sequence[str], meta: Mapping[str, Any]) -> int | None:
@@ -20,15 +92,9 @@ def read_call_number(urls: Sequence[str], meta: Mapping[str, Any]) -> int | None
 
 def name_result(task: str, urls: Sequence[str], meta: Mapping[str, Any]) -> str:
     """Name a task whose kind is not known, as in ``call 3`` or ``task 7f3a9c1e``."""
-    if urls:
-        return urls[0]
-    number = read_call_number(urls, meta)
-    return f"task {shorten_id(task)}" if number is None else f"call {number}"
+    return get_naming(urls, meta).name_result(task, urls, meta)
 
 
 def name_task(task: TaskView) -> str:
     """Name a task, as in ``words.count_words (call 3)`` or ``noop (task 7f3a9c1e)``."""
-    name = name_result(task.id, task.urls, task.meta)
-    if is_call(task.kind, has_urls=bool(task.urls)):
-        return f"{task.spec.get('function', task.kind)} ({name})"
-    return name if task.urls else f"{task.kind} ({name})"
+    return get_naming(task.urls, task.meta, task.kind).name_task(task)

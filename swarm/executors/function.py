@@ -12,6 +12,7 @@ import trio
 
 from swarm.errors import ConfigurationError
 from swarm.executors.base import Execution, Executor, TaskFailed, Tools
+from swarm.executors.families import get_family
 from swarm.executors.plugin_results import StoredContent, store_return_value
 from swarm.executors.tracebacks import describe_exception
 from swarm.model import Reason
@@ -67,7 +68,7 @@ class FunctionExecutor:
 
 async def run_executor(executor: Executor, task: TaskBody, tools: Tools) -> Execution:
     """Run an executor. If it is a plugin, deliver everything that it stores, and keep it from ending the worker."""
-    if type(executor).__module__.startswith("swarm.") and not isinstance(executor, FunctionExecutor):
+    if not get_family(executor).is_plugin:
         return await executor.run(task, tools)
     stored = StoredContent(tools)
     try:

@@ -50,7 +50,7 @@ class Noop:
         if spec.fail is not None:
             raise TaskFailed(spec.fail, "simulated failure")
         outcomes = []
-        for url in task.urls or ("",):
+        for url in task.outcome_urls:
             body = None
             if spec.size is not None:
                 body = await tools.store(hashlib.shake_128(f"{task.id} {url}".encode()).digest(spec.size))

@@ -28,7 +28,7 @@ async def store_return_value(value: object, task: TaskBody, tools: Tools) -> Exe
     Raises:
         TaskFailed: The value cannot be represented.
     """
-    first, *others = (UrlOutcome(url=url) for url in task.urls or ("",))
+    first, *others = (UrlOutcome(url=url) for url in task.outcome_urls)
     if value is not None:
         lines = [orjson.dumps(record, _encode_bytes, orjson.OPT_APPEND_NEWLINE) for record in _list_records(value)]
         first = UrlOutcome(url=first.url, records=await tools.store(b"".join(lines)), record_count=len(lines))

@@ -102,13 +102,14 @@ def kinds() -> dict[str, str]:
     return load_executors().kinds()
 
 
-def _is_built_in(executor: object) -> bool:
+def is_built_in(executor: object) -> bool:
+    """Return whether an executor is that of a built-in kind. A subclass is not."""
     return f"{type(executor).__module__}:{type(executor).__name__}" in BUILT_IN.values()
 
 
 def list_plugin_kinds(executors: Mapping[str, object]) -> tuple[str, ...]:
     """Return the kinds that run code from outside this project."""
-    return tuple(kind for kind in executors if not _is_built_in(executors.get(kind)))
+    return tuple(kind for kind in executors if not is_built_in(executors.get(kind)))
 
 
 def check_spec(kind: str, spec: Mapping[str, Any]) -> None:

@@ -9,6 +9,7 @@ import msgspec
 from swarm.content.calls import Call, name_kind
 from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.executors.base import Execution, TaskFailed, Tools
+from swarm.executors.families import Family
 from swarm.functions.children import Children
 from swarm.functions.messages import Offered, Request
 from swarm.model import Reason
@@ -22,7 +23,8 @@ class CallExecutor:
 
     def __init__(self, function: Offered, children: Children) -> None:
         self.version = function.version
-        self.children = children
+        self.family = Family(can_fetch=False, applies_time_limit=True, processes=children.size)
+        self._children = children
         self._function = function
 
     async def run(self, task: TaskBody, tools: Tools) -> Execution:
@@ -41,7 +43,7 @@ class CallExecutor:
             else:
                 arguments_path = await download(call.arguments, "arguments.json")
             request = Request(call.function, arguments_path, tuple(files))
-            response, record = await self.children.call(request, body, version=self.version, timeout_s=task.max_run_s)
+            response, record = await self._children.call(request, body, version=self.version, timeout_s=task.max_run_s)
         if response.reason is not None:
             is_retryable = response.lacks_module or (response.was_raised and call.retries_errors)
             raise TaskFailed(response.reason, response.detail, retryable=is_retryable)

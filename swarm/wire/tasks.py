@@ -200,6 +200,11 @@ class TaskBody(Response, frozen=True):
         """The task's first URL, or an empty string if it has none."""
         return self.urls[0] if self.urls else ""
 
+    @property
+    def outcome_urls(self) -> tuple[str, ...]:
+        """The URL of each outcome in the task's result. A task without URLs has one outcome, whose URL is empty."""
+        return self.urls or ("",)
+
 
 class TaskView(Response, frozen=True):
     """A task as shown to its owner and to operators. Times are Unix timestamps from the ledger's clock."""

@@ -20,10 +20,10 @@ from swarm.content.manifest import Manifest, UrlOutcome
 from swarm.errors import StoreFull
 from swarm.executors.base import Execution, Executor, TaskDeferred, TaskFailed, Tools
 from swarm.executors.details import clean
+from swarm.executors.families import get_family
 from swarm.executors.function import run_executor
 from swarm.executors.tracebacks import describe_exception, find_hint
 from swarm.functions.children import SourceChanged
-from swarm.functions.executor import CallExecutor
 from swarm.model import Address, Reason, TaskId
 from swarm.process.logs import working_on
 from swarm.protocol.poll import Grant
@@ -157,7 +157,7 @@ def manifest_of(grant: Grant, execution: Execution, *, worker: Address, versions
 
 
 def _choose_limit_s(executor: Executor, task: TaskBody) -> float:
-    return math.inf if isinstance(executor, CallExecutor) else task.max_run_s
+    return math.inf if get_family(executor).applies_time_limit else task.max_run_s
 
 
 def _sanitize_outcome(outcome: UrlOutcome) -> UrlOutcome:

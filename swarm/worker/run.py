@@ -26,6 +26,7 @@ from swarm.crawler.parsing.parser import open_parser
 from swarm.crawler.parsing.parser_client import ParserProcess
 from swarm.errors import ConfigurationError
 from swarm.executors.base import Executor
+from swarm.executors.families import get_family
 from swarm.net.certificates import trust_certificates
 from swarm.process.platform import boottime
 from swarm.protocol.identity import Identity
@@ -301,6 +302,7 @@ async def work(
                 gate_for=limiter.gate,
                 browser=means.browser,
                 inputs=Inputs(api, input_cache, lambda: p2p.peer, traffic),
+                can_fetch=lambda kind: get_family(means.executors.get(kind)).can_fetch,
             ),
             versions={"swarm": swarm.__version__},
             executions=executions,

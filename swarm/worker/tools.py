@@ -91,6 +91,7 @@ def tools_for(
     get_session: GetSession | None = None,
     browser: SharedBrowser | None = None,
     inputs: Inputs | None = None,
+    can_fetch: Callable[[str], bool] = lambda _: True,
 ) -> Callable[[Grant], Tools]:
     """Return a factory that builds the tools for a grant.
 
@@ -111,6 +112,7 @@ def tools_for(
         gate_for: returns the gate that limits a grant's requests.
         browser: renders pages, if the owner has turned that on.
         inputs: opens the inputs of tasks.
+        can_fetch: returns whether the tasks of a kind get the tools that fetch, render and parse pages.
     """
 
     async def fetch(fence: int, url: str, *conditions: Conditions, **kwargs: object) -> Capture:
@@ -151,6 +153,19 @@ def tools_for(
         return LoginWatch(parser)
 
     def build_tools(grant: Grant) -> Tools:
+        build = partial(
+            Tools,
+            store=partial(store, grant.fence),
+            store_all=partial(store_all, grant.fence),
+            worker=worker,
+            open_writer=partial(storage.open_writer, grant.fence, check_size),
+            open_input=reject_input if inputs is None else partial(inputs.open, grant.task),
+        )
+        if not can_fetch(grant.task.kind):
+            return build(fetch=_reject_fetch)
+        return add_page_tools(grant, build)
+
+    def add_page_tools(grant: Grant, build: Callable[..., Tools]) -> Tools:
         learn(grant)
         if REQUEST_DIGEST_KEY in grant.task.spec:
             detail = "the job's headers, cookies and body were deleted when it finished; submit it again"
@@ -179,19 +194,18 @@ def tools_for(
                 renderer = attrs.evolve(
                     renderer, render=partial(cookies.render, renderer.render), in_session=cookies.run_in_session
                 )
-        return Tools(
+        return build(
             fetch=grant_fetch,
-            store=partial(store, grant.fence),
-            store_all=partial(store_all, grant.fence),
-            worker=worker,
             parser=parser,
             sitemaps=None if sitemaps is None else partial(sitemaps, **options),
             refetch=grant_fetch,
             download=grant_fetch,
             renderer=renderer,
-            open_writer=partial(storage.open_writer, grant.fence, check_size),
-            open_input=reject_input if inputs is None else partial(inputs.open, grant.task),
             losses=losses,
         )
 
     return build_tools
+
+
+async def _reject_fetch(url: str) -> Capture:
+    raise TaskFailed(Reason.EXECUTOR_ERROR, f"cannot fetch {url}: tasks of this kind have no fetching tools")

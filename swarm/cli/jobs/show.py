@@ -20,7 +20,7 @@ from swarm.cli.references import find_task, latest_job
 from swarm.cli.results.verdicts import print_verdict
 from swarm.cli.tables import Short, print_pairs, print_table
 from swarm.content.manifest import decode_manifest
-from swarm.content.task_names import name_task
+from swarm.content.task_names import get_naming, name_task
 from swarm.crawler.reports.status import report_status
 from swarm.errors import ApiError, ConfigurationError, SwarmError
 from swarm.eth.amounts import format_eth
@@ -107,7 +107,7 @@ def _job_row(job: JobView, now: float, *, has_costs: bool) -> tuple[object, ...]
 
 
 def _print_tasks(tasks: Sequence[TaskView]) -> None:
-    origins = {"/".join(task.urls[0].split("/", 3)[:3]) for task in tasks if task.urls}
+    origins = {"/".join(url.split("/", 3)[:3]) for task in tasks for url in task.urls[:1]}
     origin = origins.pop() if len(origins) == 1 else ""
     rows = []
     for task in tasks:
@@ -115,16 +115,15 @@ def _print_tasks(tasks: Sequence[TaskView]) -> None:
         status = Short(task.status, task.reason if task.status == Status.FAILED and task.reason else task.status)
         id_ = Short(task.id, shorten_id(task.id))
         rows.append((id_, status, _format_subject(task, origin), task.attempts, task.result or task.reason))
-    subject = "url" if all(task.urls for task in tasks) else "name"
+    headings = {get_naming(task.urls, task.meta, task.kind).heading for task in tasks}
+    subject = headings.pop() if len(headings) == 1 else "name"
     columns = ("task", "status", subject, "attempts", "reason or result")
     print_table(columns, rows, empty="no matching tasks", optional=("reason or result", "attempts"), cut=(subject,))
 
 
 def _format_subject(task: TaskView, origin: str) -> object:
-    if not task.urls:
-        return name_task(task)
-    url = task.urls[0] + (f" +{len(task.urls) - 1}" if len(task.urls) > 1 else "")
-    return Short(url, url.removeprefix(origin) if origin else url.partition("://")[2])
+    name = name_task(task) + (f" +{len(task.urls) - 1}" if len(task.urls) > 1 else "")
+    return Short(name, name.removeprefix(origin) if origin else name.split("://", 1)[-1])
 
 
 @click.command(
@@ -194,7 +193,7 @@ def _show_task(client: Client, task: TaskView, as_json: bool) -> None:
     detail, frames = split_traceback(task.detail or "")
     pairs += [("reason", task.reason), ("detail", detail)]
     pairs += [("" if index else "traceback", frame) for index, frame in enumerate(frames)]
-    pairs += [("kind", task.kind), ("urls", " ".join(task.urls)) if task.urls else ("name", name_task(task))]
+    pairs += [("kind", task.kind), get_naming(task.urls, task.meta, task.kind).describe_subject(task)]
     pairs += [("attempts", f"{task.attempts} of {task.max_attempts}"), ("worker", task.assignee), ("via", task.via)]
     pairs += [("spec", task.spec), ("meta", task.meta), ("result", task.result)]
     if task.result is not None and "render" in task.spec:

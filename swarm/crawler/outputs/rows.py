@@ -11,9 +11,8 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from swarm.api.results import Result, describe_rendering
-from swarm.content.calls import NUMBER_KEY
 from swarm.content.manifest import UrlOutcome
-from swarm.content.task_names import read_call_number
+from swarm.content.task_names import get_naming
 from swarm.crawler.outputs.columns import columns_of, merge_columns
 
 __all__ = ["URL_FIELDS", "rows_of"]
@@ -33,13 +32,7 @@ def rows_of(result: Result) -> Iterator[dict[str, Any]]:
 
 def _identify(result: Result, meta: dict[str, Any]) -> dict[str, Any]:
     """Return the fields that say which task a row belongs to."""
-    if (number := read_call_number(result.urls, meta)) is not None:
-        return {NUMBER_KEY: number, "_task": result.task}
-    fields: dict[str, Any] = {"_url": result.urls[0]} if result.urls else {}
-    fields["_task"] = result.task
-    if meta:
-        fields["_meta"] = meta
-    return fields
+    return get_naming(result.urls, meta).identify_row(result.task, result.urls, meta)
 
 
 def _describe_response(outcome: UrlOutcome) -> dict[str, Any]:

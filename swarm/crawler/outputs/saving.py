@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 from attrs import evolve
 from msgspec.structs import replace
 
+from swarm.api.results import list_pages
 from swarm.crawler.outputs.downloads import save_files
 from swarm.crawler.outputs.formats import write_rows
 from swarm.crawler.outputs.guard import check_replacement, has_values
@@ -222,14 +223,13 @@ def has_markdown(client: Client, job: str) -> bool:
 
 def _list_emptied_urls(result: Result) -> Sequence[str]:
     """Return the URLs that were read successfully and have no rows of their own."""
-    if not result.urls or result.role in ("detail", "file") or result.reason == Reason.OPTED_OUT:
+    if result.role in ("detail", "file") or result.reason == Reason.OPTED_OUT:
         return ()
     if result.repeated_rows and not result.records:
         return result.urls
     if result.reason in DISCARDED:
         return () if RECHECK_KEY in result.meta else result.urls
-    outcomes = result.manifest.outcomes if result.manifest else ()
-    return [outcome.url for outcome in outcomes if outcome.reason is None and outcome.record_count == 0]
+    return [page.url for page in list_pages(result) if page.reason is None and page.record_count == 0]
 
 
 def _with_rows(

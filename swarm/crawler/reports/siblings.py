@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec.structs import replace
 
-from swarm.api.results import find_original
+from swarm.api.results import find_original, list_pages
 from swarm.content.login import is_login_url
 from swarm.crawler.links.patterns import FEW_PAGES, is_top_level, is_unrelated, sibling_pattern
 from swarm.crawler.reports import catalog
@@ -133,14 +133,15 @@ class SiblingIndex:
 
     def add(self, result: Result) -> None:
         """Record the pages of a completed task."""
-        if result.role == "file" or result.cid is None or result.problem or not result.urls:
+        if result.role == "file" or result.cid is None or result.problem:
             return
         if original := find_original(result):
             is_alias = str(result.detail).endswith(MOVED_DETAIL)
             self._insert(result, result.urls[0], source=original, is_alias=is_alias)
         elif result.manifest is None and result.reason is None:  # an interrupted export has written its rows
-            self._insert(result, result.urls[0], rows=1, body=result.task)
-        for page in result.manifest.outcomes if result.manifest else ():
+            for url in result.urls[:1]:
+                self._insert(result, url, rows=1, body=result.task)
+        for page in list_pages(result):
             if page.body is not None and page.reason is None and not page.is_sitemap_or_feed:
                 self._add_page(result, page, page.body)
 

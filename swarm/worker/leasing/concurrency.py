@@ -7,8 +7,7 @@ from typing import Final
 
 import attrs
 
-from swarm.executors.registry import list_plugin_kinds
-from swarm.functions.executor import CallExecutor
+from swarm.executors.families import get_family
 from swarm.process.descriptors import raise_descriptor_limit
 from swarm.wire import MAX_SLOTS
 from swarm.worker.settings import WorkerSettings
@@ -52,14 +51,13 @@ def resolve_concurrency(settings: WorkerSettings, executors: Mapping[str, object
     affordable = max(
         settings.fixed_slots or SAFE_SLOTS, (descriptors - RESERVED_DESCRIPTORS) // DESCRIPTORS_PER_REQUEST
     )
-    plugins = {kind: executors.get(kind) for kind in list_plugin_kinds(executors)}
-    functions = {kind: executor for kind, executor in plugins.items() if isinstance(executor, CallExecutor)}
+    families = {kind: get_family(executors.get(kind)) for kind in executors}
     return Concurrency(
         requests=min(wanted, affordable),
         per_host=settings.host_concurrency or (None if settings.fixed_slots else min(wanted, HOST_CONCURRENCY)),
         slots=settings.fixed_slots,
         paid_slots=max(SAFE_SLOTS, settings.max_unpaid),
         tabs=settings.render_tabs if settings.render else None,
-        plugin_kinds=tuple(kind for kind in plugins if kind not in functions),
-        processes=max((executor.children.size for executor in functions.values()), default=0),
+        plugin_kinds=tuple(kind for kind, family in families.items() if family.is_plugin),
+        processes=max((family.processes for family in families.values()), default=0),
     )
