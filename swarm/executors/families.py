@@ -2,13 +2,24 @@
 
 from __future__ import annotations
 
+import os
 from typing import Final
 
 import attrs
+import structlog
+import trio
 
+from swarm.executors.base import Execution, Executor, TaskFailed, Tools
+from swarm.executors.plugin_results import StoredContent
 from swarm.executors.registry import is_built_in
+from swarm.executors.tracebacks import describe_exception
+from swarm.model import Reason
+from swarm.process.exception_groups import leaf_exceptions
+from swarm.wire import TaskBody
 
 __all__: list[str] = []
+
+log = structlog.get_logger()
 
 
 @attrs.frozen(kw_only=True)
@@ -38,3 +49,20 @@ def get_family(executor: object) -> Family:
     if isinstance(declared, Family):
         return declared
     return PAGE if is_built_in(executor) else PLUGIN
+
+
+async def run_executor(executor: Executor, task: TaskBody, tools: Tools) -> Execution:
+    """Run an executor. If it is a plugin, deliver everything that it stores, and keep it from ending the worker."""
+    if not get_family(executor).is_plugin:
+        return await executor.run(task, tools)
+    stored = StoredContent(tools)
+    try:
+        execution = await executor.run(task, stored.tools)
+    except (Exception, trio.Cancelled, GeneratorExit):
+        raise
+    except BaseException as exc:  # such as SystemExit; the worker receives Ctrl-C as a signal, not as an exception
+        if isinstance(exc, BaseExceptionGroup) and not leaf_exceptions(exc):
+            raise
+        log.exception("executor_broke", kind=task.kind)
+        raise TaskFailed(Reason.EXECUTOR_ERROR, describe_exception(exc, task, os.environ)) from exc
+    return stored.attach_to(execution) if isinstance(execution, Execution) else execution

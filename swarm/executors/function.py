@@ -3,25 +3,17 @@
 from __future__ import annotations
 
 import inspect
-import os
 from collections.abc import Callable
 from typing import Any
 
-import structlog
 import trio
 
 from swarm.errors import ConfigurationError
-from swarm.executors.base import Execution, Executor, TaskFailed, Tools
-from swarm.executors.families import get_family
-from swarm.executors.plugin_results import StoredContent, store_return_value
-from swarm.executors.tracebacks import describe_exception
-from swarm.model import Reason
-from swarm.process.exception_groups import leaf_exceptions
+from swarm.executors.base import Execution, Executor, Tools
+from swarm.executors.plugin_results import store_return_value
 from swarm.wire import TaskBody
 
 __all__: list[str] = []
-
-log = structlog.get_logger()
 
 Function = Callable[[TaskBody, Tools], Any]
 
@@ -64,23 +56,6 @@ class FunctionExecutor:
         if isinstance(result, Execution):
             return result
         return await store_return_value(result, task, tools)
-
-
-async def run_executor(executor: Executor, task: TaskBody, tools: Tools) -> Execution:
-    """Run an executor. If it is a plugin, deliver everything that it stores, and keep it from ending the worker."""
-    if not get_family(executor).is_plugin:
-        return await executor.run(task, tools)
-    stored = StoredContent(tools)
-    try:
-        execution = await executor.run(task, stored.tools)
-    except (Exception, trio.Cancelled, GeneratorExit):
-        raise
-    except BaseException as exc:  # such as SystemExit; the worker receives Ctrl-C as a signal, not as an exception
-        if isinstance(exc, BaseExceptionGroup) and not leaf_exceptions(exc):
-            raise
-        log.exception("executor_broke", kind=task.kind)
-        raise TaskFailed(Reason.EXECUTOR_ERROR, describe_exception(exc, task, os.environ)) from exc
-    return stored.attach_to(execution) if isinstance(execution, Execution) else execution
 
 
 def to_executor(handler: Any) -> Executor:

@@ -20,8 +20,7 @@ from swarm.content.manifest import Manifest, UrlOutcome
 from swarm.errors import StoreFull
 from swarm.executors.base import Execution, Executor, TaskDeferred, TaskFailed, Tools
 from swarm.executors.details import clean
-from swarm.executors.families import get_family
-from swarm.executors.function import run_executor
+from swarm.executors.families import get_family, run_executor
 from swarm.executors.tracebacks import describe_exception, find_hint
 from swarm.functions.children import SourceChanged
 from swarm.model import Address, Reason, TaskId

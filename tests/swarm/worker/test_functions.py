@@ -19,7 +19,8 @@ from swarm.content.manifest import UrlOutcome
 from swarm.errors import ConfigurationError, DirectoryLocked
 from swarm.executors.base import Execution
 from swarm.executors.details import MAX_DETAIL_CHARS, split_traceback
-from swarm.executors.function import run_executor, to_executor
+from swarm.executors.families import run_executor
+from swarm.executors.function import to_executor
 from swarm.executors.registry import GROUP, load_executors
 from swarm.executors.tracebacks import describe_exception
 from swarm.protocol.identity import open_identity
