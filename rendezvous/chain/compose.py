@@ -38,6 +38,8 @@ class Balances:
 
     wallet_wei: Wei
     escrow_wei: Wei
+    #: The most that channels may lock for future tasks, if that is limited.
+    spare_wei: Wei | None = None
 
 
 @attrs.frozen
@@ -147,7 +149,10 @@ def _compose_top_ups(intents: Sequence[Intent], balances: Balances, channels: Ma
     missing_wei = {intent.n: intent.amount_wei - channels[_payee(intent)].held_wei for intent in intents}
     debts_wei = {intent.n: max(0, intent.owed_wei - channels[_payee(intent)].held_wei) for intent in intents}
     available_wei = max(0, balances.escrow_wei) + max(0, balances.wallet_wei)
-    advance_wei = max(0, available_wei - sum(debts_wei.values())) // (ADVANCE_DIVISOR * len(intents))
+    spare_wei = max(0, available_wei - sum(debts_wei.values()))
+    if balances.spare_wei is not None:
+        spare_wei = min(spare_wei, balances.spare_wei)
+    advance_wei = spare_wei // (ADVANCE_DIVISOR * len(intents))
     top_ups = []
     for intent in sorted(intents, key=lambda intent: debts_wei[intent.n]):
         amount_wei = min(missing_wei[intent.n], debts_wei[intent.n] + advance_wei, available_wei)

@@ -10,29 +10,37 @@ A transaction that the node rejects or does not mine is planned again for the sa
 
 from __future__ import annotations
 
+import contextlib
 import math
+from collections import Counter
 from collections.abc import Sequence
+from functools import partial
 from typing import Final
 
 import attrs
 import msgspec
 import structlog
 
+from rendezvous.chain.affordability import Affordability
 from rendezvous.chain.compose import Balances, batches, is_met
 from rendezvous.chain.contract import PayerOnChain
 from rendezvous.chain.failed_batches import BatchDiagnoser, already_satisfied, is_empty_wallet
 from rendezvous.chain.gas_limits import GasBudget
 from rendezvous.chain.keys import LocalSigner
 from rendezvous.chain.planner import Draft, FailedCall, Planner, Shortage, describe_low_funds, halve
+from rendezvous.chain.prices import fetch_gas_price
 from rendezvous.chain.replacement import Offer, Rejection, is_repetition, price_first, price_replacement, read_rejection
 from rendezvous.chain.view import AlertCondition, ChainAlertCode, ChainView, OutboxRules, Receipt, fetch_view
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.money import ops
+from rendezvous.money.commitments import count_funded_ahead, read_commitments
+from rendezvous.money.headroom import Need
 from rendezvous.money.ops import Intent, IntentKind, SenderHeld, Transaction, TxState, Verdict
 from rendezvous.money.reader import MoneyReader, read_money
 from rendezvous.money.recovery.report import KEY_SHARED
 from swarm.errors import RpcError, RpcUnreachable, SwarmError
 from swarm.eth.amounts import show_wei
+from swarm.eth.gas import GasPrice
 from swarm.eth.json_rpc import is_rate_limited, least_tip_wei
 from swarm.model import Wei
 
@@ -46,6 +54,8 @@ MAX_CHANNEL_LINGER_S: Final = 1.0
 BUSY_TRANSACTIONS: Final = 6
 #: A rejected transaction is replaced at once this many times. Each further group waits one ``stuck_s`` longer.
 PROMPT_REPLACEMENTS: Final = 4
+#: The time for which a rollup's L1 fee and the cost of storage are assumed to stay the same.
+SURCHARGES_LAST_S: Final = 3_600.0
 _UNMINED: Final = frozenset({TxState.SIGNED, TxState.SENT, TxState.FOREIGN})
 
 
@@ -94,7 +104,6 @@ class Outbox:
     _has_unknown_outcome: bool
     _is_next_rejected: bool
     _has_reorged: bool
-    _funding_hold: ops.Hold | None
 
     def __init__(
         self, ledger: Ledger, chain: PayerOnChain, signer: LocalSigner, *, chain_id: int, epoch: int, rules: OutboxRules
@@ -115,6 +124,12 @@ class Outbox:
         self.seen: ChainView | None = None
         #: The batches that were signable when the last round began.
         self.offered: list[tuple[Intent, ...]] = []
+        self._affordability: Affordability | None = None
+        self._funded_ahead: Counter[Need] = Counter()
+        self._holds: dict[str, ops.Hold] = {}
+        #: The last measured price, of which only the L1 fee and the storage scale are used.
+        self._surcharges = GasPrice(base_fee_wei=0)
+        self._surcharges_at = -math.inf
 
     @property
     def backlog(self) -> ops.Backlog:
@@ -130,15 +145,22 @@ class Outbox:
             SenderLost: Another process took over the key.
         """
         backlog = await self.read_backlog()
-        backlog = await self.update_holds(backlog)  # the node may be unreachable
-        self.seen = view = await fetch_view(self._chain, backlog, previous=self.seen)
+        try:
+            self.seen = view = await fetch_view(self._chain, backlog, previous=self.seen)
+        except (RpcUnreachable, RpcError):
+            await self.update_limits(backlog)  # tasks keep running at the last known price
+            raise
+        await self._measure_surcharges(view)
+        if any(intent.kind in (IntentKind.CREATE, IntentKind.FUND) for intent in backlog.queued):
+            self._funded_ahead = await self._ledger.read(count_funded_ahead)
+        backlog = await self.update_limits(backlog)
         self.offered = self.signable(backlog)
         await self.heartbeat()
         progressed = await self._advance(backlog, view)
-        await self._save_holds(backlog, self._funding_hold)
         return Round(
             progressed=progressed,
-            pending=bool(backlog.queued) or any(tx.state is not TxState.FINAL for tx in backlog.transactions),
+            pending=bool(backlog.queued or backlog.holds)
+            or any(tx.state is not TxState.FINAL for tx in backlog.transactions),
             conditions=tuple(self._conditions),
             refused=bool(view.unanswered),
         )
@@ -160,7 +182,7 @@ class Outbox:
         in_flight = sum(tx.state is not TxState.FINAL for tx in backlog.transactions)
         if backlog.sender.stopped is not None or in_flight >= self._rules.max_in_flight:
             return []
-        queued = GasBudget(self._rules, backlog).select_queued(self._estimate_fee_wei())
+        queued = backlog.queued if self._affordability is None else self._affordability.select(backlog.queued)
         now, linger_s = self._ledger.now(), self._rules.linger_s
         is_busy = in_flight > 0
         if not self._chain.finality.is_dev_chain:  # on a fast chain, transactions are in flight only briefly
@@ -171,32 +193,49 @@ class Outbox:
             tasks_by=now - linger_s if is_busy else math.inf,
         )
 
-    async def update_holds(self, backlog: ops.Backlog) -> ops.Backlog:
-        """Hold or release requesters' paid tasks at the last known gas price. Return the updated backlog."""
-        if self.seen is None:
+    async def update_limits(self, backlog: ops.Backlog) -> ops.Backlog:
+        """Tell the scheduler what the root can afford at the last known price. Return the backlog with its holds."""
+        view, sender = self.seen, backlog.sender
+        if view is None:
             return backlog
-        return await self._save_holds(backlog, backlog.holds.get(ops.EVERYONE))
-
-    async def _save_holds(self, backlog: ops.Backlog, funding_hold: ops.Hold | None) -> ops.Backlog:
-        holds = GasBudget(self._rules, backlog).find_holds(self._estimate_fee_wei())
-        if funding_hold is not None and any(intent.kind is IntentKind.CREATE for intent in backlog.queued):
-            holds[ops.EVERYONE] = funding_hold
-        if holds != backlog.holds:
-            await self._write(ops.Held(holds=holds))
+        commitments = await self._ledger.read(partial(read_commitments, sender=sender.address, now=self._ledger.now()))
+        self._affordability = affordability = Affordability(
+            backlog,
+            commitments,
+            view=view,
+            price=self._estimate_price(view),
+            rules=self._rules,
+            funded_ahead=self._funded_ahead,
+        )
+        if (update := affordability.build_update()) is not None:
+            await self._write(update)
+        holds = affordability.list_holds(backlog.queued)
+        if holds != self._holds:
+            self._holds = holds
+            _log(ops.Held(holds=holds))
         return msgspec.structs.replace(backlog, holds=holds)
 
-    def _estimate_fee_wei(self) -> Wei:
-        """Return the fee per gas that a new transaction would pay at the last known prices."""
-        if self.seen is None:
-            return 0
-        offer = price_first(self.seen, self._rules)
-        return self._rules.max_fee_wei if offer is None else offer.least_fee_wei
+    @property
+    def _affordable(self) -> Affordability:
+        assert self._affordability is not None  # noqa: S101 -- each round sets it
+        return self._affordability
+
+    def _estimate_price(self, view: ChainView) -> GasPrice:
+        """Return the price that a new transaction would pay. It would wait for a price below the operator's cap."""
+        tip_wei = min(max(view.tip_wei, self.required_tip_wei), self._rules.max_fee_wei)
+        base_fee_wei = min(view.base_fee_wei, self._rules.max_fee_wei - tip_wei)
+        return attrs.evolve(self._surcharges, base_fee_wei=base_fee_wei, tip_wei=tip_wei)
+
+    async def _measure_surcharges(self, view: ChainView) -> None:
+        if view.wallet_wei and self._ledger.steady() - self._surcharges_at >= SURCHARGES_LAST_S:
+            with contextlib.suppress(RpcError):  # the next round tries again
+                self._surcharges = await fetch_gas_price(self._chain)
+                self._surcharges_at = self._ledger.steady()
 
     async def _advance(self, backlog: ops.Backlog, view: ChainView) -> bool:
         """Do all work that is due. Return True if there was progress."""
         self._backlog, self._view, self._conditions, self._suspect_nonces = backlog, view, [], set()
         self._has_unknown_outcome = self._is_next_rejected = self._has_reorged = False
-        self._funding_hold = backlog.holds.get(ops.EVERYONE)
         mismatch = view.lost(backlog.sender)
         if mismatch is not None:
             self._conditions, self._suspect_since = [mismatch], {}
@@ -207,6 +246,8 @@ class Outbox:
         progressed = await self._fill_gap() or progressed
         if not self._has_reorged:  # after a reorg, the backlog may rely on fundings that were undone
             progressed = await self._sign_next() or progressed
+        if backlog.holds:
+            self._report_holds()
         self._suspect_since = {nonce: self._suspect_since[nonce] for nonce in self._suspect_nonces}
         if view.unanswered:
             error = next(iter(view.unanswered.values()))
@@ -341,7 +382,7 @@ class Outbox:
         is_unminable = rejection is not None or transaction.attempts[-1].max_fee_wei < view.base_fee_wei
         draft = await self._plan_again(transaction, offer, is_unminable=is_unminable)
         if isinstance(draft, Shortage) and is_unminable:
-            self._report_shortage(draft, holds_tasks=True)
+            self._report_shortage(draft)
         if not isinstance(draft, Draft):
             return False
         attempt = self._attempt(transaction.attempts[-1].number + 1, transaction.nonce, draft)
@@ -435,19 +476,13 @@ class Outbox:
         satisfied = [intent for intent in intents if is_met(intent, planner.balances, planner.channels)]
         if satisfied:
             return await self._write(ops.Deferred(outcomes=tuple(map(already_satisfied, satisfied))))
-        is_funding = intents[0].kind is IntentKind.CREATE
-        unsettled = None
-        if intents[0].kind in (IntentKind.CREATE, IntentKind.FUND):
-            unsettled = await self._count_unsettled()
-        draft = await planner.plan(intents, unsettled=unsettled)
+        draft = await planner.plan(intents)
         if isinstance(draft, FailedCall):
             return await self._defer(draft)
         if isinstance(draft, Shortage):
-            return self._report_shortage(draft, holds_tasks=is_funding)
+            return self._report_shortage(draft)
         if not draft.call.intents:
             return False  # their requesters have no gas left
-        if is_funding:
-            self._update_funding_hold(draft)
         entry = ops.Signed(
             nonce=nonce,
             data=draft.call.data,
@@ -457,40 +492,32 @@ class Outbox:
             block=self._view.head,
             attempt=self._attempt(0, nonce, draft),
             items=tuple(ops.Item(n=intent.n, kind=intent.kind) for intent in draft.call.intents),
+            reserves_wei=self._affordable.sum_unreserved(draft.call),
         )
-        return await self._store_and_send(entry)
-
-    def _update_funding_hold(self, draft: Draft) -> None:
-        """Hold the tasks that a funding leaves out, or end the hold if no older funding is blocked."""
-        fundings = (batch[0] for batch in self.signable(self._backlog) if batch[0].kind is IntentKind.CREATE)
-        if draft.shortage is not None:
-            self._funding_hold = draft.shortage.hold
-        elif next(fundings, None) in draft.call.intents:
-            self._funding_hold = None
+        if await self._store_and_send(entry):
+            return True
+        self.offered = []  # the ledger has changed, so the next poll plans the batch again
+        return False
 
     async def _open_planner(self, intents: Sequence[Intent], offer: Offer, *, nonce: int) -> Planner:
         """Prepare to plan a nonce with the funds and the gas that other pending transactions leave."""
         view = self._view
         wallet_wei, escrow_wei = view.wallet_wei, view.escrow_wei
+        replaced = [tx for tx in self._backlog.transactions if tx.nonce == nonce]
         for tx in self._backlog.transactions:
             if tx.nonce >= view.nonce and tx.nonce != nonce and tx.state is not TxState.FINAL:
                 escrow_wei -= tx.draw_wei
                 if tx.nonce < nonce:  # a later one can be planned again when its turn comes
                     wallet_wei -= tx.value_wei + tx.gas * tx.attempts[-1].max_fee_wei
+        spare_wei = self._affordable.spare_wei + sum(tx.value_wei + tx.draw_wei for tx in replaced)
         return Planner(
             chain=self._chain,
             view=view,
             offer=offer,
-            balances=Balances(wallet_wei=wallet_wei, escrow_wei=escrow_wei),
+            balances=Balances(wallet_wei=wallet_wei, escrow_wei=escrow_wei, spare_wei=spare_wei),
             channels=await self._diagnoser.channels(intents, view),
             budget=GasBudget(self._rules, self._backlog, replaced_nonce=nonce),
         )
-
-    async def _count_unsettled(self) -> int:
-        """Count the tasks that are funded or being funded, and whose settlement will need gas."""
-        in_flight = [intent for tx in self._backlog.transactions for intent in tx.intents]
-        in_escrow = await read_money(self._ledger, MoneyReader.count_unsettled, self._signer.address)
-        return in_escrow + sum(intent.kind is IntentKind.CREATE for intent in in_flight)
 
     async def _defer(self, failure: FailedCall) -> bool:
         """Set aside the intents that make a call fail."""
@@ -510,7 +537,7 @@ class Outbox:
         planner = await self._open_planner((), offer, nonce=nonce)
         draft = await planner.plan(())
         if isinstance(draft, Shortage):
-            self._report_shortage(draft, holds_tasks=True)
+            self._report_shortage(draft)
         if not isinstance(draft, Draft):
             return False
         attempt = self._attempt(0, nonce, draft)
@@ -543,13 +570,22 @@ class Outbox:
             plan=draft.plan,
         )
 
-    def _report_shortage(self, shortage: Shortage, *, holds_tasks: bool) -> bool:
+    def _report_shortage(self, shortage: Shortage) -> bool:
         """Report a lack of ether or gas and return False (no progress)."""
         is_idle = all(tx.state is TxState.FINAL for tx in self._backlog.transactions)
         self._conditions.append(attrs.evolve(shortage.condition, urgent=is_idle))  # else a reservation may be the cause
-        if holds_tasks:
-            self._funding_hold = shortage.hold
         return False
+
+    def _report_holds(self) -> None:
+        """Report the operator's limits that tasks wait for. Reservations may be the cause until all are settled."""
+        is_idle = all(tx.state is TxState.FINAL for tx in self._backlog.transactions)
+        reported = {condition.code for condition in self._conditions}
+        for condition in self._affordable.list_conditions(self._backlog.holds):
+            if condition.code not in reported:
+                reported.add(condition.code)
+                self._conditions.append(
+                    attrs.evolve(condition, urgent=is_idle and not self._affordable.has_commitments)
+                )
 
     def _report_high_price(self, *, required_tip_wei: Wei = 0) -> None:
         """Report the gas price if it exceeds the operator's cap."""
@@ -628,7 +664,7 @@ class Outbox:
         if isinstance(result, SenderHeld):
             raise SenderLost(result)
         for entry, written in zip(entries, result, strict=True):
-            if written:
+            if written and not isinstance(entry, ops.LimitsSet):
                 _log(entry)
         return any(result)
 

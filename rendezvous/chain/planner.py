@@ -24,20 +24,16 @@ from swarm.model import Address, Wei
 
 __all__: list[str] = []
 
-#: A funding leaves this much gas in the wallet for each later settlement, and for a transaction to carry them.
-SETTLEMENT_GAS: Final = 20_000
-SETTLEMENT_BATCH_GAS: Final = 200_000
 _NO_OP: Final = Composed((), b"")
 
 
 @attrs.frozen(kw_only=True)
 class Draft:
-    """An attempt that is ready to be signed. ``shortage`` is set if it left out intents for lack of ether or gas."""
+    """An attempt that is ready to be signed."""
 
     call: Composed
     fees: Fees
     plan: Plan
-    shortage: Shortage | None = None
 
 
 @attrs.frozen(kw_only=True)
@@ -76,13 +72,8 @@ class Planner:
     channels: Mapping[Address, Channel]
     budget: GasBudget
 
-    async def plan(self, intents: Sequence[Intent], *, unsettled: int | None = None) -> Draft | FailedCall | Shortage:
-        """Plan a call for as many of these intents as possible. If none is left to do or allowed, it is a no-op.
-
-        Args:
-            intents: A batch.
-            unsettled: For a funding, the number of other tasks whose settlement the wallet must still afford.
-        """
+    async def plan(self, intents: Sequence[Intent]) -> Draft | FailedCall | Shortage:
+        """Plan a call for as many of a batch's intents as possible. If none is left to do or allowed, it is a no-op."""
         intents = [intent for intent in intents if not is_met(intent, self.balances, self.channels)]
         call = self._compose(intents, self.balances)
         shortage = describe_low_funds(self.chain.payer) if len(call.intents) < len(intents) else None
@@ -98,16 +89,16 @@ class Planner:
             if len(allowed) < len(call.intents):
                 call = self._compose(allowed, self.balances)
                 continue
-            missing_wei = self._sum_needed_wei(call, gas, unsettled) - self.balances.wallet_wei
+            missing_wei = call.value_wei + gas * self.offer.least_fee_wei - self.balances.wallet_wei
             if missing_wei > 0:
                 shortage = describe_low_funds(self.chain.payer)
                 call = self._economise(call, missing_wei)
                 continue
             priced = self._price(call, estimate=estimate, gas=gas)
             if isinstance(priced, Draft):
-                return attrs.evolve(priced, shortage=shortage)
-            shortage = _describe_limit(priced, cost_wei=gas * self.offer.least_fee_wei)
-            call = self._compose(_keep_earned(call.intents, priced), self.balances)
+                return priced
+            shortage = describe_limit(priced, cost_wei=gas * self.offer.least_fee_wei)
+            call = self._compose(_keep_earned(call.intents), self.balances)
         return shortage
 
     def _compose(self, intents: Sequence[Intent], balances: Balances) -> Composed:
@@ -133,13 +124,6 @@ class Planner:
         if can_split and (gas > self.view.block_gas or self.budget.is_too_large(gas * self.offer.least_fee_wei)):
             return None
         return estimate
-
-    def _sum_needed_wei(self, call: Composed, gas: int, unsettled: int | None) -> Wei:
-        needed_wei = call.value_wei + gas * self.offer.least_fee_wei
-        if unsettled is not None:
-            settlement_gas = SETTLEMENT_BATCH_GAS + (unsettled + len(call.intents)) * SETTLEMENT_GAS
-            needed_wei += settlement_gas * self.offer.max_fee_wei
-        return needed_wei
 
     def _economise(self, call: Composed, missing_wei: Wei) -> Composed:
         """Return a call that sends less ether or, failing that, uses less gas."""
@@ -175,10 +159,8 @@ def halve(intents: Sequence[Intent]) -> Sequence[Intent]:
     return intents[: len(intents) // 2]
 
 
-def _keep_earned(intents: Sequence[Intent], ceiling: Ceiling) -> Sequence[Intent]:
-    """Return a smaller batch that workers are waiting for, unless the limit is one that only time can lift."""
-    if ceiling.period == "day":
-        return ()
+def _keep_earned(intents: Sequence[Intent]) -> Sequence[Intent]:
+    """Return a smaller batch that workers are waiting for."""
     earned = [intent for intent in intents if not intent.can_wait]
     return earned if len(earned) < len(intents) else halve(earned)
 
@@ -197,7 +179,7 @@ def describe_low_funds(address: Address) -> Shortage:
     )
 
 
-def _describe_limit(ceiling: Ceiling, *, cost_wei: Wei) -> Shortage:
+def describe_limit(ceiling: Ceiling, *, cost_wei: Wei) -> Shortage:
     limit = f"limit of {show_wei(ceiling.limit_wei)} per {ceiling.period}"
     message = f"sending is paused: the next transaction's gas ({format_eth(cost_wei)}) could exceed the {limit}"
     hint = f"payments resume when the limit allows, or when the root is restarted with a higher {ceiling.option}"

@@ -90,9 +90,9 @@ class Poller:
 
     async def _is_due(self, last: Round) -> bool:
         backlog, previous = await self.outbox.read_backlog(), self.outbox.backlog
-        await self.outbox.update_holds(backlog)
+        backlog = await self.outbox.update_limits(backlog)
         await self.outbox.heartbeat()
-        if (backlog.sender, backlog.parked) != (previous.sender, previous.parked):
+        if (backlog.sender, backlog.parked, backlog.holds) != (previous.sender, previous.parked, previous.holds):
             return True
         if (batches := self.outbox.signable(backlog)) and batches != self.outbox.offered:
             return True
@@ -134,7 +134,11 @@ class Poller:
             return True
         head = int(latest["number"], 16)
         self.outbox.seen = attrs.evolve(
-            self._view, head=head, timestamp=int(latest["timestamp"], 16), final=chain.finality.number(head, finalized)
+            self._view,
+            head=head,
+            timestamp=int(latest["timestamp"], 16),
+            final=chain.finality.number(head, finalized),
+            base_fee_wei=int(latest.get("baseFeePerGas") or "0x0", 16),
         )
         await self._follow_channels(is_idle=True)
         return False

@@ -33,7 +33,7 @@ from rendezvous.chain.view import AlertCondition, ChainAlertCode, ChainView, Out
 from rendezvous.ledger.cluster.roles import LeaderRole
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.ops import LedgerEvent
-from rendezvous.money.ops import ClaimSender, Sender, SenderHeld
+from rendezvous.money.ops import ClaimSender, RequireLimits, Sender, SenderHeld
 from rendezvous.money.reader import MoneyReader, read_money
 from swarm.errors import ConfigurationError, LedgerUnavailable, RpcError, RpcUnreachable
 from swarm.eth.gas import GasPrice
@@ -421,6 +421,7 @@ async def open_reconciler(ledger: Ledger, signer: LocalSigner, settings: ChainSe
                 f"there is no contract at {settings.contract} on chain {chain_id} ({redact_url(settings.url)})",
                 hint="deploy one, or check --contract and --rpc",
             )
+        await ledger.call(RequireLimits())
         reconciler = Reconciler(ledger, rpc, signer, settings, chain_id=chain_id)
         if code != "unknown":
             with contextlib.suppress(RpcUnreachable, RpcError):  # an outage is retried, and raises its own alert

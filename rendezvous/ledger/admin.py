@@ -150,7 +150,8 @@ def _subject(op: Pause | Resume) -> str:
 
 def unpark_all(tx: Transaction, *, who: str) -> None:
     """Start to requeue the paid tasks that were set aside. Those that must still wait are set aside again."""
-    if not any(decode_requirements(key).parked for (key,) in tx.db.rows(_REQUIREMENTS_IN_USE)):
+    in_use = (decode_requirements(key) for (key,) in tx.db.rows(_REQUIREMENTS_IN_USE))
+    if not any(requirements.parked or requirements.collateral_wei for requirements in in_use):
         return
     if not tx.counter(OPERATION):  # ``unpark`` takes an empty audit log to mean that nothing was ever paused
         log_action(tx, who=who, action="resumed", subject="paid work", why="a wait has ended")
@@ -165,7 +166,7 @@ def unpark(tx: Transaction) -> bool:
     for job, after in tx.db.rows(RESUMED_JOBS):
         batch = tx.select(LIVE_OF_JOB, job=job, after=after)
         for row in batch:
-            tx.hosts.place_now(row, parked=False)
+            tx.hosts.place_now(row, parked=False, collateral_wei=0)
         if len(batch) == BATCH:
             tx.db.run(RESUME_JOB, job=job, resumed_to=batch[-1].seq)
             return True
@@ -343,6 +344,7 @@ def replay(tx: Transaction, op: Replay) -> tuple[TaskOutcome, ...]:
         row.attempts, row.funding_generation = 0, row.funding_generation + 1
         row.lost = row.reason = row.detail = row.lease_until = row.wake_at = row.finished_at = None
         tx.hosts.place(row, passed_over=frozenset(), suspect=False, from_quarantine=False, parked=False, disputed=False)
+        tx.hosts.place(row, collateral_wei=0)
         tx.hosts.place(row, reserved_for=None, prepaid=False)
         discard_held_results(tx, row)
         tx.transition(row, Transition.REPLAY, Status.PENDING, _actor(op.owner), who=_operator(op))

@@ -88,7 +88,7 @@ class Payer:
 
 def set_allowance(tx: Transaction, op: SetAllowance) -> AllowanceView | Refusal:
     """Set or adjust a requester's allowance. It cannot become negative."""
-    view = _allowance(tx, op.owner)
+    view = load_allowance(tx, op.owner)
     granted_wei = op.amount_wei + (view.granted_wei if op.relative else 0)
     if granted_wei < 0:
         return Refusal(
@@ -97,7 +97,7 @@ def set_allowance(tx: Transaction, op: SetAllowance) -> AllowanceView | Refusal:
     _save_allowance(tx, msgspec.structs.replace(view, granted_wei=granted_wei))
     if op.gas_wei is not None:
         tx.db.run(_SET_GAS, owner=op.owner, gas_wei=str(op.gas_wei))
-    return _allowance(tx, op.owner)
+    return load_allowance(tx, op.owner)
 
 
 def check(tx: Transaction, job: JobId, total_wei: Wei, opened_by: Submit | None) -> Refusal | None:
@@ -128,7 +128,7 @@ def check(tx: Transaction, job: JobId, total_wei: Wei, opened_by: Submit | None)
         )
     if payer.owner is None:
         return None
-    view = _allowance(tx, payer.owner)
+    view = load_allowance(tx, payer.owner)
     if view.spent_wei + asked_wei > view.granted_wei:
         left_wei = max(0, view.granted_wei - view.spent_wei)
         return Refusal(
@@ -197,7 +197,7 @@ def find_excess(tx: Transaction, task: TaskId, generation: int, *, job: JobId, o
     if payer is not None and payer.budget_wei is not None:
         left_wei.append(payer.budget_wei - payer.spent_wei)
     if payer is not None and payer.owner is not None:
-        view = _allowance(tx, payer.owner)
+        view = load_allowance(tx, payer.owner)
         left_wei.append(view.granted_wei - view.spent_wei)
     return amount_wei - max(0, min(left_wei))
 
@@ -265,11 +265,11 @@ def _spend(tx: Transaction, job: int, amount_wei: Wei) -> bool:
 
 
 def _spend_allowance(tx: Transaction, owner: str, amount_wei: Wei) -> None:
-    view = _allowance(tx, owner)
+    view = load_allowance(tx, owner)
     _save_allowance(tx, msgspec.structs.replace(view, spent_wei=view.spent_wei + amount_wei))
 
 
-def _allowance(tx: Transaction, owner: str) -> AllowanceView:
+def load_allowance(tx: Transaction, owner: str) -> AllowanceView:
     """Return a requester's allowance, which is zero by default."""
     rows = tx.db.rows(ALLOWANCE, owner=owner)
     return allowance_of(owner, *rows[0]) if rows else AllowanceView(owner=owner, granted_wei=0, spent_wei=0)

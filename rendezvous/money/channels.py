@@ -21,6 +21,7 @@ from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.state.rules import RECOVERIES
 from rendezvous.money.allowances import return_charge
 from rendezvous.money.forecast import forecast_rewards
+from rendezvous.money.fundings import PAYEE
 from rendezvous.money.journal import add_intent
 from rendezvous.money.mark_paid import mark_vouchers_on_chain, mark_vouchers_paid
 from rendezvous.money.ops import AddIntent, AdoptVoucher, ChannelSeen, IntentKind, IntentState
@@ -67,7 +68,6 @@ INSERT_VOUCHER: Final = Sql(
 LAST_WITHIN: Final = Sql("""
     SELECT max(n) FROM vouchers WHERE payer = :payer AND payee = :payee AND cumulative_wei <= :amount
 """)
-PAYEE: Final = Sql("SELECT coalesce(payout, address) FROM workers WHERE n = :worker")
 _RECOVERED: Final = Sql("SELECT unexplained_wei, voucher, returned_wei FROM recovered_channels WHERE payee = :payee")
 _PUT_RECOVERED: Final = Sql("""
     INSERT INTO recovered_channels (payee, unexplained_wei, voucher, returned_wei)

@@ -39,6 +39,7 @@ _PAYMENTS_FOR: Final = Sql("""
     SELECT generation FROM json_each(:keys) AS j CROSS JOIN intents
     WHERE slot = 'settle' AND intents.key = j.value AND kind = 'complete' AND output = :result
 """)
+PAYEE: Final = Sql("SELECT coalesce(payout, address) FROM workers WHERE n = :worker")
 #: The most recently active sender.
 _LAST_PAYER: Final = Sql("SELECT address FROM senders ORDER BY held_until DESC LIMIT 1")
 

@@ -16,17 +16,19 @@ from rendezvous.ledger.models.admin_ops import SetAllowance
 from rendezvous.ledger.models.ops import Submit
 from rendezvous.ledger.models.rows import TaskRow
 from rendezvous.ledger.state.hooks import PaidTransition
-from rendezvous.ledger.state.rules import RECOVERIES
+from rendezvous.ledger.state.rules import HAS_SPENDING_LIMITS, RECOVERIES
 from rendezvous.ledger.state.transaction import Transaction
-from rendezvous.money import gas, ious, journal
+from rendezvous.money import ious, journal
 from rendezvous.money.allowances import charge, check, find_excess, open_budget, set_allowance
-from rendezvous.money.channels import PAYEE, Channels
-from rendezvous.money.fundings import SETTLE, find_payer, find_payment, refund, task_key
+from rendezvous.money.channels import Channels
+from rendezvous.money.fundings import PAYEE, SETTLE, find_payer, find_payment, refund, task_key
+from rendezvous.money.headroom import Headroom
 from rendezvous.money.mark_paid import clear_marks
 from rendezvous.money.ops import (
     AddIntent,
     AdoptVoucher,
     ClaimSender,
+    RequireLimits,
     ResumeSender,
     RetryParked,
     SaveAudit,
@@ -37,7 +39,7 @@ from rendezvous.money.reader import MoneyReader
 from rendezvous.money.recovery import events, report
 from rendezvous.money.recovery.payments import Payments
 from rendezvous.money.recovery.rows import list_missing, load_payment
-from swarm.model import TERMINAL, Address, Cid, JobId, Refusal, Status, TaskId, Wei
+from swarm.model import TERMINAL, Address, Cid, JobId, Refusal, RefusalCode, Status, TaskId, Wei
 
 __all__ = ["OPERATIONS", "Hooks", "MoneyReader", "task_key"]
 
@@ -45,6 +47,7 @@ __all__ = ["OPERATIONS", "Hooks", "MoneyReader", "task_key"]
 OPERATIONS: Final[Mapping[type, Callable[[Transaction, Any], Any]]] = {
     SetAllowance: set_allowance,
     ClaimSender: journal.claim_sender,
+    RequireLimits: lambda tx, _: tx.set_counter(HAS_SPENDING_LIMITS, 1),
     AddIntent: journal.add_intent,
     RetryParked: journal.retry_parked,
     ResumeSender: journal.resume_sender,
@@ -97,6 +100,7 @@ class Hooks:
         #: Accepted submissions, which define their jobs' spending limits.
         self._checked: list[Submit] = []
         self._reported_as_paid: set[TaskId] = set()
+        self._headroom: Final = Headroom(tx)
 
     def check(self, job: JobId, total_wei: Wei, opened_by: Submit | None = None) -> Refusal | None:
         """Reject rewards that exceed the job's budget or its owner's allowance."""
@@ -112,6 +116,7 @@ class Hooks:
         Raises:
             StatementFailed: A funding or voucher already exists.
         """
+        self._headroom.flush()
         for op in self._checked:
             open_budget(self._tx, op)
         self._checked.clear()
@@ -142,10 +147,26 @@ class Hooks:
         tx.write()  # flush, so that earlier charges in this transaction count
         if find_excess(tx, row.id, generation, job=row.job_id, owner="", amount_wei=int(row.reward_wei)):
             return False
-        return row.on_channels or bool(tx.db.rows(OPEN_REFUND, key=task_key(row.id, generation)))
+        if not row.on_channels:
+            return bool(tx.db.rows(OPEN_REFUND, key=task_key(row.id, generation)))
+        if row.worker is None or self.check_affordable(row, row.worker) is not None:
+            return False
+        self.reserve(row, row.worker)  # the cancellation has freed its reservation
+        return True
 
-    def check_hold(self, row: TaskRow) -> Refusal | None:
-        return gas.check_hold(self._tx, row)
+    def check_affordable(self, row: TaskRow, worker: int | None = None) -> Refusal | None:
+        hold = self._headroom.check(row, worker) if self._tx.counter(HAS_SPENDING_LIMITS) else None
+        return None if hold is None else Refusal(RefusalCode.PAUSED, f"{hold.message}; {hold.hint}")
+
+    def reserve(self, row: TaskRow, worker: int) -> None:
+        if self._tx.counter(HAS_SPENDING_LIMITS):
+            self._headroom.reserve(row, worker)
+
+    def set_aside(self, row: TaskRow) -> None:
+        self._headroom.set_aside(row)
+
+    def has_collateral(self, worker: int, amount_wei: Wei) -> bool:
+        return self._headroom.has_collateral(worker, amount_wei)
 
     def issue_ious(self, results: Sequence[tuple[TaskRow, Cid]]) -> Mapping[tuple[TaskId, Cid], str]:
         return ious.issue(self._tx, results)

@@ -17,6 +17,7 @@ from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.money import gas, ops
 from rendezvous.money.allowances import return_charge
+from rendezvous.money.headroom import Headroom, release_funded
 from rendezvous.money.mark_paid import mark_task
 from rendezvous.money.ops import IntentKind, IntentState, SenderHeld, TxState, Verdict
 from swarm.model import TERMINAL, Actor, Address, Reason, Status, TaskId, Transition
@@ -312,12 +313,11 @@ class _EntryWriter:
             case ops.Stopped():
                 return self._stop(entry.reason)
             case ops.Buried():
-                buried = self._mark(MARK_BURIED, entry.nonce)
-                if buried:
-                    self._run(MOVE_ANCHOR, number=entry.number, hash=entry.block_hash)
-                return buried
+                return self._bury(entry)
+            case ops.LimitsSet():
+                Headroom(self._tx).set_limits(entry)
+                return True
             case ops.Held():
-                gas.set_holds(self._tx, entry.holds)
                 return True
             case _:
                 assert_never(entry)
@@ -339,7 +339,7 @@ class _EntryWriter:
         ready = self._tx.db.rows(SIGNABLE, ns=list(expected), sender=self._sender) if expected else []
         if dict(map(tuple, ready)) != expected:
             return False  # an intent was cancelled, or its funding undone, after the backlog was read
-        if not self._mark(TAKE_NONCE, entry.nonce):
+        if not Headroom(self._tx).try_reserve(entry.reserves_wei) or not self._mark(TAKE_NONCE, entry.nonce):
             return False
         inserted = self._mark(
             INSERT_TRANSACTION,
@@ -353,7 +353,7 @@ class _EntryWriter:
         signed = sum(self._run(SIGN_INTENT, nonce=entry.nonce, n=n, kind=kind) for n, kind in expected.items())
         if not inserted or signed != len(expected):
             raise StatementFailed(f"nonce {entry.nonce} is already in use, or an intent was signed concurrently")
-        gas.release_funded(self._tx, self._sender, entry.nonce)
+        release_funded(self._tx, self._sender, entry.nonce)
         return self._save_attempt(entry.nonce, entry.attempt)
 
     def _replace(self, entry: ops.Replaced) -> bool:
@@ -395,6 +395,12 @@ class _EntryWriter:
             gas.record_gas(self._tx, self._sender, nonce, fee_wei=cost_wei, plan=plan)
             self._requeue_left_out(nonce, plan)
         return self._complete_intents(nonce) if entry.ok else self._apply_outcomes(entry.outcomes)
+
+    def _bury(self, entry: ops.Buried) -> bool:
+        buried = self._mark(MARK_BURIED, entry.nonce)
+        if buried:
+            self._run(MOVE_ANCHOR, number=entry.number, hash=entry.block_hash)
+        return buried
 
     def _requeue_left_out(self, nonce: int, mined: ops.Plan) -> None:
         signed = {n for (n,) in self._tx.db.rows(_ITEMS, sender=self._sender, nonce=nonce)}

@@ -22,8 +22,6 @@ from swarm.model import Address, TaskId, Wei
 RESTORED: Final = "the ledger was restored from a backup"
 #: The name under which gas that no requester caused is charged.
 OPERATOR: Final = ""
-#: The name under which a hold on all requesters and operators is stored.
-EVERYONE: Final = ""
 
 
 class IntentKind(StrEnum):
@@ -129,6 +127,8 @@ class Intent(Value, frozen=True, kw_only=True):
     #: For a channel's funding, its earnings and the reward of its latest task. Loaded only for the outbox.
     owed_wei: Wei = 0
     reward_wei: Wei = 0
+    #: True for the funding of a task that was granted, and may still earn it. Loaded only for the outbox.
+    is_promised: bool = False
 
     @property
     def is_for_task(self) -> bool:
@@ -166,6 +166,10 @@ class Attempt(Value, frozen=True, kw_only=True):
     #: None if an older release signed it. See ``Transaction.plan_of``.
     plan: Plan | None = None
     signed_at: float = 0.0
+
+    def fee_at(self, base_fee_wei: Wei) -> Wei:
+        """Return the fee per gas that it pays in a block with this base fee."""
+        return min(self.max_fee_wei, base_fee_wei + self.tip_wei)
 
 
 class Transaction(Value, frozen=True, kw_only=True):
@@ -236,12 +240,34 @@ class GasUse(Value, frozen=True, kw_only=True):
 
 
 class Hold(Value, frozen=True, kw_only=True):
-    """A reason to keep paid tasks from workers until their funding is signed, and its remedy."""
+    """A reason to keep paid tasks from workers, and its remedy."""
 
     message: str
     hint: str
-    #: True if it applies to funded tasks and to channel jobs too.
+    #: Ignored.
     includes_funded: bool = False
+
+
+class Limit(Value, frozen=True, kw_only=True):
+    """An amount of ether or gas that paid tasks may use. See ``rendezvous.money.headroom``."""
+
+    total_wei: Wei
+    reserved_wei: Wei = 0
+    hold: Hold
+
+    @property
+    def left_wei(self) -> Wei:
+        return self.total_wei - self.reserved_wei
+
+
+class TaskCosts(Value, frozen=True, kw_only=True):
+    """The fees of transactions that carry a single task, at the last known price. The names are counters' keys."""
+
+    funding_wei: Wei
+    settlement_wei: Wei
+    top_up_wei: Wei
+    #: The amount by which a transaction's gas limit exceeds its cost. It must be available, but is not spent.
+    margin_wei: Wei
 
 
 class Backlog(Value, frozen=True, kw_only=True):
@@ -254,7 +280,7 @@ class Backlog(Value, frozen=True, kw_only=True):
     #: The fees of the transactions that became final in the last day.
     gas_use: GasUse = GasUse()
     allowances: dict[str, AllowanceView] = msgspec.field(default_factory=dict)
-    #: By requester, or for ``EVERYONE``.
+    #: The limits that tasks or intents wait for, by name. Set by ``Outbox.update_limits``.
     holds: dict[str, Hold] = msgspec.field(default_factory=dict)
 
 
@@ -305,6 +331,8 @@ class Signed(Value, frozen=True, kw_only=True):
     block: int
     attempt: Attempt
     items: tuple[Item, ...]
+    #: The amount to take from each limit, for the items that no worker is waiting for.
+    reserves_wei: dict[str, Wei] = msgspec.field(default_factory=dict)
 
 
 class Replaced(Value, frozen=True, kw_only=True):
@@ -413,12 +441,20 @@ class Buried(Value, frozen=True, kw_only=True):
 
 
 class Held(Value, frozen=True, kw_only=True):
-    """The holds on paid tasks have changed to these."""
+    """The reasons for which paid tasks wait have changed to these. This is only logged."""
 
     holds: dict[str, Hold]
 
 
-Entry = Signed | Replaced | Filled | Sent | Mined | Reorged | Finalized | Deferred | Foreign | Stopped | Buried | Held
+class LimitsSet(Value, frozen=True, kw_only=True):
+    """The costs of tasks are now these, and so are the totals of these limits."""
+
+    costs: TaskCosts
+    limits: dict[str, Limit]
+
+
+_TransactionEntry = Signed | Replaced | Filled | Sent | Mined | Reorged | Finalized | Foreign | Buried
+Entry = _TransactionEntry | Deferred | Stopped | Held | LimitsSet
 
 
 class WriteJournal(Operation[tuple[bool, ...] | SenderHeld], frozen=True, kw_only=True):
@@ -430,6 +466,10 @@ class WriteJournal(Operation[tuple[bool, ...] | SenderHeld], frozen=True, kw_onl
     address: Address
     epoch: int
     entries: tuple[Entry, ...] = ()
+
+
+class RequireLimits(Operation[None], frozen=True, kw_only=True):
+    """Grant no paid task until a sender has set the spending limits, if none has yet."""
 
 
 class ResumeSender(Operation[bool], frozen=True, kw_only=True):

@@ -20,7 +20,7 @@ from rendezvous.ledger.state.transaction import Transaction as LedgerTransaction
 from rendezvous.ledger.tasks.explain import read_only_transaction
 from rendezvous.money.allowances import allowance_of
 from rendezvous.money.channels import ADOPTED, ChannelRow, padded
-from rendezvous.money.gas import CAN_WAIT, OUTBOX_COLUMNS, OWNER_OF_INTENT, read_gas_use, read_holds
+from rendezvous.money.gas import CAN_WAIT, OUTBOX_COLUMNS, read_gas_use
 from rendezvous.money.journal import SENDER_BY_ADDRESS, sender_of
 from rendezvous.money.ops import (
     Attempt,
@@ -60,11 +60,7 @@ _SIGNABLE: Final = f"""
         AND NOT EXISTS (SELECT 1 FROM recovery WHERE is_read = 0)
 """  # noqa: S608 -- only constants are interpolated
 _QUEUED: Final = f"{_SIGNABLE} ORDER BY n LIMIT :limit"
-_NOT_HELD: Final = f"""
-    {_SIGNABLE} AND NOT (kind = 'create' AND {CAN_WAIT} AND EXISTS (
-        SELECT 1 FROM funding_holds WHERE funding_holds.owner IN ('', {OWNER_OF_INTENT})))
-    ORDER BY n LIMIT :limit
-"""  # noqa: S608 -- only constants are interpolated
+_URGENT: Final = f"{_SIGNABLE} AND NOT (kind = 'create' AND {CAN_WAIT}) ORDER BY n LIMIT :limit"
 _ALLOWANCES: Final = "SELECT owner, granted_wei, spent_wei, gas_wei FROM allowances"
 _CHANNELS: Final = """
     SELECT payer, payee, accepted, owed_wei, tasks_root, target_wei, fundings, locked_wei, settled_wei, exit_at,
@@ -155,11 +151,10 @@ class MoneyReader:
         sender_row = self.sender(sender)
         if sender_row is None:
             return None
-        holds = read_holds(self._database)
         queued = self._database.rows(_QUEUED, sender=sender, now=now, after=0, limit=MAX_INTENTS)
-        if holds and len(queued) == MAX_INTENTS:  # intents that wait must not hide the others
+        if len(queued) == MAX_INTENTS:  # fundings that can wait must not hide the other intents
             after = queued[-1].n
-            queued = [*queued, *self._database.rows(_NOT_HELD, sender=sender, now=now, after=after, limit=MAX_INTENTS)]
+            queued = [*queued, *self._database.rows(_URGENT, sender=sender, now=now, after=after, limit=MAX_INTENTS)]
         parked = self._database.row(
             "SELECT count(*) AS intents FROM intents WHERE state = 'parked' AND sender = :sender", sender=sender
         )
@@ -170,7 +165,6 @@ class MoneyReader:
             parked=parked.intents,
             gas_use=read_gas_use(self._database, sender, now=now),
             allowances={row.owner: allowance_of(*row) for row in self._database.rows(_ALLOWANCES)},
-            holds=holds,
         )
 
     def count_unsettled(self, sender: Address) -> int:

@@ -83,6 +83,8 @@ class Requirements:
         prepaid: that worker has been paid for them, so they earn no further reward.
         job: the job of the tasks, if a worker of another program in a local swarm has set them aside.
         has_urls: if False, no limit or rule for hosts applies.
+        collateral_wei: if not 0, the root cannot fund channels for these tasks, so only workers with this much unearned
+            collateral may have them.
     """
 
     tier: str
@@ -100,6 +102,7 @@ class Requirements:
     prepaid: bool = False
     job: JobId | None = None
     has_urls: bool = True
+    collateral_wei: Wei = 0
 
     @property
     def is_call(self) -> bool:

@@ -96,6 +96,16 @@ def estimate_usage(
     return attrs.evolve(usage, gas=gas + round(storage_gas * (storage_scale - 1)))
 
 
+def estimate_single_transactions(*, storage_scale: float = 1.0) -> tuple[Usage, Usage, Usage]:
+    """Estimate the funding of one task, its payment to a new account, and the opening of one channel."""
+    new_account_gas = NEW_ACCOUNT_GAS + round(ACCOUNT_SLOTS * NEW_ACCOUNT_GAS * (storage_scale - 1))
+    return (
+        Usage(gas=CREATE_BASE_GAS + round(CREATE_GAS * storage_scale), transactions=1, data_bytes=CREATE_BYTES),
+        Usage(gas=COMPLETE_BASE_GAS + COMPLETE_GAS + new_account_gas, transactions=1, data_bytes=COMPLETE_BYTES),
+        Usage(gas=CHANNEL_BASE_GAS + round(OPEN_GAS * storage_scale), transactions=1, data_bytes=CHANNEL_BYTES),
+    )
+
+
 def path_a_gas(tasks: int) -> int:
     """Estimate the gas to fund and settle this many tasks with per-task escrow, in full batches."""
     return _estimate_escrow(tasks, create_batch=CREATE_BATCH, complete_batch=COMPLETE_BATCH).gas

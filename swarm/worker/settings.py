@@ -149,7 +149,7 @@ class WorkerSettings:
         secret=True,
     )
     max_unpaid: int = setting(
-        "stop requesting tasks when this many accepted tasks are waiting for a voucher",
+        "stop requesting tasks when this many accepted tasks are waiting for a voucher; per-task rewards do not count",
         default=16,  # a new worker's claim budget, which the root's initial collateral covers
         parse=count(1, 100_000),
         unit="tasks",

@@ -213,16 +213,26 @@ gas_charges = Table(
     Column("at", Double, nullable=False),
 )
 
-#: The requesters whose paid tasks wait for gas or ether. The empty name stands for everyone.
-funding_holds = Table(
-    "funding_holds",
+#: The ether and gas that paid tasks may still use. See ``rendezvous.money.headroom``.
+spending_limits = Table(
+    "spending_limits",
     metadata,
-    Column("owner", String, primary_key=True),
-    Column("includes_funded", Integer, nullable=False),
+    Column("name", String, primary_key=True),
+    Column("total_wei", String, nullable=False),
+    Column("reserved_wei", String, nullable=False),
+    #: The explanation for the tasks that wait for this limit.
     Column("message", Text, nullable=False),
     Column("hint", Text, nullable=False),
 )
-
+#: The rewards of the tasks that were set aside because they exceeded a spending limit.
+unaffordable = Table(
+    "unaffordable",
+    metadata,
+    Column("job", Number, primary_key=True, autoincrement=False),
+    #: A ``money.headroom.Cost``.
+    Column("cost", String, primary_key=True),
+    Column("reward_wei", String, primary_key=True),
+)
 # ── verification fetches ──────────────────────────────────────────────────────────────────────────────────────────
 
 #: The funding of each result that awaits confirmation. It is settled, and its row deleted, when the task finishes.

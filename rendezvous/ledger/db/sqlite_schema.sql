@@ -278,13 +278,6 @@ CREATE TABLE founding (
 	network_id VARCHAR NOT NULL,
 	PRIMARY KEY (n)
 );
-CREATE TABLE funding_holds (
-	owner VARCHAR NOT NULL,
-	includes_funded INTEGER NOT NULL,
-	message TEXT NOT NULL,
-	hint TEXT NOT NULL,
-	PRIMARY KEY (owner)
-);
 CREATE TABLE gas_charges (
 	sender VARCHAR NOT NULL,
 	nonce INTEGER NOT NULL,
@@ -696,6 +689,14 @@ CREATE TABLE senders (
 	stopped_at DOUBLE,
 	PRIMARY KEY (address)
 );
+CREATE TABLE spending_limits (
+	name VARCHAR NOT NULL,
+	total_wei VARCHAR NOT NULL,
+	reserved_wei VARCHAR NOT NULL,
+	message TEXT NOT NULL,
+	hint TEXT NOT NULL,
+	PRIMARY KEY (name)
+);
 CREATE TABLE statements (
 	worker INTEGER NOT NULL,
 	at DOUBLE,
@@ -786,6 +787,12 @@ CREATE TABLE trusted_invites (
 	expires_at DOUBLE NOT NULL,
 	address VARCHAR,
 	PRIMARY KEY (digest)
+);
+CREATE TABLE unaffordable (
+	job INTEGER NOT NULL,
+	cost VARCHAR NOT NULL,
+	reward_wei VARCHAR NOT NULL,
+	PRIMARY KEY (job, cost, reward_wei)
 );
 CREATE TABLE version_counts (
 	kind VARCHAR NOT NULL,

@@ -163,8 +163,9 @@ def encode_requirements(requirements: Requirements) -> str:
         key["job"] = requirements.job
     if requirements.declined_by:
         key["declined_by"] = sorted(requirements.declined_by)
-    if requirements.pays_below_wei:
-        key["pays_below_wei"] = str(requirements.pays_below_wei)
+    for name in ("pays_below_wei", "collateral_wei"):
+        if amount_wei := getattr(requirements, name):
+            key[name] = str(amount_wei)
     if not requirements.has_urls:
         key["has_urls"] = False
     return orjson.dumps(key, option=orjson.OPT_SORT_KEYS).decode()
@@ -182,6 +183,7 @@ def decode_requirements(key: str) -> Requirements:
         suspect=values.get("suspect", False),
         from_quarantine=values.get("careful", False),
         parked=values.get("parked", False),
+        collateral_wei=int(values.get("collateral_wei", 0)),
         has_urls=values.get("has_urls", True),
         disputed=values.get("disputed", False),
         reserved_for=values.get("reserved_for"),

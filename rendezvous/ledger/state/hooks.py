@@ -66,8 +66,17 @@ class Money(Protocol):
     def may_still_complete(self, row: TaskRow) -> bool:
         """Return True if a result that raced with its task's cancellation is still paid."""
 
-    def check_hold(self, row: TaskRow) -> Refusal | None:
-        """Reject a task with a reward that must wait for gas or ether."""
+    def check_affordable(self, row: TaskRow, worker: int | None = None) -> Refusal | None:
+        """Reject a task with a reward if the root lacks the ether or the gas to pay this worker for it."""
+
+    def reserve(self, row: TaskRow, worker: int) -> None:
+        """Deduct the cost of an affordable task, which is being granted, from the spending limits."""
+
+    def set_aside(self, row: TaskRow) -> None:
+        """Take an unaffordable task out of its queue until the spending limits allow it."""
+
+    def has_collateral(self, worker: int, amount_wei: Wei) -> bool:
+        """Return True if a worker's channel covers this much more than its earnings and its running tasks."""
 
     def issue_ious(self, results: Sequence[tuple[TaskRow, Cid]]) -> Mapping[tuple[TaskId, Cid], str]:
         """Return an IOU for each of these results that has earned a reward. Their transitions have been written."""

@@ -13,7 +13,7 @@ from typing import Final
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.rows import TaskRow, decode_requirements
 from rendezvous.ledger.state.hosts import HostState
-from rendezvous.ledger.state.rules import FUNDING_HOLDS, PAID_WORK_WAITS, WAITS_FOR_NONCE
+from rendezvous.ledger.state.rules import HAS_SPENDING_LIMITS, PAID_WORK_WAITS, WAITS_FOR_NONCE
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.claimants import Claimant, Claimants
 from rendezvous.ledger.tasks.host_queues import Heap, HeapEntry, HostQueues, QueueCursor
@@ -68,10 +68,11 @@ class ReadyTasks:
         self._requirements: list[tuple[int, Requirements]] | None = None
         self._claimants: Final = Claimants(tx, polls, swarm=self._swarm)
         self._programs: Final = tx.settings.programs
+        self._has_spending_limits: Final = bool(tx.counter(HAS_SPENDING_LIMITS))
         self._may_park: Final = bool(
             tx.rule_cache.rules.pauses.jobs
             or tx.counter(PAID_WORK_WAITS)
-            or tx.counter(FUNDING_HOLDS)
+            or self._has_spending_limits
             or self._programs.are_separated
         )
         self._queues: Final = HostQueues(tx, self._claimants, wanted=wanted, needs_rows=self._may_park)
@@ -85,7 +86,7 @@ class ReadyTasks:
 
     def refusal(self, poll: PollState, row: TaskRow) -> Refusal | None:
         """Return the reason why a worker may not have this task now, or None if it may."""
-        if refusal := self._check_payable(row):
+        if refusal := self._check_payable(row) or self._check_affordable(poll, row):
             return refusal
         state = self._tx.hosts.host(row.host)
         refusal = check_reward(int(row.reward_wei), poll.op.facts) or self._claimants.check(
@@ -102,6 +103,10 @@ class ReadyTasks:
     def take(self, poll: PollState, seq: int, host: HostState, requirements: Requirements) -> None:
         """Mark a task as granted, and update the tokens, budgets and caches that later picks depend on."""
         self.taken.add(seq)
+        if self._has_spending_limits:
+            (row,) = self._tx.tasks([seq])
+            if row.reward_wei != "0":
+                self._tx.money.reserve(row, poll.worker.n)
         if self._programs.are_separated and requirements.has_urls:
             self._programs.record_grant(poll.worker.ref.address, host.n)
             host.apply_program_rates(self._programs, now=self._tx.now)
@@ -124,6 +129,8 @@ class ReadyTasks:
             (number, requirements)
             for number, requirements in self._ready_requirements()
             if (wait_s is None or not requirements.has_urls) and self._claimants.is_eligible(poll, number, requirements)
+            if not requirements.collateral_wei
+            or self._tx.money.has_collateral(poll.worker.n, requirements.collateral_wei)
         ]
         if wait_s is not None and not eligible:
             self.retry_after_s = wait_s
@@ -193,6 +200,7 @@ class ReadyTasks:
             or worker in requirements.passed_over
             or worker in requirements.declined_by
             or requirements.reserved_for not in (None, worker)
+            or requirements.collateral_wei
             for _, requirements in self._ready_requirements()
         )
 
@@ -213,6 +221,8 @@ class ReadyTasks:
             self._tx.hosts.place_now(row, parked=True)
         elif not self._programs.may_run(poll.worker.ref.address, row.job_id):
             self._tx.hosts.place_now(row, job=row.job_id)
+        elif self._check_affordable(poll, row) is not None:
+            self._tx.money.set_aside(row)
         else:
             return False
         self._parked += 1
@@ -226,9 +236,12 @@ class ReadyTasks:
             return _AWAITS_NONCE
         if self._tx.counter(PAID_WORK_WAITS):
             return _AWAITS_RECOVERY
-        if self._tx.counter(FUNDING_HOLDS):
-            return self._tx.money.check_hold(row)
         return None
+
+    def _check_affordable(self, poll: PollState, row: TaskRow) -> Refusal | None:
+        if row.reward_wei == "0" or not self._has_spending_limits:
+            return None
+        return self._tx.money.check_affordable(row, poll.worker.n)
 
     def _set_aside_underpaid(self, poll: PollState, seq: int) -> bool:
         """Move a task that pays less than this worker's minimum to a queue that it skips, and return whether it did."""

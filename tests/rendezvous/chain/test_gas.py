@@ -14,9 +14,11 @@ from rendezvous.chain.view import ChainAlertCode, OutboxRules
 from rendezvous.dashboard.progress import forecasts
 from rendezvous.ledger.models.admin_ops import SetAllowance
 from rendezvous.money import reader
-from rendezvous.money.gas import DAY_S, read_job_hold
-from rendezvous.money.ops import IntentKind, IntentState
+from rendezvous.money.gas import DAY_S
+from rendezvous.money.headroom import read_job_hold
+from rendezvous.money.ops import IntentKind, IntentState, RequireLimits
 from swarm.content.cid import raw_cid
+from swarm.errors import RpcUnreachable
 from swarm.model import Settle, Status
 from tests.rendezvous.chain.evm import Transaction
 from tests.rendezvous.chain.failures import FlakyRpc
@@ -67,6 +69,17 @@ class Root:
             self.chain.mine(skip=frozenset(() if includes else self.chain.pool))
             self.world.advance(block_s)
         await self.world.rounds()
+
+    async def work_until_stuck(self) -> int:
+        """Complete and pay tasks until the root grants no more, and return their number."""
+        await self.world.rounds()
+        total = 0
+        while done := self.work():
+            total += done
+            await self.run(10)
+            await self.world.follow()
+            await self.world.rounds()
+        return total
 
     def set_wallet(self, wei: int) -> None:
         self.chain.give(ROOT, wei - self.chain.ether(ROOT))
@@ -256,6 +269,97 @@ async def test_short_wallet_funds_and_pays_what_fits_and_holds_the_rest(root: Ro
     await assert_reconciled(root.world)
 
 
+async def test_tasks_that_arrive_while_a_funding_is_mined_run_only_as_far_as_the_wallet_reaches(root: Root) -> None:
+    root.set_wallet(25 * REWARD)
+    root.submit(1)
+    await root.world.rounds()
+    assert root.work() == 1
+    tasks = root.submit(400)
+    assert root.work() == 20  # before the sender has seen them
+    assert "the root's wallet has too little ether" in root.explain(tasks[-1])
+
+    await root.run(10)
+    assert await root.work_until_stuck() == 2
+    assert root.chain.ether(ALICE.address) == 23 * REWARD
+    assert [(each.code, each.urgent) for each in root.world.conditions] == [(ChainAlertCode.WALLET_EMPTY, True)]
+
+
+async def test_offered_task_is_refused_once_the_wallet_is_reserved(root: Root) -> None:
+    root.set_wallet(3 * REWARD)
+    await root.world.rounds()
+    tasks = root.submit(4)
+    assert [lease.task for lease in root.world.claim(ALICE, want=0, offers=tuple(tasks))] == tasks[:2]
+
+
+async def test_no_paid_task_is_granted_before_the_wallet_is_known(root: Root) -> None:
+    root.world.apply(RequireLimits())
+    (task,) = root.submit(1)
+    root.submit(1, 0)
+    assert root.work() == 1
+    assert "until the root has reached its Ethereum node" in root.explain(task)
+    await root.world.rounds()
+    assert root.work() == 1
+
+
+async def test_tasks_keep_running_at_the_last_known_price_while_the_node_is_down(root: Root) -> None:
+    root.set_wallet(10 * REWARD)
+    await root.world.rounds()
+    root.chain.down = True
+    root.submit(20)
+    assert root.work() == 8
+    with pytest.raises(RpcUnreachable):
+        await root.world.rounds()
+    assert root.work() == 0
+
+
+async def test_funded_task_waits_while_the_wallet_cannot_settle_it(root: Root) -> None:
+    (task,) = root.submit(1)
+    await root.run(3)
+    root.set_wallet(REWARD)
+    root.chain.base_fee = 20 * GWEI
+    await root.run(1)
+    assert root.work() == 0
+    assert "too little ether" in root.explain(task)
+    root.chain.base_fee = GWEI
+    await root.run(1)
+    assert root.work() == 1
+
+
+async def test_worker_with_collateral_keeps_working_when_the_wallet_is_empty(root: Root) -> None:
+    tasks = root.submit(10, settle=Settle.CHANNEL)
+    await root.world.rounds()
+    root.world.run_task()
+    await root.run(3)
+    await root.world.follow()
+    root.set_wallet(0)
+    tasks += root.submit(5, settle=Settle.CHANNEL)
+    await root.world.rounds()
+
+    assert root.world.claim(BOB, want=8) == []
+    root.submit(1, 0)
+    assert len(root.world.claim(BOB, want=8)) == 1
+    assert root.work() == 9
+    assert "too little ether" in root.explain(tasks[-1])
+
+    root.set_wallet(ETHER)
+    await root.world.rounds()
+    assert len(root.world.claim(BOB, want=8)) == 5
+
+
+@pytest.mark.parametrize(("wallet_wei", "is_paid"), [(3 * REWARD, True), (2 * REWARD, False)])
+async def test_result_of_a_cancelled_channel_task_is_accepted_only_if_it_is_affordable(
+    root: Root, wallet_wei, is_paid
+) -> None:
+    root.set_wallet(wallet_wei)
+    await root.world.rounds()
+    root.submit(2, settle=Settle.CHANNEL)
+    lease = root.world.claim_one()
+    root.world.cancel(lease.task)
+    await root.world.rounds()
+    assert root.work() == 1
+    assert (root.world.complete(ALICE, lease) is Status.COMPLETED) == is_paid
+
+
 async def test_short_wallet_funds_part_of_a_channel(root: Root) -> None:
     root.set_wallet(6 * REWARD)
     root.submit(10, settle=Settle.CHANNEL)
@@ -271,7 +375,7 @@ async def test_first_channel_leaves_ether_for_other_workers(root: Root) -> None:
         for lease in root.world.claim(worker, want=4):
             root.world.complete_one(lease, worker)
         await root.run(3)
-        assert 8 * REWARD < root.chain.channel(ROOT, worker.address).locked_wei < 20 * REWARD
+        assert 8 * REWARD <= root.chain.channel(ROOT, worker.address).locked_wei < 20 * REWARD
 
 
 async def test_held_fundings_do_not_hide_payments(root: Root, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -287,36 +391,45 @@ async def test_held_fundings_do_not_hide_payments(root: Root, monkeypatch: pytes
 # ── the operator's limits ─────────────────────────────────────────────────────────────────────────────────────────
 
 
-async def test_expensive_moment_pauses_small_rewards_but_not_large_ones(root: Root) -> None:
+async def test_default_daily_limit_pauses_small_rewards_but_not_large_ones(root: Root) -> None:
     root.chain.base_fee = 90 * GWEI
-    *_, small = root.submit(20, 250 * GWEI)
-    await root.run(1)
+    *_, small = root.submit(40, 250 * GWEI)
+    done = await root.work_until_stuck()
+    assert 10 < done < 30
+    assert root.gas_wei <= ETHER // 10
+    assert root.chain.ether(ALICE.address) == done * 250 * GWEI
     (condition,) = root.world.conditions
     assert (condition.code, condition.urgent) == (ChainAlertCode.GAS_LIMIT, True)
-    assert "--max-gas-per-transaction" in condition.hint
-    assert "limit of 0.05eth per transaction" in root.explain(small)
-    assert root.versions == []
+    assert "--max-gas-per-day" in condition.hint
+    assert "limit of 0.1eth per day" in root.explain(small)
 
     root.submit(60, 10 * REWARD)
     await root.run(3)
-    assert root.gas_wei > ETHER // 10
     assert root.work() == 60
 
     root.chain.base_fee = GWEI
     await root.run(4)
-    assert root.work() == 20
+    assert root.work() == 40 - done
     await root.run(8)
     await assert_reconciled(root.world)
 
 
+async def test_no_task_is_granted_if_its_transactions_exceed_the_limit_per_transaction(root: Root) -> None:
+    root.configure(max_transaction_gas_wei=10**14)
+    (task,) = root.submit(1)
+    assert await root.work_until_stuck() == 0
+    assert "limit of 0.0001eth per transaction" in root.explain(task)
+
+
 async def test_batch_above_the_default_limit_does_not_hold_up_earned_rewards(root: Root) -> None:
     root.chain.base_fee = 90 * GWEI
+    root.configure(max_daily_gas_wei=ETHER)
     root.submit(20, GWEI)
     for lease in root.world.claim(ALICE, want=2):
         root.world.complete_one(lease)
     await root.run(8)
     assert root.chain.ether(ALICE.address) == 2 * GWEI
-    assert root.work() == 0
+    assert root.count_done(IntentKind.CREATE) == 2
 
 
 async def test_batches_are_split_to_fit_a_limit_that_the_operator_sets(root: Root) -> None:
@@ -329,19 +442,48 @@ async def test_batches_are_split_to_fit_a_limit_that_the_operator_sets(root: Roo
 
 
 async def test_daily_limit_applies_to_all_gas_and_survives_a_restart(root: Root) -> None:
-    limit_wei = 6 * 10**14
+    limit_wei = 10**15
     root.configure(max_daily_gas_wei=limit_wei)
+    done = 0
     for _ in range(10):
         root.submit(2)
-        await root.run(3)
+        done += await root.work_until_stuck()
         root.configure()
     await root.world.rounds()
     assert limit_wei // 2 < root.gas_wei <= limit_wei
-    assert "limit of 0.0006eth per day" in root.world.conditions[0].message
+    assert "limit of 0.001eth per day" in root.world.conditions[0].message
 
     root.world.advance(DAY_S)
+    assert done + await root.work_until_stuck() == 20
+
+
+async def test_daily_limit_pays_for_every_task_that_it_lets_run(root: Root) -> None:
+    limit_wei, reward_wei = 4 * 10**15, 100_000 * GWEI
+    root.configure(max_daily_gas_wei=limit_wei)
+    await root.world.rounds()
+    tasks = root.submit(120, reward_wei)
+    done = root.work()
+    await root.run(10)
+    done += await root.work_until_stuck()
+    assert 70 < done < 120
+    assert root.chain.ether(ALICE.address) == done * reward_wei
+    assert 0.9 * limit_wei < root.gas_wei <= limit_wei
+    assert "the root's limit of 0.004eth per day" in root.explain(tasks[-1])
+
+    root.submit(20, reward_wei)
+    assert await root.work_until_stuck() == 0
+
+
+async def test_rest_of_the_daily_limit_pays_part_of_the_earned_rewards_after_a_price_rise(root: Root) -> None:
+    root.configure(max_daily_gas_wei=10**16)
+    root.submit(60)
     await root.run(3)
-    assert root.count_done(IntentKind.CREATE) == 20
+    assert root.work() == 60
+    root.submit(60)
+    root.chain.base_fee = 10 * GWEI
+    await root.run(10)
+    assert 30 * REWARD <= root.chain.ether(ALICE.address) < 60 * REWARD
+    assert root.count_done(IntentKind.CREATE) == 60
 
 
 # ── requesters' limits ────────────────────────────────────────────────────────────────────────────────────────────
@@ -393,9 +535,7 @@ async def test_requesters_job_continues_the_next_day(root: Root, alice) -> None:
     root.submit(50, 1, **alice)
     done = []
     for _day in range(2):
-        await root.run(12)
-        done.append(root.work())
-        await root.run(8)
+        done.append(await root.work_until_stuck())
         assert root.gas_wei <= len(done) * GAS_WEI
         root.world.advance(DAY_S)
     assert done[0] > 25

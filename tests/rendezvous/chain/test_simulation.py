@@ -9,6 +9,7 @@ import pytest
 from tests.rendezvous.chain.planted import Bug
 from tests.rendezvous.chain.restore_simulation import RestoreSimulation
 from tests.rendezvous.chain.simulation import Simulation
+from tests.rendezvous.chain.steady_simulation import SteadySimulation
 
 #: An injected bug must be detected within this many seeds.
 MAX_SEEDS = 100
@@ -28,6 +29,11 @@ def test_ledger_and_chain_are_equal_after_any_run(seed: int, tmp_path: Path) -> 
 @pytest.mark.parametrize("seed", [1, 2, 3, 9, 20, 41, 151, 353, 420])
 def test_each_fetch_is_paid_once_despite_restores(seed: int, tmp_path: Path) -> None:
     RestoreSimulation(seed, tmp_path).run()
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_completed_tasks_are_paid_without_a_refill_at_a_steady_price(seed: int, tmp_path: Path) -> None:
+    SteadySimulation(seed, tmp_path).run()
 
 
 def is_detected(bug: Bug, seed: int, directory: Path) -> bool:

@@ -64,7 +64,11 @@ async def submit(api: ApiHarness, count: int, **submission: Any) -> dict[str, An
 
 async def do_tasks(alice: Worker, count: int) -> list[dict[str, Any]]:
     """Claim and complete tasks, and return their grants."""
-    grants = (await alice.poll(want=count, free=count))["grants"]
+    async with asyncio.timeout(TEST_TIMEOUT_S):
+        while True:
+            if grants := (await alice.poll(want=count, free=count)).get("grants"):
+                break
+            await asyncio.sleep(0.1)  # a new root first reads its wallet
     await alice.poll(done=[alice.done(grant) for grant in grants])
     return list(grants)
 

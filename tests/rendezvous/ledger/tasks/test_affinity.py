@@ -76,7 +76,7 @@ def test_migration_keeps_unscoped_session_on_its_worker(tmp_path: Path) -> None:
         tables += " schedules schedule_parts schedule_runs refutations first_results job_cookies robots"
         tables += " deleted_jobs pack_bucket pack_blocks packs deliveries held_payments comparisons"
         tables += " trusted_invites recovery statements reservations recovered_payments recovered_channels audits"
-        tables += " gas_charges funding_holds segments"
+        tables += " gas_charges spending_limits unaffordable segments"
         for newer_object in (
             *(f"TABLE {table}" for table in tables.split()),
             "INDEX tasks_failed",
