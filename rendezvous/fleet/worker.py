@@ -13,7 +13,7 @@ from swarm.model import Address, TaskId
 from swarm.protocol.poll import GrantPush, PollRequest, Stats
 from swarm.wire import Hello, Response, encode
 from swarm.wire.network import Arrivals, Peers, Transports
-from swarm.wire.workers import Stall
+from swarm.wire.workers import UNPAID, Stall
 
 __all__: list[str] = []
 
@@ -77,6 +77,7 @@ def facts_of(hello: Hello | None) -> WorkerFacts:
         filter=hello.filter,
         needs_urls=not hello.has_optional_urls,
         is_off_duty=hello.stall is not None and hello.stall.is_planned,
+        declines_vouchers=hello.stall is not None and hello.stall.code == UNPAID,
     )
 
 

@@ -25,6 +25,7 @@ _JOB: Final = Sql("""
     SELECT jobs.acceptance, jobs.is_open, crawls.rules, crawls.pages
     FROM jobs LEFT JOIN crawls ON crawls.job = jobs.n WHERE jobs.n = :job
 """)
+_COMPLETED: Final = Sql("SELECT coalesce(sum(tasks), 0) FROM job_counts WHERE job = :job AND status = 'completed'")
 
 
 @attrs.frozen(kw_only=True)
@@ -32,7 +33,8 @@ class Forecast:
     """A job's remaining rewards, including those of its unfinished tasks.
 
     Args:
-        expected: The number that it will pay if it grows as far as it may.
+        expected: The number that it will pay if it grows as far as it may. An open job has no known end, so it is
+            expected to add as many tasks as it has completed.
         limit: The number that its budget, its owner's allowance and its page limit permit.
     """
 
@@ -46,7 +48,7 @@ def forecast_rewards(tx: Transaction, row: TaskRow) -> Forecast:
     live, affordable = count_live_tasks(tx, row.job), _count_affordable(tx, row)
     new_tasks = 0
     if is_open:
-        new_tasks = _UNLIMITED
+        new_tasks = int(tx.db.rows(_COMPLETED, job=row.job)[0][0])
     elif rules is not None and live:
         new_tasks = max(0, msgspec.json.decode(rules, type=CrawlRules).max_pages - pages)
     refetches = estimate_refetches(live + new_tasks) if acceptance == "spot-check" else 0

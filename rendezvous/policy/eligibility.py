@@ -55,6 +55,8 @@ class WorkerFacts(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     is_trusted: bool = False
     #: True if it is too old to run tasks without URLs.
     needs_urls: bool = False
+    #: True while it doubts its payment channel.
+    declines_vouchers: bool = False
 
     @property
     def has_host_rules(self) -> bool:
@@ -85,6 +87,7 @@ class Requirements:
         has_urls: if False, no limit or rule for hosts applies.
         collateral_wei: if not 0, the root cannot fund channels for these tasks, so only workers with this much unearned
             collateral may have them.
+        pays_vouchers: the tasks are known to be in channel jobs. Like ``pays_below_wei``, this is set only when needed.
     """
 
     tier: str
@@ -103,6 +106,7 @@ class Requirements:
     job: JobId | None = None
     has_urls: bool = True
     collateral_wei: Wei = 0
+    pays_vouchers: bool = False
 
     @property
     def is_call(self) -> bool:
@@ -197,7 +201,16 @@ def check_requirements(requirements: Requirements, facts: WorkerFacts) -> Refusa
     missing = _find_unmet(requirements.requires, facts)
     if missing is not None:
         return Refusal(RefusalCode.REQUIRES_UNMET, f"the task requires {missing}, which this worker does not have")
+    if requirements.pays_vouchers and (refusal := check_vouchers(facts)):
+        return refusal
     return check_reward(requirements.pays_below_wei - 1, facts) if requirements.pays_below_wei else None
+
+
+def check_vouchers(facts: WorkerFacts) -> Refusal | None:
+    """Reject a worker that accepts no vouchers at present."""
+    if not facts.declines_vouchers:
+        return None
+    return Refusal(RefusalCode.WORKER_STALLED, "this worker takes no channel tasks until its vouchers are covered")
 
 
 def check_reward(reward_wei: Wei, facts: WorkerFacts) -> Refusal | None:

@@ -17,6 +17,8 @@ MAX_HOST_RULES: Final = 100
 DISK_FULL: Final = "disk_full"
 #: The ``Stall.code`` of a job whose paid tasks wait for gas or ether.
 AWAITING_FUNDING: Final = "awaiting_funding"
+#: The stall of a worker that takes no tasks that are paid with vouchers.
+UNPAID: Final = "unpaid"
 
 #: Names and stalls are shown in terminals, so control characters are excluded.
 WorkerName = Annotated[str, Meta(pattern=r"^[^\x00-\x1f\x7f-\x9f]{1,64}$(?!\n)")]

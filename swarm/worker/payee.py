@@ -11,7 +11,7 @@ import trio
 
 from swarm.model import Cid
 from swarm.protocol.poll import CompletionProof, Done, Grant
-from swarm.wire.workers import Stall
+from swarm.wire.workers import UNPAID, Stall
 from swarm.worker.dispatch import Dispatch
 from swarm.worker.leasing.state_machine import StateMachine
 from swarm.worker.payments.channel_watch import watch_channel
@@ -89,12 +89,12 @@ class Payee:
         await self._enabled.wait()
         earnings = self._dispatch.earnings
         if earnings is not None and (node := self._settings.rpc or earnings.swarm_rpc) is not None:
-            trust = partial(self._set_paying, why=HOLD_UNCOVERED, grace_s=0.0)
             account = earnings.account
             async with trio.open_nursery() as nursery:
                 if account.shared:  # the worker's own key accepts every payment
                     nursery.start_soon(watch_credit, node, account)
-                await watch_channel(node, account, lambda: earnings.last, key=self._identity.eth_key, trust=trust)
+                key = self._identity.eth_key
+                await watch_channel(node, account, lambda: earnings.last, key=key, trust=self._set_covered)
 
     async def _get_earnings(self, stack: AsyncExitStack) -> Earnings | None:
         if self._dispatch.earnings is None and self._api.settings.ethereum is not None:
@@ -104,11 +104,17 @@ class Payee:
                     self._enabled.set()
         return self._dispatch.earnings
 
-    def _set_paying(self, is_paying: bool, *, why: str = HOLD_UNPAID, grace_s: float = VOUCHERS_OVERDUE_S) -> None:
-        """Stop or resume requesting tasks, depending on the payments. A stop is a problem only after ``grace_s``."""
+    def _set_paying(self, is_paying: bool) -> None:
+        """Stop or resume requesting tasks, depending on the vouchers. A stop is normal until they are overdue."""
         if is_paying:
-            self._machine.resume(why)
+            self._machine.resume(HOLD_UNPAID)
         else:
-            stall = Stall(code="unpaid", message=why, hint=UNPAID_HINT)
-            self._machine.stall(why, stall, since=self._clock() + grace_s)
+            stall = Stall(code=UNPAID, message=HOLD_UNPAID, hint=UNPAID_HINT)
+            self._machine.stall(HOLD_UNPAID, stall, since=self._clock() + VOUCHERS_OVERDUE_S)
+        self._wake.notify()
+
+    def _set_covered(self, is_covered: bool) -> None:
+        """Decline or accept channel tasks, depending on the collateral. Other tasks do not rely on it."""
+        stall = Stall(code=UNPAID, message=f"{HOLD_UNCOVERED}, so it takes no channel tasks", hint=UNPAID_HINT)
+        self._machine.decline_vouchers(None if is_covered else stall)
         self._wake.notify()

@@ -147,14 +147,11 @@ def encode_requirements(requirements: Requirements) -> str:
         key["owner"] = requirements.owner
     if requirements.passed_over:
         key["passed_over"] = sorted(requirements.passed_over)
-    if requirements.suspect:
-        key["suspect"] = True
     if requirements.from_quarantine:
         key["careful"] = True
-    if requirements.parked:
-        key["parked"] = True
-    if requirements.disputed:
-        key["disputed"] = True
+    for name in ("suspect", "parked", "disputed", "pays_vouchers"):
+        if getattr(requirements, name):
+            key[name] = True
     if requirements.reserved_for is not None:
         key["reserved_for"] = requirements.reserved_for
     if requirements.prepaid:
@@ -183,6 +180,7 @@ def decode_requirements(key: str) -> Requirements:
         suspect=values.get("suspect", False),
         from_quarantine=values.get("careful", False),
         parked=values.get("parked", False),
+        pays_vouchers=values.get("pays_vouchers", False),
         collateral_wei=int(values.get("collateral_wei", 0)),
         has_urls=values.get("has_urls", True),
         disputed=values.get("disputed", False),

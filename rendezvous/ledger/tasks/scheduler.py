@@ -11,6 +11,7 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from rendezvous.ledger.db.writer import Sql
+from rendezvous.ledger.models.base import WorkerFacts
 from rendezvous.ledger.models.rows import TaskRow, decode_requirements
 from rendezvous.ledger.state.hosts import HostState
 from rendezvous.ledger.state.rules import HAS_SPENDING_LIMITS, PAID_WORK_WAITS, WAITS_FOR_NONCE
@@ -19,7 +20,7 @@ from rendezvous.ledger.tasks.claimants import Claimant, Claimants
 from rendezvous.ledger.tasks.host_queues import Heap, HeapEntry, HostQueues, QueueCursor
 from rendezvous.ledger.tasks.report import PollState
 from rendezvous.policy.claim_limits import are_plugins_full, check_calls, is_browser_full
-from rendezvous.policy.eligibility import NEEDS_URLS, Requirements, check_requirements, check_reward
+from rendezvous.policy.eligibility import NEEDS_URLS, Requirements, check_requirements, check_reward, check_vouchers
 from swarm.model import Refusal, RefusalCode
 
 __all__ = ["HELD_COUNTS", "ReadyTasks"]
@@ -89,9 +90,7 @@ class ReadyTasks:
         if refusal := self._check_payable(row) or self._check_affordable(poll, row):
             return refusal
         state = self._tx.hosts.host(row.host)
-        refusal = check_reward(int(row.reward_wei), poll.op.facts) or self._claimants.check(
-            poll, row.requirements, state, job=row.job_id
-        )
+        refusal = _check_pay(row, poll.op.facts) or self._claimants.check(poll, row.requirements, state, job=row.job_id)
         if refusal is None and not self._programs.may_run(poll.worker.ref.address, row.job_id):
             return _OTHER_PROGRAM
         if refusal is None and row.requirements.has_urls and self._find_swarm_wait_s() is not None:
@@ -201,6 +200,7 @@ class ReadyTasks:
             or worker in requirements.declined_by
             or requirements.reserved_for not in (None, worker)
             or requirements.collateral_wei
+            or requirements.pays_vouchers
             for _, requirements in self._ready_requirements()
         )
 
@@ -244,15 +244,26 @@ class ReadyTasks:
         return self._tx.money.check_affordable(row, poll.worker.n)
 
     def _set_aside_underpaid(self, poll: PollState, seq: int) -> bool:
-        """Move a task that pays less than this worker's minimum to a queue that it skips, and return whether it did."""
-        task_filter = poll.op.facts.filter
-        if task_filter is None or not (minimum_wei := int(task_filter.min_reward_wei)):
+        """Move a task whose pay this worker declines to a queue that it skips, and return whether it did."""
+        facts = poll.op.facts
+        minimum_wei = 0 if facts.filter is None else int(facts.filter.min_reward_wei)
+        if not minimum_wei and not facts.declines_vouchers:
             return False
         (row,) = self._tx.tasks([seq])
-        if int(row.reward_wei) >= minimum_wei:
+        if _check_pay(row, facts) is None:
             return False
         self._parked += 1
         self._has_underpaid = True
         self.taken.add(seq)
-        self._tx.hosts.place_now(row, pays_below_wei=minimum_wei)
+        if int(row.reward_wei) < minimum_wei:
+            self._tx.hosts.place_now(row, pays_below_wei=minimum_wei)
+        else:
+            self._tx.hosts.place_now(row, pays_vouchers=True)
         return True
+
+
+def _check_pay(row: TaskRow, facts: WorkerFacts) -> Refusal | None:
+    """Reject a worker that declines the amount or the form of a task's reward."""
+    if refusal := check_reward(int(row.reward_wei), facts):
+        return refusal
+    return check_vouchers(facts) if row.on_channels and row.reward_wei != "0" else None

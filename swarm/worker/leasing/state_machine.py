@@ -59,6 +59,9 @@ GOSSIP_TIMEOUT_S: Final = 30.0
 #: With this many reports queued, surplus grants are left to expire instead of being released.
 MAX_QUEUED_REPORTS: Final = 2 * MAX_SLOTS
 
+HOLD_VOUCHERS: Final = "the root granted a task that is paid with a voucher, which this worker declines"
+#: An older root keeps granting such tasks, so the worker pauses this long after each.
+VOUCHERS_HOLD_S: Final = 10.0
 HOLD_FILTER: Final = "the root must be upgraded to support --allow-host, --deny-host and --min-reward"
 
 
@@ -116,6 +119,7 @@ class StateMachine(LeaseTable):
         self._catch_up_at = math.inf
         self._announced_at = -math.inf
         self._stats_at = -math.inf
+        self._voucher_stall: Stall | None = None
         self._set_accepts_status(False)
 
     @property
@@ -236,9 +240,18 @@ class StateMachine(LeaseTable):
             self._handshake.record_stall_change()
         return is_new
 
+    def decline_vouchers(self, stall: Stall | None) -> None:
+        """Take no tasks that are paid with vouchers, and report this stall to the root. None accepts them again."""
+        if stall == self._voucher_stall:
+            return
+        self._voucher_stall = stall
+        self._handshake.record_stall_change()
+        self._poll_soon = True
+        self.resume(HOLD_VOUCHERS)
+
     def find_stall(self, now: float) -> Stall | None:
         """Return the stall that is reported to the root, if any."""
-        return self._throttle.find_stall(now)
+        return self._throttle.find_stall(now) or self._voucher_stall
 
     def resume(self, reason: str) -> bool:
         """Lift a hold, and poll soon if it was the last one. Return False if there was no such hold."""
@@ -499,7 +512,9 @@ class StateMachine(LeaseTable):
         self._handshake.root_accepts_status = accepts
         if accepts:
             self.resume(HOLD_FILTER)
-            self._handshake.is_due = bool(self.hello.name or self.hello.filter or self._throttle.stalls)
+            self._handshake.is_due = any(
+                (self.hello.name, self.hello.filter, self._throttle.stalls, self._voucher_stall)
+            )
         elif self.hello.filter is not None:
             self.hold(HOLD_FILTER)
 
@@ -512,6 +527,12 @@ class StateMachine(LeaseTable):
         if push.boot != self.boot:
             return []
         return self._accept_grants(push.grants, self._polls.get_send_time(push.n) + push.after_s, now)
+
+    def _may_start(self, grant: Grant, lease: Lease, now: float, *, capacity: int) -> bool:
+        if self._voucher_stall is not None and grant.task.voucher_wei is not None:
+            self.hold(HOLD_VOUCHERS, until=now + VOUCHERS_HOLD_S)
+            return False
+        return bool(capacity) and now < lease.ends_at
 
     def _accept_grants(self, grants: Iterable[Grant], since: float, now: float) -> list[Effect]:
         effects: list[Effect] = []
@@ -526,7 +547,7 @@ class StateMachine(LeaseTable):
                 capacity = self._capacity(now, requested_at=since)
             self.offers.close((task,))
             lease = Lease(task=task, fence=grant.fence, acknowledged_at=since, lease_s=grant.lease_s, granted_at=now)
-            if capacity and now < lease.ends_at:
+            if self._may_start(grant, lease, now, capacity=capacity):
                 lease.host = None if grant.host is None else grant.host.name
                 lease.is_paid = grant.task.voucher_wei is not None
                 lease.may_render = "render" in grant.task.spec

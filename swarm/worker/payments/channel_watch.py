@@ -45,8 +45,10 @@ class ChannelStatus:
     redeemed: str | None = None
 
     def covers(self, last: VerifiedVoucher | None) -> bool:
-        """Check that the voucher's full amount is locked or paid, and that the payer is not withdrawing."""
-        return last is None or (last.cumulative_wei <= self.channel.held_wei and not self.channel.exit_at)
+        """Check that the voucher is paid, or that the rest is locked and the payer is not withdrawing it."""
+        if last is None or last.cumulative_wei <= self.channel.settled_wei:
+            return True
+        return last.cumulative_wei <= self.channel.held_wei and not self.channel.exit_at
 
 
 def check_channel(url: str, account: Account, last: VerifiedVoucher | None, key: bytes) -> ChannelStatus:

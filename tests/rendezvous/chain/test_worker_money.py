@@ -350,7 +350,7 @@ def test_exit_triggers_automatic_redemption(alice: PaidWorker) -> None:
     during_exit = check_channel(alice.url, account, last, key)
     assert during_exit.redeemed is not None
     assert during_exit.channel.settled_wei == 6 * 10**15
-    assert not during_exit.covers(last)  # the worker takes no more work during an exit
+    assert during_exit.covers(last)  # nothing is left to lose
     again = check_channel(alice.url, account, last, key)
     assert again.redeemed is None
 
@@ -364,6 +364,13 @@ def test_worker_without_ether_gets_key_file_hint(alice: PaidWorker) -> None:
         check_channel(alice.url, account, last, read_eth_key(alice.data))
     assert exc_info.value.hint is not None
     assert "--key-file" in exc_info.value.hint
+
+
+def test_unredeemed_voucher_is_not_covered_during_an_exit(alice: PaidWorker) -> None:
+    alice.store_voucher(6 * 10**15)
+    account, last = latest_voucher(alice)
+    status = check_channel(alice.url, account, last, read_eth_key(alice.data))
+    assert not attrs.evolve(status, channel=attrs.evolve(status.channel, exit_at=1)).covers(last)
 
 
 def test_voucher_above_collateral_is_not_covered(alice: PaidWorker) -> None:

@@ -9,13 +9,15 @@ import pytest
 import sqlalchemy as sa
 import uuid_utils
 
+from rendezvous.fleet.worker import facts_of
 from rendezvous.ledger.crawler.operations import KIND, key_of
 from rendezvous.ledger.db import money_tables as m
 from rendezvous.ledger.models.admin_ops import SetAllowance
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import DoneItem, Follow, Submit
 from swarm.model import Settle
-from swarm.wire import CrawlRules
+from swarm.wire import CrawlRules, Hello
+from swarm.wire.workers import Stall
 from tests.rendezvous.ledger.crawler.test_crawl import CRAWLER, SITE
 from tests.rendezvous.ledger_harness import ALICE, BOB, CAROL, CID, World, new_task
 from tests.rendezvous.money.test_channels import REWARD, channel, do_task, intents, observe, submit, world
@@ -98,6 +100,33 @@ def test_collateral_left_from_an_earlier_job_does_not_count_against_the_limit(wo
     for worker in (ALICE, BOB):
         fetch(world, worker)
     assert list_targets(world) == [257, 20]
+
+
+def test_open_job_locks_about_what_its_calls_need(world: World) -> None:
+    submit(world, 4, is_open=True)
+    for worker in (ALICE, BOB) * 2:
+        do_task(world, worker)
+    assert list_targets(world) == [4, 4]
+
+
+def test_collateral_of_an_open_job_grows_with_its_earnings(world: World) -> None:
+    job = str(uuid_utils.uuid7())
+    for number in range(100):
+        submit(world, 1, job=job, job_named=number > 0, is_open=True)
+        do_task(world)
+        if finish_fundings(world):
+            observe(world, locked=channel(world).target_wei)
+    assert list_targets(world) == [1, 3, 5, 7, 11, 15, 21, 29, 39, 53, 75, 101, 139]
+
+
+def test_worker_that_declines_vouchers_gets_only_the_other_tasks(world: World) -> None:
+    on_channel = submit(world, 2)
+    others = world.submit(new_task(), new_task(reward_wei=REWARD))
+    doubting = facts_of(Hello(version="1", kinds={"noop": "1"}, stall=Stall(code="unpaid", message="no", hint="ask")))
+    assert world.claim(ALICE, want=0, offers=tuple(on_channel), facts=doubting) == []
+    assert [lease.task for lease in world.claim(ALICE, want=4, facts=doubting)] == others
+    assert [lease.task for lease in world.claim(BOB)] == on_channel[:1]
+    assert [lease.task for lease in world.claim(ALICE)] == on_channel[1:]
 
 
 def test_spot_checks_are_funded_with_the_first_deposit(world: World) -> None:

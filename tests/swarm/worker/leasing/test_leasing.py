@@ -5,6 +5,7 @@ from __future__ import annotations
 import uuid
 from typing import Any
 
+import msgspec
 import pytest
 
 from swarm.protocol.poll import (
@@ -21,6 +22,7 @@ from swarm.protocol.poll import (
     Stats,
 )
 from swarm.wire import MAX_SLOTS, Announcement, ErrorBody, Hello, Offer, TaskBody, decode, encode
+from swarm.wire.workers import Stall
 from swarm.worker.leasing.effects import Effect, Settled, Start, Stop, StopReason, Verdict
 from swarm.worker.leasing.handshake import BOOT_CHANGE_INTERVAL_S
 from swarm.worker.leasing.lease_table import START_WITHIN_S
@@ -738,6 +740,27 @@ def test_recovered_leases_stay_within_protocol_limit(alice: Harness) -> None:
         alice.machine.restore_lease(task_id(number), number, alice.now)
 
     assert decode(encode(alice.next_poll()), PollRequest)
+
+
+def test_worker_that_declines_vouchers_still_runs_other_tasks(alice: Harness) -> None:
+    stall = Stall(code="unpaid", message="not covered", hint="ask")
+    alice.exchange(accepts_status=True)
+    alice.machine.decline_vouchers(stall)
+    request, effects = alice.exchange(accepts_status=True, grants=(grant(1),))
+    assert request.hello.stall == stall
+    assert request.want > 0
+    assert effects == [Start(grant=grant(1))]
+
+    paid = msgspec.structs.replace(grant(2), task=msgspec.structs.replace(grant(2).task, voucher_wei="7"))
+    alice.machine.wake_up()
+    assert alice.exchange(accepts_status=True, grants=(paid,))[1] == []  # from a root that ignores the stall
+    request, _ = alice.exchange(accepts_status=True)
+    assert ([entry.task for entry in request.released], request.want) == ([task_id(2)], 0)
+
+    alice.machine.decline_vouchers(None)
+    request, effects = alice.exchange(accepts_status=True, grants=(msgspec.structs.replace(paid, fence=3),))
+    assert request.hello.stall is None
+    assert [effect.grant.fence for effect in effects] == [3]
 
 
 def test_stalled_uploads_stay_within_protocol_limit(alice: Harness) -> None:
