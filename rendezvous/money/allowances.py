@@ -10,7 +10,7 @@ Amounts are summed in Python because wei overflow SQL integers. This is safe bec
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
@@ -30,6 +30,8 @@ if TYPE_CHECKING:
 
 #: Stands for a job that was submitted after the backup. Job numbers start at 1.
 _UNKNOWN_JOB: Final = 0
+#: A rejection names the jobs with the largest reservations.
+MAX_NAMED_JOBS: Final = 3
 
 ALLOWANCE: Final = Sql("SELECT granted_wei, spent_wei, gas_wei FROM allowances WHERE owner = :owner")
 _SET_GAS: Final = Sql("UPDATE allowances SET gas_wei = :gas_wei WHERE owner = :owner")
@@ -40,6 +42,15 @@ PUT_ALLOWANCE: Final = Sql("""
 JOB: Final = Sql("SELECT n, acceptance FROM jobs WHERE id = :id")
 LIVE_TASKS: Final = Sql("""
     SELECT coalesce(sum(tasks), 0) FROM job_counts WHERE job = :job AND status IN ('waiting', 'pending', 'active')
+""")
+_CRAWL: Final = Sql("SELECT job FROM crawls WHERE job = :job")
+_RESERVED: Final = Sql("""
+    SELECT jobs.id, tasks.reward_wei, count(*) FROM budgets CROSS JOIN jobs CROSS JOIN tasks
+    WHERE budgets.owner = :owner AND jobs.n = budgets.job AND tasks.job = budgets.job AND tasks.reward_wei <> '0'
+        AND tasks.status IN ('waiting', 'pending', 'active') AND EXISTS (
+            SELECT 1 FROM job_counts AS counts
+            WHERE counts.job = budgets.job AND counts.status IN ('waiting', 'pending', 'active') AND counts.tasks > 0)
+    GROUP BY jobs.id, tasks.reward_wei ORDER BY jobs.id
 """)
 BUDGET: Final = Sql("SELECT owner, budget_wei, spent_wei, extra_wei FROM budgets WHERE job = :job")
 _OWNER: Final = Sql("SELECT owner FROM jobs WHERE n = :job")
@@ -131,10 +142,11 @@ def check(tx: Transaction, job: JobId, total_wei: Wei, opened_by: Submit | None)
     view = load_allowance(tx, payer.owner)
     if view.spent_wei + asked_wei > view.granted_wei:
         left_wei = max(0, view.granted_wei - view.spent_wei)
+        reserved = _describe_reserved(tx, payer.owner, number, opened_by)
         return Refusal(
             RefusalCode.ALLOWANCE_EXCEEDED,
             f"{_describe_cost(total_wei, reserve_wei)}, but {payer.owner}'s allowance has {show_wei(left_wei)} "
-            "left: submit fewer tasks, lower the reward, or ask the operator for more",
+            f"left: submit fewer tasks, lower the reward, or ask the operator for more{reserved}",
             details={"left_wei": str(left_wei), "asked_wei": str(asked_wei)},
         )
     return None
@@ -143,6 +155,24 @@ def check(tx: Transaction, job: JobId, total_wei: Wei, opened_by: Submit | None)
 def _describe_cost(total_wei: Wei, reserve_wei: Wei) -> str:
     reserve = f" and spot checks may need another {show_wei(reserve_wei)}" if reserve_wei else ""
     return f"the rewards total {show_wei(total_wei)}{reserve}"
+
+
+def _describe_reserved(tx: Transaction, owner: str, number: int | None, submission: Submit | None) -> str:
+    """Name the rewards of a requester's unfinished tasks, which a caller that was killed leaves behind."""
+    if submission is None or (number is not None and tx.db.rows(_CRAWL, job=number)):
+        return ""  # spot checks and a crawl's links are rejected too often for this query
+    by_job: Counter[JobId] = Counter()
+    for job, reward_wei, tasks in tx.db.rows(_RESERVED, owner=owner):
+        by_job[job] += int(reward_wei) * tasks
+    if not by_job:
+        return ""
+    jobs = [f"job {job} ({show_wei(amount_wei)})" for job, amount_wei in by_job.most_common(MAX_NAMED_JOBS)]
+    if len(by_job) > MAX_NAMED_JOBS:
+        jobs.append(f"{len(by_job) - MAX_NAMED_JOBS} more")
+    return (
+        f"; {show_wei(by_job.total())} is reserved for the unfinished tasks of {', '.join(jobs)}; "
+        "to free it, run: swarm cancel JOB"
+    )
 
 
 def count_live_tasks(tx: Transaction, job: int) -> int:

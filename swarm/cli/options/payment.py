@@ -51,10 +51,11 @@ def _check_allowance(job: JobDefinition, account: AccountView, tasks: int) -> No
     total_wei, cost = _estimate_cost(job, tasks)
     left_wei = max(0, int(account.allowance_wei) - int(account.spent_wei or 0))
     if total_wei > left_wei:
+        reserved = "; unfinished jobs reserve their rewards, see: swarm ls" if int(account.spent_wei or 0) else ""
         raise ApiError(
             "allowance_exceeded",
             f"{cost}, but your allowance has {show_wei(left_wei)} left; submit fewer tasks, lower --reward, or "
-            "ask the operator for more",
+            f"ask the operator for more{reserved}",
             status=402,
         )
 

@@ -80,6 +80,22 @@ def test_rewards_are_charged_to_the_requesters_allowance(world: World) -> None:
     assert remaining_wei(world) == 40
 
 
+def test_rejection_names_the_jobs_that_reserve_the_allowance(world: World) -> None:
+    allow(world, 100)
+    submit(world, 5)
+    assert world.complete(ALICE, *world.claim(ALICE)) is Status.COMPLETED
+    assert "reserved" not in submit(world, 96).message
+
+    jobs = [str(uuid_utils.uuid7()) for _ in range(4)]
+    for job, rewards in zip(jobs, [(10,), (20, 20, 1), (30, 0), (4,)], strict=True):
+        submit(world, *rewards, job=job)
+    submit(world, 1000, owner="operator")
+    assert submit(world, 11).message.endswith(
+        f"; 85wei is reserved for the unfinished tasks of job {jobs[1]} (41wei), job {jobs[2]} (30wei), "
+        f"job {jobs[0]} (10wei), 1 more; to free it, run: swarm cancel JOB"
+    )
+
+
 def test_submission_above_allowance_is_rejected_atomically(world: World) -> None:
     allow(world, 100)
     result = submit(world, 60, 60)
