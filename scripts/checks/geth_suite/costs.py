@@ -73,11 +73,11 @@ def check_large_crawl(swarm: PaidSwarm, *, settle: str) -> None:
     _compare_gas(swarm, gas, LARGE_PAGES, settle=settle)
 
 
-def check_quote(swarm: PaidSwarm) -> None:
-    """`swarm quote` predicts the fees of four tasks when the tip is most of the gas price."""
+def check_quote(swarm: PaidSwarm, *, tasks: int = 4) -> None:
+    """`swarm quote` predicts the fees of a job when the tip is most of the gas price."""
     swarm.proxy.tip_wei = GWEI
     swarm.start("--host-rate", "0", workers=1)
-    urls = [f"https://shop.example/{number}" for number in range(4)]
+    urls = [f"https://shop.example/{number}" for number in range(tasks)]
     quote = json.loads(swarm.scene.swarm("quote", *urls, *PAYING, "--json"))
     quoted_wei = int(quote["gas_wei"])
     swarm.figures.append(f"quoted {quote['gas']:,} gas, {format_eth(quoted_wei)}")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any, Final, TypeVar
 
 import attrs
@@ -83,6 +83,7 @@ class PaidSwarm:
 
     root: Root
     contract: str
+    node_url: str
 
     def __init__(self, scene: Scene, geth: Geth) -> None:
         self.scene = scene
@@ -102,13 +103,14 @@ class PaidSwarm:
         self._wallet.write_text(json.dumps(Account.encrypt(self.geth.payer.key, _PASSPHRASE, iterations=2)))
         for file in (self._wallet, passphrase):
             file.chmod(0o600)
+        self.node_url = url
         self._chain_options = ["--rpc", url, "--contract", self.contract, "--chain-key", str(self._wallet)]
         self.root = self.scene.root(*self._chain_options, "--passphrase-file", str(passphrase), *LOCAL, *options)
         for _ in range(workers):
             self.add_worker()
 
-    def add_worker(self) -> Worker:
-        worker = self.scene.worker(self.root, *LOCAL, name=f"worker-{len(self.workers) + 1}")
+    def add_worker(self, *options: str, env: Mapping[str, str] | None = None) -> Worker:
+        worker = self.scene.worker(self.root, *LOCAL, *options, name=f"worker-{len(self.workers) + 1}", env=env)
         self.workers.append(worker)
         return worker
 
@@ -147,6 +149,11 @@ class PaidSwarm:
         """Wait until all vouchers are covered by collateral, then pay them."""
         self.wait_for(lambda: not self.root.api.call("GET", "/v1/status").ok()["awaiting_funding"], "the collateral")
         self.operate("channel", "pay", "--all", "--yes", *self._chain_options)
+
+    def close_channels(self) -> None:
+        """Start to reclaim all collateral, and wait until the chain shows it."""
+        self.operate("channel", "close", "--all", "--chain-key", str(self._wallet))
+        self.wait_for(lambda: all(self._read_channel(worker).exit_at for worker in self.workers), "the exits")
 
     def read_spending(self) -> Spending:
         receipts = list(self.geth.list_receipts())
