@@ -1,8 +1,8 @@
 """Run a complete swarm on this machine and verify its results and payments.
 
-The demo starts a chain, an IPFS node, a root, three workers and a small site, then submits 24 tasks with rewards. It
-checks the outcome against the ledger, the block store, the receipts and the on-chain balances, and reports what it
-observed on one screen.
+The demo starts a chain, an IPFS node, a root, three workers and a small site, then runs three function calls and
+scrapes 24 pages, all with rewards. It checks the outcome against the ledger, the block store, the receipts and the
+on-chain balances, and reports what it observed on one screen.
 
 Everything runs on loopback in a temporary directory. ``--unpaid`` skips the chain and the IPFS node.
 """
@@ -30,6 +30,7 @@ from types import FrameType
 from typing import Any, TypeVar
 
 import attrs
+import demo_functions
 import demo_story as story
 import httpx
 import msgspec
@@ -37,6 +38,7 @@ from demo_chain import REWARD_WEI, ChainError, DemoChain, is_node_up, node_comma
 from demo_kubo import api_address, create_repository, find_kubo
 
 from rendezvous.api.operator.workers import WorkerView
+from swarm import Pool
 from swarm.api.credentials import read_membership
 from swarm.client import Client, Result
 from swarm.content.manifest import decode_manifest
@@ -52,12 +54,15 @@ WORKERS = ("alice", "bob", "carol")
 SLOTS = 2
 #: The root offers half of a batch directly, which fills every slot, and announces the other half by gossip.
 BATCH_TASKS = 2 * SLOTS * len(WORKERS)
-TASKS = 2 * BATCH_TASKS
+PAGE_TASKS = 2 * BATCH_TASKS
 #: Long enough for the gossip to arrive before a slot is free. An idle worker would ask the root for work instead.
 PAGE_DELAY_S = 0.5
 #: Some tasks may be picked up by a routine poll before their offer arrives.
 MIN_GRANTS_BY_OFFER = 6
-PAGES = TASKS - 1
+PAGES = PAGE_TASKS - 1
+#: The argument of each call, and the value that it must return.
+PRIME_COUNTS = {100: 25, 1_000: 168, 10_000: 1_229}
+TASKS = len(PRIME_COUNTS) + PAGE_TASKS
 EXTRACT = {"title": "h1::text", "price": ".price::text", "stock": ".stock::text"}
 
 POLL_S = 0.05
@@ -236,7 +241,8 @@ def start_workers(supervisor: Supervisor, client: Client, join_link: str) -> Non
     for name in WORKERS:
         data = supervisor.directory / name
         options = ("--name", name, "--data", str(data), "--slots", str(SLOTS), "--allow-private", "on")
-        supervisor.start(name, "swarm-worker", join_link, *options)
+        functions = ("--tasks", demo_functions.__file__, "--processes", "1")
+        supervisor.start(name, "swarm-worker", join_link, *options, *functions)
 
     def all_subscribed() -> bool:
         subscribed = sum(bool(worker.get("gossip")) for worker in client.workers())
@@ -244,6 +250,18 @@ def start_workers(supervisor: Supervisor, client: Client, join_link: str) -> Non
         return subscribed == len(WORKERS)
 
     supervisor.wait_for(all_subscribed, START_TIMEOUT_S, "all workers to receive gossip")
+
+
+def run_calls(client: Client, *, reward_wei: int) -> tuple[str, dict[int, int]]:
+    """Run the calls through a pool and check their values. Return the job ID and the value for each argument."""
+    show_progress("running the calls")
+    with Pool(client=client, reward=f"{reward_wei}wei" if reward_wei else None) as pool:
+        values = pool.map(demo_functions.count_primes, PRIME_COUNTS, timeout=TASK_TIMEOUT_S)
+        counts = dict(zip(PRIME_COUNTS, values, strict=True))
+    if counts != PRIME_COUNTS:
+        raise DemoError(f"the calls returned {counts}; expected {PRIME_COUNTS}")
+    assert pool.job is not None
+    return pool.job, counts
 
 
 def scrape(client: Client, supervisor: Supervisor, site: str, *, reward_wei: int) -> str:
@@ -254,7 +272,7 @@ def scrape(client: Client, supervisor: Supervisor, site: str, *, reward_wei: int
     missing = NewTask(urls=(f"{site}/missing",), not_before_s=FUNDING_DELAY_S if reward_wei else 0.0, **defaults)
     tasks = [*(NewTask(urls=(url,), **defaults) for url in urls), missing]
     job: str | None = None
-    for start in range(0, TASKS, BATCH_TASKS):
+    for start in range(0, PAGE_TASKS, BATCH_TASKS):
         if job is not None and reward_wei:
             wait_settled(client, supervisor, job)  # a busy root would delay the next funding
         job = client.submit(tasks[start : start + BATCH_TASKS], name="demo", job=job).job
@@ -266,7 +284,7 @@ def scrape(client: Client, supervisor: Supervisor, site: str, *, reward_wei: int
 def wait_done(client: Client, supervisor: Supervisor, job: str) -> None:
     def done() -> bool:
         view = client.job(job)
-        show_progress(f"{sum(view.counts.get(status, 0) for status in TERMINAL)} of {TASKS} tasks finished")
+        show_progress(f"{sum(view.counts.get(status, 0) for status in TERMINAL)} of {PAGE_TASKS} pages finished")
         return view.done
 
     supervisor.wait_for(done, TASK_TIMEOUT_S, "the tasks to finish")
@@ -339,7 +357,7 @@ def claim_again(url: str, task: TaskView, data: Path) -> str:
     response = httpx.post(f"{url}/v1/tasks/{task.id}/claim", headers=headers, timeout=TASK_TIMEOUT_S, trust_env=False)
     code = (response.json().get("error") or {}).get("code")
     if code != RefusalCode.INVALID_ASSIGNEE:
-        raise DemoError(f"a second claim for {task.urls[0]} got HTTP {response.status_code}: {response.text}")
+        raise DemoError(f"a second claim for {story.name_task(task)} got HTTP {response.status_code}: {response.text}")
     return f"HTTP {response.status_code} {code}"
 
 
@@ -363,9 +381,9 @@ def verify_payments(client: Client, chain: DemoChain, tasks: list[TaskView]) -> 
     for task in (task for task in tasks if task.status == Status.COMPLETED):
         receipt = client.receipt(task.id)
         if error := check_receipt(receipt, signer=chain.payer):
-            raise DemoError(f"the receipt of {task.urls[0]} is invalid: {error}")
+            raise DemoError(f"the receipt of {story.name_task(task)} is invalid: {error}")
         if (receipt.completion.result, receipt.acceptance.reward_wei) != (task.result, str(REWARD_WEI)):
-            raise DemoError(f"the receipt of {task.urls[0]} has the wrong result or reward")
+            raise DemoError(f"the receipt of {story.name_task(task)} has the wrong result or reward")
         payouts[receipt.completion.payout] += 1
     chain.check(tasks, payouts)
 
@@ -389,24 +407,28 @@ def run_demo(supervisor: Supervisor, *, keep: bool, unpaid: bool) -> str:
     print_section("Root", [f"root listening at {ready['door']}, storing results {store}"])
     with Client(ready["door"], key_file.read_text().strip()) as client:
         start_workers(supervisor, client, ready["join_link"])
-        job = scrape(client, supervisor, site, reward_wei=0 if chain is None else REWARD_WEI)
+        reward_wei = 0 if chain is None else REWARD_WEI
+        call_job, counts = run_calls(client, reward_wei=reward_wei)
+        page_job = scrape(client, supervisor, site, reward_wei=reward_wei)
         workers = wait_reported(client, supervisor)
         names = {worker.address: worker.name or "" for worker in workers}
         print_section("Peers", story.describe_peers(workers, root=ready["peer_id"]))
         print_section("Gossip", story.describe_arrivals(workers))
-        tasks = verify_results(client, job)
+        print_section("Calls", story.describe_calls(counts))
+        pages = verify_results(client, page_job)
+        tasks = [*client.tasks(job=call_job), *pages]
         first = tasks[0]
         rival = next(name for address, name in names.items() if address != first.assignee)
         rejection = claim_again(ready["door"], first, supervisor.directory / rival)
         print_section("Claim", story.describe_claim(first, names, rival=rival, rejection=rejection))
-        print_section("Result", read_result(client, supervisor, first, ipfs))
+        print_section("Page", read_result(client, supervisor, pages[0], ipfs))
         money = ""
         if chain is not None:
-            tasks = wait_settled(client, supervisor, job)
+            tasks = [*wait_settled(client, supervisor, call_job), *wait_settled(client, supervisor, page_job)]
             verify_payments(client, chain, tasks)
             paid, refunded = sum(bool(task.paid) for task in tasks), sum(bool(task.refunded) for task in tasks)
-            if (paid, refunded) != (PAGES, 1):
-                raise DemoError(f"{paid} tasks are paid and {refunded} refunded; expected {PAGES} and 1")
+            if (paid, refunded) != (TASKS - 1, 1):
+                raise DemoError(f"{paid} tasks are paid and {refunded} refunded; expected {TASKS - 1} and 1")
             money = f"{paid} paid, {refunded} refunded, "
             for label, task in (("Payment", first), ("Refund", next(task for task in tasks if task.refunded))):
                 print_section(label, story.describe_payment(client.task(task.id), names))
@@ -416,8 +438,10 @@ def run_demo(supervisor: Supervisor, *, keep: bool, unpaid: bool) -> str:
     statuses = [task.status for task in tasks]
     completed, failed = statuses.count(Status.COMPLETED), statuses.count(Status.FAILED)
     by_offer = sum(task.via == Via.OFFER for task in tasks)
-    if (len(tasks), completed, failed) != (TASKS, PAGES, 1):
-        raise DemoError(f"{len(tasks)} tasks, {completed} completed, {failed} failed; expected 24, 23 and 1")
+    if (len(tasks), completed, failed) != (TASKS, TASKS - 1, 1):
+        raise DemoError(
+            f"{len(tasks)} tasks, {completed} completed, {failed} failed; expected {TASKS}, {TASKS - 1} and 1"
+        )
     if by_offer < MIN_GRANTS_BY_OFFER and not keep:  # a busy machine misses offers, but the swarm is still usable
         raise DemoError(f"only {by_offer} tasks were granted by offer; expected at least {MIN_GRANTS_BY_OFFER}")
     summary = (
@@ -426,7 +450,7 @@ def run_demo(supervisor: Supervisor, *, keep: bool, unpaid: bool) -> str:
     )
     if keep:
         print(summary)
-        link, cid = ready["join_link"], tasks[0].result if kubo else None
+        link, cid = ready["join_link"], pages[0].result if kubo else None
         commands = suggest_commands(supervisor.directory, site=site, join_link=link, is_paid=not unpaid, cid=cid)
         environment = write_environment(supervisor, chain, ipfs)
         keep_running(supervisor, link, [f"source {shlex.quote(str(environment))}", *commands])

@@ -73,7 +73,7 @@ class DemoChain:
         for task in tasks:
             state = self._task(task.id).state
             if state is not (TaskState.PAID if task.paid else TaskState.FAILED):
-                raise ChainError(f"{task.urls[0]} is {state.name.lower()} in the contract")
+                raise ChainError(f"task {task.id} is {state.name.lower()} in the contract")
             refunded += state is TaskState.FAILED
         for address, completed in payouts.items():
             if (balance_wei := self.read_balance(address)) != completed * REWARD_WEI:

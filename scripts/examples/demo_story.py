@@ -43,14 +43,20 @@ def describe_arrivals(workers: Sequence[WorkerView]) -> Iterator[str]:
     yield f"{by_gossip} of {total} tasks arrived by gossip, {total - by_gossip} directly from the root"
 
 
+def describe_calls(counts: Mapping[int, int]) -> Iterator[str]:
+    arguments = ", ".join(map(str, counts))
+    values = ", ".join(map(str, counts.values()))
+    yield f"pool.map(count_primes, [{arguments}]) returned {values}"
+
+
 def describe_claim(task: TaskView, names: Mapping[Address, str], *, rival: str, rejection: str) -> Iterator[str]:
-    yield f"{_name_task(task)} was granted to {names[task.assignee or '']}"
+    yield f"{name_task(task)} was granted to {names[task.assignee or '']}"
     yield f"a second claim, as {rival}, was rejected: {rejection}"
 
 
 def describe_payment(task: TaskView, names: Mapping[Address, str]) -> Iterator[str]:
     """Describe a task's outcome, followed by each step of its payment."""
-    yield f"{_name_task(task)} {task.status}" + (f": {task.reason}" if task.reason else "")
+    yield f"{name_task(task)} {task.status}" + (f": {task.reason}" if task.reason else "")
     for step in task.payments:
         payee = f" to {names[step.payee]}" if step.payee else ""
         yield f"{step.step:<9} {describe_step(step)}{payee}, transaction {shorten_address(step.transaction or '')}"
@@ -59,11 +65,14 @@ def describe_payment(task: TaskView, names: Mapping[Address, str]) -> Iterator[s
 def describe_earnings(
     tasks: Sequence[TaskView], names: Mapping[Address, str], balances: Mapping[Address, Wei]
 ) -> Iterator[str]:
-    """List each worker's balance on the chain, and the number of tasks that it was paid for."""
+    """List each worker's balance on the chain, and the calls and pages that it was paid for."""
     for address, name in names.items():
-        paid = number_of(sum(task.assignee == address and task.paid is not None for task in tasks), "task")
-        yield f"{name:<9} {format_eth(balances[address])} for {paid}, the balance of {shorten_address(address)}"
+        paid = [task for task in tasks if task.assignee == address and task.paid is not None]
+        pages = sum(bool(task.urls) for task in paid)
+        work = f"{number_of(len(paid) - pages, 'call')} and {number_of(pages, 'page')}"
+        yield f"{name:<6} {format_eth(balances[address])} for {work}, the balance of {shorten_address(address)}"
 
 
-def _name_task(task: TaskView) -> str:
-    return f"task {shorten_id(task.id)} ({urlsplit(task.urls[0]).path})"
+def name_task(task: TaskView) -> str:
+    subject = urlsplit(task.urls[0]).path if task.urls else "a call"
+    return f"task {shorten_id(task.id)} ({subject})"

@@ -22,9 +22,10 @@ pytestmark = pytest.mark.acceptance
 
 #: Half a minute on an idle machine of two cores.
 DEMO_S = 2 * TEST_TIMEOUT_S
-COUNTED = r"demo ok: 24 tasks, 23 completed, 1 failed, (\d+) by offer, 23 results verified, "
-PAID = COUNTED + r"23 paid, 1 refunded, [\d.]+ s"
+COUNTED = r"demo ok: 27 tasks, 26 completed, 1 failed, (\d+) by offer, 26 results verified, "
+PAID = COUNTED + r"26 paid, 1 refunded, [\d.]+ s"
 UNPAID = COUNTED + r"[\d.]+ s"
+CALLS = "pool.map(count_primes, [100, 1000, 10000]) returned 25, 168, 1229"
 
 
 @pytest.fixture(autouse=True)
@@ -78,18 +79,24 @@ def test_demo_prints_summary_and_cleans_up(tmp_path: Path) -> None:
     assert len(re.findall(r"(alice|bob|carol) found the root from the join link", text)) == 3
     assert re.search(r", (alice|bob|carol)( and \w+)? through the DHT", text)
     assert re.search(r"\d+ of \d+ tasks arrived by gossip", text)
-    claim = re.search(r"granted to (\w+)\n +a second claim, as (\w+), was rejected: HTTP 400 invalid_assignee", text)
+    assert CALLS in text
+    claim = re.search(
+        r"\(a call\) was granted to (\w+)\n +a second claim, as (\w+), was rejected: HTTP 400 invalid_assignee", text
+    )
     assert claim
     assert claim[1] != claim[2]
     assert re.search(r'ipfs cat baf\w+\n +{"title":"Item 1",', text)
     assert re.search(
-        rf"on_chain +0.001 eth put in escrow.*\n +paid +0.001 eth sent to {claim[1]}, transaction 0x", text
+        r"\(a call\) completed\n +on_chain +0.001 eth put in escrow.*\n"
+        rf" +paid +0.001 eth sent to {claim[1]}, transaction 0x",
+        text,
     )
-    earnings = [
-        (Decimal(ether) * 1000, int(tasks)) for ether, tasks in re.findall(r"([\d.]+) eth for (\d+) task", text)
-    ]
-    assert [rewards for rewards, _ in earnings] == [tasks for _, tasks in earnings]
-    assert (len(earnings), sum(tasks for _, tasks in earnings)) == (3, 23)
+    earnings = re.findall(r"([\d.]+) eth for (\d+) calls? and (\d+) page", text)
+    assert len(earnings) == 3
+    for ether, calls, pages in earnings:
+        assert Decimal(ether) == Decimal("0.001") * (int(calls) + int(pages))
+    assert sum(int(calls) for _, calls, _ in earnings) == 3
+    assert sum(int(pages) for _, _, pages in earnings) == 23
 
 
 @pytest.mark.parametrize(("number", "options"), [(signal.SIGINT, ()), (signal.SIGTERM, ("--unpaid",))])
@@ -115,6 +122,7 @@ def test_demo_with_keep_runs_until_interrupted(tmp_path: Path) -> None:
     until(lambda: "Press Ctrl-C to stop" in out.read_text(), "the demo to be done", within_s=DEMO_S)
     (summary,) = filter(None, (re.fullmatch(UNPAID, line) for line in out.read_text().splitlines()))
     assert int(summary[1]) >= 6
+    assert CALLS in out.read_text()
     assert leftover_processes(directory)
     (profile,) = directory.glob("*/profile.json")
     heading, *workers = read_screen([*command("swarm"), "workers"], {"SWARM_PROFILE": str(profile)})
