@@ -102,7 +102,14 @@ def contains(tx: Transaction, mark: Mark) -> bool:
 
 
 def estimate_fork_time(tx: Transaction, lost: Mark | None) -> float:
-    """Return the time of the last event that the ledger may share with a lost history, given a mark in it if any."""
+    """Estimate the time after which the ledger has lost its commits.
+
+    For example, a ledger that was restored from a backup taken at 03:00 gives about 03:00.
+
+    Args:
+        tx: The current transaction.
+        lost: The mark of a lost commit. Without one, the estimate is the time of the ledger's last event.
+    """
     if lost is None:
         return _find_last_event_time(tx)
     current = get_mark(tx)

@@ -158,7 +158,10 @@ def _may_be_logged_out(task: TaskBody, page: Capture) -> bool:
 
 
 async def _probe(known: _Page, page: Capture, fetch: _Fetch) -> bool:
-    """Return whether a page that had other content now has the same response as ``page``."""
+    """Fetch a known page again, and return whether it now gives the same response as ``page``.
+
+    For example, ``/p/9`` says "Please slow down". If ``/p/1``, which had rows earlier, now says so too, it is a notice.
+    """
     try:
         current = await fetch(known.url)
     except TaskFailed as exc:

@@ -86,7 +86,7 @@ class Candidate:
         expression: The expression, as for ``-e``.
         cost: An estimate of how likely it is to fail on other pages.
         hits: The number of known values that it returns.
-        surplus: How many more values of its kind the fullest row has than a usual row. A whole page usually has one.
+        surplus: The fullest row's number of matches, minus the usual number. For a whole page, that number is 1.
     """
 
     expression: str
@@ -288,7 +288,11 @@ def _verify(
 
 
 def _count_surplus(sample: Sample, selector: str, each: str | None, matches: Sequence[Sequence[str]]) -> int:
-    """Return ``Candidate.surplus``. A selector with a position picks one of the matches that it has without it."""
+    """Count the matches that the fullest row has beyond the usual number, which suggests that it holds several items.
+
+    For example, if most rows have one ``.price`` and one row has five, the surplus is 4. Positions are ignored, so
+    ``li:nth-of-type(2)`` counts every ``li``.
+    """
     if _POSITION.search(selector):
         selector = _POSITION.sub("", selector)
         matches = _extract(sample, f"{selector} all:", each)
