@@ -8,9 +8,8 @@ from swarm.crawler.jobs.options import SECTIONS
 from swarm.process.command_line import HelpSections
 
 COMMAND_SECTIONS: Final[HelpSections] = {
-    "Crawling": ("try", "crawl", "submit", "run", "runspider", "schedule", "mcp"),
-    "Results": ("results", "parse", "publish", "fields"),
-    "Jobs and tasks": ("ls", "show", "watch", "why", "change", "pause", "resume", "cancel", "retry", "rm"),
+    "Jobs and tasks": ("ls", "show", "watch", "why", "results", "publish", "pause", "resume", "cancel", "retry", "rm"),
+    "Crawling": ("try", "crawl", "submit", "run", "runspider", "schedule", "change", "parse", "fields", "mcp"),
     "Swarm": ("login", "logout", "status", "workers", "doctor"),
     "Payments and receipts": ("quote", "receipt", "verify"),
 }

@@ -54,13 +54,17 @@ COMMAND_ALIASES: Final = {"replay": "retry"}
     cls=LazyGroup,
     lazy=COMMANDS,
     former=COMMAND_ALIASES,
-    epilog="To get started, test a selector with 'swarm try URL -e title=h1::text', then run 'swarm crawl' with "
-    "the same arguments.",
     context_settings={"help_option_names": ["-h", "--help"]},
 )
 @click.version_option(package_name="task-swarm", message="%(version)s")
 def cli() -> None:
-    """Run tasks on a peer-to-peer swarm, or crawl websites on one machine or many."""
+    """Run Python functions and web crawls on a peer-to-peer task swarm.
+
+    To run a function, decorate it with @swarm.task and call it through swarm.Pool.
+
+    To crawl a site, test a selector with 'swarm try URL -e title=h1::text', then run 'swarm crawl' with the same
+    arguments.
+    """
 
 
 def main() -> None:

@@ -132,7 +132,7 @@ def _format_subject(task: TaskView, origin: str) -> object:
 @click.argument("id_", required=False, metavar="[JOB|TASK]")
 @as_json
 def show(id_: str | None, as_json: bool) -> None:
-    """Show a job with the verdict on its data, or a task with its history.
+    """Show a job's status and verdict, or a task's history.
 
     Defaults to the latest job.
     """

@@ -101,13 +101,13 @@ def _with_settings(command: Callable[..., None]) -> Callable[..., None]:
 @click.command(
     cls=Command,
     option_sections=OPTION_SECTIONS,
-    common_options="--discover --tasks --name --data --concurrency --max-disk --bandwidth --monthly-traffic --hours "
-    "--render --contact --payout",
+    common_options="--tasks --processes --discover --name --data --max-disk --hours --payout --concurrency --bandwidth "
+    "--render --contact",
     tables={"Commands": COMMANDS, "Exit codes": EXIT_CODES},
     examples=[
         ("join a swarm", "swarm-worker 'https://root.example/join#INVITE.KEYID'"),
+        ("run the @swarm.task functions in words.py", "swarm-worker LINK --tasks words --processes 4"),
         ("rejoin the last swarm", "swarm-worker"),
-        ("also run the @swarm.task functions in words.py", "swarm-worker LINK --tasks words"),
         ("choose a swarm on the local network", "swarm-worker --discover"),
         (
             "limit resource use and identify yourself to sites",
@@ -135,7 +135,7 @@ def _with_settings(command: Callable[..., None]) -> Callable[..., None]:
 @_with_settings
 @click.version_option(__version__, prog_name="swarm-worker")
 def worker(link: str | None, discover: bool, **options: Any) -> None:
-    """Join a swarm and run its tasks.
+    """Join a swarm and run its tasks: web pages and, with --tasks, calls of Python functions.
 
     LINK is the join link from the swarm's operator. No other configuration is needed. Pass - to read the link from
     stdin, which hides it from process listings. Without LINK, the worker rejoins its last swarm.
