@@ -255,8 +255,6 @@ PURPOSE_KINDS: Final = ("fetch", "scrape", "crawl-page")
 
 #: The task completed, but another task in the crawl fetched the same page. Its rows are omitted.
 DUPLICATE: Final = "duplicate"
-#: The end of the detail of a duplicate whose URL redirects permanently.
-MOVED_DETAIL: Final = " (moved permanently)"
 #: The task completed, but it was redirected to a URL that the crawl's rules reject. Its rows are omitted.
 OUT_OF_SCOPE: Final = "out_of_scope"
 #: Completed tasks with these reasons yield no rows.

@@ -21,6 +21,7 @@ from rendezvous.errors import job_not_found
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.ledger.readers.jobs import slowest_s
 from rendezvous.policy.pauses import Scope
+from swarm._compat.stored_text import read_rate_limit
 from swarm.crawler.jobs.crawls import format_command, submission_of
 from swarm.crawler.links.skips import explain
 from swarm.crawler.reports.builder import MAX_JUDGED_TASKS
@@ -119,7 +120,7 @@ def _describe_wait(diagnosis: WhyView) -> str:
     """Return the rate limit message if that is the only obstacle, and otherwise the general summary."""
     refusals = [worker.refusal for worker in diagnosis.workers]
     if refusals and all(refusal and refusal.code == RefusalCode.HOST_PACED for refusal in refusals):
-        return next(refusal.message for refusal in refusals if refusal).partition(";")[0]
+        return read_rate_limit(next(refusal.message for refusal in refusals if refusal))
     return diagnosis.message
 
 

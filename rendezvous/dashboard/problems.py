@@ -13,6 +13,7 @@ from rendezvous.dashboard.page import page_url
 from rendezvous.dashboard.rendering import counted, number, sentence
 from rendezvous.ledger.readers.hosts import DeadLetters
 from rendezvous.policy.pauses import Pause, Scope
+from swarm._compat.stored_text import read_alert_job
 from swarm.wire.workers import DUPLICATE_IDENTITY
 
 
@@ -92,7 +93,7 @@ def _alert_buttons(alert: Alert, is_running: Callable[[str], bool]) -> Iterator[
         yield _SITES
         yield _WORKERS
     elif alert.code == watch.DROPPED:
-        job = alert.subject.rpartition(" of ")[2]
+        job = read_alert_job(alert.subject)
         if is_running(job):
             yield Button("Pause job", page_url("do", "pause-job", job=job))
         yield Button("View job", page_url("jobs", job))

@@ -18,6 +18,7 @@ import orjson
 
 from rendezvous.fleet.registry import count_busy_slots
 from rendezvous.ledger.readers.hosts import MAX_COUNT
+from swarm._compat.stored_text import remove_url
 from swarm.content.task_names import name_task
 from swarm.eth.amounts import format_eth, show_wei
 from swarm.formatting.durations import age
@@ -69,12 +70,6 @@ def format_rate(per_s: float) -> str:
     if per_s >= 100:
         return number(round(per_s))
     return f"{float(f'{per_s:.{3 if per_s >= 1 else 2}g}'):f}".rstrip("0").rstrip(".")
-
-
-def remove_url(detail: str, url: str) -> str:
-    """Remove the URL that a failure's detail starts with, to show the detail beside that URL."""
-    first, _, rest = detail.partition(" ")
-    return rest if first in (url, f"{url}:") else detail
 
 
 def sentence(clause: str) -> str:

@@ -1,6 +1,7 @@
-"""Aliases and unused code that keep released names working.
+"""Aliases and unused code that keep released names working, and the parsers of stored messages.
 
-The import hook and its tables import nothing else. ``legacy`` may import anything, and is loaded only by an alias.
+The import hook, its tables and ``stored_text`` import nothing else. ``legacy`` may import anything, and is loaded only
+by an alias.
 """
 
 __all__: list[str] = []

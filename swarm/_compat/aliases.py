@@ -435,6 +435,7 @@ RENAMED: Final = {
     "swarm.crawler.extract.page_data:absolute(address)": "url",
     "swarm.crawler.extract.page_data:next_pages(answer)": "data",
     "swarm.crawler.extract.parse:extract(html)": "page",
+    "swarm.crawler.extract.required:missing_in": "swarm._compat.stored_text:read_missing_fields",
     "swarm.crawler.extract.required:say_missing": "swarm.crawler.extract.required:describe_missing",
     "swarm.crawler.extract.row_schema:BROKEN": "swarm.content.manifest:SCHEMA_VIOLATION",
     "swarm.crawler.extract.row_schema:RowSchema.judged": "validate",

@@ -14,6 +14,7 @@ import structlog
 import trio
 from trio_websocket import ConnectionClosed, WebSocketConnection
 
+from swarm._compat.stored_text import read_revocation_reason
 from swarm.api.http import parse_error_response
 from swarm.api.parts import transfer_time_s
 from swarm.api.websocket import QUEUED_MESSAGES, close_websocket, open_websocket
@@ -178,7 +179,7 @@ class Session:
             except ConnectionClosed as exc:
                 if exc.reason is not None and not self.ending.is_set():  # a local close already has a reason
                     self._close_code = exc.reason.code
-                    self._revocation_reason = (exc.reason.reason or "").partition(": ")[2].strip()
+                    self._revocation_reason = read_revocation_reason(exc.reason.reason or "")
                     self._close_reason = f"the root closed the session ({exc.reason.code} {exc.reason.reason or ''})"
             except (MalformedInput, trio.WouldBlock) as exc:
                 self._close_reason = f"invalid message from the root: {exc}"

@@ -9,8 +9,8 @@ from contextlib import suppress
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
+from swarm._compat.stored_text import split_traceback
 from swarm.errors import SwarmError
-from swarm.executors.details import split_traceback
 from swarm.formatting.terminal import escape_line, fit
 from swarm.model import Reason, Status
 

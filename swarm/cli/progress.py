@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-import re
 import sys
 import time
 from collections.abc import Callable, Iterator, Mapping
@@ -13,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import click
 
+from swarm._compat.stored_text import read_rate_limit, remove_variable_words
 from swarm.cli.first_error import FirstError
 from swarm.cli.output import counts_text, show_live
 from swarm.cli.stalls import open_notices
@@ -140,7 +140,7 @@ class _LogDisplay:
             self._pause_s *= 2
             self._stalled_at = now + self._pause_s
             for site in find_waiting_hosts(self._client, self._job, self._forecast):
-                kind = re.sub(r"\S*[0-9./]\S*", "", site.why)  # without times, ids, hosts and URLs
+                kind = remove_variable_words(site.why)
                 if kind not in self._reported:
                     self._reported.add(kind)
                     click.echo(f"waiting: {site.why}; for details: swarm why {site.task}", err=True)
@@ -257,7 +257,7 @@ def _wait_reason(response: Mapping[str, Any]) -> str:
     refusals = [worker.get("refusal") for worker in response.get("workers") or ()]
     refusals = [refusal for refusal in refusals if not refusal or refusal["code"] not in _ABSTENTIONS]
     if refusals and all(refusal and refusal["code"] == RefusalCode.HOST_PACED for refusal in refusals):
-        return str(refusals[0]["message"]).partition(";")[0]
+        return read_rate_limit(refusals[0]["message"])
     return str(response.get("message"))
 
 

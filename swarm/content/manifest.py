@@ -37,8 +37,6 @@ STORED_HEADERS: Final = frozenset(
 SECRET_HEADERS: Final = frozenset({"set-cookie", "set-cookie2", "authentication-info", "proxy-authentication-info"})
 #: The total for one URL's response heads, including redirects. A typical head has 1,000 characters.
 MAX_HEADS_CHARS: Final = 8 * 1024
-#: The start of a failure message that goes on to name the proxy's address.
-PROXY_FAILURE: Final = "cannot reach the proxy"
 #: The limit of most file systems.
 MAX_FILE_NAME_CHARS: Final = 255
 #: The label of workers that render pages.

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+from swarm._compat.stored_text import FRAME_SEPARATOR, TRACEBACK_SEPARATOR
+
 __all__: list[str] = []
 
 #: The length limit of ``UrlOutcome.detail``.
 MAX_DETAIL_CHARS: Final = 500
-_TRACEBACK: Final = "; traceback: "
-_CALL: Final = " > "
 
 
 def clean(detail: str) -> str:
@@ -20,20 +20,4 @@ def clean(detail: str) -> str:
 
 def join_traceback(error: str, frames: Sequence[str]) -> str:
     """Append frames, outermost first, to an error. The result is one line, because it also appears in tables."""
-    return error + _TRACEBACK + _CALL.join(frames) if frames else error
-
-
-def split_traceback(detail: str) -> tuple[str, list[str]]:
-    """Return the error and the frames of a detail, which may have none."""
-    error, found, frames = detail.rpartition(_TRACEBACK)
-    return (error, frames.split(_CALL)) if found else (detail, [])
-
-
-def split_exception(detail: str) -> tuple[str, str, list[str]]:
-    """Return the type's name, the message and the frames in the detail of an ``executor_error``.
-
-    The name is empty if the detail does not describe an exception.
-    """
-    error, frames = split_traceback(detail)
-    name, _, message = error.partition(": ")
-    return (name, message, frames) if name.isidentifier() else ("", error, frames)
+    return error + TRACEBACK_SEPARATOR + FRAME_SEPARATOR.join(frames) if frames else error

@@ -13,12 +13,12 @@ from typing import Any, Final
 import attrs
 import msgspec
 
+from swarm._compat.stored_text import split_exception
 from swarm.client import Result
 from swarm.content.call_values import InputFile, dump_json, from_json, to_json
 from swarm.content.calls import MAX_INLINE_BYTES, NUMBER_KEY, RESULT_KEY, Call, name_kind
 from swarm.content.manifest import ContentRef
 from swarm.errors import ConfigurationError, MalformedInput, TaskError, UnsupportedValue
-from swarm.executors.details import split_exception
 from swarm.formatting.terminal import escape_line
 from swarm.functions.definitions import Definition, get_definition, name_module
 from swarm.jobs.job_options import JobOptions

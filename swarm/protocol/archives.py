@@ -15,8 +15,8 @@ from typing import Annotated, Any, Final, Literal
 import msgspec
 from msgspec import Meta
 
+from swarm._compat.stored_text import PROXY_FAILURE, names_proxy
 from swarm.content.login import ANONYMOUS
-from swarm.content.manifest import PROXY_FAILURE
 from swarm.model import MAX_TIMESTAMP
 from swarm.protocol.signing import peer_id_from_seed, sign, verify
 from swarm.wire import (
@@ -92,7 +92,7 @@ def describe_task(view: TaskView) -> ArchivedTask:
     """Return the fields of a finished task that belong in an archive."""
     fields: dict[str, Any] = {name: getattr(view, name, None) for name in ResultView.__struct_fields__}
     fields["task"] = view.id
-    if PROXY_FAILURE in (view.detail or ""):
+    if names_proxy(view.detail or ""):
         fields["detail"] = PROXY_FAILURE
     return ArchivedTask(
         **fields,

@@ -19,7 +19,8 @@ from typing import Final
 import anyio.lowlevel
 import attrs
 
-from swarm.content.manifest import PROXY_FAILURE, SECRET_HEADERS, ContentRef
+from swarm._compat.stored_text import PROXY_FAILURE
+from swarm.content.manifest import SECRET_HEADERS, ContentRef
 from swarm.errors import MalformedInput
 from swarm.model import Reason
 from swarm.net.certificates import speaks_plain_http

@@ -45,11 +45,11 @@ from rendezvous.policy.crawler.fields import Drop, url_pattern
 from rendezvous.policy.pauses import Scope
 from rendezvous.store import RootStore
 from rendezvous.store.manifests import load_manifests
+from swarm._compat.stored_text import read_missing_fields
 from swarm.content.cid import is_raw
 from swarm.content.manifest import Manifest
 from swarm.content.steps import selectors_of
 from swarm.content.walk import MAX_CONTENT_BYTES, FileWalk
-from swarm.crawler.extract.required import missing_in
 from swarm.crawler.links.scope import matches
 from swarm.errors import ContentMismatch, MalformedInput, SwarmError
 from swarm.model import Cid, JobId, Reason
@@ -371,7 +371,7 @@ def _count_pages(
             if globs and not result.rows and not matches(result.url, globs):  # crawled only for its links
                 continue
             required = page.spec.get("require", ())
-            names: Iterable[str] = missing_in(result.detail, required)  # the page's other fields are unknown
+            names: Iterable[str] = read_missing_fields(result.detail, required)  # the other fields are unknown
             if not names:
                 names = selectors_of(page.spec) if result.rows or not required else required
             run.counts.add(result.url, names, result.rows, task=page.task, dropped=run.warned)

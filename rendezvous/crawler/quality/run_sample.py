@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import re
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from typing import Final
@@ -19,6 +18,7 @@ from rendezvous.policy.crawler.repairs import apply_repairs
 from rendezvous.policy.crawler.runs import LOGIN_REJECTED, Page, Run
 from rendezvous.store import RootStore
 from rendezvous.store.manifests import load_manifests
+from swarm._compat.stored_text import read_any_status
 from swarm.content.login import (
     ANONYMOUS,
     LOGIN_FAILED,
@@ -44,8 +44,6 @@ __all__: list[str] = []
 #: The ``spec`` keys that decide which rows a page yields.
 _EXTRACTION_KEYS: Final = list_spec_keys(Affects.ROWS, Affects.PAGES, Affects.RENDERING)
 _STEP_KEYS: Final = list_spec_keys(Affects.STEPS)
-#: A failed task has no manifest, so its HTTP status is only in its error message.
-_STATUS: Final = re.compile(r"\b(?:answered|returned|HTTP) (\d{3})\b")
 
 
 async def load_run(
@@ -146,7 +144,7 @@ def _describe_result(task: FinishedTask, outcome: UrlOutcome, obstacle: str) -> 
 def _describe_failure(task: FinishedTask) -> Page:
     if task.reason == LOGIN_FAILED:  # any status in the message is the login form's, not the page's
         return Page(url=task.url, depth=_read_depth(task), obstacle=LOGIN_REJECTED, is_failed=True)
-    status = int(match[1]) if (match := _STATUS.search(task.detail)) else None
+    status = read_any_status(task.detail)  # a failed task has no manifest
     obstacle = ""
     if task.reason in (LOGIN_REQUIRED, SESSION_LOST):
         obstacle = task.detail

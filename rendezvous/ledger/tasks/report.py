@@ -40,12 +40,12 @@ from rendezvous.ledger.tasks.slow_hosts import record_duration, record_slow_leas
 from rendezvous.ledger.tasks.spot_checks import hold_for_confirmation, hold_misread, record_passed_check, reject_result
 from rendezvous.policy.retry import longest_hold_s
 from rendezvous.policy.slow_hosts import SLOW_S
+from swarm._compat.stored_text import MOVED_DETAIL
 from swarm.content.calls import RESULT_KEY
 from swarm.content.manifest import RENDER_LABEL
 from swarm.model import (
     DUPLICATE,
     GONE,
-    MOVED_DETAIL,
     OUT_OF_SCOPE,
     UNCONFIRMED,
     Actor,

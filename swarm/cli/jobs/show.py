@@ -13,6 +13,7 @@ from urllib.parse import unquote
 import click
 import msgspec
 
+from swarm._compat.stored_text import split_traceback, states_delay
 from swarm.cli.base import Command, as_json, connect, expect_job, expect_task, explain_not_found, print_notice
 from swarm.cli.output import age, broken_text, counts_text, format_size, format_time, print_json, print_json_lines
 from swarm.cli.payments.costs import find_cost
@@ -25,7 +26,6 @@ from swarm.crawler.reports.status import report_status
 from swarm.errors import ApiError, ConfigurationError, SwarmError
 from swarm.eth.amounts import format_eth
 from swarm.eth.descriptions import describe_budget, describe_cost, describe_step, merge_steps
-from swarm.executors.details import split_traceback
 from swarm.formatting.ids import shorten_address, shorten_id
 from swarm.formatting.terminal import fit
 from swarm.jobs.report import JobReport
@@ -290,6 +290,8 @@ def _why_row(worker: Mapping[str, Any]) -> tuple[object, ...]:
     name, refusal = worker.get("name") or worker.get("worker"), worker.get("refusal")
     if refusal is None:
         return name, "yes", ""
-    retry = f"in {refusal['retry_after_s']:.0f} s" if refusal.get("retry_after_s") else ""
-    retry = f"; {retry}" if retry and retry.removeprefix("in ") not in str(refusal.get("message")) else ""
-    return name, "no", f"{refusal.get('code')}: {refusal.get('message')}{retry}"
+    message = str(refusal.get("message"))
+    delay_s = refusal.get("retry_after_s")
+    if delay_s and not states_delay(message, delay_s):
+        message += f"; in {delay_s:.0f} s"
+    return name, "no", f"{refusal.get('code')}: {message}"

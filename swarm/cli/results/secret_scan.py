@@ -10,7 +10,7 @@ from urllib.parse import unquote
 
 import msgspec
 
-from swarm.content.manifest import PROXY_FAILURE
+from swarm._compat.stored_text import names_proxy
 from swarm.formatting.secrets import ACCESS_TOKEN, find_secret, is_sensitive_name
 
 if TYPE_CHECKING:
@@ -73,7 +73,7 @@ def _inspect_outcome(outcome: UrlOutcome) -> Iterator[str]:
     yield from (f"a URL contains {name}" for name in _search([*urls]))
     warnings = outcome.rendering.warnings if outcome.rendering else ()
     yield from (f"an error message contains {name}" for name in _search([outcome.detail, warnings]))
-    if PROXY_FAILURE in outcome.detail:
+    if names_proxy(outcome.detail):
         yield "an error message contains the address of a proxy"
     if outcome.change == "gone" and (outcome.body or outcome.records):
         yield "a removed page has content from an earlier crawl, which may have used credentials"

@@ -14,6 +14,7 @@ import orjson
 from swarm.crawler.by_example.kind import choose_kind_options
 from swarm.crawler.by_example.site import open_site
 from swarm.crawler.executors.direct import Fetch
+from swarm.crawler.extract.errors import NEEDS_RENDERING
 from swarm.crawler.extract.learning.learn import Candidate, choose_candidate
 from swarm.crawler.extract.parse import is_found
 from swarm.crawler.jobs.definition import InvalidOption, JobDefinition
@@ -125,10 +126,10 @@ async def _propose(job: JobDefinition, page: Capture, parser: Parser) -> Evidenc
             "learning.examples.propose_selectors", [page], examples=job["example"], each=job["each"]
         )
     except TaskFailed as exc:
-        if exc.reason != Reason.BAD_SPEC:
+        if exc.reason not in (Reason.BAD_SPEC, NEEDS_RENDERING):
             raise
         hint = f"copy each value from {page.final_url}"
-        if "JavaScript" in exc.detail and not job["render"]:
+        if exc.reason == NEEDS_RENDERING and not job["render"]:
             hint = f"to run its scripts, add {job.spell(OPTIONS['render'])} auto"
         raise InvalidOption("example", f"{job.spell(OPTIONS['example'])}: {exc.detail}", hint=hint) from exc
     candidates = {name: [Candidate(**one) for one in field] for name, field in found["candidates"].items()}

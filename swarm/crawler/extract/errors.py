@@ -2,7 +2,12 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from swarm.errors import MalformedInput
+
+#: Reason: an example is not on a page whose content is rendered by JavaScript. No task fails with it.
+NEEDS_RENDERING: Final = "needs_rendering"
 
 
 class ExtractionError(MalformedInput):

@@ -1,17 +1,14 @@
-"""What a page must have to give rows: required fields, or elements that a row selector names.
-
-The detail text for missing fields, ``nothing found for price, sku``, is stored and parsed again, so its format must
-not change.
-"""
+"""What a page must have to give rows: required fields, or elements that a row selector names."""
 
 from __future__ import annotations
 
 from collections.abc import Container, Iterable
 from typing import Final
 
-__all__ = ["describe_missing", "missing_in"]
+from swarm._compat.stored_text import MISSING_FIELDS
 
-_PREFIX: Final = "nothing found for "
+__all__ = ["describe_missing"]
+
 #: The start of a row selector that makes a page one row if it has certain elements.
 PAGE_CONDITION: Final = "html:has("
 
@@ -22,18 +19,6 @@ def format_page_condition(selectors: Iterable[str]) -> str:
 
 
 def describe_missing(required: Iterable[str], found: Container[str]) -> str:
-    """Return the detail text, or "" if no field is missing."""
+    """Return a detail such as ``nothing found for price, sku``, or "" if no field is missing."""
     missing = [name for name in required if name not in found]
-    return _PREFIX + ", ".join(missing) if missing else ""
-
-
-def missing_in(detail: str, required: Iterable[str]) -> list[str]:
-    """Return the field names in a detail text, or an empty list for other text. Names may contain commas."""
-    if not detail.startswith(_PREFIX):
-        return []
-    rest, missing = f"{detail.removeprefix(_PREFIX)}, ", []
-    for name in required:
-        if rest.startswith(f"{name}, "):
-            missing.append(name)
-            rest = rest.removeprefix(f"{name}, ")
-    return missing
+    return MISSING_FIELDS + ", ".join(missing) if missing else ""

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 import attrs
 from msgspec.structs import replace
 
+from swarm._compat.stored_text import read_error_reasons
 from swarm.api.joins import ERROR
 from swarm.api.results import WARNING, describe_rendering
 from swarm.content.manifest import UNREADABLE_NUMBERS
@@ -217,7 +218,7 @@ class ReportBuilder:
             values = repr([value for name, value in row.items() if not name.startswith("_")])
             if not self._seen.insert(hashlib.blake2b(values.encode(), digest_size=12).digest()):
                 self.count(catalog.IDENTICAL_ROWS)
-            reasons = read_error_reasons(row)
+            reasons = read_error_reasons(str(row.get(ERROR) or ""))
             if any(reason != Reason.OPTED_OUT for reason in reasons):
                 kind = catalog.UNFETCHED_PARTS if reasons[0] == catalog.UNFETCHED_PARTS.code else catalog.PARTIAL_ROWS
                 self.count(kind, row[ERROR])
@@ -329,11 +330,6 @@ def _download(client: Client, cids: list[Cid]) -> dict[Cid, bytes]:
     with contextlib.suppress(SwarmError):  # the rows have been delivered, so a missing page is only a doubt
         contents.update(zip(cids, client.contents(cids), strict=True))
     return contents
-
-
-def read_error_reasons(row: Mapping[str, Any]) -> list[str]:
-    """Return the codes in a joined row's ``_error``, whose format is ``CODE: DETAIL; CODE: DETAIL``."""
-    return [part.partition(":")[0] for part in str(row[ERROR]).split("; ")] if row.get(ERROR) else []
 
 
 def read_report(client: Client, job: str) -> JobReport:

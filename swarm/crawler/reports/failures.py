@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import re
 import zlib
 from collections.abc import Callable, Iterator, Mapping
 from enum import IntEnum, auto
 from http import HTTPStatus
 from typing import Final, NamedTuple
 
+from swarm._compat.stored_text import is_unresolved_host, read_returned_status
 from swarm.content.login import LOGIN_REQUIRED
 from swarm.crawler.links.patterns import sibling_pattern
 from swarm.crawler.reports.navigation import Navigation
@@ -45,7 +45,6 @@ ADVICE: Final = {
 _DEAD_LINKS: Final = (Reason.HTTP_4XX, Reason.ROBOTS)
 #: None stands for the failures of early releases, which have no status.
 _BROKEN_LINK_STATUSES: Final = (HTTPStatus.BAD_REQUEST, HTTPStatus.NOT_FOUND, HTTPStatus.REQUEST_URI_TOO_LONG, None)
-_STORED_STATUS: Final = re.compile(r" returned HTTP (\d{3})")
 
 
 class _Kind(IntEnum):
@@ -72,10 +71,9 @@ class PageFailure(NamedTuple):
 
     @classmethod
     def read(cls, url: str, reason: str, detail: str | None) -> PageFailure:
-        """Read a stored failure. Workers report its status and cause only in the detail, which is parsed here."""
+        """Read a stored failure. Workers report its status and cause only in the detail."""
         detail = detail or ""
-        status = _STORED_STATUS.search(detail)
-        return cls(url, reason, detail, int(status[1]) if status else None, "--allow-unresolved" in detail)
+        return cls(url, reason, detail, read_returned_status(detail), is_unresolved_host(detail))
 
     @property
     def noun(self) -> str:

@@ -13,11 +13,11 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec.structs import replace
 
+from swarm._compat.stored_text import is_permanent_redirect
 from swarm.api.results import find_original, list_pages
 from swarm.content.login import is_login_url
 from swarm.crawler.links.patterns import FEW_PAGES, is_top_level, is_unrelated, sibling_pattern
 from swarm.crawler.reports import catalog
-from swarm.model import MOVED_DETAIL
 from swarm.storage.scratch import ScratchDatabase
 
 if TYPE_CHECKING:
@@ -136,7 +136,7 @@ class SiblingIndex:
         if result.role == "file" or result.cid is None or result.problem:
             return
         if original := find_original(result):
-            is_alias = str(result.detail).endswith(MOVED_DETAIL)
+            is_alias = is_permanent_redirect(result.detail or "")
             self._insert(result, result.urls[0], source=original, is_alias=is_alias)
         elif result.manifest is None and result.reason is None:  # an interrupted export has written its rows
             for url in result.urls[:1]:

@@ -10,13 +10,13 @@ import msgspec
 import pytest
 import trio
 
+from swarm._compat.stored_text import split_exception
 from swarm.content.call_values import InputFile, from_json, to_json
 from swarm.content.calls import Call, name_kind
 from swarm.content.cid import build
 from swarm.content.manifest import ContentRef
 from swarm.errors import ConfigurationError
 from swarm.executors.base import TaskDeferred, TaskFailed, Tools
-from swarm.executors.details import split_exception
 from swarm.functions.children import SourceChanged, open_children, remove_secrets
 from swarm.functions.executor import build_executors
 from tests.patience import TEST_TIMEOUT_S

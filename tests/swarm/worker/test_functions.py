@@ -15,10 +15,11 @@ import msgspec
 import pytest
 import trio
 
+from swarm._compat.stored_text import split_traceback
 from swarm.content.manifest import UrlOutcome
 from swarm.errors import ConfigurationError, DirectoryLocked
 from swarm.executors.base import Execution
-from swarm.executors.details import MAX_DETAIL_CHARS, split_traceback
+from swarm.executors.details import MAX_DETAIL_CHARS
 from swarm.executors.families import run_executor
 from swarm.executors.function import to_executor
 from swarm.executors.registry import GROUP, load_executors

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from selectolax.lexbor import LexborNode
 
-from swarm.crawler.extract.errors import ExtractionError
+from swarm.crawler.extract.errors import NEEDS_RENDERING, ExtractionError
 from swarm.crawler.extract.fields import read_field
 from swarm.crawler.extract.hints import needs_javascript
 from swarm.crawler.extract.html_tree import HtmlPage
@@ -87,9 +87,14 @@ def _read_example(page: HtmlPage, data: PageData, name: str, text: str) -> Value
         if value != "" and (find_matches(root, value, data.base_url) or any(find_queries(page, data, value))):
             return value
     closest = find_closest_text(root, data.json, text)
-    reason = ", whose content is rendered by JavaScript" * needs_javascript(root.html or "")
-    reason += f"; the closest text is {closest[:200]!r}" if closest else ""
-    raise ExtractionError(f"{name}={text[:100]} is not on the page{reason}", reason="bad_spec")
+    message = f"{name}={text[:100]} is not on the page"
+    reason = "bad_spec"
+    if needs_javascript(root.html or ""):
+        message += ", whose content is rendered by JavaScript"
+        reason = NEEDS_RENDERING
+    if closest:
+        message += f"; the closest text is {closest[:200]!r}"
+    raise ExtractionError(message, reason=reason)
 
 
 def _find_row(page: HtmlPage, data: PageData, values: Mapping[str, Value], each: str) -> tuple[int, int]:
