@@ -179,9 +179,9 @@ def _define_crawl(urls: Iterable[str | Iterable[str]], values: Mapping[str, Any]
 def _check_crawl(job: JobDefinition, request: Mapping[str, Any] | None, *, is_local: bool) -> RequestOptions | None:
     """Validate a crawl before anything is fetched, and return its request options."""
     if is_local:
-        check_dependencies(job["extract"].values())
+        check_dependencies(job.extract.values())
     request_options = read_options(request) if request else None
-    if job["example"]:
+    if job.example:
         from swarm.crawler.by_example.job import draft_job
 
         job = draft_job(job, interface="python")
@@ -199,29 +199,29 @@ def _run_crawl(
     """Yield a crawl's rows as its pages finish, and None after each poll."""
     client = client or state.enter(partial(_open_local, job))
     run = state.enter(partial(open_run, client, partial(_learn_and_build, job, request), resume=resume))
-    if job["on_drop"] == "repair":
+    if job.on_drop == "repair":
         _log.info("Rows are yielded when the crawl has finished, because a repair may change them")
     builder = ReportBuilder(client.job(run.job))
     for batch in client.results_together(run.job):
         yield None
         for result in batch:
             builder.add(result)
-            yield from _read_rows(client, result, has_fields=bool("extract" in job.spec or job["example"]))
+            yield from _read_rows(client, result, has_fields=bool("extract" in job.spec or job.example))
     report = builder.finish(client)
     run.is_finished = not report.find(UNREADABLE.code)  # another call may be able to read them
     log_report(report, _log)
     state.verdict = Verdict.of(report)
-    raise_for_report(report, strict=job["strict"])
+    raise_for_report(report, strict=job.strict)
 
 
 def _open_local(job: JobDefinition) -> Client:
     from swarm.local import LocalSettings, open_local
 
-    return open_local(LocalSettings(workers=1, render=bool(job["render"]), **job.select(Part.LOCAL)), os.environ)
+    return open_local(LocalSettings(workers=1, render=bool(job.render), **job.select(Part.LOCAL)), os.environ)
 
 
 def _learn_and_build(job: JobDefinition, request: RequestOptions | None) -> Submission:
-    if job["example"]:
+    if job.example:
         from swarm.crawler.by_example.job import learn_selectors
 
         learned = learn_selectors(job, job.urls, request, interface="python")

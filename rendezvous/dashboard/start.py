@@ -223,10 +223,10 @@ async def start(server: ApiServer, request: PageRequest) -> Page | Redirect | Re
 async def _learn_fields(server: ApiServer, crawl_form: CrawlForm) -> tuple[CrawlForm, Preview]:
     """Return the form with selectors instead of examples, and their preview, or raise ``MalformedInput``."""
     job = await asyncio.to_thread(crawl_form.job)
-    preview = await _make_preview(server, crawl_form.preview_url(), job.spec, job["example"])
+    preview = await _make_preview(server, crawl_form.preview_url(), job.spec, job.example)
     if not preview.learned_fields:
         error = " ".join(preview.remarks[:1]).removeprefix("error: ")
-        raise MalformedInput(f"{error}. {_NOT_RENDERED}" if job["render"] else error)
+        raise MalformedInput(f"{error}. {_NOT_RENDERED}" if job.render else error)
     fields = [*preview.learned_fields.items(), *crawl_form.fields]
     return attrs.evolve(crawl_form, fields=fields, each=preview.learned_each, example=""), preview
 

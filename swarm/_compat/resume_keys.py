@@ -39,11 +39,12 @@ def find_crawl(job: JobDefinition, request: RequestOptions | None) -> ResumeFile
     key: list[object] = [rules_key(build_rules(job)), repr(job.spec)]
     if request is not None:
         key.append(encode(request))
-    if job["label"] or job["reward"]:
-        key.append(encode((job["label"], str(job["reward"] or 0), str(job["budget"]), job["settle"])))
-    if job["example"]:
-        key.append(job["example"])
-    if job["trusted_only"]:
+    options = job.options
+    if options.labels or options.reward_wei:
+        key.append(encode((options.labels, str(options.reward_wei), str(options.budget_wei), options.settle)))
+    if job.example:
+        key.append(job.example)
+    if job.options.trusted_only:
         key.append("trusted-only")
     return ResumeFile.of(key, os.environ)
 
@@ -52,13 +53,13 @@ def find_call(job: JobDefinition, rules: Mapping[str, Any] | None, request: Mapp
     """Return the file of ``crawl()``. Its key has the arguments as they were passed: lists stay lists."""
     passed = msgspec.structs.replace(build_rules(job), **rules or {})
     key = ["crawl()", rules_key(passed), repr(job.spec), repr(request)]
-    return ResumeFile.of([*key, *filter(None, [job["example"], job["trusted_only"]])], os.environ)
+    return ResumeFile.of([*key, *filter(None, [job.example, job.options.trusted_only])], os.environ)
 
 
 def find_spider(job: JobDefinition, arguments: Sequence[str]) -> ResumeFile:
     """Return the file of ``swarm runspider``."""
-    key = ["runspider", os.getcwd(), list(arguments), job["label"], *map(job.values.get, ("budget", "settle"))]
-    return ResumeFile.of([*key, *filter(None, [job["trusted_only"]])], os.environ)
+    key = ["runspider", os.getcwd(), list(arguments), job.options.labels, *map(job.values.get, ("budget", "settle"))]
+    return ResumeFile.of([*key, *filter(None, [job.options.trusted_only])], os.environ)
 
 
 def adopt_list(
@@ -67,8 +68,11 @@ def adopt_list(
     """Move the token of ``swarm submit`` to ``token_file``, and return its resume file."""
     if not any(token_file.parent.parent.glob("*/*")):  # nothing is unfinished, so do not read the list again
         return None
-    choices = [repr(build_template(job)).replace(", trusted=False)", ")"), str(job["budget"])]
-    choices += filter(None, [job["settle"], job["trusted_only"] and "trusted-only"])
+    choices = [repr(build_template(job)).replace(", trusted=False)", ")"), str(job.options.budget_wei)]
+    if job.options.settle:
+        choices.append(job.options.settle)
+    if job.options.trusted_only:
+        choices.append("trusted-only")
     if request is not None:
         choices.append(encode(request).decode())
     fingerprints = (f"{url} {rows}" if rows else url for url, rows in urls.texts())
@@ -76,7 +80,7 @@ def adopt_list(
     for file_name in (token, first_token):
         with suppress(FileNotFoundError):
             token_file.with_name(file_name).replace(token_file)
-    return ResumeFile.of((token, job["output"]), os.environ, legacy_parts=(first_token, job["output"]))
+    return ResumeFile.of((token, job.output), os.environ, legacy_parts=(first_token, job.output))
 
 
 def find_list_name(client: Client, urls: UrlList, host: str | None) -> str | None:

@@ -47,7 +47,8 @@ def open_run_within_budget(
 
     with contextlib.ExitStack() as stack:
         # The servers of other editor windows have the same budget.
-        with contextlib.nullcontext() if definition["budget"] is None else hold_lock("mcp", client.url, wait=True):
+        has_budget = definition.options.budget_wei is not None
+        with hold_lock("mcp", client.url, wait=True) if has_budget else contextlib.nullcontext():
             run = stack.enter_context(open_run(client, build, detach=detach))
         yield run
 

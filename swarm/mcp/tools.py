@@ -200,7 +200,7 @@ def _open_page(client: Client, definition: JobDefinition) -> Iterator[Run]:
         with open_run_within_budget(client, definition, priority=PAGE_PRIORITY, max_attempts=1) as run:
             yield run
     finally:
-        if run is not None and definition["budget"] is None:
+        if run is not None and definition.options.budget_wei is None:
             with contextlib.suppress(ApiError):
                 client.delete_job(run.job)
 

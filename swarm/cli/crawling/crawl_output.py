@@ -65,8 +65,8 @@ def write_crawl(run: Run, definition: JobDefinition, target: Target | None) -> i
         _suggest_try(report, definition)
     print_crawl_summary(client, report, writer.graph)
     if rejection and target:
-        report_kept_output(rejection, job, target, output_format=definition["output_format"], chosen=writer.label)
-    code = exit_code(report, "crawl", strict=definition["strict"], output="kept" if rejection else "written")
+        report_kept_output(rejection, job, target, output_format=definition.output_format, chosen=writer.label)
+    code = exit_code(report, "crawl", strict=definition.strict, output="kept" if rejection else "written")
     if code == ExitCode.INCOMPLETE and report.is_complete:
         print_notice("error: --strict does not accept broken links; --exclude skips them")
     return code
@@ -77,16 +77,16 @@ class _CrawlWriter:
 
     def __init__(self, client: Client, job: str, definition: JobDefinition) -> None:
         self.builder = ReportBuilder(client.job(job))
-        self.graph = LinkGraph(client) if definition["extract"] or definition["example"] else None
+        self.graph = LinkGraph(client) if definition.extract or definition.example else None
         self.changes: Counter[str] = Counter()
-        self.label = "no-ids" if definition["no_ids"] else ""
+        self.label = "no-ids" if definition.no_ids else ""
         self._client = client
         self._definition = definition
 
     def write(self, target: Target | None) -> int:
         """Follow the crawl until it finishes, and return the number of rows or pages written."""
         client, job = self._client, self.builder.job.id
-        output_format = self._definition["output_format"] or "jsonl"
+        output_format = self._definition.output_format or "jsonl"
         to_terminal = target is None and sys.stdout.isatty()
         if to_terminal and output_format != "jsonl":
             show_progress(client, job)  # this format is printed only after the crawl has finished
@@ -99,7 +99,7 @@ class _CrawlWriter:
             return save(client, job, target, rows=self._select_rows, each=self._add_links, **options)
 
     def _select_rows(self, result: Result) -> Iterator[dict[str, Any]]:
-        for row in without_ids(default_rows(result), self._definition["no_ids"]):
+        for row in without_ids(default_rows(result), self._definition.no_ids):
             if "_change" in row:
                 self.changes[row["_change"]] += 1
             yield row
@@ -130,14 +130,14 @@ def _print_changes(report: JobReport, changes: Counter[str], target: Target | No
 def _suggest_try(report: JobReport, job: JobDefinition) -> None:
     """Print the command that tests the first field of a crawl without rows, unless there is a likelier cause."""
     has_cause = report.select(Severity.BAD) or report.find(catalog.INVALID_ROWS.code) or report.find(Skip.NOFOLLOW)
-    if has_cause or report.has_only_failures or not (job["extract"] and report.pages and report.job.crawl):
+    if has_cause or report.has_only_failures or not (job.extract and report.pages and report.job.crawl):
         return
     values = {name: job.values.get(name) for name in ("auto", "each", "render", "wait_for", "scroll", "click")}
     values |= {option.name: job.values.get(option.name) for option in options_of("try", Part.LOCAL)}
-    if not job["auto"]:
-        values["extract"] = dict([next(iter(job["extract"].items()))])
+    if not job.auto:
+        values["extract"] = dict([next(iter(job.extract.items()))])
     arguments = format_arguments({name: value for name, value in values.items() if value})
-    problem = f"no {job['auto']} found" if job["auto"] else "no selector matched"
-    limit = f" on pages that match --extract-from {shell.join(job['extract_from'])}" if job["extract_from"] else ""
+    problem = f"no {job.auto} found" if job.auto else "no selector matched"
+    limit = f" on pages that match --extract-from {shell.join(job.extract_from)}" if job.extract_from else ""
     command = shell.join(["swarm", "try", report.job.crawl.rules.start[0], *arguments])
     print_notice(f"{problem}{limit}; debug it with: {command}")

@@ -36,9 +36,7 @@ __all__: list[str] = []
 def run_crawl(definition: JobDefinition) -> int:
     """Run or resume a crawl, write its rows, and return the exit code."""
     target = read_job_target(definition)
-    if has_markdown_field(definition["extract"]) and (
-        warning := describe_bare_name(target, definition["output_format"])
-    ):
+    if has_markdown_field(definition.extract) and (warning := describe_bare_name(target, definition.output_format)):
         print_warning(warning)
     request = check_crawl(definition)
     rules = build_rules(definition)
@@ -47,17 +45,17 @@ def run_crawl(definition: JobDefinition) -> int:
     def build() -> Submission:
         nonlocal definition
         definition = apply_examples(definition, rules.start, request)  # a resumed job keeps its selectors
-        if definition["reward"]:
+        if definition.options.reward_wei:
             check_account(definition, client.account(), len(rules.start), max_pages=rules.max_pages)
         return build_submission(definition, request)
 
     with (
-        open_swarm(select_local_settings(definition), render=bool(definition["render"])) as client,
+        open_swarm(select_local_settings(definition), render=bool(definition.render)) as client,
         open_run(client, build, resume=resume, target=target, warn=print_warning) as run,
     ):
         if run.receipt is None:
             click.echo("resuming the crawl", err=True)
-        if definition["on_drop"] == "repair":
+        if definition.on_drop == "repair":
             announce_held_rows()
         try:
             code = write_crawl(run, definition, target)
@@ -70,7 +68,7 @@ def run_crawl(definition: JobDefinition) -> int:
         except JobPaused as exc:
             print_error(str(exc), f"{exc.hint}\nthen rerun this command to resume")
             return EXIT_FIELD_DROPPED
-        if definition["reward"]:
+        if definition.options.reward_wei:
             print_cost(client, run.job)
         return code
 
@@ -84,14 +82,14 @@ def check_crawl(job: JobDefinition) -> RequestOptions | None:
         )
     rules = build_rules(job)
     request = RequestArguments(**job.select(Part.REQUEST)).for_urls(lambda: rules.start)
-    if job["example"]:
+    if job.example:
         from swarm.crawler.by_example.job import draft_job
 
         job = draft_job(job)
     build_submission(job, request)
     check_budget(job, len(rules.start))
-    if job["reward"] and job["budget"] is None:
-        cost = show_wei(rules.max_pages * job["reward"])
+    if job.options.reward_wei and job.options.budget_wei is None:
+        cost = show_wei(rules.max_pages * job.options.reward_wei)
         warning = f"without --budget, this crawl may pay for {rules.max_pages:,} pages, which would cost {cost}"
         click.echo(f"warning: {warning}", err=True)
     return request
@@ -100,7 +98,7 @@ def check_crawl(job: JobDefinition) -> RequestOptions | None:
 def select_local_settings(job: JobDefinition) -> dict[str, Any]:
     """Return the settings for the local swarm. When logged in, some apply only to learning from examples."""
     settings = job.select(Part.LOCAL)
-    if job["example"] and is_logged_in():
+    if job.example and is_logged_in():
         from swarm.crawler.by_example.site import FETCH_SETTINGS
 
         return {name: value for name, value in settings.items() if name not in FETCH_SETTINGS}

@@ -18,7 +18,7 @@ def apply_examples(
     job: JobDefinition, urls: Sequence[str], request: RequestOptions | None, *, check: bool = True
 ) -> JobDefinition:
     """Replace a job's examples, if it has any, with selectors, and print them. See ``learn_selectors``."""
-    if not (job["example"] and urls):
+    if not (job.example and urls):
         return job
     from swarm.crawler.by_example.evidence import PageUnavailable
     from swarm.crawler.by_example.job import learn_selectors

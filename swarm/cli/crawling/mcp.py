@@ -76,5 +76,5 @@ def mcp(context: click.Context, /, **options: Any) -> None:
         open_client().close()
     else:
         check_dependencies(["markdown:"])
-    guard = Guard(allow_private=template["allow_private"], allow_unresolved=template["allow_unresolved"])
+    guard = Guard(allow_private=template.allow_private, allow_unresolved=template.allow_unresolved)
     anyio.run(serve_stdio, build_server(Policy(template.values, guard), open_client))

@@ -29,7 +29,7 @@ def open_scheduled_job(schedule: str, words: Sequence[str], output: dict[str, An
     """Yield the submission of a ``crawl``, ``submit`` or ``run`` command line, and add its options to ``output``."""
     job = _read_job(schedule, words, output)
     output.update({name: job[name] for name, default in NO_OUTPUT.items() if job[name] != default})
-    if (job["download"] or job["screenshot"]) and job.command == "crawl" and output.get("output"):
+    if (job.download or job.screenshot) and job.command == "crawl" and output.get("output"):
         raise ConfigurationError(
             "a schedule cannot write the files of --download or --screenshot to its output",
             hint=f"omit -o, and save each run with: swarm results {schedule} --follow -o FILE",
@@ -41,7 +41,7 @@ def open_scheduled_job(schedule: str, words: Sequence[str], output: dict[str, An
     else:
         with open_list(job) as (urls, request):
             yield build_submission(job, request, default_name=schedule, urls=urls)
-    if has_secrets(request) and not job["trusted_only"]:
+    if has_secrets(request) and not job.options.trusted_only:
         print_warning(EXPOSURE_WARNING)
 
 

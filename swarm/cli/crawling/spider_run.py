@@ -85,7 +85,7 @@ def run_spider(
     strict: bool,
 ) -> int:
     """Run or resume a spider, and return the exit code. ``options`` and ``others`` are passed to Scrapy."""
-    check_limit("--name", job["name"], NewJob, "name")
+    check_limit("--name", job.options.name, NewJob, "name")
     build_submission(job)
     arguments = _build_arguments(spider, options, others)
     python = find_python(python, os.environ)
@@ -97,9 +97,11 @@ def run_spider(
         open_swarm(job.select(Part.LOCAL)) as client,
         start_spider(python, arguments) as (process, connection),
     ):
-        if job["reward"]:
+        if job.options.reward_wei:
             check_paid(account := client.account())
-            paid_job = PaidJob.growing("page", reward_wei=job["reward"], budget_wei=job["budget"], settle=job["settle"])
+            paid_job = PaidJob.growing(
+                "page", reward_wei=job.options.reward_wei, budget_wei=job.options.budget_wei, settle=job.options.settle
+            )
             warn_of_costs(paid_job, account)
         messages = read_messages(connection)
         start, _ = next(messages, (None, b""))
@@ -110,7 +112,7 @@ def run_spider(
         resume = _SpiderResume(file, start.feeds, restart)
         build = partial(build_submission, job, default_name=start.spider)
         with open_run(client, build, resume=resume, warn=print_warning) as run:
-            task_fields = {"requires": Requires(labels=job["label"]), "reward_wei": str(job["reward"] or 0)}
+            task_fields = {"requires": Requires(labels=job.options.labels), "reward_wei": str(job.options.reward_wei)}
             bridge = Bridge(client, run.job, connection, task_fields=task_fields, warn=print_warning)
             stored = bridge.load()
             resuming = f"resuming job {run.job} with {stored:,} stored responses"

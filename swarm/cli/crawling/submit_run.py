@@ -51,25 +51,27 @@ def run_list(definition: JobDefinition, *, as_json: bool) -> int:
     target = read_job_target(definition)
     local_settings = definition.select(Part.LOCAL)
     with open_list(definition) as (urls, request):
-        name = definition["name"] or next((Path(source).name for source in definition.urls if is_file(source)), None)
+        name = definition.options.name or next(
+            (Path(source).name for source in definition.urls if is_file(source)), None
+        )
         key = compute_key(definition, request, name, urls=urls)
         token_file = state_directory(os.environ) / "submissions" / key
         released = resume_keys.adopt_list(definition, request, urls, name, token_file)
-        resume = ResumeFile.of_key((key, definition["output"]), released) if target else None
+        resume = ResumeFile.of_key((key, definition.output), released) if target else None
 
         def build() -> Submission:
             default_name = name or _find_host(definition, urls)
             if token_file.exists():
                 click.echo("resuming the interrupted submission", err=True)
                 default_name = name or resume_keys.find_list_name(client, urls, default_name)
-            elif definition["reward"]:
+            elif definition.options.reward_wei:
                 check_account(definition, client.account(), len(urls))
             return build_submission(definition, request, default_name=default_name, urls=urls)
 
         options: dict[str, Any] = {"target": target, "token_file": token_file}
         options["on_progress"] = partial(_show_progress, len(urls))
         with (
-            open_swarm(local_settings, render=bool(definition["render"])) as client,
+            open_swarm(local_settings, render=bool(definition.render)) as client,
             open_run(client, build, resume=resume, detach=True, warn=print_warning, **options) as run,
         ):
             if run.receipt is not None and as_json:
@@ -79,7 +81,7 @@ def run_list(definition: JobDefinition, *, as_json: bool) -> int:
             if target is not None:
                 return _export(run, definition, target)
             if _should_wait(definition, as_json=as_json):
-                return watch_job(client, run.job, local_settings, strict=definition["wait"])
+                return watch_job(client, run.job, local_settings, strict=definition.wait)
             return 0
 
 
@@ -87,12 +89,12 @@ def run_list(definition: JobDefinition, *, as_json: bool) -> int:
 def open_list(job: JobDefinition) -> Iterator[tuple[Urls, RequestOptions | None]]:
     """Validate a job, and yield its URLs and its request options."""
     kind = build_template(job)["kind"]
-    if job["kind"] is not None or job["spec"] is not None:
+    if job.kind is not None or job.given_spec is not None:
         _check_spec(kind, job.spec)
     options = InputOptions.of(
         job,
         reserved_names=job.spec.get("extract", ()) if kind == "scrape" else URL_FIELDS,
-        max_columns_bytes=MAX_META_BYTES - len(encode({**job["meta"], COLUMNS_KEY: []})),
+        max_columns_bytes=MAX_META_BYTES - len(encode({**job.meta, COLUMNS_KEY: []})),
     )
     with open_urls(job.urls, options) as urls:
         check_budget(job, len(urls))
@@ -100,15 +102,15 @@ def open_list(job: JobDefinition) -> Iterator[tuple[Urls, RequestOptions | None]
 
 
 def _check_options(job: JobDefinition, *, as_json: bool) -> None:
-    if job["output"] is None and (job["output_format"] or job["no_ids"] or job["table"] != TABLE):
+    if job.output is None and (job.output_format or job.no_ids or job.table != TABLE):
         raise ConfigurationError("--format, --table and --no-ids require --output", hint="example: -o rows.csv")
-    if job["output"] is not None and (job["detach"] or as_json):
+    if job.output is not None and (job.detach or as_json):
         raise ConfigurationError(
             "--output cannot be used with --detach or --json", hint="export later with: swarm results"
         )
-    if job["detach"] and job["wait"]:
+    if job.detach and job.wait:
         raise ConfigurationError("--detach and --wait cannot be used together", hint="choose one")
-    if job["detach"] and not is_logged_in():
+    if job.detach and not is_logged_in():
         raise ConfigurationError(
             "--detach requires a running root, but you are not logged in",
             hint="start one with 'swarm-root run', or log in with 'swarm login URL'",
@@ -165,13 +167,13 @@ def _print_job(run: Run, urls: Urls, *, to_stderr: bool) -> None:
 
 
 def _should_wait(job: JobDefinition, *, as_json: bool) -> bool:
-    if job["wait"] or not is_logged_in():
+    if job.wait or not is_logged_in():
         return True
-    return sys.stderr.isatty() and not (as_json or job["detach"])
+    return sys.stderr.isatty() and not (as_json or job.detach)
 
 
 def _export(run: Run, job: JobDefinition, target: Target) -> int:
-    write = partial(write_job, run.client, run.job, target, job["output_format"], no_ids=job["no_ids"])
+    write = partial(write_job, run.client, run.job, target, job.output_format, no_ids=job.no_ids)
     with clean_up_on_signals():
         code = watch_job(run.client, run.job, strict=True, export=write)
     run.is_finished = code not in (EXIT_INTERRUPTED, ExitCode.UNAVAILABLE) and run.client.job(run.job).done

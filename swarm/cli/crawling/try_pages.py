@@ -85,7 +85,7 @@ def try_pages(job: JobDefinition, *, pages: int, row_format: str | None) -> int:
     from swarm.web.fetcher import FetchSettings
     from swarm.web.own_request import PLAIN
 
-    names = [*job["example"], *job["extract"]]
+    names = [*job.example, *job.extract]
     with open_urls(job.urls, InputOptions.of(job, reserved_names=names or URL_FIELDS)) as urls:
         total, sample = len(urls), list(islice(urls, pages))
     request = RequestArguments(**job.select(Part.REQUEST)).for_urls(lambda: [url for url, _ in sample])
@@ -105,7 +105,7 @@ def try_pages(job: JobDefinition, *, pages: int, row_format: str | None) -> int:
     report_invalid_rows(broken)
     if total > len(sample):
         click.echo(f"fetched {len(sample)} of {total} URLs; use --pages to fetch more", err=True)
-    if job["extract"] and sys.stderr.isatty() and not failures:
+    if job.extract and sys.stderr.isatty() and not failures:
         _suggest_commands(job)
     return EXIT_REFUSED if failures else 0
 

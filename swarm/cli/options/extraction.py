@@ -24,8 +24,8 @@ def extraction_options(command: Callable[..., Any]) -> Callable[..., Any]:
         extract += tuple(f"{name}={name}:" for name in [*options] if name in page_fields and options.pop(name))
         values = {name: options[name] for name in ("each", "require")} | {"auto": options.pop("auto")}
         job = JobDefinition("try", (), {"extract": extract, "schema": schema, **values})
-        options |= {"extract": tuple(f"{name}={text}" for name, text in job["extract"].items()), "each": job["each"]}
-        return command(schema=job["schema"], **options)
+        options |= {"extract": tuple(f"{name}={text}" for name, text in job.extract.items()), "each": job.each}
+        return command(schema=job.schema, **options)
 
     return add_flags(("extract", "each", "auto", *page_fields, "require", "schema"))(wrapper)
 
@@ -45,7 +45,7 @@ def task_spec(
     values = {"extract": tuple(extract), "each": each, "require": tuple(require), "spec": spec, "schema": schema}
     job = JobDefinition("submit", (), values)
     if here or not is_logged_in():
-        check_dependencies(job["extract"].values())
+        check_dependencies(job.extract.values())
     return job.spec
 
 

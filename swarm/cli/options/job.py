@@ -87,12 +87,12 @@ def open_job_file(path: Path) -> JobFile:
 
 def warn_of_unmatchable_globs(job: JobDefinition) -> None:
     """Warn about globs that no path or URL can match."""
-    for option in (option for option in OPTIONS.values() if option.metavar == "GLOB"):
-        for glob in job[option.name]:
+    for name, globs in (("extract_from", job.extract_from), ("include", job.include), ("exclude", job.exclude)):
+        for glob in globs:
             start = glob.partition("*")[0]
             if not start.startswith(("/", "http")) and not "http".startswith(start):
                 hint = f"paths start with /; use '/{glob}', or '*{glob}' to match any prefix"
-                print_warning(f"{option.flag} {glob} matches nothing: {hint}")
+                print_warning(f"{OPTIONS[name].flag} {glob} matches nothing: {hint}")
 
 
 def define_job(command: str, values: dict[str, Any]) -> JobDefinition:
@@ -120,7 +120,7 @@ def check_job(job: JobDefinition) -> JobDefinition:
 
     warn_of_unmatchable_globs(job)
     if job.command == "try" or not is_logged_in():
-        check_dependencies(job["extract"].values())
+        check_dependencies(job.extract.values())
     return job
 
 

@@ -69,8 +69,8 @@ def target_of(
 
 def read_job_target(job: JobDefinition) -> Target | None:
     """Validate a job's output options, as ``target_of`` does."""
-    markdown = has_markdown_field(job["extract"])
-    return target_of(job["output"], job["output_format"], job["table"], no_ids=job["no_ids"], markdown=markdown)
+    markdown = has_markdown_field(job.extract)
+    return target_of(job.output, job.output_format, job.table, no_ids=job.no_ids, markdown=markdown)
 
 
 def without_ids(rows: Iterable[dict[str, Any]], no_ids: bool) -> Iterator[dict[str, Any]]:

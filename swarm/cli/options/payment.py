@@ -19,9 +19,9 @@ if TYPE_CHECKING:
 def check_budget(job: JobDefinition, tasks: int) -> None:
     """Raise ``ConfigurationError`` if the budget does not cover this many tasks."""
     total_wei, cost = _estimate_cost(job, tasks)
-    if job["budget"] is not None and total_wei > job["budget"]:
+    if job.options.budget_wei is not None and total_wei > job.options.budget_wei:
         raise ConfigurationError(
-            f"budget_exceeded: {cost}, but the budget is {show_wei(job['budget'])}",
+            f"budget_exceeded: {cost}, but the budget is {show_wei(job.options.budget_wei)}",
             hint="nothing was submitted; raise --budget, or lower --reward",
         )
 
@@ -30,13 +30,21 @@ def check_account(job: JobDefinition, account: AccountView, tasks: int, *, max_p
     """Check that the swarm can pay for a job, and warn if gas exceeds its rewards. A crawl has ``max_pages``."""
     check_paid(account)
     _check_allowance(job, account, tasks)
-    if not job["reward"]:
+    options = job.options
+    if not options.reward_wei:
         return
-    terms = {"reward_wei": job["reward"], "settle": job["settle"]}
     if max_pages is None:
-        warn_of_costs(PaidJob(payments=tasks + _estimate_checks(job, tasks), **terms), account)
+        payments = tasks + _estimate_checks(job, tasks)
+        paid_job = PaidJob(payments=payments, reward_wei=options.reward_wei, settle=options.settle)
     else:
-        warn_of_costs(PaidJob.growing("page", budget_wei=job["budget"], max_tasks=max_pages, **terms), account)
+        paid_job = PaidJob.growing(
+            "page",
+            reward_wei=options.reward_wei,
+            budget_wei=options.budget_wei,
+            settle=options.settle,
+            max_tasks=max_pages,
+        )
+    warn_of_costs(paid_job, account)
 
 
 def warn_of_costs(job: PaidJob, account: AccountView) -> None:
@@ -70,9 +78,9 @@ def _estimate_cost(job: JobDefinition, tasks: int) -> tuple[int, str]:
     """Return the total reward in wei, and a clause that states it."""
     checks = _estimate_checks(job, tasks)
     work = number_of(tasks, "task") + (f" and {number_of(checks, 'spot check')}" if checks else "")
-    total_wei = (tasks + checks) * (job["reward"] or 0)
+    total_wei = (tasks + checks) * job.options.reward_wei
     return total_wei, f"the rewards for {work} total {show_wei(total_wei)}"
 
 
 def _estimate_checks(job: JobDefinition, tasks: int) -> int:
-    return estimate_refetches(tasks) if job["acceptance"] == "spot-check" else 0
+    return estimate_refetches(tasks) if job.options.acceptance == "spot-check" else 0

@@ -70,8 +70,14 @@ class InputOptions:
     @classmethod
     def of(cls, job: JobDefinition, **limits: Any) -> InputOptions:
         """Return a job's input options, with ``reserved_names`` and ``max_columns_bytes`` from ``limits``."""
-        options = {name: job[name] for name in ("url_column", "columns", "sheet", "encoding")}
-        return cls(**options, keep_routes=bool(job.spec.get("render")), **limits)
+        return cls(
+            url_column=job.url_column,
+            columns=job.columns,
+            sheet=job.sheet,
+            encoding=job.encoding,
+            keep_routes=bool(job.spec.get("render")),
+            **limits,
+        )
 
 
 class Urls:

@@ -122,14 +122,12 @@ async def gather_evidence(job: JobDefinition, urls: Sequence[str], request: Requ
 
 async def _propose(job: JobDefinition, page: Capture, parser: Parser) -> Evidence:
     try:
-        found = await parser.analyze(
-            "learning.examples.propose_selectors", [page], examples=job["example"], each=job["each"]
-        )
+        found = await parser.analyze("learning.examples.propose_selectors", [page], examples=job.example, each=job.each)
     except TaskFailed as exc:
         if exc.reason not in (Reason.BAD_SPEC, NEEDS_RENDERING):
             raise
         hint = f"copy each value from {page.final_url}"
-        if exc.reason == NEEDS_RENDERING and not job["render"]:
+        if exc.reason == NEEDS_RENDERING and not job.render:
             hint = f"to run its scripts, add {job.spell(OPTIONS['render'])} auto"
         raise InvalidOption("example", f"{job.spell(OPTIONS['example'])}: {exc.detail}", hint=hint) from exc
     candidates = {name: [Candidate(**one) for one in field] for name, field in found["candidates"].items()}
@@ -163,7 +161,7 @@ async def _check(
         evidence.pages[url] = linked
         if is_parent:
             pending.extend(await list_links(linked, "similar"))
-        if job["extract_from"] and not matches(url, job["extract_from"]):
+        if job.extract_from and not matches(url, job.extract_from):
             return
         if not is_parent and evidence.is_similar(rows):
             evidence.similar[url] = rows
@@ -207,7 +205,7 @@ async def _learn_kind(evidence: Evidence, job: JobDefinition, *, fetch: Fetch, p
         kind = await parser.analyze(
             "learning.kinds.describe_kind",
             list(pages.values()),
-            examples=job["example"],
+            examples=job.example,
             fields=fields,
             related=related,
         )

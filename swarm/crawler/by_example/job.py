@@ -39,7 +39,7 @@ def replace_examples(
     job: JobDefinition, fields: Mapping[str, str], each: str | None, *, interface: Interface = "command line"
 ) -> JobDefinition:
     """Return a job with fields instead of its examples, or raise ``InvalidOption``."""
-    if repeated := [name for name in fields if name in job["extract"]]:
+    if repeated := [name for name in fields if name in job.extract]:
         options = " and ".join(job.spell(OPTIONS[name]) for name in ("example", "extract"))
         raise InvalidOption("example", f"the field {repeated[0]} is given in both {options}")
     values = job.values | {"example": None, "each": each, "extract": {**fields, **job.values.get("extract", {})}}
@@ -48,7 +48,7 @@ def replace_examples(
 
 def draft_job(job: JobDefinition, *, interface: Interface = "command line") -> JobDefinition:
     """Return a job with placeholder fields, so that its other options can be validated before any request."""
-    return replace_examples(job, dict.fromkeys(job["example"], "json:"), job["each"], interface=interface)
+    return replace_examples(job, dict.fromkeys(job.example, "json:"), job.each, interface=interface)
 
 
 def learn_selectors(
@@ -73,7 +73,7 @@ def learn_selectors(
         PageUnavailable: The page could not be fetched.
     """
     draft_job(job, interface=interface)
-    urls = normalize_start_urls(urls, keep_routes=bool(job["render"]))
+    urls = normalize_start_urls(urls, keep_routes=bool(job.render))
     gather = partial(gather_evidence, job, urls, request or PLAIN, check=check)
     with anyio.from_thread.start_blocking_portal("trio") as portal:  # the caller may have its own event loop
         evidence = portal.call(gather)

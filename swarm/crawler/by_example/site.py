@@ -30,11 +30,11 @@ async def open_site(
 ) -> AsyncIterator[Fetch]:
     """Log in if necessary, and yield a function that fetches and renders a page within the rate limit."""
     settings = FetchSettings(**{name: one for name, one in job.select(Part.LOCAL).items() if name in FETCH_SETTINGS})
-    gate = RateGate(job["rate_per_s"])
+    gate = RateGate(job.rate_per_s)
     # Without selectors, there is no way to tell whether a page needs its scripts.
     spec = RenderSpec.of(job.spec | {"render": job.spec.get("render") and "always", "screenshot": False})
     site = open_direct_site(
-        settings, request, parser, renders=bool(spec.render), first_url=first_url, gate=gate, purpose=job["purpose"]
+        settings, request, parser, renders=bool(spec.render), first_url=first_url, gate=gate, purpose=job.purpose
     )
     async with site as (get, renderer):
 

@@ -34,7 +34,7 @@ from swarm.wire import (
 )
 
 #: The default time limit for a crawl.
-MAX_TIME_S: Final[float] = JobDefinition("crawl", (), {})["max_time"]
+MAX_TIME_S: Final = JobDefinition("crawl", (), {}).max_time
 #: A rendered page waits for a tab, and for the rate limit on each of its requests. A large file takes as long.
 RENDER_MAX_RUN_S: Final = 900.0
 
@@ -65,7 +65,7 @@ def build_rules(job: JobDefinition) -> CrawlRules:
     try:
         if not job.urls:
             raise MalformedInput("enter a start URL")
-        start = normalize_start_urls(job.urls, keep_routes=bool(job["render"]))
+        start = normalize_start_urls(job.urls, keep_routes=bool(job.render))
         check_limit("URL", start, CrawlRules, "start")
     except (MalformedInput, ConfigurationError) as exc:
         raise InvalidOption("urls", str(exc), hint="example: https://example.com/") from exc
@@ -94,7 +94,7 @@ def build_submission(
             build_rules(job),
             job.spec,
             name=default_name,
-            max_time_s=job["max_time"],
+            max_time_s=job.max_time,
             request=request,
             labels=options.labels,
             reward_wei=options.reward_wei,
@@ -102,7 +102,7 @@ def build_submission(
     else:
         tasks = () if urls is None else cast("tuple[NewTask, ...]", _iter_tasks(job, urls))
         submission = Submission(tasks=tasks, name=default_name, request=request)
-    return msgspec.structs.replace(options.apply_to(submission), on_drop=job["on_drop"])
+    return msgspec.structs.replace(options.apply_to(submission), on_drop=job.on_drop)
 
 
 def _iter_tasks(job: JobDefinition, urls: UrlList) -> Iterator[NewTask]:
@@ -116,24 +116,24 @@ def _iter_tasks(job: JobDefinition, urls: UrlList) -> Iterator[NewTask]:
 
 def build_template(job: JobDefinition) -> dict[str, Any]:
     """Return the fields that all tasks of a list share. Their order is part of the released resume keys."""
-    kind = job["kind"] or ("scrape" if job["extract"] else "fetch")
-    if job["purpose"] and kind not in PURPOSE_KINDS:
+    kind = job.kind or ("scrape" if job.extract else "fetch")
+    if job.purpose and kind not in PURPOSE_KINDS:
         raise ConfigurationError(f"--purpose cannot be used with --kind {kind}", hint="use --kind fetch or scrape")
-    if len(encode(job["meta"])) > MAX_META_BYTES:
+    if len(encode(job.meta)) > MAX_META_BYTES:
         raise ConfigurationError(f"--meta can be at most {MAX_META_BYTES} bytes in total")
     # The keys of --spec belong to the task kind, even if they have the names of options.
-    labels = list_worker_labels(job.spec if job["extract"] else job.select(Part.SPEC))
+    labels = list_worker_labels(job.spec if job.extract else job.select(Part.SPEC))
     template = {
         "kind": kind,
         "spec": job.spec,
-        "meta": job["meta"],
-        "priority": job["priority"],
-        "tier": job["tier"],
-        "requires": Requires(labels=(*job["label"], *labels)),
-        **({"reward_wei": str(job["reward"])} if job["reward"] else {}),
-        **({"max_run_s": RENDER_MAX_RUN_S} if job["render"] else {}),
+        "meta": job.meta,
+        "priority": job.priority,
+        "tier": job.tier,
+        "requires": Requires(labels=(*job.options.labels, *labels)),
+        **({"reward_wei": str(job.options.reward_wei)} if job.options.reward_wei else {}),
+        **({"max_run_s": RENDER_MAX_RUN_S} if job.render else {}),
     }
-    limits = {"max_run_s": job["timeout"], "max_attempts": job["attempts"]}
+    limits = {"max_run_s": job.timeout, "max_attempts": job.attempts}
     return template | {name: value for name, value in limits.items() if value is not None}
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Any, Final
+from typing import Any, Final, Generic, TypeVar, cast
 
 import orjson
 
@@ -23,6 +23,7 @@ from swarm.jobs.validation import (
     spell_option,
     split_pairs,
 )
+from swarm.wire import OnDrop
 
 __all__ = [
     "InvalidOption",
@@ -37,10 +38,24 @@ __all__ = [
 #: The pseudo-element at the end of a CSS selector.
 _PSEUDO_ELEMENT: Final = re.compile(r"::(?:text|attr\([^()]*\))(?=\s*(?:,|$))")
 _UNSET: Final[Mapping[Kind, Any]] = {Kind.FLAG: False, Kind.SWITCH: False, Kind.LIST: ()}
+_T = TypeVar("_T")
+
+
+class _Value(Generic[_T]):
+    """A typed attribute for the option of the same name."""
+
+    def __set_name__(self, owner: type, name: str) -> None:
+        self._name = name
+
+    def __get__(self, job: JobDefinition, owner: type) -> _T:
+        return cast("_T", job[self._name])
 
 
 class JobDefinition:
-    """A job's URLs and options. ``job[name]`` is an option's parsed value, or its default.
+    """A job's URLs and options.
+
+    An attribute such as ``job.extract`` is an option's parsed value, or its default. ``job[name]`` is the same value
+    without a type, for loops over the option tables.
 
     Args:
         command: ``crawl``, ``submit`` or ``try``.
@@ -57,6 +72,47 @@ class JobDefinition:
         InvalidOption: An option is unknown or invalid.
     """
 
+    extract = _Value[dict[str, str]]()
+    each = _Value[str | None]()
+    auto = _Value[str | None]()
+    example = _Value[dict[str, str]]()
+    require = _Value[tuple[str, ...]]()
+    schema = _Value[dict[str, Any] | None]()
+    extract_from = _Value[tuple[str, ...]]()
+    purpose = _Value[str | None]()
+    next = _Value[str | None]()
+    next_param = _Value[dict[str, str]]()
+    detail = _Value[str | None]()
+    detail_extract = _Value[dict[str, str]]()
+    download = _Value[tuple[str, ...]]()
+    unique = _Value[tuple[str, ...]]()
+    render = _Value[str | None]()
+    screenshot = _Value[bool]()
+    url_column = _Value[str | None]()
+    columns = _Value[str | None]()
+    sheet = _Value[str | None]()
+    encoding = _Value[str | None]()
+    output = _Value[str | None]()
+    output_format = _Value[str | None]()
+    table = _Value[str]()
+    no_ids = _Value[bool]()
+    include = _Value[tuple[str, ...]]()
+    exclude = _Value[tuple[str, ...]]()
+    max_time = _Value[float]()
+    strict = _Value[bool]()
+    on_drop = _Value[OnDrop | None]()
+    detach = _Value[bool]()
+    wait = _Value[bool]()
+    kind = _Value[str | None]()
+    timeout = _Value[float | None]()
+    attempts = _Value[int | None]()
+    priority = _Value[int]()
+    tier = _Value[str]()
+    meta = _Value[dict[str, str]]()
+    rate_per_s = _Value[float | None]()
+    allow_private = _Value[bool]()
+    allow_unresolved = _Value[bool]()
+
     def __init__(
         self, command: str, urls: Iterable[str], values: Mapping[str, Any], *, interface: Interface = "command line"
     ) -> None:
@@ -72,13 +128,18 @@ class JobDefinition:
         self.options = JobOptions.from_parsed(self._parsed, interface)
         self.spec = self._build_spec()
 
-    def __getitem__(self, name: str) -> Any:
+    def __getitem__(self, name: str) -> object:
         option = OPTIONS[name]
         if name in self._parsed:
             return self._parsed[name]
         if option.default is None:
             return {} if option.kind is Kind.PAIRS else _UNSET.get(option.kind)
         return option.parse(option.default) if option.parse else option.default
+
+    @property
+    def given_spec(self) -> dict[str, Any] | None:
+        """The value of ``--spec``, without the keys that other options add."""
+        return self._parsed.get("spec")
 
     def select(self, part: Part) -> dict[str, Any]:
         """Return the parsed values of the options of one part that are set."""
@@ -91,36 +152,34 @@ class JobDefinition:
     def _build_spec(self) -> dict[str, Any]:
         page_fields = [name for name, is_on in self.values.items() if OPTIONS[name].part is Part.FIELD and is_on]
         with attribute_errors(OPTIONS["extract"], self._interface):
-            if repeated := [name for name in page_fields if name in self["extract"]]:
+            if repeated := [name for name in page_fields if name in self.extract]:
                 raise ConfigurationError(f"{self.spell(OPTIONS['extract'])}: {repeated[0]} is given twice")
         if page_fields:
-            self._parsed["extract"] = self["extract"] | {name: f"{name}:" for name in page_fields}
-        if self["auto"]:
-            self._expand_auto()
+            self._parsed["extract"] = self.extract | {name: f"{name}:" for name in page_fields}
+        if self.auto:
+            self._expand_auto(self.auto)
         for name, value in self._parsed.items():
             required = OPTIONS[name].requires
-            if value and required and not self[required] and not (required == "extract" and self["example"]):
+            if value and required and not self[required] and not (required == "extract" and self.example):
                 other = OPTIONS[required]
                 hint = other.example and f"example: {self.spell(other)} {shell.quote(other.example)}"
                 raise InvalidOption(name, f"{self.spell(OPTIONS[name])} requires {self.spell(other)}", hint=hint)
-        if self["extract"]:
-            self._check_fields(self["extract"], self["each"])
+        if self.extract:
+            self._check_fields(self.extract, self.each)
         values = {name: value for name, value in self.select(Part.SPEC).items() if value}
-        return (self["spec"] or {}) | {name: list(one) if type(one) is tuple else one for name, one in values.items()}
+        return (self.given_spec or {}) | {
+            name: list(one) if type(one) is tuple else one for name, one in values.items()
+        }
 
-    def _expand_auto(self) -> None:
+    def _expand_auto(self, page_type: str) -> None:
         from swarm.crawler.jobs.auto import expand_auto
 
-        auto = f"{self.spell(OPTIONS['auto'])} {self['auto']}"
-        for name in ("example", "each") if self["auto"] != "table" else ("example",):
+        auto = f"{self.spell(OPTIONS['auto'])} {page_type}"
+        for name in ("example", "each") if page_type != "table" else ("example",):
             if self[name]:
                 raise InvalidOption(name, f"{self.spell(OPTIONS[name])} cannot be used with {auto}")
-        used = [
-            name
-            for name in (*self["require"], *self["unique"], *self["download"])
-            if name not in self["detail_extract"]
-        ]
-        self._parsed |= expand_auto(self["auto"], self["extract"], self["each"], used)
+        used = [name for name in (*self.require, *self.unique, *self.download) if name not in self.detail_extract]
+        self._parsed |= expand_auto(page_type, self.extract, self.each, used)
 
     def _check_fields(self, fields: Mapping[str, str], each: str | None) -> None:
         """Reject invalid fields early, because they would fail every task of the job."""
@@ -148,7 +207,7 @@ class JobDefinition:
                 "as in 'title=h1 text:'"
             )
             raise InvalidOption("extract", f"{extract}: {exc}", hint=hint) from exc
-        if unknown := [name for name in self["require"] if name not in fields and name not in self["example"]]:
+        if unknown := [name for name in self.require if name not in fields and name not in self.example]:
             message = f"{require} {unknown[0]} is not an extracted field"
             raise InvalidOption("require", message, hint=f"available fields: {', '.join(fields)}")
 

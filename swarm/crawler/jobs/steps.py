@@ -37,29 +37,30 @@ def check_steps(job: JobDefinition, request: RequestOptions | None) -> None:
         for name, other in ((name, other) for name in names for other in others if {name, other} <= given):
             raise InvalidOption(other, f"{spell(other)} cannot be used with {spell(name)}: {reason}")
     if request is not None and request.method != "GET":
-        if not job["next_param"]:
+        if not job.next_param:
             hint = f"for a single request, use: swarm submit URL {OPTIONS['body'].flag} …"
             raise InvalidOption("body", f"a crawl with a request body requires {spell('next_param')}", hint=hint)
         _check_body(request.body)
-    if job["detail"]:
-        if not job["extract"]:
+    if job.detail:
+        if not job.extract:
             raise InvalidOption("detail", f"{spell('detail')} requires {spell('extract')}")
-        _check_selectors(job, "detail", {"detail": job["detail"]}, each=job["each"])
-        _check_selectors(job, "detail_extract", job["detail_extract"])
-    if job["next"]:
-        _check_selectors(job, "next", {"next": job["next"]})
-    if cursors := {name: text for name, text in job["next_param"].items() if not read_increment(text)}:
+        _check_selectors(job, "detail", {"detail": job.detail}, each=job.each)
+        _check_selectors(job, "detail_extract", job.detail_extract)
+    if job.next:
+        _check_selectors(job, "next", {"next": job.next})
+    if cursors := {name: text for name, text in job.next_param.items() if not read_increment(text)}:
         _check_selectors(job, "next_param", cursors)
 
-    fields = [*job["extract"], *job["detail_extract"]]
-    for name in job["detail_extract"]:
-        if name in job["extract"] or name.startswith("_"):
+    fields = [*job.extract, *job.detail_extract]
+    for name in job.detail_extract:
+        if name in job.extract or name.startswith("_"):
             raise InvalidOption("detail_extract", f"{spell('detail_extract')} {name}: this name is already in use")
-    for option, known in (("download", fields), ("unique", [*fields, DETAIL_URL] if job["detail"] else fields)):
-        if unknown := [name for name in job[option] if name not in known]:
+    key_fields = [*fields, DETAIL_URL] if job.detail else fields
+    for option, chosen, known in (("download", job.download, fields), ("unique", job.unique, key_fields)):
+        if unknown := [name for name in chosen if name not in known]:
             message = f"{spell(option)} {unknown[0]} is not an extracted field"
             raise InvalidOption(option, message, hint=f"available fields: {', '.join(known)}")
-    if taken := [name for name in job["download"] if f"{name}_path" in fields]:
+    if taken := [name for name in job.download if f"{name}_path" in fields]:
         raise InvalidOption("download", f"{spell('download')} {taken[0]} would replace the field {taken[0]}_path")
 
 
