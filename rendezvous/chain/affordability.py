@@ -19,6 +19,7 @@ from rendezvous.chain.gas_limits import GasBudget
 from rendezvous.chain.planner import Shortage, describe_limit, describe_low_funds
 from rendezvous.chain.view import AlertCondition, ChainView, OutboxRules
 from rendezvous.money.commitments import Commitments
+from rendezvous.money.gas import round_up_to_gwei
 from rendezvous.money.headroom import (
     COLLATERAL,
     FUNDS,
@@ -47,12 +48,12 @@ def price_tasks(price: GasPrice) -> TaskCosts:
     """Return the most that each of a task's transactions costs."""
     funding, settlement, top_up = estimate_single_transactions(storage_scale=price.storage_scale)
     largest_gas = max(funding.gas, settlement.gas, top_up.gas)
+    margin_gas = add_gas_margin(round(largest_gas * _OVERESTIMATE)) - largest_gas
     return TaskCosts(
-        funding_wei=price.compute_fees(funding),
-        settlement_wei=price.compute_fees(settlement),
-        top_up_wei=price.compute_fees(top_up),
-        margin_wei=(add_gas_margin(round(largest_gas * _OVERESTIMATE)) - largest_gas)
-        * (price.base_fee_wei + price.tip_wei),
+        funding_wei=round_up_to_gwei(price.compute_fees(funding)),
+        settlement_wei=round_up_to_gwei(price.compute_fees(settlement)),
+        top_up_wei=round_up_to_gwei(price.compute_fees(top_up)),
+        margin_wei=round_up_to_gwei(margin_gas * (price.base_fee_wei + price.tip_wei)),
     )
 
 
@@ -160,10 +161,10 @@ class Affordability:
     def has_commitments(self) -> bool:
         return bool(self._commitments.needs or self._commitments.debts_wei)
 
-    @property
-    def spare_wei(self) -> Wei:
-        """The ether that channels may lock for future tasks."""
-        return max(0, self._left_wei[FUNDS] - self._kept_wei[FUNDS] - self._costs.margin_wei - self._costs.top_up_wei)
+    def find_spare_wei(self, *, top_ups: int) -> Wei:
+        """Return the ether that a batch of top-ups may lock for future tasks, after its own gas."""
+        gas_wei = top_ups * self._costs.top_up_wei + self._costs.margin_wei
+        return max(0, self._left_wei[FUNDS] - self._kept_wei[FUNDS] - gas_wei)
 
     def select(self, queued: Sequence[Intent]) -> list[Intent]:
         """Return the intents that may be signed: first those that workers wait for, then the others that fit."""
@@ -213,7 +214,8 @@ class Affordability:
             if intent.kind is IntentKind.FAIL:
                 add_if_affordable(intent)
         left_wei.subtract(self._kept_wei)
-        for intent in queued:
+        # A task is funded again when a result awaits confirmation, and that result is paid only afterwards.
+        for intent in sorted(queued, key=lambda each: each.generation == 1):
             if intent.kind is not IntentKind.FAIL:
                 add_if_affordable(intent)
         return selected, list(refused.values())

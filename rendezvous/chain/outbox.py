@@ -150,7 +150,8 @@ class Outbox:
         except (RpcUnreachable, RpcError):
             await self.update_limits(backlog)  # tasks keep running at the last known price
             raise
-        await self._measure_surcharges(view)
+        if view.lost(backlog.sender) is None:
+            await self._measure_surcharges(view)
         if any(intent.kind in (IntentKind.CREATE, IntentKind.FUND) for intent in backlog.queued):
             self._funded_ahead = await self._ledger.read(count_funded_ahead)
         backlog = await self.update_limits(backlog)
@@ -194,9 +195,12 @@ class Outbox:
         )
 
     async def update_limits(self, backlog: ops.Backlog) -> ops.Backlog:
-        """Tell the scheduler what the root can afford at the last known price. Return the backlog with its holds."""
+        """Tell the scheduler what the root can afford at the last known price. Return the backlog with its holds.
+
+        While the node has another chain, its balances mean nothing, so the scheduler keeps the earlier limits.
+        """
         view, sender = self.seen, backlog.sender
-        if view is None:
+        if view is None or view.lost(sender) is not None:
             return backlog
         commitments = await self._ledger.read(partial(read_commitments, sender=sender.address, now=self._ledger.now()))
         self._affordability = affordability = Affordability(
@@ -509,7 +513,8 @@ class Outbox:
                 escrow_wei -= tx.draw_wei
                 if tx.nonce < nonce:  # a later one can be planned again when its turn comes
                     wallet_wei -= tx.value_wei + tx.gas * tx.attempts[-1].max_fee_wei
-        spare_wei = self._affordable.spare_wei + sum(tx.value_wei + tx.draw_wei for tx in replaced)
+        spare_wei = self._affordable.find_spare_wei(top_ups=len(intents))
+        spare_wei += sum(tx.value_wei + tx.draw_wei for tx in replaced)
         return Planner(
             chain=self._chain,
             view=view,

@@ -17,7 +17,7 @@ from swarm.errors import RpcError
 from swarm.eth.abi import WORD_BYTES
 from swarm.eth.calldata import selector
 from swarm.eth.gas import CREATE_GAS, GasPrice
-from swarm.eth.json_rpc import is_rate_limited, is_unknown_method
+from swarm.eth.json_rpc import is_execution_error, is_rate_limited, is_unknown_method
 from swarm.model import Wei
 
 __all__: list[str] = []
@@ -72,7 +72,7 @@ async def _fetch_storage_scale(chain: PayerOnChain) -> float:
             for batch in (tasks[:1], tasks)
         ]
     except RpcError as exc:
-        if is_rate_limited(exc):
+        if not is_execution_error(exc):
             raise
         return 1.0  # for example, the wallet is empty
     return max(1.0, round((large - small) / (SAMPLE_TASKS - 1) / CREATE_GAS, 1))

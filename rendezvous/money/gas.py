@@ -16,8 +16,8 @@ __all__: list[str] = []
 
 #: Daily limits apply to any period of this length.
 DAY_S: Final = 86_400.0
-#: Charges are stored in gwei, rounded up, so that SQL can add them.
-_GWEI: Final = 10**9
+#: Gas costs are stored in gwei, rounded up, because wei overflow SQL integers.
+GWEI: Final = 10**9
 
 #: The requester whose allowance pays for an intent. A channel is funded for the latest task that it has accepted.
 OWNER_OF_INTENT: Final = """
@@ -66,11 +66,15 @@ _CHARGE: Final = Sql("""
 _DELETE_CHARGES: Final = Sql("DELETE FROM gas_charges WHERE sender = :sender AND (nonce = :nonce OR at < :before)")
 
 
+def round_up_to_gwei(amount_wei: Wei) -> Wei:
+    return -(-amount_wei // GWEI) * GWEI
+
+
 def record_gas(tx: Transaction, sender: Address, nonce: int, *, fee_wei: Wei, plan: Plan) -> None:
     """Divide a final transaction's fee among the requesters of its items."""
     delete_gas(tx, sender, nonce)
     for owner, share_wei in plan.divide(fee_wei).items():
-        cost_gwei = -(-share_wei // _GWEI)
+        cost_gwei = round_up_to_gwei(share_wei) // GWEI
         values = {"owner": owner, "cost_gwei": cost_gwei, "is_economic": int(plan.is_economic)}
         tx.db.run(_CHARGE, sender=sender, nonce=nonce, now=tx.now, **values)
 
@@ -89,7 +93,7 @@ def read_gas_use(database: ReadingDatabase, sender: Address, *, now: float) -> G
     by_owner: Counter[str] = Counter()
     uneconomic_wei = 0
     for row in database.rows(sql, sender=sender, since=now - DAY_S):
-        cost_wei = int(row.cost_gwei) * _GWEI
+        cost_wei = int(row.cost_gwei) * GWEI
         by_owner[row.owner] += cost_wei
         if not row.is_economic:
             uneconomic_wei += cost_wei

@@ -24,6 +24,7 @@ from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.explain import read_only_transaction
 from rendezvous.money.allowances import load_allowance
 from rendezvous.money.fundings import PAYEE, task_key
+from rendezvous.money.gas import GWEI
 from rendezvous.money.ops import Hold, Limit, LimitsSet, TaskCosts
 from swarm.eth.amounts import show_wei
 from swarm.formatting.shell import quote
@@ -39,6 +40,8 @@ UNECONOMIC_GAS: Final = "uneconomic_gas"  # the same with their defaults, for ta
 REQUESTER: Final = "requester:"  # followed by a name: that requester's gas limit
 COLLATERAL: Final = "collateral:"  # followed by an address: the part of that channel's collateral that is not earned
 
+#: The counter that stores each field of ``TaskCosts``.
+_COST_COUNTERS: Final = {field: field.replace("_wei", "_gwei") for field in TaskCosts.__struct_fields__}
 _NOT_SET: Final = Hold(
     message="paid work waits until the root has reached its Ethereum node", hint="it continues automatically"
 )
@@ -129,7 +132,7 @@ def decode_limits(rows: Sequence[Any]) -> dict[str, Limit]:
 
 
 def load_costs(tx: Transaction) -> TaskCosts:
-    return TaskCosts(**{name: tx.counter(name) for name in TaskCosts.__struct_fields__})
+    return TaskCosts(**{field: tx.counter(counter) * GWEI for field, counter in _COST_COUNTERS.items()})
 
 
 class Headroom:
@@ -185,8 +188,8 @@ class Headroom:
         tx = self._tx
         is_first = self._get(FUNDS).hold == _NOT_SET
         tx.set_counter(HAS_SPENDING_LIMITS, 1)
-        for name, cost_wei in msgspec.structs.asdict(entry.costs).items():
-            tx.set_counter(name, cost_wei)
+        for field, counter in _COST_COUNTERS.items():
+            tx.set_counter(counter, getattr(entry.costs, field) // GWEI)
         waiting = {need for _, need in self._list_waiting()}
         was_covered = self._list_covered(waiting, entry.limits)
         for name, limit in entry.limits.items():

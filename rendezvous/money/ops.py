@@ -261,7 +261,7 @@ class Limit(Value, frozen=True, kw_only=True):
 
 
 class TaskCosts(Value, frozen=True, kw_only=True):
-    """The fees of transactions that carry a single task, at the last known price. The names are counters' keys."""
+    """The fees of transactions that carry a single task, at the last known price, rounded up to gwei."""
 
     funding_wei: Wei
     settlement_wei: Wei

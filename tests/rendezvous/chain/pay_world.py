@@ -72,7 +72,7 @@ class PayWorld(World):
 
     def __init__(
         self,
-        path: Path,
+        path: Path | str,
         rpc: Rpc,
         signer: LocalSigner,
         contract: str,

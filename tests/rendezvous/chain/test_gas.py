@@ -23,8 +23,9 @@ from swarm.model import Settle, Status
 from tests.rendezvous.chain.evm import Transaction
 from tests.rendezvous.chain.failures import FlakyRpc
 from tests.rendezvous.chain.fake_chain import CHAIN_ID, CONTRACT, TIP, FakeChain, address_of, signer_of
-from tests.rendezvous.chain.pay_world import ALICE, BOB, REWARD, PayWorld, assert_reconciled
+from tests.rendezvous.chain.pay_world import ALICE, BOB, REWARD, PayWorld, assert_reconciled, worker
 from tests.rendezvous.ledger_harness import NOOP, new_task
+from tests.rendezvous.money.test_paid_refetches import fetch
 
 ROOT = address_of("root")
 GWEI = 10**9
@@ -37,14 +38,12 @@ PAID_SERVER = SimpleNamespace(publisher=SimpleNamespace(is_paid=True))
 class Root:
     """A root on an in-memory chain, with a manual clock."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, ledger: Path | str) -> None:
         self.chain = FakeChain(random.Random(1))
         self.chain.give(ROOT, 100 * ETHER)
         self.node = FlakyRpc(self.chain)
         rules = OutboxRules(finality_blocks=1)
-        self.world = PayWorld(
-            directory / "l.sqlite", self.node, signer_of("root"), CONTRACT, chain_id=CHAIN_ID, rules=rules
-        )
+        self.world = PayWorld(ledger, self.node, signer_of("root"), CONTRACT, chain_id=CHAIN_ID, rules=rules)
 
     def configure(self, **rules) -> None:
         """Restart with other rules."""
@@ -109,7 +108,7 @@ class Root:
 
 @pytest.fixture
 def root(tmp_path: Path) -> Iterator[Root]:
-    instance = Root(tmp_path)
+    instance = Root(tmp_path / "l.sqlite")
     yield instance
     instance.world.close()
 
@@ -284,6 +283,29 @@ async def test_tasks_that_arrive_while_a_funding_is_mined_run_only_as_far_as_the
     assert [(each.code, each.urgent) for each in root.world.conditions] == [(ChainAlertCode.WALLET_EMPTY, True)]
 
 
+@pytest.mark.parametrize("settle", list(Settle))
+async def test_tasks_wait_for_a_refill_on_each_database(database: str, settle: Settle) -> None:
+    root = Root(database)
+    root.set_wallet(5 * REWARD)
+    tasks = root.submit(8, settle=settle)
+    assert await root.work_until_stuck() == 4
+    assert "too little ether" in root.explain(tasks[-1])
+    root.set_wallet(ETHER)
+    assert await root.work_until_stuck() == 4
+    await assert_reconciled(root.world)
+    root.world.close()
+
+
+async def test_first_limits_requeue_the_tasks_that_an_earlier_release_held(root: Root) -> None:
+    root.world.apply(RequireLimits())
+    root.submit(3)
+    assert root.work() == 0
+    with root.world.engine.begin() as connection:
+        connection.exec_driver_sql("DELETE FROM unaffordable")  # the migration leaves it empty
+    await root.world.rounds()
+    assert root.work() == 3
+
+
 async def test_offered_task_is_refused_once_the_wallet_is_reserved(root: Root) -> None:
     root.set_wallet(3 * REWARD)
     await root.world.rounds()
@@ -309,6 +331,26 @@ async def test_tasks_keep_running_at_the_last_known_price_while_the_node_is_down
     assert root.work() == 8
     with pytest.raises(RpcUnreachable):
         await root.world.rounds()
+    assert root.work() == 0
+
+
+async def test_balance_on_another_chain_grants_no_task(root: Root) -> None:
+    root.set_wallet(3 * REWARD)
+    await root.world.rounds()
+    root.chain.blocks[0] = attrs.evolve(root.chain.blocks[0], hash="0x" + "1" * 64)
+    root.set_wallet(ETHER)
+    root.submit(10)
+    await root.world.rounds()
+    assert root.world.condition_codes == {ChainAlertCode.CHAIN_LOST}
+    assert root.work() == 2
+
+
+async def test_fee_above_64_bits_holds_tasks(root: Root) -> None:
+    root.configure(max_fee_wei=10**6 * GWEI)
+    await root.world.rounds()
+    root.chain.base_fee = 500_000 * GWEI
+    await root.run(1)
+    root.submit(1, 20 * ETHER)
     assert root.work() == 0
 
 
@@ -371,11 +413,44 @@ async def test_short_wallet_funds_part_of_a_channel(root: Root) -> None:
 async def test_first_channel_leaves_ether_for_other_workers(root: Root) -> None:
     root.set_wallet(40 * REWARD)
     root.submit(100, settle=Settle.CHANNEL)
-    for worker in (ALICE, BOB):
-        for lease in root.world.claim(worker, want=4):
-            root.world.complete_one(lease, worker)
+    for payee in (ALICE, BOB):
+        for lease in root.world.claim(payee, want=4):
+            root.world.complete_one(lease, payee)
         await root.run(3)
-        assert 8 * REWARD <= root.chain.channel(ROOT, worker.address).locked_wei < 20 * REWARD
+        assert 8 * REWARD <= root.chain.channel(ROOT, payee.address).locked_wei < 20 * REWARD
+
+
+async def test_top_ups_for_future_tasks_do_not_hold_up_a_debt(root: Root) -> None:
+    reward_wei = 1_000 * GWEI
+    funded = [worker(name) for name in "abcdef"]
+    root.submit(12, reward_wei, settle=Settle.CHANNEL)
+    for payee in funded:
+        root.world.run_task(payee)
+    await root.run(3)
+    await root.world.follow()
+    root.world.submit(*(new_task(reward_wei=reward_wei, priority=9) for _ in range(300)), settle=Settle.CHANNEL)
+    await root.world.rounds()
+    for payee in (*funded, ALICE):
+        root.world.run_task(payee)
+    root.set_wallet(360_000 * GWEI)  # the gas of all four top-ups, and little else
+    await root.run(3)
+    assert root.chain.channel(ROOT, ALICE.address).locked_wei >= reward_wei
+
+
+async def test_refill_confirms_held_results_before_it_funds_new_tasks(root: Root) -> None:
+    root.set_wallet(3 * REWARD)
+    root.world.poll(BOB)
+    root.submit(20, acceptance="spot-check")
+    await root.run(3)
+    assert [fetch(root.world, ALICE) for _ in range(2)] == [Status.PENDING] * 2
+    await root.run(3)
+    assert root.world.claim(BOB) == []
+
+    root.set_wallet(3 * REWARD)
+    await root.run(3)
+    assert [fetch(root.world, BOB) for _ in range(2)] == [Status.COMPLETED] * 2
+    await root.run(6)
+    assert root.chain.ether(ALICE.address) == root.chain.ether(BOB.address) == 2 * REWARD
 
 
 async def test_held_fundings_do_not_hide_payments(root: Root, monkeypatch: pytest.MonkeyPatch) -> None:

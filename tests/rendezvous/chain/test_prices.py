@@ -61,3 +61,13 @@ async def test_storage_scale_ignores_the_gas_that_every_transaction_needs(chain:
     rpc = FlakyRpc(chain.rpc)
     rpc.tamper = lambda method, _, result: hex(3 * int(result, 16) + 10**6) if method == "eth_estimateGas" else result
     assert (await fetch_gas_price(query(chain, rpc))).storage_scale == 3.0
+
+
+async def test_storage_scale_is_assumed_only_if_the_sample_cannot_run(chain: Chain) -> None:
+    message = "insufficient funds for transfer"
+    rpc = FlakyRpc(chain.rpc)
+    rpc.tamper = lambda method, _, result: RpcError(-32000, message) if method == "eth_estimateGas" else result
+    assert (await fetch_gas_price(query(chain, rpc))).storage_scale == 1.0
+    message = "request timed out"
+    with pytest.raises(RpcError):
+        await fetch_gas_price(query(chain, rpc))
