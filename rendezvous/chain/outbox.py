@@ -118,7 +118,7 @@ class Outbox:
         self._heartbeat_at = ledger.steady()
         #: When each nonce first appeared to be used by another program. A freed nonce n has the key -1 - n.
         self._suspect_since: dict[int, float] = {}
-        #: The minimum tip that the node has stated, until it accepts a lower one. Only quotes use it.
+        #: The minimum tip that the node has stated, until it accepts a lower one. Only estimates use it.
         self.required_tip_wei: Wei = 0
         #: The chain state observed in the last round.
         self.seen: ChainView | None = None

@@ -1,4 +1,4 @@
-"""The current price of the root's transactions, for quotes.
+"""The current price of the root's transactions, for quotes and spending limits.
 
 A rollup also charges for posting each transaction to Ethereum. The OP Stack adds a separate fee, and Arbitrum adds gas
 to the transaction. Each has a contract at a fixed address that computes the amount. Other chains have no code there.
