@@ -6,7 +6,7 @@ log (the ``acts`` table).
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterable
 from typing import Final
 
 from rendezvous.ledger.db.writer import Sql
@@ -65,12 +65,14 @@ PUT_PAUSE: Final = Sql("""
 DROP_PAUSE: Final = Sql("DELETE FROM pauses WHERE scope = :scope AND name = :name")
 RESUME_JOB: Final = Sql("UPDATE pauses SET resumed_to = :resumed_to WHERE scope = 'job' AND name = :job")
 RESUMED_JOBS: Final = Sql("SELECT name, resumed_to FROM pauses WHERE scope = 'job' AND resumed_to IS NOT NULL")
-#: Marks the unfinished jobs as just resumed, which makes ``unpark`` requeue their tasks. Paused jobs stay paused.
-_UNPARK_JOBS: Final = Sql("""
+#: Marks a job as just resumed, which makes ``unpark`` requeue its tasks. A paused job stays paused.
+_UNPARK_JOB: Final = Sql("""
     INSERT INTO pauses (scope, name, who, why, since, resumed_to)
-    SELECT 'job', id, :who, '', :now, 0 FROM jobs
-    WHERE n IN (SELECT job FROM job_counts WHERE status IN ('waiting', 'pending', 'active') AND tasks > 0)
+    SELECT 'job', id, :who, '', :now, 0 FROM jobs WHERE n = :job
     ON CONFLICT (scope, name) DO UPDATE SET resumed_to = 0 WHERE pauses.resumed_to IS NOT NULL
+""")
+_UNFINISHED_JOBS: Final = Sql("""
+    SELECT DISTINCT job FROM job_counts WHERE status IN ('waiting', 'pending', 'active') AND tasks > 0
 """)
 _REQUIREMENTS_IN_USE: Final = Sql("""
     SELECT key FROM demands WHERE n IN (SELECT demand FROM lanes WHERE task_count > 0)
@@ -151,11 +153,16 @@ def _subject(op: Pause | Resume) -> str:
 def unpark_all(tx: Transaction, *, who: str) -> None:
     """Start to requeue the paid tasks that were set aside. Those that must still wait are set aside again."""
     in_use = (decode_requirements(key) for (key,) in tx.db.rows(_REQUIREMENTS_IN_USE))
-    if not any(requirements.parked or requirements.collateral_wei for requirements in in_use):
-        return
+    if any(requirements.parked or requirements.collateral_wei for requirements in in_use):
+        unpark_jobs(tx, [job for (job,) in tx.db.rows(_UNFINISHED_JOBS)], who=who)
+
+
+def unpark_jobs(tx: Transaction, jobs: Iterable[int], *, who: str) -> None:
+    """Start to requeue the tasks of the jobs with these numbers. This reads each of their unfinished tasks."""
     if not tx.counter(OPERATION):  # ``unpark`` takes an empty audit log to mean that nothing was ever paused
         log_action(tx, who=who, action="resumed", subject="paid work", why="a wait has ended")
-    tx.db.run(_UNPARK_JOBS, who=who, now=tx.now)
+    for job in jobs:
+        tx.db.run(_UNPARK_JOB, job=job, who=who, now=tx.now)
     unpark(tx)
 
 

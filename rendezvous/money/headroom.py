@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from rendezvous.ledger.admin import unpark_all
+from rendezvous.ledger.admin import unpark_all, unpark_jobs
 from rendezvous.ledger.db.reading import Reader
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.rows import TaskRow
@@ -57,13 +57,16 @@ _SET_RESERVED: Final = Sql("UPDATE spending_limits SET reserved_wei = :reserved_
 _PUT_WAITING: Final = Sql("""
     INSERT INTO unaffordable (job, cost, reward_wei) VALUES (:job, :cost, :reward_wei) ON CONFLICT DO NOTHING
 """)
-_DELETE_WAITING: Final = Sql("DELETE FROM unaffordable")
-WAITING: Final = Sql("""
-    SELECT unaffordable.job, cost, reward_wei, budgets.owner
-    FROM unaffordable LEFT JOIN budgets ON budgets.job = unaffordable.job
-    WHERE EXISTS (SELECT 1 FROM job_counts WHERE job_counts.job = unaffordable.job AND tasks > 0
+_IS_UNFINISHED: Final = """
+    EXISTS (SELECT 1 FROM job_counts WHERE job_counts.job = unaffordable.job AND tasks > 0
         AND status IN ('waiting', 'pending', 'active'))
-""")
+"""
+_DELETE_WAITING: Final = Sql("DELETE FROM unaffordable WHERE job = :job")
+_DELETE_FINISHED: Final = Sql(f"DELETE FROM unaffordable WHERE NOT {_IS_UNFINISHED}")  # noqa: S608 -- a constant
+WAITING: Final = Sql(f"""
+    SELECT unaffordable.job, cost, reward_wei, budgets.owner
+    FROM unaffordable LEFT JOIN budgets ON budgets.job = unaffordable.job WHERE {_IS_UNFINISHED}
+""")  # noqa: S608 -- only constants are interpolated
 _OWNER: Final = Sql("SELECT owner FROM budgets WHERE job = :job")
 _IS_UNFUNDED: Final = Sql("SELECT n FROM intents WHERE slot = 'create' AND key = :key AND state = 'queued'")
 _IS_ANY_WAITING: Final = Sql("SELECT job FROM unaffordable LIMIT 1")
@@ -184,21 +187,28 @@ class Headroom:
         return True
 
     def set_limits(self, entry: LimitsSet) -> None:
-        """Store the sender's figures, and requeue the tasks that were set aside if any of them can run now."""
+        """Store the sender's figures, and requeue each job that has a task which was set aside and can run now."""
         tx = self._tx
         is_first = self._get(FUNDS).hold == _NOT_SET
         tx.set_counter(HAS_SPENDING_LIMITS, 1)
         for field, counter in _COST_COUNTERS.items():
             tx.set_counter(counter, getattr(entry.costs, field) // GWEI)
-        waiting = {need for _, need in self._list_waiting()}
-        was_covered = self._list_covered(waiting, entry.limits)
+        waiting = self._list_waiting()
+        needs = {need for _, need in waiting}
+        was_covered = self._list_covered(needs, entry.limits)
         for name, limit in entry.limits.items():
             self._store(name, limit)
         self._limits.clear()
-        is_covered = self._list_covered(waiting, entry.limits) - was_covered
-        if is_first or is_covered or any(self._check_need(need) is None for need in waiting):
-            tx.db.run(_DELETE_WAITING)
+        payable = {need for _, need in self._list_covered(needs, entry.limits) - was_covered}
+        payable |= {need for need in needs if self._check_need(need) is None}
+        jobs = sorted({job for job, need in waiting if need in payable})
+        tx.db.run(_DELETE_FINISHED)
+        for job in jobs:
+            tx.db.run(_DELETE_WAITING, job=job)
+        if is_first:  # an earlier release's holds left no record of their jobs
             unpark_all(tx, who="reconciler")
+        elif jobs:
+            unpark_jobs(tx, jobs, who="reconciler")
 
     def flush(self) -> None:
         """Write the changes, and forget the limits, which the next operation may set."""

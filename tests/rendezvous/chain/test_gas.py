@@ -13,6 +13,7 @@ import pytest
 from rendezvous.chain.view import ChainAlertCode, OutboxRules
 from rendezvous.dashboard.progress import forecasts
 from rendezvous.ledger.models.admin_ops import SetAllowance
+from rendezvous.ledger.models.ops import Assign, Assignable
 from rendezvous.money import reader
 from rendezvous.money.gas import DAY_S
 from rendezvous.money.headroom import read_job_hold
@@ -311,6 +312,27 @@ async def test_offered_task_is_refused_once_the_wallet_is_reserved(root: Root) -
     await root.world.rounds()
     tasks = root.submit(4)
     assert [lease.task for lease in root.world.claim(ALICE, want=0, offers=tuple(tasks))] == tasks[:2]
+
+
+async def test_pushed_tasks_stop_once_the_wallet_is_reserved(root: Root) -> None:
+    root.set_wallet(3 * REWARD)
+    await root.world.rounds()
+    root.world.poll(ALICE)
+    root.submit(4)
+    target = Assignable(worker=ALICE, boot=f"boot-of-{ALICE.instance}", facts=NOOP, free=4, slots=4)
+    (assigned,) = root.world.apply(Assign(workers=(target,)))
+    assert len(assigned.granted) == 2
+
+
+async def test_large_unpaid_job_does_not_delay_the_tasks_that_a_refill_allows(root: Root) -> None:
+    root.set_wallet(0)
+    await root.world.rounds()
+    root.world.submit(*(new_task(kind="other") for _ in range(1_001)), job="00000000-0000-0000-0000-000000000001")
+    root.submit(2)
+    assert root.work() == 0
+    root.set_wallet(ETHER)
+    await root.world.rounds()
+    assert root.work() == 2
 
 
 async def test_no_paid_task_is_granted_before_the_wallet_is_known(root: Root) -> None:
