@@ -9,7 +9,7 @@ from typing import Final
 from scripts.checks.geth_suite import main_thread
 from scripts.checks.geth_suite.faults import FINAL_S
 from scripts.checks.geth_suite.node import ETHER, GWEI
-from scripts.checks.geth_suite.paid_swarm import CRAWL_TIMEOUT_S, TIMEOUT_S, PaidSwarm
+from scripts.checks.geth_suite.paid_swarm import CRAWL_TIMEOUT_S, TIMEOUT_S, PaidSwarm, crawl_shop
 from swarm.eth.amounts import format_eth
 from tests.acceptance import paid_functions
 from tests.acceptance.harness import PROJECT, ChildProcess, Worker
@@ -119,18 +119,10 @@ def check_closed_channel(swarm: PaidSwarm) -> None:
     """A worker whose channel was paid out and closed runs unpaid calls, and calls of both settlement modes."""
     swarm.start(workers=0)
     worker = _add_worker(swarm, "--rpc", swarm.node_url)
-    calls = 0
-
-    def has_all_vouchers() -> bool:
-        return bool(sum(event["tasks"] for event in worker.process.events("voucher_taken")) == calls)
-
-    # An empty channel cannot be closed, and whether a job leaves spare collateral depends on timing.
-    while not swarm.geth.read_balance(swarm.contract):
-        _run_pool(swarm, 3, 1, reward="0.001eth", settle="channel")
-        calls += 4
-        swarm.wait_for(has_all_vouchers, "the vouchers")
-        swarm.pay_out()
-        swarm.check_accounts(calls * REWARD_WEI)
+    crawl_shop(swarm.root, 4, "--reward", "0.001eth", "--settle", "channel", "--max-pages", "20")  # locks 20 rewards
+    swarm.wait_for(lambda: sum(each["tasks"] for each in worker.process.events("voucher_taken")) == 4, "the vouchers")
+    swarm.pay_out()
+    swarm.check_accounts(4 * REWARD_WEI)
     swarm.close_channels()
     worker.process.stop()
     worker.start()
@@ -139,7 +131,7 @@ def check_closed_channel(swarm: PaidSwarm) -> None:
     _run_pool(swarm, 2, reward="0.001eth")
     _run_pool(swarm, 2, reward="0.001eth", settle="channel")
     swarm.pay_out()
-    swarm.check_accounts((calls + 4) * REWARD_WEI)
+    swarm.check_accounts(8 * REWARD_WEI)
 
 
 def check_collateral(swarm: PaidSwarm) -> None:
