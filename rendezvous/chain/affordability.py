@@ -33,7 +33,7 @@ from rendezvous.money.headroom import (
     find_short_limit,
 )
 from rendezvous.money.ops import Backlog, Hold, Intent, IntentKind, Limit, LimitsSet, TaskCosts, TxState
-from swarm.eth.gas import GasPrice, estimate_single_transactions
+from swarm.eth.gas import COMPLETE_BASE_GAS, COMPLETE_GAS, GasPrice, estimate_single_transactions
 from swarm.model import Wei
 
 __all__: list[str] = []
@@ -42,18 +42,22 @@ __all__: list[str] = []
 _UNLIMITED_WEI: Final = 2**96
 #: A node's estimate, from which the gas limit follows, can exceed the gas that a call uses.
 _OVERESTIMATE: Final = 1.25
+#: The contract pays only if this much gas is left. A node's estimate includes it, although it is not used.
+_PUSH_CHECK_GAS: Final = 76_000
 
 
 def price_tasks(price: GasPrice) -> TaskCosts:
     """Return the most that each of a task's transactions costs."""
     funding, settlement, top_up = estimate_single_transactions(storage_scale=price.storage_scale)
     largest_gas = max(funding.gas, settlement.gas, top_up.gas)
-    margin_gas = add_gas_margin(round(largest_gas * _OVERESTIMATE)) - largest_gas
+    estimate = max(round(largest_gas * _OVERESTIMATE), COMPLETE_BASE_GAS + COMPLETE_GAS + _PUSH_CHECK_GAS)
+    fee_wei = price.base_fee_wei + price.tip_wei
     return TaskCosts(
         funding_wei=round_up_to_gwei(price.compute_fees(funding)),
         settlement_wei=round_up_to_gwei(price.compute_fees(settlement)),
         top_up_wei=round_up_to_gwei(price.compute_fees(top_up)),
-        margin_wei=round_up_to_gwei(margin_gas * (price.base_fee_wei + price.tip_wei)),
+        estimate_wei=round_up_to_gwei(estimate * fee_wei),
+        margin_wei=round_up_to_gwei((add_gas_margin(estimate) - largest_gas) * fee_wei),
     )
 
 

@@ -99,14 +99,16 @@ class Need(NamedTuple):
 
     def list_amounts(self, costs: TaskCosts) -> dict[str, Wei]:
         """Return the amount that it takes from each limit."""
-        gas_wei = transaction_wei = costs.top_up_wei if self.cost is Cost.UNCOVERED else costs.settlement_wei
+        gas_wei = costs.settlement_wei
+        least_economic_wei = costs.estimate_wei
+        if self.cost is Cost.UNCOVERED:
+            gas_wei = least_economic_wei = costs.top_up_wei
         if self.cost is Cost.UNFUNDED:
             gas_wei += costs.funding_wei
-            transaction_wei = max(transaction_wei, costs.funding_wei)
         amounts = {FUNDS: gas_wei, WALLET: gas_wei, GAS: gas_wei}
         if self.cost is not Cost.FUNDED:
             amounts[FUNDS] += self.reward_wei
-        if self.reward_wei < transaction_wei:
+        if self.reward_wei < least_economic_wei:
             amounts[UNECONOMIC_GAS] = gas_wei
         if self.owner is not None:
             amounts[REQUESTER + self.owner] = gas_wei

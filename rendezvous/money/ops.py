@@ -266,6 +266,8 @@ class TaskCosts(Value, frozen=True, kw_only=True):
     funding_wei: Wei
     settlement_wei: Wei
     top_up_wei: Wei
+    #: The most that a node estimates for one of them. The sender may treat a smaller reward as uneconomic.
+    estimate_wei: Wei
     #: The amount by which a transaction's gas limit exceeds its cost. It must be available, but is not spent.
     margin_wei: Wei
 

@@ -31,6 +31,8 @@ from tests.rendezvous.money.test_paid_refetches import fetch
 ROOT = address_of("root")
 GWEI = 10**9
 ETHER = 10**18
+#: The estimate of geth 1.17.10 for a single payment, which uses 43,000.
+GETH_PAYMENT_GAS = 110_400
 
 
 PAID_SERVER = SimpleNamespace(publisher=SimpleNamespace(is_paid=True))
@@ -389,6 +391,24 @@ async def test_funded_task_waits_while_the_wallet_cannot_settle_it(root: Root) -
     assert root.work() == 1
 
 
+@pytest.mark.parametrize(("gas", "paid"), [(200_000, 0), (230_000, 1)])
+async def test_task_runs_only_if_the_wallet_covers_the_gas_limit_of_its_payment(root: Root, gas, paid) -> None:
+    root.submit(1)
+    await root.run(3)
+    root.node.tamper = lambda method, _, result: hex(GETH_PAYMENT_GAS) if method == "eth_estimateGas" else result
+    root.set_wallet(gas * (GWEI + TIP))
+    assert await root.work_until_stuck() == paid
+    assert root.chain.ether(ALICE.address) == paid * REWARD
+
+
+async def test_reward_below_the_nodes_estimate_waits_for_the_default_daily_limit(root: Root) -> None:
+    root.chain.base_fee = 50 * GWEI
+    root.submit(40, 1)
+    assert await root.work_until_stuck() < 40
+    root.submit(1, (GETH_PAYMENT_GAS - 10_000) * 50 * GWEI)
+    assert await root.work_until_stuck() == 0
+
+
 async def test_worker_with_collateral_keeps_working_when_the_wallet_is_empty(root: Root) -> None:
     tasks = root.submit(10, settle=Settle.CHANNEL)
     await root.world.rounds()
@@ -500,7 +520,7 @@ async def test_default_daily_limit_pauses_small_rewards_but_not_large_ones(root:
     assert "--max-gas-per-day" in condition.hint
     assert "limit of 0.1eth per day" in root.explain(small)
 
-    root.submit(60, 10 * REWARD)
+    root.submit(60, 15 * REWARD)
     await root.run(3)
     assert root.work() == 60
 
