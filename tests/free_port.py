@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import random
 import socket
 
 #: Below the ephemeral range (32768 and up), where an outgoing connection could take the port first.
-PORTS = range(20_000, 32_000)
+ALL_PORTS = range(20_000, 32_000)
+#: A port stays free until its program has started, so each process of pytest-xdist chooses from its own share.
+_WORKER = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
+PORTS = ALL_PORTS[_WORKER :: int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))]
 #: Tests may seed the global generator, which would give concurrent tests the same port.
 _random = random.SystemRandom()
 
