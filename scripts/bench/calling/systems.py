@@ -14,13 +14,15 @@ from pathlib import Path
 from scripts.bench.environments import install_package
 from tests.free_port import free_port
 
-CELERY = "celery[redis]==5.7.0"
+PACKAGES = {"celery": "celery[redis]==5.7.0", "dask": "dask[distributed]==2026.11.0", "ray": "ray==2.61.0"}
 PROGRAMS = Path(__file__).parent
 CHUNK_SIZE = 100
 #: Each write is synced before it is acknowledged, as in the ledger.
 DURABLE = ("--appendonly", "yes", "--appendfsync", "always")
 REDIS_OPTIONS = {"celery": DURABLE, "celery-chunks": DURABLE, "celery-volatile": ("--appendonly", "no")}
-SYSTEMS = ("swarm", *REDIS_OPTIONS, "processes")
+SYSTEMS = ("swarm", "ray", "dask", *REDIS_OPTIONS, "processes")
+#: Ray and Dask probe outside addresses, so they run in a network namespace that has only loopback.
+ISOLATED = ("unshare", "--net", "--map-root-user", "sh", "-ec", 'ip link set lo up; exec "$@"', "sh")
 #: These features add traffic that a single worker does not need.
 QUIET_WORKER = ("--without-gossip", "--without-mingle", "--without-heartbeat")
 
@@ -52,7 +54,8 @@ def open_celery(system: str, home: Path, environment: dict[str, str], *, prefetc
 
 
 def find_python(system: str) -> Path:
-    return install_package("celery", CELERY) if system in REDIS_OPTIONS else Path(sys.executable)
+    name = system.partition("-")[0]
+    return install_package(name, PACKAGES[name]) if name in PACKAGES else Path(sys.executable)
 
 
 def measure(system: str, home: Path, *, mode: str, count: int, steps: int = 0, buffersize: int = 0) -> dict[str, float]:
@@ -65,9 +68,12 @@ def measure(system: str, home: Path, *, mode: str, count: int, steps: int = 0, b
         "XDG_DATA_HOME": str(home),
         "SWARM_PROFILE": str(home / "absent.json"),
         "BENCH_BUFFERSIZE": str(buffersize),
+        "RAY_USAGE_STATS_ENABLED": "0",
     }
     program = PROGRAMS / f"run_{system.partition('-')[0]}.py"
     command = [find_python(system), program, mode, str(count), str(steps)]
+    if system in ("ray", "dask"):
+        command = [*ISOLATED, *command]
     started_at = time.time()
     with contextlib.ExitStack() as services:
         if system in REDIS_OPTIONS:

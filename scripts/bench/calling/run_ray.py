@@ -1,0 +1,18 @@
+"""A workload on a local Ray cluster, with one process per core."""
+
+import os
+from collections.abc import Iterable
+
+import ray
+import workloads
+
+compute = ray.remote(workloads.compute)
+
+
+def map_calls(numbers: Iterable[int], steps: Iterable[int]) -> Iterable[int]:
+    return ray.get([compute.remote(*pair) for pair in zip(numbers, steps, strict=False)])
+
+
+if __name__ == "__main__":
+    ray.init(num_cpus=len(os.sched_getaffinity(0)), include_dashboard=False, log_to_driver=False)
+    workloads.run(lambda *arguments: ray.get(compute.remote(*arguments)), map_calls)
