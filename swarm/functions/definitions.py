@@ -40,12 +40,12 @@ class Definition:
     attempts: int | None
     is_deterministic: bool
 
-    @property
+    @functools.cached_property
     def module(self) -> str:
         """The name under which a worker imports the function's module."""
         return name_module(sys.modules[self.function.__module__]) or self.function.__module__
 
-    @property
+    @functools.cached_property
     def name(self) -> str:
         """The name that identifies the function in the swarm, such as ``words.count_words``."""
         return f"{self.module}.{self.function.__qualname__}"
