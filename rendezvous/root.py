@@ -28,6 +28,7 @@ from rendezvous.address_watch import AddressWatch
 from rendezvous.api.app import build_app
 from rendezvous.api.bootstrap import RootIdentity
 from rendezvous.api.descriptors import WANTED_DESCRIPTORS
+from rendezvous.api.families.page import run_after_first_page
 from rendezvous.api.http.client_errors import silence_client_errors
 from rendezvous.api.http.protocol import ApiRunner
 from rendezvous.api.requester.outputs import check_allowed_outputs
@@ -382,7 +383,7 @@ def _list_acting_services(
     )
     services = [
         server.cleanup.run(location, retention_s=settings.retention),
-        server.fields.run(),
+        run_after_first_page(server.ledger, server.fields.run),
         scheduler.run(),
         Deliverer(server, directory.path / "exports.tmp").run(),
         follow_recoveries(server, has_chain=is_paid, waits=settings.recovery_waits),

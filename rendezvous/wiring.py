@@ -25,9 +25,11 @@ from rendezvous.api.dispatch.event_buffer import EventStream
 from rendezvous.api.dispatch.marks import Marks
 from rendezvous.api.dispatch.notify import Notifier
 from rendezvous.api.dispatch.poll import PollHandler
+from rendezvous.api.dispatch.pusher import Pusher
 from rendezvous.api.dispatch.sessions import Sessions
-from rendezvous.api.dispatch.spot_checks import SpotChecks
 from rendezvous.api.dispatch.waker import Assigner, Waker
+from rendezvous.api.families.base import Services
+from rendezvous.api.families.spot_checks import SpotChecks
 from rendezvous.api.http.auth import Keys, bearer, digest_of, new_invite, new_key
 from rendezvous.api.http.rate_limit import Limits, RateLimiter
 from rendezvous.api.http.request import Caller
@@ -195,7 +197,8 @@ async def build_server(
             ledger, fleet, metrics, rng=rng, store=store, rules_of=rules_of, clock=time.monotonic, baselines=baselines
         )
     else:
-        waker = Waker(ledger, fleet, metrics, rng=rng)
+        pusher = Pusher(Services(ledger, store, baselines), fleet, metrics, rules_of, time.monotonic)
+        waker = Waker(ledger, fleet, metrics, rng=rng, pusher=pusher)
     checks = SpotChecks(ledger, store, metrics, fleet)
     publisher = SettingsPublisher(charter, peer=peer, clock=time.time, cluster_roots=ledger.cluster.roots)
     # The programs of a local swarm have their own rate limits, which the ledger applies.
@@ -324,10 +327,10 @@ def forward_events(server: ApiServer, announcer: Announcer | None, woken: asynci
 
 
 def inline_manifests(ledger: Ledger) -> Inline:
-    """Return the store's lookup function for manifests that are stored inline in the ledger."""
+    """Return the store's lookup function for the blocks that are stored inline in the ledger."""
 
     async def inline(cids: Collection[str]) -> Mapping[str, bytes]:
-        return await ledger.read(lambda reader: reader.manifests(cids), brief=len(cids) <= MAX_INLINE_READ_ROWS)
+        return await ledger.read(lambda reader: reader.inline_blocks(cids), brief=len(cids) <= MAX_INLINE_READ_ROWS)
 
     return inline
 

@@ -23,8 +23,8 @@ from rendezvous.api.dispatch.crawl_delay import CrawlDelays
 from rendezvous.api.dispatch.event_buffer import EventStream
 from rendezvous.api.dispatch.poll import PollHandler
 from rendezvous.api.dispatch.sessions import Sessions
-from rendezvous.api.dispatch.spot_checks import SpotChecks
 from rendezvous.api.dispatch.waker import Waker
+from rendezvous.api.families.spot_checks import SpotChecks
 from rendezvous.api.http.auth import Keys
 from rendezvous.api.http.rate_limit import Network, RateLimiter, client_address
 from rendezvous.api.http.uploads import PendingUploads

@@ -219,7 +219,8 @@ class LedgerCore:
         try:
             # Reads can see commits that are not durable yet. If a crash undoes them, it also ends this connection.
             self._connection.connect()
-            self._prepared = prepare_pages(self._connection, list_follows(ops))
+            if follows := list_follows(ops):
+                self._prepared = prepare_pages(self._connection, follows)
             self._open_counters = self._connection.begin()
         except Exception:  # noqa: BLE001 -- ``apply`` repeats these steps and reports the error to the right caller
             self._abandon()
@@ -277,10 +278,9 @@ class LedgerCore:
             self._connection, counters, self._fleet, settings=self._settings, rng=self._rng, now=now, tokens=tokens
         )
         before = self._check_history(tx)
-        pages, self._prepared = self._prepared, []
-        pages += prepare_pages(tx.db, list_follows(ops)[len(pages) :])
-        results = _dispatch(tx, ops, iter(crawl.visit_pages(tx, pages)))
-        crawl.release_waiting_links(tx)
+        results = _dispatch(tx, ops, iter(self._follow_links(tx, list_follows(ops))))
+        if any(event.kind == crawl.KIND for event in tx.events):
+            crawl.release_waiting_links(tx)
         tx.write()
         tx.hosts.finish()
         starts_segment = self._is_segment_due(tx, before)
@@ -294,6 +294,12 @@ class LedgerCore:
         self._fleet.count(tx.outcomes)
         self.has_spot_checks = tx.counter(SPOT_CHECKED) > 0
         return Group(results=results, events=tx.events)
+
+    def _follow_links(self, tx: Transaction, follows: Sequence[ops.Follow]) -> list[TaskId | None]:
+        prepared, self._prepared = self._prepared, []
+        if not follows:
+            return []
+        return crawl.visit_pages(tx, prepared + prepare_pages(tx.db, follows[len(prepared) :]))
 
     def _check_history(self, tx: Transaction) -> timeline.Mark:
         """Start a recovery if the ledger was restored or went back. Return the mark that it had before."""

@@ -88,6 +88,7 @@ WATCHDOG_INTERVAL_S: Final = 0.1
 ARCHIVE_EVERY_S: Final = 3600.0
 
 T = TypeVar("T")
+_Call = tuple[Op, "asyncio.Future[Any]"]
 Listener = Callable[[Sequence[LedgerEvent]], None]
 
 
@@ -115,7 +116,7 @@ class Ledger:
         self._core: Final = core
         self._clock: Final = clock
         self._loop: Final = asyncio.get_running_loop()
-        self._queue: Final[queue.SimpleQueue[tuple[Op, asyncio.Future[Any]] | None]] = queue.SimpleQueue()
+        self._queue: Final[queue.SimpleQueue[list[_Call] | None]] = queue.SimpleQueue()
         self._writer: Final = threading.Thread(target=self._run_writer, name="ledger-writer", daemon=True)
         self._readers: Final = ThreadPoolExecutor(READER_THREADS, thread_name_prefix="ledger-reader")
         self._listeners: Final[list[Listener]] = []
@@ -198,13 +199,24 @@ class Ledger:
             return await self._call_in_batches(op)  # type: ignore[return-value]  # both have this result type
         return await self._enqueue(op)
 
+    def call_together(
+        self, first: Operation[Answer], second: Operation[T]
+    ) -> tuple[asyncio.Future[Answer], asyncio.Future[T]]:
+        """Apply two operations like ``call``, in one commit. Their order is that of ``core.HANDLERS``."""
+        first_future, second_future = self._put(first, second)
+        return first_future, second_future
+
     async def _enqueue(self, op: Operation[Answer]) -> Answer:
+        future: asyncio.Future[Answer] = self._put(op)[0]
+        return await future
+
+    def _put(self, *ops: Op) -> list[asyncio.Future[Any]]:
         if self._closed:
             raise ClosedError("the ledger is closed")
         self._check_responsive()
-        future: asyncio.Future[Answer] = self._loop.create_future()
-        self._queue.put((op, future))
-        return await future
+        futures = [self._loop.create_future() for _ in ops]
+        self._queue.put(list(zip(ops, futures, strict=True)))
+        return futures
 
     def _check_responsive(self) -> None:
         """Raise ``LedgerUnavailable`` if the database has stopped responding."""
@@ -287,10 +299,9 @@ class Ledger:
     # ── writer thread ─────────────────────────────────────────────────────────────────────────────────────────────
 
     def _run_writer(self) -> None:
-        while (first := self._queue.get()) is not None:
+        while (batch := self._queue.get()) is not None:
             self._blocked_since = started_at = time.monotonic()
             self._delivery.defer_remote()
-            batch = [first]
             ops = self._fill_batch(batch)
             if not self._aborted:
                 self._core.acquire_write_lock(ops)
@@ -303,17 +314,17 @@ class Ledger:
             self._delivery.committed(group.events, deliver)
             self._blocked_since = None
 
-    def _fill_batch(self, batch: list[tuple[Op, asyncio.Future[Any]]]) -> list[Op]:
+    def _fill_batch(self, batch: list[_Call]) -> list[Op]:
         """Move queued calls to a batch until it is full, and return all its operations."""
         tasks = sum(weight_of(op) for op, _ in batch)
         max_tasks = SHARED_GROUP_TASKS if self._is_shared else GROUP_TASKS
         while len(batch) < GROUP_OPS and tasks < max_tasks and not self._queue.empty():
-            item = self._queue.get()
-            if item is None:
+            calls = self._queue.get()
+            if calls is None:
                 self._queue.put(None)  # stop after this batch
                 break
-            batch.append(item)
-            tasks += weight_of(item[0])
+            batch += calls
+            tasks += sum(weight_of(op) for op, _ in calls)
         return [op for op, _ in batch]
 
     def _deliver(

@@ -66,6 +66,8 @@ PURGE_FAILED_SPOT_CHECKS: Final = Sql("DELETE FROM refutations WHERE at < :befor
 PURGE_COMPARISONS: Final = Sql("DELETE FROM comparisons WHERE at < :before")
 PURGE_SESSIONS: Final = Sql("DELETE FROM contexts WHERE kind = 'session' AND used_at < :before")
 
+INCREMENTAL_CRAWL: Final = Sql("SELECT job FROM crawls WHERE asked_to IS NOT NULL LIMIT 1")
+
 #: Decays old samples, so that lease durations adapt when a site slows down.
 HALVE_DURATIONS: Final = Sql("""
     UPDATE durations SET samples = samples / 2
@@ -105,7 +107,8 @@ def sweep(tx: Transaction, *, reaps: bool = True) -> float:
     has_more = unpark(tx)
     tx.write()
     delete_finished_secrets(tx)  # before the next step adds tasks that the job counts don't include yet
-    has_more = revisit_previous_pages(tx) or has_more
+    if tx.db.rows(INCREMENTAL_CRAWL):
+        has_more = revisit_previous_pages(tx) or has_more
     confirmed = confirmed_time(tx)
     for statement, retention_s in (
         (PURGE_IDEMPOTENCY, tx.settings.idempotency_keep_s),

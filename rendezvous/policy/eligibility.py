@@ -7,6 +7,7 @@ and ``swarm why`` call ``decide``.
 from __future__ import annotations
 
 from collections.abc import Mapping, Set
+from functools import cached_property
 from typing import Final
 
 import attrs
@@ -16,6 +17,7 @@ from rendezvous.policy.affinity import Context, check_profile, check_session, se
 from rendezvous.policy.budget import check_budget
 from rendezvous.policy.claim_limits import check_browser, check_calls, check_claim_limits
 from rendezvous.policy.egress import Flag, check_anti_affinity, check_egress
+from rendezvous.policy.families import CALL, FamilyRules, choose_rules
 from rendezvous.policy.hours import Hours, check_hours
 from rendezvous.policy.pauses import Pauses, check_paused
 from rendezvous.policy.quarantine import CLEAN, HostRecord, check_record, check_requeued, check_widely_blocked
@@ -23,7 +25,6 @@ from rendezvous.policy.rate_limit import Bucket, check_host, check_swarm
 from rendezvous.policy.retry import PASSED_OVER_S
 from rendezvous.policy.slow_hosts import check_slow
 from rendezvous.policy.versions import check_approved
-from swarm.content.calls import is_call
 from swarm.eth.amounts import show_wei
 from swarm.model import JobId, Refusal, RefusalCode, Wei
 from swarm.protocol.poll import ClaimLimits
@@ -108,10 +109,15 @@ class Requirements:
     collateral_wei: Wei = 0
     pays_vouchers: bool = False
 
+    @cached_property
+    def rules(self) -> FamilyRules:
+        """The rules of the tasks' family."""
+        return choose_rules(self.kind, self.has_urls)
+
     @property
     def is_call(self) -> bool:
-        """True if the tasks call a ``@swarm.task`` function."""
-        return is_call(self.kind, has_urls=self.has_urls)
+        """True if the tasks call a ``@swarm.task`` function. The root uses ``rules`` instead."""
+        return self.rules is CALL
 
     @property
     def has_context(self) -> bool:
@@ -359,7 +365,7 @@ def decide(
 def _check_worker_limits(requirements: Requirements, host: str, candidate: Candidate) -> Refusal | None:
     limits, kind = candidate.facts.limits, requirements.kind
     return (
-        check_calls(limits, is_call=requirements.is_call, held=candidate.calls_held)
+        check_calls(limits, is_call=requirements.rules.uses_process, held=candidate.calls_held)
         or check_claim_limits(limits, host, kind, host_held=candidate.host_held, plugins_held=candidate.plugins_held)
         or check_browser(limits, requirements.requires.labels, held=candidate.renders_held)
     )

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Final
 
-from swarm.content.calls import is_call
+from rendezvous.policy.families import choose_rules
 from swarm.protocol.poll import ClaimLimits, HostTerms
 from swarm.wire import TaskBody
 
@@ -64,7 +64,7 @@ def can_report_late(task: TaskBody, terms: HostTerms | None, limits: ClaimLimits
         return False
     if task.voucher_wei is not None or (limits is not None and task.kind in limits.plugin_kinds):
         return False  # workers hold no extra tasks of these kinds
-    if is_call(task.kind, has_urls=bool(task.urls)):
+    if choose_rules(task.kind, task.urls).uses_process:
         return False  # nor any extra calls of slow functions
     # A crawl delay starts with the report, and a small bucket would overflow between two polls.
     return terms is None or (not terms.exclusive and terms.rate_per_s * MAX_REPORT_AFTER_S <= terms.burst)

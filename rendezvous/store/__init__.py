@@ -1,4 +1,4 @@
-"""The root's result storage: blocks in a local directory, a bucket or Kubo, and small manifests in the ledger.
+"""The root's result storage: blocks in a local directory, a bucket or Kubo, and small results in the ledger.
 
 It also verifies uploads and deletes unused content. It may import the ledger, but no crawler code.
 """

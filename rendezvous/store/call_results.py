@@ -11,10 +11,12 @@ import msgspec
 import orjson
 
 from rendezvous.ledger.models.ops import DoneItem
+from rendezvous.policy.families import FamilyRules, choose_rules
 from rendezvous.store import RootStore
-from rendezvous.store.received import Received
+from rendezvous.store.received import MAX_INLINE_RECORD_BYTES, Received
 from swarm.content.call_values import MAX_VALUE_BYTES
-from swarm.content.calls import RESULT_KEY, is_call
+from swarm.content.calls import RESULT_KEY
+from swarm.content.cid import is_raw
 from swarm.content.manifest import ContentRef, Manifest, UrlOutcome
 from swarm.errors import ContentMismatch, MalformedInput
 from swarm.model import Refusal, RefusalCode
@@ -34,9 +36,14 @@ _decode_record: Final = msgspec.json.Decoder(
 ).decode
 
 
+def find_rules(manifest: Manifest) -> FamilyRules:
+    """Return the rules of the family that a manifest says its task belongs to."""
+    return choose_rules(manifest.kind, [outcome.url for outcome in manifest.outcomes if outcome.url])
+
+
 def find_record(manifest: Manifest) -> ContentRef | None:
     """Return the reference to the record of a call's manifest, or None if the manifest has any other form."""
-    if len(manifest.outcomes) != 1 or not is_call(manifest.kind, has_urls=bool(manifest.outcomes[0].url)):
+    if len(manifest.outcomes) != 1 or not find_rules(manifest).returns_value:
         return None
     (outcome,) = manifest.outcomes
     expected = UrlOutcome(url="", records=outcome.records, record_count=1, took_s=outcome.took_s)
@@ -48,7 +55,7 @@ def find_record(manifest: Manifest) -> ContentRef | None:
 async def verify_records(
     reported: Sequence[DoneItem | Refusal], *, store: RootStore, received: Received
 ) -> list[DoneItem | Refusal]:
-    """Clear the ``call_record`` of each result whose record is malformed, so that the ledger rejects it."""
+    """Attach the records that are small. Clear ``call_record`` if it is malformed, so that the ledger rejects it."""
     results = list(reported)
     for index, item in enumerate(reported):
         if isinstance(item, Refusal) or (ref := item.call_record) is None:
@@ -58,6 +65,8 @@ async def verify_records(
             results[index] = UNREADABLE
         elif not _is_well_formed(record):
             results[index] = msgspec.structs.replace(item, call_record=None)
+        elif item.manifest is not None and len(record) <= MAX_INLINE_RECORD_BYTES and is_raw(ref.cid):
+            results[index] = msgspec.structs.replace(item, inline_record=record)
     return results
 
 

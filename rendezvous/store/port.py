@@ -1,8 +1,8 @@
 """The interface of the root's stores.
 
 Stored blocks are durable until ``delete`` or ``collect`` removes them. Reads are verified against the CID, and content
-is either returned in full or reported as missing. Small manifests live in the ledger and are looked up transparently.
-The ledger decides which content to keep.
+is either returned in full or reported as missing. Small manifests and the small records of calls live in the ledger,
+and are looked up transparently. The ledger decides which content to keep.
 """
 
 from __future__ import annotations
@@ -11,9 +11,8 @@ import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Collection, Container, Iterable, Iterator, Mapping
 from pathlib import Path
-from typing import ClassVar, Final, TypeVar
+from typing import ClassVar, TypeVar
 
-from rendezvous.store.recent import RecentBlocks
 from swarm.content.frames import decompress
 from swarm.content.walk import FileWalk
 from swarm.errors import StoreFull
@@ -23,7 +22,7 @@ from swarm.storage.packs import PACK_BYTES
 
 __all__ = ["Content", "Inline", "RootStore", "nothing_inline"]
 
-#: A callback that looks up small manifests in the ledger.
+#: A callback that looks up small manifests and records in the ledger.
 Inline = Callable[[Collection[Cid]], Awaitable[Mapping[Cid, bytes]]]
 #: A root CID and the content's declared size in bytes, if any.
 Content = tuple[Cid, int | None]
@@ -48,7 +47,6 @@ class RootStore(ABC):
         self.free_space: Callable[[], Awaitable[bool]] = _nothing_freed
         #: Called to fetch lost blocks from peers.
         self.recover: Callable[[Collection[Cid]], Awaitable[Mapping[Cid, bytes]]] = _nothing_recovered
-        self.recent: Final = RecentBlocks()
         self._is_full = False
 
     async def put_many(self, blocks: Collection[tuple[Cid, bytes]]) -> None:
@@ -64,9 +62,7 @@ class RootStore(ABC):
 
     async def put_frames(self, frames: Collection[tuple[Cid, bytes]]) -> dict[Cid, int]:
         """Verify and store compressed blocks like ``put_many``, and return their uncompressed sizes."""
-        sizes = await self._retry_if_full(lambda: self._put_frames(frames))
-        self.recent.add(frames, sizes)
-        return sizes
+        return await self._retry_if_full(lambda: self._put_frames(frames))
 
     async def _retry_if_full(self, write: Callable[[], Awaitable[_T]]) -> _T:
         try:
@@ -138,6 +134,10 @@ class RootStore(ABC):
         missing = await self._missing(contents)
         inline = await self._inline(missing) if missing else {}
         return [cid for cid in missing if cid not in inline]
+
+    async def list_unstored(self, contents: Collection[Content]) -> list[Cid]:
+        """Like ``missing``, but ignore the blocks in the ledger, each of which is deleted with its own result."""
+        return await self._missing(contents)
 
     async def peer_ids(self) -> tuple[str, ...]:
         """Return the libp2p peer IDs, other than the root's, under which this store fetches blocks."""

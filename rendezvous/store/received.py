@@ -2,29 +2,43 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+import contextlib
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
 import attrs
+import structlog
 
-from swarm.content.frames import decompress
+from rendezvous.store import RootStore
+from swarm.content.frames import CompressedBlock, declared_size, decompress
 from swarm.content.manifest import ContentRef
+from swarm.errors import SwarmError
 from swarm.model import Cid
+from swarm.wire import MAX_SLOTS
 
 __all__: list[str] = []
 
+#: The record of a call is committed with its completion if it has at most this size.
+MAX_INLINE_RECORD_BYTES: Final = 4096
+#: One for each result that a poll can report.
+MAX_DEFERRED_BLOCKS: Final = 2 * MAX_SLOTS
 
-@attrs.frozen
+log = structlog.get_logger()
+
+
+@attrs.define
 class Received:
     """The contents of one bundle.
 
     Args:
         frames: the compressed blocks.
-        sizes: the uncompressed sizes of those that were verified and stored.
+        sizes: the uncompressed sizes of those that were verified, unless they could not be stored.
+        is_deferred: the blocks are only in memory so far, because the ledger may commit them with their results.
     """
 
     frames: Mapping[Cid, bytes]
     sizes: Mapping[Cid, int]
+    is_deferred: bool = False
 
     @property
     def has_failed(self) -> bool:
@@ -32,8 +46,30 @@ class Received:
         return len(self.sizes) < len(self.frames)
 
     def read(self, refs: Iterable[ContentRef]) -> dict[Cid, bytes]:
-        """Return the referenced blocks that were stored and have the declared size."""
+        """Return the referenced blocks that were verified and have the declared size."""
         return {ref.cid: decompress(self.frames[ref.cid]) for ref in refs if self.sizes.get(ref.cid) == ref.size_bytes}
+
+    async def save(self, store: RootStore) -> None:
+        """Write deferred blocks to the store."""
+        if not self.is_deferred:
+            return
+        self.is_deferred = False
+        try:
+            self.sizes = await store.put_frames(self.frames.items())
+        except SwarmError as exc:
+            self.sizes = {}
+            log.warning("blocks_not_kept", blocks=len(self.frames), reason=str(exc))
 
 
 NOTHING_RECEIVED: Final = Received({}, {})
+
+
+async def receive_bundle(frames: Sequence[tuple[Cid, bytes]], store: RootStore) -> Received:
+    """Verify a bundle, and store it unless all of its blocks are small enough for the ledger."""
+    received = Received(dict(frames), {}, is_deferred=True)
+    if len(frames) <= MAX_DEFERRED_BLOCKS and all(declared_size(one) <= MAX_INLINE_RECORD_BYTES for _, one in frames):
+        with contextlib.suppress(SwarmError):  # the store finds the same error, and it is logged there
+            received.sizes = {cid: CompressedBlock.from_frame(cid, frame).size_bytes for cid, frame in frames}
+            return received
+    await received.save(store)
+    return received

@@ -14,7 +14,7 @@ from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import DoneItem, LeaseRef, SignedCompletion
 from rendezvous.store import Content, RootStore
-from rendezvous.store.call_results import find_record, verify_records
+from rendezvous.store.call_results import find_record, find_rules, verify_records
 from rendezvous.store.received import NOTHING_RECEIVED, Received
 from swarm.content.cid import is_raw, verify_block
 from swarm.content.login import is_moved
@@ -48,7 +48,8 @@ async def verify_all(
     blocks, so it is checked only if the worker holds the lease. Otherwise the result is passed on unverified, and the
     ledger either rejects it or recognizes it as a retry.
 
-    The blocks in ``received`` are not looked up, because the store has just verified them.
+    The blocks in ``received`` are not looked up, because they have just been verified. Deferred ones are stored first,
+    unless they are all attached to the results as inline records.
 
     Raises:
         SwarmError: the ledger or the store is unavailable.
@@ -56,9 +57,7 @@ async def verify_all(
     if not reported:
         return []
     leases = [LeaseRef(done.task, done.fence) for done in reported]
-    inline = [None if done.manifest is None else _parse_inline(done.cid, done.manifest) for done in reported]
-    if received.has_failed:  # the worker retries over HTTP, where it sees the error and stops claiming tasks
-        inline = [_reject_unstored(parsed, received) if isinstance(parsed, tuple) else parsed for parsed in inline]
+    inline = await _read_inline(reported, store, received)
     resolved = await _check_fast_path(inline, store, received)
     costly = [lease for lease, is_resolved in zip(leases, resolved, strict=True) if not is_resolved]
     held = (
@@ -104,6 +103,25 @@ async def verify_all(
     verified = iter(await asyncio.gather(*pending)) if pending else iter(())
     items = [item if item is not None else next(verified) for item in checked]
     return await verify_records(items, store=store, received=received)
+
+
+async def _read_inline(
+    reported: Sequence[Done], store: RootStore, received: Received
+) -> list[_ParsedManifest | Refusal | None]:
+    """Parse the manifests that came with a poll, and store the blocks that the ledger cannot commit with them."""
+    inline = [None if done.manifest is None else _parse_inline(done.cid, done.manifest) for done in reported]
+    if received.is_deferred and not _has_only_records(received, inline):
+        await received.save(store)
+    if received.has_failed:  # the worker retries over HTTP, where it sees the error and stops claiming tasks
+        return [_reject_unstored(parsed, received) if isinstance(parsed, tuple) else parsed for parsed in inline]
+    return inline
+
+
+def _has_only_records(received: Received, inline: Sequence[_ParsedManifest | Refusal | None]) -> bool:
+    """Return whether all results are those of calls, and a bundle has nothing but their records."""
+    records = [find_record(parsed[0]) if isinstance(parsed, tuple) else None for parsed in inline]
+    cids = {None if record is None else record.cid for record in records}
+    return None not in cids and received.frames.keys() <= cids
 
 
 async def read_manifests(stored: Mapping[Cid, bytes], store: RootStore) -> dict[Cid, tuple[Manifest, bool]]:
@@ -169,7 +187,7 @@ async def _check_fast_path(
     contents = {content for blocks in referenced for content in blocks or ()}
     contents -= set(received.sizes.items())
     try:
-        missing = {*(await store.missing(contents) if contents else ())}
+        missing = {*(await store.list_unstored(contents) if contents else ())}
     except (ContentMismatch, MalformedInput):  # checking the results one by one will find the corrupt one
         return [blocks == () for blocks in referenced]
     return [blocks is not None and not any(cid in missing for cid, _ in blocks) for blocks in referenced]
@@ -192,7 +210,7 @@ async def _check_missing(manifest: Manifest, store: RootStore) -> Refusal | None
         IpfsUnreachable: the store is unavailable.
     """
     try:
-        missing = await store.missing(_list_contents(manifest))
+        missing = await store.list_unstored(_list_contents(manifest))
     except (ContentMismatch, MalformedInput) as exc:
         return Refusal(RefusalCode.RESULT_UNREADABLE, f"the manifest references corrupt content: {exc}")
     return _missing_error(missing) if missing else None
@@ -238,6 +256,7 @@ def _build_item(
         opt_out=next((outcome.detail for outcome in manifest.outcomes if outcome.is_skipped), None),
         is_gone=any(outcome.change == "gone" and outcome.body is None for outcome in manifest.outcomes),
         call_record=find_record(manifest),
+        rules=find_rules(manifest),
         is_moved=any(is_moved(outcome.answers) for outcome in manifest.outcomes),
     )
 

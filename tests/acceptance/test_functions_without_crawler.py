@@ -66,7 +66,7 @@ def test_worker_starts_no_parser(directory):
     assert [command for command in commands if "parser_process" in command] == []
 
 
-@pytest.mark.parametrize("program", ["swarm-worker"])
+@pytest.mark.parametrize("program", ["swarm-worker", "swarm-root"])
 def test_calls_run_no_crawler_function(directory, program):
     assert read_log(directory, program, "setup"), "the program imports the crawler at its start, so the probe is broken"
     assert read_log(directory, program, "call") == []

@@ -16,7 +16,7 @@ from typing import Any
 
 import attrs
 
-from rendezvous.api.dispatch.spot_checks import Difference, SpotChecks, describe_difference, find_unexpected_values
+from rendezvous.api.families.spot_checks import Difference, SpotChecks, describe_difference, find_unexpected_values
 from rendezvous.api.metrics import Metrics
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import DoneItem

@@ -18,8 +18,8 @@ import attrs
 from rendezvous.api.dispatch.event_buffer import EventStream
 from rendezvous.api.dispatch.notify import Notifier
 from rendezvous.api.dispatch.poll import PollHandler
-from rendezvous.api.dispatch.spot_checks import SpotChecks
 from rendezvous.api.dispatch.waker import RETRY_S, ROUND_S, Assigner, Waker
+from rendezvous.api.families.spot_checks import SpotChecks
 from rendezvous.api.http.envelope import error_body
 from rendezvous.api.metrics import Metrics
 from rendezvous.errors import refusal_of

@@ -60,7 +60,8 @@ class Notifier:
             worker = self._fleet.get(ref)
             if worker is not None and worker.session is not None:
                 worker.session.cancel(tuple(tasks))
-        ready = [event for event in events if event.to is Status.PENDING]
+        latest = {event.task: event for event in events}  # a task may be granted in the commit that accepts it
+        ready = [event for event in latest.values() if event.to is Status.PENDING]
         if ready:
             self._on_ready(ready)
 

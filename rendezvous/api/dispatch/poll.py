@@ -21,12 +21,11 @@ import msgspec
 
 import swarm
 from rendezvous.api.dispatch.marks import Marks
-from rendezvous.api.dispatch.spot_checks import SpotChecks
+from rendezvous.api.families.base import Baselines, Services
+from rendezvous.api.families.spot_checks import SpotChecks
+from rendezvous.api.families.steps import add_follow_ups, prepare_grants
 from rendezvous.api.http.envelope import copy_as, error_body, outcome_of
 from rendezvous.api.metrics import Metrics
-from rendezvous.crawler.links import follow_all
-from rendezvous.crawler.quality.baselines import Baselines
-from rendezvous.crawler.since import attach_baseline
 from rendezvous.fleet.registry import Fleet
 from rendezvous.fleet.worker import Worker
 from rendezvous.ledger.models.base import WorkerRef
@@ -45,7 +44,7 @@ from rendezvous.policy.versions import check_release
 from rendezvous.store import RootStore
 from rendezvous.store.received import NOTHING_RECEIVED, Received
 from rendezvous.store.verify import verify_all
-from swarm.model import Address, Refusal, RefusalCode, TaskId
+from swarm.model import Address, Refusal, RefusalCode, Status, TaskId
 from swarm.protocol.poll import Grant, Outcome, PollRequest, PollResponse, Renewed, SignedVoucher
 from swarm.wire import REQUEST_DIGEST_KEY
 
@@ -221,20 +220,9 @@ class PollHandler:
             return await self._apply(worker, poll, received)
 
     async def _apply(self, worker: Worker, poll: PollRequest, received: Received) -> PollResponse:
-        checked = await verify_all(
-            poll.done,
-            worker=worker.ref,
-            payout=worker.payout,
-            network_id=self._network_id,
-            store=self._store,
-            ledger=self._ledger,
-            received=received,
-        )
-        with self._fleet.load_meter.suspend_request():  # spot checks wait for the parser, not for the ledger
-            checked = await self._checks.check(checked, worker=worker.ref)
-        checked = await follow_all(
-            checked, worker=worker.ref, store=self._store, ledger=self._ledger, received=received
-        )
+        services = Services(self._ledger, self._store, self._baselines)
+        checked = await self._check_results(worker, poll, received)
+        checked = await add_follow_ups(checked, worker.ref, services, received)
         verified = tuple(item for item in checked if isinstance(item, DoneItem))
         rejected = [
             TaskOutcome(task=done.task, fence=done.fence, outcome=item)
@@ -267,22 +255,12 @@ class PollHandler:
                 room=poll.free,
             )
         )
+        if _are_all_completed([*rejected, *result.ended]):
+            received.is_deferred = False  # the ledger has committed the blocks
         if not result.outdated:  # the ledger does not tell a previous boot about pauses
             self._fleet.paused = result.paused
-        versions = {grant.task.id: worker.facts.versions.get(grant.task.kind) for grant in result.granted}
-        granted = await attach_baseline(
-            result.granted, store=self._store, ledger=self._ledger, baselines=self._baselines, versions=versions
-        )
-        result = msgspec.structs.replace(result, granted=granted)
-        self._fleet.set_free(worker, poll.free - len(result.granted))
-        self._fleet.set_at_limit(worker, result.at_limit)
-        self._fleet.release(grant.task.id for grant in result.granted)
-        if result.granted:  # these may be the tasks of a pending wake-up, in which case it will not poll again
-            worker.woken = False
-        worker.wants_work = len(result.granted) < min(poll.free, len(poll.offers) + poll.want)
-        worker.idle_at = worker.last_poll if result == PollResult() and _is_idle_poll(poll) else None
-        if worker.free:
-            self._on_free_slots()
+        result = msgspec.structs.replace(result, granted=await prepare_grants(result.granted, worker.facts, services))
+        self._update_worker(worker, poll, result)
         vouchers: tuple[SignedVoucher, ...] = ()
         if self._vouchers is not None:
             vouchers = await self._vouchers.since(
@@ -293,6 +271,31 @@ class PollHandler:
         if (report_after_s := self._fleet.load_meter.report_after_s) and not worker.urgent:
             return msgspec.structs.replace(response, report_after_s=report_after_s, at_limit=result.at_limit)
         return response
+
+    async def _check_results(self, worker: Worker, poll: PollRequest, received: Received) -> list[DoneItem | Refusal]:
+        checked = await verify_all(
+            poll.done,
+            worker=worker.ref,
+            payout=worker.payout,
+            network_id=self._network_id,
+            store=self._store,
+            ledger=self._ledger,
+            received=received,
+        )
+        with self._fleet.load_meter.suspend_request():  # spot checks wait for the parser, not for the ledger
+            return await self._checks.check(checked, worker=worker.ref)
+
+    def _update_worker(self, worker: Worker, poll: PollRequest, result: PollResult) -> None:
+        """Record whether a worker has free slots after its poll, and whether it is waiting for tasks."""
+        self._fleet.set_free(worker, poll.free - len(result.granted))
+        self._fleet.set_at_limit(worker, result.at_limit)
+        self._fleet.release(grant.task.id for grant in result.granted)
+        if result.granted:  # these may be the tasks of a pending wake-up, in which case it will not poll again
+            worker.woken = False
+        worker.wants_work = len(result.granted) < min(poll.free, len(poll.offers) + poll.want)
+        worker.idle_at = worker.last_poll if result == PollResult() and _is_idle_poll(poll) else None
+        if worker.free:
+            self._on_free_slots()
 
     def _record_grants(self, worker: Worker, poll: PollRequest, grants: Sequence[Granted]) -> None:
         """Count the grants towards the load, except for those whose reports cannot wait."""
@@ -347,6 +350,10 @@ class PollHandler:
             accepts_transports=True,
             accepts_optional_urls=True,
         )
+
+
+def _are_all_completed(outcomes: Sequence[TaskOutcome]) -> bool:
+    return all(ended.outcome is Status.COMPLETED for ended in outcomes)
 
 
 def _is_idle_poll(poll: PollRequest) -> bool:

@@ -67,9 +67,11 @@ class Session:
         self._received, self._received_at = received, time.monotonic()
 
     def take_received(self) -> Received:
-        """Remove and return the blocks of the last bundle, if it has only just arrived."""
+        """Remove and return the blocks of the last bundle, unless they were stored some time ago."""
         received, self._received = self._received, NOTHING_RECEIVED
-        return received if time.monotonic() - self._received_at < RECEIVED_FRESH_S else NOTHING_RECEIVED
+        if received.is_deferred or time.monotonic() - self._received_at < RECEIVED_FRESH_S:
+            return received
+        return NOTHING_RECEIVED
 
     def nudge(self, tasks: tuple[TaskId, ...] = ()) -> None:
         """Wake the worker so that it polls, optionally offering it specific tasks."""

@@ -2,7 +2,8 @@
 
 Normally workers claim tasks, and ``Waker`` wakes them over their sessions: one per new task, with the tasks to claim,
 and one per host queue that its rate limit reopens. Workers without a session are notified by gossip shortly afterwards
-(``rendezvous.peer.announce``). With ``--mode assign``, ``Assigner`` pushes tasks instead.
+(``rendezvous.peer.announce``). With ``--mode assign``, ``Assigner`` pushes tasks instead. In both modes, an idle
+worker is granted a function call in the commit that accepts it.
 
 A lost wake-up or push only causes a delay: a grant missing from the worker's next poll is sent again.
 """
@@ -14,25 +15,23 @@ import contextlib
 import random
 from collections import defaultdict
 from collections.abc import Callable, Sequence
-from itertools import islice
 from typing import ClassVar, Final
 
 import structlog
 
-from rendezvous.api.dispatch.poll import grant_of
+from rendezvous.api.dispatch.pusher import Pusher
+from rendezvous.api.families.base import Baselines, Services
 from rendezvous.api.metrics import Metrics
-from rendezvous.crawler.quality.baselines import Baselines
-from rendezvous.crawler.since import attach_baseline
 from rendezvous.fleet.registry import Fleet
 from rendezvous.fleet.timing import MAX_SIMULTANEOUS_CLAIMANTS
 from rendezvous.fleet.worker import Worker
 from rendezvous.ledger.ledger import Ledger
-from rendezvous.ledger.models.ops import Assign, Assignable, Granted, LedgerEvent
+from rendezvous.ledger.models.ops import LedgerEvent, Submit, SubmitResult
 from rendezvous.policy.claim_limits import is_connected
+from rendezvous.policy.families import choose_rules
 from rendezvous.store import RootStore
 from swarm.errors import SwarmError
-from swarm.model import Status, TaskId
-from swarm.protocol.poll import GrantPush
+from swarm.model import Refusal, Status, TaskId
 from swarm.wire import DEFAULT_TIER, encode
 
 log = structlog.get_logger()
@@ -54,12 +53,16 @@ class Waker:
         ledger: reports when host queues reopen.
         fleet: tracks idle workers.
         rng: chooses the workers to wake.
+        pusher: sends the tasks that are granted on submission, or None to grant none.
     """
 
     #: True if tasks are pushed to workers instead of claimed by them.
     pushes: ClassVar[bool] = False
 
-    def __init__(self, ledger: Ledger, fleet: Fleet, metrics: Metrics, *, rng: random.Random) -> None:
+    def __init__(
+        self, ledger: Ledger, fleet: Fleet, metrics: Metrics, *, rng: random.Random, pusher: Pusher | None = None
+    ) -> None:
+        self._pusher = pusher
         self._ledger = ledger
         self._fleet = fleet
         self._metrics = metrics
@@ -67,6 +70,24 @@ class Waker:
         self._woken = asyncio.Event()
         #: Set when the workers of a local swarm run different jobs, so that one cannot stand in for another.
         self.wakes_all = False
+
+    async def submit(self, op: Submit) -> SubmitResult | Refusal:
+        """Store a submission. If its family allows it, grant tasks to idle workers in the same commit."""
+        first = op.tasks[0]
+        if self._pusher is None or not choose_rules(first.kind, first.urls).is_pushed:
+            return await self._ledger.call(op)
+        idle = [worker for worker in self._fleet.idle(first.kind, first.requires) if self._takes_pushes(worker)]
+        if not idle:
+            return await self._ledger.call(op)
+        assign, recipients = self._pusher.prepare(self._rng.sample(idle, min(len(idle), len(op.tasks))))
+        submitted, assigned = self._ledger.call_together(op, assign)
+        with contextlib.suppress(SwarmError):  # the workers get the tasks with their next polls
+            await self._pusher.push(await assigned, recipients)
+        return await submitted
+
+    def _takes_pushes(self, worker: Worker) -> bool:
+        """Return whether a worker's last poll is still waiting for any task."""
+        return worker.wants_work and worker.takes_unoffered
 
     def ready(self, events: Sequence[LedgerEvent]) -> None:
         """Wake workers for tasks that became ready."""
@@ -201,11 +222,12 @@ class Assigner(Waker):
         clock: Callable[[], float],
         baselines: Baselines | None = None,
     ) -> None:
-        super().__init__(ledger, fleet, metrics, rng=rng)
-        self._baselines = baselines
-        self._store = store
-        self._get_robots_rules = rules_of
-        self._clock = clock
+        self._assigner: Final = Pusher(Services(ledger, store, baselines), fleet, metrics, rules_of, clock)
+        super().__init__(ledger, fleet, metrics, rng=rng, pusher=self._assigner)
+
+    def _takes_pushes(self, worker: Worker) -> bool:
+        del worker
+        return True
 
     def ready(self, events: Sequence[LedgerEvent]) -> None:
         """Schedule an assignment round."""
@@ -218,57 +240,14 @@ class Assigner(Waker):
 
     async def round(self) -> float | None:
         """Assign ready tasks to free slots, and return the delay until the next round."""
-        free = {worker.ref: worker for worker in sorted(self._fleet.idle(), key=lambda worker: worker.pushed_at)}
-        if not free:
+        idle = sorted(self._fleet.idle(), key=lambda worker: worker.pushed_at)
+        if not idle:
             return None
-        # Read the clock before the ledger does, so that a lease never expires later on the worker than in the ledger.
-        started_at = self._clock()
-        last_polls = {
-            ref: (worker.boot, worker.poll_n, started_at - (worker.last_poll or 0.0)) for ref, worker in free.items()
-        }
-        assigned = await self._ledger.call(
-            Assign(
-                workers=tuple(
-                    Assignable(
-                        worker=worker.ref, boot=worker.boot, facts=worker.facts, free=worker.free, slots=worker.slots
-                    )
-                    for worker in free.values()
-                )
-            )
-        )
-        all_grants = [grant for assignment in assigned for grant in assignment.granted]
-        versions = {
-            grant.task.id: free[assignment.worker].facts.versions.get(grant.task.kind)
-            for assignment in assigned
-            for grant in assignment.granted
-        }
-        granted = iter(
-            await attach_baseline(
-                all_grants, store=self._store, ledger=self._ledger, baselines=self._baselines, versions=versions
-            )
-        )
-        for assignment in assigned:
-            self._push(
-                free[assignment.worker], [*islice(granted, len(assignment.granted))], *last_polls[assignment.worker]
-            )
+        assign, recipients = self._assigner.prepare(idle)
+        await self._assigner.push(await self._ledger.call(assign), recipients)
         opens_in_s, _ = await self._read_openings()
         if opens_in_s is not None:
             return opens_in_s
         # Other limits, such as the swarm-wide rate or a busy host, clear without an event, so check periodically.
         counts = await self._ledger.read(lambda reader: reader.counts())
         return MAX_SLEEP_S if counts[Status.PENDING] else None
-
-    def _push(self, worker: Worker, granted: Sequence[Granted], boot: str, n: int, after_s: float) -> None:
-        self._fleet.set_free(worker, worker.free - len(granted))
-        worker.pushed_at = self._clock()
-        for grant in granted:
-            self._metrics.count("swarm_grants_total", via=grant.via.value)
-        if worker.session is not None:
-            worker.session.grant(
-                GrantPush(
-                    boot=boot,
-                    n=n,
-                    after_s=max(0.0, after_s),
-                    grants=tuple(grant_of(grant, self._get_robots_rules(grant.task.url)) for grant in granted),
-                )
-            )

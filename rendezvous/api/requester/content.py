@@ -90,17 +90,28 @@ async def read_small_results(server: ApiServer, owner: str | None, results: Sequ
     cids = [view.result for view in results if view.result is not None and view.reason not in DISCARDED]
     if not cids:
         return {}
-    manifests = await server.ledger.read(lambda reader: reader.manifests(cids), brief=len(cids) <= READ_BATCH_SIZE)
+    inline = await server.ledger.read(lambda reader: reader.inline_results(cids), brief=len(cids) <= READ_BATCH_SIZE)
+    blocks: dict[Cid, bytes] = {}
     wanted: set[Cid] = set()
-    for body in manifests.values():
-        with contextlib.suppress(MalformedInput):  # the client reports it
-            refs = [outcome.records for outcome in decode_manifest(body).outcomes if outcome.records is not None]
-            if sum(ref.size_bytes for ref in refs) <= MAX_SMALL_RECORDS_BYTES:
-                wanted.update(ref.cid for ref in refs if is_raw(ref.cid))
-    records = server.store.recent.get_many(wanted)
-    if stored := wanted - records.keys():
-        records |= await server.store.get_many(stored)
-    return manifests | await _remove_private(server, owner, records)
+    for result in inline:
+        blocks[result.cid] = result.manifest
+        if result.record_cid is not None and result.record is not None:
+            blocks[result.record_cid] = result.record
+        else:
+            wanted.update(_list_small_records(result.manifest))
+    if wanted:
+        blocks |= await _remove_private(server, owner, await server.store.get_many(wanted))
+    return blocks
+
+
+def _list_small_records(manifest: bytes) -> list[Cid]:
+    try:
+        refs = [outcome.records for outcome in decode_manifest(manifest).outcomes if outcome.records is not None]
+    except MalformedInput:  # the client reports it
+        return []
+    if sum(ref.size_bytes for ref in refs) > MAX_SMALL_RECORDS_BYTES:
+        return []
+    return [ref.cid for ref in refs if is_raw(ref.cid)]
 
 
 async def _read_blocks(

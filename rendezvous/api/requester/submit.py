@@ -18,22 +18,19 @@ import msgspec
 import orjson
 from uuid_utils import uuid7
 
+from rendezvous.api.families.base import Review
+from rendezvous.api.families.steps import prepare_submission, prepare_task
 from rendezvous.api.http.request import Call, Posted, Query
 from rendezvous.api.operator.workers import sync_remote_workers
 from rendezvous.api.resources import ApiServer
-from rendezvous.crawler.inherited_repairs import inherit_repairs
-from rendezvous.crawler.links import check_start
-from rendezvous.crawler.since import Review, resolve_baseline
 from rendezvous.ledger.crawler import operations as crawl
 from rendezvous.ledger.ledger import Ledger
-from rendezvous.ledger.models.ops import PreparedTask, Submit, SubmitResult
+from rendezvous.ledger.models.ops import PreparedTask, Submit
 from rendezvous.policy.retry import RetryRules, check_dedupe_ttl, longest_hold_s, retry_horizon_s
-from swarm.content.calls import KIND_PREFIX, is_call
 from swarm.content.login import ANONYMOUS, has_credentials
 from swarm.errors import MalformedInput
 from swarm.eth.vouchers import MAX_WEI
 from swarm.model import JobId, Refusal, RefusalCode, Settle
-from swarm.urls.canonical import canonical
 from swarm.web.exposure import EXPOSURE_WARNING, has_secrets
 from swarm.web.own_request import check_options
 from swarm.wire import (
@@ -51,7 +48,7 @@ from swarm.wire import (
     SubmittedTask,
     encode,
 )
-from swarm.wire.tasks import EXCHANGE_KIND, NO_HOST, URL_KINDS
+from swarm.wire.tasks import EXCHANGE_KIND
 
 MAX_IDEMPOTENCY_KEY: Final = 128
 IDEMPOTENCY_KEY: Final = Query(
@@ -104,7 +101,7 @@ async def submit(
     sent = (call.body.request, *(task.request for task in call.body.tasks))
     has_login = any(options and options.login for options in sent)
     digest = hmac.digest(api_key.encode(), call.raw, "sha256") if has_login else hashlib.sha256(call.raw).digest()
-    result: SubmitResult | Refusal = await server.ledger.call(
+    result = await server.waker.submit(
         msgspec.structs.replace(op, request=request, idempotency_key=key, body_digest=digest)
     )
     if isinstance(result, Refusal):
@@ -159,49 +156,20 @@ async def validate_submission(
         prepared.append(result)
         if index % TASKS_PER_SLICE == TASKS_PER_SLICE - 1:
             await asyncio.sleep(0)
-    if (call_error := await _check_determinism(submission, owner, ledger)) is not None:
-        return call_error
-    rules, tasks = submission.crawl, tuple(prepared)
-    start_error = None if rules is None else check_start(rules)
-    if start_error is not None:
-        return start_error
-    if rules is not None and rules.since is not None:
-        resolved = await resolve_baseline(rules, tasks, owner=owner, ledger=ledger, review=review)
-        if isinstance(resolved, Refusal):
-            return resolved
-        rules, tasks = resolved
     op = Submit(
         owner=owner,
         job=job,
         job_named=submission.job is not None,
         name=submission.name,
-        tasks=tasks,
+        tasks=tuple(prepared),
         budget_wei=int(submission.budget_wei) if paid and submission.budget_wei is not None else None,
         settle=submission.settle or Settle.TASK,
-        crawl=rules,
+        crawl=submission.crawl,
         on_drop=submission.on_drop,
         acceptance=submission.acceptance,
         trusted_only=submission.trusted_only,
     )
-    return await inherit_repairs(op, ledger=ledger, review=review)
-
-
-async def _check_determinism(submission: Submission, owner: str, ledger: Ledger) -> Refusal | None:
-    """Reject calls whose results cannot be compared, if their job uses spot checks."""
-    calls = (task for task in submission.tasks if is_call(task.kind, has_urls=bool(task.urls)))
-    call = next((task for task in calls if task.spec.get("is_deterministic") is not True), None)
-    if call is None:
-        return None
-    job, is_checked = submission.job, submission.acceptance == "spot-check"
-    if job is not None and ledger.has_spot_checks:
-        is_checked = await ledger.read(lambda reader: reader.is_spot_checked(job, owner), brief=True)
-    if not is_checked:
-        return None
-    return Refusal(
-        RefusalCode.BAD_REQUEST,
-        f"spot checks compare results exactly, but {call.kind.removeprefix(KIND_PREFIX)} is not declared "
-        "deterministic: use @swarm.task(deterministic=True), or a job without spot checks",
-    )
+    return await prepare_submission(op, submission, ledger, review)
 
 
 def mark_request(submission: Submission, *, key: str) -> tuple[Submission, tuple[str, str] | None] | Refusal:
@@ -284,16 +252,14 @@ def prepare(task: NewTask, *, job: JobId) -> PreparedTask | Refusal:
     meta_bytes = len(encode(task.meta))
     if meta_bytes > MAX_META_BYTES:
         return Refusal(RefusalCode.BODY_TOO_LARGE, f"meta is {meta_bytes} bytes; the limit is {MAX_META_BYTES}")
-    located = _prepare_urls(task)
-    if isinstance(located, Refusal):
-        return located
-    urls, host = located
+    form = prepare_task(task, job)
+    if isinstance(form, Refusal):
+        return form
     try:
-        dedupe_key, dedupe_ttl_s = _default_dedupe(task, urls, job)
+        dedupe_key, dedupe_ttl_s = _default_dedupe(task, form.urls, job)
     except orjson.JSONEncodeError as exc:
         return Refusal(RefusalCode.BAD_REQUEST, f"spec or meta cannot be stored: {exc}; reduce its nesting depth")
-    if task.kind == crawl.KIND and len(urls) == 1:  # deduplicate by URL only, like discovered links
-        dedupe_key = crawl.key_of(job, urls[0])
+    dedupe_key = form.dedupe_key or dedupe_key
     if task.dedupe is not None:
         ttl_error = check_task_dedupe_ttl(task.dedupe.ttl_s, task)
         if ttl_error is not None:
@@ -302,9 +268,9 @@ def prepare(task: NewTask, *, job: JobId) -> PreparedTask | Refusal:
     return PreparedTask(
         id=str(uuid7()),
         kind=task.kind,
-        urls=urls,
-        host=host,
-        spec=_sanitize_spec(task),
+        urls=form.urls,
+        host=form.host,
+        spec=form.spec,
         meta=task.meta,
         priority=task.priority,
         tier=task.tier,
@@ -317,35 +283,6 @@ def prepare(task: NewTask, *, job: JobId) -> PreparedTask | Refusal:
         dedupe_key=dedupe_key,
         dedupe_ttl_s=dedupe_ttl_s,
     )
-
-
-def _prepare_urls(task: NewTask) -> tuple[tuple[str, ...], str] | Refusal:
-    """Return a task's canonical URLs and their host."""
-    if not task.urls:
-        if task.kind in URL_KINDS:
-            return Refusal(RefusalCode.BAD_REQUEST, f"a task of kind {task.kind} needs at least one URL")
-        if REQUEST_DIGEST_KEY in task.spec:
-            return Refusal(RefusalCode.BAD_REQUEST, "request: HTTP options need a task with a URL")
-        return (), NO_HOST
-    try:
-        urls = tuple(canonical(url, keep_route=bool(task.spec.get("render"))) for url in task.urls)
-    except MalformedInput as exc:
-        return Refusal(RefusalCode.BAD_URL, str(exc))
-    hosts = sorted({url.split("/", 3)[2] for url in urls})  # a faster ``host_of`` for canonical URLs
-    if len(hosts) > 1:
-        return Refusal(
-            RefusalCode.URLS_OF_MANY_HOSTS,
-            f"a task's URLs must share one host, but these have {len(hosts)}: {', '.join(hosts[:5])}; "
-            "submit one task per host",
-        )
-    return urls, hosts[0]
-
-
-def _sanitize_spec(task: NewTask) -> dict[str, Any]:
-    """Remove internal keys from a spec, so that a requester cannot use someone else's crawl as a baseline."""
-    if task.kind != crawl.KIND:
-        return task.spec
-    return {name: value for name, value in task.spec.items() if name not in (crawl.SINCE, crawl.MODIFIED)}
 
 
 def check_task_dedupe_ttl(ttl_s: float, task: NewTask) -> Refusal | None:

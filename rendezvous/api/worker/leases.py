@@ -11,12 +11,12 @@ from typing import Annotated, Any, Final
 from msgspec import Meta
 
 from rendezvous.api.dispatch.poll import grant_of
+from rendezvous.api.families.base import Services
+from rendezvous.api.families.steps import add_follow_ups, prepare_grants
 from rendezvous.api.http.envelope import copy_as, outcome_of
 from rendezvous.api.http.request import Posted
 from rendezvous.api.operator.workers import get_calling_worker
 from rendezvous.api.resources import ApiServer
-from rendezvous.crawler.links import follow_all
-from rendezvous.crawler.since import attach_baseline
 from rendezvous.errors import task_not_found
 from rendezvous.fleet.worker import Worker
 from rendezvous.ledger.models.base import WorkerFacts
@@ -77,10 +77,8 @@ async def claim(server: ApiServer, call: Posted[Claim]) -> Grant | Refusal:
     task_id = call.path("id")
     result = await _partial_poll(server, worker, boot=body.boot, facts=worker.facts, offers=(task_id,), explain=True)
     if result.granted:
-        versions = {grant.task.id: worker.facts.versions.get(grant.task.kind) for grant in result.granted}
-        (granted,) = await attach_baseline(
-            result.granted, store=server.store, ledger=server.ledger, baselines=server.baselines, versions=versions
-        )
+        services = Services(server.ledger, server.store, server.baselines)
+        (granted,) = await prepare_grants(result.granted, worker.facts, services)
         return grant_of(granted)
     return result.refused.get(task_id) or task_not_found(task_id)
 
@@ -105,7 +103,7 @@ async def complete(server: ApiServer, call: Posted[Complete]) -> Outcome | Refus
         ledger=server.ledger,
     )
     checked = await server.checks.check(checked, worker=worker.ref)
-    (item,) = await follow_all(checked, worker=worker.ref, store=server.store, ledger=server.ledger)
+    (item,) = await add_follow_ups(checked, worker.ref, Services(server.ledger, server.store))
     if isinstance(item, Refusal):
         return item
     return await _report(server, worker, done=(item,))

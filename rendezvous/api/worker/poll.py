@@ -31,11 +31,11 @@ from rendezvous.api.operator.workers import get_calling_worker
 from rendezvous.api.resources import ApiServer
 from rendezvous.fleet.duplicates import MAX_COPIES, RETRY_AFTER_S
 from rendezvous.fleet.worker import Worker
-from rendezvous.store.received import NOTHING_RECEIVED, Received
+from rendezvous.store.received import NOTHING_RECEIVED, receive_bundle
 from swarm.content.bundle import BUNDLE_HEADER, BUNDLE_PREFIX, BUNDLE_TYPE, read_bundle
 from swarm.content.car import CAR_TYPE, is_car, read_car
 from swarm.errors import MalformedInput, SwarmError
-from swarm.model import Cid, Refusal, RefusalCode
+from swarm.model import Refusal, RefusalCode
 from swarm.protocol.poll import Frame, PollRejected, PollRequest, PollResponse
 from swarm.wire import MAX_POLL_BYTES, decode
 from swarm.wire.workers import DUPLICATE_IDENTITY
@@ -171,16 +171,14 @@ async def _store_blocks(server: ApiServer, session: Session, message: bytes) -> 
     blocks = read_bundle(message) if is_bundle else read_car(message)
     if server.limiter.charge_key(session.caller.digest) is not None:
         return
-    sizes: dict[Cid, int] = {}
+    await session.take_received().save(server.store)
+    if is_bundle:
+        session.set_received(await receive_bundle(blocks, server.store))
+        return
     try:
-        if is_bundle:
-            sizes = await server.store.put_frames(blocks)
-        else:
-            await server.store.put_many(blocks)
+        await server.store.put_many(blocks)
     except SwarmError as exc:
         log.warning("blocks_not_kept", blocks=len(blocks), reason=str(exc))
-    if is_bundle:
-        session.set_received(Received(dict(blocks), sizes))
 
 
 def _parse_poll(message: WSMessage) -> PollRequest:
@@ -217,6 +215,8 @@ async def _handle_poll(
         # Supervision boundary: a bug in one poll must not close the session.
         log.exception("turn_failed", n=poll.n)
         return Refusal(RefusalCode.INTERNAL, "internal server error (see the root's log); retry the poll", 1.0)
+    finally:
+        await received.save(server.store)
 
 
 async def turns(server: ApiServer, call: Posted[PollRequest]) -> PollResponse | Refusal:

@@ -118,15 +118,15 @@ class FieldGuard:
         self._reviewer: Final = RunReviewer(ledger, store, self.wait_until_checked, self._earlier_runs)
         self._repairer: Final = Repairer(ledger, store, self._reviewer.review, self._earlier_runs)
 
-    async def run(self) -> None:
-        """Check running jobs and review finished ones until cancelled."""
+    async def run(self, first_event: int | None = None) -> None:
+        """Check running jobs and review finished ones until cancelled, optionally from a known event onwards."""
         async with (
             contextlib.aclosing(self._earlier_runs),
             contextlib.aclosing(self._repairer),
             asyncio.TaskGroup() as group,
         ):
             group.create_task(self._reviewer.run(POLL_S, self.review))
-            await self._watch()
+            await self._watch(first_event)
 
     async def review(self, job: JobId) -> None:
         """Bring a job's warnings up to date, including the verdict on the run if it has finished."""
@@ -138,8 +138,10 @@ class FieldGuard:
         view = await self._ledger.read(partial(LedgerReader.job, job=job))
         return view is None or await self._repairer.wait(view)
 
-    async def _watch(self) -> None:
+    async def _watch(self, first_event: int | None) -> None:
         skip_backlog: bool | None = None
+        if first_event is not None:
+            self._position, skip_backlog = first_event - 1, False
         while True:
             try:
                 if self._ledger.cluster.holds(LeaderRole.REAPER):
@@ -164,6 +166,8 @@ class FieldGuard:
 
     async def wait_until_checked(self, job: JobId) -> None:
         """Wait, with a timeout, until some root has checked all the tasks that a job has completed so far."""
+        if not await self._ledger.read(LedgerReader.has_hosts, brief=True):  # no root runs the guard yet
+            return
         checked_to = max(self._position, await self._ledger.read(LedgerReader.last_checked_event))
         last = await self._ledger.read(partial(LedgerReader.last_done, after=checked_to))
         delay_s = 0.005  # short at first, because every crawl command waits for this before it exits

@@ -464,8 +464,11 @@ CREATE TABLE last_writer (
 CREATE TABLE manifests (
 	cid VARCHAR NOT NULL,
 	body BLOB NOT NULL,
+	record_cid VARCHAR,
+	record BLOB,
 	PRIMARY KEY (cid)
 );
+CREATE INDEX manifests_by_record ON manifests (record_cid) WHERE record_cid IS NOT NULL;
 CREATE TABLE pack_blocks (
 	cid BLOB NOT NULL,
 	pack INTEGER NOT NULL,

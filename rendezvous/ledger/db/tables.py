@@ -353,6 +353,10 @@ manifests = Table(
     metadata,
     Column("cid", String, primary_key=True),
     Column("body", LargeBinary, nullable=False),
+    #: The record of a call, if it is small. Each result has its own copy, so that its job can be deleted.
+    Column("record_cid", String),
+    Column("record", LargeBinary),
+    partial("manifests_by_record", "record_cid", where="record_cid IS NOT NULL"),
 )
 
 #: Completions signed by workers. ``acceptance`` is the root's signature (JSON), created on first request.

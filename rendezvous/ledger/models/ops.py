@@ -14,6 +14,7 @@ import msgspec
 from msgspec import field
 
 from rendezvous.ledger.models.base import Operation, Value, WorkerFacts, WorkerRef
+from rendezvous.policy.families import PLUGIN, FamilyRules
 from swarm.content.manifest import ContentRef
 from swarm.content.outlinks import Fingerprint
 from swarm.content.steps import Progress, Step
@@ -201,6 +202,10 @@ class DoneItem(Value, frozen=True, kw_only=True):
     unchecked: str | None = None
     #: The URL redirects permanently.
     is_moved: bool = False
+    #: The content of ``call_record``, if it is small enough to be stored with the inline manifest.
+    inline_record: bytes | None = None
+    #: The task's family according to the manifest. The ledger relies on its own record instead.
+    rules: FamilyRules = PLUGIN
 
 
 class FailedItem(Value, frozen=True, kw_only=True):

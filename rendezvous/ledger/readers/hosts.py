@@ -55,6 +55,11 @@ class DeadLetters:
 class SiteReader(Reader):
     """The host and dead letter queries of the ledger reader."""
 
+    def has_hosts(self) -> bool:
+        """Return whether the ledger has ever had a task with a URL."""
+        sql = "SELECT 1 AS found FROM hosts WHERE host NOT IN (:no_host, :everywhere) LIMIT 1"
+        return self._database.row(sql, no_host=NO_HOST, everywhere=EVERYWHERE) is not None
+
     def active_sites(self, limit: int) -> list[HostStatus]:
         """Return hosts with work: up to ``limit`` each of the busiest, the longest delayed and the ready ones."""
         sql = """

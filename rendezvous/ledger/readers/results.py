@@ -3,13 +3,32 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from typing import Final, NamedTuple
 
 from rendezvous.ledger.db.reading import Reader
+from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.ops import SignedReceipt
 from rendezvous.ledger.models.views import unpack
 from swarm.model import Address, Cid, TaskId
 
 __all__ = ["ResultReader"]
+
+#: Many calls can return the same value, so a plain ``IN`` would read a row for each of them.
+_INLINE_BLOCKS: Final = Sql("""
+    SELECT j.value, coalesce(
+        (SELECT body FROM manifests WHERE cid = j.value),
+        (SELECT record FROM manifests WHERE record_cid = j.value LIMIT 1))
+    FROM json_each(:digests) AS j
+""")
+
+
+class InlineResult(NamedTuple):
+    """A row of the table of inline manifests."""
+
+    cid: Cid
+    manifest: bytes
+    record_cid: Cid | None
+    record: bytes | None
 
 
 class ResultReader(Reader):
@@ -51,15 +70,26 @@ class ResultReader(Reader):
         )
         return {row.cid: row.body for row in rows}
 
+    def inline_blocks(self, cids: Iterable[Cid]) -> dict[Cid, bytes]:
+        """Return the inline manifests and records among these CIDs."""
+        rows = self._database.select(_INLINE_BLOCKS, digests=list(cids))
+        return {cid: block for cid, block in rows if block is not None}
+
+    def inline_results(self, cids: Iterable[Cid]) -> list[InlineResult]:
+        """Return the inline manifests among these CIDs, each with its record if that is inline too."""
+        sql = "SELECT cid, body, record_cid, record FROM manifests WHERE cid IN (SELECT value FROM json_each(:cids))"
+        return [InlineResult(*row) for row in self._database.rows(sql, cids=list(cids))]
+
     def inline_manifests(self, after: int, up_to: int) -> list[tuple[Cid, bytes]]:
-        """Return the distinct inline manifests of the completions with ``after < event ID <= up_to``."""
+        """Return the distinct inline manifests and records of the completions with ``after < event ID <= up_to``."""
         sql = """
-            SELECT cid, body FROM manifests WHERE cid IN (
+            SELECT cid, body, record_cid, record FROM manifests WHERE cid IN (
                 SELECT tasks.result FROM events JOIN tasks ON tasks.seq = events.seq
                 WHERE events.id > :after AND events.id <= :up_to AND events.move = 'completed')
         """
         rows = self._database.rows(sql, after=after, up_to=up_to)
-        return [(row.cid, row.body) for row in rows]
+        records = {row.record_cid: row.record for row in rows if row.record_cid is not None}
+        return [*records.items(), *((row.cid, row.body) for row in rows)]
 
     def result_cids(self) -> Iterator[Cid]:
         """Yield all result CIDs: those of tasks (oldest first), then archived ones, then repaired ones.

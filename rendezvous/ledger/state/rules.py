@@ -213,7 +213,7 @@ class RuleCache:
     def list_quarantined_from_function(self, requirements: Requirements) -> set[WorkerRef]:
         """Return the workers that may not run a function. The record of such a quarantine has its kind as the host."""
         kind = requirements.kind
-        if not requirements.is_call or not self._tx.counter(RECORD):
+        if not requirements.rules.returns_value or not self._tx.counter(RECORD):
             return set()
         if kind not in self._quarantined_by_kind:
             rows = self._tx.db.rows(QUARANTINED_FROM_KIND, kind=kind, now=self._tx.now)

@@ -91,7 +91,7 @@ def hand_over_failed_check(tx: Transaction, worker: WorkerRow, row: TaskRow, rea
 
 def forfeit_disputed_runs(tx: Transaction, row: TaskRow) -> None:
     """Withhold the rewards of a call that is being cancelled, if its runs disagree. At least one of them is wrong."""
-    if row.requirements.is_call and row.reward_wei != "0" and len(runs := _load_runs(tx, row)) > 1:
+    if row.requirements.rules.returns_value and row.reward_wei != "0" and len(runs := _load_runs(tx, row)) > 1:
         for run in runs:
             tx.money.forfeit(row, run.fence)
 

@@ -75,7 +75,7 @@ class Claimant:
             self.plugins_held += count
         if RENDER_LABEL in requirements.requires.labels:
             self.renders_held += count
-        if requirements.is_call:
+        if requirements.rules.uses_process:
             self.calls_held += count
         self.holds_suspect |= requirements.suspect
 
@@ -148,7 +148,9 @@ class Claimants:
         """Count a task as held, and drop the cached decisions that it may affect."""
         tx, claimant = self._tx, self.by_worker[poll.worker.n]
         claimant.add_held(host.n, host.host, requirements, 1, slow=host.n in self._slow_hosts)
-        are_calls_full = check_calls(poll.op.facts.limits, is_call=requirements.is_call, held=claimant.calls_held)
+        are_calls_full = check_calls(
+            poll.op.facts.limits, is_call=requirements.rules.uses_process, held=claimant.calls_held
+        )
         has_limited_tasks = claimant.plugins_held or claimant.renders_held or are_calls_full
         if not (self.needs_host_checks or has_limited_tasks or requirements.suspect or requirements.has_context):
             return

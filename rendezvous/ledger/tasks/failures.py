@@ -15,7 +15,6 @@ from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.quarantine import record_lost_lease
 from rendezvous.policy.order import rank
 from rendezvous.policy.retry import (
-    FORGIVEN_LOSSES,
     MAX_NEW_SUSPECTS,
     PASSED_OVER_S,
     UNREACHABLE_REASONS,
@@ -77,8 +76,8 @@ def fail(
         rng=tx.rng,
         is_first_page=reason in UNREACHABLE_REASONS and bool(tx.db.rows(HAS_NO_PAGE, job=row.job)),
         is_rate_limit=is_rate_limit,
-        is_call=row.requirements.is_call and not force_retry,
-        has_urls=row.requirements.has_urls,
+        is_call=row.requirements.rules.chooses_retries and not force_retry,
+        has_urls=row.requirements.rules.depends_on_site,
     )
     if delay_s is None:
         tx.transition(row, manual or Transition.FAIL, Status.FAILED, by, who=who, reason=reason, detail=row.detail)
@@ -177,7 +176,7 @@ def handle_worker_restart(tx: Transaction, row: TaskRow, *, interrupted: int = 1
 
 def _is_forgiven(row: TaskRow) -> bool:
     """Return whether the next loss of a worker neither costs the task an attempt nor makes it a suspect."""
-    return not row.requirements.has_urls and len(row.losses()) < FORGIVEN_LOSSES
+    return len(row.losses()) < row.requirements.rules.forgiven_losses
 
 
 def _count_restarts(losses: Iterable[Loss]) -> int:

@@ -28,7 +28,6 @@ from rendezvous.policy.quarantine import (
 )
 from rendezvous.policy.rate_limit import SLOWDOWN_S, slow_down
 from swarm.model import Actor, Status, TaskId, Transition
-from swarm.wire.tasks import NO_HOST
 
 __all__ = ["Report", "handle_block_report", "record_accepted_result", "record_lost_lease", "requeue_held"]
 
@@ -87,7 +86,7 @@ def requeue_held(
 
 def handle_block_report(tx: Transaction, report: Report) -> None:
     """Start a cool-off or quarantine for the worker, and hold the host if another network confirms the block."""
-    if report.row.host_name == NO_HOST:
+    if not report.row.requirements.rules.depends_on_site:
         return
     row, worker, host = report.row, report.worker, report.row.host
     previous = tx.rule_cache.records(worker.n).get(host, CLEAN)

@@ -70,7 +70,10 @@ LEASES: Final = Sql("""
 """)
 UPDATE_BOOTS: Final = Sql("UPDATE workers SET boots = :boots WHERE n = :n")
 UPDATE_PREFIX: Final = Sql("UPDATE workers SET prefix = :prefix WHERE n = :n")
-INSERT_MANIFEST: Final = Sql("INSERT INTO manifests (cid, body) VALUES (:cid, :body) ON CONFLICT DO NOTHING")
+INSERT_MANIFEST: Final = Sql("""
+    INSERT INTO manifests (cid, body, record_cid, record) VALUES (:cid, :body, :record_cid, :record)
+    ON CONFLICT DO NOTHING
+""")
 PUT_RECEIPT: Final = Sql("""
     INSERT INTO receipts (task, generation, fence, worker, payout, result, reward_wei, signature, accepted_at)
     VALUES (:task, :generation, :fence, :worker, :payout, :result, :reward_wei, :signature, :accepted_at)
@@ -242,7 +245,7 @@ def _handle_result(tx: Transaction, poll: PollState, row: TaskRow | None, item: 
             f"generation {row.funding_generation}; sign the generation in the grant",
         )
     use_reservation(tx, row)
-    if row.requirements.is_call:
+    if row.requirements.rules.returns_value:
         return _handle_call_result(tx, poll, row, item)
     return _handle_page_result(tx, poll, row, item)
 
@@ -293,13 +296,20 @@ def _complete(tx: Transaction, poll: PollState, row: TaskRow, item: DoneItem) ->
     _describe_completion(row, item)
     row.accepted = tx.now  # any spot check has already passed
     if item.manifest is not None:
-        poll.manifests.append({"cid": item.cid, "body": item.manifest})
+        poll.manifests.append(_build_manifest_row(item))
     tx.transition(row, Transition.COMPLETE, Status.COMPLETED, Actor.ASSIGNEE)
     poll.earned = poll.earned or (row.on_channels and row.reward_wei != "0" and not row.is_unpaid)
     record_accepted_result(tx, worker)
     clear_strikes(tx, worker, row)
     if row.requirements.has_context:
         tx.rule_cache.record_profile_outcome(row.requirements, accepted=True)
+
+
+def _build_manifest_row(item: DoneItem) -> dict[str, Any]:
+    row = {"cid": item.cid, "body": item.manifest, "record_cid": None, "record": None}
+    if item.call_record is not None and item.inline_record is not None:
+        row |= {"record_cid": item.call_record.cid, "record": item.inline_record}
+    return row
 
 
 def _describe_completion(row: TaskRow, item: DoneItem) -> None:
@@ -363,7 +373,7 @@ def _handle_failure(
         detail = f"{detail} (worker {poll.op.facts.name or worker.ref.address})"
         if hand_over(tx, row, worker.n, detail=detail, is_declined=item.reason == Reason.WORKER_DECLINED):
             return row.status, False
-    if row.requirements.is_call and hand_over_failed_check(tx, worker, row, item.reason):
+    if row.requirements.rules.returns_value and hand_over_failed_check(tx, worker, row, item.reason):
         return row.status, False
     _record_statistics(tx, row, poll, done=False)
     is_rate_limit = item.retry_after_s is not None
@@ -415,7 +425,7 @@ def renew_lease(tx: Transaction, row: TaskRow) -> float:
         The remaining duration of the lease in seconds.
     """
     until, granted_at = row.lease_until or tx.now, row.granted_at or tx.now
-    if tx.now - granted_at < row.max_run_s or row.requirements.is_call:
+    if tx.now - granted_at < row.max_run_s or row.requirements.rules.times_itself:
         latest = min(row.expires_at, granted_at + longest_hold_s(row.max_run_s))
         until = max(until, min(tx.now + tx.lease_s(row.requirements.kind), latest))
         row.lease_until = until

@@ -193,7 +193,7 @@ class ReadyTasks:
         limits, worker = claimant.poll.op.facts.limits, claimant.poll.worker.n
         return bool(self._skipped or self._has_underpaid) or any(
             are_plugins_full(limits, requirements.kind, claimant.plugins_held)
-            or check_calls(limits, is_call=requirements.is_call, held=claimant.calls_held)
+            or check_calls(limits, is_call=requirements.rules.uses_process, held=claimant.calls_held)
             or is_browser_full(limits, requirements.requires.labels, claimant.renders_held)
             or check_requirements(requirements, claimant.poll.op.facts) is NEEDS_URLS
             or worker in requirements.passed_over

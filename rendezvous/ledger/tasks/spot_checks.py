@@ -3,7 +3,7 @@
 A result that fails its check is rejected, and another worker retries the task. A result that is selected for refetching
 is held back with its reward, and the task is funded again for the next fetch. The last fetch completes the task.
 
-``rendezvous.api.dispatch.spot_checks`` performs the checks, and ``rendezvous.policy.spot_checks`` has the rules.
+``rendezvous.api.families.spot_checks`` performs the checks, and ``rendezvous.policy.spot_checks`` has the rules.
 Repeated function calls are decided in ``call_checks``.
 """
 
@@ -88,7 +88,7 @@ def record_passed_check(tx: Transaction, worker: WorkerRow, row: TaskRow, item: 
     tx.db.write(INCREMENT_STREAK, [{"n": number} for number in {entry.n for entry in passed}])
     by_trusted = any(_is_trusted(tx, entry) for entry in majority)
     for fence, number, _ in held:
-        if fence in item.alone and row.requirements.is_call:
+        if fence in item.alone and row.requirements.rules.returns_value:
             _record_outvoted_call(tx, tx.worker_by_number(number), row, fence)
         elif fence in item.alone:
             _record_outvote(tx, tx.worker_by_number(number), row, fence, by_trusted=by_trusted)
@@ -189,7 +189,7 @@ def _hold(tx: Transaction, worker: WorkerRow, row: TaskRow, item: DoneItem, *, i
         return False
     view = orjson.dumps(item.waits).decode()
     tx.db.run(INSERT_HELD_RESULT, seq=row.seq, fence=row.fence, worker=worker.n, view=view, at=tx.now)
-    may_be_outdated = is_first and not row.requirements.is_call  # only a page changes over time
+    may_be_outdated = is_first and not row.requirements.rules.returns_value  # only a page changes over time
     add_fetch(tx, worker.n, row, is_first=may_be_outdated, is_misread=item.may_be_misread)
     return True
 
@@ -204,7 +204,7 @@ def reject_result(
 
     If a different parser version could explain the mismatch, the worker is only checked more often.
     """
-    message = why if row.requirements.is_call else f"the result does not match its stored page: {why}"
+    message = why if row.requirements.rules.returns_value else f"the result does not match its stored page: {why}"
     refusal = Refusal(RefusalCode.RESULT_REFUTED, message)
     if row.status is Status.ACTIVE:  # not cancelled in the meantime
         _retry_elsewhere(tx, worker, row, why)

@@ -20,7 +20,7 @@ from swarm.eth.vouchers import EMPTY_TASKS_ROOT, Escrow, Voucher, chain_task_id,
 from swarm.protocol.receipts import accepted_work, check_receipt
 from swarm.wire import Receipt
 from tests.patience import TEST_TIMEOUT_S
-from tests.rendezvous.api.dispatch.test_spot_checks import RIGHT, SCRAPER, SPEC, result, scraper, take
+from tests.rendezvous.api.families.test_spot_checks import RIGHT, SCRAPER, SPEC, result, scraper
 from tests.rendezvous.api.requester.test_receipts import prove
 from tests.rendezvous.api_harness import ApiHarness, Worker, running_api
 from tests.rendezvous.chain.hardhat import Chain, Hardhat
@@ -62,13 +62,17 @@ async def submit(api: ApiHarness, count: int, **submission: Any) -> dict[str, An
     return response
 
 
-async def do_tasks(alice: Worker, count: int) -> list[dict[str, Any]]:
-    """Claim and complete tasks, and return their grants."""
+async def claim(worker: Worker, count: int = 1) -> list[dict[str, Any]]:
     async with asyncio.timeout(TEST_TIMEOUT_S):
         while True:
-            if grants := (await alice.poll(want=count, free=count)).get("grants"):
-                break
+            if grants := (await worker.poll(want=count, free=count)).get("grants"):
+                return list(grants)
             await asyncio.sleep(0.1)  # a new root first reads its wallet
+
+
+async def do_tasks(alice: Worker, count: int) -> list[dict[str, Any]]:
+    """Claim and complete tasks, and return their grants."""
+    grants = await claim(alice, count)
     await alice.poll(done=[alice.done(grant) for grant in grants])
     return list(grants)
 
@@ -152,7 +156,7 @@ async def test_both_workers_get_vouchers_after_spot_check(
         alice, bob = await scraper(api, "alice"), await scraper(api, "bob")
         grants = {}
         for worker, status in ((alice, "pending"), (bob, "completed")):
-            (grant,) = await take(api, worker)
+            (grant,) = await claim(worker)
             done = prove(api, worker, grant, await result(api, worker, grant, [RIGHT]))
             assert (await worker.poll(done=[done]))["outcomes"][0]["status"] == status
             grants[worker.address] = [(grant["task"]["generation"], done["cid"], str(REWARD))]
@@ -173,13 +177,13 @@ async def test_first_worker_gets_voucher_after_restart_during_spot_check(
             page = {"kind": "scrape", "urls": ["http://shop.example/"], "spec": SPEC, "reward_wei": str(REWARD)}
             await api.operator.post("/v1/tasks", {"tasks": [page], "settle": "channel", "acceptance": "spot-check"})
             alice, bob = await scraper(api, "alice"), await scraper(api, "bob")
-            (grant,) = await take(api, alice)
+            (grant,) = await claim(alice)
             await alice.poll(done=[prove(api, alice, grant, await result(api, alice, grant, [RIGHT]))])
         async with running_api(tmp_path, **options) as api:
             for worker in (alice, bob):
                 worker.http, worker.url, worker.n, worker.boot = api.http, api.url, 0, "boot-0002"
                 await worker.poll(hello=SCRAPER)
-            (grant,) = await take(api, bob)
+            (grant,) = await claim(bob)
             await bob.poll(done=[prove(api, bob, grant, await result(api, bob, grant, [RIGHT]))])
             payload = await poll_for_voucher(alice, chain.signer.address, 0, lambda payload: True)
             assert int(payload["cumulative_wei"]) == REWARD

@@ -10,7 +10,7 @@ import pytest
 import uuid_utils
 from msgspec.structs import replace
 
-from rendezvous.api.dispatch.spot_checks import cross_check
+from rendezvous.api.families.spot_checks import cross_check
 from rendezvous.ledger.models.admin_ops import SetAllowance
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import DoneItem, RemoveWorker, Submit

@@ -110,7 +110,7 @@ async def test_proven_workers_are_sampled_until_they_are_outvoted(tmp_path: Path
     async with running_api(tmp_path) as api:
         await submit(api, REFETCH_UNTIL + 4)
         mallory, alice, bob = [await join(api, name) for name in ("mallory", "alice", "bob")]
-        api.server.checks._chance = lambda: 0.5
+        api.server.checks._calls._chance = lambda: 0.5
         for _ in range(REFETCH_UNTIL):
             assert [await run(api, mallory), await run(api, alice)] == ["pending", "completed"]
         assert await run(api, mallory) == "completed"
@@ -169,7 +169,7 @@ async def test_restarted_root_gives_other_workers_time_to_reconnect(tmp_path: Pa
         if does_return:
             await join(api, "bob")
         else:
-            api.server.checks._clock = lambda: math.inf
+            api.server.checks._calls._clock = lambda: math.inf
         assert await run(api, alice) == ("pending" if does_return else "completed")
 
 

@@ -11,7 +11,7 @@ import msgspec
 import orjson
 import pytest
 
-from rendezvous.api.dispatch.spot_checks import cross_check, digest_fields, rows_of
+from rendezvous.api.families.spot_checks import cross_check, digest_fields, rows_of
 from rendezvous.crawler.page_parser import MAX_QUEUE_WAIT_S
 from rendezvous.ledger.models.ops import DoneItem
 from rendezvous.ledger.readers.workers import CheckedTask

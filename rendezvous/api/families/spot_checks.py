@@ -23,6 +23,7 @@ import msgspec
 import orjson
 import structlog
 
+from rendezvous.api.families.call import CallSampler
 from rendezvous.api.metrics import Metrics
 from rendezvous.crawler.page_parser import MAX_QUEUE_WAIT_S, PageParser, ParserBusy
 from rendezvous.fleet.registry import Fleet
@@ -32,11 +33,10 @@ from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import DoneItem
 from rendezvous.ledger.readers.workers import CheckedTask
-from rendezvous.ledger.state.live_workers import LIVE_S
 from rendezvous.ledger.state.shared_rate_limit import EVERYWHERE
-from rendezvous.policy.spot_checks import MAX_WORKERS, check_rate, compare, refetch_rate
+from rendezvous.policy.families import CALL, PAGE, choose_rules
+from rendezvous.policy.spot_checks import check_rate, compare, refetch_rate
 from rendezvous.store import RootStore
-from rendezvous.store.call_results import UNREADABLE, compute_digest
 from rendezvous.store.manifests import load_manifest
 from swarm.api.results import MAX_CONTENT_BYTES
 from swarm.content import cid
@@ -63,9 +63,6 @@ MAX_SEARCHED_VALUES: Final = 1_000
 #: The response when the checker is busy. The worker reports the result again after two seconds.
 RETRY_LATER: Final = Refusal(
     RefusalCode.RATE_LIMITED, "the root is busy spot-checking other results; report this one again", 2.0
-)
-AWAITS_WORKERS: Final = Refusal(
-    RefusalCode.RATE_LIMITED, "the root has restarted and is waiting for other workers; report this result again", 1.0
 )
 
 log = structlog.get_logger()
@@ -123,7 +120,7 @@ class SpotChecks:
         self._fleet: Final = fleet
         self._chance: Final = chance
         self._clock: Final = clock
-        self._started_at: Final = clock()
+        self._calls: Final = CallSampler(ledger, store, fleet, chance=chance, clock=clock)
         self._parser: Final = PageParser()
 
     async def aclose(self) -> None:
@@ -140,36 +137,10 @@ class SpotChecks:
         if not tasks or not self._ledger.has_spot_checks:
             return list(reported)
         passed, candidates = await self._ledger.read(lambda reader: reader.spot_check_tasks(worker, tasks), brief=True)
-        calls = {task: checked for task, checked in candidates.items() if not checked.urls}
-        pages = {task: checked for task, checked in candidates.items() if checked.urls}
-        incomplete = await self._list_kinds_awaiting_workers({call.kind for call in calls.values()})
-        reported = [await self._sample_call(item, calls, passed, incomplete) for item in reported]
+        calls = {task: one for task, one in candidates.items() if choose_rules(one.kind, one.urls) is CALL}
+        pages = {task: one for task, one in candidates.items() if choose_rules(one.kind, one.urls) is PAGE}
+        reported = await self._calls.sample(reported, calls, passed)
         return await self._check_pages(reported, pages, worker, passed)
-
-    async def _list_kinds_awaiting_workers(self, kinds: Set[str]) -> Set[str]:
-        """Return the kinds that have too few workers to settle a dispute, because some have yet to reconnect."""
-        if not kinds or self._clock() - self._started_at > LIVE_S:
-            return set()
-        live = {worker.ref: worker.facts.kinds for worker in self._fleet.live() if not worker.facts.needs_urls}
-        scarce = {kind for kind in kinds if sum(kind in offered for offered in live.values()) < MAX_WORKERS}
-        if not scarce:
-            return scarce
-        saved = await self._ledger.read(lambda reader: reader.workers(), brief=True)
-        hellos = (orjson.loads(seen.hello or "{}") for seen in saved if seen.worker not in live)
-        return scarce & {kind for hello in hellos for kind in hello.get("kinds", ())}
-
-    async def _sample_call(
-        self, item: DoneItem | Refusal, calls: Mapping[TaskId, CheckedTask], passed: int, incomplete: Set[str]
-    ) -> DoneItem | Refusal:
-        """Attach a digest to a call's result if it is to be compared. The ledger decides the rest."""
-        if isinstance(item, Refusal) or item.call_record is None or item.task not in calls:
-            return item
-        if calls[item.task].kind in incomplete:  # before sampling, or a retry would be another chance to escape it
-            return AWAITS_WORKERS
-        if not calls[item.task].previous and self._chance() >= refetch_rate(passed):
-            return item
-        digest = await compute_digest(self._store, item.call_record)
-        return UNREADABLE if digest is None else msgspec.structs.replace(item, call_digest=digest)
 
     async def _check_pages(
         self,

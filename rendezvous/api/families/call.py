@@ -1,0 +1,99 @@
+"""Calls of ``@swarm.task`` functions."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence, Set
+from typing import Final
+
+import msgspec
+import orjson
+
+from rendezvous.api.families.base import Review
+from rendezvous.api.families.plugin import PluginFamily
+from rendezvous.fleet.registry import Fleet
+from rendezvous.ledger.ledger import Ledger
+from rendezvous.ledger.models.ops import DoneItem, Submit
+from rendezvous.ledger.readers.workers import CheckedTask
+from rendezvous.ledger.state.live_workers import LIVE_S
+from rendezvous.policy.families import CALL, choose_rules
+from rendezvous.policy.spot_checks import MAX_WORKERS, refetch_rate
+from rendezvous.store import RootStore
+from rendezvous.store.call_results import UNREADABLE, compute_digest, digest_record
+from swarm.content.calls import KIND_PREFIX
+from swarm.model import Refusal, RefusalCode, TaskId
+from swarm.wire import Submission
+
+__all__: list[str] = []
+
+AWAITS_WORKERS: Final = Refusal(
+    RefusalCode.RATE_LIMITED, "the root has restarted and is waiting for other workers; report this result again", 1.0
+)
+
+
+class CallFamily(PluginFamily):
+    """The steps for function calls. See ``Family``."""
+
+    async def prepare_submission(
+        self, op: Submit, submission: Submission, ledger: Ledger, _review: Review | None, /
+    ) -> Submit | Refusal:
+        """Reject calls whose results cannot be compared, if their job uses spot checks."""
+        is_checked = submission.acceptance == "spot-check"
+        if op.job_named and ledger.has_spot_checks:
+            is_checked = await ledger.read(lambda reader: reader.is_spot_checked(op.job, op.owner), brief=True)
+        if not is_checked:
+            return op
+        for task in op.tasks:
+            if choose_rules(task.kind, task.urls) is CALL and task.spec.get("is_deterministic") is not True:
+                return Refusal(
+                    RefusalCode.BAD_REQUEST,
+                    f"spot checks compare results exactly, but {task.kind.removeprefix(KIND_PREFIX)} is not declared "
+                    "deterministic: use @swarm.task(deterministic=True), or a job without spot checks",
+                )
+        return op
+
+
+class CallSampler:
+    """The selection of calls for spot checks. The ledger compares their results. See ``SpotChecks`` for arguments."""
+
+    def __init__(
+        self, ledger: Ledger, store: RootStore, fleet: Fleet, *, chance: Callable[[], float], clock: Callable[[], float]
+    ) -> None:
+        self._ledger: Final = ledger
+        self._store: Final = store
+        self._fleet: Final = fleet
+        self._chance: Final = chance
+        self._clock: Final = clock
+        self._started_at: Final = clock()
+
+    async def sample(
+        self, reported: Sequence[DoneItem | Refusal], calls: Mapping[TaskId, CheckedTask], passed: int
+    ) -> list[DoneItem | Refusal]:
+        """Attach a digest to each result that is to be compared, given the worker's number of passed checks."""
+        incomplete = await self._list_kinds_awaiting_workers({call.kind for call in calls.values()})
+        return [await self._sample_one(item, calls, passed, incomplete) for item in reported]
+
+    async def _list_kinds_awaiting_workers(self, kinds: Set[str]) -> Set[str]:
+        """Return the kinds that have too few workers to settle a dispute, because some have yet to reconnect."""
+        if not kinds or self._clock() - self._started_at > LIVE_S:
+            return set()
+        live = {worker.ref: worker.facts.kinds for worker in self._fleet.live() if not worker.facts.needs_urls}
+        scarce = {kind for kind in kinds if sum(kind in offered for offered in live.values()) < MAX_WORKERS}
+        if not scarce:
+            return scarce
+        saved = await self._ledger.read(lambda reader: reader.workers(), brief=True)
+        hellos = (orjson.loads(seen.hello or "{}") for seen in saved if seen.worker not in live)
+        return scarce & {kind for hello in hellos for kind in hello.get("kinds", ())}
+
+    async def _sample_one(
+        self, item: DoneItem | Refusal, calls: Mapping[TaskId, CheckedTask], passed: int, incomplete: Set[str]
+    ) -> DoneItem | Refusal:
+        if isinstance(item, Refusal) or item.call_record is None or item.task not in calls:
+            return item
+        if calls[item.task].kind in incomplete:  # before sampling, or a retry would be another chance to escape it
+            return AWAITS_WORKERS
+        if not calls[item.task].previous and self._chance() >= refetch_rate(passed):
+            return item
+        if item.inline_record is not None:
+            return msgspec.structs.replace(item, call_digest=digest_record(item.inline_record))
+        digest = await compute_digest(self._store, item.call_record)
+        return UNREADABLE if digest is None else msgspec.structs.replace(item, call_digest=digest)

@@ -1,0 +1,62 @@
+"""The rules that differ between pages, function calls and other tasks.
+
+The steps that need the store or the crawler are in ``rendezvous.api.families``. Limits on hosts belong to the
+scheduler, which applies them to every task that has a host.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+import attrs
+
+from rendezvous.policy.retry import FORGIVEN_LOSSES
+from swarm.content.calls import is_call
+
+__all__: list[str] = []
+
+
+@attrs.frozen(kw_only=True, eq=False)
+class FamilyRules:
+    """The rules for one family of tasks.
+
+    Args:
+        is_pushed: An idle worker is granted the task in the commit that accepts it.
+        uses_process: The task occupies one of a worker's ``--processes``, and its report frees that process.
+        times_itself: ``max_run_s`` excludes downloads and imports, so the lease may be renewed beyond it.
+        returns_value: The result is one record. Spot checks run the task again, and compare the records exactly.
+        depends_on_site: A site can cause a failure, so retries wait longer and the worker may be at fault.
+        chooses_retries: The worker decides whether a failure is retried, whatever its reason.
+        forgiven_losses: The number of lost workers that neither cost an attempt nor make the task a suspect.
+    """
+
+    is_pushed: bool = False
+    uses_process: bool = False
+    times_itself: bool = False
+    returns_value: bool = False
+    depends_on_site: bool = False
+    chooses_retries: bool = False
+    forgiven_losses: int = 0
+
+
+#: Tasks with URLs, whichever executor runs them.
+PAGE: Final = FamilyRules(depends_on_site=True)
+#: Calls of ``@swarm.task`` functions.
+CALL: Final = FamilyRules(
+    is_pushed=True,
+    uses_process=True,
+    times_itself=True,
+    returns_value=True,
+    chooses_retries=True,
+    forgiven_losses=FORGIVEN_LOSSES,
+)
+#: The other tasks without URLs.
+PLUGIN: Final = FamilyRules(forgiven_losses=FORGIVEN_LOSSES)
+
+
+def choose_rules(kind: str, urls: Sequence[str] | bool) -> FamilyRules:
+    """Return the rules of a task's family, given its URLs or whether it has any."""
+    if urls:
+        return PAGE
+    return CALL if is_call(kind, has_urls=False) else PLUGIN
