@@ -5,6 +5,8 @@ from typing import Any
 from alembic import context
 from sqlalchemy import Connection, Table, event, inspect
 
+from rendezvous.ledger.db.tables import metadata
+
 applied = context.config.attributes.get("applied")
 
 
@@ -15,9 +17,11 @@ def drop_leftover_table(table: Table, connection: Connection, **_: Any) -> None:
     with different columns belongs to another program: it is left alone, and the migration fails.
     """
     inspector = inspect(connection)
-    if inspector.has_table(table.name) and {column["name"] for column in inspector.get_columns(table.name)} >= {
-        *table.columns.keys()
-    }:
+    if not inspector.has_table(table.name):
+        return
+    latest = metadata.tables.get(table.name, table)
+    expected = {*table.columns.keys()} & {*latest.columns.keys()}  # later migrations drop the other columns
+    if expected <= {column["name"] for column in inspector.get_columns(table.name)}:
         cascade = "CASCADE" if connection.dialect.name == "postgresql" else ""  # other leftovers may reference it
         connection.exec_driver_sql(f'DROP TABLE "{table.name}" {cascade}')
 
