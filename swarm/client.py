@@ -15,6 +15,7 @@ from functools import partial
 from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Literal, Self
+from weakref import WeakValueDictionary
 
 import attrs
 
@@ -22,7 +23,8 @@ from swarm.api.address import split_key_id
 from swarm.api.connection import UNSUPPORTED_STATUSES, Connection
 from swarm.api.content import ContentReader, Page, measure_result, prefetch, split_results
 from swarm.api.failover import Failover
-from swarm.api.job_polling import poll_finished_tasks, poll_job
+from swarm.api.following import WAIT_S, Follower
+from swarm.api.job_polling import poll_job
 from swarm.api.joins import join_batches
 from swarm.api.open_jobs import OpenJobCalls
 from swarm.api.results import MAX_CONTENT_BYTES, Result
@@ -145,6 +147,8 @@ class Client(ScheduleCalls, OpenJobCalls):
         )
         self._reader = ContentReader(self._connection)
         self._api_key = key
+        self._timeout_s = timeout_s
+        self._followers: WeakValueDictionary[JobId, Follower] = WeakValueDictionary()
 
     def __enter__(self) -> Self:
         return self
@@ -241,13 +245,22 @@ class Client(ScheduleCalls, OpenJobCalls):
 
     def watch(self, job: JobId) -> Iterator[JobView]:
         """Poll a job and yield its status until it finishes. The last status has ``done`` set."""
-        return poll_job(partial(self._poll, job), self._sleep)
+        return poll_job(lambda: self._review_status(self.job(job)), self._sleep)
 
     # Inspecting jobs and tasks
 
     def job(self, job: JobId) -> JobView:
         """Return a job's status, including its task counts and warnings."""
         return self._connection.call("GET", f"/v1/jobs/{job}", JobView)
+
+    def recent_status(self, job: JobId) -> JobView:
+        """Return a job's status like ``job``, but reuse one that this client has just received with the job's results.
+
+        It may be two seconds old. Use it to show progress from another thread without additional requests.
+        """
+        follower = self._followers.get(job)
+        status = None if follower is None else follower.recent_status
+        return status or self.job(job)
 
     def progress(self, job: JobId) -> JobProgress:
         """Return a job's speed, its estimated remaining time, and the hosts that it is waiting for."""
@@ -444,7 +457,7 @@ class Client(ScheduleCalls, OpenJobCalls):
     def results_together(self, job: JobId, *, known: Container[TaskId] = ()) -> Iterator[list[Result]]:
         """Follow a job until it finishes, yielding its results in batches.
 
-        A failed task appears a second time if it is retried and completes.
+        A failed or cancelled task appears a second time if it completes later, for example after a retry.
 
         Args:
             job: The job ID.
@@ -458,9 +471,9 @@ class Client(ScheduleCalls, OpenJobCalls):
             ApiUnreachable: The root was unreachable for longer than ``patience_s``.
             JobPaused: A field warning paused the job.
         """
-        get_page = partial(self._connection.get_page, f"/v1/jobs/{job}/results", ResultView)
-        batches = poll_finished_tasks(partial(self._poll, job), get_page, self._sleep)
-        yield from join_batches(split_results(self._reader.read_results(views, known) for views in batches))
+        finished = self._create_follower(job).follow_in_batches(with_blocks=not known)
+        batches = (self._reader.read_results(views, known, received=blocks) for views, blocks in finished)
+        yield from join_batches(split_results(batches))
 
     def pages(self, job: JobId) -> Iterator[list[Page]]:
         """Iterate over a job's stored pages in batches, in task order. No requests are sent to the sites."""
@@ -499,12 +512,23 @@ class Client(ScheduleCalls, OpenJobCalls):
     def _on_new_job(self, job: JobId) -> None:
         """Handle a job whose first tasks have been submitted."""
 
-    def _poll(self, job: JobId) -> JobView:
-        """Return a job's status. If a warning has paused it, first wait for the search for a new selector."""
-        view = self.job(job)
+    def _create_follower(self, job: JobId) -> Follower:
+        follower = Follower(
+            self._connection,
+            job,
+            get_status=partial(self.job, job),
+            review_status=self._review_status,
+            sleep=self._sleep,
+            can_wait=self._timeout_s is None or self._timeout_s > 2 * WAIT_S,
+        )
+        self._followers[job] = follower
+        return follower
+
+    def _review_status(self, view: JobView) -> JobView:
+        """Return the status of a followed job. If a warning has paused it, first wait for the search for a selector."""
         if any(warning.is_paused and not warning.diagnosis for warning in view.warnings):
-            self.fields(job)
-            return self.job(job)
+            self.fields(view.id)
+            return self.job(view.id)
         return view
 
     def _wait_to_retry(self, delay_s: float) -> None:

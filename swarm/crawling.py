@@ -202,7 +202,7 @@ def _run_crawl(
     if job.on_drop == "repair":
         _log.info("Rows are yielded when the crawl has finished, because a repair may change them")
     builder = ReportBuilder(client.job(run.job))
-    for batch in client.results_together(run.job):
+    for batch in run.results():
         yield None
         for result in batch:
             builder.add(result)

@@ -176,14 +176,7 @@ class LocalClient(Client):
         """
         self.check_running()
         view = super().job(job)
-        if view.stalls and self.join_link is not None:
-            _check_space(data_directory(os.environ), LOW_DISK_BYTES)
-        awaits_repair = any(warning.is_paused for warning in view.warnings)
-        if not (view.done or awaits_repair or job in self._is_owner):
-            self._is_owner[job] = self._claim(job)
-            if self._is_owner[job]:
-                with suppress(ApiError):  # the job was not paused
-                    self._connection.call("DELETE", "/v1/rules", dict[str, Any], params={"kind": "pause", "job": job})
+        self._resume(view)
         return view
 
     def only_follows(self, job: JobId) -> bool:
@@ -225,12 +218,32 @@ class LocalClient(Client):
     def _claim(self, job: JobId) -> bool:
         return self.join_link is not None and self._root is not None and self._root.membership.claim(job)
 
-    def _poll(self, job: JobId) -> JobView:
+    def _resume(self, view: JobView) -> None:
+        """Claim an unfinished job when it is first seen, and end its pause."""
+        job = view.id
+        if view.stalls and self.join_link is not None:
+            _check_space(data_directory(os.environ), LOW_DISK_BYTES)
+        awaits_repair = any(warning.is_paused for warning in view.warnings)
+        if not (view.done or awaits_repair or job in self._is_owner):
+            self._is_owner[job] = self._claim(job)
+            if self._is_owner[job]:
+                with suppress(ApiError):  # the job was not paused
+                    self._connection.call("DELETE", "/v1/rules", dict[str, Any], params={"kind": "pause", "job": job})
+
+    def _wait_to_retry(self, delay_s: float) -> None:
+        if self._root is not None and self._root.membership.is_lost:  # it will not come back
+            self.check_running()
+        super()._wait_to_retry(delay_s)
+
+    def _review_status(self, view: JobView) -> JobView:
         """Return the status of a job that is being followed. Raise ``SwarmError`` if no program will finish it."""
-        view = super()._poll(job)
+        job = view.id
+        self.check_running()
+        self._resume(view)
+        view = super()._review_status(view)
         if view.done or self._root is None or self._root.membership.is_running(job):
             return view
-        view = super()._poll(job)  # its program may have finished it just before leaving
+        view = super()._review_status(self.job(job))  # its program may have finished it just before leaving
         if view.done or any(warning.is_paused for warning in view.warnings):
             return view
         raise SwarmError(

@@ -609,6 +609,7 @@ RENAMED: Final = {
     "swarm.web.robots:cut": "swarm.web.robots:reduce_robots",
     "swarm.web.transfer:Sent": "swarm.web.transfer:RequestParts",
     "swarm.web.transfer:redirected": "swarm.web.transfer:resolve_redirect",
+    "swarm.wire.tasks:Completions": "swarm.wire.jobs:Completions",
     "swarm.wire:Answer": "swarm.wire.base:Response",
     "swarm.worker.dispatch:Dispatch.__init__(turns)": "machine",
     "swarm.worker.dispatch:Dispatch.earn": "get_earnings",

@@ -1,8 +1,8 @@
-"""Polling loops that follow a job until it finishes."""
+"""Polling loops for a job's status, and for its results where ``swarm.api.following`` cannot use completions."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
 from swarm.api.connection import PAGE_SIZE
@@ -12,6 +12,8 @@ from swarm.model import TERMINAL, Status, TaskId
 from swarm.storage.scratch import DiskSet
 from swarm.wire import JobView, ResultView
 
+__all__ = ["check_paused", "poll_finished_tasks", "poll_job"]
+
 MIN_INTERVAL_S: Final = 0.05
 MAX_INTERVAL_S: Final = 1.0
 INTERVAL_GROWTH: Final = 1.5
@@ -19,30 +21,79 @@ INTERVAL_GROWTH: Final = 1.5
 MAX_REPEATS_PER_POLL: Final = 5 * PAGE_SIZE
 
 
-def poll_job(get_job: Callable[[], JobView], sleep: Callable[[float], None]) -> Iterator[JobView]:
-    """Yield a job's status until the job is done.
+class Interval:
+    """The time between two requests about a job.
 
-    Polling starts fast, so that small jobs return promptly. It then slows down to limit the load on the root, and
-    speeds up again when the job is about to finish.
+    It starts short, so that small jobs return promptly. It then grows to limit the load on the root, and shrinks again
+    when the job is about to finish.
     """
-    interval_s, finished_before = 0.0, 0
+
+    def __init__(self) -> None:
+        self._interval_s = 0.0
+        self._finished = 0
+
+    def update(self, job: JobView) -> float:
+        """Return the next interval in seconds."""
+        finished = sum(job.counts.get(status, 0) for status in TERMINAL)
+        growth = INTERVAL_GROWTH
+        if finished > self._finished:  # wait for half of the estimated time to completion
+            growth = min(growth, (job.total - finished) / (finished - self._finished) / 2)
+        self._interval_s = min(MAX_INTERVAL_S, max(MIN_INTERVAL_S, self._interval_s * growth))
+        self._finished = finished
+        return self._interval_s
+
+
+class SeenTasks:
+    """The finished tasks that have been yielded.
+
+    A completed task is final. A failed one can be retried, and a cancelled one still completes if it was funded.
+    """
+
+    def __init__(self) -> None:
+        self._all: DiskSet[TaskId] = DiskSet()
+        self._unsuccessful: DiskSet[TaskId] = DiskSet()
+
+    def select_new(self, views: Sequence[ResultView], *, with_repeated_failures: bool = False) -> list[ResultView]:
+        """Record tasks, and return those that are new or have completed since they were seen."""
+        new = []
+        for view in views:
+            is_completed = view.status == Status.COMPLETED
+            if self._all.insert(view.task):
+                new.append(view)
+                if not is_completed:
+                    self._unsuccessful.add(view.task)
+            elif view.task in self._unsuccessful and (is_completed or with_repeated_failures):
+                new.append(view)
+                if is_completed:
+                    self._unsuccessful.discard(view.task)
+        return new
+
+    def may_change(self, views: Sequence[ResultView]) -> bool:
+        """Return whether any of these tasks may still complete."""
+        return not self._unsuccessful.isdisjoint(view.task for view in views)
+
+    def covers(self, job: JobView) -> bool:
+        """Return whether these are all the results of a finished job."""
+        completed = len(self._all) - len(self._unsuccessful)
+        return job.done and len(self._all) == job.total and completed == job.counts.get(Status.COMPLETED, 0)
+
+
+def poll_job(get_job: Callable[[], JobView], sleep: Callable[[float], None]) -> Iterator[JobView]:
+    """Yield a job's status until the job is done."""
+    interval = Interval()
     while True:
         job = get_job()
         yield job
         if job.done:
             return
-        finished = sum(job.counts.get(status, 0) for status in TERMINAL)
-        growth = INTERVAL_GROWTH
-        if finished > finished_before:  # wait for half of the estimated time to completion
-            growth = min(growth, (job.total - finished) / (finished - finished_before) / 2)
-        interval_s, finished_before = min(MAX_INTERVAL_S, max(MIN_INTERVAL_S, interval_s * growth)), finished
-        sleep(interval_s)
+        sleep(interval.update(job))
 
 
 def poll_finished_tasks(
     get_job: Callable[[], JobView],
     get_page: Callable[[str | None], tuple[list[ResultView], str | None]],
     sleep: Callable[[float], None],
+    seen: SeenTasks | None = None,
 ) -> Iterator[list[ResultView]]:
     """Yield lists of newly finished tasks, possibly empty, until the job is done.
 
@@ -52,8 +103,7 @@ def poll_finished_tasks(
     next_cursors: dict[str | None, str] = {}  # of the full pages
     pages_with_failures: set[str | None] = set()
     repeats = 0
-    seen: DiskSet[TaskId] = DiskSet()
-    failed: DiskSet[TaskId] = DiskSet()
+    seen = seen or SeenTasks()
     for job in poll_job(get_job, sleep):
         repeats = max(0, repeats - MAX_REPEATS_PER_POLL)
         if (repeats or job.awaits_repair) and not job.done:  # a repair may still replace the results
@@ -65,16 +115,13 @@ def poll_finished_tasks(
             while cursor in next_cursors and not (job.done and cursor in pages_with_failures):
                 cursor = next_cursors[cursor]
             views, next_cursor = get_page(cursor)
-            retried = {view.task for view in views if view.status == Status.COMPLETED and view.task in failed}
-            new = [view for view in views if seen.insert(view.task) or view.task in retried]
+            new = seen.select_new(views)
             yield new
             new_count += len(new)
             repeats += len(views) - len(new)
-            failed -= retried
-            failed |= {view.task for view in new if view.status == Status.FAILED}
             if len(views) == PAGE_SIZE and next_cursor:
                 next_cursors[cursor] = next_cursor
-                if not failed.isdisjoint(view.task for view in views):
+                if seen.may_change(views):
                     pages_with_failures.add(cursor)
             cursor = next_cursor
             # Tasks finish roughly in submission order, so the pages after an empty one are probably empty too.

@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import uuid
 from base64 import b64encode
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -13,22 +13,21 @@ import attrs
 
 from swarm.api.connection import UNSUPPORTED_STATUSES, Connection
 from swarm.api.content import ContentReader, Page
+from swarm.api.following import Follower, list_completions
 from swarm.api.results import Result
 from swarm.content.manifest import ContentRef
 from swarm.errors import ApiError, MalformedInput
 from swarm.model import JobId, Settle, Status
 from swarm.wire import JobView, NewTask, ResultView, encode
 from swarm.wire.fetching import MAX_EXCHANGE_BODY_BYTES
-from swarm.wire.tasks import EXCHANGE_KIND, PREFER_BLOCKS, AcceptedBy, Completions, NewJob
+from swarm.wire.jobs import Completions
+from swarm.wire.tasks import EXCHANGE_KIND, AcceptedBy, NewJob
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
 __all__ = ["ExchangeResponse"]
 
-#: Closing a job ends ``as_completed`` within this time.
-_WAIT_S: Final = 2
-_PAGE_SIZE: Final = 500
 #: They describe the transfer, whereas a stored body is complete and decompressed.
 _TRANSFER_HEADERS: Final = frozenset({"content-encoding", "transfer-encoding"})
 
@@ -58,6 +57,7 @@ class OpenJobCalls:
     _connection: Connection
     _reader: ContentReader
     _api_key: str
+    _create_follower: Callable[[JobId], Follower]
 
     def open_job(
         self,
@@ -109,27 +109,15 @@ class OpenJobCalls:
             cursor: The ``cursor`` of the previous call. By default, the list starts with the first finished task.
             wait_s: The number of seconds to wait if there is nothing new, up to 20.
         """
-        return self._list_completions(job, cursor, wait_s)
-
-    def _list_completions(
-        self, job: JobId, cursor: int | None, wait_s: int, headers: dict[str, str] | None = None
-    ) -> Completions:
-        query = {"limit": _PAGE_SIZE, "wait_s": wait_s, "cursor": cursor}
-        params = {name: str(value) for name, value in query.items() if value is not None}
-        return self._connection.call("GET", f"/v1/jobs/{job}/completions", Completions, params=params, headers=headers)
+        return list_completions(self._connection, job, cursor, wait_s=wait_s)
 
     def as_completed(self, job: JobId) -> Iterator[Result]:
         """Yield each of a job's results as soon as its task finishes, until the job is done.
 
         A failed task appears again if it is retried. Tasks may be submitted while iterating.
         """
-        cursor = None
-        while True:
-            page = self._list_completions(job, cursor, _WAIT_S, {"Prefer": PREFER_BLOCKS})
-            yield from self._reader.read_results(page.items, received=page.blocks)
-            if page.done:
-                return
-            cursor = page.cursor
+        for views, blocks in self._create_follower(job).follow_in_order():
+            yield from self._reader.read_results(views, received=blocks)
 
     def exchange_task(
         self,

@@ -63,13 +63,16 @@ def show_progress(client: Client, job: str) -> JobView:
 
 @contextlib.contextmanager
 def progress_shown(client: Client, job: str, *, only_problems: bool = False) -> Iterator[None]:
-    """Show a job's progress, or only its problems, on stderr from a background thread."""
+    """Show a job's progress, or only its problems, on stderr from a background thread.
+
+    The thread requests the status itself only while the caller is too busy to follow the job's results.
+    """
     with _open_display(client, job, only_problems=only_problems) as update, ThreadGroup() as threads:
 
         def poll() -> None:
             with contextlib.suppress(SwarmError):  # the main thread gets the same error
                 while True:
-                    update(client.job(job))
+                    update(client.recent_status(job))
                     threads.stopped.sleep(POLL_INTERVAL_S)
 
         threads.start(poll, "progress")

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 __all__: list[str] = []
 
-#: The status is requested every second, so a silence this long means that the client is waiting or retrying.
+#: The status is updated every second, so a silence this long means that the client is waiting or retrying.
 LOST_AFTER_S: Final = 6.0
 CHECK_INTERVAL_S: Final = 1.0
 

@@ -12,11 +12,11 @@ from typing import Any, Final, Protocol
 
 import attrs
 
-from swarm.client import Client, Receipt
+from swarm.client import Client, Receipt, Result
 from swarm.errors import SwarmError
 from swarm.jobs.locks import hold_lock
 from swarm.model import JobId
-from swarm.net.interruption import ThreadGroup
+from swarm.net.interruption import Interruption, ThreadGroup, interrupted_by
 from swarm.web.exposure import EXPOSURE_WARNING
 from swarm.wire import Submission
 
@@ -63,12 +63,29 @@ class Run:
     Attributes:
         receipt: The outcome of the submission, or None if the job was resumed.
         is_finished: The caller has all that it needs, so the job is neither cancelled nor resumed.
+        closed: Set when the context of ``open_run`` ends.
     """
 
     client: Client
     job: JobId
     receipt: Receipt | None
     is_finished: bool = False
+    closed: Interruption = attrs.field(factory=Interruption, init=False)
+
+    def results(self) -> Iterator[list[Result]]:
+        """Follow the job until it is done, and yield its results in batches. An idle job yields empty ones.
+
+        Raises:
+            JobPaused: A field warning paused the job.
+            ClosedError: Another thread has closed the run or its client.
+        """
+        batches = self.client.results_together(self.job)
+        while True:
+            with interrupted_by(self.closed):
+                batch = next(batches, None)
+            if batch is None:
+                return
+            yield batch
 
 
 @contextmanager
@@ -116,6 +133,7 @@ def open_run(
         try:
             yield run
         finally:
+            run.closed.set()
             if resume is not None and run.is_finished:
                 resume.delete()
             elif resume is None and not (run.is_finished or detach) and not _cancel(client, run.job):

@@ -69,8 +69,21 @@ _current: Final = _ThreadState()
 
 
 def get_thread_interruption() -> Interruption:
-    """Return the signal that stops the current thread. It is never set outside a ``ThreadGroup``."""
+    """Return the signal that stops the current thread. Only a ``ThreadGroup`` and ``interrupted_by`` set it."""
     return _current.interruption
+
+
+@contextlib.contextmanager
+def interrupted_by(signal: Interruption) -> Iterator[None]:
+    """Let a signal end the current thread's requests and waits during the context, as stopping the thread would."""
+    outer = _current.interruption
+    inner = Interruption()
+    with outer.calling(inner.set), signal.calling(inner.set):
+        _current.interruption = inner
+        try:
+            yield
+        finally:
+            _current.interruption = outer
 
 
 class ThreadGroup:

@@ -6,9 +6,9 @@ from typing import Final
 
 from swarm.formatting.counts import number_of
 from swarm.model import Settle
-from swarm.wire.base import Response
+from swarm.wire.base import CidText, Count, Response
 from swarm.wire.payments import JobCost
-from swarm.wire.tasks import AcceptedBy, CrawlRules
+from swarm.wire.tasks import AcceptedBy, CrawlRules, ResultView
 from swarm.wire.workers import Stall
 
 
@@ -142,6 +142,22 @@ class JobView(Response, frozen=True):
     has_unverified_login: bool = False
     #: The number of ``failed`` tasks that were skipped because their page opts out of the job's purpose.
     opted_out: int = 0
+
+
+class Completions(Response, frozen=True):
+    """Finished tasks in the order in which they finished."""
+
+    items: tuple[ResultView, ...]
+    #: Pass this to the next request.
+    cursor: Count
+    #: True if more results can be read without waiting.
+    has_more: bool = False
+    #: True if the job is done and all its results have been listed.
+    done: bool = False
+    #: Small manifests and records of these items by CID, if the request has ``Prefer: blocks``. Verify them before use.
+    blocks: dict[CidText, bytes] = {}
+    #: The job's status. It is omitted, for speed, if the job is open and there are items.
+    job: JobView | None = None
 
 
 class DeletionView(Response, frozen=True):

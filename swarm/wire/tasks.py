@@ -12,7 +12,6 @@ from swarm.wire.base import (
     MAX_INT,
     MAX_REQUIRED_LABELS,
     MAX_TASKS_PER_SUBMISSION,
-    CidText,
     Count,
     Glob,
     KindText,
@@ -264,20 +263,6 @@ class ResultView(Response, frozen=True):
 
 #: The value of the ``Prefer`` header that requests ``Completions.blocks``. Older roots ignore it.
 PREFER_BLOCKS: Final = "blocks"
-
-
-class Completions(Response, frozen=True):
-    """Finished tasks in the order in which they finished."""
-
-    items: tuple[ResultView, ...]
-    #: Pass this to the next request.
-    cursor: Count
-    #: True if more results can be read without waiting.
-    has_more: bool = False
-    #: True if the job is done and all its results have been listed.
-    done: bool = False
-    #: Small manifests and records of these items by CID, if the request has ``Prefer: blocks``. Verify them before use.
-    blocks: dict[CidText, bytes] = {}
 
 
 class EventView(Response, frozen=True):

@@ -7,7 +7,7 @@ import contextlib
 import hashlib
 from typing import Final
 
-import msgspec
+from msgspec.structs import replace
 from uuid_utils import uuid7
 
 from rendezvous.api.http.request import Call, Posted, Query
@@ -15,13 +15,15 @@ from rendezvous.api.requester.content import read_small_results
 from rendezvous.api.requester.submit import idempotency_key
 from rendezvous.api.requester.tasks import LIMIT, find_job
 from rendezvous.api.resources import ApiServer
+from rendezvous.api.stalls import find_job_stalls
 from rendezvous.errors import job_not_found
 from rendezvous.ledger.jobs.open_jobs import CloseJob
 from rendezvous.ledger.models.ops import Submit
 from rendezvous.ledger.reader import LedgerReader
 from swarm.model import TERMINAL, JobId, Refusal, RefusalCode, Settle
 from swarm.wire import MAX_INT, JobView
-from swarm.wire.tasks import PREFER_BLOCKS, Completions, NewJob
+from swarm.wire.jobs import Completions
+from swarm.wire.tasks import PREFER_BLOCKS, NewJob
 
 QUERIES: Final = (
     Query(name="cursor", help="The `cursor` value of the previous response.", at_most=MAX_INT),
@@ -78,29 +80,33 @@ async def completions(server: ApiServer, call: Call) -> Completions | Refusal:
     """List a job's finished tasks in the order in which they finished.
 
     With `wait_s`, the response is delayed until there is a result. A failed task appears again if it is retried.
+    The response includes the job's status, so this is the only request that is needed to follow a job.
     """
     preference = call.request.headers.get(PREFER.name, "")
     if len(preference) > PREFER.max_characters:
         return Refusal(RefusalCode.BAD_REQUEST, f"Prefer must be at most {PREFER.max_characters} characters long")
     page = await _poll_completions(server, call)
-    if isinstance(page, Refusal) or preference != PREFER_BLOCKS:
+    if isinstance(page, Refusal):
         return page
-    return msgspec.structs.replace(
-        page, blocks=await read_small_results(server, call.identity.owner_filter, page.items)
-    )
+    if page.job is not None:
+        page = replace(page, job=replace(page.job, stalls=await find_job_stalls(server, page.job)))
+    if preference == PREFER_BLOCKS:
+        page = replace(page, blocks=await read_small_results(server, call.identity.owner_filter, page.items))
+    return page
 
 
 async def _poll_completions(server: ApiServer, call: Call) -> Completions | Refusal:
+    wait_s = call.queries["wait_s"]
     with server.stream.reading(call.identity.digest) as is_admitted:
+        page = await _read_completions(server, call, call.queries["cursor"], is_final=not wait_s)
+        if isinstance(page, Refusal) or page.items or page.has_more or page.done or not wait_s:
+            return page
         if not is_admitted:
             return Refusal(RefusalCode.RATE_LIMITED, "too many requests are waiting for events", 1.0)
-        page = await _read_completions(server, call, call.queries["cursor"])
-        if isinstance(page, Refusal) or page.items or page.has_more or page.done or not call.queries["wait_s"]:
-            return page
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(call.queries["wait_s"]):
+            async with asyncio.timeout(wait_s):
                 await _wait_for_completion(server, call.path("id"), page.cursor)
-        return await _read_completions(server, call, page.cursor)
+        return await _read_completions(server, call, page.cursor, is_final=True)
 
 
 async def _wait_for_completion(server: ApiServer, job: JobId, cursor: int) -> None:
@@ -114,23 +120,27 @@ async def _wait_for_completion(server: ApiServer, job: JobId, cursor: int) -> No
             cursor = events[-1].id
 
 
-async def _read_completions(server: ApiServer, call: Call, cursor: int | None) -> Completions | Refusal:
+async def _read_completions(
+    server: ApiServer, call: Call, cursor: int | None, *, is_final: bool
+) -> Completions | Refusal:
+    """Read a page of completions. ``is_final`` means that it is the response even if it is empty."""
     job, owner = call.path("id"), call.identity.owner_filter
 
     def read(reader: LedgerReader) -> Completions | Refusal:
-        is_done = False  # read first, so that the last result cannot be missed
+        view = None  # read first, so that the last result cannot be missed
         if not reader.is_job_open(job, owner):  # one query, where the job's view takes six
             view = reader.job(job, owner)
             if view is None:
                 return job_not_found(job)
-            is_done = view.done
         newest = reader.last_event_id()
         start = reader.first_completion_cursor(job, newest=newest) if cursor is None else cursor
         if start is None:
             message = f"job {job} has archived tasks, whose order is no longer known; list its results instead"
             return Refusal(RefusalCode.WRONG_STATUS, message)
         page = reader.completions(job, start, newest=newest, limit=call.queries["limit"])
-        return msgspec.structs.replace(page, done=is_done and not page.has_more)
+        if view is None and is_final and not page.items:
+            return replace(page, job=reader.job(job, owner))
+        return replace(page, done=view is not None and view.done and not page.has_more, job=view)
 
     is_brief = cursor is not None and server.stream.last_id - cursor < _BRIEF_EVENTS
     return await server.ledger.read(read, brief=is_brief)

@@ -10,7 +10,7 @@ from typing import Final
 from rendezvous.ledger.db.reading import Reader
 from rendezvous.ledger.models.views import result_view
 from swarm.model import JobId
-from swarm.wire.tasks import Completions
+from swarm.wire.jobs import Completions
 
 __all__: list[str] = []
 

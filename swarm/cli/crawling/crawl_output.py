@@ -6,6 +6,7 @@ import sys
 import time
 from collections import Counter
 from collections.abc import Iterator
+from itertools import chain
 from typing import TYPE_CHECKING, Any
 
 from swarm.cli.base import print_notice
@@ -33,7 +34,7 @@ from swarm.jobs.runner import Run
 from swarm.storage.outfile import clean_up_on_signals
 
 if TYPE_CHECKING:
-    from swarm.client import Client, Result
+    from swarm.client import Result
 
 __all__: list[str] = []
 
@@ -47,7 +48,7 @@ def write_crawl(run: Run, definition: JobDefinition, target: Target | None) -> i
     started = time.monotonic()
     client = run.client
     job = run.job
-    writer = _CrawlWriter(client, job, definition)
+    writer = _CrawlWriter(run, definition)
     previous = target.name if target and has_content(target) else None
     rejection = None
     try:
@@ -75,11 +76,13 @@ def write_crawl(run: Run, definition: JobDefinition, target: Target | None) -> i
 class _CrawlWriter:
     """A writer of a crawl's rows, which collects what the summary needs meanwhile."""
 
-    def __init__(self, client: Client, job: str, definition: JobDefinition) -> None:
-        self.builder = ReportBuilder(client.job(job))
+    def __init__(self, run: Run, definition: JobDefinition) -> None:
+        client = run.client
+        self.builder = ReportBuilder(client.job(run.job))
         self.graph = LinkGraph(client) if definition.extract or definition.example else None
         self.changes: Counter[str] = Counter()
         self.label = "no-ids" if definition.no_ids else ""
+        self._run = run
         self._client = client
         self._definition = definition
 
@@ -93,7 +96,7 @@ class _CrawlWriter:
         # A progress bar is redundant while rows stream to the terminal.
         with progress_shown(client, job, only_problems=to_terminal), clean_up_on_signals():
             if target is None:
-                rows = stream_rows(client.results(job, follow=True), self._record, self._select_rows)
+                rows = stream_rows(chain.from_iterable(self._run.results()), self._record, self._select_rows)
                 return write_rows(rows, output_format, None)
             options: dict[str, Any] = {"chosen": self.label, "on_archive": report_archive, "builder": self.builder}
             return save(client, job, target, rows=self._select_rows, each=self._add_links, **options)

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from swarm.errors import SwarmError
+from swarm.errors import ClosedError, SwarmError
 
 if TYPE_CHECKING:
     from swarm.crawler.reports.verdict import Verdict
@@ -74,8 +74,11 @@ class Rows(Iterator[Row]):
         except StopIteration:
             self.close()
             return None
-        except BaseException:
+        except BaseException as exc:
+            was_stopped = self.state.is_closed and isinstance(exc, ClosedError)
             self.close()
+            if was_stopped:
+                return None
             raise
 
     def close(self) -> None:

@@ -36,3 +36,17 @@ def test_a_job_with_a_slow_task_on_every_page_is_not_listed_again_at_every_poll(
 
     assert len(tasks) == len(set(tasks)) == pages * PAGE_SIZE
     assert requests.count(0) == 4  # the first two polls, the fourth after them, and the last
+
+
+def test_cancelled_task_appears_again_if_it_completes():
+    statuses = ["cancelled", "cancelled", "completed", "completed"]
+
+    def get_job():
+        return SimpleNamespace(total=1, counts={}, done=len(statuses) == 1, awaits_repair=False, warnings=())
+
+    def get_page(cursor):
+        return [SimpleNamespace(task="funded", status=statuses.pop(0))], None
+
+    batches = poll_finished_tasks(get_job, get_page, lambda seconds: None)
+
+    assert [view.status for views in batches for view in views] == ["cancelled", "completed"]

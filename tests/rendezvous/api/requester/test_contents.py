@@ -17,7 +17,7 @@ from swarm.content.cid import raw_cid
 from swarm.content.frames import compress
 from swarm.content.manifest import ContentRef, Manifest, UrlOutcome, encode_manifest
 from swarm.wire import REQUESTS_LABEL, ResultView, encode
-from swarm.wire.tasks import Completions
+from swarm.wire.jobs import Completions, JobView
 from tests.rendezvous.api.dispatch.test_poll import granted
 from tests.rendezvous.api_harness import HELLO, ApiHarness, Reply, Worker, running_api
 
@@ -167,6 +167,7 @@ def test_client_verifies_the_blocks_of_completions() -> None:
         cursor=1,
         done=True,
         blocks={raw_cid(manifest): manifest, raw_cid(records): b'{"n":2}'},
+        job=JobView(id=task, owner="carol", created_at=0, total=1, counts={"completed": 1}, done=True),
     )
     transport = httpx.MockTransport(lambda _: httpx.Response(200, content=encode({"data": page})))
 

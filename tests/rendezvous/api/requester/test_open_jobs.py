@@ -74,6 +74,20 @@ async def test_completions_are_listed_once_in_the_order_of_finishing(tmp_path: P
         assert (await carol.post(f"/v1/jobs/{job}/close")).data["done"]
 
 
+async def test_completions_include_the_status_unless_an_open_job_has_items(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api:
+        job = (await api.operator.post("/v1/jobs")).data["id"]
+        path = f"/v1/jobs/{job}"
+        submitted = await api.operator.post("/v1/tasks", {"job": job, "tasks": [task("a"), task("b")]})
+        assert (await api.operator.get(f"{path}/completions")).data["job"] == (await api.operator.get(path)).data
+
+        await api.operator.post(f"/v1/tasks/{submitted.data['tasks'][0]['id']}/cancel")
+        assert "job" not in (await api.operator.get(f"{path}/completions")).data
+
+        await api.operator.post(f"{path}/close")
+        assert (await api.operator.get(f"{path}/completions")).data["job"] == (await api.operator.get(path)).data
+
+
 async def test_each_task_gets_its_own_request_which_stays_private(tmp_path: Path) -> None:
     async with running_api(tmp_path) as api:
         carol, alice = await api.requester("carol"), await api.worker("alice")
