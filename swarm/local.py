@@ -10,10 +10,8 @@ from __future__ import annotations
 import fcntl
 import itertools
 import os
-import re
 import shutil
 import socket
-import textwrap
 import threading
 import time
 from collections.abc import Collection, Iterable, Mapping
@@ -163,7 +161,7 @@ class LocalClient(Client):
         receipt = super().submit(tasks, **options)
         if self.join_link is not None and not self._is_owner.get(receipt.job):
             self._claim(receipt.job)
-            receipt = attrs.evolve(receipt, warnings=(*_list_skipped_plugins(self._read_log()), *receipt.warnings))
+            receipt = attrs.evolve(receipt, warnings=(*self._list_skipped_plugins(), *receipt.warnings))
         if self._is_shared:
             return receipt
         return attrs.evolve(receipt, warnings=tuple(text for text in receipt.warnings if text != EXPOSURE_WARNING))
@@ -198,9 +196,8 @@ class LocalClient(Client):
         """Raise ``SwarmError`` if the root or one of this client's workers has exited."""
         if self._programs.any_exited or (self._root is not None and self._root.membership.is_lost):
             _check_space(data_directory(os.environ), LOW_DISK_BYTES)
-            if error := re.search(r"(?m)^error: (.+)\n((?: +.+\n)*)\Z", self._read_log()):
-                hint = textwrap.dedent(error[2]).strip() or None
-                raise SwarmError(f"the local worker stopped: {error[1]}", hint=hint)
+            if failures := self._read_events("worker_failed"):
+                raise SwarmError(f"the local worker stopped: {failures[-1]['error']}", hint=failures[-1]["hint"])
             hint = f"see the logs in {data_directory(os.environ)}; rerun this command to resume"
             raise SwarmError("the local swarm stopped unexpectedly", hint=hint)
 
@@ -252,10 +249,20 @@ class LocalClient(Client):
             "repeat any local options, such as --rate or --allow-private",
         )
 
-    def _read_log(self) -> str:
-        with suppress(OSError):
-            return self._worker_log.read_text(errors="replace") if self._worker_log else ""
-        return ""
+    def _list_skipped_plugins(self) -> list[str]:
+        events = self._read_events("executor_left_out")
+        return [f"the plugin for {event['kind']} tasks was skipped: {event['why']}" for event in events]
+
+    def _read_events(self, name: str) -> list[dict[str, Any]]:
+        """Return the first worker's log events of one kind. The log also has plain text, such as a module's output."""
+        if self._worker_log is None:
+            return []
+        events = []
+        with suppress(OSError), self._worker_log.open("rb") as log:
+            for line in log:
+                with suppress(orjson.JSONDecodeError):
+                    events.append(orjson.loads(line))
+        return [event for event in events if isinstance(event, dict) and event.get("event") == name]
 
 
 def data_directory(environment: Mapping[str, str]) -> Path:
@@ -401,11 +408,6 @@ def _describe_program(settings: LocalSettings, workers: tuple[str, ...], environ
         share=settings.share,
         proxies={name: environment[name] for name in list_proxy_variables(environment)},
     )
-
-
-def _list_skipped_plugins(log: str) -> list[str]:
-    events = map(orjson.loads, re.findall(r'(?m)^\{.*"event": ?"executor_left_out".*\}$', log))
-    return [f"the plugin for {event['kind']} tasks was skipped: {event['why']}" for event in events]
 
 
 def _check_space(directory: Path, needed_bytes: int) -> None:

@@ -22,6 +22,7 @@ TRACEBACK_SEPARATOR: Final = "; traceback: "
 FRAME_SEPARATOR: Final = " > "
 
 _RETURNED_STATUS: Final = re.compile(r" returned HTTP (\d{3})")
+_TASK_ID: Final = re.compile(r"[0-9a-f-]{36}")
 _ANY_STATUS: Final = re.compile(r"\b(?:answered|returned|HTTP) (\d{3})\b")
 
 
@@ -50,6 +51,12 @@ def names_proxy(detail: str) -> bool:
 def is_permanent_redirect(detail: str) -> bool:
     """Return whether the URL of a duplicate redirects permanently to the original's."""
     return detail.endswith(MOVED_DETAIL)
+
+
+def read_original_task(detail: str) -> str | None:
+    """Return the task that a duplicate's detail names as having the same page."""
+    match = _TASK_ID.search(detail)
+    return match[0] if match else None
 
 
 def remove_url(detail: str, url: str) -> str:
@@ -105,6 +112,16 @@ def states_delay(message: str, delay_s: float) -> bool:
 def remove_variable_words(message: str) -> str:
     """Remove times, IDs, hosts and URLs, so that messages of the same kind are equal."""
     return re.sub(r"\S*[0-9./]\S*", "", message)
+
+
+def names_unknown_field(message: str) -> bool:
+    """Return whether a request's decoder rejected a field that it does not know."""
+    return "unknown field" in message
+
+
+def requires_urls(message: str) -> bool:
+    """Return whether an older root's request decoder rejected a task because it has no URLs."""
+    return "required field `urls`" in message
 
 
 def read_revocation_reason(close_reason: str) -> str:

@@ -9,6 +9,7 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
+from swarm._compat.stored_text import names_unknown_field, requires_urls
 from swarm.api.failover import Failover
 from swarm.api.http import NOT_A_ROOT, ApiHttp, decode_data
 from swarm.errors import ApiError, ApiUnreachable
@@ -41,9 +42,9 @@ class _ListPage(msgspec.Struct, frozen=True):
 
 def _explain_old_root(error: ApiError) -> None:
     """Add a hint to the errors of an older root's request decoder, which all have the same code."""
-    if "unknown field" in str(error):
+    if names_unknown_field(str(error)):
         error.hint = "the root is too old for this option; ask its operator to upgrade it"
-    elif "required field `urls`" in str(error):
+    elif requires_urls(str(error)):
         error.hint = "this root is too old for tasks without URLs; ask its operator to upgrade it"
         error.add_note(error.hint)
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Sequence
 from functools import partial
 from http import HTTPStatus
@@ -11,6 +10,7 @@ from typing import Any, Final
 import attrs
 import orjson
 
+from swarm._compat.stored_text import read_original_task
 from swarm.api.downloads import name_file
 from swarm.content.manifest import SCHEMA_VIOLATION, ContentRef, Manifest, UrlOutcome, decode_manifest
 from swarm.content.task_names import name_result
@@ -25,7 +25,6 @@ MAX_CONTENT_BYTES: Final = 256 * 1024 * 1024
 #: The fields that rendering adds to a page's rows: the path of its screenshot, and why it may be incomplete.
 SCREENSHOT: Final = "_screenshot"
 WARNING: Final = "_warning"
-_TASK_ID: Final = re.compile(r"[0-9a-f-]{36}")
 
 
 @attrs.frozen(kw_only=True)
@@ -84,8 +83,7 @@ def list_pages(result: Result) -> Sequence[UrlOutcome]:
 
 def find_original(result: Result) -> TaskId | None:
     """Return the task that has the same page as a duplicate."""
-    match = _TASK_ID.search(result.detail or "") if result.reason == DUPLICATE else None
-    return match[0] if match else None
+    return read_original_task(result.detail or "") if result.reason == DUPLICATE else None
 
 
 def raise_if_outage(error: Exception) -> None:

@@ -29,7 +29,7 @@ from swarm.process.platform import exit_with_parent, is_fork_safe, set_process_n
 
 #: Longer than a worker's shutdown grace period.
 STOP_TIMEOUT_S: Final = 15.0
-_ENTRY_POINTS: Final = {"swarm-root": "rendezvous.cli:main", "swarm-worker": "swarm.cli.worker.program:main"}
+_ENTRY_POINTS: Final = {"swarm-root": "rendezvous.cli:main", "swarm-worker": "swarm.cli.worker.program:run_as_child"}
 _WAIT_INTERVAL_S: Final = 0.005
 #: The parent's PID for a program that outlives it.
 _DETACHED: Final = 0

@@ -188,6 +188,7 @@ def run(
     program: str,
     explain: Callable[[SwarmError], tuple[str | None, int]],
     obj: object = None,
+    on_error: Callable[[str, str | None], object] = lambda message, hint: None,
 ) -> int:
     """Run a command and return its exit code. Errors are printed as a message and a hint, without a traceback.
 
@@ -197,7 +198,13 @@ def run(
         program: The program name for help and error messages.
         explain: Returns the hint and the exit code for an error.
         obj: A value for the commands, as in ``click.Context.obj``.
+        on_error: Called with the message and the hint of an error that has been printed.
     """
+
+    def report(message: str, hint: str | None = None) -> None:
+        print_error(message, hint)
+        on_error(message, hint)
+
     try:
         code = command.main(
             args=None if arguments is None else list(arguments), prog_name=program, standalone_mode=False, obj=obj
@@ -210,7 +217,7 @@ def run(
         return EXIT_USAGE
     except click.ClickException as exc:
         context = getattr(exc, "ctx", None)
-        print_error(
+        report(
             _format_usage_error(exc, context),
             f"see {context.command_path if context else program} --help for examples",
         )
@@ -221,16 +228,16 @@ def run(
         return EXIT_OUTPUT
     except OSError as exc:
         if exc.filename is not None:
-            print_error(f"{exc.filename}: {exc.strerror}")
+            report(f"{exc.filename}: {exc.strerror}")
             return EXIT_USAGE
         if exc.errno not in DISK_ERRNOS:
             raise
-        print_error(f"cannot write the output: {exc.strerror}")
+        report(f"cannot write the output: {exc.strerror}")
         _drop_stdout()
         return EXIT_OUTPUT
     except SwarmError as exc:
         hint, code = explain(exc)
-        print_error(str(exc), hint)
+        report(str(exc), hint)
         return code
     return code if isinstance(code, int) else 0
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import difflib
+import json
 import os
 import sys
 from collections.abc import Callable, Sequence
@@ -208,4 +209,19 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
         command, name = getattr(money if args[0] in MONEY_COMMANDS else status, args[0]), f"swarm-worker {args[0]}"
         args = args[1:]
-    return run(command, args, program=name, explain=lambda error: (error.hint, exit_code(error)))
+    return run(command, args, program=name, explain=_explain)
+
+
+def run_as_child() -> int:
+    """Run a worker of the local swarm. Its parent reads the error that stops it from an event in its log."""
+    configure_process()
+    return run(worker, sys.argv[1:], program="swarm-worker", explain=_explain, on_error=_log_error)
+
+
+def _explain(error: SwarmError) -> tuple[str | None, int]:
+    return error.hint, exit_code(error)
+
+
+def _log_error(message: str, hint: str | None) -> None:
+    # Logging may not be configured yet.
+    click.echo(json.dumps({"event": "worker_failed", "error": message, "hint": hint, "level": "error"}), err=True)

@@ -1,0 +1,36 @@
+"""A program learns at once that its local swarm has stopped, and why."""
+
+import os
+import signal
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from swarm.errors import SwarmError
+from swarm.local import LocalSettings, open_local
+from tests.patience import TEST_TIMEOUT_S
+from tests.process_state import Baseline
+
+
+@pytest.fixture
+def environment(tmp_path):
+    return {**os.environ, "XDG_DATA_HOME": str(tmp_path)}
+
+
+def test_error_of_the_worker_is_reported_whatever_else_its_log_contains(environment, tmp_path):
+    source = "import atexit\natexit.register(print, 'error: this is only output')\nraise ValueError('no settings')"
+    (tmp_path / "broken.py").write_text(source)
+
+    with pytest.raises(SwarmError, match=r"the local worker stopped: .*broken.*no settings"):
+        open_local(LocalSettings(workers=1, tasks=("broken",), python_path=(str(tmp_path),)), environment)
+
+
+def test_loss_of_the_root_ends_a_long_poll(environment):
+    baseline = Baseline()
+    with ThreadPoolExecutor(1) as thread, open_local(LocalSettings(), environment) as client:
+        following = thread.submit(list, client.as_completed(client.open_job()))
+        (root,) = baseline.list_new_processes("swarm-root")
+        os.kill(root, signal.SIGKILL)
+
+        with pytest.raises(SwarmError, match="the local swarm stopped unexpectedly"):
+            following.result(TEST_TIMEOUT_S)
