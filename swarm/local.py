@@ -134,6 +134,7 @@ class LocalClient(Client):
         is_shared: Whether other machines can join.
         root: The connection that keeps the root running.
         worker_log: The log of the first worker, which is configured like the others.
+        directory: The swarm's data directory, if it is not the default one.
     """
 
     def __init__(
@@ -146,6 +147,7 @@ class LocalClient(Client):
         is_shared: bool = True,
         root: _Root | None = None,
         worker_log: Path | None = None,
+        directory: Path | None = None,
     ) -> None:
         super().__init__(url, key)
         self._is_shared = is_shared
@@ -153,6 +155,7 @@ class LocalClient(Client):
         self.join_link = join_link
         self._root = root
         self._worker_log = worker_log
+        self._directory = directory or data_directory(os.environ)
         #: Whether this client's workers run each unfinished job that it has queried.
         self._is_owner: dict[JobId, bool] = {}
 
@@ -195,10 +198,10 @@ class LocalClient(Client):
     def check_running(self) -> None:
         """Raise ``SwarmError`` if the root or one of this client's workers has exited."""
         if self._programs.any_exited or (self._root is not None and self._root.membership.is_lost):
-            _check_space(data_directory(os.environ), LOW_DISK_BYTES)
+            _check_space(self._directory, LOW_DISK_BYTES)
             if failures := self._read_events("worker_failed"):
                 raise SwarmError(f"the local worker stopped: {failures[-1]['error']}", hint=failures[-1]["hint"])
-            hint = f"see the logs in {data_directory(os.environ)}; rerun this command to resume"
+            hint = f"see the logs in {self._directory}; rerun this command to resume"
             raise SwarmError("the local swarm stopped unexpectedly", hint=hint)
 
     def close(self) -> None:
@@ -219,7 +222,7 @@ class LocalClient(Client):
         """Claim an unfinished job when it is first seen, and end its pause."""
         job = view.id
         if view.stalls and self.join_link is not None:
-            _check_space(data_directory(os.environ), LOW_DISK_BYTES)
+            _check_space(self._directory, LOW_DISK_BYTES)
         awaits_repair = any(warning.is_paused for warning in view.warnings)
         if not (view.done or awaits_repair or job in self._is_owner):
             self._is_owner[job] = self._claim(job)
@@ -353,6 +356,7 @@ def _join(settings: LocalSettings, directory: Path, environment: dict[str, str])
             is_shared=settings.share,
             root=root,
             worker_log=homes[0].with_suffix(".log") if homes else None,
+            directory=directory,
         )
         cleanup.pop_all()
         cleanup.callback(client.close)
