@@ -26,6 +26,9 @@ WAIT_S: Final = 1
 #: A pause between two requests, followed by a full wait.
 MAX_STATUS_AGE_S: Final = 2.0
 _PAGE_SIZE: Final = 500
+#: After this many responses in a row that only skip events, the list is faster. Roots before 0.3.0 would need 20,000
+#: requests to cross the event IDs that a restore leaves unused.
+MAX_SKIPS: Final = 20
 #: The job has archived tasks, or too many of the API key's requests are waiting already.
 _FALLBACK_CODES: Final = frozenset({RefusalCode.WRONG_STATUS, RefusalCode.RATE_LIMITED})
 
@@ -128,7 +131,8 @@ class Follower:
     def _read_completions(self, *, with_blocks: bool) -> Iterator[Completions]:
         """Yield responses until the job is done, or the root cannot list its completions."""
         cursor = None
-        while True:
+        skips = 0
+        while skips < MAX_SKIPS:
             try:
                 page = list_completions(
                     self._connection, self._job, cursor, wait_s=self._wait_s, with_blocks=with_blocks
@@ -141,6 +145,7 @@ class Follower:
             if page.done:
                 return
             cursor = page.cursor
+            skips = skips + 1 if page.has_more and not page.items else 0
             if not (self._wait_s or page.items or page.has_more):
                 self._sleep(WAIT_S)
 
@@ -153,7 +158,7 @@ class Follower:
         """Return the status in a response. Roots before 0.3.0 send none, and neither does a busy open job."""
         if page.job is not None:
             return self._accept_status(page.job)
-        if page.items and not page.done and (status := self.recent_status):
+        if (page.items or page.has_more) and not page.done and (status := self.recent_status):
             return status
         return self._poll_status()
 

@@ -54,7 +54,11 @@ class CompletionReader(Reader):
                 AND tasks.last_event + 0 = events.id + 0 AND tasks.job + 0 = (SELECT n FROM jobs WHERE id = :job)
             ORDER BY events.id LIMIT :limit
         """
-        through = min(newest, cursor + EVENT_WINDOW)
+        through = newest
+        if newest - cursor > EVENT_WINDOW:  # a restore skips so many IDs that the window must start at an event
+            first = self._database.row("SELECT min(id) AS id FROM events WHERE id > :cursor", cursor=cursor).id
+            if first is not None:
+                through = min(newest, first + EVENT_WINDOW)
         rows = self._database.rows(sql, job=job, cursor=cursor, through=through, limit=limit)
         cursor = rows[-1].event if len(rows) == limit else through
         return Completions(items=tuple(map(result_view, rows)), cursor=cursor, has_more=cursor < newest)

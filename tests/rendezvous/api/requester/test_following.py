@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import json
 import shutil
+import sqlite3
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -14,7 +15,9 @@ import pytest
 
 from rendezvous.api.dispatch.event_buffer import MAX_READERS_PER_KEY
 from rendezvous.api.http.auth import digest_of
+from rendezvous.ledger.db.counters import COUNTER_GAP
 from rendezvous.ledger.models.ops import ArchiveTasks
+from swarm.api.following import MAX_SKIPS
 from swarm.client import Client
 from swarm.errors import ClosedError
 from swarm.jobs.runner import open_run
@@ -41,6 +44,8 @@ class Relay(httpx.HTTPTransport):
         is_completions = self.requests[-1] == "completions"
         if is_completions and self.release == "without_completions":
             return httpx.Response(404, json={"error": {"code": "not_found", "message": "no such route"}})
+        if is_completions and self.release == "skipping":
+            return httpx.Response(200, json={"data": {"items": [], "cursor": len(self.requests), "has_more": True}})
         response = super().handle_request(request)
         if is_completions and self.release == "without_status" and response.status_code == 200:
             body = json.loads(response.read())
@@ -204,6 +209,29 @@ async def test_results_behind_the_cursor_of_a_restored_root_are_not_missed(tmp_p
         job.move_to(api)
         await api.operator.post(f"/v1/jobs/{job.id}/cancel")
         assert await job.read_rest() == ["b cancelled", "c cancelled"]
+
+
+async def test_completions_cross_the_event_ids_that_a_restore_skips(tmp_path, job):
+    async with running_api(tmp_path) as api:
+        await job.start(api)
+        await job.complete("a")
+        assert await job.read_batch() == ["a completed"]
+    with contextlib.closing(sqlite3.connect(tmp_path / "root" / "ledger.sqlite")) as ledger, ledger:
+        ledger.execute("UPDATE counters SET value = value + ? WHERE name = 'event'", (COUNTER_GAP,))
+    async with running_api(tmp_path) as api:
+        job.move_to(api)
+        await api.operator.post(f"/v1/jobs/{job.id}/cancel")
+        assert await job.read_rest() == ["b cancelled", "c cancelled"]
+        assert "results" not in job.relay.requests
+
+
+async def test_follower_polls_if_an_older_root_only_skips_events(tmp_path, job):
+    async with running_api(tmp_path) as api:
+        await job.start(api, "skipping")
+        assert await job.read_batch() == []
+        await job.complete("abc")
+        assert await job.read_rest() == ["a completed", "b completed", "c completed"]
+        assert job.relay.requests.count("completions") == MAX_SKIPS
 
 
 async def test_follower_polls_if_too_many_requests_are_waiting(tmp_path, job):
