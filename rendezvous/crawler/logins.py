@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
 from contextlib import aclosing, suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
-import orjson
 import structlog
 
 from rendezvous.crawler.page_parser import PageParser
@@ -24,6 +22,7 @@ from swarm.wire import LoginSession
 
 if TYPE_CHECKING:
     from swarm.crawler.access.login import Session
+    from swarm.crawler.extract.login_page import LoginPage
 
 __all__: list[str] = []
 
@@ -82,7 +81,7 @@ class Logins:
                 access=self._robots.access,
                 get_rules=partial(self._get_rules, order.options.proxy),
                 wait_turn=partial(self._wait_turn, order),
-                analyze=partial(_analyze, parser),
+                read_page=partial(_read_login_page, parser),
             )
             session = await log_in(order.options, services, page_url=order.page_url)
         with suppress(TaskDeferred):
@@ -105,7 +104,8 @@ class Logins:
         raise TaskDeferred(response.message, retry_after_s=response.retry_after_s or 0.0)
 
 
-async def _analyze(parser: PageParser, function: str, page: Capture, arguments: Mapping[str, Any]) -> Any:
+async def _read_login_page(parser: PageParser, page: Capture, check: str | None, login_url: str) -> LoginPage | None:
+    from swarm.crawler.extract.login_page import read_login_page
+
     source = PageSource(page.url, page.body, page.charset, page.headers.get("content-type"))
-    result = await parser.analyze(function, [source], arguments)
-    return None if result is None else orjson.loads(result)
+    return await parser.run(read_login_page, [source], check=check, login_url=login_url)

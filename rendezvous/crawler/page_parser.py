@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Mapping, Sequence
-from typing import Any, Final
+from collections.abc import Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Concatenate, Final, ParamSpec, TypeVar
 
+import msgspec
 import orjson
 import structlog
 
@@ -17,7 +18,12 @@ from swarm.crawler.parsing.parser_client import (
     ParserProcess,
     diagnose_startup,
     encode_analysis,
+    find_result_type,
+    name_analysis,
 )
+
+if TYPE_CHECKING:
+    from swarm.crawler.extract.analyses import Pages
 
 __all__ = ["PageParser", "ParserBusy"]
 
@@ -27,6 +33,9 @@ NICENESS: Final = 15
 MAX_QUEUE_WAIT_S: Final = 5.0
 #: An analysis covers dozens of pages.
 ANALYSIS_TIMEOUT_S: Final = 3 * PARSE_TIMEOUT_S
+
+_P = ParamSpec("_P")
+_R = TypeVar("_R")
 
 log = structlog.get_logger()
 
@@ -50,6 +59,18 @@ class PageParser:
             ParserBusy: Other pages are queued; try again later.
         """
         return await self._request(orjson.dumps(request), page, timeout_s=PARSE_TIMEOUT_S)
+
+    async def run(
+        self,
+        function: Callable[Concatenate[Pages, _P], _R],
+        pages: Sequence[PageSource],
+        /,
+        *_: _P.args,
+        **arguments: _P.kwargs,
+    ) -> _R | None:
+        """Call a function as ``Parser.run`` does, but return None if it failed or timed out."""
+        body = await self.analyze(name_analysis(function), pages, arguments)
+        return None if body is None else msgspec.json.decode(body, type=find_result_type(function))
 
     async def analyze(self, function: str, pages: Sequence[PageSource], arguments: Mapping[str, Any]) -> bytes | None:
         """Return the JSON result of a function (see ``encode_analysis``), or None if it failed or timed out."""

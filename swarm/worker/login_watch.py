@@ -11,12 +11,10 @@ from collections.abc import Awaitable, Callable
 from http import HTTPStatus
 from typing import Final
 
-import msgspec
-
 from swarm.content.login import is_login_url
 from swarm.content.losses import LossCode, LossLog
 from swarm.crawler.executors.login import describe_login_prompt
-from swarm.crawler.extract.login_page import READ_MARKS, Mark, PageMarks
+from swarm.crawler.extract.login_page import Mark, PageMarks, read_marks
 from swarm.crawler.parsing.parser import Parser
 from swarm.web.capture import Capture, TaskDeferred, TaskFailed
 from swarm.web.own_request import is_same_site
@@ -105,10 +103,9 @@ class LoginWatch:
     async def _read_marks(self, page: Capture, evidence: LoginEvidence) -> PageMarks:
         if page.status in _REFUSALS:
             return PageMarks()
-        result = await self._parser.analyze(
-            READ_MARKS, [page], mark=evidence.mark, check=evidence.check, login_url=evidence.login_url
+        return await self._parser.run(
+            read_marks, [page], mark=evidence.mark, check=evidence.check, login_url=evidence.login_url
         )
-        return msgspec.convert(result, PageMarks)
 
 
 def _is_comparable(page: Capture, evidence: LoginEvidence) -> bool:

@@ -37,7 +37,7 @@ from swarm.worker.login_watch import LoginWatch
 from tests.rendezvous.ledger_harness import ALICE, CID, World, new_task
 from tests.sites import open_site, redirect, reply
 from tests.swarm.crawler.access.login_sites import GUEST_PRICE, MEMBER_PRICE, NAME, PASSWORD, SECRET, html
-from tests.swarm.crawler.access.test_login import analyze
+from tests.swarm.crawler.access.test_login import read_page
 from tests.swarm.crawler.executors.test_executors import Store
 
 SEEDS = int(os.environ.get("VERDICT_SEEDS", "10"))
@@ -223,7 +223,7 @@ class Swarm:
             return order
         try:
             session = await log_in_directly(
-                SETTINGS, order.options, role="root", page_url=order.page_url, analyze=analyze, gate=OPEN
+                SETTINGS, order.options, role="root", page_url=order.page_url, read_page=read_page, gate=OPEN
             )
             outcome = session._asdict() | {"cookies": session.cookies.list_all()}
         except TaskFailed as exc:

@@ -15,7 +15,6 @@ from functools import partial
 from typing import Any, Final
 
 import attrs
-import msgspec
 import orjson
 import structlog
 from msgspec.structs import replace
@@ -33,7 +32,8 @@ from rendezvous.ledger.reader import LedgerReader
 from rendezvous.policy.crawler.repairs import apply_repairs, find_broken_type, find_obstacle, is_due, list_undiagnosed
 from rendezvous.store import RootStore
 from swarm.content.steps import selectors_of
-from swarm.crawler.extract.learning.findings import MAX_ROWS, Finding
+from swarm.crawler.extract import analyses
+from swarm.crawler.extract.learning.findings import MAX_ROWS
 from swarm.errors import LedgerUnavailable
 from swarm.model import JobId, Status
 from swarm.wire import ACCESS_LOST, ROW_SELECTOR, FieldWarning, JobView, SelectorRepair
@@ -202,18 +202,18 @@ class Repairer:
     ) -> None:
         """Add the outcome for fields that share a spec to a diagnosis."""
         sample = await self._pages.read_sample(pairs, fields)
-        arguments = {
-            "earlier": [pair.earlier_rows[:MAX_ROWS] for pair, _ in sample],
-            "selectors": selectors_of(spec),
-            "each": spec.get("each"),
-            "fields": fields,
-        }
         sources = [source for _, source in sample] + await self._pages.read_originals([pair for pair, _ in sample])
-        response = await parser.analyze("learning.repair.find_repairs", sources, arguments)
-        if response is None:
+        findings = await parser.run(
+            analyses.find_repairs,
+            sources,
+            earlier=[pair.earlier_rows[:MAX_ROWS] for pair, _ in sample],
+            selectors=selectors_of(spec),
+            each=spec.get("each"),
+            fields=fields,
+        )
+        if findings is None:
             diagnosis.messages |= dict.fromkeys(fields, f"{_NOT_FOUND}, because the search failed or timed out")
             return
-        findings = msgspec.json.decode(response, type=dict[str, Finding])
         rows = [(pair.earlier_rows, pair.rows) for pair in pairs]
         found = {
             name: SelectorRepair(

@@ -12,9 +12,10 @@ import orjson
 
 from swarm.cli.output import number_of
 from swarm.content.manifest import UNREADABLE_NUMBERS
+from swarm.crawler.extract import analyses
 from swarm.crawler.extract.fields import ALL, AUTO, JSONLD, MARKDOWN, read_field, selector_of, source_of
 from swarm.crawler.extract.hints import list_row_traps, near_selectors, needs_javascript
-from swarm.crawler.extract.load_more import MIN_ROWS, format_advice
+from swarm.crawler.extract.load_more import MIN_ROWS, find_buttons, format_advice
 from swarm.crawler.extract.page_data import is_pdf
 from swarm.crawler.extract.pagination import read_bare_path
 from swarm.crawler.extract.parse import check_selectors, is_found
@@ -88,7 +89,7 @@ async def suggest_page_types(
     """Print the command for each page type that fits."""
     rendering = ["--render", spec["render"]] if spec.get("render") else []
     with contextlib.suppress(TaskFailed):  # the suggestion is optional
-        for page_type, count in await parser.analyze("auto.suggest.suggest_types", [capture]):
+        for page_type, count in await parser.run(analyses.suggest_types, [capture]):
             command = shell.join(["swarm", "try", capture.url, *rendering, "--auto", page_type, *flags])
             click.echo(f"to extract the {page_type} on this page ({number_of(count, 'row')}): {command}", err=True)
 
@@ -98,7 +99,7 @@ async def suggest_click(capture: Capture, parser: Parser, spec: Mapping[str, Any
     if len(records) < MIN_ROWS or spec.get("click"):
         return
     with contextlib.suppress(TaskFailed):  # the suggestion is optional
-        if selector := (await parser.analyze("load_more.find_buttons", [capture]))[0]:
+        if selector := (await parser.run(find_buttons, [capture]))[0]:
             options = format_advice(selector, renders="render" in spec)
             click.echo(f"{capture.url}: a button may load more rows; add {options}", err=True)
 
@@ -111,22 +112,22 @@ async def suggest_endpoint(
     pages = [attrs.evolve(capture.response, final_url=one.url, body=one.body, charset="utf-8") for one in responses]
     endpoint = None
     with contextlib.suppress(TaskFailed):  # the suggestion is optional
-        endpoint = pages and await parser.analyze("learning.endpoints.find_endpoint", pages, rows=records)
-    if not endpoint:
+        endpoint = await parser.run(analyses.find_endpoint, pages, rows=records) if pages else None
+    if endpoint is None:
         return
-    response = responses[endpoint["index"]]
-    options = {"each": endpoint["each"], "extract": endpoint["fields"]}
+    response = responses[endpoint.index]
+    options: dict[str, object] = {"each": endpoint.each, "extract": endpoint.fields}
     body = response.request_body.decode(errors="replace")
     if response.method != "GET":
         options |= {"method": response.method, "body_raw": body}  # --body would read a file named by the site
     arguments = format_arguments({name: value for name, value in options.items() if value})
-    click.echo(f"{capture.url}: the page loads {', '.join(endpoint['fields'])} from {response.url}", err=True)
+    click.echo(f"{capture.url}: the page loads {', '.join(endpoint.fields)} from {response.url}", err=True)
     if body.encode() == response.request_body and "\0" not in body:  # an argument cannot hold binary data
         command = shell.join(["swarm", "try", response.url, *arguments, *flags])
         click.echo(f"  to read it without a browser: {command}", err=True)
-    if others := [name for name in fields if name not in endpoint["fields"] and any(row[name] for row in records)]:
+    if others := [name for name in fields if name not in endpoint.fields and any(row[name] for row in records)]:
         click.echo(f"  not found in it: {', '.join(others)}", err=True)
-    if (items := endpoint["items"]) != len(records):
+    if (items := endpoint.items) != len(records):
         advice = "; to read the other responses, use --next-param" if items < len(records) else ""
         click.echo(f"  it has {items} rows, and the page has {len(records)}{advice}", err=True)
     click.echo("  compare the rows of several pages first, because scripts may change the values", err=True)

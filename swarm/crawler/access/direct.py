@@ -10,7 +10,7 @@ from typing import Final
 import anyio
 
 from swarm.crawler.access.login import Session, log_in
-from swarm.crawler.access.login_client import Analyze, LoginServices
+from swarm.crawler.access.login_client import LoginServices, ReadPage
 from swarm.urls.canonical import host_of
 from swarm.web.access import SiteAccess
 from swarm.web.agent import trusted_cas, user_agent
@@ -44,7 +44,7 @@ async def open_direct_fetcher(settings: FetchSettings, *, role: str) -> AsyncIte
 
 
 async def log_in_directly(
-    settings: FetchSettings, options: RequestOptions, *, role: str, page_url: str, analyze: Analyze, gate: Gate
+    settings: FetchSettings, options: RequestOptions, *, role: str, page_url: str, read_page: ReadPage, gate: Gate
 ) -> Session:
     """Log in from this machine, like ``swarm.crawler.access.login.log_in``."""
     access = _build_access(settings, role)
@@ -60,7 +60,7 @@ async def log_in_directly(
         leave = await gate.enter(host_of(url), has_crawl_delay=bool(delay_s))
         leave()
 
-    services = LoginServices(access=access, get_rules=get_rules, wait_turn=wait_turn, analyze=analyze)
+    services = LoginServices(access=access, get_rules=get_rules, wait_turn=wait_turn, read_page=read_page)
     return await log_in(options, services, page_url=page_url)
 
 

@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import Any, Final
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final
 
 import anyio
 import attrs
-import msgspec
 from msgspec.structs import replace
 
 from swarm.crawler.access.login_form import Submission
-from swarm.crawler.extract.login_page import READ_LOGIN_PAGE, LoginPage
+from swarm.crawler.extract.login_page import LoginPage
 from swarm.model import Reason
 from swarm.net.proxy import proxy_of
 from swarm.urls.canonical import canonical
@@ -35,7 +34,7 @@ _MAX_PAGE_BYTES: Final = 10 * 1024 * 1024
 _FORM_HEADERS: Final = frozenset({"content-type", "origin", "referer"})
 
 #: Calls a function in the parser process, given its name, a response and its arguments. None means that it failed.
-Analyze = Callable[[str, Capture, Mapping[str, Any]], Awaitable[Any]]
+ReadPage = Callable[[Capture, str | None, str], Awaitable[LoginPage | None]]
 
 
 @attrs.frozen(kw_only=True)
@@ -46,13 +45,13 @@ class LoginServices:
         access: The User-Agent, the address guard and the TLS context.
         get_rules: Returns an origin's robots.txt rules.
         wait_turn: Waits until a URL may be requested, given its site's crawl delay.
-        analyze: Runs the parser.
+        read_page: Runs ``read_login_page`` in a parser, given its ``check`` and ``login_url``. Returns None on failure.
     """
 
     access: SiteAccess
     get_rules: Callable[[str], Awaitable[str]]
     wait_turn: Callable[[str, float], Awaitable[None]]
-    analyze: Analyze
+    read_page: ReadPage
 
 
 @attrs.frozen(kw_only=True, repr=False)
@@ -132,10 +131,10 @@ class LoginClient:
         hop, page = hops[-1], LoginPage()
         if hop.body:
             login = self.options.login
-            arguments = {"check": login.check, "login_url": canonical(login.url)} if login else {}
-            if (result := await self.services.analyze(READ_LOGIN_PAGE, _to_capture(hop), arguments)) is None:
+            check, login_url = (login.check, canonical(login.url)) if login else (None, "")
+            if (result := await self.services.read_page(_to_capture(hop), check, login_url)) is None:
                 raise TaskFailed(Reason.TOO_LARGE, f"cannot parse {hop.url.partition('?')[0][:200]}")
-            page = msgspec.convert(result, LoginPage)
+            page = result
         return Visit(hop=hop, page=page, is_redirected=hops[0].location is not None)
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Mapping, Sequence
-from typing import Any, Final
+from typing import Any, Final, Literal
 from urllib.parse import urlsplit
 
 import attrs
@@ -14,8 +14,10 @@ import orjson
 from swarm.crawler.by_example.kind import choose_kind_options
 from swarm.crawler.by_example.site import open_site
 from swarm.crawler.executors.direct import Fetch
+from swarm.crawler.extract import analyses
 from swarm.crawler.extract.errors import NEEDS_RENDERING
-from swarm.crawler.extract.learning.learn import Candidate, choose_candidate
+from swarm.crawler.extract.learning.findings import Candidate
+from swarm.crawler.extract.learning.learn import choose_candidate
 from swarm.crawler.extract.parse import is_found
 from swarm.crawler.jobs.definition import InvalidOption, JobDefinition
 from swarm.crawler.jobs.options import OPTIONS, Part
@@ -122,7 +124,7 @@ async def gather_evidence(job: JobDefinition, urls: Sequence[str], request: Requ
 
 async def _propose(job: JobDefinition, page: Capture, parser: Parser) -> Evidence:
     try:
-        found = await parser.analyze("learning.examples.propose_selectors", [page], examples=job.example, each=job.each)
+        found = await parser.run(analyses.propose_selectors, [page], examples=job.example, each=job.each)
     except TaskFailed as exc:
         if exc.reason not in (Reason.BAD_SPEC, NEEDS_RENDERING):
             raise
@@ -130,8 +132,7 @@ async def _propose(job: JobDefinition, page: Capture, parser: Parser) -> Evidenc
         if exc.reason == NEEDS_RENDERING and not job.render:
             hint = f"to run its scripts, add {job.spell(OPTIONS['render'])} auto"
         raise InvalidOption("example", f"{job.spell(OPTIONS['example'])}: {exc.detail}", hint=hint) from exc
-    candidates = {name: [Candidate(**one) for one in field] for name, field in found["candidates"].items()}
-    evidence = Evidence(page.final_url, found["each"], found["row_count"], found["sampled_each"], candidates)
+    evidence = Evidence(page.final_url, found["each"], found["row_count"], found["sampled_each"], found["candidates"])
     evidence.own = await evidence.extract(page, parser)
     return evidence
 
@@ -144,10 +145,8 @@ async def _check(
     seen = {urls[0], page.final_url}
     evidence.pages[urls[0]] = page
 
-    async def list_links(source: Capture, kind: str) -> list[str]:
-        links = await parser.analyze(
-            "learning.examples.rank_links", [source], like=evidence.url, is_list=bool(evidence.each)
-        )
+    async def list_links(source: Capture, kind: Literal["similar", "parents"]) -> list[str]:
+        links = await parser.run(analyses.rank_links, [source], like=evidence.url, is_list=bool(evidence.each))
         evidence.unvisited += [url for url in links["others"] if scope.refuses(url) is None]
         return [url for url in links[kind] if scope.refuses(url) is None]
 
@@ -202,12 +201,8 @@ async def _learn_kind(evidence: Evidence, job: JobDefinition, *, fetch: Fetch, p
     pages = {page.final_url: page for page in evidence.pages.values()}
     fields = {name: candidate.expression for name, candidate in evidence.choose_candidates().items()}
     try:
-        kind = await parser.analyze(
-            "learning.kinds.describe_kind",
-            list(pages.values()),
-            examples=job.example,
-            fields=fields,
-            related=related,
+        kind = await parser.run(
+            analyses.describe_kind, list(pages.values()), examples=job.example, fields=fields, related=related
         )
     except TaskFailed as exc:
         evidence.errors.append(f"the comparison with other kinds of pages: {exc}")

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any, Final
 from urllib.parse import urlsplit
 
+from swarm.crawler.extract.learning.findings import PageKinds
 from swarm.crawler.extract.required import format_page_condition
 from swarm.crawler.links.scope import matches
 
@@ -15,7 +16,7 @@ __all__: list[str] = []
 _YEAR: Final = re.compile(r"(?:19|20)\d\d")
 
 
-def choose_kind_options(kind: Mapping[str, Sequence[str]], unvisited: Sequence[str]) -> dict[str, Any]:
+def choose_kind_options(kind: PageKinds, unvisited: Sequence[str]) -> dict[str, Any]:
     """Return ``each`` or ``extract_from``, or nothing if the pages need no telling apart or allow none.
 
     Args:

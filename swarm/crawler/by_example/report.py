@@ -6,7 +6,8 @@ from collections.abc import Iterator, Mapping
 from typing import Final
 
 from swarm.crawler.by_example.evidence import Evidence, list_values
-from swarm.crawler.extract.learning.learn import FRAGILE_COST, Candidate
+from swarm.crawler.extract.learning.findings import Candidate
+from swarm.crawler.extract.learning.learn import FRAGILE_COST
 from swarm.crawler.jobs.definition import JobDefinition, format_arguments
 from swarm.crawler.jobs.options import OPTIONS
 from swarm.formatting import shell

@@ -10,13 +10,12 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Collection
 from typing import Any, Final
 
 import attrs
-import msgspec
 import orjson
 import trio
 from cachetools import LRUCache
 
 from swarm.crawler.browser.model import RenderedPage
-from swarm.crawler.extract.hints import ScriptSigns
+from swarm.crawler.extract import analyses
 from swarm.crawler.extract.render_policy import Action, Comparison, Group, choose_action, generalize_url, list_doubts
 from swarm.crawler.parsing.parser import Parsed, Parser
 from swarm.model import Reason
@@ -77,7 +76,7 @@ class AdaptivePolicy:
         if route_of(response.url):
             page = await render()
             return page, await parse(page), ()
-        (signs,) = msgspec.convert(await parser.analyze("script_signs.read_signs", [response]), list[ScriptSigns])
+        (signs,) = await parser.run(analyses.read_signs, [response])
         plain = await parse(response)
         if not signs.has_scripts:
             return response, plain, ()
@@ -128,7 +127,7 @@ async def _compare(
 ) -> Comparison | None:
     """Compare a response with its rendering. Return None if that is incomplete and has nothing new."""
     report: RenderedPage = rendered.page
-    adds_links, changes_text = await parser.analyze("script_signs.compare_pages", [response, rendered])
+    adds_links, changes_text = await parser.run(analyses.compare_pages, [response, rendered])
     differs = adds_links or (changes_text if is_archived else parsed.records != plain.records)
     if (report.warnings or (report.doubts and not parsed.found)) and not (differs and parsed.found >= plain.found):
         return None

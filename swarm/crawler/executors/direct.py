@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 import attrs
 import trio
@@ -14,6 +14,7 @@ import trio
 from swarm.content.login import UNVERIFIED_CAUSE, UNVERIFIED_REMEDY
 from swarm.crawler.access.direct import log_in_directly, open_direct_fetcher
 from swarm.crawler.browser.model import BrowserSettings, RenderedPage, RenderOptions
+from swarm.crawler.extract.login_page import LoginPage, read_login_page
 from swarm.crawler.parsing.parser import Parser
 from swarm.executors.base import Capture, Renderer
 from swarm.web.cookies import Cookies
@@ -70,11 +71,11 @@ async def open_direct_site(
         ConfigurationError: ``renders`` is set, but no browser is installed.
     """
 
-    def analyze(function: str, page: Capture, arguments: Mapping[str, Any]) -> Awaitable[Any]:
-        return parser.analyze(function, [page], **arguments)
+    def read_page(page: Capture, check: str | None, login_url: str) -> Awaitable[LoginPage]:
+        return parser.run(read_login_page, [page], check=check, login_url=login_url)
 
     gate = gate or RateGate()
-    session = await log_in_directly(settings, request, role="try", page_url=first_url, analyze=analyze, gate=gate)
+    session = await log_in_directly(settings, request, role="try", page_url=first_url, read_page=read_page, gate=gate)
     if not session.is_verified:
         warn(f"{UNVERIFIED_CAUSE}; {UNVERIFIED_REMEDY}")
     cookies = session.cookies if request.cookie_jar else None

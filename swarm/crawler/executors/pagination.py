@@ -11,7 +11,6 @@ from typing import Any, Final
 from urllib.parse import parse_qsl, urlsplit
 
 import attrs
-import msgspec
 import orjson
 from msgspec.structs import replace
 
@@ -26,6 +25,7 @@ from swarm.crawler.extract.claims import (
     MAX_HINT_BYTES,
     OUT_OF_RANGE,
     Claims,
+    read_claims,
     read_json_claims,
     read_link_header,
     reports_outage,
@@ -112,14 +112,15 @@ class Pagination:
             TaskFailed: The response is an error message or is cut off, or the next request cannot be built.
         """
         headers = read_headers(capture)
-        arguments = {
-            "headers": headers,
-            "path": read_json_path(self._row_selector) or read_bare_path(self.each or ""),
-            "is_first": self.is_first,
-            "earlier_pages": 0 if self.page.is_probe else self.before.pages,
-            "each": self.each,
-        }
-        claims = msgspec.convert(await parser.analyze("claims.read_claims", [capture], **arguments), Claims)
+        claims = await parser.run(
+            read_claims,
+            [capture],
+            headers=headers,
+            path=read_json_path(self._row_selector) or read_bare_path(self.each or ""),
+            is_first=self.is_first,
+            earlier_pages=0 if self.page.is_probe else self.before.pages,
+            each=self.each,
+        )
         if self.ignores_total:
             claims = replace(claims, total=None, count=None, printed_count=None, ranges=[], item_digests=[])
         rows = parsed.records.splitlines() if parsed.found else []

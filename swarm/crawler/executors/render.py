@@ -20,7 +20,7 @@ from swarm.content.login import LOGIN_REQUIRED
 from swarm.content.outlinks import Outlinks
 from swarm.crawler.browser.model import RenderedPage, RenderOptions
 from swarm.crawler.executors.login import check_login
-from swarm.crawler.extract.hints import ScriptSigns
+from swarm.crawler.extract import analyses
 from swarm.crawler.extract.render_policy import list_relevant_problems, list_row_doubts
 from swarm.crawler.parsing.parser import Parsed, Parser
 from swarm.errors import MalformedInput
@@ -174,7 +174,7 @@ async def _weigh_problems(page: RenderedCapture, parsed: Parsed | None, parser: 
         return ()
     if parsed is not None and _is_empty(parsed):
         return report.doubts + report.notices
-    (signs,) = msgspec.convert(await parser.analyze("script_signs.read_signs", [page]), list[ScriptSigns])
+    (signs,) = await parser.run(analyses.read_signs, [page])
     row_doubts = list_row_doubts(map(orjson.loads, parsed.records.splitlines())) if parsed else set()
     row_doubts -= {f"field {name}" for name in parsed.found} if parsed else set()  # some rows have it, so it has loaded
     return list_relevant_problems(signs, row_doubts, doubts=report.doubts, notices=report.notices)

@@ -25,6 +25,7 @@ from swarm.crawler.executors.pagination import Pagination, list_cursors
 from swarm.crawler.executors.render import get_request_failure, read_page
 from swarm.crawler.executors.row_links import check_detail_page, list_row_steps, read_base_url, store_file
 from swarm.crawler.executors.scrape import FieldName, ScrapeSpec, Selector
+from swarm.crawler.extract import analyses
 from swarm.crawler.extract.pagination import translate_header
 from swarm.crawler.extract.parse import check_selectors
 from swarm.crawler.extract.required import describe_missing
@@ -167,7 +168,7 @@ async def _pass_on_pattern(
     """Tell the next page of an ``auto:list`` how its records look, because it may have too few to show that."""
     if spec.each != AUTO_LIST or not steps:
         return steps
-    pattern = page.pattern or await parser.analyze("auto.lists.find.learn_pattern", [capture])
+    pattern = page.pattern or await parser.run(analyses.learn_pattern, [capture])
     return tuple(replace(step, pattern=pattern) for step in steps)
 
 

@@ -23,9 +23,6 @@ if TYPE_CHECKING:
 
 __all__: list[str] = []
 
-#: The names of two functions for ``Parser.analyze``.
-READ_LOGIN_PAGE: Final = "login_page.read_login_page"
-READ_MARKS: Final = "login_page.read_marks"
 _DIGITS: Final = re.compile(r"\d+")
 _SUBMIT_CALL: Final = re.compile(r"\b(?:submit|requestSubmit)\s*(?:\(\s*\)|\.call\b)")
 

@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import contextlib
 import math
-from collections.abc import AsyncIterator, Mapping, Sequence
-from typing import Any, Final
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Concatenate, Final, ParamSpec, TypeVar
 
 import attrs
+import msgspec
 import orjson
 import structlog
 import trio
@@ -26,11 +27,16 @@ from swarm.crawler.parsing.parser_client import (
     ParserRetired,
     diagnose_startup,
     encode_analysis,
+    find_result_type,
+    name_analysis,
 )
 from swarm.model import Reason
 from swarm.process.logs import configure_fallback
 from swarm.process.platform import count_cores
 from swarm.web.capture import Capture, TaskFailed
+
+if TYPE_CHECKING:
+    from swarm.crawler.extract.analyses import Pages
 
 #: One per available core, because parsing is CPU-bound.
 MAX_PROCESSES: Final = count_cores()
@@ -43,6 +49,9 @@ PARSE_TOO_LONG: Final = "parse_too_long"
 NO_MARKDOWN: Final = "no_markdown"
 #: Failure reason: the parser process cannot start on this machine. Another worker may succeed.
 _PARSER_UNAVAILABLE: Final = "parser_unavailable"
+
+_P = ParamSpec("_P")
+_R = TypeVar("_R")
 
 log = structlog.get_logger()
 
@@ -149,11 +158,24 @@ class Parser:
             losses=response["losses"],
         )
 
-    async def analyze(self, function: str, pages: Sequence[Capture], **arguments: object) -> Any:
-        """Call a function of ``swarm.crawler.extract`` on one or more pages, and return its result as JSON values.
+    async def run(
+        self,
+        function: Callable[Concatenate[Pages, _P], _R],
+        pages: Sequence[Capture],
+        /,
+        *_: _P.args,
+        **arguments: _P.kwargs,
+    ) -> _R:
+        """Call a function of ``swarm.crawler.extract`` on one or more pages, and return its result.
 
-        See ``encode_analysis`` for the arguments. Raises the same errors as ``extract``.
+        Further arguments must be keywords with JSON values. Raises the same errors as ``extract``.
         """
+        values = await self.analyze(name_analysis(function), pages, **arguments)
+        result: _R = msgspec.convert(values, find_result_type(function))
+        return result
+
+    async def analyze(self, function: str, pages: Sequence[Capture], **arguments: object) -> Any:
+        """Call a function by name, and return its result as JSON values. Prefer ``run``, which is typed."""
         sources = [
             PageSource(page.final_url, page.body, page.charset, page.headers.get("content-type")) for page in pages
         ]

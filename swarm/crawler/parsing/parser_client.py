@@ -11,11 +11,12 @@ import math
 import os
 import socket
 import sys
-from collections.abc import Mapping, Sequence
-from functools import partial
+from collections.abc import Callable, Mapping, Sequence
+from functools import cache, partial
 from pathlib import Path
 from subprocess import DEVNULL, PIPE, Popen, TimeoutExpired, run
-from typing import Final, NamedTuple
+from types import SimpleNamespace
+from typing import Any, Final, NamedTuple, get_type_hints
 
 import anyio
 import attrs
@@ -67,12 +68,24 @@ class PageSource(NamedTuple):
     content_type: str | None
 
 
+def name_analysis(function: Callable[..., object]) -> str:
+    """Return the name by which the parser process finds a function of ``swarm.crawler.extract``."""
+    return f"{function.__module__}.{function.__name__}".removeprefix("swarm.crawler.extract.")
+
+
+@cache
+def find_result_type(function: Callable[..., object]) -> Any:
+    """Evaluate a function's return annotation alone, because those of its parameters name unimported classes."""
+    result_only = SimpleNamespace(__annotations__={"return": function.__annotations__["return"]})
+    return get_type_hints(result_only, vars(sys.modules[function.__module__]))["return"]
+
+
 def encode_analysis(function: str, pages: Sequence[PageSource], arguments: Mapping[str, object]) -> tuple[bytes, bytes]:
     """Return the head and body of a request that calls a function in the parser process.
 
     Args:
-        function: Its name relative to ``swarm.crawler.extract``, such as ``auto.suggest.suggest_types``. It receives
-            a list of ``(tree, PageData)`` pairs, and its result is sent back as JSON in the body of the response.
+        function: The result of ``name_analysis``. The function receives a list of ``(tree, PageData)`` pairs, and its
+            result is sent back as JSON in the body of the response.
         pages: The pages to parse.
         arguments: The function's keyword arguments, as JSON values.
     """

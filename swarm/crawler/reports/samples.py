@@ -14,7 +14,7 @@ import msgspec
 
 from swarm.crawler.extract.fields import wants_markdown
 from swarm.crawler.extract.load_more import MIN_ROWS
-from swarm.crawler.extract.page_hints import Continuation, PageHints
+from swarm.crawler.extract.page_hints import Continuation, PageHints, list_hints
 from swarm.crawler.extract.printed_totals import find_ranges
 from swarm.crawler.extract.render_policy import NO_ROWS, has_placeholder, list_row_doubts
 from swarm.crawler.links.patterns import FEW_PAGES, is_unrelated, url_pattern
@@ -41,10 +41,10 @@ def read_hints(bodies: Mapping[Cid, bytes], *, timeout_s: float = INSPECTION_TIM
     hints = {cid: PageHints() for cid, body in bodies.items() if not _may_have_hints(body)}
     # Slow pages are large, so they delay few others.
     if scripted := sorted(bodies.keys() - hints.keys(), key=lambda cid: len(bodies[cid])):
-        from swarm.crawler.parsing.parser_client import PageSource, analyze_each
+        from swarm.crawler.parsing.parser_client import PageSource, analyze_each, name_analysis
 
         pages = [PageSource("", bodies[cid], None, "text/html") for cid in scripted]
-        results = analyze_each("page_hints.list_hints", pages, timeout_s=timeout_s)
+        results = analyze_each(name_analysis(list_hints), pages, timeout_s=timeout_s)
         for cid, result in zip(scripted, results, strict=False):
             with contextlib.suppress(msgspec.DecodeError):  # the result is empty, or the time limit cut it short
                 (hints[cid],) = msgspec.json.decode(result, type=list[PageHints])

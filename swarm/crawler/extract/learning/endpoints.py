@@ -8,9 +8,8 @@ from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-import msgspec
-
 from swarm.crawler.extract.errors import ExtractionError
+from swarm.crawler.extract.learning.findings import Endpoint
 from swarm.crawler.extract.learning.locate import walk_json
 from swarm.crawler.extract.page_data import PageData
 from swarm.crawler.extract.values import number_in
@@ -19,22 +18,6 @@ from swarm.crawler.extract.values import number_in
 _AMOUNT: Final = re.compile(r"\D{0,4}\d[\d\s.,']*\D{0,4}")
 
 _Column = Sequence[str | float | None]
-
-
-class Endpoint(msgspec.Struct, frozen=True):
-    """The selectors that read fields from a response.
-
-    Args:
-        index: The response's position among those that were searched.
-        each: The row selector, or None for a single row.
-        fields: The selectors of the fields that the response holds.
-        items: The number of rows that the selectors read.
-    """
-
-    index: int
-    each: str | None
-    fields: dict[str, str]
-    items: int
 
 
 def find_endpoint(responses: Sequence[tuple[object, PageData]], rows: Sequence[Mapping[str, Any]]) -> Endpoint | None:

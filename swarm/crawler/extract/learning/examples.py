@@ -6,7 +6,7 @@ import re
 from collections.abc import Mapping, Sequence
 from itertools import groupby, zip_longest
 from operator import itemgetter
-from typing import Any, Final
+from typing import Final
 
 from selectolax.lexbor import LexborNode
 
@@ -14,6 +14,7 @@ from swarm.crawler.extract.errors import NEEDS_RENDERING, ExtractionError
 from swarm.crawler.extract.fields import read_field
 from swarm.crawler.extract.hints import needs_javascript
 from swarm.crawler.extract.html_tree import HtmlPage
+from swarm.crawler.extract.learning.findings import Proposal, RankedLinks
 from swarm.crawler.extract.learning.learn import Sample, learn_field, list_rows
 from swarm.crawler.extract.learning.locate import (
     Value,
@@ -41,12 +42,8 @@ _MENU_LINKS: Final = ":is(nav, header, footer) a[href]"
 
 def propose_selectors(
     pages: Sequence[tuple[HtmlPage | XmlPage, PageData]], *, examples: Mapping[str, str], each: str | None
-) -> dict[str, Any]:
+) -> Proposal:
     """Learn fields from their values on the first page.
-
-    Returns:
-        ``each``, the given or detected row selector; ``row_count``; ``sampled_each``, which selects only the first
-        rows of a long list; and ``candidates``, the ranked candidates by field.
 
     Raises:
         ExtractionError: A value is not on the page, or not in a row that ``each`` matches.
@@ -115,17 +112,13 @@ def _count_values(parts: Sequence[LexborNode], values: Mapping[str, Value], data
     return sum(any(find_matches(part, value, data.base_url) for part in parts) for value in values.values())
 
 
-def rank_links(pages: Sequence[tuple[HtmlPage | XmlPage, PageData]], *, like: str, is_list: bool) -> dict[str, Any]:
+def rank_links(pages: Sequence[tuple[HtmlPage | XmlPage, PageData]], *, like: str, is_list: bool) -> RankedLinks:
     """Find the links of the first page that help to check selectors. Links such as "Log out" are left out.
 
     Args:
         pages: The page to read.
         like: The URL that the selectors were learned on.
         is_list: The selectors are for rows, so the list's other pages are the most similar ones.
-
-    Returns:
-        ``similar``, the URLs with a similar pattern, best first; ``parents``, those of overview pages; and
-        ``others``, one URL for each other part of the site.
     """
     page, data = pages[0]
     if not isinstance(page, HtmlPage):

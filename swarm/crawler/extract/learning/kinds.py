@@ -15,6 +15,7 @@ from typing import Final
 from selectolax.lexbor import LexborNode
 
 from swarm.crawler.extract.html_tree import HtmlPage
+from swarm.crawler.extract.learning.findings import PageKinds
 from swarm.crawler.extract.learning.locate import find_matches, parse_example
 from swarm.crawler.extract.learning.paths import iter_ancestors
 from swarm.crawler.extract.page_data import PageData
@@ -68,7 +69,7 @@ def describe_kind(
     examples: Mapping[str, str],
     fields: Mapping[str, str],
     related: Collection[str],
-) -> dict[str, list[str]]:
+) -> PageKinds:
     """Sort sampled pages by kind, and find CSS selectors that only pages of the first one's kind match.
 
     Args:
@@ -76,11 +77,6 @@ def describe_kind(
         examples: The values by field.
         fields: The learned selectors.
         related: The URLs that suggest the example's kind. These pages are never taken for another.
-
-    Returns:
-        The URLs of the ``same`` kind and of ``other`` kinds; ``unwanted``, those others that give a row;
-        ``markers``, which match the templates around the values; and ``hints``, which match elsewhere on the page.
-        The last two are empty unless they also keep a page that has only the fields of an unwanted one.
     """
     own, *sampled = (_Page(tree, data, fields) for tree, data in pages if isinstance(tree, HtmlPage))
     elements = dict(_locate_values(own, examples))

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 import attrs
 
 from swarm.crawler.extract.fields import read_field, selector_of
+from swarm.crawler.extract.learning.findings import Candidate
 from swarm.crawler.extract.learning.locate import Match, Value, find_matches, find_queries, fold, is_same, query_json
 from swarm.crawler.extract.learning.paths import iter_ancestors, list_follower_selectors, list_followers, list_selectors
 from swarm.crawler.extract.parse import is_found, records_of
@@ -76,23 +77,6 @@ class Sample:
     page: HtmlPage
     data: PageData
     values: Sequence[Any]
-
-
-@attrs.frozen
-class Candidate:
-    """A verified field expression.
-
-    Args:
-        expression: The expression, as for ``-e``.
-        cost: An estimate of how likely it is to fail on other pages.
-        hits: The number of known values that it returns.
-        surplus: The fullest row's number of matches, minus the usual number. For a whole page, that number is 1.
-    """
-
-    expression: str
-    cost: float
-    hits: int
-    surplus: int = 0
 
 
 def learn_field(

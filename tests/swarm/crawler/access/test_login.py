@@ -2,7 +2,6 @@
 
 import random
 
-import msgspec
 import pytest
 
 from swarm.crawler.access.direct import log_in_directly
@@ -26,10 +25,10 @@ class CountingGate(Gate):
         return lambda: None
 
 
-async def analyze(_function, page, arguments):
+async def read_page(page, check, login_url):
     content_type = page.headers.get("content-type")
     tree, _, data = open_response(page.body, page.charset, {}, base_url=page.url, content_type=content_type)
-    return msgspec.to_builtins(read_login_page([(tree, data)], **arguments))
+    return read_login_page([(tree, data)], check=check, login_url=login_url)
 
 
 async def log_in(pages, password=PASSWORD, *, check=None, tls=None, ca_file=None):
@@ -39,7 +38,7 @@ async def log_in(pages, password=PASSWORD, *, check=None, tls=None, ca_file=None
         settings, gate = FetchSettings(allow_private=True, site_ca_file=ca_file), CountingGate()
         try:
             session = await log_in_directly(
-                settings, options, role="test", page_url=f"{site.url}/prices", analyze=analyze, gate=gate
+                settings, options, role="test", page_url=f"{site.url}/prices", read_page=read_page, gate=gate
             )
         except TaskFailed as exc:
             outcome = exc.detail
@@ -243,7 +242,7 @@ async def test_login_is_not_retried_once_the_site_has_responded_to_the_password(
     with open_site(pages) as site:
         options = RequestOptions(login=Login(f"{site.url}/login", {"pw": "guess"}))
         with pytest.raises(TaskFailed) as failure:
-            await log_in_directly(settings, options, role="test", page_url=site.url, analyze=analyze, gate=gate)
+            await log_in_directly(settings, options, role="test", page_url=site.url, read_page=read_page, gate=gate)
     assert failure.value.retryable == is_retryable
 
 
@@ -252,7 +251,9 @@ async def test_first_page_gets_no_credentials_unless_its_site_is_listed():
         login = Login(f"{shop.url}/login", {"user": "ada", "pw": PASSWORD})
         options = RequestOptions(login=login, headers={"X-Token": "secret"}, sites=(shop.url,))
         settings = FetchSettings(allow_private=True)
-        await log_in_directly(settings, options, role="test", page_url=other.url, analyze=analyze, gate=CountingGate())
+        await log_in_directly(
+            settings, options, role="test", page_url=other.url, read_page=read_page, gate=CountingGate()
+        )
 
     assert {one.headers.get("x-token") for one in other.requests if one.target == "/"} == {None}
     assert {one.headers.get("x-token") for one in shop.requests if one.target == "/login"} == {"secret"}
@@ -265,6 +266,6 @@ async def test_form_cannot_choose_a_codec_that_is_not_a_charset(label):
     with open_site({"/login": page}) as site:
         options = RequestOptions(login=Login(f"{site.url}/login", {"user": "é", "pw": PASSWORD}))
         with pytest.raises(TaskFailed, match="showed the form again"):
-            await log_in_directly(settings, options, role="test", page_url=site.url, analyze=analyze, gate=gate)
+            await log_in_directly(settings, options, role="test", page_url=site.url, read_page=read_page, gate=gate)
 
     assert [one.body for one in site.requests if one.body] == [b"user=%C3%A9&pw=hunter2"]

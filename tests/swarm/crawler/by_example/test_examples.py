@@ -4,7 +4,7 @@ import pytest
 
 import swarm as swarm_package
 from swarm.crawler.by_example.job import learn_selectors
-from swarm.crawler.jobs.definition import JobDefinition
+from swarm.crawler.jobs.definition import InvalidOption, JobDefinition
 from swarm.web.own_request import read_options
 from tests.sites import open_site, reply
 
@@ -52,6 +52,18 @@ def test_selectors_are_checked_on_similar_pages(site):
     assert learned.warnings == []
     assert site.paths == ["/robots.txt", "/p/green", "/", "/p/black", "/p/white"]
     assert {request.headers["cookie"] for request in site.requests[1:]} == {"session=1"}
+
+
+@pytest.mark.parametrize(
+    ("path", "hint"), [("/app", "to run its scripts, add --render auto"), ("/p/green", "copy each value from")]
+)
+def test_rendering_is_suggested_for_the_page_and_not_for_the_words_of_an_example(site, pages, path, hint):
+    pages["/app"] = reply(b'<div id="app"></div><script src="/app.js"></script>', headers=HTML)
+    url = site.url + path
+    job = JobDefinition("crawl", [url], {"example": {"name": "Learning JavaScript"}, **LOCAL})
+    with pytest.raises(InvalidOption) as error:
+        learn_selectors(job, [url], None)
+    assert error.value.hint.startswith(hint)
 
 
 def test_a_cell_of_a_grid_is_selected_by_its_column(site, pages):

@@ -1,0 +1,85 @@
+"""Analyses whose modules only the parser process should import.
+
+A caller passes a function to ``Parser.run``, which calls it in that process. Each function here imports its
+implementation when it is called. An analysis in a module that the caller imports anyway needs no entry.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from typing import TYPE_CHECKING, Any
+
+from swarm.crawler.extract.hints import ScriptSigns
+from swarm.crawler.extract.learning.findings import Endpoint, Finding, PageKinds, Proposal, RankedLinks
+
+if TYPE_CHECKING:
+    from swarm.crawler.extract.html_tree import HtmlPage
+    from swarm.crawler.extract.page_data import PageData
+    from swarm.crawler.extract.xml_tree import XmlPage
+
+    Pages = Sequence[tuple[HtmlPage | XmlPage, PageData]]
+
+__all__: list[str] = []
+
+
+def read_signs(pages: Pages) -> list[ScriptSigns]:
+    from swarm.crawler.extract import script_signs
+
+    return script_signs.read_signs(pages)
+
+
+def compare_pages(pages: Pages) -> tuple[bool, bool]:
+    from swarm.crawler.extract import script_signs
+
+    return script_signs.compare_pages(pages)
+
+
+def suggest_types(pages: Pages) -> list[tuple[str, int]]:
+    from swarm.crawler.extract.auto import suggest
+
+    return suggest.suggest_types(pages)
+
+
+def learn_pattern(pages: Pages) -> str:
+    from swarm.crawler.extract.auto.lists import find
+
+    return find.learn_pattern(pages)
+
+
+def find_endpoint(pages: Pages, *, rows: Sequence[Mapping[str, Any]]) -> Endpoint | None:
+    from swarm.crawler.extract.learning import endpoints
+
+    return endpoints.find_endpoint(pages, rows)
+
+
+def propose_selectors(pages: Pages, *, examples: Mapping[str, str], each: str | None) -> Proposal:
+    from swarm.crawler.extract.learning.examples import propose_selectors
+
+    return propose_selectors(pages, examples=examples, each=each)
+
+
+def rank_links(pages: Pages, *, like: str, is_list: bool) -> RankedLinks:
+    from swarm.crawler.extract.learning import examples
+
+    return examples.rank_links(pages, like=like, is_list=is_list)
+
+
+def describe_kind(
+    pages: Pages, *, examples: Mapping[str, str], fields: Mapping[str, str], related: Collection[str]
+) -> PageKinds:
+    from swarm.crawler.extract.learning import kinds
+
+    return kinds.describe_kind(pages, examples=examples, fields=fields, related=related)
+
+
+def find_repairs(
+    pages: Pages,
+    *,
+    earlier: Sequence[Sequence[Mapping[str, Any]]],
+    selectors: Mapping[str, str],
+    each: str | None,
+    fields: Sequence[str],
+) -> dict[str, Finding]:
+    from swarm.crawler.extract.learning import repair
+
+    return repair.find_repairs(pages, earlier=earlier, selectors=selectors, each=each, fields=fields)
