@@ -35,9 +35,9 @@ from rendezvous.api.requester.outputs import check_allowed_outputs
 from rendezvous.api.resources import ApiServer
 from rendezvous.api.sockets import claim_bind, list_peer_addresses, listen, peer_port, rpc_multiaddr
 from rendezvous.api.worker.ipfs_rpc import add_ipfs_routes
+from rendezvous.dashboard.app import add_dashboard
 from rendezvous.directory import RootDirectory, find_directory, open_directory
 from rendezvous.fleet.registry import RESERVED_S, Fleet
-from rendezvous.lazy_dashboard import add_lazy_dashboard
 from rendezvous.ledger.db.engine import is_shared
 from rendezvous.ledger.ledger import open_ledger
 from rendezvous.ledger.sampler import sample_progress
@@ -289,12 +289,7 @@ async def open_root(settings: RootSettings, *, stop: asyncio.Event) -> AsyncIter
                 )
             )
         app = build_app(server)
-        if settings.lazy_dashboard:
-            add_lazy_dashboard(app, server)
-        else:
-            from rendezvous.dashboard.app import add_dashboard
-
-            add_dashboard(app, server)
+        add_dashboard(app, server)
         add_ipfs_routes(
             app,
             store,

@@ -393,7 +393,7 @@ class RootSettings:
         many=True,
     )
     log_level: str = setting("minimum log level", default="info", parse=choice("debug", "info", "warning", "error"))
-    lazy_dashboard: bool = setting("load the dashboard on its first request", default=False, parse=switch, hidden=True)
+    lazy_dashboard: bool = setting("ignored; earlier releases pass it", default=False, parse=switch, hidden=True)
     local: bool = setting(
         "run only while a program is connected to the socket on stdin", default=False, parse=switch, hidden=True
     )

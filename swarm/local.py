@@ -443,7 +443,7 @@ def _root_command(settings: LocalSettings, directory: Path) -> list[str]:
     if settings.share:
         command += ["--bind", f"0.0.0.0:{_free_port()}", "--share"]
     else:
-        command += ["--bind", "127.0.0.1:0", "--p2p", "off", "--newcomer-budget", "0", "--lazy-dashboard", "on"]
+        command += ["--bind", "127.0.0.1:0", "--p2p", "off", "--newcomer-budget", "0"]
     return command + _site_options(settings)
 
 

@@ -98,6 +98,7 @@ MOVED: Final = {
     "rendezvous.help": "rendezvous.commands.help",
     "rendezvous.histogram": "rendezvous.ledger.histogram",
     "rendezvous.last_start": "rendezvous.commands.last_start",
+    "rendezvous.lazy_dashboard": "rendezvous.dashboard.app",
     "rendezvous.ledger.act_ops": "rendezvous.ledger.models.admin_ops",
     "rendezvous.ledger.acts": "rendezvous.ledger.admin",
     "rendezvous.ledger.admin_ops": "rendezvous.ledger.models.admin_ops",
