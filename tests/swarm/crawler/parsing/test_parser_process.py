@@ -12,6 +12,9 @@ import trio
 import trio.testing
 
 from swarm.crawler.executors.scrape import Scrape
+from swarm.crawler.extract import analyses
+from swarm.crawler.extract.hints import ScriptSigns
+from swarm.crawler.extract.load_more import find_buttons
 from swarm.crawler.parsing.parser import GROW_AFTER_S, Parsed, Parser, open_parser
 from swarm.crawler.parsing.parser_client import SLOW_PAGE_S
 from swarm.protocol.poll import Grant
@@ -255,3 +258,13 @@ async def test_the_scrapes_of_a_worker_share_its_parser(children: Children, tmp_
                 await Scrape().run(task, tools(Grant(task=task, fence=number, lease_s=60.0, via="want")))
         assert len(children()) == 1
     assert not children()
+
+
+async def test_analysis_returns_the_type_that_its_function_declares() -> None:
+    rows = "".join(f"<tr><td>Tea {number}</td><td>{number}.50</td></tr>" for number in range(5))
+    table = page(f"<table><tr><th>Name</th><th>Price</th></tr>{rows}</table><button>Load more</button>".encode())
+    async with open_parser(max_processes=1) as parser:
+        assert ("table", 5) in await parser.run(analyses.suggest_types, [table])
+        assert isinstance((await parser.run(analyses.read_signs, [table]))[0], ScriptSigns)
+        assert await parser.run(find_buttons, [table, page(b"<p>Tea</p>")]) == ["button", None]
+        assert ["table", 5] in await parser.analyze("auto.suggest.suggest_types", [table])  # the released form
