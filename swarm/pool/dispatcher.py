@@ -6,6 +6,7 @@ The sender takes whatever has accumulated during its previous request, so calls 
 from __future__ import annotations
 
 import concurrent.futures.thread  # noqa: F401 -- see the end of this module
+import logging
 import os
 import threading
 from collections import deque
@@ -32,9 +33,12 @@ __all__: list[str] = []
 #: A batch fits in one request, so the root accepts or rejects it as a whole.
 MAX_BATCH_BYTES: Final = MAX_SUBMISSION_BYTES // 2
 CHECK_INTERVAL_S: Final = 1.0
+#: The longest that a program which has all of its results waits for the root to close the job.
+CLOSE_TIMEOUT_S: Final = 5.0
 #: The future was cancelled, or its callback called ``sys.exit()``, which would end only the pool's thread.
 _IGNORED_ERRORS: Final = (InvalidStateError, SystemExit)
 
+_log = logging.getLogger("swarm.pool")
 _running: Final[set[Dispatcher]] = set()
 
 
@@ -53,7 +57,7 @@ class Dispatcher:
         self._client: Final = run.client
         self._resources: Final = resources
         self._watcher: Final = watcher
-        #: Guards the following attributes, and wakes the sender. Only the sender removes calls from the queues.
+        #: Guards the following attributes, and wakes their waiters. Only the sender removes calls from the queues.
         self._changed: Final = threading.Condition()
         self._pending: Final[dict[int, PendingCall]] = {}
         self._unsent: Final[deque[PendingCall]] = deque()
@@ -76,7 +80,7 @@ class Dispatcher:
             self._check_open()
             self._pending[call.number] = call
             self._unsent.append(call)
-            self._changed.notify()
+            self._changed.notify_all()
         return call.future
 
     def upload(self, source: Path | bytes) -> ContentRef:
@@ -88,13 +92,17 @@ class Dispatcher:
         """Accept no more calls, and stop when the last one has finished."""
         with self._changed:
             self._is_closed = True
-            self._changed.notify()
+            self._changed.notify_all()
 
     def wait(self) -> None:
         """Wait until the dispatcher has stopped. If the wait is interrupted, cancel the calls."""
         if threading.current_thread() in self._callback_threads:  # a callback would wait for itself
             return
         try:
+            with self._changed:
+                self._changed.wait_for(lambda: self._is_stopping or self._is_finished())
+            if not self._stopped.wait(CLOSE_TIMEOUT_S):
+                self._abandon_job()
             self._stopped.wait()
         except BaseException:
             self.abort()
@@ -103,6 +111,19 @@ class Dispatcher:
 
     def abort(self) -> None:
         """Cancel the unfinished calls, and stop."""
+        self._stop(None)
+
+    def _abandon_job(self) -> None:
+        """Stop without the root's confirmation that the job is closed."""
+        with self._changed:
+            if self._is_stopping or self._run.is_finished:
+                return
+            self._run.is_finished = True  # an attempt to cancel the job would wait for the root again
+        _log.warning(
+            "All calls have finished, but the root is not responding, so the pool's job may stay open. "
+            "To end it, run: swarm cancel %s",
+            self.job,
+        )
         self._stop(None)
 
     def _check_open(self) -> None:
@@ -128,7 +149,7 @@ class Dispatcher:
             self._is_closed = True
             self._error = error
             calls = list(self._pending.values())
-            self._changed.notify()
+            self._changed.notify_all()
         try:
             for call in calls:
                 if error is None:
@@ -150,13 +171,13 @@ class Dispatcher:
         with self._changed:
             if number in self._pending:
                 self._cancelled.append(self._pending[number])
-                self._changed.notify()
+                self._changed.notify_all()
 
     def _forget(self, call: PendingCall) -> None:
         with self._changed:
             self._pending.pop(call.number, None)
             if not self._pending:
-                self._changed.notify()
+                self._changed.notify_all()
 
     def _send(self) -> None:
         while self._wait_for_work():

@@ -19,10 +19,11 @@ from swarm.api.submissions import chunks
 from swarm.client import Receipt, Result
 from swarm.content.call_values import InputFile
 from swarm.content.calls import MAX_INLINE_BYTES
-from swarm.errors import ApiError, ApiUnreachable, ConfigurationError, UnsupportedValue
+from swarm.errors import ApiError, ApiUnreachable, ClosedError, ConfigurationError, UnsupportedValue
 from swarm.functions.definitions import get_definition
 from swarm.jobs.runner import Run
 from swarm.model import Status
+from swarm.net.interruption import get_thread_interruption
 from swarm.pool import watcher
 from swarm.pool.calls import PendingCall
 from swarm.pool.dispatcher import Dispatcher
@@ -229,6 +230,32 @@ def test_timeout_leaves_the_block_without_waiting(client):
     with pytest.raises(TimeoutError), swarm.Pool(client=client) as pool:
         pool.submit(identity, 0).result(0)
     assert client.endings == ["cancelled"]
+
+
+class FrozenClient(FakeClient):
+    """The root never responds to a request to close the job."""
+
+    def close_job(self, job):
+        try:
+            get_thread_interruption().sleep(TEST_TIMEOUT_S)
+        except ClosedError:
+            self.endings.append("interrupted")
+        self.unblock()
+
+
+@pytest.mark.long
+def test_finished_pool_closes_without_the_root(caplog):
+    client = FrozenClient()
+    client.permits.release()
+    with swarm.Pool(client=client) as pool:
+        future = pool.submit(identity, 0)
+        client.next_batch()
+        client.stream.put(completed(0, "zero"))
+    pool.shutdown()
+    until(lambda: client.endings, "the end of the request")
+    assert (future.result(0), client.endings) == ("zero", ["interrupted"])
+    (message,) = caplog.messages
+    assert message.endswith("may stay open. To end it, run: swarm cancel job")
 
 
 def test_losing_the_swarm_fails_every_future(pool, client):
