@@ -15,6 +15,7 @@ from swarm.functions.definitions import Definition
 from swarm.jobs.job_options import JobOptions
 from swarm.model import TERMINAL, UNCONFIRMED, JobId, RefusalCode, Status, TaskId
 from swarm.pool.calls import PendingCall
+from swarm.wire.workers import Stall
 
 __all__: list[str] = []
 
@@ -70,13 +71,15 @@ class Watcher:
                 oldest[call.definition.name] = (call.task_id, call.definition)
         if not oldest:
             return False
-        warnings = {stall.message: f"{stall.message}; {stall.hint}" for stall in self._client.job(self._job).stalls}
+        whys = {task: self._client.why(task) for task, _ in oldest.values()}
+        stalls = self._client.job(self._job).stalls  # read last, so that they include any that a call has met
+        warnings = {stall.message: f"{stall.message}; {stall.hint}" for stall in stalls}
         undelivered = {}
         for task, definition in oldest.values():
-            why = self._client.why(task)
+            why = whys[task]
             if why["status"] in TERMINAL:
                 undelivered[task] = self._undelivered.get(task, 0) + 1
-            elif why["status"] == Status.PENDING and (warning := self._explain(definition, why)):
+            elif why["status"] == Status.PENDING and (warning := self._explain(definition, why, stalls)):
                 warnings[definition.name] = warning
         for subject in warnings.keys() - self._warnings.keys():
             _log.warning("%s", escape_text(warnings[subject]))
@@ -91,12 +94,14 @@ class Watcher:
             hint = f"To count such results, run: swarm show {self._job}"
             _log.warning("Task %s completed, but %s. %s", result.task, result.detail, hint)
 
-    def _explain(self, definition: Definition, why: Mapping[str, Any]) -> str | None:
-        """Explain why no worker takes a pending call, or return None if one will."""
+    def _explain(self, definition: Definition, why: Mapping[str, Any], stalls: Sequence[Stall]) -> str | None:
+        """Explain why no worker takes a pending call. Return None if one will, or if a stall gives the reason."""
         codes = {worker.get("refusal", {}).get("code") for worker in why.get("workers", ())}
         if not codes <= _LASTING:
             return None
         if not codes <= _MISSING:
+            if any(stall.message in why["message"] for stall in stalls):
+                return None
             return f"Calls of {definition.name}() are waiting: {why['message']}."
         if self._is_local and codes:
             raise ConfigurationError(

@@ -29,6 +29,7 @@ from swarm.pool.calls import PendingCall
 from swarm.pool.dispatcher import Dispatcher
 from swarm.pool.swarms import LocalFunctions
 from swarm.wire import MAX_SUBMISSION_BYTES, JobView, NewTask
+from swarm.wire.workers import Stall
 from tests.acceptance.harness import until
 from tests.patience import TEST_TIMEOUT_S
 
@@ -51,12 +52,13 @@ class FakeClient:
         self.submission_errors = []
         self.requests_per_batch = []
         self.explanation = {"status": "active"}
+        self.stalls = ()
 
     def open_job(self, name, **options):
         return "job"
 
     def job(self, job):
-        return JobView(id=job, owner="o", created_at=0, total=0, counts={}, done=False)
+        return JobView(id=job, owner="o", created_at=0, total=0, counts={}, done=False, stalls=self.stalls)
 
     def submit(self, tasks, job):
         numbers = [task.meta["call"] for task in tasks]
@@ -349,6 +351,15 @@ def test_only_lasting_obstacles_are_reported_and_only_once(client, caplog, codes
     for _ in range(2):
         checker.check([PendingCall(0, get_definition(identity), None, 0, None, "t0")])
     assert [expected in message for message in caplog.messages] == ([True] if expected else [])
+
+
+@pytest.mark.parametrize(("reason", "count"), [("the wallet is short; send ether", 1), ("the job is paused", 2)])
+def test_reason_that_is_also_a_stall_is_reported_once(client, caplog, reason, count):
+    client.stalls = (Stall(code="awaiting_funding", message="the wallet is short", hint="send ether"),)
+    client.explanation = {"status": "pending", "message": reason, "workers": [{"refusal": {"code": "paused"}}]}
+    watcher.Watcher(client, "job", []).check([PendingCall(0, get_definition(identity), None, 0, None, "t0")])
+    assert len(caplog.messages) == count
+    assert caplog.text.count(reason) == 1
 
 
 def test_local_pool_does_not_wait_for_a_function_that_its_worker_lacks(client):
