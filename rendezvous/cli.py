@@ -10,6 +10,7 @@ import asyncio
 import contextlib
 import gc
 import os
+import re
 import shlex
 import signal
 import sys
@@ -29,7 +30,7 @@ from rendezvous.settings import RootSettings
 from swarm.api.address import add_key_id, split_key_id
 from swarm.errors import ConfigurationError, DirectoryLocked, SwarmError, UnreachableError
 from swarm.model import Role
-from swarm.process.command_line import EXIT_USAGE
+from swarm.process.command_line import EXIT_USAGE, Command
 from swarm.process.command_line import run as run_program
 from swarm.process.fast_import import configure_process, import_lean
 from swarm.urls.canonical import is_this_machine
@@ -402,10 +403,18 @@ def add_key(settings: RootSettings, role: str, name: str, allowance: str | None)
         click.echo(f"to use the key, run: swarm login '{directory.swarm.url}#{key_id}'", err=True)
 
 
-# Parse -0.01eth as an amount, not as a run of short options that ends in -h.
+class _SignedAmountCommand(Command):
+    """A command that accepts a negative amount, which it gets with a leading space."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        if "--" not in args:  # click would read -0.01eth as a run of short options
+            args = [f" {word}" if re.match(r"-[\d.]", word) else word for word in args]
+        return super().parse_args(ctx, args)
+
+
 @keys.command(
     name="allowance",
-    context_settings={"ignore_unknown_options": True, "help_option_names": ["--help"]},
+    cls=_SignedAmountCommand,
     examples=[
         ("show alice's allowance and spending", "swarm-root keys allowance alice"),
         ("raise it by 0.5 ETH", "swarm-root keys allowance alice +0.5eth"),
@@ -413,7 +422,7 @@ def add_key(settings: RootSettings, role: str, name: str, allowance: str | None)
     ],
 )
 @click.argument("name")
-@click.argument("amount", required=False)
+@click.argument("amount", required=False, type=str.strip)
 @click.option("--gas", metavar="AMOUNT", help="Gas that NAME's tasks may use in a day, however small the allowance.")
 @options("data", "ledger")
 def change_allowance(settings: RootSettings, name: str, amount: str | None, gas: str | None = None) -> None:

@@ -170,6 +170,8 @@ def test_allowance_can_be_set_raised_and_lowered(data: Path, capsys: pytest.Capt
     assert "below zero" in run_command("keys", "allowance", "alice", "-1eth", code=2)
     assert "left 2eth" in run_command("keys", "allowance", "alice", "2eth")
     assert "limited to 3eth a day" in run_command("keys", "allowance", "alice", "--gas", "3eth")
+    assert "Show or change" in run_command("keys", "allowance", "-h")
+    assert "has no option --json" in run_command("keys", "allowance", "alice", "--json", code=2)
     assert "has no key" not in run_command("keys", "allowance", "alice")
     assert "alcie has no key" in run_command("keys", "allowance", "alcie", "--gas", "3eth")
     assert "do not need an allowance" in run_command("keys", "add", "operator", "bob", "--allowance", "1eth", code=2)
