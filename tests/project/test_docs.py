@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pkgutil
 import re
 from collections import Counter
 from pathlib import Path
@@ -15,6 +16,8 @@ MAX_GUIDE_WORDS = 40_000
 SOURCE_DIRECTORIES = ("swarm", "rendezvous", "deploy", "scripts")
 #: A path such as ``docs/operator.md#systemd``, or a quoted heading as in ``"Docker" in docs/operator.md``.
 CITATION = re.compile(r'(?:"(?P<heading>[^"\n]+)" in )?(?<![\w/])(?P<target>docs/[\w/-]+\.(?:md|py)(?:#[\w-]+)?)')
+#: A dotted name such as ``swarm.Pool``, other than the files ``swarm.key`` and ``swarm.json``.
+PYTHON_NAME = re.compile(r"(?<![\w./@-])(?:swarm|rendezvous)(?!\.key\b|\.json\b)(?:\.[A-Za-z_]\w*)+")
 
 
 def read_prose(page: Path) -> str:
@@ -68,6 +71,14 @@ def test_pages_cited_in_the_source_exist() -> None:
 
     assert citations
     assert [(source, target) for source, target in citations if not resolves(target, base=ROOT / "README.md")] == []
+
+
+def test_python_names_in_the_pages_exist() -> None:
+    names = {name for page in PAGES for name in PYTHON_NAME.findall(page.read_text())}
+
+    assert "swarm.Pool" in names
+    for name in sorted(names):
+        pkgutil.resolve_name(name)
 
 
 def test_the_contents_list_every_page() -> None:
