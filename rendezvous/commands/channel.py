@@ -5,7 +5,6 @@ They sign nothing. They record an intent in the ledger, and the running root sen
 
 from __future__ import annotations
 
-import datetime
 import sys
 from typing import TYPE_CHECKING
 
@@ -18,6 +17,7 @@ from rendezvous.settings import RootSettings
 from swarm.errors import ConfigurationError
 from swarm.eth.amounts import format_eth, parse_wei, show_wei
 from swarm.formatting.counts import number_of
+from swarm.formatting.durations import format_time
 from swarm.formatting.terminal import measure_width
 
 if TYPE_CHECKING:
@@ -69,7 +69,7 @@ def list_channels(settings: RootSettings, as_json: bool) -> None:
         return
     for row in rows:
         amounts = f"earned {show_wei(row.owed_wei)}\tredeemed {show_wei(row.settled_wei)}"
-        exiting = "" if row.exit_at is None else f"\tcloses after {_format_time(row.exit_at)}"
+        exiting = "" if row.exit_at is None else f"\tcloses after {format_time(row.exit_at)}"
         print_text(f"{row.payee}\ttasks {tasks[row.payee]}\t{amounts}\tlocked {show_wei(row.locked_wei)}{exiting}")
 
 
@@ -87,7 +87,7 @@ def _print_table(rows: list[ChannelRow], tasks: Mapping[str, int]) -> None:
     for row, line in zip(rows, lines, strict=True):
         click.echo(row.payee + separator + line)
         if row.exit_at is not None:
-            print_text(f"  closes after {_format_time(row.exit_at)}")
+            print_text(f"  closes after {format_time(row.exit_at)}")
 
 
 @channel.command(
@@ -213,7 +213,3 @@ def _intent_key(row: ChannelRow) -> str:
 def _read_channels(settings: RootSettings) -> list[ChannelRow]:
     payer = payer_of(settings)
     return read_money(settings, lambda money: money.all_channels(payer))
-
-
-def _format_time(timestamp: int) -> str:
-    return datetime.datetime.fromtimestamp(timestamp, tz=datetime.UTC).strftime("%Y-%m-%d %H:%M UTC")

@@ -1,6 +1,8 @@
-"""Duration formatting."""
+"""Duration and time formatting."""
 
 from __future__ import annotations
+
+from datetime import UTC, datetime
 
 __all__ = ["age"]
 
@@ -11,3 +13,8 @@ def age(seconds: float) -> str:
         if seconds >= 2 * unit_s:
             return f"{seconds / unit_s:.0f} {unit}"
     return f"{max(0.0, seconds):.0f} s"
+
+
+def format_time(timestamp: float) -> str:
+    """Format a Unix time as ``2026-03-01 14:05 UTC``."""
+    return f"{datetime.fromtimestamp(timestamp, UTC):%Y-%m-%d %H:%M} UTC"

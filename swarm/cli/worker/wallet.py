@@ -9,6 +9,8 @@ from typing import Any, Final
 from swarm.errors import ApiError, ApiUnreachable, MalformedInput
 from swarm.eth.amounts import format_eth
 from swarm.formatting.counts import number_of
+from swarm.formatting.durations import format_time
+from swarm.model import MAX_TIMESTAMP
 
 __all__: list[str] = []
 
@@ -70,4 +72,6 @@ def _list_channel(channel: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
         yield "  due now", format_eth(channel["due_wei"]) + "; run: swarm-worker redeem" * bool(channel["due_wei"])
         yield "  locked", format_eth(channel["locked_wei"])
     if channel.get("exit_at"):
-        yield "  exit", f"the payer can withdraw the locked funds at {channel['exit_at']}; redeem now"
+        exit_time = format_time(min(channel["exit_at"], MAX_TIMESTAMP))
+        advice = "; redeem now" if channel["due_wei"] else ""
+        yield "  exit", f"the payer can withdraw the locked funds from {exit_time}{advice}"
