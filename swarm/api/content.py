@@ -7,14 +7,14 @@ import sys
 from collections import deque
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
-from functools import partial
+from functools import cache, partial
 from types import MappingProxyType
 from typing import Final, TypeVar
 
 import attrs
 
 from swarm.api.connection import PAGE_SIZE, UNSUPPORTED_STATUSES, Connection
-from swarm.api.results import MAX_CONTENT_BYTES, Result, raise_if_outage, read_ref, result_of
+from swarm.api.results import MAX_CONTENT_BYTES, ManifestDecoder, Result, raise_if_outage, read_ref, result_of
 from swarm.content.car import CarReader
 from swarm.content.cid import is_raw, verify_block
 from swarm.content.manifest import ContentRef, Manifest, UrlOutcome, decode_manifest
@@ -91,15 +91,19 @@ class ContentReader:
         """Return a function that reads one task's files, given a CID and a size limit."""
         return partial(self.read, blocks=blocks)
 
-    def read_result(self, view: ResultView, blocks: Mapping[Cid, bytes]) -> Result:
+    def read_result(
+        self, view: ResultView, blocks: Mapping[Cid, bytes], *, decode: ManifestDecoder = decode_manifest
+    ) -> Result:
         """Assemble a result, downloading any block that is not in ``blocks``."""
-        return result_of(view, self.open_task(view.task, blocks))
+        return result_of(view, self.open_task(view.task, blocks), decode=decode)
 
     def fetch_results(
         self,
         cids: Sequence[Cid],
         select: Callable[[Manifest], Iterable[ContentRef]],
         received: Mapping[Cid, bytes] = _NO_BLOCKS,
+        *,
+        decode: ManifestDecoder = decode_manifest,
     ) -> dict[Cid, bytes]:
         """Download manifests in one request, and the first block of each selected file in another.
 
@@ -109,7 +113,7 @@ class ContentReader:
         files: list[Cid] = []
         for block in filter(None, map(blocks.get, dict.fromkeys(cids))):
             with contextlib.suppress(MalformedInput):  # reported when the result is read
-                files += [ref.cid for ref in select(decode_manifest(block)) if ref.cid not in received]
+                files += [ref.cid for ref in select(decode(block)) if ref.cid not in received]
         return blocks | self.fetch_blocks(files)
 
     def read_results(
@@ -121,10 +125,11 @@ class ContentReader:
         """
         known = {view.task for view in views if view.task in known and JOIN_KEY not in view.meta}
         wanted = (view for view in views if view.task not in known and view.reason not in DISCARDED)
-        blocks = self.fetch_results(
-            [view.result for view in wanted if view.result is not None], _list_records, received
-        )
-        return (result_of(view, None) if view.task in known else self.read_result(view, blocks) for view in views)
+        cids = [view.result for view in wanted if view.result is not None]
+        decode = cache(decode_manifest)
+        blocks = self.fetch_results(cids, _list_records, received, decode=decode)
+        read = partial(self.read_result, blocks=blocks, decode=decode)
+        return (result_of(view, None) if view.task in known else read(view) for view in views)
 
     def read_pages(self, results: Iterable[Result], *, with_responses: bool = False) -> list[Page]:
         stored = [(result, result.manifest.outcomes) for result in results if result.manifest]

@@ -26,6 +26,8 @@ MAX_CONTENT_BYTES: Final = 256 * 1024 * 1024
 SCREENSHOT: Final = "_screenshot"
 WARNING: Final = "_warning"
 
+ManifestDecoder = Callable[[bytes], Manifest]
+
 
 @attrs.frozen(kw_only=True)
 class Result:
@@ -92,12 +94,15 @@ def raise_if_outage(error: Exception) -> None:
         raise error
 
 
-def result_of(view: ResultView, content: Callable[[Cid, int], bytes] | None) -> Result:
+def result_of(
+    view: ResultView, content: Callable[[Cid, int], bytes] | None, *, decode: ManifestDecoder = decode_manifest
+) -> Result:
     """Load a task's result.
 
     Args:
         view: The task as listed by the API.
         content: Reads a file, given its CID and a size limit in bytes. If None, the manifest and records are omitted.
+        decode: Parses the manifest.
     """
     result = partial(
         Result,
@@ -114,7 +119,7 @@ def result_of(view: ResultView, content: Callable[[Cid, int], bytes] | None) -> 
     if view.result is None or view.reason in DISCARDED or content is None:
         return result()
     try:
-        manifest = decode_manifest(content(view.result, MAX_MANIFEST_BYTES))
+        manifest = decode(content(view.result, MAX_MANIFEST_BYTES))
         if manifest.task != view.task:
             raise ContentMismatch(view.result, f"the manifest belongs to task {manifest.task}, not {view.task}")
         records = [record for outcome in manifest.outcomes for record in _read_records(outcome, content)]

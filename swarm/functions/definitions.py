@@ -135,7 +135,11 @@ def name_module(module: ModuleType) -> str | None:
         return module.__name__
     if (spec := getattr(module, "__spec__", None)) is not None:  # python -m; pdb deletes the attribute
         return str(spec.name)
-    file = getattr(module, "__file__", None)
+    return _name_script(getattr(module, "__file__", None))
+
+
+@functools.cache
+def _name_script(file: str | None) -> str | None:
     return Path(file).stem if file and Path(file).is_file() else None
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import ipaddress
 from collections.abc import Callable, Sequence
 from typing import Final
@@ -25,6 +26,7 @@ def ipfs_address(settings: Settings, root_url: str) -> tuple[str, bool]:
     return configured, configured in roots | {address.removesuffix("/http") for address in roots}
 
 
+@functools.lru_cache(maxsize=64)  # each upload converts the URLs of all roots
 def url_to_multiaddr(url: str) -> str:
     """Convert a URL to a multiaddr for ipfshttpclient, such as ``/ip4/127.0.0.1/tcp/8765/http``."""
     parts = urlsplit(url)

@@ -9,7 +9,8 @@ from typing import Final
 import orjson
 
 from swarm.api.content import ContentReader
-from swarm.api.results import Result, result_of
+from swarm.api.results import ManifestDecoder, Result, result_of
+from swarm.content.manifest import decode_manifest
 from swarm.crawler.extract.parse import MAX_RECORDS
 from swarm.errors import InvalidArchive
 from swarm.model import Cid, TaskId
@@ -65,10 +66,12 @@ class ArchiveContentReader(ContentReader):
     def open_task(self, task: TaskId, blocks: Mapping[Cid, bytes]) -> Callable[[Cid, int], bytes]:
         return partial(self._read_within, RepeatLimit(f"the result of task {task}"), blocks)
 
-    def read_result(self, view: ResultView, blocks: Mapping[Cid, bytes]) -> Result:
+    def read_result(
+        self, view: ResultView, blocks: Mapping[Cid, bytes], *, decode: ManifestDecoder = decode_manifest
+    ) -> Result:
         subject = f"the result of task {view.task}"
         limit = RepeatLimit(subject, min(MAX_RECORDS * max(1, len(view.urls)), MAX_REPEATED_ROWS))
-        result = result_of(view, partial(self._read_within, limit, blocks))
+        result = result_of(view, partial(self._read_within, limit, blocks), decode=decode)
         if result.manifest is not None:
             _check_depth(subject, result)
             _check_meta(subject, result)
