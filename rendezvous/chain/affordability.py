@@ -123,8 +123,14 @@ class Affordability:
                     self._add(name, 0, shortage)
                     break
         for owner, allowance in backlog.allowances.items():
-            self._left_wei[REQUESTER + owner] = budget.find_left_wei(owner)
-            self._holds[REQUESTER + owner] = describe_requester_limit(owner, allowance.daily_gas_wei)
+            left_wei = budget.find_left_wei(owner)
+            self._left_wei[REQUESTER + owner] = left_wei
+            self._holds[REQUESTER + owner] = describe_requester_limit(
+                owner,
+                allowance.daily_gas_wei,
+                spent_wei=allowance.daily_gas_wei - left_wei,
+                oldest_at=backlog.gas_use.oldest_at_by_owner.get(owner),
+            )
 
     def _add(self, name: str, left_wei: Wei, shortage: Shortage) -> None:
         self._left_wei[name] = left_wei

@@ -33,6 +33,9 @@ class Ceiling:
     left_wei: Wei
     limit_wei: Wei
     period: str
+    #: The gas that counts against a daily limit, and the time of its oldest final fee.
+    spent_wei: Wei = 0
+    oldest_at: float | None = None
 
     @property
     def option(self) -> str:
@@ -97,16 +100,23 @@ class GasBudget:
         per_transaction_wei = self._rules.max_transaction_gas_wei
         per_day_wei = self._rules.max_daily_gas_wei
         spent_wei = self._total_wei
+        oldest_at = min(self._backlog.gas_use.oldest_at_by_owner.values(), default=None)
         if not is_economic and per_transaction_wei is None:
             per_transaction_wei = DEFAULT_TRANSACTION_WEI
         if not is_economic and per_day_wei is None:
             per_day_wei = DEFAULT_DAILY_WEI
             spent_wei = self._uneconomic_wei
+            oldest_at = self._backlog.gas_use.oldest_uneconomic_at
         ceilings = []
         if per_transaction_wei is not None:
             ceilings.append(Ceiling(left_wei=per_transaction_wei, limit_wei=per_transaction_wei, period="transaction"))
         if per_day_wei is not None:
-            ceilings.append(Ceiling(left_wei=max(0, per_day_wei - spent_wei), limit_wei=per_day_wei, period="day"))
+            left_wei = max(0, per_day_wei - spent_wei)
+            ceilings.append(
+                Ceiling(
+                    left_wei=left_wei, limit_wei=per_day_wei, period="day", spent_wei=spent_wei, oldest_at=oldest_at
+                )
+            )
         return ceilings
 
     # ── requesters' limits ────────────────────────────────────────────────────────────────────────────────────────

@@ -126,7 +126,7 @@ class Outbox:
         self.offered: list[tuple[Intent, ...]] = []
         self._affordability: Affordability | None = None
         self._funded_ahead: Counter[Need] = Counter()
-        self._holds: dict[str, ops.Hold] = {}
+        self._hold_messages: dict[str, str] = {}
         #: The last measured price, of which only the L1 fee and the storage scale are used.
         self._surcharges = GasPrice(base_fee_wei=0)
         self._surcharges_at = -math.inf
@@ -214,8 +214,9 @@ class Outbox:
         if (update := affordability.build_update()) is not None:
             await self._write(update)
         holds = affordability.list_holds(backlog.queued)
-        if holds != self._holds:
-            self._holds = holds
+        messages = {name: hold.message for name, hold in holds.items()}
+        if messages != self._hold_messages:
+            self._hold_messages = messages
             _log(ops.Held(holds=holds))
         return msgspec.structs.replace(backlog, holds=holds)
 

@@ -15,6 +15,7 @@ from rendezvous.chain.fees import HEADROOM, Fees
 from rendezvous.chain.gas_limits import DEFAULT_TRANSACTION_WEI, Ceiling, GasBudget
 from rendezvous.chain.replacement import Offer
 from rendezvous.chain.view import AlertCondition, ChainAlertCode, ChainView
+from rendezvous.money.gas import describe_spending
 from rendezvous.money.ops import Hold, Intent, Plan
 from swarm.errors import RpcError
 from swarm.eth.amounts import format_eth, show_wei
@@ -183,10 +184,13 @@ def describe_limit(ceiling: Ceiling, *, cost_wei: Wei) -> Shortage:
     limit = f"limit of {show_wei(ceiling.limit_wei)} per {ceiling.period}"
     message = f"sending is paused: the next transaction's gas ({format_eth(cost_wei)}) could exceed the {limit}"
     hint = f"payments resume when the limit allows, or when the root is restarted with a higher {ceiling.option}"
+    outlook = f"a transaction needs up to {format_eth(cost_wei)}; the tasks continue when gas prices fall"
+    if ceiling.period == "day":
+        outlook = describe_spending(ceiling.spent_wei, ceiling.oldest_at)
     return Shortage(
         condition=AlertCondition(ChainAlertCode.GAS_LIMIT, message, hint),
         hold=Hold(
             message=f"paid tasks are waiting, because their gas could exceed the root's {limit}",
-            hint=f"they continue when the limit allows; the operator can raise it with {ceiling.option}",
+            hint=f"{outlook}; the operator can raise the limit with {ceiling.option}",
         ),
     )

@@ -10,6 +10,8 @@ from rendezvous.ledger.db.reading import ReadingDatabase
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.money.ops import GasUse, Plan
+from swarm.eth.amounts import format_eth
+from swarm.formatting.durations import format_time
 from swarm.model import Address, Wei
 
 __all__: list[str] = []
@@ -87,14 +89,31 @@ def delete_gas(tx: Transaction, sender: Address, nonce: int) -> None:
 def read_gas_use(database: ReadingDatabase, sender: Address, *, now: float) -> GasUse:
     """Return the fees of the transactions that became final in the last day."""
     sql = """
-        SELECT owner, is_economic, sum(cost_gwei) AS cost_gwei FROM gas_charges
-        WHERE sender = :sender AND at >= :since GROUP BY owner, is_economic
+        SELECT owner, is_economic, sum(cost_gwei) AS cost_gwei, min(at) AS oldest_at FROM gas_charges
+        WHERE sender = :sender AND at >= :since GROUP BY owner, is_economic ORDER BY oldest_at DESC
     """
     by_owner: Counter[str] = Counter()
     uneconomic_wei = 0
+    oldest_at_by_owner: dict[str, float] = {}
+    oldest_uneconomic_at = None
     for row in database.rows(sql, sender=sender, since=now - DAY_S):
         cost_wei = int(row.cost_gwei) * GWEI
         by_owner[row.owner] += cost_wei
+        oldest_at_by_owner[row.owner] = row.oldest_at
         if not row.is_economic:
             uneconomic_wei += cost_wei
-    return GasUse(by_owner=dict(by_owner), uneconomic_wei=uneconomic_wei)
+            oldest_uneconomic_at = row.oldest_at
+    return GasUse(
+        by_owner=dict(by_owner),
+        uneconomic_wei=uneconomic_wei,
+        oldest_at_by_owner=oldest_at_by_owner,
+        oldest_uneconomic_at=oldest_uneconomic_at,
+    )
+
+
+def describe_spending(spent_wei: Wei, oldest_at: float | None) -> str:
+    """Describe the use of a daily limit, and when the tasks that wait for it can continue."""
+    spent = f"{format_eth(spent_wei)} is spent, not counting running tasks; the tasks continue when the limit allows"
+    if oldest_at is None:
+        return spent
+    return f"{spent}, and spent gas starts to be released at {format_time(oldest_at + DAY_S)}"

@@ -24,9 +24,9 @@ from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.explain import read_only_transaction
 from rendezvous.money.allowances import load_allowance
 from rendezvous.money.fundings import PAYEE, task_key
-from rendezvous.money.gas import GWEI
+from rendezvous.money.gas import GWEI, describe_spending
 from rendezvous.money.ops import Hold, Limit, LimitsSet, TaskCosts
-from swarm.eth.amounts import show_wei
+from swarm.eth.amounts import format_eth, show_wei
 from swarm.formatting.shell import quote
 from swarm.model import Address, JobId, Wei
 
@@ -120,12 +120,12 @@ def find_short_limit(amounts: Mapping[str, Wei], get_left_wei: Callable[[str], W
     return next((name for name, wei in amounts.items() if wei + costs.margin_wei > get_left_wei(name)), None)
 
 
-def describe_requester_limit(owner: str, limit_wei: Wei) -> Hold:
+def describe_requester_limit(owner: str, limit_wei: Wei, *, spent_wei: Wei = 0, oldest_at: float | None = None) -> Hold:
     return Hold(
         message=f"paid tasks are waiting, because their gas could exceed {owner}'s limit of "
         f"{show_wei(limit_wei)} a day",
-        hint=f"they continue when the limit allows; the operator can raise it with: swarm-root keys allowance "
-        f"{quote(owner)} --gas AMOUNT",
+        hint=f"{describe_spending(spent_wei, oldest_at)}; the operator can raise the limit with: "
+        f"swarm-root keys allowance {quote(owner)} --gas AMOUNT",
     )
 
 
@@ -256,8 +256,18 @@ class Headroom:
 
     def _check_need(self, need: Need) -> Hold | None:
         costs = load_costs(self._tx)
-        name = find_short_limit(need.list_amounts(costs), self._get_left_wei, costs)
-        return None if name is None else self._get(name).hold
+        amounts = need.list_amounts(costs)
+        name = find_short_limit(amounts, self._get_left_wei, costs)
+        if name is None:
+            return None
+        hold = self._get(name).hold
+        if name not in (FUNDS, WALLET) or hold == _NOT_SET:
+            return hold
+        missing_wei = costs.margin_wei + max(amounts[each] - self._get_left_wei(each) for each in (FUNDS, WALLET))
+        missing_wei += costs.margin_wei  # a funding can cost slightly more than its estimate
+        # Followers of a job repeat a message whenever it changes, so the amount belongs in the hint.
+        lack = f"the next task alone needs about {format_eth(missing_wei)} more"
+        return Hold(message=hold.message, hint=f"{hold.hint}; {lack}")
 
     def _is_covered(self, row: TaskRow, worker: int | None) -> bool:
         return row.on_channels and worker is not None and self.has_collateral(worker, int(row.reward_wei))

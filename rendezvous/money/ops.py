@@ -237,6 +237,9 @@ class GasUse(Value, frozen=True, kw_only=True):
     by_owner: dict[str, Wei] = msgspec.field(default_factory=dict)
     #: The part that was spent on transactions whose gas cost more than the ether that they moved.
     uneconomic_wei: Wei = 0
+    #: The time of each requester's oldest fee, and of the oldest uneconomic one.
+    oldest_at_by_owner: dict[str, float] = msgspec.field(default_factory=dict)
+    oldest_uneconomic_at: float | None = None
 
 
 class Hold(Value, frozen=True, kw_only=True):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import re
 from collections.abc import Iterator
 from pathlib import Path
 from types import SimpleNamespace
@@ -20,6 +21,8 @@ from rendezvous.money.headroom import read_job_hold
 from rendezvous.money.ops import IntentKind, IntentState, RequireLimits
 from swarm.content.cid import raw_cid
 from swarm.errors import RpcUnreachable
+from swarm.eth.amounts import parse_wei
+from swarm.formatting.durations import format_time
 from swarm.model import Settle, Status
 from tests.rendezvous.chain.evm import Transaction
 from tests.rendezvous.chain.failures import FlakyRpc
@@ -299,6 +302,17 @@ async def test_tasks_wait_for_a_refill_on_each_database(database: str, settle: S
     root.world.close()
 
 
+async def test_waiting_task_names_the_ether_that_lets_it_run(root: Root) -> None:
+    root.set_wallet(REWARD // 2)
+    (task,) = root.submit(1)
+    assert await root.work_until_stuck() == 0
+    missing_wei = parse_wei(re.search(r"needs about (\S+) eth more", root.explain(task))[1] + "eth")
+    assert REWARD // 2 < missing_wei < REWARD
+    root.set_wallet(REWARD // 2 + missing_wei)
+    assert await root.work_until_stuck() == 1
+    assert root.chain.ether(ALICE.address) == REWARD
+
+
 async def test_first_limits_requeue_the_tasks_that_an_earlier_release_held(root: Root) -> None:
     root.world.apply(RequireLimits())
     root.submit(3)
@@ -535,7 +549,7 @@ async def test_no_task_is_granted_if_its_transactions_exceed_the_limit_per_trans
     root.configure(max_transaction_gas_wei=10**14)
     (task,) = root.submit(1)
     assert await root.work_until_stuck() == 0
-    assert "limit of 0.0001eth per transaction" in root.explain(task)
+    assert "limit of 0.0001eth per transaction; a transaction needs up to 0.000" in root.explain(task)
 
 
 async def test_batch_above_the_default_limit_does_not_hold_up_earned_rewards(root: Root) -> None:
@@ -646,6 +660,28 @@ async def test_earned_rewards_are_paid_beyond_the_requesters_gas(root: Root, ali
     (task,) = root.submit(1, 7, settle=settle, **alice)
     assert root.work() == 0
     assert "swarm-root keys allowance alice --gas" in root.explain(task)
+
+
+@pytest.mark.parametrize("owner", ["alice", "operator"])
+async def test_wait_for_a_daily_limit_names_the_spent_gas_and_its_release(database: str, owner: str) -> None:
+    root = Root(database)
+    if owner == "alice":
+        root.world.apply(SetAllowance(owner=owner, amount_wei=1000, gas_wei=GAS_WEI))
+    else:
+        root.configure(max_daily_gas_wei=GAS_WEI)
+    root.submit(1, 1, owner=owner)
+    assert await root.work_until_stuck() == 1
+    root.world.advance(3600)
+    tasks = root.submit(60, 1, owner=owner)
+    await root.work_until_stuck()
+    with root.world.engine.begin() as connection:
+        oldest_at = connection.exec_driver_sql("SELECT min(at) FROM gas_charges").scalar()
+
+    reason = root.explain(tasks[-1])
+
+    assert parse_wei(re.search(r"(\S+) eth is spent", reason)[1] + "eth") == pytest.approx(root.gas_wei, rel=0.01)
+    assert f"released at {format_time(oldest_at + DAY_S)}" in reason
+    root.world.close()
 
 
 async def test_requesters_job_continues_the_next_day(root: Root, alice) -> None:
