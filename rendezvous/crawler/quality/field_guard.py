@@ -166,7 +166,7 @@ class FieldGuard:
 
     async def wait_until_checked(self, job: JobId) -> None:
         """Wait, with a timeout, until some root has checked all the tasks that a job has completed so far."""
-        if not await self._ledger.read(LedgerReader.has_hosts, brief=True):  # no root runs the guard yet
+        if not await self._ledger.read(LedgerReader.has_pages, brief=True):  # the guard may not have started
             return
         checked_to = max(self._position, await self._ledger.read(LedgerReader.last_checked_event))
         last = await self._ledger.read(partial(LedgerReader.last_done, after=checked_to))

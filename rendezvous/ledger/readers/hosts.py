@@ -56,9 +56,14 @@ class SiteReader(Reader):
     """The host and dead letter queries of the ledger reader."""
 
     def has_hosts(self) -> bool:
-        """Return whether the ledger has ever had a task with a URL."""
+        """Return whether a task or a rule has ever named a host."""
         sql = "SELECT 1 AS found FROM hosts WHERE host NOT IN (:no_host, :everywhere) LIMIT 1"
         return self._database.row(sql, no_host=NO_HOST, everywhere=EVERYWHERE) is not None
+
+    def has_pages(self) -> bool:
+        """Return whether any host has a queue, which exists only for tasks with URLs."""
+        sql = "SELECT 1 AS found FROM lanes JOIN hosts ON hosts.n = lanes.host WHERE hosts.host != :no_host LIMIT 1"
+        return self._database.row(sql, no_host=NO_HOST) is not None
 
     def active_sites(self, limit: int) -> list[HostStatus]:
         """Return hosts with work: up to ``limit`` each of the busiest, the longest delayed and the ready ones."""
