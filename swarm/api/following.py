@@ -121,8 +121,7 @@ class Follower:
             if page.has_more or page.done:
                 continue
             if not page.items:
-                # A status that was requested after the page may count results that have not been listed yet.
-                check_paused(previous if page.job is None else status)
+                check_paused(previous)  # the new status may count results that finished after this page was read
             elif not status.is_open:  # the owner of an open job may need a result to submit its next task
                 self._sleep(max(0.0, requested_at + interval.update(status) - time.monotonic()))
             requested_at = time.monotonic()
