@@ -65,6 +65,7 @@ async def verify_records(
             results[index] = UNREADABLE
         elif not _is_well_formed(record):
             results[index] = msgspec.structs.replace(item, call_record=None)
+            await received.save(store)  # the ledger still accepts it if the task is not a call
         elif item.manifest is not None and len(record) <= MAX_INLINE_RECORD_BYTES and is_raw(ref.cid):
             results[index] = msgspec.structs.replace(item, inline_record=record)
     return results

@@ -110,3 +110,16 @@ async def test_call_is_not_pushed_to_a_worker_that_wants_none(tmp_path):
         job = await submit(api, acceptance="trust")
 
         assert (await api.operator.get(f"/v1/jobs/{job}")).data["counts"] == {"pending": 1}
+
+
+async def test_record_that_the_ledger_does_not_keep_is_written_to_the_store(tmp_path):
+    record = b'{"title":"not the record of a call"}\n'
+    async with running_api(tmp_path) as api, open_session(api, await api.worker("alice")) as session:
+        await api.submit(api.operator)
+        (grant,) = (await session.poll(want=1, hello=HELLO))["grants"]
+        await upload(session, record)
+
+        (outcome,) = (await session.poll(done=[build_report(session.worker, grant, record)]))["outcomes"]
+
+        assert outcome["status"] == "completed"
+        assert await api.server.store.get(raw_cid(record)) == record
