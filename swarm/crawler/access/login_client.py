@@ -33,7 +33,6 @@ MAX_REDIRECTS: Final = 10
 _MAX_PAGE_BYTES: Final = 10 * 1024 * 1024
 _FORM_HEADERS: Final = frozenset({"content-type", "origin", "referer"})
 
-#: Calls a function in the parser process, given its name, a response and its arguments. None means that it failed.
 ReadPage = Callable[[Capture, str | None, str], Awaitable[LoginPage | None]]
 
 
