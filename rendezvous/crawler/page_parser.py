@@ -65,10 +65,12 @@ class PageParser:
         function: Callable[Concatenate[Pages, _P], _R],
         pages: Sequence[PageSource],
         /,
-        *_: _P.args,
+        *positional: _P.args,
         **arguments: _P.kwargs,
     ) -> _R | None:
         """Call a function as ``Parser.run`` does, but return None if it failed or timed out."""
+        if positional:
+            raise TypeError("pass further arguments as keywords")
         body = await self.analyze(name_analysis(function), pages, arguments)
         return None if body is None else msgspec.json.decode(body, type=find_result_type(function))
 

@@ -163,13 +163,15 @@ class Parser:
         function: Callable[Concatenate[Pages, _P], _R],
         pages: Sequence[Capture],
         /,
-        *_: _P.args,
+        *positional: _P.args,
         **arguments: _P.kwargs,
     ) -> _R:
         """Call a function of ``swarm.crawler.extract`` on one or more pages, and return its result.
 
         Further arguments must be keywords with JSON values. Raises the same errors as ``extract``.
         """
+        if positional:
+            raise TypeError("pass further arguments as keywords")
         values = await self.analyze(name_analysis(function), pages, **arguments)
         result: _R = msgspec.convert(values, find_result_type(function))
         return result
