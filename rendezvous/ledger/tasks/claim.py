@@ -24,6 +24,7 @@ from rendezvous.ledger.tasks.cookies import attach_secrets
 from rendezvous.ledger.tasks.failures import expire
 from rendezvous.ledger.tasks.report import PollState, renew_lease
 from rendezvous.ledger.tasks.scheduler import HELD_COUNTS, ReadyTasks
+from rendezvous.policy.leases import MIN_LEASE_S
 from rendezvous.policy.pauses import check_paused
 from rendezvous.policy.rate_limit import effective_rate
 from swarm.model import Actor, Refusal, RefusalCode, Status, TaskId, Transition, Via
@@ -156,7 +157,10 @@ def _issue_leases(tx: Transaction, picks: Sequence[_Pick]) -> None:
         row.worker, row.address, row.instance = worker.n, worker.ref.address, worker.ref.instance
         row.boot, row.via, row.fence = poll.op.boot, pick.via.value, fence
         row.granted_at = tx.now
-        row.lease_until = min(tx.now + tx.lease_s(row.requirements.kind), row.expires_at)
+        lease_s = tx.lease_s(row.requirements.kind)
+        if pick.via is Via.ASSIGN:  # the worker has not asked for it, and may have vanished
+            lease_s = min(lease_s, MIN_LEASE_S)
+        row.lease_until = min(tx.now + lease_s, row.expires_at)
         fence += 1
         tx.transition(row, Transition.GRANT, Status.ACTIVE, Actor.WORKER)
         poll.granted.append((row, bodies[row.seq], row.lease_until - tx.now, False))

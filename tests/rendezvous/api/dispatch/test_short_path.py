@@ -2,6 +2,7 @@
 
 import pytest
 
+from rendezvous.policy.leases import FIRST_LEASE_S, MIN_LEASE_S
 from rendezvous.store.received import MAX_INLINE_RECORD_BYTES
 from swarm.content.bundle import encode_bundles
 from swarm.content.cid import raw_cid
@@ -123,3 +124,13 @@ async def test_record_that_the_ledger_does_not_keep_is_written_to_the_store(tmp_
 
         assert outcome["status"] == "completed"
         assert await api.server.store.get(raw_cid(record)) == record
+
+
+async def test_pushed_lease_is_short_until_the_worker_renews_it(tmp_path):
+    async with running_api(tmp_path) as api, open_session(api, await api.worker("alice")) as session:
+        _, grant = await start_call(api, session)
+
+        held = {"task": grant["task"]["id"], "fence": grant["fence"], "renew": True}
+        (renewed,) = (await session.poll(held=[held]))["renewed"]
+
+        assert (grant["lease_s"], renewed["lease_s"]) == pytest.approx((MIN_LEASE_S, FIRST_LEASE_S), abs=0.01)
