@@ -16,6 +16,7 @@ from contextlib import AbstractContextManager, ExitStack, closing, nullcontext, 
 from pathlib import Path
 from typing import Final
 
+import orjson
 from sqlalchemy.engine import Engine
 
 from rendezvous.directory import LEDGER_COPY, SWARM_KEY, RootDirectory, find_directory
@@ -38,6 +39,8 @@ __all__ = ["back_up_all", "restore_all"]
 
 #: Placeholder content of the ledger snapshot file while a backup or restore is incomplete.
 _INCOMPLETE: Final = b""
+#: The file that holds the term and the last event ID of a backup's ledger, as JSON.
+_POSITION_FILE: Final = f"{LEDGER_COPY}.position"
 
 Batches = Iterable[Sequence[Cid]]
 #: A progress reporter like ``click.progressbar``, called with the batches and their number.
@@ -62,7 +65,7 @@ def back_up_all(directory: RootDirectory, engine: Engine, target: Path, *, progr
         The number of blocks written.
 
     Raises:
-        ConfigurationError: The target contains other data or is not writable.
+        ConfigurationError: The target contains other data or a newer backup, or is not writable.
         DirectoryLocked: Another backup is writing to the target.
         LedgerUnavailable: The ledger cannot be read.
     """
@@ -76,11 +79,14 @@ def back_up_all(directory: RootDirectory, engine: Engine, target: Path, *, progr
                 raise ConfigurationError(f"{target} contains another swarm's backup", hint="choose a new directory")
         else:
             write_private(target / LEDGER_COPY, _INCOMPLETE)
+        position = _read_position(engine)
+        _check_not_newer(target, position, source=directory.path)
         snapshot = target / f"{LEDGER_COPY}.new"
         snapshot.unlink(missing_ok=True)
         back_up(engine, snapshot)
         written, obsolete = _copy(directory.path, target, engine, progress)
         os.replace(snapshot, target / LEDGER_COPY)
+        write_private(target / _POSITION_FILE, orjson.dumps(position))
         if obsolete:
             # If the root has lost a block that a result still references, this is the last copy, so keep it. If the
             # references cannot be determined, keep everything.
@@ -88,6 +94,23 @@ def back_up_all(directory: RootDirectory, engine: Engine, target: Path, *, progr
                 blocks.delete_many(asyncio.run(unneeded(obsolete, blocks, LedgerReader(engine))))
                 blocks.compact()
     return written
+
+
+def _read_position(engine: Engine) -> list[int]:
+    """Return two numbers that grow with a ledger's history. Each restore raises the first."""
+    if migration_state(engine).present is None:
+        return [0, 0]
+    reader = LedgerReader(engine)
+    return [reader.term(), reader.last_event_id()]
+
+
+def _check_not_newer(target: Path, position: list[int], *, source: Path) -> None:
+    file = target / _POSITION_FILE
+    if file.exists() and orjson.loads(file.read_bytes()) > position:
+        raise ConfigurationError(
+            f"the backup in {target} is newer than the root in {source}, which may be an outdated copy",
+            hint="pass the current root's directory with --data, or back up to a new directory",
+        )
 
 
 def restore_all(

@@ -105,6 +105,21 @@ def test_backup_keeps_referenced_blocks_that_root_lost(world: World, root: RootD
     assert set(store(backup_dir).cids()) == {raw_cid(data) for data in (page, result, b"later")}
 
 
+def test_replaced_root_cannot_overwrite_the_backup_of_its_successor(
+    world: World, root: RootDirectory, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    backup_dir, ledger, new = tmp_path / "backup", located(world), empty_ledger_url(world, tmp_path)
+    assert swarm_root("backup", backup_dir, data=root.path, ledger=ledger) == 0
+    assert swarm_root("restore", backup_dir, data=tmp_path / "restored", ledger=new) == 0
+    assert swarm_root("backup", backup_dir, data=tmp_path / "restored", ledger=new) == 0
+    saved = (backup_dir / "ledger.backup").read_bytes()
+
+    assert swarm_root("backup", backup_dir, data=root.path, ledger=ledger) == 2
+
+    assert "is newer than the root" in capsys.readouterr().err
+    assert (backup_dir / "ledger.backup").read_bytes() == saved
+
+
 def test_backup_does_not_upgrade_its_source(world: World, root: RootDirectory, tmp_path: Path) -> None:
     shutil.rmtree(root.blocks)
     blocks = write_legacy_blocks(root.blocks)
