@@ -500,7 +500,9 @@ def revoke_keys(settings: RootSettings, name: str, why: str) -> None:
 def collect_blocks(settings: RootSettings, min_age: str) -> None:
     """Delete stored blocks that no result or input references."""
     from rendezvous.store.collect import collect
+    from swarm.process.logs import configure_fallback
 
+    configure_fallback("info")
     min_age_s = duration_of(min_age, "--min-age")
     deleted, freed_bytes = asyncio.run(collect(settings, find_data_directory(settings), min_age_s=min_age_s))
     print_text(f"deleted {deleted} blocks, {freed_bytes} bytes")

@@ -114,7 +114,7 @@ def run(command: click.Command, arguments: Sequence[str] | None = None, *, progr
     def explain(error: SwarmError) -> tuple[str | None, int]:
         hint = error.hint or _default_hint(error)
         if isinstance(error, ApiUnreachable) and program == "swarm" and _uses_saved_login():
-            hint = f"{hint or ''}\nto crawl locally instead of through this root, run: swarm logout"
+            hint = f"{hint or ''}\nto use the local swarm instead of this root, run: swarm logout"
         return hint, _exit_code(error)
 
     return run_program(command, arguments, program=program, explain=explain)

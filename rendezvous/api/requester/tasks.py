@@ -254,6 +254,12 @@ def _explain(
     if codes == [RefusalCode.DECLINED] and refusals[0] is not None:
         cause = view.detail if view.detail and not view.reason else refusals[0].message
         return f"every live worker declines the task: {cause}; add a worker that accepts it"
+    return _summarize_codes(codes)
+
+
+def _summarize_codes(codes: list[str]) -> str:
+    if RefusalCode.CONCURRENCY_LIMIT in codes:
+        return "the task is waiting for a free slot: the workers that can run it are at their limits"
     return f"no live worker can take the task now: {', '.join(codes)}"
 
 
