@@ -224,8 +224,7 @@ class Affordability:
             if intent.kind is IntentKind.FAIL:
                 add_if_affordable(intent)
         left_wei.subtract(self._kept_wei)
-        # A task is funded again when a result awaits confirmation, and that result is paid only afterwards.
-        for intent in sorted(queued, key=lambda each: each.generation == 1):
+        for intent in queued:
             if intent.kind is not IntentKind.FAIL:
                 add_if_affordable(intent)
         return selected, list(refused.values())

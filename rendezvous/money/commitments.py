@@ -38,6 +38,13 @@ _RUNNING: Final = _select_rewards(
     payee="(SELECT coalesce(payout, address) FROM workers WHERE workers.n = tasks.worker)",
     source="tasks CROSS JOIN jobs WHERE tasks.status = 'active'",
 )
+#: The runs that will confirm held results. They were reserved when those results were held back.
+_RERUNS: Final = _select_rewards(
+    generation="tasks.funding_generation",
+    payee="CAST(NULL AS TEXT)",
+    source="""(SELECT DISTINCT task FROM held_payments) AS held CROSS JOIN tasks CROSS JOIN jobs
+        WHERE tasks.id = held.task AND tasks.status IN ('pending', 'waiting')""",
+)
 _AWAITING_CONFIRMATION: Final = _select_rewards(
     generation="held.generation",
     payee="held.payee",
@@ -76,7 +83,8 @@ class Commitments:
     Args:
         limits: The stored limits, by name.
         costs: The stored costs.
-        needs: The rewards of running tasks and accepted results, except those that collateral or ``debts_wei`` covers.
+        needs: The rewards of running tasks, reserved reruns, and held or accepted results, except those that
+            collateral or ``debts_wei`` covers.
         debts_wei: The earnings that exceed a channel's collateral, by payee.
         collateral_wei: The collateral that is neither earned nor needed for running tasks, by payee.
         waiting: The rewards of the tasks that were set aside.
@@ -95,7 +103,7 @@ def read_commitments(reader: Reader, sender: Address, *, now: float) -> Commitme
     database = reader._database
     limits = decode_limits(database.select(ALL_LIMITS))
     rewards = [
-        *database.rows(_RUNNING),
+        *database.rows(f"{_RUNNING} UNION ALL {_RERUNS}"),  # one snapshot, because a rerun moves both ways
         *database.rows(_AWAITING_CONFIRMATION),
         *database.rows(_EARNED, sender=sender, now=now),
     ]

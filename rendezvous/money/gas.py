@@ -39,11 +39,12 @@ CAN_WAIT: Final = """
         SELECT 1 FROM intents AS payment
         WHERE payment.slot = 'settle' AND payment.key = intents.key AND payment.kind = 'complete')))
 """
-#: True for the funding of a task that is running, or whose result awaits confirmation.
+#: True for the funding of a task that is running, or that has a result which awaits confirmation.
 _IS_PROMISED: Final = """
     (kind = 'create' AND EXISTS (
         SELECT 1 FROM tasks
-        WHERE tasks.id = intents.task AND (status = 'active' OR funding_generation > intents.generation)))
+        WHERE tasks.id = intents.task
+            AND (status = 'active' OR EXISTS (SELECT 1 FROM held_payments WHERE held_payments.task = tasks.id))))
 """
 _LATEST_REWARD: Final = """
     SELECT vouchers.reward_wei FROM channels CROSS JOIN vouchers

@@ -69,6 +69,7 @@ WAITING: Final = Sql(f"""
 """)  # noqa: S608 -- only constants are interpolated
 _OWNER: Final = Sql("SELECT owner FROM budgets WHERE job = :job")
 _IS_UNFUNDED: Final = Sql("SELECT n FROM intents WHERE slot = 'create' AND key = :key AND state = 'queued'")
+_HAS_HELD: Final = Sql("SELECT fence FROM held_payments WHERE task = :task")
 _IS_ANY_WAITING: Final = Sql("SELECT job FROM unaffordable LIMIT 1")
 _FUNDED_TASKS: Final = Sql("""
     SELECT task FROM intents WHERE sender = :sender AND nonce = :nonce AND kind = 'create' AND task IS NOT NULL
@@ -155,16 +156,26 @@ class Headroom:
 
     def check(self, row: TaskRow, worker: int | None) -> Hold | None:
         """Return the reason why the root cannot afford to have a paid task run, by this worker if one is given."""
-        if row.requirements.prepaid or self._is_covered(row, worker):
+        if self._is_provided_for(row) or self._is_covered(row, worker):
             return None
         return self._check_need(self._find_need(row))
 
     def reserve(self, row: TaskRow, worker: int) -> None:
         """Count down the cost of a task that passed ``check``."""
+        if self._is_provided_for(row):
+            return
         if self._is_covered(row, worker):
             self._add({self._name_collateral(worker): int(row.reward_wei)})
-        elif not row.requirements.prepaid:
+        else:
             self._add(self._find_need(row).list_amounts(load_costs(self._tx)))
+
+    def can_afford_rerun(self, row: TaskRow) -> bool:
+        """Return True if the root can afford to fund a task again, for any worker."""
+        return self._check_need(self._find_rerun_need(row)) is None
+
+    def reserve_rerun(self, row: TaskRow) -> None:
+        """Count down the cost of the run that confirms a held result. Its grant then reserves nothing."""
+        self._add(self._find_rerun_need(row).list_amounts(load_costs(self._tx)))
 
     def set_aside(self, row: TaskRow) -> None:
         """Take a task that failed ``check`` out of its queue, until the limits allow it."""
@@ -231,7 +242,7 @@ class Headroom:
     def check_job(self, newest: TaskRow) -> Hold | None:
         """Return the reason why a job's tasks were set aside, or else why its newest pending task will be."""
         needs = [need for job, need in self._list_waiting() if job == newest.job]
-        if not (newest.requirements.prepaid or newest.reward_wei == "0" or self._may_be_covered(newest)):
+        if not (self._is_provided_for(newest) or newest.reward_wei == "0" or self._may_be_covered(newest)):
             needs.append(self._find_need(newest))
         return next(filter(None, map(self._check_need, needs)), None)
 
@@ -253,6 +264,15 @@ class Headroom:
         elif db.rows(_IS_UNFUNDED, key=task_key(row.id, row.funding_generation)):
             cost = Cost.UNFUNDED
         return Need(cost, int(row.reward_wei), self._owners[row.job])
+
+    def _find_rerun_need(self, row: TaskRow) -> Need:
+        return self._find_need(row)._replace(cost=Cost.UNCOVERED if row.on_channels else Cost.UNFUNDED)
+
+    def _is_provided_for(self, row: TaskRow) -> bool:
+        """Return True if a task's next run was paid before a restore, or reserved when a result was held back."""
+        if row.requirements.prepaid:
+            return True
+        return row.funding_generation > 1 and bool(self._tx.db.rows(_HAS_HELD, task=row.id))
 
     def _check_need(self, need: Need) -> Hold | None:
         costs = load_costs(self._tx)

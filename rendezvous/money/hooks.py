@@ -127,13 +127,18 @@ class Hooks:
 
     def hold(self, row: TaskRow, result: Cid) -> bool:
         """Set the task's funding aside for this result, and start the next generation if the limits allow it."""
-        if self.check(row.job_id, int(row.reward_wei)) is not None:
+        if self.check(row.job_id, int(row.reward_wei)) is not None or not self.can_afford_rerun(row):
             return False
+        if self._tx.counter(HAS_SPENDING_LIMITS):
+            self._headroom.reserve_rerun(row)
         generation = row.funding_generation
         self._tx.db.run(HOLD, task=row.id, fence=row.fence, generation=generation, worker=row.worker, result=result)
         row.funding_generation += 1
         self._charge_and_fund([row])
         return True
+
+    def can_afford_rerun(self, row: TaskRow) -> bool:
+        return not self._tx.counter(HAS_SPENDING_LIMITS) or self._headroom.can_afford_rerun(row)
 
     def forfeit(self, row: TaskRow, fence: int) -> None:
         self._tx.db.run(FORFEIT, task=row.id, fence=fence)

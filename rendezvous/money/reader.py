@@ -60,10 +60,7 @@ _SIGNABLE: Final = f"""
         AND NOT EXISTS (SELECT 1 FROM recovery WHERE is_read = 0)
 """  # noqa: S608 -- only constants are interpolated
 _QUEUED: Final = f"{_SIGNABLE} ORDER BY n LIMIT :limit"
-_URGENT: Final = f"""
-    {_SIGNABLE} AND (NOT (kind = 'create' AND {CAN_WAIT}) OR task IN (SELECT task FROM held_payments))
-    ORDER BY n LIMIT :limit
-"""  # noqa: S608 -- only constants are interpolated
+_URGENT: Final = f"{_SIGNABLE} AND NOT (kind = 'create' AND {CAN_WAIT}) ORDER BY n LIMIT :limit"
 _ALLOWANCES: Final = "SELECT owner, granted_wei, spent_wei, gas_wei FROM allowances"
 _CHANNELS: Final = """
     SELECT payer, payee, accepted, owed_wei, tasks_root, target_wei, fundings, locked_wei, settled_wei, exit_at,

@@ -190,7 +190,7 @@ class DoneItem(Value, frozen=True, kw_only=True):
     alone: tuple[int, ...] = ()
     #: The page's links, to be queued in the same transaction. The result replaces ``same_as``.
     follow: Follow | None = None
-    #: Another worker should have fetched the page, but the job's budget or allowance does not cover that.
+    #: Another worker should have fetched the page, but the budget, allowance, wallet or gas limit prevents it.
     is_unconfirmed: bool = False
     #: The version of the executor, according to the manifest.
     executor_version: str | None = None

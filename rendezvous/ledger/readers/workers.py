@@ -14,6 +14,7 @@ from rendezvous.ledger.models.ops import LeaseRef, SeenWorker
 from rendezvous.ledger.models.rows import decode_requirements
 from rendezvous.ledger.models.views import seen_worker
 from rendezvous.ledger.settings import LedgerSettings
+from rendezvous.ledger.tasks.explain import read_only_transaction
 from rendezvous.ledger.trust import TrustedInvite
 from rendezvous.policy.spot_checks import WINDOW_S
 from swarm.model import Address, JobId, Role, Settle, TaskId
@@ -49,7 +50,7 @@ class CheckedTask:
     #: True if the job pays with vouchers.
     on_channels: bool = False
     reward_wei: int = 0
-    #: False if the job's budget or its owner's allowance does not cover another fetch, or it is prepaid.
+    #: False if the budget, allowance, wallet or gas limit does not cover another fetch, or the task is prepaid.
     can_refetch: bool = True
     #: The workers that settle disputes, if necessary by fetching a page twice.
     trusted: frozenset[Address] = frozenset()
@@ -172,6 +173,7 @@ class WorkerReader(Reader):
         sql = "SELECT found_right FROM workers WHERE address = :address AND instance = :instance"
         row = self._database.row(sql, address=worker.address, instance=worker.instance)
         previous, trusted = self._previous_results(row.seq for row in rows), self.trusted_addresses()
+        refetchable = self._list_refetchable(rows)
         checked_tasks = {
             row.id: CheckedTask(
                 kind=decode_requirements(row.key).kind,
@@ -181,7 +183,7 @@ class WorkerReader(Reader):
                 previous=previous.get(row.seq, ()),
                 on_channels=row.settle == Settle.CHANNEL,
                 reward_wei=int(row.reward_wei),
-                can_refetch=_can_pay_again(row) and not decode_requirements(row.key).prepaid,
+                can_refetch=row.seq in refetchable,
                 trusted=trusted,
                 job=row.job,
             )
@@ -189,6 +191,15 @@ class WorkerReader(Reader):
             if (body := orjson.loads(row.body))
         }
         return 0 if row is None else row.found_right or 0, checked_tasks
+
+    def _list_refetchable(self, rows: Sequence[Any]) -> set[int]:
+        """Predict the tasks for which ``Money.hold`` will fund another fetch, and return their numbers."""
+        rows = [row for row in rows if _can_pay_again(row) and not decode_requirements(row.key).prepaid]
+        refetchable = {row.seq for row in rows}
+        if paid := [row.seq for row in rows if row.reward_wei != "0"]:
+            tx = read_only_transaction(self._database, settings=self._settings, now=0.0)
+            refetchable -= {task.seq for task in tx.tasks(paid) if not tx.money.can_afford_rerun(task)}
+        return refetchable
 
     def is_spot_checked(self, job: JobId, owner: str) -> bool:
         """Return whether an owner has such a job, and it uses spot checks."""

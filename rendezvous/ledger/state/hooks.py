@@ -57,6 +57,9 @@ class Money(Protocol):
         The caller must then requeue the task. Returns False, having changed nothing, if that would exceed a limit.
         """
 
+    def can_afford_rerun(self, row: TaskRow) -> bool:
+        """Return True if the root has the ether and the gas for the further run that ``hold`` would fund."""
+
     def forfeit(self, row: TaskRow, fence: int) -> None:
         """Arrange for a held result's funding to be refunded instead of paid."""
 

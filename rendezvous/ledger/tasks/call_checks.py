@@ -129,7 +129,7 @@ def _hold_for_another_run(
     if not _route_to_others(tx, row, {worker.ref.address, *(run.address for run in runs)}):
         return _NO_WORKER
     if isinstance(hold_for_confirmation(tx, worker, row, item), Refusal):
-        return "the budget or allowance does not cover another run"
+        return "the budget, allowance, wallet or gas limit does not cover another run"
     return None
 
 

@@ -325,7 +325,7 @@ def _describe_completion(row: TaskRow, item: DoneItem) -> None:
     elif item.is_unconfirmed and row.requirements.prepaid:
         row.detail = "not verified by another fetch: it was paid before the root was restored"
     elif item.is_unconfirmed:
-        row.detail = "not verified by another fetch: the budget or allowance is spent"
+        row.detail = "not verified by another fetch: the budget, allowance, wallet or gas limit does not cover it"
     elif item.unchecked is not None:
         row.reason, row.detail = UNCONFIRMED, f"the result was not checked: {item.unchecked}"
 

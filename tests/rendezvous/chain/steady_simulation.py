@@ -13,6 +13,8 @@ from uuid import UUID
 import attrs
 
 from rendezvous.ledger.models.admin_ops import SetAllowance
+from rendezvous.ledger.models.base import WorkerRef
+from rendezvous.ledger.models.ops import LeaseRef
 from rendezvous.money.gas import DAY_S
 from rendezvous.money.headroom import read_job_hold
 from rendezvous.money.ops import RequireLimits
@@ -82,6 +84,17 @@ class SteadySimulation(Simulation):
         if owner == MISER:
             self.miser_tasks += ids
 
+    def finish_one(self) -> None:
+        if self.rng.random() < 0.25:
+            self.hold_back(*self.leases.pop())
+        else:
+            super().finish_one()
+
+    def hold_back(self, worker: WorkerRef, lease: LeaseRef) -> None:
+        """Report a result that a spot check has selected for another run."""
+        outcome = self.world.complete(worker, lease, cid=raw_cid(b"%d" % lease.fence), waits={})
+        self.counts["→ held back"] += outcome is Status.PENDING
+
     async def heal(self) -> None:
         self.trace("paying without a refill")
         self.chain.down = False
@@ -90,6 +103,7 @@ class SteadySimulation(Simulation):
         self.check_gas()
         unpaid = self.list_unpaid()
         assert not unpaid, f"{len(unpaid)} completed tasks are unpaid: {self.sender.backlog.holds}"
+        assert not self.world.rows("SELECT task FROM held_payments"), "a held result waits for its confirmation"
         waiting = [view for task in self.tasks if (view := self.world.task(task)).status == Status.PENDING]
         self.counts["→ waited"] = len(waiting)
         for job in {view.job for view in waiting}:

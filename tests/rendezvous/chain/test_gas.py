@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 import re
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -14,6 +15,7 @@ import pytest
 from rendezvous.chain.view import ChainAlertCode, OutboxRules
 from rendezvous.dashboard.progress import forecasts
 from rendezvous.ledger.models.admin_ops import SetAllowance
+from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import Assign, Assignable
 from rendezvous.money import reader
 from rendezvous.money.gas import DAY_S
@@ -23,13 +25,14 @@ from swarm.content.cid import raw_cid
 from swarm.errors import RpcUnreachable
 from swarm.eth.amounts import parse_wei
 from swarm.formatting.durations import format_time
-from swarm.model import Settle, Status
+from swarm.model import RefusalCode, Settle, Status
 from tests.rendezvous.chain.evm import Transaction
 from tests.rendezvous.chain.failures import FlakyRpc
 from tests.rendezvous.chain.fake_chain import CHAIN_ID, CONTRACT, TIP, FakeChain, address_of, signer_of
 from tests.rendezvous.chain.pay_world import ALICE, BOB, REWARD, PayWorld, assert_reconciled, worker
 from tests.rendezvous.ledger_harness import NOOP, new_task
-from tests.rendezvous.money.test_paid_refetches import fetch
+from tests.rendezvous.money.test_checked_calls import FACTS, KIND, report
+from tests.rendezvous.money.test_paid_refetches import report_page
 
 ROOT = address_of("root")
 GWEI = 10**9
@@ -493,20 +496,74 @@ async def test_top_ups_for_future_tasks_do_not_hold_up_a_debt(root: Root) -> Non
     assert root.chain.channel(ROOT, ALICE.address).locked_wei >= reward_wei
 
 
-async def test_refill_confirms_held_results_before_it_funds_new_tasks(root: Root) -> None:
-    root.set_wallet(3 * REWARD)
-    root.world.poll(BOB)
-    root.submit(20, acceptance="spot-check")
-    await root.run(3)
-    assert [fetch(root.world, ALICE) for _ in range(2)] == [Status.PENDING] * 2
-    await root.run(3)
-    assert root.world.claim(BOB) == []
+def run_checked(world: PayWorld, payee: WorkerRef, *, is_call: bool) -> Status | None:
+    """Run a task whose result is selected for a spot check, or return None if the worker gets no task."""
+    leases = world.claim(payee)
+    if not leases:
+        return None
+    return report(world, payee, *leases) if is_call else report_page(world, payee, *leases)
 
-    root.set_wallet(3 * REWARD)
+
+@pytest.mark.parametrize("is_call", [False, True])
+@pytest.mark.parametrize("settle", list(Settle))
+async def test_short_wallet_pays_every_checked_result(root: Root, settle: Settle, is_call: bool) -> None:
+    world, fields = root.world, {"kind": KIND, "urls": (), "host": ""} if is_call else {}
+    world.poll = partial(world.poll, facts=FACTS) if is_call else world.poll
+    root.set_wallet(8 * REWARD)
+    await world.rounds()
+    tasks = world.submit(
+        *(new_task(reward_wei=REWARD, **fields) for _ in range(20)), settle=settle, acceptance="spot-check"
+    )
+    outcomes = {ALICE: [], BOB: []}
+    for payee in (ALICE, BOB, ALICE, BOB):
+        for each in outcomes:
+            world.poll(each)  # a call is held back only for a live worker
+        while outcome := run_checked(world, payee, is_call=is_call):
+            outcomes[payee].append(outcome)
+        await root.run(8)
+        await world.follow()
+        await root.run(3)
+
+    assert world.rows("SELECT task FROM held_payments") == []
+    for payee, results in outcomes.items():
+        if settle is Settle.TASK:
+            assert root.chain.ether(payee.address) == len(results) * REWARD
+        else:
+            owed_wei = world.reader.channel(ROOT, payee.address).owed_wei
+            assert root.chain.channel(ROOT, payee.address).locked_wei >= owed_wei == len(results) * REWARD
+    details = [view.detail for task in tasks if (view := world.task(task)).status == Status.COMPLETED]
+    assert None in details
+    assert any("wallet or gas limit does not cover" in detail for detail in filter(None, details))
+
+
+async def test_page_is_accepted_once_another_result_has_reserved_the_last_refetch(root: Root) -> None:
+    world = root.world
+    world.poll(BOB)
+    root.set_wallet(4 * REWARD)
+    await world.rounds()
+    root.submit(2, acceptance="spot-check")
+    first, second = world.claim(ALICE, want=2)
+    assert report_page(world, ALICE, first) is Status.PENDING
+    assert world.complete(ALICE, second, is_right=True, waits={}).code is RefusalCode.RATE_LIMITED
+    assert report_page(world, ALICE, second) is Status.COMPLETED
+    assert read_job_hold(world.reader, world.task(first.task).job) is None
+
+
+async def test_confirmation_needs_no_collateral_although_its_first_run_did(root: Root) -> None:
+    world = root.world
+    world.poll(BOB)
+    root.submit(30, settle=Settle.CHANNEL, acceptance="spot-check")
+    world.run_task(ALICE)
     await root.run(3)
-    assert [fetch(root.world, BOB) for _ in range(2)] == [Status.COMPLETED] * 2
-    await root.run(6)
-    assert root.chain.ether(ALICE.address) == root.chain.ether(BOB.address) == 2 * REWARD
+    await world.follow()
+    root.set_wallet(0)
+    await root.run(1)
+    assert world.claim(BOB) == []
+    (lease,) = world.claim(ALICE)
+    root.set_wallet(3 * REWARD // 2)
+    await root.run(1)
+    assert report_page(world, ALICE, lease) is Status.PENDING
+    assert [each.task for each in world.claim(BOB)] == [lease.task]
 
 
 async def test_held_fundings_do_not_hide_payments(root: Root, monkeypatch: pytest.MonkeyPatch) -> None:

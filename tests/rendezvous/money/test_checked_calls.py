@@ -20,6 +20,7 @@ from tests.rendezvous.money.test_paid_refetches import PAYER, REWARD, both_modes
 KIND = "fn.words.count"
 FACTS = facts(kinds=frozenset({KIND, "fn.words.split"}))
 RIGHT, WRONG = "right", "wrong"
+NO_FUNDS = "the budget, allowance, wallet or gas limit does not cover another run"
 PENDING, COMPLETED = Status.PENDING, Status.COMPLETED
 
 
@@ -107,7 +108,7 @@ def test_only_worker_is_paid_once_and_earns_no_trust(world: World) -> None:
     [
         ((ALICE, BOB), 9, "no other worker was available"),
         ((ALICE, BOB, CAROL), 9, "the function may not be deterministic"),
-        ((ALICE, BOB, CAROL), 2, "the budget or allowance does not cover another run"),
+        ((ALICE, BOB, CAROL), 2, NO_FUNDS),
     ],
 )
 def test_call_without_a_majority_fails(
@@ -147,7 +148,7 @@ def test_call_is_accepted_unchecked_when_the_funds_are_spent(world: World) -> No
     assert report(world, ALICE, lease) is COMPLETED
     view = world.task(lease.task)
     assert view.reason == UNCONFIRMED
-    assert view.detail == "the result was not checked: the budget or allowance does not cover another run"
+    assert view.detail == f"the result was not checked: {NO_FUNDS}"
     assert spent(world) == 4
 
 

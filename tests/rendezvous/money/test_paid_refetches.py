@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from rendezvous.api.families.spot_checks import cross_check
 from rendezvous.ledger.models.admin_ops import SetAllowance
 from rendezvous.ledger.models.base import WorkerRef
-from rendezvous.ledger.models.ops import DoneItem, RemoveWorker, Submit
+from rendezvous.ledger.models.ops import DoneItem, LeaseRef, RemoveWorker, Submit
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.money.ops import AdoptVoucher
 from rendezvous.policy.outvotes import MAX_MISREADS, PAUSE_S
@@ -50,9 +50,13 @@ def submit(world: World, settle: Settle = Settle.CHANNEL, *, pages: int = 1, rew
 
 
 def fetch(world: World, worker: WorkerRef, title: str = TEA, **fields: Any) -> Any:
-    """Claim a task and report a page that is compared with the earlier ones."""
     world.now += 0.1
     (lease,) = world.claim(worker)
+    return report_page(world, worker, lease, title, **fields)
+
+
+def report_page(world: World, worker: WorkerRef, lease: LeaseRef, title: str = TEA, **fields: Any) -> Any:
+    """Report a page that is compared with the earlier ones."""
     item = DoneItem(task=lease.task, fence=lease.fence, cid=raw_cid(bytes(lease.fence)), size_bytes=1, **fields)
     task = world.reader.spot_check_tasks(worker, [lease.task])[1][lease.task]
     others = {other.address for other in WORKERS}
@@ -171,7 +175,8 @@ def test_page_is_marked_as_unverified_when_the_funds_are_spent(world: World, lim
     (task,) = world.submit(new_task(reward_wei=REWARD), acceptance="spot-check", **limits)
     fetch(world, ALICE)
     assert fetch(world, BOB, GOLD) is Status.COMPLETED
-    assert world.task(task).detail == "not verified by another fetch: the budget or allowance is spent"
+    cause = "the budget, allowance, wallet or gas limit does not cover it"
+    assert world.task(task).detail == f"not verified by another fetch: {cause}"
     assert (rewards(world), spent(world)) == ({ALICE: 1, BOB: 1}, 2)
 
 
