@@ -157,7 +157,9 @@ def _compose_top_ups(intents: Sequence[Intent], balances: Balances, channels: Ma
     for intent in sorted(intents, key=lambda intent: debts_wei[intent.n]):
         amount_wei = min(missing_wei[intent.n], debts_wei[intent.n] + advance_wei, available_wei)
         if amount_wei < missing_wei[intent.n]:
-            amount_wei -= amount_wei % (intent.reward_wei or 1)  # part of a reward covers no voucher
+            # Part of a reward covers no voucher. A debt may consist of other rewards, so it is not rounded.
+            covered_wei = debts_wei[intent.n] if amount_wei >= debts_wei[intent.n] else 0
+            amount_wei -= (amount_wei - covered_wei) % (intent.reward_wei or 1)
         if amount_wei > 0:
             top_ups.append((intent, amount_wei))
             available_wei -= amount_wei

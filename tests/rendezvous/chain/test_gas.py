@@ -469,6 +469,16 @@ async def test_short_wallet_funds_part_of_a_channel(root: Root) -> None:
     assert root.chain.channel(ROOT, ALICE.address).locked_wei == 5 * REWARD
 
 
+async def test_short_wallet_covers_a_debt_of_unequal_rewards(root: Root) -> None:
+    root.set_wallet(3 * REWARD)
+    await root.world.rounds()
+    for count, reward_wei in ((1, 3 * REWARD // 2), (20, REWARD)):
+        root.submit(count, reward_wei, settle=Settle.CHANNEL)
+        root.world.run_task(ALICE)
+    await root.run(3)
+    assert root.chain.channel(ROOT, ALICE.address).locked_wei == 5 * REWARD // 2
+
+
 async def test_first_channel_leaves_ether_for_other_workers(root: Root) -> None:
     root.set_wallet(40 * REWARD)
     root.submit(100, settle=Settle.CHANNEL)
