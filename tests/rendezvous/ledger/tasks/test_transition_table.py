@@ -49,6 +49,7 @@ from rendezvous.ledger.models.ops import (
     Sweep,
 )
 from rendezvous.ledger.settings import LedgerSettings
+from rendezvous.policy.leases import MIN_LEASE_S
 from rendezvous.policy.pauses import Scope
 from swarm.model import TERMINAL, TRANSITIONS, Actor, Reason, Refusal, RefusalCode, Status, Transition, is_retryable
 from tests.postgres import Postgres
@@ -306,6 +307,7 @@ class LedgerMachine(RuleBasedStateMachine):
             assert 0 < len(assignment.granted) <= free
             for grant in assignment.granted:
                 model = self.tasks[grant.task.id]
+                model.lease_until = self.world.now + MIN_LEASE_S
                 assert model.is_held(assignment.worker, grant.fence, self.world.now)
                 self.leases.append((assignment.worker, LeaseRef(grant.task.id, grant.fence)))
             holds = [
