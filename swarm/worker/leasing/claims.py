@@ -87,8 +87,14 @@ class ClaimPlanner:
         # A root that was just restored grants nothing but offers.
         return not grants or any(grant.via != Via.OFFER for grant in grants)
 
-    def start_batch(self, request: PollRequest, granted: int, now: float, *, working: int, live_workers: int) -> bool:
-        """Decide how long to collect reports before the next poll, and return whether more tasks may be ready."""
+    def start_batch(
+        self, request: PollRequest, granted: int, now: float, *, working: int, live_workers: int, finished: int = 0
+    ) -> bool:
+        """Decide how long to collect reports before the next poll, and return whether more tasks may be ready.
+
+        The poll is sent once half of the worker's tasks have finished, so that the other half covers its round trip.
+        That includes the ``finished`` ones, which ended during the previous poll.
+        """
         self.is_delayed = False
         if self._concurrency.slots:
             self.batch_until, self.low_water = -math.inf, 0
@@ -97,7 +103,7 @@ class ClaimPlanner:
         wants_more = 0 < request.want <= granted and (request.want < request.free or request.limits is None)
         if wants_more and live_workers > 1:
             wait_s = max(wait_s, RAMP_WAIT_S)
-        self.batch_until, self.low_water = now + wait_s, working // 2
+        self.batch_until, self.low_water = now + wait_s, (working + finished) // 2
         return wants_more
 
     def delay_batch(self, request: PollRequest, response: PollResponse, now: float, *, working: int) -> None:

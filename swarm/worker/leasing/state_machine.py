@@ -481,7 +481,12 @@ class StateMachine(LeaseTable):
         if self._claims.are_offers_stale(poll.request, response.grants):
             self.offers.discard_until(poll.sent_at)
         self._poll_soon |= self._claims.start_batch(
-            poll.request, len(response.grants), now, working=self.working, live_workers=self.live_workers
+            poll.request,
+            len(response.grants),
+            now,
+            working=self.working,
+            live_workers=self.live_workers,
+            finished=len(self._leases) - self.working,
         )
         self._claims.delay_batch(poll.request, response, now, working=self.working)
         if self._claims.is_delayed and self._reports.has_push_back:
