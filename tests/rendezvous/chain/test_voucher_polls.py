@@ -62,10 +62,10 @@ async def submit(api: ApiHarness, count: int, **submission: Any) -> dict[str, An
     return response
 
 
-async def claim(worker: Worker, count: int = 1) -> list[dict[str, Any]]:
+async def claim(worker: Worker, count: int = 1, **fields: Any) -> list[dict[str, Any]]:
     async with asyncio.timeout(TEST_TIMEOUT_S):
         while True:
-            if grants := (await worker.poll(want=count, free=count)).get("grants"):
+            if grants := (await worker.poll(want=count, free=count, **fields)).get("grants"):
                 return list(grants)
             await asyncio.sleep(0.1)  # a new root first reads its wallet
 
@@ -267,7 +267,7 @@ async def test_restored_root_adopts_voucher_from_worker(chain: Chain, options: d
             assert await ledger.read(lambda reader: reader.recovery_state().cause) == "voucher"
             assert await ledger.call(ResumePaidWork(who="operator", max_wei=10**18)) is None
             (task,) = (await submit(api, 1))["tasks"]
-            (grant,) = (await alice.poll(offers=[task["id"]]))["grants"]  # by ID, because of the grace period
+            (grant,) = await claim(alice, offers=[task["id"]])  # by ID, because of the grace period
             await alice.poll(done=[alice.done(grant)])
             payload = await poll_for_voucher(alice, payer, 3 * REWARD, lambda payload: True)
             assert (int(payload["cumulative_wei"]), len(payload["tasks"])) == (4 * REWARD, 1)
