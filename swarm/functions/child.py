@@ -130,7 +130,7 @@ class _Runner:
         try:
             args, kwargs = self._read_arguments(codec, request, body)
         except MalformedInput as exc:
-            return Response(Reason.BAD_SPEC, make_encodable(f"the arguments cannot be decoded: {exc}")), b""
+            return Response(Reason.BAD_SPEC, make_encodable(f"the worker rejects the arguments: {exc}")), b""
         self._use_temporary_directory(request.temporary_path)
         directory = None if request.is_initializer else _get_directory()
         try:

@@ -52,8 +52,8 @@ def check_path(path: PurePath, *, privacy: Privacy, is_same_user: bool) -> None:
         raise MalformedInput(f"the worker does not let a Path name its private files, such as {path.name!r}")
     if exists and not is_same_user:
         raise MalformedInput(
-            f"the Path {str(path)!r:.200} exists on a worker that runs as another user; "
-            "send a file with pool.put(path), or pass its name as a string"
+            f"the Path {str(path)!r:.200} names the worker's own file, which is only for callers with its home "
+            "directory; to send your file, pass pool.put(path)"
         )
 
 

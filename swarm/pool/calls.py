@@ -168,7 +168,8 @@ class CallBuilder:
         if path is not None:
             self._has_reported_path = True
             _log.warning(
-                "%s() gets the path %r, but its content stays on this machine.\nTo send it, pass pool.put(path).",
+                "%s() gets the path %r, but its content stays on this machine.\n"
+                "A worker looks for it on its own disk. To send it, pass pool.put(path).",
                 definition.name,
                 str(path),
             )

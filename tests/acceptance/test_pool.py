@@ -246,7 +246,7 @@ def test_path_names_a_workers_file_only_for_the_same_user(pool, shared, tmp_path
     for config in (tmp_path / "another user", diary / "read-only"):
         monkeypatch.setenv("XDG_CONFIG_HOME", str(config))
         for value in (diary, tmp_path, PurePosixPath(diary), {"nested": [diary]}):
-            assert "runs as another user" in str(failure(pool.submit(tasks.echo, value)))
+            assert "names the worker's own file" in str(failure(pool.submit(tasks.echo, value)))
         assert result(pool.submit(tasks.echo, tmp_path / "missing")) == [[tmp_path / "missing"], {}]
         assert result(pool.submit(tasks.describe, pool.put(diary)))[0] == "diary.txt"
 
