@@ -13,7 +13,7 @@ from swarm.content.manifest import Manifest
 
 __all__: list[str] = []
 
-VERSIONS: Final[Mapping[str, str]] = {"scrape": "3", "crawl-page": "4"}
+VERSIONS: Final[Mapping[str, str]] = {"scrape": "4", "crawl-page": "5"}
 
 
 def find_other_version(manifest: Manifest) -> str | None:
