@@ -11,7 +11,7 @@ RUN SWARM_VENV=/opt/swarm scripts/setup \
     && /opt/swarm/bin/python -m pip wheel --no-deps --no-build-isolation --wheel-dir /wheel . \
     && /opt/swarm/bin/uv pip sync --python /opt/swarm --require-hashes --compile-bytecode locks/root.txt \
     && /opt/swarm/bin/python -m pip install --no-deps /wheel/*.whl \
-    && /opt/swarm/bin/python -m pip uninstall --yes uv pip
+    && /opt/swarm/bin/python -m pip uninstall --yes pip
 
 FROM debian:13-slim
 RUN apt-get update \
