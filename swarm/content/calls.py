@@ -3,14 +3,15 @@
 Each call is one task without URLs. Each function has its own kind, and the task requires the function's version in
 ``requires.versions``. The result has one outcome with one record, which ``swarm.content.serialization`` encodes.
 
-A pool's local worker is the exception: it runs any function of its program, under ``LOCAL_KIND``.
+There are two exceptions. A pool's local worker runs any function of its program, under ``LOCAL_KIND``. A worker with
+``--accept-code`` runs any function whose code comes with the call, under ``CODE_KIND``.
 """
 
 from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Final
 
 import msgspec
@@ -23,8 +24,11 @@ from swarm.wire.workers import Resources
 __all__: list[str] = []
 
 KIND_PREFIX: Final = "fn."
-#: A function's name always has a dot, so no function has this kind.
+#: A function's name always has a dot, so no function has these kinds.
 LOCAL_KIND: Final = KIND_PREFIX + "local"
+CODE_KIND: Final = KIND_PREFIX + "code"
+#: A worker with such labels accepts code only from the requesters that they name.
+SENDER_LABEL_PREFIX: Final = "code-from:"
 #: The names of the module that a program runs. ``multiprocessing`` uses the second one in its children.
 MAIN_NAMES: Final = ("__main__", "__mp_main__")
 #: The key of the return value in a result's record.
@@ -38,12 +42,12 @@ _PLAIN_NAME: Final = re.compile(r"[a-z0-9_.]{1,37}")
 
 
 class Location(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Where a local child process finds a function."""
+    """Where a child process finds a function."""
 
     module: str
     #: The function's qualified name in the module.
     name: str
-    #: The module's file as a URL, if the program runs it as ``__main__``.
+    #: The module's file, if the program runs it as ``__main__``: a URL, or a file name in a bundle.
     main_file: str | None = None
     #: That file was run by its path, so it may have no name under which it can be imported.
     is_script: bool = False
@@ -57,6 +61,18 @@ class LocalCall(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     location: Location
     #: The version of a task function. Other functions have none.
     version: str | None = None
+
+
+class SentCode(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The code of a call."""
+
+    #: An input in the format of ``swarm.code.bundle``. Its CID is the code's version.
+    bundle: ContentRef
+    location: Location
+    #: The version of a task function. Other functions have none.
+    version: str | None = None
+    #: The program's command line, if its modules read that.
+    argv: tuple[str, ...] = ()
 
 
 class Call(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -91,11 +107,13 @@ class Call(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     local: LocalCall | None = None
     #: Lets paths among the arguments name files of a worker that runs as the same user (``swarm.functions.paths``).
     signature: str | None = None
+    code: SentCode | None = None
 
     @property
     def is_task(self) -> bool:
-        """True if the function has the ``task`` decorator. Only a local pool runs others."""
-        return self.local is None or self.local.version is not None
+        """True if the function has the ``task`` decorator. A worker with ``--tasks`` runs no others."""
+        origin = self.local or self.code
+        return origin is None or origin.version is not None
 
     @property
     def inputs(self) -> tuple[ContentRef, ...]:
@@ -103,6 +121,8 @@ class Call(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         refs = [ContentRef(file.cid, file.size_bytes) for file in self.files]
         if isinstance(self.arguments, ContentRef):
             refs.append(self.arguments)
+        if self.code is not None:
+            refs.append(self.code.bundle)
         if self.initializer is not None:
             refs += self.initializer.inputs
         return tuple(dict.fromkeys(refs))
@@ -119,6 +139,12 @@ def name_kind(function: str) -> str:
 def is_call(kind: str, *, has_urls: bool) -> bool:
     """Return whether a task calls a ``@swarm.task`` function. A plugin may have such a kind, but with URLs."""
     return not has_urls and kind.startswith(KIND_PREFIX)
+
+
+def accepts_sender(labels: Iterable[str], requester: str | None) -> bool:
+    """Return whether a worker that offers ``CODE_KIND``, and has these labels, accepts a requester's code."""
+    names = {label.removeprefix(SENDER_LABEL_PREFIX) for label in labels if label.startswith(SENDER_LABEL_PREFIX)}
+    return requester is not None and (not names or requester in names)
 
 
 def list_functions(kinds: Mapping[str, str]) -> dict[str, str]:

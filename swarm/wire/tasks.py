@@ -202,6 +202,8 @@ class TaskBody(Response, frozen=True):
     login_evidence: LoginEvidence | None = None
     #: The User-Agent with which that session was opened.
     login_agent: str | None = None
+    #: The requester, if the task has code and the operator allows that requester to send it. Only the root sets this.
+    code_sender: str | None = None
 
     @property
     def url(self) -> str:

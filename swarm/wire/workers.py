@@ -99,6 +99,8 @@ class KindSupport(Response, frozen=True):
     workers: int
     #: The number of them that must be upgraded before they can exchange a call's values in the binary encoding.
     outdated: int
+    #: For the kind of calls that bring their code: the operator allows this requester to submit them.
+    may_send_code: bool = False
 
 
 DUPLICATE_IDENTITY: Final = Stall(
