@@ -29,13 +29,15 @@ from swarm.functions.modules import import_definitions, import_function
 from swarm.functions.paths import check_path, is_signed
 from swarm.model import Reason
 from swarm.process.frames import encode_frame, read_frame
-from swarm.process.platform import keep_freed_memory, kill_group_on_close, set_process_name
+from swarm.process.platform import keep_freed_memory, kill_group_on_close, lower_priority, set_process_name
 
 if TYPE_CHECKING:
     import asyncio
 
 __all__: list[str] = []
 
+#: A shared worker's functions get about a tenth of a core that its owner's programs also want.
+NICENESS: Final = 10
 _MESSAGES: Final = msgspec.json.Decoder(Setup | Request)
 
 
@@ -45,6 +47,7 @@ def main(lifeline: int, stop: int, path: list[str], argv: list[str]) -> None:
     with open(os.devnull, "rb") as null:
         os.dup2(null.fileno(), 0)
     if stop == NO_DESCRIPTOR:
+        lower_priority(NICENESS)
         sys.stdout.reconfigure(line_buffering=True, errors="backslashreplace")  # type: ignore[union-attr]
     else:
         sys.path[:] = path

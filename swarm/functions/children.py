@@ -21,6 +21,7 @@ from swarm.functions.messages import Imported, Offered, Privacy, Setup
 from swarm.functions.output import Output
 from swarm.functions.process import ChildDied, ChildProcess
 from swarm.functions.resources import Machine, Reservations, describe_machine
+from swarm.functions.watch import Limits, Watch
 from swarm.model import Reason
 from swarm.process.platform import read_resident_bytes
 from swarm.process.settings import ENVIRONMENT_PREFIX
@@ -40,6 +41,10 @@ _MEASURE_INTERVAL_S: Final = 0.01
 _SERVICE_VARIABLES: Final = ("NOTIFY_SOCKET", "CREDENTIALS_DIRECTORY")
 
 log = structlog.get_logger()
+
+
+class _ImportKilled(ConfigurationError):
+    """A child exceeded a limit while it imported the modules."""
 
 
 @attrs.frozen(kw_only=True)
@@ -83,13 +88,15 @@ class Children:
 
     Attributes:
         functions: The functions that the first child found.
+        watch: Enforces the owner's limits.
     """
 
     def __init__(
-        self, targets: Sequence[str], machine: Machine, environment: Mapping[str, str], privacy: Privacy
+        self, targets: Sequence[str], machine: Machine, environment: Mapping[str, str], privacy: Privacy, limits: Limits
     ) -> None:
         self.capacity: Final = machine.capacity
         self.functions: tuple[Offered, ...] = ()
+        self.watch: Final = Watch(limits, self._is_idle)
         self._machine: Final = machine
         self._setup: Final = Setup(tuple(targets), privacy=privacy)
         self._environment: Final = environment
@@ -113,13 +120,12 @@ class Children:
         while self._idle:
             await self._idle.pop().process.aclose()
 
-    async def stop_idle_children(self, scope: trio.CancelScope) -> None:
-        """Stop each child that has been idle for too long, until the scope is cancelled."""
-        with scope:
-            while True:
-                await trio.sleep(MAX_IDLE_S / 10)
-                while expired := [child for child in self._idle if child.expires_at <= trio.current_time()]:
-                    await self._evict(expired[0])
+    async def stop_idle_children(self) -> None:
+        """Stop each child that has been idle for too long, until cancelled."""
+        while True:
+            await trio.sleep(MAX_IDLE_S / 10)
+            while expired := [child for child in self._idle if child.expires_at <= trio.current_time()]:
+                await self._evict(expired[0])
 
     @asynccontextmanager
     async def borrow(self, needs: Needs) -> AsyncIterator[ChildProcess]:
@@ -146,13 +152,16 @@ class Children:
         finally:
             self._reservations.release(resources)
 
+    def _is_idle(self, process: ChildProcess) -> bool:
+        return any(child.process is process for child in self._idle)
+
     async def _take_idle(self, needs: Needs) -> _Child | None:
         def is_usable(child: _Child) -> bool:
             return child.resources == needs.resources and child.process.owner in (needs.owner, None)
 
         while usable := list(filter(is_usable, reversed(self._idle))):
             child = max(usable, key=lambda child: child.process.owner == needs.owner)
-            if not child.process.has_output:
+            if child.process.is_running and not child.process.has_output:
                 self._idle.remove(child)
                 return child
             await self._evict(child)  # it died between calls, so no call is to blame
@@ -201,6 +210,8 @@ class Children:
             if starter is not None:
                 return ChildProcess(partial(launch_in_program, starter, variables), keeps_files=True)
             process, _ = await self._start_own(variables)
+        except _ImportKilled as exc:
+            raise TaskFailed(Reason.CRASHED, str(exc)) from exc
         except (ConfigurationError, OSError) as exc:
             log.warning("child_not_started", reason=str(exc), todo=getattr(exc, "hint", None))
             raise TaskFailed(Reason.CRASHED, "the worker could not start a child process; see its log") from exc
@@ -212,11 +223,13 @@ class Children:
             child = ChildProcess(partial(launch_own, {**self._environment, **variables}), output=output)
         except OSError as exc:
             raise ConfigurationError(f"--tasks: cannot start a child process: {exc.strerror}") from exc
+        self.watch.add(child)
         try:
             return child, await import_functions(child, self._setup)
         except ChildDied:
             await child.aclose()
-            raise ConfigurationError(f"--tasks: the process that imports the modules {child.describe_exit()}") from None
+            error = ConfigurationError if child.kill_reason is None else _ImportKilled
+            raise error(f"--tasks: the process that imports the modules {child.describe_exit()}") from None
         except BaseException:
             await child.aclose()
             raise
@@ -259,16 +272,23 @@ async def import_functions(child: ChildProcess, setup: Setup) -> tuple[Offered, 
 
 @asynccontextmanager
 async def open_children(
-    targets: Sequence[str], size: int, environment: Mapping[str, str], *, privacy: Privacy | None = None
+    targets: Sequence[str],
+    size: int,
+    environment: Mapping[str, str],
+    *,
+    privacy: Privacy | None = None,
+    limits: Limits | None = None,
 ) -> AsyncIterator[Children]:
     """Open a pool whose children import ``targets``. Without targets, it starts no process.
 
     Raises:
         ConfigurationError: The modules cannot be imported.
     """
-    children = Children(targets, describe_machine(size, environment), environment, privacy or Privacy())
+    limits = limits or Limits()
+    machine = describe_machine(size, environment, limits.memory_bytes)
+    children = Children(targets, machine, environment, privacy or Privacy(), limits)
     scope = trio.CancelScope()
-    trio.lowlevel.spawn_system_task(children.stop_idle_children, scope)  # a nursery would wrap the worker's errors
+    trio.lowlevel.spawn_system_task(_supervise, children, scope)  # a nursery would wrap the worker's errors
     try:
         if targets:
             await children.start()
@@ -276,6 +296,13 @@ async def open_children(
     finally:
         scope.cancel()
         await children.aclose()
+
+
+async def _supervise(children: Children, scope: trio.CancelScope) -> None:
+    with scope:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(children.stop_idle_children)
+            nursery.start_soon(children.watch.run)
 
 
 def remove_secrets(environment: Mapping[str, str], invite: str | None) -> dict[str, str]:

@@ -9,7 +9,7 @@ import signal
 import socket
 import subprocess
 from collections.abc import Callable, Mapping
-from typing import Final
+from typing import Final, NamedTuple
 
 from swarm.functions.interpreter import start_interpreter
 
@@ -25,11 +25,20 @@ _STDERR: Final = 2
 
 #: Waits for the process to exit if its argument is true, kills its group, and returns its exit code if that is known.
 Kill = Callable[[bool], int | None]
+
+
+class Launched(NamedTuple):
+    """A started child. Its ``pid`` leads a new session, and is known only if the worker has started it itself."""
+
+    kill: Kill
+    pid: int | None = None
+
+
 #: Takes the child's ends of its connection, its lifeline and, if its output is captured, the pipe for that.
-Launch = Callable[[int, int, int | None], Kill]
+Launch = Callable[[int, int, int | None], Launched]
 
 
-def launch_own(environment: Mapping[str, str], connection: int, lifeline: int, output: int | None) -> Kill:
+def launch_own(environment: Mapping[str, str], connection: int, lifeline: int, output: int | None) -> Launched:
     """Start a child of this process."""
     process = start_interpreter(connection, lifeline, environment, output=_STDERR if output is None else output)
 
@@ -43,12 +52,12 @@ def launch_own(environment: Mapping[str, str], connection: int, lifeline: int, o
             process.wait(KILL_TIMEOUT_S)
         return process.returncode
 
-    return kill
+    return Launched(kill, process.pid)
 
 
 def launch_in_program(
     address: str, variables: Mapping[str, str], connection: int, lifeline: int, _output: int | None
-) -> Kill:
+) -> Launched:
     """Ask the pool that listens at an address for a child. ``swarm.pool.starter`` describes the exchange."""
     with contextlib.ExitStack() as cleanup:
         control = cleanup.enter_context(socket.socket(socket.AF_UNIX))
@@ -64,4 +73,4 @@ def launch_in_program(
             return int(control.recv(16))
         return None
 
-    return kill
+    return Launched(kill)

@@ -45,6 +45,8 @@ class ChildProcess:
         owner: The pool that has started or initialised it, if any. It runs no other pool's calls.
         calls_left: The number of calls after which it is replaced.
         pid: Its process ID, once it has imported a function.
+        launched_pid: The ID of the process that the launcher has started, which may be an ancestor of that one.
+        kill_reason: The limit that it was killed for, if any.
     """
 
     def __init__(self, launch: Launch, *, output: Output | None = None, keeps_files: bool = False) -> None:
@@ -52,6 +54,7 @@ class ChildProcess:
         self.owner: str | None = None
         self.calls_left = math.inf
         self.pid = 0
+        self.kill_reason: str | None = None
         self._output = output
         self._keeps_files = keeps_files
         #: The temporary directory of the current or next call, and those in which first calls have left files.
@@ -67,7 +70,7 @@ class ChildProcess:
             own_ends.callback(os.close, write_end)
             child_ends.callback(os.close, lifeline)
             printed = None if output is None else output.open(own_ends, child_ends)
-            self._kill = launch(connection.fileno(), lifeline, printed)
+            self._kill, self.launched_pid = launch(connection.fileno(), lifeline, printed)
             self._descriptors = own_ends.pop_all()
         self._socket.setblocking(False)
 
@@ -95,6 +98,11 @@ class ChildProcess:
     def take_output(self) -> str:
         """Return the end of what the process has printed since the last call of this method."""
         return "" if self._output is None else self._output.take()
+
+    @property
+    def is_running(self) -> bool:
+        """True until the worker closes or kills the process."""
+        return self._socket.fileno() >= 0 and self.kill_reason is None
 
     @property
     def has_output(self) -> bool:
@@ -172,6 +180,8 @@ class ChildProcess:
 
     def describe_exit(self) -> str:
         """Describe how a closed process ended, such as ``exited with code 3``."""
+        if self.kill_reason is not None:
+            return f"was killed because {self.kill_reason}"
         code = self._exit_code
         if code is None:
             return "ended"

@@ -51,12 +51,15 @@ class Machine:
         return {} if self.default_threads is None else dict.fromkeys(THREAD_VARIABLES, str(self.default_threads))
 
 
-def describe_machine(processes: int, environment: Mapping[str, str]) -> Machine:
+def describe_machine(processes: int, environment: Mapping[str, str], max_memory_bytes: int | None = None) -> Machine:
     """Describe this machine. It offers one core for each process."""
     gpus = _list_gpus(environment)[:MAX_SLOTS]
     has_own_limit = any(name in environment for name in THREAD_VARIABLES)
+    memory_bytes = read_memory_limit()
+    if max_memory_bytes is not None:
+        memory_bytes = min(memory_bytes, max_memory_bytes)
     return Machine(
-        capacity=Resources(processes, read_memory_limit(), len(gpus)),
+        capacity=Resources(processes, memory_bytes, len(gpus)),
         gpus=tuple(gpus),
         default_threads=None if has_own_limit else max(1, count_cores() // processes),
     )

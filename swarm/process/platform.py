@@ -18,6 +18,8 @@ from typing import Final
 __all__: list[str] = []
 
 _IS_LINUX: Final = sys.platform == "linux"
+#: Linux accepts one unprivileged change to an autogroup per this interval, across the whole system.
+_AUTOGROUP_INTERVAL_S: Final = 0.1
 _PARENT_CHECK_INTERVAL_S: Final = 0.2
 _PR_SET_PDEATHSIG: Final = 1
 _PR_SET_NAME: Final = 15
@@ -112,6 +114,33 @@ def read_resident_bytes(pid: int) -> int | None:
         with contextlib.suppress(OSError):  # /proc is not mounted
             return int(Path(f"/proc/{pid}/statm").read_bytes().split()[1]) * os.sysconf("SC_PAGE_SIZE")
     return None
+
+
+def lower_priority(niceness: int) -> None:
+    """Raise the niceness of this process, which must have its own session, and of its future descendants.
+
+    Linux can share the CPU equally among sessions (see "The autogroup feature" in sched(7)). A process's niceness then
+    counts only within its session, so the session gets it too.
+    """
+    niceness = max(niceness, os.getpriority(os.PRIO_PROCESS, 0))
+    os.setpriority(os.PRIO_PROCESS, 0, niceness)
+    if _IS_LINUX and not _set_session_niceness(niceness):
+        threading.Thread(target=_retry_session_niceness, args=(niceness,), name="autogroup", daemon=True).start()
+
+
+def _set_session_niceness(niceness: int) -> bool:
+    """Return False if it must be tried again."""
+    try:
+        with open("/proc/self/autogroup", "r+b", buffering=0) as file:
+            os.write(file.fileno(), b"%d" % niceness)
+    except OSError as exc:  # the kernel may lack the feature
+        return not isinstance(exc, BlockingIOError)
+    return True
+
+
+def _retry_session_niceness(niceness: int) -> None:
+    while not _set_session_niceness(niceness):
+        time.sleep(_AUTOGROUP_INTERVAL_S)
 
 
 def schedule_as_batch(pid: int) -> None:

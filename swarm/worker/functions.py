@@ -15,6 +15,7 @@ from swarm.executors.registry import Executors, load_executors
 from swarm.functions.children import Children, open_children, remove_secrets
 from swarm.functions.executor import LocalExecutor, build_executors
 from swarm.functions.messages import Privacy
+from swarm.functions.watch import Limits
 from swarm.process.platform import count_cores
 from swarm.protocol.signing import JoinLink
 from swarm.wire.enrolment import MAX_KINDS
@@ -40,7 +41,8 @@ async def open_executors(
     targets = [os.fspath(target) for target in settings.tasks]
     environment = remove_secrets(os.environ, link.invite)
     privacy = Privacy(os.fsencode(settings.data.expanduser().resolve()), settings.send_output)
-    async with open_children(targets, size, environment, privacy=privacy) as children:
+    limits = Limits(memory_bytes=settings.max_memory_bytes)
+    async with open_children(targets, size, environment, privacy=privacy, limits=limits) as children:
         functions = build_executors(children)
         local = {LOCAL_KIND: LocalExecutor(children)} if settings.local_pool else {}
         executors = load_executors({**functions, **local, **(extra or {})})

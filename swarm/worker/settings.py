@@ -247,6 +247,12 @@ class WorkerSettings:
         parse=count(1, MAX_SLOTS),
         unit="one per core",
     )
+    max_memory_bytes: int | None = setting(
+        "memory limit for all processes that run functions together, such as 4GB; above it, the largest is killed",
+        option="max-memory",
+        default=None,
+        parse=bytes_size,
+    )
     send_output: bool = setting(
         "send the end of what each function prints to its caller, with secrets masked", default=False, parse=switch
     )

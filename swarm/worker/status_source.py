@@ -152,6 +152,8 @@ def _list_limits(settings: WorkerSettings) -> Iterator[str]:
         requests = resolve_concurrency(settings, {}).requests
         yield f"{requests} requests at once{' (raise ulimit -n for more)' if requests < settings.concurrency else ''}"
     yield f"{format_bytes(settings.max_disk_bytes)} of disk"
+    if settings.max_memory_bytes is not None:
+        yield f"{format_bytes(settings.max_memory_bytes)} of memory for functions"
     rate = settings.bandwidth_bytes_per_s
     yield "any bandwidth" if rate is None else f"{format_bytes(rate)}/s"
     if settings.monthly_traffic_bytes is not None:

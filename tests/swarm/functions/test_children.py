@@ -65,9 +65,9 @@ class Caller:
 
 
 @asynccontextmanager
-async def open_caller(directory, *targets, size=1, environment=os.environ):
+async def open_caller(directory, *targets, size=1, environment=os.environ, limits=None):
     baseline = Baseline()
-    async with open_children(targets or [SAMPLES], size, environment) as children:
+    async with open_children(targets or [SAMPLES], size, environment, limits=limits) as children:
         yield Caller(children, directory)
     assert baseline.list_new_processes() == []
 
