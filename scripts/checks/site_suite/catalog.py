@@ -3,6 +3,7 @@
 from .django_sites import Machina, Oscar
 from .evershop import EverShop
 from .file_sites import Autoindex, Cgit, HttpServer, Manual
+from .hugo import Hugo
 from .node_sites import Docusaurus, NextJs, VitePress
 from .php_sites import Adminer, DokuWiki, LoggedInWordPress, MediaWiki, WordPress
 from .python_sites import Datasette, DjangoAdmin, Pelican, Sphinx, Trac
@@ -31,6 +32,7 @@ SITES = {
         Machina(),
         EverShop(),
         Docusaurus(),
+        Hugo(),
         TableWidget("bootstrap-table", "bootstrap-table@1.28.0", "bootstrap@5.3.9", "jquery@4.1.0"),
         TableWidget("gridjs", "gridjs@6.2.0"),
         TableWidget("tabulator", "tabulator-tables@6.7.1"),

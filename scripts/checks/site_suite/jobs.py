@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable
 
 from .content import ITEMS, PASSWORD, Item, make_date, make_items, make_manual_page, make_text
 from .evershop import CATEGORIES
+from .hugo import POSTS
 from .php_sites import WordPress
 from .site import ORIGIN
 from .table_sites import TABLE_ROWS
@@ -366,6 +367,32 @@ def list_docusaurus_jobs() -> list[Job]:
     ]
 
 
+def list_hugo_jobs() -> list[Job]:
+    newest, third = POSTS[-1], POSTS[-3]
+    listed = "/posts/ --next 'a[aria-label=Next]'"
+    links = make_rows(POSTS, title="{title}", url=ORIGIN + "/posts/{number}/")
+    return [
+        Job("article", "/ --auto article", make_rows(POSTS, title="{title}", date="{date}", text=join_text)),
+        Job("list", f"{listed} --auto list", links),
+        Job("example-list", f"{listed} {format_examples(title=third['title'])}", make_rows(POSTS, title="{title}")),
+        Job(
+            "example-post",
+            f"/posts/{newest['number']}/ {format_examples(title=newest['title'], text=newest['paragraphs'][0])}",
+            make_rows(POSTS, title="{title}", text=lambda item: item["paragraphs"][0]),
+        ),
+        Job(
+            "fields",
+            "/ -e 'title=main h1::text' -e 'text=main > p text:' -e 'date=time text:' --require date",
+            make_rows(POSTS, title="{title}", text=lambda item: item["paragraphs"][0]),
+        ),
+        Job(
+            "markdown",
+            "/ --markdown -e 'date=time text:' --require date",
+            make_rows(POSTS, _url=ORIGIN + "/posts/{number}/", markdown=find_text("All rights reserved")),
+        ),
+    ]
+
+
 def list_widget_jobs(button: str) -> list[Job]:
     """Return jobs for a table that a script draws, with a pager."""
     row = TABLE_ROWS[0]
@@ -403,6 +430,7 @@ JOBS = {
     "machina": list_machina_jobs(),
     "evershop": list_evershop_jobs(),
     "docusaurus": list_docusaurus_jobs(),
+    "hugo": list_hugo_jobs(),
     "bootstrap-table": list_widget_jobs('a[aria-label="next page"]'),
     "gridjs": list_widget_jobs('button[aria-label="Next"]'),
     "tabulator": [
