@@ -23,7 +23,16 @@ from urllib.parse import urlsplit
 import attrs
 import click
 
-from rendezvous.commands.base import apply, duration_of, find_data_directory, options, print_text, read_ledger
+from rendezvous.commands.base import (
+    apply,
+    check_owner_name,
+    duration_of,
+    find_data_directory,
+    options,
+    print_text,
+    read_ledger,
+    warn_unknown_owner,
+)
 from rendezvous.commands.help import OPTION_SECTIONS, Sections
 from rendezvous.policy.recovery import RecoveryWaits
 from rendezvous.settings import RootSettings
@@ -368,26 +377,30 @@ def keys() -> None:
     examples=[
         ("create a key for alice", "swarm-root keys add requester alice"),
         ("also let her spend up to 0.5 ETH", "swarm-root keys add requester alice --allowance 0.5eth"),
+        ("also let her send code to workers", "swarm-root keys add requester alice --allow-code"),
         ("add an operator", "swarm-root keys add operator bob"),
     ],
 )
 @click.argument("role", type=click.Choice(["requester", "operator"]))
 @click.argument("name")
 @click.option("--allowance", metavar="AMOUNT", help="Total that the requester may spend on rewards, such as 0.5eth.")
+@click.option("--allow-code", is_flag=True, help="Also allow NAME to send code, like 'swarm-root code allow NAME'.")
 @options("data", "ledger")
-def add_key(settings: RootSettings, role: str, name: str, allowance: str | None) -> None:
+def add_key(settings: RootSettings, role: str, name: str, allowance: str | None, allow_code: bool = False) -> None:
     """Create an API key and print it.
 
-    The key is shown only once. It replaces NAME's previous key for this role. NAME keeps any existing allowance.
+    The key is shown only once. It replaces NAME's previous key for this role. NAME keeps any existing allowance,
+    and any permission to send code.
     """
     from rendezvous.api.http.auth import digest_of, new_key
     from rendezvous.api.tls import find_certificate_key
+    from rendezvous.ledger.code_senders import AllowCode
     from rendezvous.ledger.models.admin_ops import PutKey, SetAllowance
     from rendezvous.ledger.models.ops import Op
+    from rendezvous.wiring import OPERATOR
     from swarm.eth.amounts import parse_wei
 
-    if not (name.isprintable() and 0 < len(name) <= 64):
-        raise ConfigurationError("NAME must be 1 to 64 printable characters")
+    check_owner_name(name)
     directory = find_data_directory(settings)
     key = new_key(Role(role))
     ops: list[Op] = []
@@ -395,9 +408,13 @@ def add_key(settings: RootSettings, role: str, name: str, allowance: str | None)
         if role != Role.REQUESTER:
             raise ConfigurationError("operators do not need an allowance", hint="remove --allowance")
         ops.append(SetAllowance(owner=name, amount_wei=parse_wei(allowance)))
+    if allow_code:
+        ops.append(AllowCode(owner=name, who=OPERATOR))
     replaced = apply(settings, *ops, PutKey(digest=digest_of(key), role=Role(role), owner=name))
     click.echo(key)
     print_text(f"created a key for {role} {name}; it will not be shown again", err=True)
+    if allow_code:
+        print_text(f"{name} may send code to workers that have --accept-code", err=True)
     if replaced:
         print_text(f"the previous key of {role} {name} is revoked", err=True)
     if key_id := find_certificate_key(directory):
@@ -452,7 +469,7 @@ def change_allowance(settings: RootSettings, name: str, amount: str | None, gas:
     amounts = (show_wei(view.granted_wei), show_wei(view.spent_wei), show_wei(view.left_wei))
     print_text("{}\tallowance {}\tspent or reserved {}\tleft {}".format(name, *amounts))
     print_text(f"the gas for {name}'s tasks is limited to {show_wei(view.daily_gas_wei)} a day", err=True)
-    _warn_unknown_owner(settings, name)
+    warn_unknown_owner(settings, name)
 
 
 @keys.command(
@@ -484,7 +501,7 @@ def change_storage_limit(settings: RootSettings, name: str, size: str | None) ->
         print_text(f"{name}\tstored {format_bytes(used_bytes)}\tunlimited")
     else:
         print_text(f"{name}\tstored {format_bytes(limit.used_bytes)}\tlimit {format_bytes(limit.limit_bytes)}")
-    _warn_unknown_owner(settings, name)
+    warn_unknown_owner(settings, name)
 
 
 def _parse_storage_limit(size: str) -> int | None:
@@ -494,11 +511,6 @@ def _parse_storage_limit(size: str) -> int | None:
         if (limit_bytes := bytes_size(size)) <= sys.maxsize:  # the ledger stores 64-bit integers
             return limit_bytes
     raise ConfigurationError(f"{size!r} is not a valid size", hint="pass a size such as 500MB or 10GiB, or 'unlimited'")
-
-
-def _warn_unknown_owner(settings: RootSettings, name: str) -> None:
-    if all(key.owner != name for key in read_ledger(settings, lambda reader: reader.api_keys())):
-        print_text(f"warning: {name} has no key; check the name with: swarm-root keys list", err=True)
 
 
 @keys.command(name="list", examples=[("list all keys", "swarm-root keys list")])
@@ -558,13 +570,15 @@ def _import_commands() -> Iterable[click.Command]:
     """Import the commands that are defined in other modules. ``run`` starts faster without them."""
     from rendezvous.commands import backup, operate
     from rendezvous.commands.channel import channel
+    from rendezvous.commands.code import code
     from rendezvous.commands.contract import contract
     from rendezvous.commands.ledger import migrate
     from rendezvous.commands.money import deposit, wallet, withdraw
     from rendezvous.commands.recovery import recovery
     from rendezvous.commands.trust import trust
 
-    return trust, wallet, deposit, withdraw, contract, channel, migrate, recovery, *backup.COMMANDS, *operate.COMMANDS
+    payments = (wallet, deposit, withdraw, contract, channel)
+    return trust, code, *payments, migrate, recovery, *backup.COMMANDS, *operate.COMMANDS
 
 
 cli.import_commands = _import_commands

@@ -55,7 +55,7 @@ from rendezvous.ledger.models.base import WorkerFacts, WorkerRef
 from rendezvous.ledger.models.ops import LedgerEvent, SaveWorkerStatus, SeenWorker
 from rendezvous.ledger.trust import PutTrustedInvite, ReleaseUntrusted
 from rendezvous.policy.alarms import AlarmRules
-from rendezvous.policy.eligibility import Requirements, check_requirements
+from rendezvous.policy.eligibility import Requirements, check_capabilities
 from rendezvous.robots.cache import MAX_WAIT_S, RobotsCache
 from rendezvous.robots.outages import Outages
 from rendezvous.robots.store import RobotsStore
@@ -290,8 +290,8 @@ async def _create_vouchers(
 
 
 def fits(facts: WorkerFacts, kind: str, requires: Requires) -> bool:
-    """Return whether a worker meets a task's requirements, ignoring rules that depend on the host or history."""
-    return check_requirements(Requirements(tier="", kind=kind, requires=requires), facts) is None
+    """Return whether a worker meets a task's requirements, ignoring rules that depend on its host, owner or history."""
+    return check_capabilities(Requirements(tier="", kind=kind, requires=requires), facts) is None
 
 
 def _get_cached_rules(robots: RobotsCache, url: str) -> str | None:

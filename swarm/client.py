@@ -342,10 +342,26 @@ class Client(ScheduleCalls, OpenJobCalls):
         """Return your role, your allowance for rewards, your storage limit, and the chain's current base fee."""
         return self._connection.call("GET", "/v1/account", AccountView)
 
-    def kind_support(self, kind: str) -> KindSupport | None:
-        """Count the online workers that run a kind of task. Return None if the root is too old to tell."""
+    def kind_support(
+        self, kind: str, *, labels: Iterable[str] = (), version: str | None = None, trusted: bool = False
+    ) -> KindSupport | None:
+        """Count the online workers that could run a kind of task for you. Return None if the root is too old to tell.
+
+        For calls that bring their code, only the workers that accept your code count.
+
+        Args:
+            kind: The task kind.
+            labels: Count only workers that have all of these labels.
+            version: Count only workers that have this version of the kind.
+            trusted: Count only workers that the operator trusts.
+        """
+        params: dict[str, str | list[str]] = {"label": list(labels)}
+        if version is not None:
+            params["version"] = version
+        if trusted:
+            params["trusted"] = "true"
         try:
-            return self._connection.call("GET", f"/v1/kinds/{quote(kind, safe='')}", KindSupport)
+            return self._connection.call("GET", f"/v1/kinds/{quote(kind, safe='')}", KindSupport, params=params)
         except ApiError as exc:
             if exc.status not in UNSUPPORTED_STATUSES:
                 raise

@@ -250,6 +250,8 @@ class Reason(enum.StrEnum):
     CRASHED = "crashed"
     #: A pool's initializer raised an exception, or its local process could not import the function.
     SETUP_FAILED = "setup_failed"
+    #: The call brings its own code, and the operator has withdrawn the requester's permission to send code.
+    CODE_DENIED = "code_denied"
 
 
 #: The uses of content that a site can opt out of, as Content Signals names them.

@@ -216,11 +216,21 @@ def _parse_queries(route: Route, request: web.Request) -> dict[str, Any] | Refus
             return Refusal(RefusalCode.BAD_REQUEST, f"unknown query parameter {name[:40]!r}; {hint}")
     values: dict[str, Any] = {}
     for query in route.queries:
-        value = _parse_query(query, request.query.get(query.name))
+        if query.max_items is None:
+            value = _parse_query(query, request.query.get(query.name))
+        else:
+            value = _parse_repeated_query(query, request.query.getall(query.name, []), query.max_items)
         if isinstance(value, Refusal):
             return value
         values[query.name] = value
     return values
+
+
+def _parse_repeated_query(query: Query, texts: list[str], max_items: int) -> Any:
+    if len(texts) > max_items:
+        return Refusal(RefusalCode.BAD_REQUEST, f"{query.name} can be given at most {max_items} times")
+    values = tuple(_parse_query(query, text) for text in texts)
+    return next((value for value in values if isinstance(value, Refusal)), values)
 
 
 def _parse_query(query: Query, text: str | None) -> Any:

@@ -212,7 +212,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     Route("POST", "/v1/schedules/{id}/deliver", schedules.deliver, roles=_OWNER, body_optional=True),
     Route("GET", "/v1/search", search.search, roles=_OWNER, queries=(search.TEXT,)),
     Route("GET", "/v1/account", account.account, roles=_OWNER),
-    Route("GET", "/v1/kinds/{kind}", kinds.kind_support, roles=_OWNER),
+    Route("GET", "/v1/kinds/{kind}", kinds.kind_support, roles=_OWNER, queries=kinds.QUERIES),
     Route("GET", "/v1/content/{cid}", content.content, roles=_OWNER, media="application/vnd.ipld.raw"),
     Route(
         "POST",

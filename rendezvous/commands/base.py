@@ -191,6 +191,18 @@ def read_ledger(settings: RootSettings, query: Callable[[LedgerReader], T]) -> T
         return query(LedgerReader(engine))
 
 
+def check_owner_name(name: str) -> None:
+    """Raise an error unless the name is valid for the owner of a key."""
+    if not (name.isprintable() and 0 < len(name) <= 64):
+        raise ConfigurationError("NAME must be 1 to 64 printable characters")
+
+
+def warn_unknown_owner(settings: RootSettings, name: str) -> None:
+    """Print a warning if no key has this owner."""
+    if all(key.owner != name for key in read_ledger(settings, lambda reader: reader.api_keys())):
+        print_text(f"warning: {name} has no key; check the name with: swarm-root keys list", err=True)
+
+
 def read_money(settings: RootSettings, query: Callable[[MoneyReader], T]) -> T:
     """Run a query on the ledger's payment tables."""
     from rendezvous.money.reader import MoneyReader

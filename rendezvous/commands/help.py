@@ -13,7 +13,7 @@ __all__ = ["COMMAND_SECTIONS", "OPTION_SECTIONS", "Command", "Group", "Sections"
 
 COMMAND_SECTIONS: Final[HelpSections] = {
     "Setup and maintenance": ("run", "init", "backup", "restore", "recovery", "upgrade", "migrate", "gc"),
-    "Access control": ("invite", "trust", "keys", "revoke", "admit"),
+    "Access control": ("invite", "trust", "keys", "code", "revoke", "admit"),
     "Monitoring": ("dashboard", "alerts", "history", "rules", "policy", "queue"),
     "Operator actions": ("pause", "resume", "quarantine", "unquarantine", "apart", "approve-version", "fail"),
     "Payments": ("wallet", "contract", "deposit", "withdraw", "channel"),

@@ -50,6 +50,7 @@ EXPLANATIONS: Final[Mapping[str, str]] = {
     Reason.RUN_TOO_LONG: "The tasks exceeded their time limit.",
     Reason.CRASHED: "The function's process died. It may need more memory; see the worker's log.",
     Reason.SETUP_FAILED: "The function could not be loaded, or its initializer failed. Inspect one of the calls.",
+    Reason.CODE_DENIED: "The requester may no longer send code. Allow it with swarm-root code allow, then retry.",
     Reason.EXPIRED: "The tasks expired before a worker was available. Add workers, then retry.",
     Reason.FUNDING_FAILED: "The rewards could not be funded on the chain.",
     Reason.REFUTED: "The results were malformed or did not match the stored pages. Retry with other workers.",

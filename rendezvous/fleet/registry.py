@@ -21,6 +21,7 @@ from rendezvous.ledger.models.base import WorkerFacts, WorkerRef
 from rendezvous.ledger.models.ops import SeenWorker
 from rendezvous.ledger.state.live_workers import LIVE_S
 from rendezvous.policy.egress import prefix_of
+from rendezvous.policy.eligibility import check_sender
 from swarm.model import Address, TaskId
 from swarm.protocol.poll import PollRequest
 from swarm.wire import Hello, Requires
@@ -353,7 +354,14 @@ class Fleet:
         worker.postponed_at = since if self.load_meter.is_overloaded(postponed_s=now - since) else None
         return worker.postponed_at is not None
 
-    def free_slots(self, kind: str, requires: Requires) -> int:
+    def _can_run(self, worker: Worker, kind: str, requires: Requires, owner: str | None) -> bool:
+        return self._fits(worker.facts, kind, requires) and check_sender(kind, owner, worker.facts) is None
+
+    def list_eligible(self, kind: str, requires: Requires, *, owner: str) -> list[Worker]:
+        """Return the live workers that are eligible for such a task of this requester."""
+        return [worker for worker in self.live() if self._can_run(worker, kind, requires, owner)]
+
+    def free_slots(self, kind: str, requires: Requires, *, owner: str | None = None) -> int:
         """Count the free slots of live workers that receive gossip and are eligible for such a task.
 
         On a loaded root, only workers that depend on offers count. The others are woken through their sessions.
@@ -366,7 +374,7 @@ class Fleet:
             and worker.gossip
             and not (is_loaded and worker.takes_unoffered and worker.session is not None)
             and self.is_live(worker)
-            and self._fits(worker.facts, kind, requires)
+            and self._can_run(worker, kind, requires, owner)
         )
 
     def anyone_needs_offers(self) -> bool:
@@ -387,9 +395,9 @@ class Fleet:
         """Return the live workers' versions of the worker program (``worker``) or of a kind's executor."""
         return frozenset(worker.facts.versions[name] for worker in self.live() if name in worker.facts.versions)
 
-    def anyone_fits(self, kind: str, requires: Requires) -> bool:
+    def anyone_fits(self, kind: str, requires: Requires, *, owner: str | None = None) -> bool:
         """Return True if any live worker is eligible for such a task."""
-        return any(self._fits(worker.facts, kind, requires) for worker in self.live())
+        return any(self._can_run(worker, kind, requires, owner) for worker in self.live())
 
     def addresses_for(self, kind: str, requires: Requires, *, exclude: Container[WorkerRef] = ()) -> set[Address]:
         """Return the addresses of live workers that are eligible for such a task, ignoring those in ``exclude``."""
@@ -399,12 +407,15 @@ class Fleet:
             if worker.ref not in exclude and not worker.facts.is_off_duty and self._fits(worker.facts, kind, requires)
         }
 
-    def idle(self, kind: str | None = None, requires: Requires = _NO_REQUIREMENTS) -> list[Worker]:
+    def idle(
+        self, kind: str | None = None, requires: Requires = _NO_REQUIREMENTS, *, owner: str | None = None
+    ) -> list[Worker]:
         """Return the live workers that have a session and a free slot, and have not been woken since their last poll.
 
         Args:
             kind: return only workers that are eligible for this kind of task and would take it without a gossip offer.
             requires: the task's requirements.
+            owner: the task's requester. Without it, no worker is eligible for a task that brings code.
         """
         workers = [
             worker for worker in self.live() if worker.session is not None and worker.free > 0 and not worker.woken
@@ -415,7 +426,7 @@ class Fleet:
             worker
             for worker in workers
             if (worker.takes_unoffered or not worker.gossip or requires.trusted)
-            and self._fits(worker.facts, kind, requires)
+            and self._can_run(worker, kind, requires, owner)
         ]
 
     def any_wants_work(self) -> bool:

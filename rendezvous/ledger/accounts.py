@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from operator import attrgetter
 from typing import Final
 
+from rendezvous.ledger.code_senders import DenyCode, deny_code
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.admin_ops import Admit, Enrol, PutInvite, PutKey, Revoke, Revoked, UseLoginLink
 from rendezvous.ledger.models.base import WorkerRef
@@ -189,6 +190,7 @@ def revoke(tx: Transaction, op: Revoke) -> Revoked:
     tx.db.run(PUT_REVOCATION, owner=op.owner, who=op.who, why=op.why, now=tx.now)
     tx.db.run(END_INVITES, owner=op.owner)
     delete_trust(tx, op.owner)
+    deny_code(tx, DenyCode(owner=op.owner, who=op.who, why=op.why))
     log_action(tx, who=op.who, action="revoked", subject=op.owner, why=op.why)
     requeued = _remove_workers(tx, workers, who=op.who, detail=f"its worker was revoked: {op.why}")
     return Revoked(keys=keys, workers=tuple(worker.ref for worker in workers), requeued=requeued)

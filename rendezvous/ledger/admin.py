@@ -341,7 +341,7 @@ def replay(tx: Transaction, op: Replay) -> tuple[TaskOutcome, ...]:
     def handle(row: TaskRow) -> Status | Refusal:
         if row.status is not Status.FAILED:
             return _wrong_status(row, "replayed")
-        refusal = _reclaim_dedupe_key(tx, row)
+        refusal = tx.rule_cache.check_code_sender(row.requirements.kind, row.owner) or _reclaim_dedupe_key(tx, row)
         if refusal is None and row.reward_wei != "0":
             refusal = tx.money.check(row.job_id, int(row.reward_wei))
         if refusal is not None:

@@ -18,7 +18,7 @@ import attrs
 import structlog
 from msgspec.structs import replace
 
-from rendezvous.ledger import accounts, admin, progress, recovery, rollback, sweep, timeline, trust
+from rendezvous.ledger import accounts, admin, code_senders, progress, recovery, rollback, sweep, timeline, trust
 from rendezvous.ledger.cluster.timekeeper import ReadConfirmedTime, Timekeeper, confirmed_time
 from rendezvous.ledger.crawler import field_stats, logins, repairs, reviews
 from rendezvous.ledger.crawler import operations as crawl
@@ -93,6 +93,8 @@ HANDLERS: Final[Mapping[type, Callable[[Transaction, Any], Any]]] = {
     deletion.FinishDeletion: deletion.finish_deletion,
     storage_limits.SetStorageLimit: storage_limits.set_storage_limit,
     admin_ops.PutKey: accounts.put_key,
+    code_senders.AllowCode: code_senders.allow_code,
+    code_senders.DenyCode: code_senders.deny_code,
     ops.KeepAcceptance: accounts.save_acceptance,
     admin_ops.PutInvite: accounts.put_invite,
     trust.PutTrustedInvite: trust.put_trusted_invite,

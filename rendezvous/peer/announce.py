@@ -52,8 +52,8 @@ _ENVELOPE_BYTES: Final = 400 + 2 * MAX_ROOT_URL_CHARS
 #: Size of a quoted task ID and a comma.
 _CLOSED_BYTES: Final = 39
 
-#: A task's kind and encoded requirements. Tasks in one group have the same eligible workers.
-_OfferGroup = tuple[str, bytes]
+#: A task's kind, encoded requirements and sender of code. Tasks in one group have the same eligible workers.
+_OfferGroup = tuple[str, bytes, str | None]
 
 
 @attrs.frozen(kw_only=True)
@@ -179,9 +179,9 @@ class Announcer:
             self._discard(event.task)
         if event.requires.trusted:  # every peer can read gossip
             return
-        group: _OfferGroup = (event.kind, encode(event.requires))
+        group: _OfferGroup = (event.kind, encode(event.requires), event.code_sender)
         if group not in capacity:
-            slots = self._fleet.free_slots(event.kind, event.requires)
+            slots = self._fleet.free_slots(event.kind, event.requires, owner=event.owner)
             capacity[group] = OFFERS_PER_SLOT * slots - self._live_counts[group]
             if self._is_batching():  # a backlog would delay later offers
                 capacity[group] = min(capacity[group], MAX_OFFERS_PER_MESSAGE - len(self._offers))

@@ -27,7 +27,7 @@ from rendezvous.policy.resources import check_size
 from rendezvous.policy.retry import PASSED_OVER_S
 from rendezvous.policy.slow_hosts import check_slow
 from rendezvous.policy.versions import check_approved
-from swarm.content.calls import LOCAL_KIND
+from swarm.content.calls import CODE_KIND, LOCAL_KIND, accepts_sender
 from swarm.eth.amounts import show_wei
 from swarm.model import JobId, Refusal, RefusalCode, Wei
 from swarm.protocol.poll import ClaimLimits
@@ -38,6 +38,13 @@ NOT_TRUSTED: Final = Refusal(RefusalCode.REQUIRES_UNMET, "the task requires a wo
 NEEDS_URLS: Final = Refusal(RefusalCode.REQUIRES_UNMET, "this worker is too old for tasks without URLs; upgrade it")
 NEEDS_JSON: Final = Refusal(
     RefusalCode.REQUIRES_UNMET, "this worker is too old for the values in this call; upgrade the worker"
+)
+
+ACCEPTS_NO_CODE: Final = Refusal(
+    RefusalCode.KIND_UNSUPPORTED, "this worker does not accept sent code; its owner can start it with --accept-code"
+)
+OTHER_SENDERS: Final = Refusal(
+    RefusalCode.DECLINED, "this worker accepts code only from other requesters; its owner can add --accept-code-from"
 )
 
 
@@ -220,7 +227,21 @@ class OperatorRules:
 
 
 def check_requirements(requirements: Requirements, facts: WorkerFacts) -> Refusal | None:
-    """Reject a worker that does not support the task's kind or does not meet its requirements."""
+    """Reject a worker that does not support the task's kind, meet its requirements or accept its sender's code."""
+    return check_sender(requirements.kind, requirements.owner, facts) or check_capabilities(requirements, facts)
+
+
+def check_sender(kind: str, owner: str | None, facts: WorkerFacts) -> Refusal | None:
+    """Reject a worker for a task that brings code, unless the worker's owner accepts code from this requester."""
+    if kind != CODE_KIND:
+        return None
+    if kind not in facts.kinds:
+        return ACCEPTS_NO_CODE
+    return None if accepts_sender(facts.labels, owner) else OTHER_SENDERS
+
+
+def check_capabilities(requirements: Requirements, facts: WorkerFacts) -> Refusal | None:
+    """Apply the part of ``check_requirements`` that does not depend on the task's owner."""
     if requirements.requires.trusted and not facts.is_trusted:
         return NOT_TRUSTED
     if requirements.kind not in facts.kinds:

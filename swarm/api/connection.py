@@ -90,7 +90,7 @@ class Connection:
         path: str,
         response_type: type[T],
         *,
-        params: dict[str, str] | None = None,
+        params: Mapping[str, str | list[str]] | None = None,
         body: bytes | None = None,
         headers: dict[str, str] | None = None,
     ) -> T:

@@ -94,12 +94,12 @@ NO_RESOURCES: Final = Resources(cores=0)
 
 
 class KindSupport(Response, frozen=True):
-    """The number of online workers that run a kind of task."""
+    """The number of online workers that could run a kind of task for a requester."""
 
     workers: int
     #: The number of them that must be upgraded before they can exchange a call's values in the binary encoding.
     outdated: int
-    #: For the kind of calls that bring their code: the operator allows this requester to submit them.
+    #: The operator allows this requester to send code, whichever kind was asked about.
     may_send_code: bool = False
 
 

@@ -77,7 +77,8 @@ class Waker:
         first = op.tasks[0]
         if self._pusher is None or not choose_rules(first.kind, first.urls).is_pushed:
             return await self._ledger.call(op)
-        idle = [worker for worker in self._fleet.idle(first.kind, first.requires) if self._takes_pushes(worker)]
+        eligible = self._fleet.idle(first.kind, first.requires, owner=op.owner)
+        idle = [worker for worker in eligible if self._takes_pushes(worker)]
         if not idle:
             return await self._ledger.call(op)
         assign, recipients = self._pusher.prepare(self._rng.sample(idle, min(len(idle), len(op.tasks))))
@@ -102,12 +103,12 @@ class Waker:
         if any(event.tier != DEFAULT_TIER for event in events):
             self._fleet.load_meter.record_priority_work()
         is_loaded = self._fleet.load_meter.report_after_s > 0
-        groups: dict[tuple[str, bytes], list[LedgerEvent]] = defaultdict(list)
+        groups: dict[tuple[str, bytes, str | None], list[LedgerEvent]] = defaultdict(list)
         for event in events:
-            groups[event.kind, encode(event.requires)].append(event)
+            groups[event.kind, encode(event.requires), event.code_sender].append(event)
         for group in groups.values():
             idle = []
-            for worker in self._fleet.idle(group[0].kind, group[0].requires):
+            for worker in self._fleet.idle(group[0].kind, group[0].requires, owner=group[0].owner):
                 if (rules := worker.facts.filter) is None:
                     idle.append(worker)
                 elif accepted := [event.task for event in group if rules.accepts(event.host, event.reward_wei)]:

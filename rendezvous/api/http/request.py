@@ -61,6 +61,8 @@ class Query:
     required: bool = False
     max_characters: int = 256
     format: str | None = None
+    #: If set, the parameter may be repeated this many times, and its value is a tuple.
+    max_items: int | None = None
 
 
 @attrs.frozen(kw_only=True)

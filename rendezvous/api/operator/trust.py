@@ -28,7 +28,7 @@ async def lacks_trusted_worker(server: ApiServer, job: JobId) -> bool:
     tasks = await server.ledger.read(lambda reader: reader.tasks(None, job, Status.PENDING, limit=1).items)
 
     def is_served() -> bool:
-        return all(server.fleet.anyone_fits(task.kind, task.requires) for task in tasks)
+        return all(server.fleet.anyone_fits(task.kind, task.requires, owner=task.owner) for task in tasks)
 
     return not (is_served() or (await sync_remote_workers(server) and is_served()))
 

@@ -2,18 +2,39 @@
 
 from __future__ import annotations
 
-from rendezvous.api.http.request import Call
-from rendezvous.api.operator.workers import sync_remote_workers
+from typing import Final
+
+from rendezvous.api.http.request import Call, Query
+from rendezvous.api.operator.workers import sync_remote_workers, sync_trusted_workers
 from rendezvous.api.resources import ApiServer
-from swarm.wire import BINARY_VALUES, KindSupport
+from swarm.wire import BINARY_VALUES, MAX_REQUIRED_LABELS, KindSupport, Requires
 
 __all__: list[str] = []
 
+QUERIES: Final = (
+    Query(name="label", help="A label that the workers must have. Repeatable.", max_items=MAX_REQUIRED_LABELS),
+    Query(name="version", help="The version of the kind that they must have."),
+    Query(name="trusted", help="Count only trusted workers.", choices=("true", "false")),
+)
+
 
 async def kind_support(server: ApiServer, call: Call) -> KindSupport:
-    """Count the online workers that run a kind of task."""
-    await sync_remote_workers(server)
+    """Count the online workers that could run a kind of task for you.
+
+    The response also says whether the operator allows you to send code.
+    """
     kind = call.path("kind")
-    workers = [worker.facts for worker in server.fleet.live() if kind in worker.facts.kinds]
-    outdated = [facts for facts in workers if BINARY_VALUES not in facts.versions]
-    return KindSupport(workers=len(workers), outdated=len(outdated))
+    owner = call.identity.owner
+    version = call.queries["version"]
+    requires = Requires(
+        labels=call.queries["label"],
+        versions={} if version is None else {kind: version},
+        trusted=call.queries["trusted"] == "true",
+    )
+    await sync_remote_workers(server)
+    if requires.trusted:
+        await sync_trusted_workers(server)
+    senders = await server.ledger.read(lambda reader: reader.list_code_senders(), brief=True)
+    workers = server.fleet.list_eligible(kind, requires, owner=owner)
+    outdated = [worker for worker in workers if BINARY_VALUES not in worker.facts.versions]
+    return KindSupport(workers=len(workers), outdated=len(outdated), may_send_code=owner in senders)

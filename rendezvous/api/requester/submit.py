@@ -28,6 +28,7 @@ from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.ops import PreparedTask, Submit
 from rendezvous.policy.families import choose_rules
 from rendezvous.policy.retry import RetryRules, check_dedupe_ttl, longest_hold_s, retry_horizon_s
+from swarm.content.calls import CODE_KIND
 from swarm.content.login import ANONYMOUS, has_credentials
 from swarm.errors import MalformedInput
 from swarm.eth.vouchers import MAX_WEI
@@ -44,6 +45,7 @@ from swarm.wire import (
     REQUESTS_LABEL,
     NewTask,
     RequestOptions,
+    Requires,
     Submission,
     Submitted,
     SubmittedTask,
@@ -112,7 +114,7 @@ async def submit(
         tasks=tuple(
             SubmittedTask(id=task, status="created" if created else "duplicate") for task, created in result.tasks
         ),
-        warnings=(*await _warn_of_exposure(server, call.body), *await _collect_warnings(server, submission)),
+        warnings=(*await _warn_of_exposure(server, call.body), *await _collect_warnings(server, submission, op.owner)),
     )
 
 
@@ -321,10 +323,10 @@ async def _warn_of_exposure(server: ApiServer, submission: Submission) -> tuple[
     return (EXPOSURE_WARNING,)
 
 
-async def _collect_warnings(server: ApiServer, submission: Submission) -> tuple[str, ...]:
-    warnings = [*_worker_warnings(server, submission)]
+async def _collect_warnings(server: ApiServer, submission: Submission, owner: str) -> tuple[str, ...]:
+    warnings = [*_worker_warnings(server, submission, owner)]
     if warnings and await sync_remote_workers(server):
-        warnings = [*_worker_warnings(server, submission)]
+        warnings = [*_worker_warnings(server, submission, owner)]
     return tuple(islice(dict.fromkeys([*_tier_warnings(server, submission.tasks), *warnings]), MAX_WARNINGS))
 
 
@@ -335,7 +337,7 @@ def _tier_warnings(server: ApiServer, tasks: Sequence[NewTask]) -> Iterable[str]
             yield f"unknown tier {tier}, so its tasks get the smallest share; available tiers: {available}"
 
 
-def _worker_warnings(server: ApiServer, submission: Submission) -> Iterable[str]:
+def _worker_warnings(server: ApiServer, submission: Submission, owner: str) -> Iterable[str]:
     kinds, tasks = server.fleet.kinds(), submission.tasks
     if submission.trusted_only and not any(worker.facts.is_trusted for worker in server.fleet.live()):
         yield "no trusted worker is live; the job will wait until one joins"
@@ -344,8 +346,14 @@ def _worker_warnings(server: ApiServer, submission: Submission) -> Iterable[str]
     for kind in sorted({task.kind for task in tasks if not task.urls and task.kind in kinds} - runnable):
         yield f"the live workers that run {kind} tasks are too old for tasks without URLs; upgrade them"
     for kind, requires in {(task.kind, encode(task.requires)): (task.kind, task.requires) for task in tasks}.values():
-        if kind not in kinds:
-            yield f"no live worker runs {kind} tasks; they will wait until one joins"
-        elif not server.fleet.anyone_fits(kind, requires):
-            requirements = encode(requires).decode()
-            yield f"no live worker meets the requirements of a {kind} task ({requirements}); it will wait for one"
+        if not server.fleet.anyone_fits(kind, requires, owner=owner):
+            yield _describe_missing_worker(server, kind, requires, owner)
+
+
+def _describe_missing_worker(server: ApiServer, kind: str, requires: Requires, owner: str) -> str:
+    if server.fleet.anyone_fits(kind, Requires(), owner=owner):
+        requirements = encode(requires).decode()
+        return f"no live worker meets the requirements of a {kind} task ({requirements}); it will wait for one"
+    if kind == CODE_KIND:
+        return f"no live worker accepts code from {owner}; the calls will wait until one joins with --accept-code"
+    return f"no live worker runs {kind} tasks; they will wait until one joins"

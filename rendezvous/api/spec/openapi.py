@@ -210,6 +210,8 @@ def _parameter(query: Query, location: str) -> dict[str, Any]:
         schema = {"type": "string", "enum": list(query.choices)}
     if query.format is not None:
         schema["format"] = query.format
+    if query.max_items is not None:
+        schema = {"type": "array", "items": schema, "maxItems": query.max_items}
     return {
         "name": query.name,
         "in": location,

@@ -111,6 +111,11 @@ CREATE TABLE charges (
 	PRIMARY KEY (task, generation)
 )
  WITHOUT ROWID;
+CREATE TABLE code_senders (
+	owner VARCHAR NOT NULL,
+	PRIMARY KEY (owner)
+)
+ WITHOUT ROWID;
 CREATE TABLE comparisons (
 	fence INTEGER NOT NULL,
 	job INTEGER NOT NULL,

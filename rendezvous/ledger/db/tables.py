@@ -311,6 +311,9 @@ storage_limits = Table(
     sqlite_with_rowid=False,
 )
 
+#: The requesters that may send code (``ledger.code_senders``).
+code_senders = Table("code_senders", metadata, Column("owner", String, primary_key=True), sqlite_with_rowid=False)
+
 #: The robots.txt rules for our user agent (``ledger.robots``).
 robots = Table(
     "robots",

@@ -15,6 +15,7 @@ from msgspec import field
 
 from rendezvous.ledger.models.base import Operation, Value, WorkerFacts, WorkerRef
 from rendezvous.policy.families import PLUGIN, FamilyRules
+from swarm.content.calls import CODE_KIND
 from swarm.content.manifest import ContentRef
 from swarm.content.outlinks import Fingerprint
 from swarm.content.steps import Progress, Step
@@ -551,3 +552,8 @@ class LedgerEvent(Value, frozen=True, kw_only=True):
     tier: str
     reward_wei: int
     requires: Requires
+
+    @property
+    def code_sender(self) -> str | None:
+        """The owner if the task brings code. Only then does the owner affect which workers can run it."""
+        return self.owner if self.kind == CODE_KIND else None

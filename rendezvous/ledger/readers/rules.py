@@ -16,7 +16,7 @@ from rendezvous.ledger.models.admin_ops import (
 )
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.rows import decode_requirements
-from rendezvous.ledger.state.rules import context_of
+from rendezvous.ledger.state.rules import CODE_SENDERS, context_of
 from rendezvous.policy.affinity import state_of
 from swarm.model import Address, JobId
 from swarm.wire import MAX_INT
@@ -39,6 +39,10 @@ def _view_quarantine(row: Any, *, now: float) -> QuarantineView:
 
 class RuleReader(Reader):
     """The rule queries of the ledger reader."""
+
+    def list_code_senders(self) -> list[str]:
+        """Return the requesters that may send code."""
+        return sorted(owner for (owner,) in self._database.select(CODE_SENDERS))
 
     def quarantines(
         self,

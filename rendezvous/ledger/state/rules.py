@@ -24,6 +24,8 @@ from rendezvous.policy.eligibility import Contexts, OperatorRules, Requirements
 from rendezvous.policy.faults import is_scope
 from rendezvous.policy.pauses import Pause, Scope, pauses_of
 from rendezvous.policy.quarantine import CLEAN, HostRecord, effective_record
+from swarm.content.calls import CODE_KIND
+from swarm.formatting.shell import quote
 from swarm.model import Address, Refusal, RefusalCode
 
 __all__ = [
@@ -55,6 +57,7 @@ PAUSES: Final = Sql("SELECT scope, name, who, why, since FROM pauses WHERE resum
 APPROVALS: Final = Sql("SELECT name, version FROM approvals")
 REVOCATION: Final = Sql("SELECT who, why FROM revocations WHERE owner = :owner")
 TRUSTED: Final = Sql("SELECT address FROM trusted_invites WHERE address IS NOT NULL")
+CODE_SENDERS: Final = Sql("SELECT owner FROM code_senders")
 RECORDS: Final = Sql("""
     SELECT hosts.host, worker, records.host, records.held_until, records.held_why, prefix, reports, careful, changed_at,
            quarantined_until, quarantined_by, quarantined_why, quarantines
@@ -187,6 +190,20 @@ class RuleCache:
 
     def clear_trusted(self) -> None:
         self.__dict__.pop("trusted", None)
+
+    @cached_property
+    def _code_senders(self) -> frozenset[str]:
+        return frozenset(owner for (owner,) in self._tx.db.rows(CODE_SENDERS))
+
+    def clear_code_senders(self) -> None:
+        self.__dict__.pop("_code_senders", None)
+
+    def check_code_sender(self, kind: str, owner: str) -> Refusal | None:
+        """Reject a task that brings its own code, unless the operator allows its owner to send code."""
+        if kind != CODE_KIND or owner in self._code_senders:
+            return None
+        hint = f"the operator can allow it with: swarm-root code allow {quote(owner)}"
+        return Refusal(RefusalCode.FORBIDDEN, f"{owner} is not allowed to send code; {hint}")
 
     def refuse_revoked(self, owner: str) -> Refusal | None:
         """Return a rejection if the owner has been revoked."""

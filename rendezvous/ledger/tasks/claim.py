@@ -21,7 +21,7 @@ from rendezvous.ledger.state.rules import IN_GRACE
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.assignee import is_live, not_found
 from rendezvous.ledger.tasks.cookies import attach_secrets
-from rendezvous.ledger.tasks.failures import expire
+from rendezvous.ledger.tasks.failures import expire, fail_denied
 from rendezvous.ledger.tasks.faults import list_own_faults
 from rendezvous.ledger.tasks.renewals import may_resume, postpone_expiry, regrant_with_same_fence, renew_lease
 from rendezvous.ledger.tasks.report import PollState
@@ -29,7 +29,7 @@ from rendezvous.ledger.tasks.scheduler import HELD_COUNTS, ReadyTasks
 from rendezvous.policy.leases import MIN_LEASE_S
 from rendezvous.policy.pauses import check_paused
 from rendezvous.policy.rate_limit import effective_rate
-from swarm.content.calls import LOCAL_KIND
+from swarm.content.calls import CODE_KIND, LOCAL_KIND
 from swarm.model import Actor, Refusal, RefusalCode, Status, TaskId, Transition, Via
 from swarm.protocol.poll import HostTerms
 from swarm.wire import TaskBody
@@ -177,8 +177,7 @@ def _issue_leases(tx: Transaction, picks: Sequence[_Pick]) -> None:
     bodies = dict(map(tuple, fetch_bodies()))
     fence = tx.next("fence", by=len(picks))
     for pick, row in zip(picks, rows, strict=True):
-        if row.expires_at <= tx.now:  # not yet caught by the sweep
-            expire(tx, row)
+        if _fail_if_ungrantable(tx, row):
             if (job := tx.job_queues.find(row)) is not None:
                 job.end_task(0.0)
             continue
@@ -199,6 +198,15 @@ def _issue_leases(tx: Transaction, picks: Sequence[_Pick]) -> None:
         fence += 1
         tx.transition(row, Transition.GRANT, Status.ACTIVE, Actor.WORKER)
         poll.granted.append((row, bodies[row.seq], row.lease_until - tx.now, False))
+
+
+def _fail_if_ungrantable(tx: Transaction, row: TaskRow) -> bool:
+    """Fail a task that must no longer run, and that the sweep has not caught. Return True if it was failed."""
+    if row.expires_at <= tx.now:
+        expire(tx, row)
+    elif tx.rule_cache.check_code_sender(row.requirements.kind, row.owner):
+        fail_denied(tx, row)
+    return row.status is Status.FAILED
 
 
 def build_poll_result(tx: Transaction, poll: PollState) -> PollResult:
@@ -266,6 +274,8 @@ def _build_terms(tx: Transaction, row: TaskRow) -> HostTerms:
 def _build_task_body(tx: Transaction, row: TaskRow, body: str) -> TaskBody:
     # A task with a reward needs the worker's signature for its receipt.
     task = task_body(row, body, signed=tx.settings.signs_all or row.reward_wei != "0")
+    if task.kind == CODE_KIND and tx.rule_cache.check_code_sender(task.kind, row.owner) is None:
+        task = replace(task, code_sender=row.owner)
     return attach_secrets(tx, row, task)
 
 

@@ -226,3 +226,11 @@ def expire(tx: Transaction, row: TaskRow) -> None:
     """Make a task a dead letter because its ``expires_in_s`` has passed."""
     row.reason, row.detail = Reason.EXPIRED.value, None
     tx.transition(row, Transition.EXPIRE, Status.FAILED, Actor.LEDGER, reason=Reason.EXPIRED)
+
+
+def fail_denied(tx: Transaction, row: TaskRow) -> None:
+    """Make a task a dead letter because its owner may no longer send code."""
+    row.reason = Reason.CODE_DENIED.value
+    row.detail = f"the operator no longer allows {row.owner} to send code"
+    row.lease_until = row.wake_at = None
+    tx.transition(row, Transition.FAIL_BY_HAND, Status.FAILED, Actor.OPERATOR, reason=row.reason, detail=row.detail)

@@ -25,6 +25,7 @@ from rendezvous.policy.claim_limits import are_plugins_full, check_calls, is_bro
 from rendezvous.policy.eligibility import (
     NEEDS_JSON,
     NEEDS_URLS,
+    OTHER_SENDERS,
     Requirements,
     check_requirements,
     check_reward,
@@ -257,7 +258,7 @@ class ReadyTasks:
             are_plugins_full(limits, requirements.kind, claimant.plugins_held)
             or check_calls(limits, is_call=requirements.rules.uses_process, held=claimant.calls_held)
             or is_browser_full(limits, requirements.requires.labels, claimant.renders_held)
-            or check_requirements(requirements, claimant.poll.op.facts) in (NEEDS_URLS, NEEDS_JSON)
+            or check_requirements(requirements, claimant.poll.op.facts) in (NEEDS_URLS, NEEDS_JSON, OTHER_SENDERS)
             or check_size(requirements.resources, claimant.poll.op.facts.resources)
             or claimant.check_room(requirements)
             or worker in requirements.passed_over

@@ -29,6 +29,7 @@ from rendezvous.policy.eligibility import Requirements
 from rendezvous.policy.families import choose_rules
 from rendezvous.policy.order import rank
 from rendezvous.policy.resources import read_resources
+from swarm.content.calls import CODE_KIND
 from swarm.model import JobId, Refusal, RefusalCode, Settle, Status, TaskId
 from swarm.wire import LAST, Requires
 from swarm.wire.workers import Resources
@@ -165,7 +166,7 @@ def submit(tx: Transaction, ops: Sequence[Submit]) -> list[SubmitResult | Refusa
             if first != index:
                 repeated[index] = first
     responses = stored_responses(tx, {index: ops[index] for index in first_by_key.values()})
-    responses = _check_storage(tx, ops) | responses  # a repeated submission keeps its response
+    responses = _check_storage(tx, ops) | _check_code(tx, ops) | responses  # a repeated submission keeps its response
     fresh = [index for index in range(len(ops)) if index not in responses and index not in repeated]
     unpaid = {index: ops[index] for index in fresh if not _is_paid(ops[index])}
     if unpaid:
@@ -189,6 +190,20 @@ def _check_storage(tx: Transaction, ops: Sequence[Submit]) -> dict[int, SubmitRe
         limit = limits[op.owner]
         if limit is not None and op.tasks and not op.is_follow_up and (refusal := limit.check()):
             refusals[index] = refusal
+    return refusals
+
+
+def _check_code(tx: Transaction, ops: Sequence[Submit]) -> dict[int, SubmitResult | Refusal]:
+    """Reject the submissions that bring code without the operator's permission, or in a task that is not a call."""
+    refusals: dict[int, SubmitResult | Refusal] = {}
+    for index, op in enumerate(ops):
+        tasks = [task for task in op.tasks if task.kind == CODE_KIND]
+        if not tasks:
+            continue
+        if refusal := tx.rule_cache.check_code_sender(CODE_KIND, op.owner):
+            refusals[index] = refusal
+        elif any(task.urls for task in tasks):
+            refusals[index] = Refusal(RefusalCode.BAD_REQUEST, f"a task of kind {CODE_KIND} cannot have URLs")
     return refusals
 
 

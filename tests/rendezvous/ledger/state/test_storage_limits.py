@@ -12,7 +12,7 @@ from rendezvous.ledger.state.storage_limits import SetStorageLimit, StorageLimit
 from swarm.content.cid import LEAF_BYTES, build
 from swarm.model import RefusalCode, Status
 from tests.rendezvous.ledger.jobs.test_deletion import delete
-from tests.rendezvous.ledger_harness import ALICE, CID, OTHER_CID, UNDO_0050, World, new_task
+from tests.rendezvous.ledger_harness import ALICE, CID, OTHER_CID, UNDO_AFTER_0049, World, new_task
 
 EXCEEDED = RefusalCode.STORAGE_LIMIT_EXCEEDED
 
@@ -92,7 +92,7 @@ def test_migration_counts_existing_inputs_and_results(database):
     world.close()
     engine = open_engine(database)
     with engine.begin() as old:
-        for statement in (*UNDO_0050, "UPDATE alembic_version SET version_num = '0049'"):
+        for statement in (*UNDO_AFTER_0049, "UPDATE alembic_version SET version_num = '0049'"):
             old.exec_driver_sql(statement)
     migrate(engine)
     engine.dispose()
