@@ -142,6 +142,7 @@ def _build_earlier(page: PreviousPageRow, manifest: Manifest, is_stored: bool, s
         is_asked_alike=page.spec.get(REQUEST_DIGEST_KEY) == spec.get(REQUEST_DIGEST_KEY) and not is_rendered,
         is_here=is_stored,
         begun_at=page.started_at,
+        is_duplicate=page.is_duplicate,
     )
 
 

@@ -37,6 +37,8 @@ class Fingerprint(Response, frozen=True, kw_only=True):
     noindex: bool = False
     #: The response isn't a web page, and had neither links nor rows.
     is_file: bool = False
+    #: Other pages that name ``canonical`` and have the same ``outline`` are the same page.
+    shares_canonical: bool = False
 
 
 class Outlinks(Response, frozen=True, kw_only=True):

@@ -29,6 +29,7 @@ class PreviousPage(Response, frozen=True, kw_only=True):
         is_here: All stored content is still available.
         modified: The page's ``lastmod`` in the sitemap as a Unix timestamp, or 0.
         begun_at: The start time of the previous crawl.
+        is_duplicate: That crawl had the page's rows under another URL, so they are not gone with this one.
     """
 
     outcome: UrlOutcome | None = None
@@ -37,6 +38,7 @@ class PreviousPage(Response, frozen=True, kw_only=True):
     is_here: bool = True
     modified: int = 0
     begun_at: float = 0.0
+    is_duplicate: bool = False
 
     @property
     def is_unmodified(self) -> bool:
@@ -76,12 +78,13 @@ class PreviousPage(Response, frozen=True, kw_only=True):
         if self.outcome is None:
             return None
         records = self._records()
+        count = 0 if self.is_duplicate else self.outcome.record_count
         return UrlOutcome(
             url=url,
             final_url=self.outcome.final_url,
             status=status,
             records=records,
-            record_count=self.outcome.record_count if records or not self.outcome.record_count else None,
+            record_count=count if records or not count else None,
             change="gone",
             taken_over=(records.cid,) if records else (),
         )
@@ -115,7 +118,7 @@ class PreviousPage(Response, frozen=True, kw_only=True):
         return msgspec.structs.replace(outcome, change=self._change(outcome))
 
     def _records(self) -> ContentRef | None:
-        return self.outcome.records if self.outcome is not None and self.is_here else None
+        return self.outcome.records if self.outcome is not None and self.is_here and not self.is_duplicate else None
 
     def _change(self, outcome: UrlOutcome) -> Change:
         previous = self.outcome

@@ -19,7 +19,7 @@ from rendezvous.policy.crawler.repairs import apply_repairs
 from swarm.crawler.links.endings import describe_progress
 from swarm.crawler.links.scope import clean_url
 from swarm.crawler.links.skips import DEFAULT_SITEMAP, DESCRIPTIONS, PAGINATION_ENDS, Skip, explain
-from swarm.model import GONE, OUT_OF_SCOPE, Cid, JobId, Reason, Status
+from swarm.model import DUPLICATE, GONE, OUT_OF_SCOPE, Cid, JobId, Reason, Status
 from swarm.urls.canonical import canonical
 from swarm.wire import LAST, RUN_WARNINGS, AddressView, CrawlRules, CrawlView
 
@@ -39,11 +39,13 @@ class PreviousPageRow:
         result: the CID of its manifest.
         spec: its task's spec.
         started_at: the ledger time at which that crawl started.
+        is_duplicate: that crawl had the page's rows under another URL.
     """
 
     result: Cid
     spec: Mapping[str, Any]
     started_at: float
+    is_duplicate: bool = False
 
 
 class CrawlReader(RepairReader):
@@ -148,6 +150,7 @@ class CrawlReader(RepairReader):
                 result=repaired.get(row.result, row.result),
                 spec=apply_repairs(orjson.loads(row.body).get("spec", {}), repairs),
                 started_at=started_at,
+                is_duplicate=row.reason == DUPLICATE,
             )
             for digest, row in by_digest.items()
             if row.reason not in (GONE, Reason.OPTED_OUT)

@@ -80,13 +80,16 @@ def _describe_rows(pages: Mapping[str, CrawledPage]) -> Iterator[str]:
         if all(pages[url].noindex for url in groups[pattern]):
             notes.append("noindex")
         table.append((len(rows), pattern + (f"  ({', '.join(notes)})" if notes else "")))
-    if len(table) < 2 and len(seen) == sum(count for count, _ in table):
+    has_repeats = len(seen) < sum(count for count, _ in table)
+    if len(table) < 2 and not has_repeats:
         return
     table.sort(key=lambda line: -line[0])
     if len(rest := table[_PATTERNS_SHOWN:]) > 1:
         table[_PATTERNS_SHOWN:] = [(sum(count for count, _ in rest), f"{len(rest)} other patterns")]
     yield "Rows by URL pattern:"
     yield from (f"{count:>8}  {text}" for count, text in table)
+    if has_repeats:
+        yield "    if the repeated rows are the same items, --unique FIELD removes them"
 
 
 def _suggest(crawl: CrawlView, pages: Mapping[str, CrawledPage]) -> Iterator[str]:

@@ -13,6 +13,7 @@ from itertools import filterfalse, pairwise
 from typing import Final
 from urllib.parse import unquote
 
+from swarm.content.login import has_login_form
 from swarm.content.outlinks import MAX_ROW_DIGESTS, Fingerprint, Outlinks
 from swarm.crawler.extract.html_tree import HtmlPage
 
@@ -34,6 +35,11 @@ _TIME: Final = re.compile(
 )
 _RENDER_TIME: Final = re.compile(r"[GgRr]en(?:erat|der)ed in\s+(?:about\s+)?[\d.]+\s*(?:ms|s|sec|seconds)\b")
 _POSITION: Final = re.compile(r"\bpage \d|\b(?:1[5-9]|2\d)\d\d\b")
+#: A path or a URL in a text, and as the value of a parameter.
+_ADDRESS: Final = re.compile(r"(?<!\w)(?:https?:)?/\S*")
+_ADDRESS_VALUE: Final = re.compile(r"=(?:/|%2F|https?(?::|%3A))[^&]*")
+#: A URL with a number or a query, unlike that of a section or of a script without its parameters.
+_ITEM_URL: Final = re.compile(r"\w+://[^/]*/.*[\d=]")
 
 
 def fingerprint(
@@ -61,31 +67,57 @@ def fingerprint(
     images = " ".join((image.attributes.get("src") or "").partition("?")[0] for image in page.elements("img[src]"))
     rows = records.decode()
     lines = rows.split("\n")[:-1]
-    headings = page.elements("title, h1, h2, h3") if rows else []
-    outline = [node.text() for node in headings] if any(node.tag != "title" for node in headings) else None
+    outline, is_named = _read_outline(page, rows)
     visible = page.take_text()
     target = unquote(url.split("/", 3)[3]).lower()
     echoes_url = len(lines) == 1 and (f"/{target}" in rows.lower() or bool(_POSITION.search(rows.lower())))
     # Without rows the stored page is the result, so only identical sources are merged.
     exact = _digest(_remove_render_time(visible), images, rows) if rows else _digest(source)
+    names = [url, f"text {exact}"]
+    if _ADDRESS_VALUE.search(url) and has_login_form(source.encode(errors="replace")):
+        names.append(f"form {_digest(_ADDRESS_VALUE.sub('', url), _ADDRESS.sub('', visible), images)}")
     template, loose = "", exact
     if not (trusts_rows and rows) or echoes_url:
         text = visible.lower()
         template = _digest(" ".join(sorted(_distinct_words(text) - _DATE_WORDS)), images)
         loose = _digest(template, str(sorted(_own_numbers(text, target))), "" if echoes_url else rows)
     return Outlinks(
-        names=(url, f"text {exact}"),
+        names=tuple(names),
         text=loose,
         rows=_digest(rows) if rows else "",
         fingerprint=Fingerprint(
             template=template,
-            outline=_digest(rows, *outline) if outline else _digest(rows, visible, images),
+            outline=_digest(*_sort_distinct(lines), *(outline or (visible, images))),
             canonical=canonical,
+            shares_canonical=canonical is not None and _is_specific(canonical, is_named=is_named),
             rows=tuple(map(_digest, lines)) if len(lines) <= MAX_ROW_DIGESTS else (),
             echoes_url=echoes_url,
             noindex=noindex,
         ),
     )
+
+
+def _read_outline(page: HtmlPage, rows: str) -> tuple[list[str], bool]:
+    """Return the headings that tell a page from others with equal rows, and whether the rows have its ``h1``."""
+    nodes = page.elements("title, h1, h2, h3") if rows else []
+    main = filter(None, (" ".join(node.text().split()) for node in nodes if node.tag == "h1"))
+    # The title and the lesser headings often name the category through which an item was reached.
+    if names := [text for text in main if f'"{text}"' in rows or f"# {text}\\n" in rows]:
+        return names, True
+    if all(node.tag == "title" for node in nodes):
+        return [], False
+    return sorted(node.text() for node in nodes), False
+
+
+def _sort_distinct(rows: list[str]) -> list[str]:
+    """Ignore the order of a list, unless it has equal rows. Different items may then give the same ones."""
+    return sorted(rows) if len(set(rows)) == len(rows) else rows
+
+
+def _is_specific(canonical: str, *, is_named: bool) -> bool:
+    """Return whether a canonical URL stands for one page. Many sites name their home page or a section everywhere."""
+    is_home = not canonical.split("/", 3)[3]
+    return not is_home and (is_named or bool(_ITEM_URL.match(canonical)))
 
 
 def _remove_render_time(text: str) -> str:

@@ -90,18 +90,22 @@ class Page:
     def _identify(self) -> Identity:
         """Compute the digests that identify the page.
 
-        A canonical or stripped URL merges a page only with the page at that URL, and only if their outlines match. Two
-        pages that merely name the same canonical URL are distinct: many sites name their home page everywhere.
+        A page is merged with the one at its canonical or stripped URL if their outlines match. The same holds for two
+        pages that name one canonical URL, if the worker found that specific enough.
         """
         report, digests = self.report, self.origin.digests
         names = [digests[name] for name in report.names]
         if not names or not (outline := report.fingerprint.outline):
             return Identity(lookups=names, names=names, aliases=[])
         url = report.names[0]
-        targets = {report.fingerprint.canonical or url, self.final_url} - {url}
+        declared = report.fingerprint.canonical or url
+        targets = {declared, self.final_url} - {url}
         own_page, own_copy = digests[f"page {outline} {url}"], digests[f"copy {outline} {url}"]
+        lookups = [*names, own_copy, *(digests[f"page {outline} {target}"] for target in targets)]
+        if report.fingerprint.shares_canonical and declared != url:
+            lookups.append(digests[f"copy {outline} {declared}"])
         return Identity(
-            lookups=[*names, own_copy, *(digests[f"page {outline} {target}"] for target in targets)],
+            lookups=lookups,
             names=[*names, own_page, *(digests[f"copy {outline} {target}"] for target in targets)],
             aliases=[own_page],
         )
