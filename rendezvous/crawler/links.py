@@ -106,6 +106,7 @@ def _build_follows(item: DoneItem, body: bytes, worker: WorkerRef) -> Iterator[F
         fingerprint=outlinks.fingerprint,
         feeds=outlinks.feeds,
         actions=outlinks.actions,
+        translations=outlinks.translations,
         problems=outlinks.problems,
         progress=outlinks.progress,
     )

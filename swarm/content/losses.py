@@ -19,6 +19,8 @@ class LossCode(StrEnum):
 
     #: A cookie exceeded a limit of the jar.
     DROPPED_COOKIE = "dropped_cookies"
+    #: A link that the crawl found set a cookie with a language or a currency.
+    SWITCHED_VERSION = "switched_version"
     #: The session was valid, but the site served the version of a page that guests see.
     GUEST_PAGE = "guest_pages"
     #: A page lacks the evidence of the login, and the session may have ended before it was fetched.
@@ -31,6 +33,10 @@ class LossCode(StrEnum):
     UNCONFIRMED_END = "unconfirmed_end"
     #: A list ended before a round total, which was taken for an estimate.
     ESTIMATED_TOTAL = "estimated_total"
+    #: A list ended with a full page, before the number that is printed above its rows.
+    CAPPED_LIST = "capped_list"
+    #: The selector of the next link had several matches or a hidden one, and the link may lead to another list.
+    AMBIGUOUS_NEXT = "ambiguous_next"
     #: robots.txt names a sitemap whose URL is invalid.
     INVALID_SITEMAP = "invalid_sitemaps"
     #: A cookie is larger than browsers accept.

@@ -72,3 +72,5 @@ class Outlinks(Response, frozen=True, kw_only=True):
     steps: Annotated[tuple[Step, ...], Meta(max_length=MAX_LINKS)] = ()
     #: The state of the pagination after this page.
     progress: Progress | None = None
+    #: The links that are declared as translations and have a query, such as ``/?lang=de``.
+    translations: _Urls = ()

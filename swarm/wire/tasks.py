@@ -204,6 +204,8 @@ class TaskBody(Response, frozen=True):
     login_agent: str | None = None
     #: The requester, if the task has code and the operator allows that requester to send it. Only the root sets this.
     code_sender: str | None = None
+    #: The request may change the site's language, so it gets no cookie jar unless a login needs one.
+    is_isolated: bool = False
 
     @property
     def url(self) -> str:

@@ -38,12 +38,14 @@ class SiteModel:
         fallback: The handler for all other targets.
         titles: The titles that a crawl must find, once each.
         max_extra_requests: The number of requests allowed in addition to one per page.
+        by_cookies: A handler that also gets the ``Cookie`` header. It precedes the others, unless it returns None.
     """
 
     pages: dict[str, Response] = attrs.field(factory=dict)
     fallback: Callable[[str], Response] = lambda _: MISSING
     titles: list[str] = attrs.field(factory=list)
     max_extra_requests: int = 40
+    by_cookies: Callable[[str, str], Response | None] = lambda target, cookies: None
 
     def page(
         self, target: str, *links: str, text: str = "", head: str = "", links_as: str = '<a href="{}">x</a>'
@@ -138,9 +140,12 @@ async def _open(served: list[RunningSite]) -> list[asyncio.Server]:
 
 async def _handle_request(served: RunningSite, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     with contextlib.closing(writer), contextlib.suppress(OSError, asyncio.IncompleteReadError):
-        target = (await reader.readuntil(b"\r\n\r\n")).split(b" ", 2)[1].decode("latin-1")
+        head = (await reader.readuntil(b"\r\n\r\n")).decode("latin-1")
+        target = head.split(" ", 2)[1]
+        cookies = head.lower().partition("\r\ncookie: ")[2].partition("\r\n")[0]
         served.requests[target] += 1
-        response = served.site.pages.get(target) or served.site.fallback(target)
+        site = served.site
+        response = site.by_cookies(target, cookies) or site.pages.get(target) or site.fallback(target)
         body = response.body.replace(b"%s", served.origin.encode())
         lines = [
             f"HTTP/1.1 {response.status} X",

@@ -53,6 +53,8 @@ class PreparedTask(Value, frozen=True, kw_only=True):
     request: tuple[str, str] | None = None
     #: See ``TaskBody.trusts_rows``. It is not part of ``spec``, where older workers would reject it.
     trusts_rows: bool = False
+    #: See ``TaskBody.is_isolated``.
+    is_isolated: bool = False
 
 
 class Submit(Operation["SubmitResult | Refusal"], frozen=True, kw_only=True):
@@ -129,6 +131,7 @@ class Follow(Operation[TaskId | None], frozen=True, kw_only=True):
     problems: dict[str, str] = msgspec.field(default_factory=dict)
     steps: tuple[Step, ...] = ()
     progress: Progress | None = None
+    translations: tuple[str, ...] = ()
 
 
 class ChangeRules(Operation[tuple[int, str | None] | Refusal], frozen=True, kw_only=True):

@@ -223,6 +223,7 @@ class _Body(msgspec.Struct, frozen=True, omit_defaults=True):
     spec: dict[str, Any] = {}
     meta: dict[str, Any] = {}
     trusts_rows: bool = False
+    is_isolated: bool = False
 
 
 _encoder: Final = msgspec.json.Encoder()
@@ -231,7 +232,7 @@ _decoder: Final = msgspec.json.Decoder(_Body)
 
 def encode_body(task: PreparedTask) -> str:
     """Encode a task for the ``task_bodies`` table."""
-    return _encoder.encode(_Body(task.urls, task.spec, task.meta, task.trusts_rows)).decode()
+    return _encoder.encode(_Body(task.urls, task.spec, task.meta, task.trusts_rows, task.is_isolated)).decode()
 
 
 def task_body(row: TaskRow, body: str, *, signed: bool) -> TaskBody:
@@ -249,4 +250,5 @@ def task_body(row: TaskRow, body: str, *, signed: bool) -> TaskBody:
         generation=row.funding_generation if signed else None,
         voucher_wei=row.reward_wei if row.offers_reward and row.on_channels else None,
         trusts_rows=decoded.trusts_rows,
+        is_isolated=decoded.is_isolated,
     )

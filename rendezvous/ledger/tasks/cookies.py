@@ -102,6 +102,8 @@ def attach_secrets(tx: Transaction, row: TaskRow, task: TaskBody) -> TaskBody:
     if request is not None and (request.is_exchange or not request.cookie_jar):
         # Older workers reject this field, and its default is not transmitted.
         return msgspec.structs.replace(task, request=msgspec.structs.replace(request, cookie_jar=True))
+    if task.is_isolated and (request is None or request.login is None):
+        return msgspec.structs.replace(task, request=request)
     jar = Jar(tx, row.job, _get_digest(task), _get_host(row))
     if request is not None and request.login is not None:  # the password never leaves the root
         state = jar.load_login()

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import functools
 import re
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from datetime import UTC, datetime, timedelta
 from itertools import islice
@@ -58,6 +59,7 @@ class _Reference(Struct, frozen=True, gc=False):
     is_feed: bool = False
     is_action: bool = False
     is_sitemap: bool = False
+    is_translation: bool = False
 
 
 def extract_links(
@@ -146,7 +148,7 @@ def _add_links(
 ) -> Outlinks:
     """Resolve references and sort them into the fields of ``outlinks``."""
     links: dict[str, int] = {}
-    lists: dict[str, dict[str, None]] = {name: {} for name in ("sitemaps", "nofollow", "originals", "feeds", "actions")}
+    lists: dict[str, dict[str, None]] = defaultdict(dict)
     routes: dict[str, str] = {}
     invalid: dict[str, str] = {}
     seen: set[str] = set()
@@ -185,6 +187,8 @@ def _add_links(
             lists["feeds"][link] = None
         if reference.is_action:
             lists["actions"][link] = None
+        if reference.is_translation:
+            lists["translations"][link] = None
     lists["nofollow"] = {link: None for link in lists["nofollow"] if link not in links}
     modified = tuple(links.values()) if any(links.values()) else ()
     fields = {name: tuple(urls) for name, urls in lists.items()}
@@ -219,8 +223,7 @@ def _html_references(
         attributes = node.attributes
         rel = (attributes["rel"] or "").lower().split() if "rel" in attributes else ()
         is_feed = "alternate" in rel and _FEED_TYPE.match(attributes.get("type") or "") is not None
-        is_translation = "alternate" in rel and "hreflang" in attributes
-        if node.tag == "link" and not (is_feed or is_translation or "next" in rel or "prev" in rel):
+        if node.tag == "link" and not (is_feed or "hreflang" in attributes or "next" in rel or "prev" in rel):
             continue
         href = attributes.get("href") or attributes.get("src") or attributes.get("data") or ""
         if "#" in href or "?" in href:
@@ -229,7 +232,11 @@ def _html_references(
             route = fragment if fragment.startswith(("/", "!")) else ""
             href = encode_query(target, encoding) + mark + route if target or route else ""
         is_action = finds_actions and (is_action_label(node.text()) or not _ACTION_ATTRIBUTES.isdisjoint(attributes))
-        yield _Reference(href, is_nofollow=nofollow or "nofollow" in rel, is_feed=is_feed, is_action=is_action)
+        is_nofollow = nofollow or "nofollow" in rel
+        is_translation = "hreflang" in attributes and "?" in href
+        yield _Reference(
+            href, is_nofollow=is_nofollow, is_feed=is_feed, is_action=is_action, is_translation=is_translation
+        )
 
 
 def _text_references(text: str, is_truncated: bool) -> Iterator[_Reference]:

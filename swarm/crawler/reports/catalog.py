@@ -42,8 +42,8 @@ def _note(code: str, message: str, remedy: str = "", noun: str = "page", limit: 
     return FindingType(code, Severity.NOTE, message, remedy, noun, limit)
 
 
-def _doubt(code: str, message: str, remedy: str) -> FindingType:
-    return FindingType(code, Severity.DOUBT, message, remedy)
+def _doubt(code: str, message: str, remedy: str, noun: str = "page") -> FindingType:
+    return FindingType(code, Severity.DOUBT, message, remedy, noun)
 
 
 def _gap(code: str, message: str, remedy: str = "", noun: str = "page") -> FindingType:
@@ -91,9 +91,8 @@ UNCHECKED: Final = _doubt(
 UNINSPECTED: Final = _doubt(
     "uninspected", "{count} could not be checked for scripts", "check the page's rows with `swarm try`"
 )
-UNCONFIRMED_CALLS: Final = FindingType(
+UNCONFIRMED_CALLS: Final = _doubt(
     UNCONFIRMED,
-    Severity.DOUBT,
     "{count} accepted without the spot check that was due",
     "a check needs a second worker with the function, and funds for another run",
     "result",
@@ -121,18 +120,19 @@ UNCHECKED_SESSION: Final = _doubt(
     "{count} may have been fetched after the session ended",
     "use `--login-check SELECTOR`, with an element that members see on every page",
 )
-DROPPED_COOKIES: Final = FindingType(
+DROPPED_COOKIES: Final = _doubt(
     LossCode.DROPPED_COOKIE.value,
-    Severity.DOUBT,
     "{count} dropped at the cookie jar's limits, so later pages may differ",
     "pass the cookies that matter with `--cookie`",
     "cookie",
 )
-INVALID_SITEMAPS: Final = FindingType(
-    LossCode.INVALID_SITEMAP.value,
-    Severity.NOTE,
-    "{count} in robots.txt not read: the URL is invalid",
-    noun="sitemap",
+SWITCHED_VERSION: Final = _doubt(
+    LossCode.SWITCHED_VERSION.value,
+    "{count} set a cookie that may change the language or currency of later pages",
+    "use `--exclude` for such links, or `--no-cookie-jar`",
+)
+INVALID_SITEMAPS: Final = _note(
+    LossCode.INVALID_SITEMAP.value, "{count} in robots.txt not read: the URL is invalid", noun="sitemap"
 )
 OVERSIZED_COOKIES: Final = _note(
     LossCode.OVERSIZED_COOKIE.value, "{count} ignored, as in browsers: larger than 4 KiB", noun="cookie"
@@ -164,9 +164,8 @@ ASSUMED_END: Final = _note(
     "{count} taken for the end of a list, because earlier pages are still served",
     noun="notice",
 )
-UNCONFIRMED_END: Final = FindingType(
+UNCONFIRMED_END: Final = _doubt(
     LossCode.UNCONFIRMED_END.value,
-    Severity.DOUBT,
     "{count} ended with a refusal after a full page, which may also be a limit on paging",
     "read the site's message at that URL",
     "list",
@@ -174,36 +173,26 @@ UNCONFIRMED_END: Final = FindingType(
 ESTIMATED_TOTAL: Final = _note(
     LossCode.ESTIMATED_TOTAL.value, "{count} ended before a round total, which was taken for an estimate", noun="list"
 )
+CAPPED_LIST: Final = _doubt(
+    LossCode.CAPPED_LIST.value,
+    "{count} ended with a full page, before the number that is printed above the rows",
+    "the site may limit its results, so use narrower queries; if the number is no total, `--ignore-total`",
+    "list",
+)
+AMBIGUOUS_NEXT: Final = _doubt(
+    LossCode.AMBIGUOUS_NEXT.value,
+    "{count} may have led into another list: --next matches several URLs, or only a hidden link",
+    "use a selector that matches only the list's own Next link",
+)
 CUT_JSON: Final = _doubt(
     LossCode.CUT_JSON.value,
     "{count} had embedded JSON that is cut off, so values may be missing",
     "check that the selector or 'regex:' before 'json:' returns all of it",
 )
-#: The findings for ``UrlOutcome.losses``, by code.
-LOSSES: Final = {
-    kind.code: kind
-    for kind in (
-        ACCEPTED_NOTICES,
-        ASSUMED_END,
-        UNCONFIRMED_END,
-        ESTIMATED_TOTAL,
-        GUEST_PAGES,
-        UNCHECKED_SESSION,
-        DROPPED_COOKIES,
-        INVALID_SITEMAPS,
-        OVERSIZED_COOKIES,
-        TRUNCATED_ROBOTS,
-        UNLISTED_LINKS,
-        TRUNCATED_DOCUMENTS,
-        UNREADABLE_JSONLD,
-        CUT_JSON,
-    )
-}
 EMPTY_FIELDS: Final = _doubt("empty_fields", "no row has a value for {fields}", "check the selector with `swarm try`")
 NUMBER_REMEDY: Final = "set the decimal mark with 'number:,', select the digits with 'regex:', or use 'text:'"
-UNREADABLE_NUMBERS: Final = FindingType(
+UNREADABLE_NUMBERS: Final = _doubt(
     "unreadable_numbers",
-    Severity.DOUBT,
     "{count} left empty: the text is ambiguous or not a number",
     f"the _unreadable column has each text; {NUMBER_REMEDY}",
     "number",
@@ -219,9 +208,8 @@ LOAD_MORE: Final = _doubt(
 SCROLL_FOR_MORE: Final = _doubt(
     "scroll_for_more", "scrolling may load more rows on {url}", "to load them, use `--render {mode} --scroll 1000`"
 )
-PRINTED_TOTAL: Final = FindingType(
+PRINTED_TOTAL: Final = _doubt(
     "printed_total",
-    Severity.DOUBT,
     "the job has {count}, but {url} shows a total of {total}",
     "`swarm try --render always` may find the list's button or JSON source",
     "row",
@@ -269,3 +257,8 @@ ROWS_WITHOUT_KEY: Final = _note(
 )
 OPT_OUTS: Final = _note("opt_outs", "{count} opted out of {purpose}", "to skip them: `--purpose {purpose}`")
 GUESSES: Final = _note("guessed", "inferred from the page layout: {columns}", "see the _guessed column")
+
+#: The findings for ``UrlOutcome.losses``, by code.
+LOSSES: Final = {
+    kind.code: kind for kind in vars().values() if isinstance(kind, FindingType) and kind.code in {*LossCode}
+}

@@ -286,6 +286,7 @@ class Frontier:
             dedupe_ttl_s=parent.expires_at - parent.created_at,
             kept_digest=link.digest,
             trusts_rows=not link.trail.is_suspicious,
+            is_isolated=link.trail.is_translation,
         )
 
 

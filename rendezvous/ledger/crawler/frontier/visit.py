@@ -38,6 +38,7 @@ class Visit:
         self._depth: int = frontier.spec.get("depth", 0)
         self._has_fields = bool(frontier.spec.get("extract"))
         self._nofollow, self._actions = set(report.nofollow), set(report.actions)
+        self._translations = set(report.translations)
         self._repeats_rows = frontier.trail.repeats_rows
         self._modified = dict(zip(report.links, report.modified, strict=False))
 
@@ -209,6 +210,7 @@ class Visit:
                 depth=self._depth + 1,
                 is_nofollow=stripped in self._nofollow,
                 is_action=stripped in self._actions,
+                is_translation=stripped in self._translations,
                 repeats_rows=self._repeats_rows,
             ),
             is_sitemap=url in self._report.sitemaps,
