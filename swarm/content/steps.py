@@ -92,6 +92,10 @@ class Progress(Response, frozen=True, kw_only=True):
     empty_digest: _Digest = ""
     #: The URL of the latest page with rows.
     latest_url: Url | None = None
+    #: The number above the rows of the first page, which may be their total.
+    count_above: Count | None = None
+    #: Digests of the hidden matches of ``next`` that lost to another link on the latest page.
+    passed_links: Annotated[tuple[_Digest, ...], Meta(max_length=MAX_KEYS)] = ()
 
     @property
     def has_short_page(self) -> bool:
@@ -112,6 +116,12 @@ class Progress(Response, frozen=True, kw_only=True):
     def is_short(self) -> bool:
         """True if the site has declared more rows than were read."""
         return self.rows is not None and self.rows < (self.expected_rows or 0)
+
+    @property
+    def looks_capped(self) -> bool:
+        """True if several pages ended with a full one, before the number that is printed above the rows."""
+        is_unreached = self.rows is not None and self.rows < (self.count_above or 0)
+        return is_unreached and self.pages > 1 and not self.has_short_page
 
     @property
     def is_complete(self) -> bool:

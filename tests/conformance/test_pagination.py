@@ -81,9 +81,60 @@ async def test_well_formed_empty_page_is_the_end(crawl):
 
 
 async def test_rate_limit_with_status_400_is_not_the_end(crawl):
-    site = numbered(lambda n: items(page_of(n)) if n < 3 else Reply({"error": "Rate limit exceeded"}, 400))
-    result = await crawl(site, API | PAGE, "?page=1")
-    assert (result.numbers, result.causes) == (ALL[:6], {"bad_run"})
+    for message in ("Rate limit exceeded", "Zu viele Anfragen"):
+        requests = itertools.count()
+        limit = Reply({"error": message}, 400)
+        site = numbered(lambda n, sent=requests, limit=limit: items(page_of(n)) if next(sent) < 2 else limit)
+        result = await crawl(site, API | PAGE, "?page=1")
+        assert (result.numbers, result.causes) == (ALL[:6], {"blocked", "bad_run"})
+
+
+async def test_wording_of_an_empty_page_after_a_short_one_does_not_matter(crawl):
+    for text, wrap in itertools.product(
+        ("Your search did not match anything. Please try again.", "No teas here, try again later", "Keine Treffer"),
+        (lambda notice: listing([], notice), str),
+    ):
+        notice = wrap(f"<p>{text}</p>")
+        site = numbered(lambda n, notice=notice: listing(ALL[:8][3 * n - 3 : 3 * n]) if n < 4 else notice, "p")
+        result = await crawl(site, LIST | {"next_param": {"p": "+1"}}, "?p=1")
+        assert (result.numbers, result.causes) == (ALL[:8], set()), notice
+
+
+async def test_notice_in_place_of_the_first_or_second_page_is_an_error(crawl):
+    for number, notice in ((1, "<h1>Zu viele Anfragen</h1>"), (2, listing([], "<h1>Zu viele Anfragen</h1>"))):
+        site = numbered(lambda n, number=number, notice=notice: notice if n == number else listing(page_of(n)))
+        assert "error_page" in (await crawl(site, LIST | PAGE, "?page=1")).causes
+
+
+async def test_hidden_link_to_another_list_is_passed_over(crawl):
+    def thread(other, last):
+        def site(query):
+            if "board" in query:
+                return listing([99])
+            number = int(query.get("page", 1))
+            return other + listing(page_of(number), link(f"?page={number + 1}", number < last))
+
+        return site
+
+    board = link("/board?board=1&amp;page=2")
+    hidden = f'<div style="display: none"><p>{board}</p></div>'
+    for other, last, numbers, losses in (
+        (hidden, 5, ALL, set()),
+        (hidden, 1, [0, 1, 2, 99], {"ambiguous_next"}),
+        (board, 5, [0, 1, 2, 99], {"ambiguous_next"}),
+    ):
+        result = await crawl(thread(other, last), LIST | NEXT)
+        assert (result.numbers, result.losses) == (numbers, losses), (other, last)
+        assert losses or not result.causes
+
+
+async def test_hidden_pager_of_the_list_itself_is_followed(crawl):
+    for extra in ("", link("#"), link("javascript:void(0)")):
+        site = numbered(
+            lambda n, extra=extra: listing(page_of(n), f"<nav hidden>{link(f'?page={n + 1}', n < 5)}</nav>{extra}")
+        )
+        result = await crawl(site, LIST | NEXT)
+        assert (result.numbers, result.causes, result.losses) == (ALL, set(), set()), extra
 
 
 async def test_page_numbers_may_start_at_zero(crawl):

@@ -88,6 +88,26 @@ async def test_printed_total_must_be_reached(crawl):
         assert (result.numbers, result.causes) == (ROWS[:9], causes), line
 
 
+async def test_number_above_a_list_that_ends_with_a_full_page_is_a_doubt(crawl):
+    toolbar = "<label>Show 50</label><select><option>100 per page</select><a href=/cart>12 items</a>"
+    for above, rows, options, losses in (
+        (f"<span>4,193</span> results{toolbar}", ROWS[:9], NEXT, {"capped_list"}),
+        ("<h2>Найдено 4 193</h2>", ROWS[:9], PAGE, {"capped_list"}),
+        ("<span>4,193</span> results", ROWS[:9], NEXT | {"ignore_total": True}, set()),
+        (f"<span>9</span> results{toolbar}", ROWS[:9], NEXT, set()),
+        ("<h1>Model 3000</h1>", ROWS, NEXT, set()),
+        ("<h1>Model 3000</h1>", ROWS[:3], NEXT, set()),
+        ("<h1>Teas of 2024</h1><p>From $500</p>", ROWS[:9], NEXT, set()),
+    ):
+
+        def build(n, above=above, rows=rows):
+            page = listing(page_of(n, rows), link(f"?page={n + 1}", 3 * n < len(rows)))
+            return page.replace("<ul>", f"{above}<ul>")
+
+        result = await crawl(numbered(build), LIST | options, "?page=1")
+        assert (result.numbers, result.causes, result.losses) == (rows, set(), losses), above
+
+
 async def test_round_total_is_an_estimate_if_the_list_ends_with_a_short_page(crawl):
     for line, rows, causes, losses in (
         ("{}-{} of about 1,200", ROWS, set(), {"estimated_total"}),
@@ -164,10 +184,11 @@ async def test_notice_that_also_replaces_the_previous_page_is_a_block(crawl):
         assert (result.numbers, result.causes) == (rows, {"blocked", "bad_run"}), (notice, body)
 
 
-async def test_last_link_may_lead_to_a_page_that_says_it_is_empty(crawl):
-    pages = [listing(page_of(n), link(f"?page={n + 1}")) for n in (1, 2)]
-    result = await crawl(ending_with(listing([], "<p>No more products</p>"), pages), LIST | NEXT)
-    assert (result.numbers, result.causes) == (ROWS[:6], set())
+async def test_last_link_may_lead_to_an_empty_page_only_after_a_short_one(crawl):
+    for notice, (rows, causes) in itertools.product(NO_MORE[:2], ((ROWS[:5], set()), (ROWS[:6], {"empty_page"}))):
+        pages = [listing(page_of(n, rows), link(f"?page={n + 1}")) for n in (1, 2)]
+        result = await crawl(ending_with(listing([], f"<p>{notice}</p>"), pages), LIST | NEXT)
+        assert (result.numbers, result.causes) == (rows, causes)
 
 
 async def test_rate_limit_after_a_short_page_is_not_the_end(crawl):

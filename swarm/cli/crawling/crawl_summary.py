@@ -81,8 +81,11 @@ def _describe_rows(pages: Mapping[str, CrawledPage]) -> Iterator[str]:
             notes.append("noindex")
         table.append((len(rows), pattern + (f"  ({', '.join(notes)})" if notes else "")))
     has_repeats = len(seen) < sum(count for count, _ in table)
-    if len(table) < 2 and not has_repeats:
-        return
+    if len(table) > 1 or has_repeats:
+        yield from _format_patterns(table, has_repeats=has_repeats)
+
+
+def _format_patterns(table: list[tuple[int, str]], *, has_repeats: bool) -> Iterator[str]:
     table.sort(key=lambda line: -line[0])
     if len(rest := table[_PATTERNS_SHOWN:]) > 1:
         table[_PATTERNS_SHOWN:] = [(sum(count for count, _ in rest), f"{len(rest)} other patterns")]

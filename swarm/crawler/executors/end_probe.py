@@ -66,7 +66,7 @@ class EndCheck:
     async def judge_notice(self, claims: Claims, text: str) -> LossCode | None:
         """Return the assumption under which a response that resembles an error ends the list, if there is one."""
         is_failure = bool(claims.error) and not claims.is_refusal
-        if not await self._serves_previous_page(text) or is_failure:
+        if not await self.serves_previous_page(text) or is_failure:
             return None
         if self.before.looks_finished:
             return LossCode.ASSUMED_END
@@ -81,11 +81,11 @@ class EndCheck:
         return None
 
     async def is_interruption(self) -> bool:
-        """Return whether a well-formed empty page follows several full ones, and the list goes on after it."""
+        """Return whether a well-formed empty page follows a full one, and the list goes on after it."""
         before = self.before
-        if not self.counters or self.page.is_expected or before.pages <= 1 or before.has_short_page:
+        if not self.counters or self.page.is_expected or before.has_short_page:
             return False
-        return not await self._serves_previous_page("a page without rows") or (await self._probe_number(1)).has_rows
+        return not await self.serves_previous_page("a page without rows") or (await self._probe_number(1)).has_rows
 
     async def _is_repeated(self) -> bool:
         return (await self._probe_number(1)).repeats(self.response)
@@ -93,7 +93,7 @@ class EndCheck:
     async def _probe_number(self, distance: int) -> ProbedPage:
         return await self.probe(build_next_step(self.page, self.body, self.counters, {}, distance=distance))
 
-    async def _serves_previous_page(self, text: str) -> bool:
+    async def serves_previous_page(self, text: str) -> bool:
         """Request the latest page with rows if it has a number, or else the first. A cursor may be valid only once."""
         url = self.before.latest_url
         if self.counters and self.before.pages > 1:

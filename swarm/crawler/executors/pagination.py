@@ -7,6 +7,7 @@ import hashlib
 import re
 from collections.abc import Container, Mapping
 from functools import partial
+from http import HTTPStatus
 from typing import Any, Final
 from urllib.parse import parse_qsl, urlsplit
 
@@ -28,13 +29,12 @@ from swarm.crawler.extract.claims import (
     read_claims,
     read_json_claims,
     read_link_header,
-    reports_outage,
 )
-from swarm.crawler.extract.fields import JSON, source_of
+from swarm.crawler.extract.fields import JSON, selector_of, source_of
 from swarm.crawler.extract.pagers import counts_up, leads_forward, lies_between
 from swarm.crawler.extract.pagination import read_bare_path, read_json_path, translate_header
 from swarm.crawler.links.endings import describe_progress, judge_end
-from swarm.crawler.links.skips import Skip
+from swarm.crawler.links.skips import HEURISTIC_SKIPS, Skip
 from swarm.crawler.parsing.parser import Parsed, Parser
 from swarm.errors import MalformedInput
 from swarm.executors.base import Capture, TaskFailed
@@ -50,6 +50,7 @@ TRUNCATED_HTML: Final = "truncated_html"
 #: A site that links to ever more pages is left after this many empty ones that look alike.
 _MAX_EMPTY_PAGES: Final = 3
 _NEXT: Final = "next"
+_MATCHES: Final = "all matches"
 #: The usual parameters for a position in a list, and their values on its first page.
 _POSITION: Final = re.compile(r"_?(p|pg|paged?|offset|start|skip|from|cursor|after|next)|page\W?(number|offset)\W?")
 _START_VALUES: Final = (None, "", "*", "0", "1", 0, 1)
@@ -95,14 +96,21 @@ class Pagination:
         is_guess = not self.page.is_expected and (is_counted or bool(self.link and self.page.is_probe))
         return not self.is_first and (is_guess or self.before.is_complete)
 
-    def is_past_end(self, capture: Capture) -> bool:
-        """Return whether a response rejects the page because the list has ended."""
-        is_outage = reports_outage(capture.body) and not self.before.is_complete
-        return self.may_be_past_end and capture.status in OUT_OF_RANGE and not is_outage
+    async def is_past_end(self, capture: Capture, probe: EndProbe) -> bool:
+        """Return whether a response rejects the page because the list has ended. Raise ``TaskFailed`` for a block."""
+        if not (self.may_be_past_end and capture.status in OUT_OF_RANGE):
+            return False
+        if capture.status == HTTPStatus.BAD_REQUEST and not self.before.is_complete:  # some rate limits use it too
+            await self._prepare_check(capture, probe).serves_previous_page("HTTP 400")
+        return True
+
+    def _prepare_check(self, capture: Capture, probe: EndProbe) -> EndCheck:
+        counters = {} if list_cursors(self.link, self.params) else self.params
+        return EndCheck(self.page, self.before, self.body, counters, probe, capture)
 
     def report_rejection(self, capture: Capture) -> Outlinks:
         """Report that the site rejected a page that may be past the end."""
-        problem = judge_end(self.before, Skip.PAST_LAST_PAGE)
+        problem = self._judge_end(self.before, Skip.PAST_LAST_PAGE)
         return Outlinks(problems={capture.url: problem} if problem else {}, progress=self.page.progress)
 
     async def report(self, capture: Capture, parsed: Parsed, parser: Parser, probe: EndProbe) -> Outlinks:
@@ -112,6 +120,8 @@ class Pagination:
             TaskFailed: The response is an error message or is cut off, or the next request cannot be built.
         """
         headers = read_headers(capture)
+        cursors = await self._read_cursors(capture, headers, parser)
+        matches = [*dict.fromkeys(filter(None, cursors.pop(_MATCHES, ())))]
         claims = await parser.run(
             read_claims,
             [capture],
@@ -120,16 +130,18 @@ class Pagination:
             is_first=self.is_first,
             earlier_pages=0 if self.page.is_probe else self.before.pages,
             each=self.each,
+            matches=matches,
+            ignores_total=self.ignores_total,
         )
-        if self.ignores_total:
-            claims = replace(claims, total=None, count=None, printed_count=None, ranges=[], item_digests=[])
         rows = parsed.records.splitlines() if parsed.found else []
         if not (rows or self.before.is_complete):
             await self._check_empty_page(capture, claims, probe)
         is_closed = self._check_closing_tag(capture, claims, has_rows=bool(rows))
         progress = replace(self._advance(claims, rows), is_closed=is_closed)
         progress = self._drop_estimate(progress, claims)
-        cursors = await self._read_cursors(capture, headers, parser)
+        if matches:
+            cursors[_NEXT] = self._choose_link(matches, claims.hidden_links, capture.final_url)
+            progress = replace(progress, passed_links=_hash_texts(sorted({*claims.hidden_links} - {cursors[_NEXT]})))
         following = self._find_next(capture, claims, cursors, parsed) if rows or not progress.is_complete else None
         problem = self._check_rows(claims, rows)
         if isinstance(following, Step) and _is_endless(progress, capture.final_url, following.url):
@@ -140,7 +152,7 @@ class Pagination:
             following = replace(following, is_misaligned=is_surely_misaligned(progress, self._increment))
             problem = problem or self._find_gap(capture, claims, following, has_rows=bool(rows))
         else:
-            problem = problem or judge_end(progress, following)
+            problem = problem or self._judge_end(progress, following)
         problems: dict[str, str] = {capture.url: problem} if problem else {}
         if rows and is_closed and self.before.is_closed is False and self.before.pages == 1:
             problems[self.page.origin] = Skip.CUT_PAGE
@@ -150,6 +162,25 @@ class Pagination:
             problems=problems,
             progress=progress,
         )
+
+    def _judge_end(self, progress: Progress, cause: Skip | None) -> Skip | None:
+        problem = judge_end(progress, cause)
+        if progress.looks_capped and problem not in HEURISTIC_SKIPS:
+            self.losses.add(LossCode.CAPPED_LIST)
+        return problem
+
+    def _choose_link(self, matches: list[str], hidden: list[str], page_url: str) -> str:
+        """Return the first visible link, or else a hidden one that the previous page did not pass over."""
+        passed = [link for link in hidden if _hash(link.encode(), 4) in self.before.passed_links]
+        usable = [link for link in matches if link not in passed]
+        onward = [link for link in usable if resolve_link(link, page_url) not in (None, page_url)]
+        if hidden and onward:
+            usable = sorted(onward, key=lambda link: link in hidden)
+        link = next(iter(usable), "")
+        is_uncertain = len(onward) > 1 or (self.is_first and link in hidden)
+        if is_uncertain and link in onward and not leads_forward(page_url, link, is_first=self.is_first):
+            self.losses.add(LossCode.AMBIGUOUS_NEXT)
+        return link
 
     @property
     def _row_selector(self) -> str:
@@ -174,7 +205,7 @@ class Pagination:
     def _check_closing_tag(self, capture: Capture, claims: Claims, *, has_rows: bool) -> bool | None:
         """Return whether a document has its closing tag. Raise ``TaskFailed`` if only the previous one has it."""
         is_closed = None if claims.is_json else _has_closing_tag(capture)
-        may_be_end = not has_rows and (self.may_be_past_end or self.before.looks_finished or claims.says_empty)
+        may_be_end = not has_rows and (self.may_be_past_end or self.before.looks_finished)
         if self.before.is_closed and is_closed is False and not may_be_end:
             detail = f"{capture.final_url[:200]} is cut off: it lacks the </html> that the previous page has"
             raise TaskFailed(TRUNCATED_HTML, detail, retryable=True)
@@ -195,7 +226,7 @@ class Pagination:
         """Return the text of a page without rows, if it reports a failure or is unlike the list's other pages."""
         before = self.before
         if claims.error:
-            return "" if claims.is_refusal and claims.says_empty else claims.error
+            return claims.error
         frame = set(_hash_texts(claims.frame))
         if before.frame is None:
             is_foreign = claims.is_notice
@@ -203,20 +234,14 @@ class Pagination:
             is_foreign = not frame.issubset(before.frame)
         else:
             is_foreign = bool(before.frame) and frame.isdisjoint(before.frame)
-        return claims.summary if is_foreign and not claims.says_empty else ""
-
-    def _may_be_empty_list(self, claims: Claims) -> bool:
-        """Return whether a page without rows needs neither links nor the format of the other pages."""
-        needs_json = source_of(self._row_selector) == JSON
-        return claims.is_json or claims.says_empty or (self.before.looks_finished and not needs_json)
+        return claims.summary if is_foreign else ""
 
     async def _check_notice(self, capture: Capture, claims: Claims, probe: EndProbe) -> str:
         """Return the text of a page without rows, unless that is how the site ends its list."""
         error = self._find_error(claims)
         if self.is_first:
             return error
-        is_counted = not list_cursors(self.link, self.params)
-        check = EndCheck(self.page, self.before, self.body, self.params if is_counted else {}, probe, capture)
+        check = self._prepare_check(capture, probe)
         if not error:
             is_wordy = claims.has_message or not claims.is_json
             return "a page without rows amid the list" if is_wordy and await check.is_interruption() else ""
@@ -240,7 +265,7 @@ class Pagination:
             if claims.items is not None:
                 advice = f"use --each json:{self.each}"
             problem, is_retryable = f"JSON; {advice}", False
-        elif self._may_be_empty_list(claims):
+        elif claims.is_json or (self.before.looks_finished and not needs_json):
             return
         elif needs_json:
             problem = f"{'HTML' if capture.body.lstrip().startswith(b'<') else 'text'} instead of JSON"
@@ -265,7 +290,7 @@ class Pagination:
             size = len(rows)
         is_late = claims.has_previous or any(printed.first > 1 and printed.size == size for printed in claims.ranges)
         if self.is_first and not (is_late or self._starts_late()):
-            before = Progress(rows=0)
+            before = Progress(rows=0, count_above=claims.count_above)
         if not rows:
             return _add_empty_page(before, claims)
         digests = tuple(_hash(row, 4) for row in rows[:MAX_SAMPLE_ROWS])
@@ -316,11 +341,13 @@ class Pagination:
         in_body = {name: text for name, text in selectors.items() if name not in in_headers}
         if self.link and in_headers.get(_NEXT) == 'json:"link"':
             return {_NEXT: read_link_header(headers.get("link", "")).get("next")}
+        if _NEXT in in_body and self.link and selector_of(self.link) == self.link and not source_of(self.link):
+            in_body[_MATCHES] = f"{self.link} all:"
         head = attrs.evolve(capture, body=orjson.dumps(headers), charset="utf-8", headers={})
         values: dict[str, Any] = {}
         for page, queries in ((capture, in_body), (head, in_headers)):
             values |= orjson.loads((await parser.extract(page, queries)).records) if queries else {}
-        return {name: values[name] for name in selectors}
+        return {name: values[name] for name in (*selectors, _MATCHES) if name in values}
 
     def _find_next(
         self, capture: Capture, claims: Claims, cursors: Mapping[str, Any], parsed: Parsed
@@ -389,7 +416,7 @@ class Pagination:
         names_next = (claims.links_next or claims.later_urls) and claims.has_more is None
         if names_next and self.page.is_expected and not self.before.has_short_page:
             return Skip.EMPTY_PAGE
-        if not (claims.is_json or claims.says_empty):
+        if not claims.is_json:
             return None if self.may_be_past_end else Skip.EMPTY_PAGE
         has_more = self.before.has_more if claims.has_more is None else claims.has_more
         return Skip.EMPTY_PAGE if has_more or claims.items or self._is_malformed(claims) else None
@@ -398,7 +425,7 @@ class Pagination:
         # Some APIs omit an empty list, but the rest of the response is then as on the previous page.
         has_new_keys = bool(self.before.keys) and not set(_hash_texts(claims.keys)) <= set(self.before.keys)
         lacks_linked_list = claims.omits_list and bool(self.link) and self.page.is_expected
-        return claims.items is None and (has_new_keys or lacks_linked_list) and not claims.says_empty
+        return claims.items is None and (has_new_keys or lacks_linked_list)
 
 
 def list_cursors(link: str | None, params: Mapping[str, str]) -> dict[str, str]:

@@ -119,7 +119,11 @@ async def process_step(capture: Capture, task: TaskBody, spec: StepSpec, tools: 
     page = spec.step or Step(role="next", url=capture.url, origin=capture.url)
     pagination = _open_pagination(page, task, spec, tools.losses)
     may_be_past_end = pagination is not None and pagination.may_be_past_end
-    if pagination and pagination.is_past_end(capture):  # the body is not a page, so it is not stored
+    parse = partial(
+        parser.extract, selectors=spec.selectors, each=add_pattern(spec.each, page.pattern), schema=spec.schema
+    )
+    probe = partial(_probe, task, spec, tools, parse)
+    if pagination and await pagination.is_past_end(capture, probe):  # the body is not a page, so it is not stored
         links = await tools.store(msgspec.json.encode(pagination.report_rejection(capture)))
         return outcome_of(capture, links=links, record_count=0)
     check_status(capture, spec.ok_status)
@@ -127,8 +131,6 @@ async def process_step(capture: Capture, task: TaskBody, spec: StepSpec, tools: 
     if page.role == "file":
         return await store_file(capture, page, tools)
 
-    each = add_pattern(spec.each, page.pattern)
-    parse = partial(parser.extract, selectors=spec.selectors, each=each, schema=spec.schema)
     capture, parsed = await read_page(
         capture, spec, tools.renderer, parse, fields=spec.selectors, may_be_empty=may_be_past_end, each=spec.each
     )
@@ -141,7 +143,7 @@ async def process_step(capture: Capture, task: TaskBody, spec: StepSpec, tools: 
     elif may_be_past_end and not parsed.found and get_request_failure(capture):
         outlinks = pagination.report_rejection(capture)  # the site's API may have rejected the number
     else:
-        outlinks = await pagination.report(capture, parsed, parser, partial(_probe, task, spec, tools, parse))
+        outlinks = await pagination.report(capture, parsed, parser, probe)
     following = await _pass_on_pattern(outlinks.steps, page, spec, capture, parser)
     outlinks = replace(outlinks, steps=(*following, *_list_row_steps(records, spec, capture)))
     tools.losses.update(parsed.losses)

@@ -14,8 +14,8 @@ import orjson
 
 from swarm.content.steps import ITEM_DIGEST_CHARS, MAX_KEYS
 from swarm.crawler.extract.page_data import PageData, absolute
-from swarm.crawler.extract.pagers import find_next_numbers, is_hidden, leads_forward
-from swarm.crawler.extract.printed_totals import PrintedRange, find_page_ranges, find_pager_count
+from swarm.crawler.extract.pagers import find_hidden_links, find_next_numbers, is_hidden, leads_forward
+from swarm.crawler.extract.printed_totals import PrintedRange, find_count_above, find_page_ranges, find_pager_count
 from swarm.errors import MalformedInput
 
 if TYPE_CHECKING:
@@ -54,21 +54,7 @@ MAX_HINT_BYTES: Final = 4 * 1024 * 1024
 #: The statuses with which sites reject a page number that is too high.
 OUT_OF_RANGE: Final = frozenset({400, 404, 416, 422})
 
-#: The end of a list is recognised by its structure. These phrases can only overrule that, for responses that have the
-#: structure of an end, such as a rate limit with status 400.
-_OUTAGE_TEXT: Final = re.compile(
-    r"too many requests|rate.?limit|(service|temporarily) unavailable|(under|for) maintenance|server error|timed out"
-    r"|access denied|session (has )?expired|again later",
-    re.IGNORECASE,
-)
-#: Unlike those of an outage, the additional phrases also occur on pages that do not exist.
-_ERROR_TEXT: Final = re.compile(rf"{_OUTAGE_TEXT.pattern}|try again(?! with| using)|went wrong", re.IGNORECASE)
-#: After a full page, only the wording tells ``"success": false`` at the end from a limit on the number of pages.
-_EMPTY_TEXT: Final = re.compile(
-    r"\bno (more|results|items|data|records|posts|products|entries|matches)\b|\bnothing (found|matched|to show)",
-    re.IGNORECASE,
-)
-#: On a longer page, only the headings can tell an error from a word in the navigation or in a hidden dialog.
+#: A longer page is summarised by its headings.
 _MAX_NOTICE_CHARS: Final = 300
 _NEXT_LABEL: Final = re.compile(r"(next( page)?|(load|show) more\b.*|older( \w+)?)\W*|[>›»→]+", re.IGNORECASE)
 _SECOND_PAGE: Final = re.compile(r"(?:page[\w-]*[=/-]|[?&]pg?=)2\b|[?&](?:offset|start|cursor|after)=[^0&]", re.I)
@@ -81,19 +67,17 @@ class Claims(msgspec.Struct, kw_only=True):
     """The statements of one response."""
 
     is_json: bool = False
-    #: The error that it reports, which matters if it has no rows.
+    #: The error that its JSON reports, which matters if it has no rows.
     error: str = ""
     #: Its JSON reports a failure of a kind that APIs also use past the end of a list, such as ``"success": false``.
     is_refusal: bool = False
-    #: Its JSON has a message, but neither a status nor a place for the list.
+    #: It is only a message: JSON without a status or a place for the list, or a short text without links or assets.
     is_notice: bool = False
     #: Its JSON has a message, and no list for the rows.
     has_only_message: bool = False
     has_message: bool = False
     #: Further requests have shown that it is the notice with which the site ends its list.
     is_final_notice: bool = False
-    #: It says in words that there are no further rows.
-    says_empty: bool = False
     #: It has data, and errors in place of the rest, as in GraphQL.
     is_partial: bool = False
     #: What the pages of a list share, even an empty one: the status in JSON, or a document's title, assets and links.
@@ -108,6 +92,8 @@ class Claims(msgspec.Struct, kw_only=True):
     ranges: list[PrintedRange] = []
     #: The only number that its HTML prints beside a pager, as in "113 results".
     printed_count: int | None = None
+    #: Such a number above the rows of a first page. It may also be part of a name.
+    count_above: int | None = None
     #: The page size that its JSON declares.
     page_size: int | None = None
     #: The top-level keys of its JSON that have a value.
@@ -134,6 +120,8 @@ class Claims(msgspec.Struct, kw_only=True):
     #: The targets of its disabled Next buttons.
     disabled_links: list[str] = []
     has_links: bool = False
+    #: The matches of the selector for the next link that are hidden.
+    hidden_links: list[str] = []
     #: The targets of its visible links to the next page of the same list.
     later_urls: list[str] = []
     #: The query strings of its links to its own path, and of those among them that are labelled as the next page.
@@ -154,8 +142,13 @@ def read_claims(
     is_first: bool,
     earlier_pages: int,
     each: str | None = None,
+    matches: Sequence[str] = (),
+    ignores_total: bool = False,
 ) -> Claims:
-    """Read the claims of a response, in the parser process. ``each`` selects the rows. See ``read_json_claims``."""
+    """Read the claims of a response, in the parser process. See ``read_json_claims``.
+
+    ``each`` selects the rows, and ``matches`` are the values of the selector for the next link.
+    """
     from swarm.crawler.extract.html_tree import HtmlPage
 
     ((page, data),) = pages
@@ -164,11 +157,20 @@ def read_claims(
     if not claims.is_json and isinstance(page, HtmlPage):
         _add_pager(claims, page, data, is_first=is_first)
         _add_notice(claims, page)
-        claims.ranges = find_page_ranges(page)
-        claims.printed_count = None if claims.ranges else find_pager_count(page)
-        if each and (claims.ranges or claims.printed_count or claims.total is not None):
-            claims.item_digests = _identify_items(_read_markup(page, data, each))
-    return claims
+        claims.hidden_links = find_hidden_links(page, data, set(matches)) if matches else []
+        if not ignores_total:
+            _add_printed_total(claims, page, data, each, is_first=is_first)
+    return msgspec.structs.replace(claims, total=None, count=None, item_digests=[]) if ignores_total else claims
+
+
+def _add_printed_total(claims: Claims, page: HtmlPage, data: PageData, each: str | None, *, is_first: bool) -> None:
+    claims.ranges = find_page_ranges(page)
+    claims.printed_count = None if claims.ranges else find_pager_count(page)
+    if each and (claims.ranges or claims.printed_count or claims.total is not None):
+        # Different rows may have equal fields.
+        claims.item_digests = _identify_items(_read_rows(page, data, each, ".//text() all:", ".//@href all:"))
+    elif each and is_first and (rows := _read_rows(page, data, each, ":scope")):
+        claims.count_above = find_count_above(page, rows[0][":scope"] or "")
 
 
 def read_json_claims(
@@ -224,19 +226,6 @@ def read_link_header(value: str) -> dict[str, str]:
     return {relation: url for url, quoted, bare in links for relation in (quoted or bare).lower().split()}
 
 
-def reports_outage(body: bytes) -> bool:
-    """Return whether a response is a short notice of a rate limit or another problem that any page could have."""
-    return len(body) <= _MAX_NOTICE_CHARS and bool(_OUTAGE_TEXT.search(body.decode(errors="replace")))
-
-
-def _says_empty(text: str) -> bool:
-    return bool(_EMPTY_TEXT.search(text)) and not _OUTAGE_TEXT.search(text)
-
-
-def _says_error(text: str) -> bool:
-    return bool(_ERROR_TEXT.search(text)) and not _says_empty(text)
-
-
 def read_partial_error(data: Any) -> str:
     """Return the first error that a JSON response reports beside its data, as GraphQL does, or an empty string."""
     if not (isinstance(data, dict) and data.get("data") and _has_value(errors := data.get("errors"))):
@@ -269,12 +258,11 @@ def _identify_items(items: Sequence[Any]) -> list[str]:
     return []
 
 
-def _read_markup(page: HtmlPage, data: PageData, each: str) -> Sequence[Any]:
-    """Return the text and links of each row, because different rows may have equal fields."""
+def _read_rows(page: HtmlPage, data: PageData, each: str, *fields: str) -> Sequence[Any]:
     from swarm.crawler.extract.parse import records_of
 
     try:
-        return records_of(page, data, {"_text": ".//text() all:", "_links": ".//@href all:"}, each=each)
+        return records_of(page, data, {field: field for field in fields}, each=each)
     except MalformedInput:  # the rows are too large, or are not elements
         return []
 
@@ -321,28 +309,26 @@ def _add_json_status(claims: Claims, data: Mapping[str, Any]) -> None:
     if message:
         _add_json_message(claims, message)
     if not claims.items:
-        _add_json_failure(claims, fields, [*status.values()], message)
+        _add_json_failure(claims, fields, [*status.values()])
         claims.summary = _summarize(data) if claims.frame else ""
 
 
 def _add_json_message(claims: Claims, message: str) -> None:
     """Add a message to the frame, unless it only explains an empty list or a status."""
     claims.has_message = True
-    claims.says_empty = _says_empty(message)
     claims.has_only_message = claims.items is None
     claims.is_notice = claims.omits_list and not claims.frame
     if claims.items or claims.is_notice:
         claims.frame.append(message[:_MAX_ERROR_CHARS])
 
 
-def _add_json_failure(claims: Claims, fields: Mapping[str, Any], codes: list[Any], message: str) -> None:
+def _add_json_failure(claims: Claims, fields: Mapping[str, Any], codes: list[Any]) -> None:
     error = next(filter(_has_value, map(fields.get, ("error", "errors"))), None)
     http_errors = {code for code in codes if type(code) is int and 400 <= code < 600}
     has_failed = any(code is False or code in ("error", "fail", "failed") for code in codes)
-    is_outage = bool(http_errors - OUT_OF_RANGE) or _says_error(f"{message} {error}")
-    if error or http_errors or has_failed or is_outage:
+    if error or http_errors or has_failed:
         claims.error = _summarize(error or fields)
-        claims.is_refusal = not (is_outage or _has_value(fields.get("errors")))
+        claims.is_refusal = not (http_errors - OUT_OF_RANGE or _has_value(fields.get("errors")))
 
 
 def _add_pager(claims: Claims, page: HtmlPage, data: PageData, *, is_first: bool) -> None:
@@ -365,7 +351,11 @@ def _add_pager(claims: Claims, page: HtmlPage, data: PageData, *, is_first: bool
         is_next = "next" in (attributes.get("rel") or "").lower().split()
         is_labelled = is_next or _NEXT_LABEL.fullmatch(label) or _is_named_next(control)
         is_numbered = control.mem_id in next_numbers
-        is_usable = (is_labelled or is_numbered) and is_link and not (_is_disabled(control) or is_hidden(control))
+        is_usable = (
+            (is_labelled or is_numbered)
+            and is_link
+            and not (_is_disabled(control) or is_hidden(control, control.parent))
+        )
         if is_usable and leads_forward(data.url, target.geturl(), is_first=is_first, is_numbered=is_numbered):
             claims.later_urls.append(target.geturl())
             # Some sites show Next on their last page too, but they do not number a page that they lack.
@@ -407,14 +397,13 @@ def _add_notice(claims: Claims, page: HtmlPage) -> None:
     parts = page.elements("body > :not(script, style)")
     text = " ".join(" ".join(node.text(separator=" ") for node in parts or page.elements("body")).split())
     claims.appearance = _digest((re.sub(r"\d", "", text), len(page.elements("body *"))))
+    nodes = page.elements("link[href], script[src], a[href]")
     if len(text) > _MAX_NOTICE_CHARS:
         text = " ".join(" ".join(node.text() for node in page.elements("title, h1")).split())
+    else:
+        claims.is_notice = not (nodes or page.elements("script"))
     claims.summary = text[:_MAX_ERROR_CHARS]
-    claims.says_empty = _says_empty(text)
-    if _says_error(text):
-        claims.error = claims.summary
     if titles := page.elements("head > title"):  # a fragment has only its rows
-        nodes = page.elements("link[href], script[src], a[href]")
         urls = dict.fromkeys(node.attributes.get("href") or node.attributes.get("src") or "" for node in nodes)
         claims.frame = [titles[0].text(), *urls][:MAX_KEYS]
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from typing import TYPE_CHECKING, Final
 from urllib.parse import parse_qsl, urlsplit
 
@@ -11,6 +11,7 @@ if TYPE_CHECKING:
     from selectolax.lexbor import LexborNode
 
     from swarm.crawler.extract.html_tree import HtmlPage
+    from swarm.crawler.extract.page_data import PageData
 
 __all__: list[str] = []
 
@@ -83,14 +84,26 @@ def find_next_numbers(page: HtmlPage) -> Iterator[LexborNode]:
             yield link
 
 
-def is_hidden(control: LexborNode) -> bool:
-    """Return whether the markup of a link or of its parent hides it."""
+def is_hidden(*nodes: LexborNode | None) -> bool:
+    """Return whether the markup of any of the nodes hides it."""
     return any(
         "hidden" in attributes
         or _HIDDEN_STYLE.search(attributes.get("style") or "")
         or not _HIDDEN_CLASSES.isdisjoint((attributes.get("class") or "").split())
-        for attributes in (node.attributes for node in (control, control.parent) if node is not None)
+        for attributes in (node.attributes for node in nodes if node is not None)
     )
+
+
+def find_hidden_links(page: HtmlPage, data: PageData, urls: Container[str]) -> list[str]:
+    """Return those of the URLs to which a page has links, but only within hidden elements."""
+    hidden: dict[str, bool] = {}
+    for link in page.elements("a[href]"):
+        if (url := data.resolve((link.attributes["href"] or "").strip())) in urls:
+            node: LexborNode | None = link
+            while node is not None and not is_hidden(node):
+                node = node.parent
+            hidden[url] = hidden.get(url, True) and node is not None
+    return [url for url in hidden if hidden[url]]
 
 
 def _split_position(url: str) -> tuple[str, dict[str, str]]:

@@ -2,7 +2,7 @@
 
 Such a line is recognised by its numbers alone: a range, and a total on either side of it. It is evidence only if the
 range has as many positions as the page has rows. The search needs no tree, and takes linear time.
-A total without a range, as in "113 results", is recognised by its place beside a pager.
+A total without a range, as in "113 results", is recognised by its place beside a pager or above the rows.
 """
 
 from __future__ import annotations
@@ -30,6 +30,8 @@ _RANGE_MARK: Final = re.compile(r"[^\d/.:,]{1,12}")
 _TOTAL_MARK: Final = re.compile(r"[^\W\d]|[/(\N{FULLWIDTH SOLIDUS}\N{FULLWIDTH LEFT PARENTHESIS}]")
 #: Longer lines are prose.
 _MAX_LINE_CHARS: Final = 100
+#: The toolbar between a total and the rows has a few labels, or the header of a table.
+_MAX_LINES_ABOVE: Final = 10
 #: A list may have a line above it and one below. More belong to its rows.
 _MAX_COPIES: Final = 2
 #: As in "1-10 May 2024".
@@ -84,6 +86,14 @@ def find_pager_count(page: HtmlPage) -> int | None:
     return counts.pop() if len(counts) == 1 else None
 
 
+def find_count_above(page: HtmlPage, first_row: str) -> int | None:
+    """Return the nearest number that a page prints with a few words above a row, given that row's HTML."""
+    before, row, _ = "".join(body.html or "" for body in page.elements("body")).partition(first_row or "\0")
+    lines = [text for text in _split_lines(_CONTROL.sub("<br>", before)) if text.strip()][-_MAX_LINES_ABOVE:]
+    counts = [count for count in map(_read_count, _list_lines("<br>".join(lines))) if count > 1]
+    return counts[-1] if row and counts else None
+
+
 def _list_captions(pager: LexborNode) -> Iterator[LexborNode]:
     """Yield the nodes before and after a pager, unless they are rows or another part of the page."""
     for direction in ("prev", "next"):
@@ -115,9 +125,13 @@ def _read_count(line: str) -> int:
     return int(re.sub(r"\D", "", numbers[0]))
 
 
+def _split_lines(source: str) -> list[str]:
+    return _TAG.split(_INLINE_TAG.sub("", _UNSEEN.sub("", source)))
+
+
 def _list_lines(source: str) -> Iterator[str]:
     """Yield the lines of HTML source that have a digit."""
-    texts = _TAG.split(_INLINE_TAG.sub("", _UNSEEN.sub("", source)))
+    texts = _split_lines(source)
     return (re.sub(r"[ \t\r\n]+", " ", html.unescape(text)).strip() for text in texts if re.search(r"\d", text))
 
 
