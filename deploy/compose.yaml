@@ -19,11 +19,22 @@ services:
     ports: ["127.0.0.1:8765:8765"]
     volumes: ["root:/data", "link:/link"]
     healthcheck:
-      test: [CMD, python, -c, "import urllib.request; urllib.request.urlopen('http://127.0.0.1:8765/readyz')"]
+      test:
+        - CMD
+        - python
+        - -c
+        - |
+          import httpx
+          with httpx.Client(verify=False, trust_env=False) as client:   # the certificate is not for this address
+              try:
+                  response = client.get("http://127.0.0.1:8765/readyz")
+              except httpx.TransportError:
+                  response = client.get("https://127.0.0.1:8765/readyz")
+          response.raise_for_status()
       interval: 10s
       start_period: 10m   # allows time for ledger migrations
       start_interval: 1s
-    restart: on-failure
+    restart: unless-stopped
     cap_drop: [ALL]
     security_opt: ["no-new-privileges:true"]
 
@@ -38,7 +49,7 @@ services:
     volumes: ["link:/link:ro"]
     depends_on: {root: {condition: service_healthy}}
     stop_grace_period: 30s
-    restart: on-failure
+    restart: unless-stopped
     cap_drop: [ALL]
     security_opt: ["no-new-privileges:true"]
 

@@ -40,18 +40,27 @@ def test_systemd_accepts_units(tmp_path: Path) -> None:
     assert (result.returncode, result.stderr) == (0, "")
 
 
-def test_render_drop_in_lifts_only_the_restrictions_that_chromium_needs(tmp_path: Path) -> None:
+def list_lifted_restrictions(drop_in_name: str, directory: Path) -> set[str]:
     def list_restrictions() -> set[str]:
         command = ["systemd-analyze", "security", "--offline=true", "--json=short", unit]
         return {check["json_field"] for check in json.loads(subprocess.check_output(command)) if check["set"]}
 
-    unit, drop_in = tmp_path / "swarm-worker.service", tmp_path / "swarm-worker.service.d" / "render.conf"
+    unit, drop_in = directory / "swarm-worker.service", directory / "swarm-worker.service.d" / drop_in_name
     unit.write_text((DEPLOY / "systemd" / unit.name).read_text())
     before = list_restrictions()
     drop_in.parent.mkdir()
-    drop_in.write_text((DEPLOY / "swarm-worker-render.conf").read_text())
+    drop_in.write_text((DEPLOY / drop_in_name).read_text())
+    return before - list_restrictions()
 
-    assert before - list_restrictions() == {
+
+def test_functions_drop_in_allows_devices_and_executable_memory(tmp_path: Path) -> None:
+    lifted = list_lifted_restrictions("swarm-worker-functions.conf", tmp_path)
+
+    assert lifted == {"MemoryDenyWriteExecute", "PrivateDevices", "ProtectClock"}
+
+
+def test_render_drop_in_lifts_only_the_restrictions_that_chromium_needs(tmp_path: Path) -> None:
+    assert list_lifted_restrictions("swarm-worker-render.conf", tmp_path) == {
         "MemoryDenyWriteExecute",
         *(f"RestrictNamespaces_{name}" for name in ("user", "pid", "net")),
         "SystemCallFilter_mount",  # chroot
