@@ -6,7 +6,7 @@ FROM debian:13-slim AS build
 RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates python3
 COPY . /src
 WORKDIR /src
-# Run scripts/setup, replace the editable install with a regular one, and remove the build tools.
+# Run scripts/setup, replace the editable install with a regular one, and remove the build tools other than uv.
 RUN SWARM_VENV=/opt/swarm scripts/setup \
     && /opt/swarm/bin/python -m pip wheel --no-deps --no-build-isolation --wheel-dir /wheel . \
     && /opt/swarm/bin/uv pip sync --python /opt/swarm --require-hashes --compile-bytecode locks/root.txt \
@@ -15,7 +15,7 @@ RUN SWARM_VENV=/opt/swarm scripts/setup \
 
 FROM debian:13-slim
 RUN apt-get update \
-    && apt-get install -y --no-install-recommends ca-certificates libgmp10 postgresql-client python3 \
+    && apt-get install -y --no-install-recommends ca-certificates postgresql-client python3 \
     && rm -rf /var/lib/apt/lists/* \
     && useradd --create-home --home-dir /data swarm \
     && install --directory --owner swarm /link

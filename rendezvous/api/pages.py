@@ -1,18 +1,22 @@
-"""Public endpoints: the signed settings, the join page and the handover to a restored root."""
+"""Public endpoints: the signed settings, the join page, its wheel, and the handover to a restored root."""
 
 from __future__ import annotations
 
+import asyncio
 import html
 from typing import Final
 
 from aiohttp import web
 
+from rendezvous.api.bootstrap import RootIdentity
 from rendezvous.api.http.request import Call, CustomResponse, Empty, Posted
 from rendezvous.api.resources import ApiServer
 from rendezvous.api.spec.docs_page import page
+from rendezvous.api.wheel import Wheel, load_wheel
 from swarm.errors import MalformedInput, UntrustedSettings
 from swarm.formatting import shell
 from swarm.model import Refusal, RefusalCode
+from swarm.process.extras import format_uv_install
 from swarm.protocol.signing import verify_settings
 from swarm.wire import SignedSettings
 
@@ -24,35 +28,70 @@ HEADERS: Final = {
     "X-Content-Type-Options": "nosniff",
     "Referrer-Policy": "no-referrer",
 }
+WHEEL_TYPE: Final = "application/zip"
+_ENVIRONMENT: Final = "~/swarm-env"
+_ACTIVATE: Final = f"source {_ENVIRONMENT}/bin/activate"
 
 
 async def join(server: ApiServer, call: Call) -> web.Response:
     """Show instructions for using a join link."""
+    charter = server.publisher.charter
     body = (
-        f"<p>Run a worker for the task swarm <b>{html.escape(server.publisher.charter.name)}</b>.</p>"
-        f"{format_join_steps(None)}"
+        f"<p>Run a worker for the task swarm <b>{html.escape(charter.name)}</b>.</p>"
         "<p id='placeholder' class='warning'>Replace <code>LINK</code> with the full join link, including the part "
         "after <code>#</code>. The swarm's operator can create one with <code>swarm-root invite</code>.</p>"
+        f"{await render_join_steps(charter, None)}"
         "<script src='static/any/copy.js'></script>"
     )
     return web.Response(text=page("Join the swarm", body), content_type="text/html", headers=HEADERS)
 
 
-def format_join_steps(link: str | None) -> str:
+async def render_join_steps(charter: RootIdentity, link: str | None) -> str:
     """Return the HTML of the commands that start a worker. Without a link, ``copy.js`` fills in the page's URL."""
-    steps = {
-        "install": (
-            "On the worker's machine (Linux or macOS), install Task swarm from a checkout of its repository:",
-            "./scripts/setup && source .venv/bin/activate",
-        ),
-        "join": ("Start the worker:", f"swarm-worker {shell.quote(link)}" if link else "swarm-worker 'LINK'"),
-    }
-    items = "".join(
-        f"<li>{text}<div class='copyable'><code id='{name}'>{html.escape(command)}</code>"
-        f"<button type='button' aria-describedby='{name}' hidden>Copy</button></div></li>"
-        for name, (text, command) in steps.items()
+    install = _format_install_command(charter, await asyncio.to_thread(load_wheel))
+    worker = f"swarm-worker {shell.quote(link)}" if link else "swarm-worker 'LINK'"
+    return f"""<ol class='steps' data-root='{html.escape(charter.root_urls[0])}'>
+<li>On the worker's machine (Linux or macOS), install
+<a href='https://docs.astral.sh/uv/getting-started/installation/'>uv</a>.</li>
+<li>Install Task swarm. This is the root's own copy, so continue only if you trust its operator.
+{_render_command("install", install)}</li>
+<li>Start the worker. In a new terminal, first run <code>{_ACTIVATE}</code>.
+{_render_command("join", f"{worker} --accept-code")}
+<p><code>--accept-code</code> lets the requesters whom the operator has approved run their own Python code on this
+machine, in a sandbox without your files or network. It needs Linux and the <code>bubblewrap</code> package
+(<code>sudo apt-get install bubblewrap</code>).</p>
+<p>To run only the functions in your own copy of a module, such as <code>words.py</code>, use this instead:</p>
+{_render_command("join-tasks", f"{worker} --tasks words")}
+<p>Both also fetch web pages for the swarm. With neither option, the worker does only that.</p></li>
+</ol>"""
+
+
+def _format_install_command(charter: RootIdentity, wheel: Wheel) -> str:
+    """Return the commands that install the wheel. ``uv pip`` checks the URL's digest, whereas ``uv tool`` does not."""
+    url = charter.root_urls[0]
+    arguments = [f"{url}/wheels/{wheel.name}#sha256={wheel.sha256}"]
+    if charter.self_certified:  # uv cannot verify the certificate
+        arguments = ["--allow-insecure-host", url, *arguments]
+    create = f"uv venv --allow-existing --python 3.13 {_ENVIRONMENT}"
+    return f"{create} &&\n{_ACTIVATE} &&\n{format_uv_install(*arguments)}"
+
+
+def _render_command(name: str, command: str) -> str:
+    return (
+        f"<div class='copyable'><code id='{name}'>{html.escape(command)}</code>"
+        f"<button type='button' aria-describedby='{name}' hidden>Copy</button></div>"
     )
-    return f"<ol class='steps'>{items}</ol>"
+
+
+async def download_wheel(server: ApiServer, call: Call) -> web.Response | Refusal:
+    """Download the root's own version of Task swarm.
+
+    The page at ``/join`` shows the file name and its digest.
+    """
+    wheel = await asyncio.to_thread(load_wheel)
+    if call.path("wheel") != wheel.name:
+        return Refusal(RefusalCode.NOT_FOUND, f"this root serves only {wheel.name}; see /join")
+    return web.Response(body=wheel.content, content_type=WHEEL_TYPE, headers={"Cache-Control": "no-store"})
 
 
 async def settings(server: ApiServer, call: Call) -> CustomResponse[SignedSettings]:

@@ -105,6 +105,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     Route("GET", "/openapi.json", openapi_json, media="application/json"),
     Route("GET", "/docs", docs, media=_HTML),
     Route("GET", "/join", pages.join, media=_HTML),
+    Route("GET", "/wheels/{wheel}", pages.download_wheel, media=pages.WHEEL_TYPE),
     # Requesters
     Route(
         "POST",

@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 import msgspec
 
 from rendezvous.api.http.auth import new_invite
-from rendezvous.api.pages import format_join_steps
+from rendezvous.api.pages import render_join_steps
 from rendezvous.api.resources import ApiServer
 from rendezvous.dashboard.page import Page, PageRequest
 from swarm.protocol.signing import JoinLink, format_join_link
@@ -31,7 +31,7 @@ class InviteForm(msgspec.Struct, frozen=True):
 
 async def show_form(server: ApiServer, request: PageRequest) -> Page:
     """Ask for the invite's limits. A swarm that needs no invite shows the commands at once."""
-    return _build_page(server, InviteForm(), secret=None)
+    return await _build_page(server, InviteForm(), secret=None)
 
 
 async def create_invite(server: ApiServer, request: PageRequest) -> Page:
@@ -39,15 +39,18 @@ async def create_invite(server: ApiServer, request: PageRequest) -> Page:
     form = request.read(InviteForm)
     secret, op = new_invite(uses=form.uses, expires_in_s=form.expires_in_s, who=request.caller.owner)
     await server.ledger.call(op)
-    return _build_page(server, form, secret=secret)
+    return await _build_page(server, form, secret=secret)
 
 
-def _build_page(server: ApiServer, form: InviteForm, *, secret: str | None) -> Page:
+async def _build_page(server: ApiServer, form: InviteForm, *, secret: str | None) -> Page:
     charter = server.publisher.charter
     url = charter.root_urls[0]
     link = format_join_link(
         JoinLink(url=url, invite=secret, key_id=charter.key_id, self_certified=charter.self_certified)
     )
+    steps = None
+    if secret or charter.admission != "invite":
+        steps = await render_join_steps(charter, link)
     return Page(
         "add_worker.html",
         {
@@ -55,7 +58,7 @@ def _build_page(server: ApiServer, form: InviteForm, *, secret: str | None) -> P
             "lifetimes": LIFETIMES,
             "max_uses": MAX_INVITE_USES,
             "admission": charter.admission,
-            "steps": format_join_steps(link) if secret or charter.admission != "invite" else None,
+            "steps": steps,
             "is_local": is_this_machine(urlsplit(url).hostname or ""),
         },
     )

@@ -37,6 +37,7 @@ def hash_requirements() -> str:
         sorted(project["project"]["dependencies"]),
         {extra: sorted(names) for extra, names in project["project"]["optional-dependencies"].items()},
         project["dependency-groups"],
+        project["tool"]["uv"],
         LOCKS,
     ]
     return hashlib.sha256(json.dumps(inputs, sort_keys=True).encode()).hexdigest()

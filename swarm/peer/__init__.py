@@ -11,7 +11,7 @@ import contextlib
 import importlib.metadata
 
 from swarm.errors import ConfigurationError
-from swarm.process.extras import LIBP2P_VERSION, install_hint
+from swarm.process.extras import LIBP2P_VERSION, format_libp2p_install
 
 __all__ = ["LIBP2P_VERSION", "check_version"]
 
@@ -21,7 +21,7 @@ def check_version(found: str) -> None:
     if found != LIBP2P_VERSION:
         raise ConfigurationError(
             f"libp2p {found} is installed, but swarm.peer requires {LIBP2P_VERSION}",
-            hint=install_hint(f"libp2p=={LIBP2P_VERSION}") + ", or run with --p2p off",
+            hint=format_libp2p_install() + ", or run with --p2p off",
         )
 
 

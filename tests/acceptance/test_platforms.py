@@ -43,8 +43,8 @@ def test_root_and_worker_run_without_libp2p_and_explain_how_to_add_it(scene: Sce
     worker = scene.start("worker", [*command_after(hide, "swarm-worker"), link, "--data", str(scene.directory / "w")])
     until(lambda: "worker_started" in worker.log.read_text(), "the worker", guard=[worker])
 
-    assert "pip install libp2p==" in root.log.read_text()
-    assert "pip install libp2p==" in worker.log.read_text()
+    for program in (root, worker):
+        assert "echo fastecdsa==4.0.0 | uv pip install --overrides - --python" in program.log.read_text()
 
 
 @pytest.mark.parametrize("program", MAIN)

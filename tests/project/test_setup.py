@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 import subprocess
 from pathlib import Path
 
@@ -73,30 +72,6 @@ def test_failed_setup_reports_the_error_and_can_be_retried(venv: Path) -> None:
 
     install_fake_python(venv)
     assert setup(venv).returncode == 0
-
-
-def test_setup_without_a_compiler_leaves_out_libp2p_until_there_is_one(
-    venv: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    for name, script in (("cc", "exit 127"), ("id", "echo 1000")):
-        (venv / "bin" / name).write_text(f"#!/bin/sh\n{script}\n")
-        (venv / "bin" / name).chmod(0o755)
-    install_fake_python(venv, broken="locks/root.txt")
-    with monkeypatch.context() as without_compiler:
-        without_compiler.setenv("PATH", str(venv / "bin"), prepend=os.pathsep)
-        result = setup(venv)
-
-    assert result.returncode == 0, result.stderr
-    assert "to add it: sudo apt-get install libgmp-dev; scripts/setup root" in result.stderr
-    full, reduced = (
-        set(re.findall(r"^(\S+)==", path.read_text(), re.MULTILINE))
-        for path in (ROOT / "locks/root.txt", venv / "without-p2p.txt")
-    )
-    assert full - reduced == {"fastecdsa", "libp2p"}
-
-    install_fake_python(venv)
-    assert "warning" not in (again := setup(venv).stderr)
-    assert "ready:" in again
 
 
 def test_setup_explains_that_libp2p_needs_an_older_python(venv: Path) -> None:

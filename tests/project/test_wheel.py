@@ -2,13 +2,21 @@
 
 from __future__ import annotations
 
+import io
 import subprocess
 import sys
 import zipfile
 from importlib.metadata import EntryPoint
 from pathlib import Path
 
+from rendezvous.api.wheel import load_wheel
+
 ROOT = Path(__file__).parents[2]
+
+
+def list_files(wheel: zipfile.ZipFile) -> list[str]:
+    """List a wheel's files, without the version in the name of its metadata directory."""
+    return sorted(name.rpartition(".dist-info/")[2] for name in wheel.namelist())
 
 
 def test_wheel_contains_all_commands_and_package_files(tmp_path: Path) -> None:
@@ -25,3 +33,7 @@ def test_wheel_contains_all_commands_and_package_files(tmp_path: Path) -> None:
     assert all(callable(EntryPoint(name, value, "console_scripts").load()) for name, _, value in commands)
     files = {file for package in ("swarm", "rendezvous") for file in (ROOT / package).rglob("*") if file.is_file()}
     assert inside == {str(file.relative_to(ROOT)) for file in files if file.suffix != ".pyc"}
+
+    with zipfile.ZipFile(path) as built, zipfile.ZipFile(io.BytesIO(load_wheel().content)) as served:
+        assert list_files(served) == list_files(built), "update _PATTERNS in rendezvous/api/wheel.py"
+        assert [name for name in inside if served.read(name) != built.read(name)] == []

@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
+from swarm import __version__
+
 _TASK: Final = "01987f3e-7c1a-7d5e-9b2f-3c4d5e6f7a8b"
 _CID: Final = "bafkreihdwdcefgh4dqkjv67uzcmw7ojee6xedzdetojuzjevtenxquvyku"
 _ADDRESS: Final = "0x71C7656EC7ab88b098defB751B7401B5f6d8976F"
@@ -30,6 +32,11 @@ PATH_PARAMETERS: Final[Mapping[str, Mapping[str, Any]]] = {
         "description": "A content identifier (CIDv1 in base32).",
         "schema": {"type": "string", "format": "cid"},
         "example": _CID,
+    },
+    "wheel": {
+        "description": "The wheel's file name.",
+        "schema": {"type": "string"},
+        "example": f"task_swarm-{__version__}-py3-none-any.whl",
     },
     "kind": {"description": "A kind of task.", "schema": {"type": "string"}, "example": "fn.count_words"},
     "block": {"description": "The CID of a block.", "schema": {"type": "string", "format": "cid"}, "example": _CID},

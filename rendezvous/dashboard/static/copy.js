@@ -1,17 +1,22 @@
-// Copy buttons for commands, and the join command on /join.
+// Copy buttons for commands, and the link in the commands on /join.
 "use strict";
 
 // Browsers do not send a link's fragment, which holds the invite, so only a script can complete the command.
 const placeholder = document.getElementById("placeholder");
-function completeJoinCommand() {
-  // The user pastes this into a shell, so accept only the characters of a join link.
-  const isComplete = /^[\w.:/[\]%~-]+#[\w-]*\.\w*$/.test(location.href);
-  document.getElementById("join").textContent = `swarm-worker '${isComplete ? location.href : "LINK"}'`;
-  placeholder.hidden = isComplete;
+const commands = new Map([...document.querySelectorAll(".steps .copyable code")].map(code => [code, code.textContent]));
+function completeCommands() {
+  // The user pastes these into a shell, so accept only the characters of a join link.
+  const match = /^([\w.:/[\]%~-]+)\/join#[\w.-]*\.\w*$/.exec(location.href);
+  // The visitor may reach the root at another address than the one it publishes, for example through a tunnel.
+  const publishedUrl = document.querySelector(".steps").dataset.root;
+  for (const [code, text] of commands) {
+    code.textContent = match ? text.replaceAll(publishedUrl, match[1]).replace("'LINK'", `'${location.href}'`) : text;
+  }
+  placeholder.hidden = match !== null;
 }
 if (placeholder) {
-  completeJoinCommand();
-  addEventListener("hashchange", completeJoinCommand);
+  completeCommands();
+  addEventListener("hashchange", completeCommands);
 }
 
 for (const button of document.querySelectorAll(".copyable button")) {

@@ -29,8 +29,8 @@ def create_link(dashboard: Page) -> str:
     """Create an invite from the overview, and return the link in the command that is shown."""
     dashboard.get_by_role("link", name="Add a worker").first.click()
     dashboard.get_by_role("button", name="Create join link").click()
-    program, link = shlex.split(dashboard.locator("#join").inner_text())
-    assert program == "swarm-worker"
+    program, link, option = shlex.split(dashboard.locator("#join").inner_text())
+    assert (program, option) == ("swarm-worker", "--accept-code")
     return link
 
 
@@ -38,7 +38,7 @@ def test_invite_admits_one_worker_and_is_logged(dashboard: Page, root: Root) -> 
     link = create_link(dashboard)
     dashboard.context.grant_permissions(["clipboard-read"])
     dashboard.get_by_role("button", name="Copy").last.click()
-    assert dashboard.evaluate("navigator.clipboard.readText()").strip() == f"swarm-worker '{link}'"
+    assert dashboard.evaluate("navigator.clipboard.readText()").strip() == f"swarm-worker '{link}' --tasks words"
     assert accessibility_problems(dashboard) == []
 
     stage, parsed = root.stage, parse_join_link(link)
@@ -53,14 +53,16 @@ def test_invite_admits_one_worker_and_is_logged(dashboard: Page, root: Root) -> 
 
 
 def test_join_page_completes_the_command_only_for_a_valid_link(visitor: Page, root: Root) -> None:
-    assert accessibility_problems(visitor, "/join#a-b_c.12D3Koo") == []
-    expect(visitor.locator("#join")).to_have_text(f"swarm-worker '{root.url}/join#a-b_c.12D3Koo'")
-    expect(visitor.get_by_text("./scripts/setup")).to_be_visible()
-    expect(visitor.get_by_text("with the full join link")).to_be_hidden()
+    for path in ("/join#a-b_c.12D3Koo", "/join#a-b_c.tls.12D3Koo"):
+        assert accessibility_problems(visitor, path) == []
+        expect(visitor.locator("#join")).to_have_text(f"swarm-worker '{root.url}{path}' --accept-code")
+        expect(visitor.locator("#join-tasks")).to_have_text(f"swarm-worker '{root.url}{path}' --tasks words")
+        expect(visitor.locator("#install")).to_contain_text(f"'{root.url}/wheels/task_swarm-")
+        expect(visitor.get_by_text("with the full join link")).to_be_hidden()
 
     for path in ("/join#it's.broken", "/join"):
         visitor.goto(path)
-        expect(visitor.locator("#join")).to_have_text("swarm-worker 'LINK'")
+        expect(visitor.locator("#join")).to_have_text("swarm-worker 'LINK' --accept-code")
         expect(visitor.get_by_text("with the full join link")).to_be_visible()
 
 

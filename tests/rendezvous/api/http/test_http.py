@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import hashlib
 import json
+import re
 import sqlite3
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -45,6 +47,17 @@ async def test_health_checks_and_public_pages_need_no_key(tmp_path: Path) -> Non
             reply = await api.anyone.get(page)
             assert reply.status == 200
             assert "default-src 'none'" in reply.headers["Content-Security-Policy"]
+
+
+async def test_join_page_links_to_the_roots_wheel_by_its_digest(tmp_path: Path) -> None:
+    async with running_api(tmp_path, public_url="https://root.example/swarm") as api:
+        async with api.http.get(f"{api.url}/join") as response:
+            page = await response.text()
+        ((path, digest),) = re.findall(r"https://root\.example/swarm(/wheels/\S+\.whl)#sha256=(\w+)", page)
+        async with api.http.get(api.url + path) as response:
+            assert hashlib.sha256(await response.read()).hexdigest() == digest
+        assert "--allow-insecure-host" not in page
+        assert (await api.anyone.get("/wheels/task_swarm-0.0.1-py3-none-any.whl")).status == 404
 
 
 async def test_outdated_root_steps_down_for_restored_root(tmp_path: Path) -> None:
