@@ -60,6 +60,7 @@ def find_record(manifest: Manifest) -> ContentRef | None:
         attachments=outcome.attachments,
         output=outcome.output,
         has_changed_tuples=outcome.has_changed_tuples,
+        differences=outcome.differences,
     )
     if outcome != expected or outcome.records is None or outcome.records.size_bytes > MAX_RECORD_BYTES:
         return None

@@ -44,14 +44,18 @@ class Report(msgspec.Struct, frozen=True, omit_defaults=True):
     output: str = ""
     #: A file with the whole report, which a local worker writes if it had to shorten this one.
     path: str | None = None
+    #: See ``UrlOutcome.differences``.
+    differences: tuple[str, ...] = ()
 
 
-def encode_report(error: Raised | None, output: str, *, directory: str | None = None) -> str:
+def encode_report(
+    error: Raised | None, output: str, *, directory: str | None = None, differences: tuple[str, ...] = ()
+) -> str:
     """Return a report that fits ``MAX_REPORT_BYTES``, or an empty string if there is nothing to report.
 
     If it has to be shortened, all of it is written to a file in ``directory``, which a local pool provides.
     """
-    whole = msgspec.json.encode(Report(error, output)) if error or output else b""
+    whole = msgspec.json.encode(Report(error, output, None, differences)) if error or output else b""
     if len(whole) <= MAX_REPORT_BYTES:
         return whole.decode()
     path = None
@@ -67,7 +71,7 @@ def encode_report(error: Raised | None, output: str, *, directory: str | None = 
             frames=error.frames[-10:],
             is_shortened=True,
         )
-    shorter = (msgspec.json.encode(Report(error, end, path)) for end in (output, output[-1000:]))
+    shorter = (msgspec.json.encode(Report(error, end, path, differences)) for end in (output, output[-1000:]))
     return next((data.decode() for data in shorter if len(data) <= MAX_REPORT_BYTES), "")
 
 

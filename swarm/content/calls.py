@@ -37,6 +37,8 @@ RESULT_KEY: Final = "result"
 NUMBER_KEY: Final = "call"
 #: Larger arguments are uploaded as an input of the job.
 MAX_INLINE_BYTES: Final = 16 * 1024
+#: Every call repeats its stamps, so larger ones are uploaded once.
+MAX_INLINE_STAMPS_BYTES: Final = 512
 
 _PLAIN_NAME: Final = re.compile(r"[a-z0-9_.]{1,37}")
 
@@ -108,6 +110,9 @@ class Call(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     #: Lets paths among the arguments name files of a worker that runs as the same user (``swarm.functions.paths``).
     signature: str | None = None
     code: SentCode | None = None
+    #: The caller's modules, which a worker compares with its own (``swarm.functions.stamps``).
+    stamps: dict[str, str] | None = None
+    stamps_input: ContentRef | None = None
 
     @property
     def is_task(self) -> bool:
@@ -121,6 +126,8 @@ class Call(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         refs = [ContentRef(file.cid, file.size_bytes) for file in self.files]
         if isinstance(self.arguments, ContentRef):
             refs.append(self.arguments)
+        if self.stamps_input is not None:
+            refs.append(self.stamps_input)
         if self.code is not None:
             refs.append(self.code.bundle)
         if self.initializer is not None:

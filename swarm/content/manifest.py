@@ -128,6 +128,8 @@ class UrlOutcome(Response, frozen=True):
     output: Annotated[str, Meta(max_length=MAX_OUTPUT_CHARS)] = ""
     #: A tuple in a call's return value was converted to a list.
     has_changed_tuples: bool = False
+    #: The modules and packages that differ between a call's worker and its caller.
+    differences: Annotated[tuple[DetailText, ...], Meta(max_length=16)] = ()
 
     def content_refs(self) -> tuple[ContentRef, ...]:
         """Return all content references, in order."""

@@ -30,6 +30,8 @@ MAX_PATH_BYTES: Final = 2048
 MAX_DEPTH: Final = 100
 _MAX_NAME_BYTES: Final = 255
 _BLOCK_BYTES: Final = tarfile.BLOCKSIZE
+#: Most file systems allocate space in such blocks.
+_DISK_BLOCK_BYTES: Final = 4096
 _END: Final = bytes(2 * _BLOCK_BYTES)
 #: It maps each byte to one character.
 _ENCODING: Final = "latin-1"
@@ -140,6 +142,11 @@ def _encode_header(member: Member) -> bytes:
     info.mode = 0o755 if member.is_directory or member.is_executable else 0o644
     info.size = member.size_bytes
     return info.tobuf(tarfile.GNU_FORMAT, _ENCODING)
+
+
+def measure_member(size_bytes: int) -> int:
+    """Return the disk space that a file or a directory takes when it is unpacked."""
+    return (size_bytes // _DISK_BLOCK_BYTES + 1) * _DISK_BLOCK_BYTES
 
 
 def read_members(archive: BinaryIO) -> Iterator[Member]:

@@ -22,6 +22,7 @@ from swarm.process.browser import find_browser
 from swarm.process.settings import ENVIRONMENT_PREFIX, directory, load, setting
 from swarm.protocol.identity import is_locked
 from swarm.urls.canonical import is_same
+from swarm.worker.code.sandbox import Sandbox
 from swarm.worker.settings import DEFAULT_DATA, ROOT_PREFIX
 
 __all__ = ["Check", "plan"]
@@ -102,6 +103,17 @@ def check_browser(environment: Mapping[str, str]) -> Iterator[Finding]:
         yield ok("browser", f"{find_browser(path)} is available for --render")
     except ConfigurationError as exc:
         yield from_error("browser", exc) if path else ok("browser", f"none; only --render needs one; {exc.hint}")
+
+
+def check_sandbox() -> Iterator[Finding]:
+    """Report whether ``--accept-code`` would work. A worker that needs it refuses to start, so this never fails."""
+    try:
+        Sandbox().check()
+    except ConfigurationError as exc:
+        remedy = str(exc.hint).partition("\n")[0]
+        yield ok("sandbox", f"none; only --accept-code needs one; {exc}; {remedy}")
+    else:
+        yield ok("sandbox", "bubblewrap is available for --accept-code")
 
 
 def _follow_moved_roots(homes: list[Home], login: tuple[str, str] | None) -> tuple[list[Home], tuple[str, str] | None]:

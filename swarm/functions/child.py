@@ -24,10 +24,10 @@ from swarm.executors.tracebacks import describe_exception
 from swarm.functions.definitions import get_definition
 from swarm.functions.exceptions import Describer, make_encodable
 from swarm.functions.interpreter import NO_DESCRIPTOR
-from swarm.functions.messages import Imported, Offered, Privacy, Request, Response, Setup
+from swarm.functions.messages import Guest, Imported, Offered, Privacy, Request, Response, Setup
 from swarm.functions.modules import import_definitions, import_function
 from swarm.functions.paths import check_path, is_signed
-from swarm.model import Reason
+from swarm.functions.stamps import ImportObserver
 from swarm.process.frames import encode_frame, read_frame
 from swarm.process.platform import keep_freed_memory, kill_group_on_close, lower_priority, set_process_name
 
@@ -79,10 +79,12 @@ def serve(connection: socket.socket, lifeline: int, stop: int, initializer: Call
     while stop not in dict(poller.poll()) and (frame := read_frame(stream)) is not None:
         message = _MESSAGES.decode(frame[0])
         if isinstance(message, Setup):
-            _send(connection, runner.load(message))
+            _send(connection, runner.add_stamps(runner.load(message)))
         else:
-            _send(connection, *runner.run(message, frame[1]))
-        del frame  # the arguments may be large
+            response, record = runner.run(message, frame[1])
+            _send(connection, runner.add_stamps(response), record)
+            del record
+        del frame  # these may be large
 
 
 def _hide_from_descendants(connection: socket.socket) -> None:
@@ -107,10 +109,21 @@ class _Runner:
         self._own_temporary: tuple[str | None, str | None] | None = None
         self._functions: dict[str, Callable[..., Any]] = {}
         self._classes: dict[str, Mapping[str, type]] = {}
+        self._observer: ImportObserver | None = None
+        self._is_guest = False
+
+    def add_stamps(self, message: Imported | Response) -> Imported | Response:
+        stamps = self._observer and self._observer.take()
+        return msgspec.structs.replace(message, stamps=stamps) if stamps else message
 
     def load(self, setup: Setup) -> Imported:
         self._privacy = setup.privacy
         self._use_temporary_directory(None)
+        if setup.targets:
+            self._observer = ImportObserver()
+        if setup.guest is not None and not self._is_guest:
+            self._is_guest = True
+            _enter_bundle(setup.guest)
         try:
             found = {name: task.function for name, task in import_definitions(setup.targets).items()}
             found |= {f"{where.module}.{where.name}": import_function(where) for where in setup.locations}
@@ -133,7 +146,7 @@ class _Runner:
         try:
             args, kwargs = self._read_arguments(codec, request, body)
         except MalformedInput as exc:
-            return Response(Reason.BAD_SPEC, make_encodable(f"the worker rejects the arguments: {exc}")), b""
+            return Response("bad_spec", make_encodable(f"the worker rejects the arguments: {exc}")), b""
         self._use_temporary_directory(request.temporary_path)
         directory = None if request.is_initializer else _get_directory()
         try:
@@ -145,8 +158,9 @@ class _Runner:
         try:
             encoded = codec.encode_result(None if request.is_initializer else result, request.encoding)
         except UnsupportedValue as exc:
-            return Response(Reason.EXECUTOR_ERROR, _summarize(UnsupportedValue(f"{exc}; {exc.hint}"))), b""
-        files = tuple(map(os.fsencode, encoded.files))
+            return Response("executor_error", _summarize(UnsupportedValue(f"{exc}; {exc.hint}"))), b""
+        paths = map(Path.resolve, encoded.files) if self._is_guest else encoded.files  # the worker follows no links
+        files = tuple(map(os.fsencode, paths))
         return Response(files=files, has_changed_tuples=encoded.has_changed_tuples), encoded.data
 
     def _read_arguments(self, codec: Codec, request: Request, body: bytes) -> tuple[list[Any], dict[str, Any]]:
@@ -171,12 +185,19 @@ class _Runner:
 
     def _describe_error(self, error: BaseException, codec: Codec) -> Response:
         return Response(
-            Reason.EXECUTOR_ERROR,
+            "executor_error",
             _summarize(error),
             error=Describer(codec, self._privacy).describe(error),
             lacks_module=isinstance(error, ImportError),
             traceback="" if self._privacy is None else make_encodable("".join(traceback.format_exception(error))),
         )
+
+
+def _enter_bundle(guest: Guest) -> None:
+    directory = os.fsdecode(guest.directory)
+    os.chdir(directory)
+    sys.path.insert(0, directory)
+    sys.argv = list(guest.argv or [""])
 
 
 def _describe_function(name: str, function: Callable[..., Any]) -> Offered:

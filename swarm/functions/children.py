@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
 from typing import Final
@@ -57,6 +57,7 @@ class Needs:
         is_managed: The worker limits the child's threads, and replaces it if it grows or stays idle. It also
             releases a call that waits long.
         rank: Among the calls that wait, those with a lower rank go first.
+        start_guest: Starts a child for sent code, given its variables. Such a child runs no other calls.
     """
 
     function: str
@@ -65,6 +66,7 @@ class Needs:
     starter: str | None = None
     is_managed: bool = True
     rank: int | None = None
+    start_guest: Callable[[Mapping[str, str]], Awaitable[ChildProcess]] | None = None
 
 
 @attrs.define(eq=False)
@@ -88,6 +90,7 @@ class Children:
 
     Attributes:
         functions: The functions that the first child found.
+        stamps: The first stamp of each module that any child has imported.
         watch: Enforces the owner's limits.
     """
 
@@ -96,6 +99,7 @@ class Children:
     ) -> None:
         self.capacity: Final = machine.capacity
         self.functions: tuple[Offered, ...] = ()
+        self.stamps: Final[dict[str, str]] = {}
         self.watch: Final = Watch(limits, self._is_idle)
         self._machine: Final = machine
         self._setup: Final = Setup(tuple(targets), privacy=privacy)
@@ -113,6 +117,7 @@ class Children:
     async def start(self) -> None:
         """Start the first child, or raise ``ConfigurationError`` if it cannot import the modules."""
         process, self.functions = await self._start_own(self._machine.build_variables(None, ()))
+        self.stamps.update(process.stamps)
         self._idle.append(_Child(process))
 
     async def aclose(self) -> None:
@@ -157,7 +162,8 @@ class Children:
 
     async def _take_idle(self, needs: Needs) -> _Child | None:
         def is_usable(child: _Child) -> bool:
-            return child.resources == needs.resources and child.process.owner in (needs.owner, None)
+            is_unclaimed = child.process.owner is None and needs.start_guest is None
+            return child.resources == needs.resources and (is_unclaimed or child.process.owner == needs.owner)
 
         while usable := list(filter(is_usable, reversed(self._idle))):
             child = max(usable, key=lambda child: child.process.owner == needs.owner)
@@ -169,6 +175,9 @@ class Children:
 
     async def _take_back(self, child: _Child, needs: Needs) -> None:
         child.process.calls_left -= 1
+        if child.process.is_crowded:
+            await self._stop(child)
+            return
         if not child.process.calls_left or (needs.is_managed and _has_grown(child, needs.function)):
             await self._stop(child, is_graceful=True)
             return
@@ -200,15 +209,17 @@ class Children:
         variables = self._machine.build_variables(needs.resources, gpus) if needs.is_managed else {}
         self._used_gpus.update(gpus)
         try:
-            return _Child(await self._start_process(needs.starter, variables), needs.resources, gpus)
+            return _Child(await self._start_process(needs, variables), needs.resources, gpus)
         except BaseException:
             self._used_gpus.difference_update(gpus)
             raise
 
-    async def _start_process(self, starter: str | None, variables: Mapping[str, str]) -> ChildProcess:
+    async def _start_process(self, needs: Needs, variables: Mapping[str, str]) -> ChildProcess:
         try:
-            if starter is not None:
-                return ChildProcess(partial(launch_in_program, starter, variables), keeps_files=True)
+            if needs.start_guest is not None:
+                return await needs.start_guest(variables)
+            if needs.starter is not None:
+                return ChildProcess(partial(launch_in_program, needs.starter, variables), keeps_files=True)
             process, _ = await self._start_own(variables)
         except _ImportKilled as exc:
             raise TaskFailed(Reason.CRASHED, str(exc)) from exc
@@ -265,7 +276,8 @@ async def import_functions(child: ChildProcess, setup: Setup) -> tuple[Offered, 
     imported = msgspec.json.decode(head, type=Imported)
     if imported.error is not None:
         raise ConfigurationError(imported.error, hint=imported.hint or None)
-    child.pid = imported.pid
+    child.pid = child.pid or imported.pid
+    child.stamps |= imported.stamps
     child.versions |= {function.name: function.version for function in imported.functions}
     return imported.functions
 

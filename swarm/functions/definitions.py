@@ -109,7 +109,7 @@ def task(
     memory: str | int | None = None,
     gpus: int | None = None,
 ) -> Any:
-    """Let a ``Pool`` run a function on other machines. The function can still be called directly.
+    """Set a function's options, and let workers offer it with ``--tasks``. It can still be called directly.
 
     It may be a plain or an ``async`` function, and must be defined at the top level of a module.
 
@@ -119,7 +119,7 @@ def task(
         attempts: The number of times to try a call that raises an exception, times out or crashes, up to 20. By
             default, an exception is final, and the other failures get three attempts.
         version: Calls run only on workers that have this version of the function. The default is a digest of its
-            module's source, which does not cover the modules that it imports.
+            module's source. It applies only to workers with ``--tasks``.
         deterministic: Equal arguments give exactly equal results on every machine. Spot checks require this.
         keep_tuples: Deliver the tuples in its arguments and result as tuples. Otherwise, they arrive as lists. By
             default, the pool warns the first time that happens.

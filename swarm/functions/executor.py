@@ -1,4 +1,4 @@
-"""The executors that run calls in a worker's child processes: one for each task function, or one for a local pool."""
+"""The executors that run calls in a worker's child processes: one for each task function, and one for a local pool."""
 
 from __future__ import annotations
 
@@ -23,21 +23,22 @@ from swarm.executors.base import Execution, TaskDeferred, TaskFailed, Tools
 from swarm.executors.families import Family
 from swarm.functions.children import Children, Needs, import_functions
 from swarm.functions.messages import Offered, Request, Response, Setup
-from swarm.functions.output import write_to_log
 from swarm.functions.process import ChildDied, ChildProcess
 from swarm.functions.source import UNKNOWN_VERSION
-from swarm.model import JobId, Reason
+from swarm.functions.stamps import Stamps, list_differences
+from swarm.model import Reason
 from swarm.wire import TaskBody
 
 __all__: list[str] = []
 
+MAX_STAMPS_BYTES: Final = 10_000_000
 _RESPONSES: Final = msgspec.json.Decoder(Response)
 
 log = structlog.get_logger()
 
 
 class SourceChanged(TaskDeferred):
-    """A new child has another version of a function than the worker offers, or none."""
+    """A new child has another version of a function or a module than the worker offers."""
 
 
 @attrs.frozen
@@ -49,7 +50,7 @@ class _Prepared:
     body: bytes
 
 
-class _Executor:
+class FunctionExecutor:
     """The steps of a call. It applies ``max_run_s`` itself, to the time in which the function runs."""
 
     def __init__(self, version: str, children: Children) -> None:
@@ -63,9 +64,10 @@ class _Executor:
             call = msgspec.convert(task.spec, Call)
         except msgspec.ValidationError as exc:
             raise TaskFailed(Reason.BAD_SPEC, f"the spec is not a call: {exc}") from exc
-        self._check_call(call, task.kind)
-        needs = _list_needs(call, task.job)
+        self._check_call(call, task)
         async with AsyncExitStack() as inputs:
+            needs = await self._list_needs(call, task, tools, inputs)
+            stamps = call.stamps if call.stamps_input is None else await _download_stamps(call.stamps_input, tools)
             # With one process, plain functions run in order, so a download must not let a later call pass.
             is_ordered = not call.is_task and self._children.size == 1
             prepared = None if is_ordered else await _prepare(call, tools, inputs)
@@ -79,11 +81,14 @@ class _Executor:
                     await self._initialize(child, initializer, task.max_run_s)
                 await self._load(child, call)
                 response, record, attachments = await _run_call(child, prepared, task.max_run_s, tools)
+                self._check_modules(child)
                 output = child.take_output()
                 took_s = trio.current_time() - started_at
+        differences = list_differences(stamps, self._children.stamps) if stamps else ()
         if response.reason is not None:
             is_retryable = response.lacks_module or (response.error is not None and call.retries_errors)
-            report = encode_report(response.error, output, directory=needs.starter and os.path.dirname(needs.starter))
+            directory = needs.starter and os.path.dirname(needs.starter)
+            report = encode_report(response.error, output, directory=directory, differences=differences)
             raise TaskFailed(response.reason, response.detail, retryable=is_retryable, report=report)
         outcome = UrlOutcome(
             url="",
@@ -93,6 +98,7 @@ class _Executor:
             attachments=attachments,
             output=output,
             has_changed_tuples=response.has_changed_tuples,
+            differences=differences,
         )
         return Execution(outcomes=(outcome,))
 
@@ -107,16 +113,23 @@ class _Executor:
             report = encode_report(response.error, child.take_output())
             raise TaskFailed(Reason.SETUP_FAILED, detail, retryable=initializer.call.local is None, report=report)
 
-    def _check_call(self, call: Call, kind: str) -> None:
+    def _check_call(self, call: Call, task: TaskBody) -> None:
         """Raise ``TaskFailed`` if this executor must not run a call."""
         raise NotImplementedError
+
+    async def _list_needs(self, call: Call, task: TaskBody, tools: Tools, held: AsyncExitStack) -> Needs:
+        """Return what a call needs from a child. ``held`` is closed after the call."""
+        raise NotImplementedError
+
+    def _check_modules(self, child: ChildProcess) -> None:
+        """Raise ``SourceChanged`` if a child has imported a module of which another child has another version."""
 
     async def _load(self, child: ChildProcess, call: Call) -> None:
         """Make sure that a child has the right version of a call's function."""
         raise NotImplementedError
 
 
-class CallExecutor(_Executor):
+class CallExecutor(FunctionExecutor):
     """The executor for one function of ``--tasks``."""
 
     def __init__(self, function: Offered, children: Children) -> None:
@@ -124,46 +137,56 @@ class CallExecutor(_Executor):
         self._function = function
         self._versions = {offered.name: offered.version for offered in children.functions}
 
-    def _check_call(self, call: Call, kind: str) -> None:
+    def _check_call(self, call: Call, task: TaskBody) -> None:
         name = self._function.name
-        if call.function != name or call.local is not None:
-            raise TaskFailed(Reason.BAD_SPEC, f"a task of kind {kind} can only call {name}")
+        if call.function != name or call.local is not None or call.code is not None:
+            raise TaskFailed(Reason.BAD_SPEC, f"a task of kind {task.kind} can only call {name}")
         if call.is_deterministic and not self._function.is_deterministic:  # a spot check could outvote a correct result
             raise TaskFailed(Reason.BAD_SPEC, f"this worker's copy of {name} is not declared deterministic")
         if call.initializer is not None and call.initializer.function not in self._versions:
             raise TaskFailed(Reason.BAD_SPEC, "the initializer is not one of this worker's task functions")
 
+    async def _list_needs(self, call: Call, task: TaskBody, _tools: Tools, _held: AsyncExitStack) -> Needs:
+        owner = task.job if call.initializer or call.max_calls_per_child else None
+        return Needs(function=call.function, resources=call.resources, owner=owner)
+
     async def _load(self, child: ChildProcess, call: Call) -> None:
         if child.versions.get(call.function) != self._versions[call.function]:
-            reason = f"{call.function} has changed since the worker started"
-            log.warning("function_withdrawn", reason=reason, todo="restart the worker to offer the new version")
-            raise SourceChanged(reason, retry_after_s=0.0, site_held=True)
+            raise _withdraw(call.function)
+        self._check_modules(child)
+
+    def _check_modules(self, child: ChildProcess) -> None:
+        while child.stamps:
+            name, stamp = child.stamps.popitem()
+            if self._children.stamps.setdefault(name, stamp) != stamp:
+                raise _withdraw(name)
 
 
-class LocalExecutor(_Executor):
+class LocalExecutor(FunctionExecutor):
     """The executor for any function of the program that has started this worker."""
 
     def __init__(self, children: Children) -> None:
         super().__init__(UNKNOWN_VERSION, children)
 
-    def _check_call(self, call: Call, kind: str) -> None:
+    def _check_call(self, call: Call, task: TaskBody) -> None:
         if call.local is None or (call.initializer is not None and call.initializer.local is None):
-            raise TaskFailed(Reason.BAD_SPEC, f"only a local pool can submit a task of kind {kind}")
+            raise TaskFailed(Reason.BAD_SPEC, f"only a local pool can submit a task of kind {task.kind}")
+
+    async def _list_needs(self, call: Call, task: TaskBody, _tools: Tools, _held: AsyncExitStack) -> Needs:
+        assert call.local is not None  # noqa: S101 -- checked above
+        return Needs(
+            function=call.function,
+            resources=call.resources,
+            owner=task.job,
+            starter=call.local.starter,
+            is_managed=call.is_task,
+            rank=None if call.is_task else call.number,
+        )
 
     async def _load(self, child: ChildProcess, call: Call) -> None:
         assert call.local is not None  # noqa: S101 -- checked above
-        try:
-            if call.function not in child.versions:
-                await import_functions(child, Setup(locations=(call.local.location,)))
-        except ConfigurationError as exc:
-            raise TaskFailed(Reason.SETUP_FAILED, str(exc), report=encode_report(None, exc.hint or "")) from None
-        except ChildDied:
-            await child.aclose()
-            raise TaskFailed(Reason.SETUP_FAILED, f"a process {child.describe_exit()} while it started") from None
-        if child.versions[call.function] not in (call.local.version, UNKNOWN_VERSION, None):
-            hint = "after an edit, reload the module and create a new pool"
-            detail = f"the file of {call.function}() has changed since the program imported it"
-            raise TaskFailed(Reason.SETUP_FAILED, detail, report=encode_report(None, hint))
+        if call.function not in child.versions:
+            await load_function(child, call, Setup(locations=(call.local.location,)))
 
 
 def build_executors(children: Children) -> dict[str, CallExecutor]:
@@ -171,18 +194,37 @@ def build_executors(children: Children) -> dict[str, CallExecutor]:
     return {name_kind(function.name): CallExecutor(function, children) for function in children.functions}
 
 
-def _list_needs(call: Call, job: JobId) -> Needs:
-    if call.local is None:
-        owner = job if call.initializer or call.max_calls_per_child else None
-        return Needs(function=call.function, resources=call.resources, owner=owner)
-    return Needs(
-        function=call.function,
-        resources=call.resources,
-        owner=job,
-        starter=call.local.starter,
-        is_managed=call.is_task,
-        rank=None if call.is_task else call.number,
-    )
+async def load_function(child: ChildProcess, call: Call, setup: Setup) -> None:
+    """Have a child import the function of a local pool or a bundle, or raise ``TaskFailed``."""
+
+    def fail(detail: str, hint: str) -> TaskFailed:
+        return TaskFailed(Reason.SETUP_FAILED, detail, retryable=call.local is None, report=encode_report(None, hint))
+
+    try:
+        await import_functions(child, setup)
+    except ConfigurationError as exc:
+        raise fail(str(exc), exc.hint or "") from None
+    except ChildDied:
+        output = child.take_output()
+        await child.aclose()
+        raise fail(f"a process {child.describe_exit()} while it started", output) from None
+    origin = call.local or call.code
+    if origin is not None and child.versions[call.function] not in (origin.version, UNKNOWN_VERSION, None):
+        detail = f"the file of {call.function}() has changed since the program imported it"
+        raise fail(detail, "after an edit, reload the module and create a new pool")
+
+
+def _withdraw(name: str) -> SourceChanged:
+    reason = f"{name} has changed since the worker started"
+    log.warning("function_withdrawn", reason=reason, todo="restart the worker to offer the new version")
+    return SourceChanged(reason, retry_after_s=0.0, site_held=True)
+
+
+async def _download_stamps(ref: ContentRef, tools: Tools) -> Stamps:
+    if ref.size_bytes > MAX_STAMPS_BYTES:
+        raise TaskFailed(Reason.BAD_SPEC, "the list of the caller's modules is too large")
+    async with tools.open_input(ref, "stamps") as path:
+        return msgspec.json.decode(path.read_bytes(), type=Stamps)
 
 
 async def _prepare(call: Call, tools: Tools, inputs: AsyncExitStack) -> _Prepared:
@@ -227,26 +269,29 @@ async def _run_call(
 ) -> tuple[Response, bytes, tuple[ContentRef, ...]]:
     """Run a call, and store the files that it returns before another call can change them."""
     request = prepared.request
-    directory = None
-    if prepared.call.is_task:  # other functions keep the program's
-        directory = child.prepare_directory()
+    is_plain_local = prepared.call.local is not None and not prepared.call.is_task  # it keeps the program's directory
+    directory = None if is_plain_local else child.prepare_directory()
+    if directory is not None:
         request = msgspec.structs.replace(request, temporary_path=os.fsencode(directory))
     response, record = await _exchange(child, request, prepared.body, timeout_s)
     files = [Path(os.fsdecode(path)) for path in response.files]
-    attachments = tuple([await tools.store_file(file) for file in files])
+    attachments = []
+    for file in files:
+        with child.open_returned(file) as readable:
+            attachments.append(await tools.store_file(readable))
     for file in files:
         if directory in file.parents:
             file.unlink(missing_ok=True)
             with suppress(OSError):  # it has other files
                 file.parent.rmdir()
     await child.release_directory(request.function)
-    return response, record, attachments
+    return response, record, tuple(attachments)
 
 
 async def _exchange(child: ChildProcess, request: Request, body: bytes, timeout_s: float) -> tuple[Response, bytes]:
     child.take_output()  # it belongs to no call
     try:
-        await child.send(request, body)
+        await child.send(await child.share(request), body)
         if not await child.wait_for_output(timeout_s):
             detail = f"the call did not finish within {timeout_s:g} s"
             raise TaskFailed(Reason.RUN_TOO_LONG, detail, retryable=True, report=_report_output(child))
@@ -257,7 +302,8 @@ async def _exchange(child: ChildProcess, request: Request, body: bytes, timeout_
         raise TaskFailed(Reason.CRASHED, detail, report=_report_output(child)) from None
     response = _RESPONSES.decode(head)
     if response.traceback:
-        write_to_log(response.traceback.encode())
+        child.log_traceback(response.traceback)
+    child.stamps |= response.stamps
     return response, record
 
 

@@ -6,7 +6,7 @@ import os
 import subprocess
 import sys
 from collections.abc import Mapping, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 __all__: list[str] = []
 
@@ -21,6 +21,16 @@ main(lifeline, stop, path, argv)"""
 NO_DESCRIPTOR: Final = -1
 
 
+class Interpreter(NamedTuple):
+    """A command that starts Python, and the directories to add to its path. The default is this process's own."""
+
+    command: Sequence[str] = (sys.executable,)
+    path: Sequence[str] | None = None
+
+
+OWN_INTERPRETER: Final = Interpreter()
+
+
 def start_interpreter(
     connection: int,
     lifeline: int,
@@ -31,14 +41,15 @@ def start_interpreter(
     flags: Sequence[str] = (),
     argv: Sequence[str] = (),
     directory: str | None = None,
+    interpreter: Interpreter = OWN_INTERPRETER,
 ) -> subprocess.Popen[bytes]:
     """Start a child in its own session, so that Ctrl-C does not reach it, and its descendants can be killed with it.
 
     ``swarm.functions.child.serve`` describes the descriptors. Without ``output``, it shares this process's streams.
     """
-    path = [os.path.abspath(entry) for entry in sys.path]
+    path = [os.path.abspath(entry) for entry in interpreter.path or sys.path]
     return subprocess.Popen(
-        [sys.executable, *flags, "-P", "-c", _PROGRAM, str(lifeline), str(stop), str(len(path)), *path, *argv],
+        [*interpreter.command, *flags, "-P", "-c", _PROGRAM, str(lifeline), str(stop), str(len(path)), *path, *argv],
         stdin=connection,
         stdout=output,
         stderr=output,

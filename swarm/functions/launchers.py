@@ -11,7 +11,7 @@ import subprocess
 from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple
 
-from swarm.functions.interpreter import start_interpreter
+from swarm.functions.interpreter import OWN_INTERPRETER, Interpreter, start_interpreter
 
 __all__: list[str] = []
 
@@ -38,9 +38,17 @@ class Launched(NamedTuple):
 Launch = Callable[[int, int, int | None], Launched]
 
 
-def launch_own(environment: Mapping[str, str], connection: int, lifeline: int, output: int | None) -> Launched:
+def launch_own(
+    environment: Mapping[str, str],
+    connection: int,
+    lifeline: int,
+    output: int | None,
+    *,
+    interpreter: Interpreter = OWN_INTERPRETER,
+) -> Launched:
     """Start a child of this process."""
-    process = start_interpreter(connection, lifeline, environment, output=_STDERR if output is None else output)
+    output = _STDERR if output is None else output
+    process = start_interpreter(connection, lifeline, environment, output=output, interpreter=interpreter)
 
     def kill(is_graceful: bool) -> int | None:
         if is_graceful:

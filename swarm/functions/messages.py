@@ -5,6 +5,8 @@
 
 from __future__ import annotations
 
+from typing import Literal
+
 import msgspec
 
 from swarm.content.call_reports import Raised
@@ -23,12 +25,20 @@ class Privacy(msgspec.Struct, frozen=True):
     sends_output: bool = False
 
 
+class Guest(msgspec.Struct, frozen=True):
+    """The directory of a bundle's modules, and the command line of its program."""
+
+    directory: bytes
+    argv: tuple[str, ...]
+
+
 class Setup(msgspec.Struct, frozen=True, tag=True):
-    """What to import: the values of ``--tasks``, or functions of a local pool."""
+    """What to import: the values of ``--tasks``, or functions of a local pool or a bundle."""
 
     targets: tuple[str, ...] = ()
     locations: tuple[Location, ...] = ()
     privacy: Privacy | None = None
+    guest: Guest | None = None
 
 
 class Offered(msgspec.Struct, frozen=True):
@@ -47,6 +57,8 @@ class Imported(msgspec.Struct, frozen=True):
     error: str | None = None
     hint: str | None = None
     pid: int = 0
+    #: With ``--tasks``, the stamps of the modules that it has imported since its last message.
+    stamps: dict[str, str] = {}
 
 
 class Request(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=True):
@@ -71,7 +83,7 @@ class Request(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag
 class Response(msgspec.Struct, frozen=True, omit_defaults=True):
     """The outcome of a call. Without a ``reason``, the frame's body holds the result's record."""
 
-    reason: str | None = None
+    reason: Literal["bad_spec", "executor_error"] | None = None
     detail: str = ""
     #: The exception, if the function itself raised it. Another attempt may then succeed.
     error: Raised | None = None
@@ -82,3 +94,4 @@ class Response(msgspec.Struct, frozen=True, omit_defaults=True):
     #: The paths of the files in the result.
     files: tuple[bytes, ...] = ()
     has_changed_tuples: bool = False
+    stamps: dict[str, str] = {}

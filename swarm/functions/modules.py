@@ -1,4 +1,4 @@
-"""The import of the modules that ``--tasks`` names, or that hold a local pool's functions.
+"""The import of the modules that ``--tasks`` names, or that hold the functions of a local pool or a bundle.
 
 Only a child process does this.
 """
@@ -18,11 +18,11 @@ from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from pathlib import Path
 from types import ModuleType
 from typing import Any, Final
-from urllib.parse import unquote_to_bytes, urlsplit
 
 from swarm.content.calls import Location
 from swarm.errors import ConfigurationError
 from swarm.functions.definitions import Definition, list_definitions
+from swarm.functions.imports import read_main_file
 
 __all__: list[str] = []
 
@@ -55,7 +55,7 @@ def import_definitions(targets: Sequence[str]) -> dict[str, Definition]:
 
 
 def import_function(location: Location) -> Callable[..., Any]:
-    """Return a function of the program that has started this process.
+    """Return a function of the program that has started this process, or of its bundle.
 
     Raises:
         ConfigurationError: Its module cannot be imported, or does not define it.
@@ -76,7 +76,7 @@ def import_function(location: Location) -> Callable[..., Any]:
 def _import_located(name: str, main_file: str | None, is_script: bool) -> ModuleType:
     if main_file is None:
         return importlib.import_module(name)
-    file = os.fsdecode(unquote_to_bytes(urlsplit(main_file).path))
+    file = str(read_main_file(main_file))
     main = sys.modules["__main__"]
     if os.path.abspath(getattr(main, "__file__", "")) == os.path.abspath(file):  # multiprocessing has provided it
         return main

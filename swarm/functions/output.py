@@ -1,4 +1,4 @@
-"""The capture of what a child process prints, for workers with ``--send-output``."""
+"""The capture of what a child process prints, for sent code and for workers with ``--send-output``."""
 
 from __future__ import annotations
 
@@ -30,10 +30,11 @@ class Output:
     """A pipe whose content goes on to the worker's standard error, and whose end is kept.
 
     Args:
-        environment: The child's environment, whose secrets are masked.
+        environment: The child's environment, whose secrets are masked. It is None for sent code, whose output belongs
+            to its requester, and is neither masked nor logged.
     """
 
-    def __init__(self, environment: Mapping[str, str]) -> None:
+    def __init__(self, environment: Mapping[str, str] | None) -> None:
         self._environment = environment
         self._pipe: int | None = None
         self._end = b""
@@ -62,8 +63,11 @@ class Output:
         notice = ""
         if len(end) < size_bytes:
             end = end.partition(b"\n")[2]  # the rest of a secret could not be recognised
-            notice = f"[{size_bytes - len(end):,} earlier bytes of output are only in the worker's log]\n"
-        text = mask_text(end.decode(errors="replace").replace("\0", "�"), self._environment)
+            fate = "were dropped" if self._environment is None else "are only in the worker's log"
+            notice = f"[{size_bytes - len(end):,} earlier bytes of output {fate}]\n"
+        text = end.decode(errors="replace").replace("\0", "�")
+        if self._environment is not None:
+            text = mask_text(text, self._environment)
         return (notice + text)[:MAX_OUTPUT_CHARS]
 
     async def _follow(self) -> None:
@@ -76,7 +80,8 @@ class Output:
             data = b"" if self._pipe is None else os.read(self._pipe, _PIPE_BYTES)
         except BlockingIOError:
             return True
-        write_to_log(data)
+        if self._environment is not None:
+            write_to_log(data)
         self._end = (self._end + data)[-MAX_KEPT_BYTES:]
         self._size_bytes += len(data)
         return bool(data)

@@ -18,7 +18,7 @@ import trio
 
 from swarm.functions.launchers import Launch
 from swarm.functions.messages import Request, Setup
-from swarm.functions.output import Output
+from swarm.functions.output import Output, write_to_log
 from swarm.process.frames import LENGTHS, encode_frame
 
 __all__: list[str] = []
@@ -47,13 +47,18 @@ class ChildProcess:
         pid: Its process ID, once it has imported a function.
         launched_pid: The ID of the process that the launcher has started, which may be an ancestor of that one.
         kill_reason: The limit that it was killed for, if any.
+        stamps: The stamps that it has reported, and that have not been checked yet.
     """
+
+    max_frame_bytes: float = math.inf
+    max_processes: float = math.inf
 
     def __init__(self, launch: Launch, *, output: Output | None = None, keeps_files: bool = False) -> None:
         self.versions: dict[str, str | None] = {}
         self.owner: str | None = None
         self.calls_left = math.inf
         self.pid = 0
+        self.stamps: dict[str, str] = {}
         self.kill_reason: str | None = None
         self._output = output
         self._keeps_files = keeps_files
@@ -74,7 +79,7 @@ class ChildProcess:
             self._descriptors = own_ends.pop_all()
         self._socket.setblocking(False)
 
-    def prepare_directory(self) -> Path:
+    def prepare_directory(self) -> Path | None:
         """Return an empty temporary directory for the next call."""
         if self._directory is None:
             self._directory = Path(tempfile.mkdtemp(prefix="swarm-call-"))
@@ -94,6 +99,26 @@ class ChildProcess:
         else:
             with trio.CancelScope(shield=True):
                 await trio.to_thread.run_sync(partial(shutil.rmtree, directory, ignore_errors=True))
+
+    async def share(self, request: Request) -> Request:
+        """Make a call's inputs readable, and return the request with the paths at which the process finds them."""
+        return request
+
+    def open_returned(self, path: Path) -> contextlib.AbstractContextManager[Path]:
+        """Return a context with the path at which the worker finds a file that the process has returned."""
+        return contextlib.nullcontext(path)
+
+    def measure_scratch(self) -> int:
+        """Return the memory that its temporary files take."""
+        return 0
+
+    @property
+    def is_crowded(self) -> bool:
+        """True if calls have left so many files or processes that the next one could reach a limit."""
+        return False
+
+    def log_traceback(self, traceback: str) -> None:
+        write_to_log(traceback.encode())
 
     def take_output(self) -> str:
         """Return the end of what the process has printed since the last call of this method."""
@@ -139,6 +164,9 @@ class ChildProcess:
     async def receive(self) -> tuple[bytes, bytes]:
         """Return the head and body of the next frame, or raise ``ChildDied``."""
         head_bytes, body_bytes = LENGTHS.unpack(await self._read(LENGTHS.size))
+        if head_bytes + body_bytes > self.max_frame_bytes:
+            self.kill_reason = "its response was too large"
+            raise ChildDied
         return await self._read(head_bytes), await self._read(body_bytes)
 
     async def _read(self, size_bytes: int) -> bytes:

@@ -1,4 +1,4 @@
-"""What the source of a function's module says: its version, and the globals that a worker would see differently."""
+"""What the source of a module says: its version, and what a worker would run or see differently."""
 
 from __future__ import annotations
 
@@ -7,7 +7,9 @@ import dis
 import functools
 import hashlib
 import inspect
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Set
+from importlib.util import decode_source
+from pathlib import Path
 from types import CodeType
 from typing import Any, Final, TypeGuard
 
@@ -16,6 +18,8 @@ __all__: list[str] = []
 #: The version of a function whose source is not available.
 UNKNOWN_VERSION: Final = "1"
 _SCOPES: Final = (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef, ast.Lambda, ast.comprehension)
+#: The names through which Python, argparse and optparse read the command line.
+_ARGUMENT_READERS: Final = frozenset({"argv", "parse_args", "parse_known_args"})
 
 
 def read_version(function: Callable[..., Any]) -> str:
@@ -24,6 +28,43 @@ def read_version(function: Callable[..., Any]) -> str:
         return _digest_module(tuple(lines))
     except (OSError, SyntaxError):  # it was typed at a prompt, or installed without its source
         return UNKNOWN_VERSION
+
+
+def digest_file(file: Path) -> str:
+    """Return a digest of a module's file, which ignores the same differences as a version."""
+    data = b""
+    try:
+        data = file.read_bytes()
+        return _digest_module(tuple(decode_source(data).splitlines(keepends=True)))
+    except (OSError, SyntaxError, ValueError):  # it is compiled, or in an archive
+        return hashlib.sha256(data).hexdigest()[:12]
+
+
+def iter_imported_nodes(node: ast.AST) -> Iterator[ast.AST]:
+    """Yield a node and those below it, except for the blocks that run only in a main module or in a type checker."""
+    pending = [node]
+    while pending:
+        node = pending.pop()
+        yield node
+        if isinstance(node, ast.If) and (_is_main_guard(node) or ast.unparse(node.test).endswith("TYPE_CHECKING")):
+            pending += node.orelse
+        else:
+            pending += ast.iter_child_nodes(node)
+
+
+def reads_command_line(module: ast.Module, functions: Set[str]) -> bool:
+    """Return whether a module's import, or one of some functions in it, reads the command line."""
+    definitions = {node.name: node for node in module.body if isinstance(node, ast.FunctionDef)}
+    pending: list[ast.AST] = [node for node in module.body if not isinstance(node, ast.FunctionDef)]
+    pending += [definitions.pop(name) for name in functions & definitions.keys()]
+    while pending:
+        for node in iter_imported_nodes(pending.pop()):
+            name = getattr(node, "id", None) or getattr(node, "attr", None)
+            if name in _ARGUMENT_READERS:
+                return True
+            if isinstance(node, ast.Name) and name in definitions:
+                pending.append(definitions.pop(name))
+    return False
 
 
 def list_guarded_globals(function: Callable[..., Any]) -> list[str]:

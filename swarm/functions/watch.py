@@ -36,13 +36,6 @@ class Limits:
     memory_bytes: int | None = None
 
 
-@attrs.frozen(kw_only=True)
-class Usage:
-    """What a child and its descendants use."""
-
-    memory_bytes: int
-
-
 class ProcessTree:
     """A session leader and its descendants, including those in other sessions or PID namespaces.
 
@@ -110,32 +103,41 @@ class Watch:
             await trio.sleep(CHECK_INTERVAL_S)
             self._trees = {child: tree for child, tree in self._trees.items() if child.is_running}
             if self._trees:
-                usages = await trio.to_thread.run_sync(self._measure, dict(self._trees))
-                self._limit_memory({child: usage for child, usage in usages.items() if child.is_running})
+                memory = await trio.to_thread.run_sync(self._measure, dict(self._trees))
+                self._limit_processes()
+                running = [child for child in memory if child.is_running]
+                self._limit_memory({child: memory[child] + child.measure_scratch() for child in running})
 
-    def _measure(self, trees: Mapping[ChildProcess, ProcessTree]) -> dict[ChildProcess, Usage]:
+    def _measure(self, trees: Mapping[ChildProcess, ProcessTree]) -> dict[ChildProcess, int]:
+        """Update the trees, and return their memory in bytes."""
         pids = frozenset(psutil.pids())
         for tree in trees.values():
             tree.update(pids)
         memory = {child: tree.measure_memory(_read_resident_bytes) for child, tree in trees.items()}
         if self._limits.memory_bytes is not None and sum(memory.values()) > self._limits.memory_bytes:
             memory = {child: tree.measure_memory(_read_proportional_bytes) for child, tree in trees.items()}
-        return {child: Usage(memory_bytes=memory[child]) for child in trees}
+        return memory
 
-    def _limit_memory(self, usages: Mapping[ChildProcess, Usage]) -> None:
+    def _limit_processes(self) -> None:
+        """Enforce a sandbox's limit where the kernel does not, as for the superuser."""
+        for child, tree in self._trees.items():
+            if len(tree.processes) > child.max_processes:
+                self._kill(child, f"it had more than {child.max_processes} processes")
+
+    def _limit_memory(self, memory: Mapping[ChildProcess, int]) -> None:
         """Kill the largest child if there is too little memory. Idle children go first, if that is enough."""
         limit_bytes = self._limits.memory_bytes
-        total_bytes = sum(usage.memory_bytes for usage in usages.values())
+        total_bytes = sum(memory.values())
         if limit_bytes is None or total_bytes <= limit_bytes:
             return
-        candidates = [child for child in usages if self._is_idle(child)]
-        if total_bytes - sum(usages[child].memory_bytes for child in candidates) > limit_bytes:
-            candidates = list(usages)
-        largest = max(candidates, key=lambda child: usages[child].memory_bytes)
+        candidates = [child for child in memory if self._is_idle(child)]
+        if total_bytes - sum(memory[child] for child in candidates) > limit_bytes:
+            candidates = list(memory)
+        largest = max(candidates, key=memory.__getitem__)
         self._kill(
             largest,
             f"the worker's functions exceeded its --max-memory of {format_bytes(limit_bytes)}; "
-            f"this process used {format_bytes(usages[largest].memory_bytes)}",
+            f"this process used {format_bytes(memory[largest])}",
         )
 
     def _kill(self, child: ChildProcess, reason: str) -> None:

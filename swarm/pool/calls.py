@@ -15,12 +15,14 @@ import attrs
 import msgspec
 
 from swarm.content.call_values import InputFile
-from swarm.content.calls import MAIN_NAMES, MAX_INLINE_BYTES, LocalCall
+from swarm.content.calls import MAIN_NAMES, MAX_INLINE_BYTES, LocalCall, SentCode
+from swarm.content.manifest import ContentRef
 from swarm.content.serialization.classes import find_classes
 from swarm.content.serialization.codec import Codec, Encoded, Encoding
 from swarm.errors import ConfigurationError, UnsupportedValue
 from swarm.functions.definitions import Definition, define_plain, get_definition, get_globals
 from swarm.functions.source import list_guarded_globals
+from swarm.functions.stamps import Stamps
 from swarm.model import TaskId
 from swarm.pool.futures import CallFuture
 from swarm.pool.results import Function
@@ -46,6 +48,8 @@ class Draft:
     local: LocalCall | None = None
     initializer: Draft | None = None
     max_calls_per_child: int | None = None
+    code: SentCode | None = None
+    stamps: Stamps | ContentRef | None = None
 
     def estimate_task_bytes(self, max_inline_bytes: int = MAX_INLINE_BYTES) -> int:
         """Return the most that the call's task takes. Escaping can double the size of its arguments."""
@@ -87,7 +91,8 @@ def unwrap_call(
 
 def describe_function(definition: Definition, *, is_local: bool) -> Function:
     codec = Codec(
-        classes=find_classes(definition.function, with_module=is_local), keeps_tuples=bool(definition.keeps_tuples)
+        classes=find_classes(definition.function, with_module=is_local or not definition.is_task),
+        keeps_tuples=bool(definition.keeps_tuples),
     )
     return Function(
         name=definition.name,
@@ -127,7 +132,7 @@ class CallBuilder:
         function, args, kwargs = unwrap_call(function, args, kwargs)
         if id(function) not in self._known:
             definition = _define(function, is_local=self._is_local)
-            _report_guarded_globals(definition, is_forked=self._may_fork)
+            _report_guarded_globals(definition, is_forked=self._may_fork or (self._is_local and not definition.is_task))
             self._known[id(function)] = definition, describe_function(definition, is_local=self._is_local)
         definition, described = self._known[id(function)]
         arguments = described.codec.encode_arguments(definition.name, args, kwargs, Encoding.JSON_IF_SMALL)
@@ -176,7 +181,7 @@ class CallBuilder:
 
 
 def _report_guarded_globals(definition: Definition, *, is_forked: bool) -> None:
-    if definition.is_task and definition.location.main_file and not is_forked:
+    if definition.location.main_file and not is_forked:
         for name in list_guarded_globals(definition.function):
             _log.warning(
                 '%s() reads %s, which is changed under if __name__ == "__main__".\n'
@@ -190,12 +195,6 @@ def _define(function: Callable[..., Any], *, is_local: bool) -> Definition:
     """Return a function's definition, or raise ``ConfigurationError`` if no worker could import the function."""
     name = getattr(function, "__qualname__", None)
     definition = get_definition(function)
-    if definition is None and not is_local:
-        raise ConfigurationError(
-            f"{name or function} is not a task function, which other machines require",
-            hint="define it at the top level of a module, with @swarm.task as its first decorator\n"
-            "to run any function on this machine instead, run: swarm logout",
-        )
     if name is None or (definition is None and not _is_importable(define_plain(function))):
         raise ConfigurationError(
             f"workers cannot import {name or function}, because it is not a function at the top level of a module",
@@ -203,15 +202,16 @@ def _define(function: Callable[..., Any], *, is_local: bool) -> Definition:
             "define a function at the top level, and bind its arguments with functools.partial",
         )
     if definition is None:
-        return define_plain(function)
-    if not name.isidentifier():
+        # On other machines, a call must survive the loss of a worker.
+        definition = attrs.evolve(define_plain(function), attempts=1 if is_local else None)
+    elif not name.isidentifier():
         raise ConfigurationError(
             f"workers cannot import {name}(), because it is not at the top level of its module",
             hint="move it out of the enclosing function or class; if it is a decorator's wrapper, use functools.wraps",
         )
     if definition.location.module in MAIN_NAMES and not is_local:
         raise ConfigurationError(
-            f"workers cannot import {name}(), because it was not defined in a file, and code is never sent to them",
+            f"workers cannot import {name}(), because it was not defined in a file",
             hint="move it to a module and import it; in a notebook, start its cell with: %%writefile tasks.py",
         )
     return definition

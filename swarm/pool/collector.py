@@ -10,6 +10,7 @@ from contextlib import ExitStack, suppress
 from functools import partial
 from typing import Any, Final
 
+import attrs
 import msgspec
 
 from swarm.api.references import match_job
@@ -151,5 +152,9 @@ def _find_function(call: Call, *, is_local: bool) -> Function:
     module = main if module_name == name_module(vars(main)) else sys.modules.get(module_name)
     function = getattr(module, "__dict__", {}).get(name)
     if callable(function) and hasattr(function, "__qualname__"):
-        return describe_function(get_definition(function) or define_plain(function), is_local=is_local)
-    return Function(name=call.function, codec=Codec(), is_task=call.is_task, is_local=is_local, warns_of_tuples=False)
+        found = describe_function(get_definition(function) or define_plain(function), is_local=is_local)
+    else:
+        found = Function(
+            name=call.function, codec=Codec(), is_task=call.is_task, is_local=is_local, warns_of_tuples=False
+        )
+    return attrs.evolve(found, is_sent=call.code is not None)

@@ -22,10 +22,10 @@ from typing import Any, Final
 from swarm.client import Result
 from swarm.content.calls import MAX_INLINE_BYTES, NUMBER_KEY
 from swarm.content.manifest import ContentRef
-from swarm.errors import ApiError, SwarmError, UnsupportedValue
+from swarm.errors import ApiError, ConfigurationError, SwarmError, UnsupportedValue
 from swarm.model import Reason
 from swarm.net.interruption import ThreadGroup
-from swarm.pool.calls import PendingCall
+from swarm.pool.calls import Draft, PendingCall
 from swarm.pool.futures import assign_id, fail, force_cancel, mark_running
 from swarm.pool.results import deliver, read_failure
 from swarm.pool.session import Session
@@ -88,6 +88,11 @@ class Dispatcher:
         self._threads: Final = ThreadGroup()
         _running.add(self)
         self._start(partial(self._connect_and_send, open_session), "pool_send")
+
+    def check_allowed(self, draft: Draft) -> None:
+        """Raise ``ConfigurationError`` if it is known already that a call cannot be sent."""
+        if self._session is not None and self._session.router is not None:
+            self._session.router.check_allowed(draft)
 
     def add(self, call: PendingCall, *, wait_s: float | None) -> None:
         """Queue a call, after waiting for earlier uploads if necessary.
@@ -303,12 +308,22 @@ class Dispatcher:
     def _send_batch(self, session: Session) -> None:
         batch = self._take_batch()
         size_bytes = sum(map(_measure, batch))
-        self._submit(session, [call for call in batch if not call.future.cancelled()])
+        self._submit(session, [call for call in batch if self._route(session, call)])
         for call in batch:
             call.draft = None
         with self._changed:
             self._unsent_bytes -= size_bytes
             self._changed.notify_all()
+
+    def _route(self, session: Session, call: PendingCall) -> bool:
+        """Choose how a call's function reaches workers, and return whether the call should be sent."""
+        try:
+            if session.router is not None and call.draft is not None and not call.future.cancelled():
+                session.router.prepare(call, call.draft)
+        except (ApiError, ConfigurationError, UnsupportedValue) as exc:
+            self._reject([call], exc)
+            return False
+        return not call.future.cancelled()
 
     def _wait_for_work(self) -> bool:
         """Wait until there is something to send. Return False if there never will be."""

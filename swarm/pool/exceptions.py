@@ -59,7 +59,7 @@ class ErrorBuilder:
                 error = _assemble(BrokenProcessPool, is_task=True, args=error.args, state=_list_state(error))
             if report.error is not None:
                 error.__cause__ = self._rebuild(report.error)
-            return self._add_log_hint(error, report)
+            return error
         name, message, frames = split_exception(detail)
         raised = report.error
         if raised is not None and not raised.members:
@@ -67,11 +67,6 @@ class ErrorBuilder:
         error = TaskError(self.function, result.task, reason, message, type_name=name or None, traceback=tuple(frames))
         if raised is not None:
             error = self._rebuild(raised, error)
-        return self._add_log_hint(error, report)
-
-    def _add_log_hint(self, error: TaskError, report: Report) -> TaskError:
-        if not (self.is_local or report.output):
-            error.add_note(f"Its worker's log has any output. To find the worker, run: swarm show {error.task}")
         return error
 
     def _rebuild(self, raised: Raised, failure: TaskError | None = None) -> Any:

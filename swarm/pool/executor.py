@@ -47,9 +47,9 @@ _pools: Final[weakref.WeakSet[Pool]] = weakref.WeakSet()
 class Pool(Executor):
     """A replacement for ``ProcessPoolExecutor`` that runs functions on the swarm. Each call is a task in one job.
 
-    The pool uses the swarm that you are logged in to, whose workers run ``@swarm.task`` functions. Otherwise, it starts
-    the local swarm, which runs any function at the top level of a module. It connects and creates its job when it is
-    first used, and again in a forked process. It is thread-safe.
+    It runs any function at the top level of a module. It uses the swarm that you are logged in to, or else starts the
+    local swarm. Other machines either accept the function's code, or must have it as a ``@swarm.task`` function. The
+    pool connects and creates its job when it is first used, and again in a forked process. It is thread-safe.
 
     Args:
         max_workers: The maximum number of calls that run at once. The local swarm's default is one per core.
@@ -66,6 +66,7 @@ class Pool(Executor):
         budget: The maximum total of the job's rewards.
         settle: Pay for each ``task`` on chain (the default), or with vouchers on a payment ``channel``.
         max_tasks_per_child: The number of calls after which a process is replaced.
+        include: Data files and directories to send with the code, if that is sent.
 
     Raises:
         ConfigurationError: An option is invalid.
@@ -94,6 +95,7 @@ class Pool(Executor):
         budget: str | None = None,
         settle: Settle | str | None = None,
         max_tasks_per_child: int | None = None,
+        include: Iterable[str | os.PathLike[str]] = (),
     ) -> None:
         if max_workers is not None and operator.index(max_workers) <= 0:
             raise ValueError("max_workers must be greater than 0")
@@ -117,6 +119,8 @@ class Pool(Executor):
             budget=budget,
             settle=settle,
         )
+        paths = [include] if isinstance(include, str | os.PathLike) else include
+        self._included: Final = [Path(os.path.abspath(path)) for path in paths]
         self._client: Final = client
         self._is_shut_down = False
         self._reset()
@@ -160,6 +164,7 @@ class Pool(Executor):
             dispatcher, is_new = self._start(swarm, draft.definition.name)
         if is_new:
             self._wait_for_connection(dispatcher, limit_wait(None if swarm.is_local else FIRST_RESPONSE_S))
+        dispatcher.check_allowed(draft)
         call = calls.build(draft)
         dispatcher.add(call, wait_s=limit_wait(None))
         return call.future
@@ -322,7 +327,7 @@ class Pool(Executor):
         """Return the dispatcher, and whether this is the first use."""
         if self._dispatcher is not None:
             return self._dispatcher, False
-        self._dispatcher = Dispatcher(swarm, partial(open_session, swarm, self._options, default_name))
+        self._dispatcher = Dispatcher(swarm, partial(open_session, swarm, self._options, self._included, default_name))
         weakref.finalize(self, _close_in_process, os.getpid(), self._dispatcher.close).atexit = False
         return self._dispatcher, True
 

@@ -37,6 +37,7 @@ class Function:
 
     Attributes:
         warns_of_tuples: Its tuples become lists, and its author has not chosen that.
+        is_sent: Its code travels with its calls.
     """
 
     name: str
@@ -44,6 +45,7 @@ class Function:
     is_task: bool
     is_local: bool
     warns_of_tuples: bool
+    is_sent: bool = False
 
     def report_changed_tuples(self) -> None:
         if self.warns_of_tuples and self.name not in _functions_with_tuples:
@@ -81,10 +83,12 @@ def read_failure(result: Result, function: Function) -> TaskError:
         function=function.name, codec=function.codec, is_task=function.is_task, is_local=function.is_local
     )
     error = builder.build(result, report)
-    if function.is_local and result.reason == Reason.SETUP_FAILED and report.output:
-        error.add_note(report.output)
+    if result.reason == Reason.SETUP_FAILED and report.output:
+        error.add_note(report.output if function.is_local else escape_text(report.output))
     else:
         _print_output(report.output, result.worker)
+    if not (function.is_local or function.is_sent or report.output):
+        error.add_note(f"Its worker's log has any output. To find the worker, run: swarm show {error.task}")
     return error
 
 

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import ExitStack
+from pathlib import Path
 
 import attrs
 
 from swarm.jobs.job_options import JobOptions
 from swarm.jobs.runner import Run, open_run
+from swarm.pool.routing import Router
 from swarm.pool.swarms import SharedSwarm
 from swarm.pool.tasks import TaskBuilder
 from swarm.pool.watcher import Watcher, warn_of_gas
@@ -23,9 +26,13 @@ class Session:
     run: Run
     tasks: TaskBuilder
     watcher: Watcher
+    #: None on the local swarm.
+    router: Router | None
 
 
-def open_session(swarm: SharedSwarm, options: JobOptions, default_name: str | None, resources: ExitStack) -> Session:
+def open_session(
+    swarm: SharedSwarm, options: JobOptions, included: Sequence[Path], default_name: str | None, resources: ExitStack
+) -> Session:
     """Connect, and create a job. Closing ``resources`` cancels it unless it has finished."""
     client = swarm.connect(resources)
     if options.reward_wei:
@@ -33,4 +40,5 @@ def open_session(swarm: SharedSwarm, options: JobOptions, default_name: str | No
     submission = options.apply_to(Submission(tasks=(), name=default_name))
     run = resources.enter_context(open_run(client, lambda: submission, max_running=swarm.max_running))
     watcher = Watcher(client, run.job, options.labels, is_local=swarm.is_local)
-    return Session(run, TaskBuilder(client, run.job, options), watcher)
+    router = None if swarm.is_local else Router(client, run.job, options, included)
+    return Session(run, TaskBuilder(client, run.job, options), watcher, router)

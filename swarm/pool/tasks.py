@@ -11,7 +11,8 @@ from typing import Any, Final
 import msgspec
 
 from swarm.client import Client
-from swarm.content.calls import LOCAL_KIND, MAX_INLINE_BYTES, NUMBER_KEY, Call, name_kind
+from swarm.content.calls import CODE_KIND, LOCAL_KIND, MAX_INLINE_BYTES, NUMBER_KEY, Call, SentCode, name_kind
+from swarm.content.manifest import ContentRef
 from swarm.content.serialization.codec import Encoded, Encoding
 from swarm.errors import UnsupportedValue
 from swarm.functions.paths import sign_arguments
@@ -37,7 +38,7 @@ class TaskBuilder:
         self._options: Final = options
         self._lock: Final = threading.RLock()
         self._support: Final[dict[str, tuple[float, KindSupport | None]]] = {}
-        self._initializer: Call | None = None
+        self._initializers: Final[dict[SentCode | None, Call]] = {}
 
     def build(self, draft: Draft, number: int) -> NewTask:
         definition = draft.definition
@@ -61,7 +62,7 @@ class TaskBuilder:
     def _build_spec(self, draft: Draft, arguments: Encoded, number: int, max_inline_bytes: int) -> Call:
         data = arguments.data
         signature = None
-        if arguments.paths and draft.local is None:
+        if arguments.paths and not (draft.local or draft.code):
             signature = sign_arguments(draft.definition.name, data)
         is_inline = len(data) <= max_inline_bytes
         if is_inline and arguments.is_binary:
@@ -82,17 +83,20 @@ class TaskBuilder:
             resources=draft.definition.resources,
             local=draft.local,
             signature=signature,
+            code=draft.code,
+            stamps=None if isinstance(draft.stamps, ContentRef) else draft.stamps,
+            stamps_input=draft.stamps if isinstance(draft.stamps, ContentRef) else None,
         )
 
     def _get_initializer(self, draft: Draft) -> Call:
         with self._lock:
-            if self._initializer is None:
-                self._initializer = self._build_spec(draft, draft.arguments, 0, MAX_INLINE_INITARGS_BYTES)
-            return self._initializer
+            if draft.code not in self._initializers:
+                self._initializers[draft.code] = self._build_spec(draft, draft.arguments, 0, MAX_INLINE_INITARGS_BYTES)
+            return self._initializers[draft.code]
 
     def _choose_arguments(self, draft: Draft) -> Encoded:
         """Return the arguments in the released encoding if it can hold them, unless no worker needs that."""
-        if not draft.arguments.is_binary or draft.local is not None:
+        if not draft.arguments.is_binary or draft.local or draft.code:
             return draft.arguments
         support = self._get_support(draft, max_age_s=SUPPORT_LIFETIME_S)
         if support is not None and support.workers and not support.outdated:
@@ -113,12 +117,14 @@ class TaskBuilder:
 
 
 def _choose_kind(draft: Draft) -> str:
-    return name_kind(draft.definition.name) if draft.local is None else LOCAL_KIND
+    if draft.local is not None:
+        return LOCAL_KIND
+    return name_kind(draft.definition.name) if draft.code is None else CODE_KIND
 
 
 def _list_versions(draft: Draft) -> dict[str, str]:
-    """Return the versions of the functions that a worker must offer. A local worker checks them itself."""
-    if draft.local is not None:
+    """Return the versions of the functions that a worker must offer. Other workers check them on import."""
+    if draft.local or draft.code:
         return {}
     definitions = (one.definition for one in (draft, draft.initializer) if one is not None)
     return {name_kind(definition.name): str(definition.version) for definition in definitions}

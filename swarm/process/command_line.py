@@ -174,7 +174,7 @@ def setting_option(setting: Declared) -> Callable[[Decorated], Decorated]:
     return click.option(
         f"--{setting.option}",
         setting.field,
-        metavar="|".join(setting.choices) if setting.choices else setting.option.rpartition("-")[2].upper(),
+        metavar=setting.metavar or "|".join(setting.choices) or setting.option.rpartition("-")[2].upper(),
         multiple=setting.many,
         hidden=setting.hidden,
         help=f"{setting.help[:1].upper()}{setting.help[1:].removesuffix('.')}.  [{default}{setting.variable}]",

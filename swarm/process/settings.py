@@ -102,6 +102,7 @@ class Declared:
         hidden: Whether to omit the option from ``--help``.
         choices: The valid values, if there is a fixed set.
         in_data_home: Whether the default directory moves from ``~/.local/share`` to ``XDG_DATA_HOME`` if that is set.
+        metavar: The name of the value in ``--help``. The default is the option's last word.
     """
 
     field: str
@@ -116,6 +117,7 @@ class Declared:
     hidden: bool
     choices: tuple[str, ...]
     in_data_home: bool
+    metavar: str | None = None
 
     @property
     def shown_default(self) -> str:
@@ -168,6 +170,7 @@ def setting(
     secret: bool = False,
     hidden: bool = False,
     in_data_home: bool = False,
+    metavar: str | None = None,
 ) -> Any:
     """Declare a field of a section.
 
@@ -181,11 +184,12 @@ def setting(
         secret: Whether to omit the value from ``repr``, logs and errors.
         hidden: Whether to omit the option from ``--help``.
         in_data_home: See ``Declared``.
+        metavar: See ``Declared``.
     """
     if many and default is attrs.NOTHING:
         default = ()
     metadata = {"help": help, "parse": parse, "option": option, "unit": unit, "many": many}
-    metadata |= {"secret": secret, "hidden": hidden, "in_data_home": in_data_home}
+    metadata |= {"secret": secret, "hidden": hidden, "in_data_home": in_data_home, "metavar": metavar}
     return attrs.field(default=default, repr=not secret, metadata={_METADATA: metadata})
 
 

@@ -1,27 +1,32 @@
-"""The start of the child processes for ``--tasks``, whose functions join the worker's other executors."""
+"""The start of the child processes for functions, whose executors join the worker's others."""
 
 from __future__ import annotations
 
 import os
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
+from typing import Final
 
 import structlog
 
-from swarm.content.calls import LOCAL_KIND
+from swarm.content.calls import CODE_KIND, LOCAL_KIND
 from swarm.errors import ConfigurationError
 from swarm.executors.base import Executor
 from swarm.executors.registry import Executors, load_executors
 from swarm.functions.children import Children, open_children, remove_secrets
 from swarm.functions.executor import LocalExecutor, build_executors
 from swarm.functions.messages import Privacy
+from swarm.functions.resources import GPU_VARIABLE
 from swarm.functions.watch import Limits
-from swarm.process.platform import count_cores
+from swarm.process.platform import count_cores, read_memory_limit
 from swarm.protocol.signing import JoinLink
 from swarm.wire.enrolment import MAX_KINDS
+from swarm.worker.code.sandbox import GPU, NETWORK, RESERVED, Sandbox
 from swarm.worker.settings import MAX_SLOTS, WorkerSettings
 
 __all__: list[str] = []
+
+CHILDREN_DIRECTORY: Final = "children"
 
 log = structlog.get_logger()
 
@@ -33,7 +38,7 @@ async def open_executors(
     """Yield all of a worker's executors, and kill its child processes afterwards.
 
     Raises:
-        ConfigurationError: The modules of ``settings.tasks`` cannot be used.
+        ConfigurationError: The modules of ``settings.tasks`` cannot be used, or the sandbox does not work.
     """
     if isinstance(settings.tasks, str):  # an embedded worker's settings have not been parsed
         raise ConfigurationError("tasks must be a tuple of modules", hint=f"use tasks=({settings.tasks!r},)")
@@ -42,14 +47,59 @@ async def open_executors(
     environment = remove_secrets(os.environ, link.invite)
     privacy = Privacy(os.fsencode(settings.data.expanduser().resolve()), settings.send_output)
     limits = Limits(memory_bytes=settings.max_memory_bytes)
+    if settings.runs_sent_code and settings.max_memory_bytes is None:
+        limits = Limits(memory_bytes=read_memory_limit() // 2)
+    sandbox = _open_sandbox(settings, limits)
+    if sandbox is not None and GPU not in sandbox.grants and not targets:
+        environment[GPU_VARIABLE] = ""  # so that the worker offers none
     async with open_children(targets, size, environment, privacy=privacy, limits=limits) as children:
         functions = build_executors(children)
-        local = {LOCAL_KIND: LocalExecutor(children)} if settings.local_pool else {}
-        executors = load_executors({**functions, **local, **(extra or {})})
+        general: dict[str, Executor] = {LOCAL_KIND: LocalExecutor(children)} if settings.local_pool else {}
+        if settings.runs_sent_code:
+            from swarm.worker.code.executor import CodeExecutor  # other workers need none of its imports
+
+            directory = settings.data.expanduser().resolve() / CHILDREN_DIRECTORY
+            general[CODE_KIND] = CodeExecutor(children, sandbox, settings.code_senders, directory, environment)
+            say(_describe_consent(settings, sandbox))
+        executors = load_executors({**functions, **general, **(extra or {})})
         if functions:
             _check_count(len(functions), MAX_KINDS - (len(executors) - len(functions)))
             _print_functions(children, say)
         yield executors
+
+
+def _open_sandbox(settings: WorkerSettings, limits: Limits) -> Sandbox | None:
+    """Return a sandbox that has been tested, unless the worker needs none."""
+    if not settings.runs_sent_code and (settings.grants or not settings.sandbox):
+        raise ConfigurationError("--grant and --sandbox apply only to sent code", hint="add --accept-code")
+    if not (settings.runs_sent_code and settings.sandbox):
+        return None
+    sandbox = Sandbox(
+        grants=tuple(map(_resolve_grant, settings.grants)),
+        data=settings.data.expanduser().resolve(),
+        scratch_bytes=(limits.memory_bytes or 0) // 2,
+    )
+    sandbox.check()
+    return sandbox
+
+
+def _resolve_grant(grant: str) -> str:
+    if grant in (NETWORK, GPU):
+        return grant
+    path = os.path.abspath(os.path.expanduser(grant))
+    if not os.path.isdir(path):
+        raise ConfigurationError(f"--grant {grant}: there is no such directory", hint="expected network, gpu or a path")
+    if any(reserved.is_relative_to(path) for reserved in RESERVED):
+        raise ConfigurationError(f"--grant {grant}: the sandbox has its own {path}", hint="grant a directory within it")
+    return path
+
+
+def _describe_consent(settings: WorkerSettings, sandbox: Sandbox | None) -> str:
+    senders = ", ".join(settings.code_senders) or "the requesters whom the operator allows"
+    if sandbox is None:
+        return f"Accepting code from {senders}, WITHOUT a sandbox."
+    access = f"\nIt can use: {', '.join(sandbox.grants)}" if sandbox.grants else ""
+    return f"Accepting code from {senders}, in a sandbox.{access}"
 
 
 def _check_count(count: int, limit: int) -> None:

@@ -7,6 +7,7 @@ import socket
 import msgspec
 
 import swarm
+from swarm.content.calls import SENDER_LABEL_PREFIX
 from swarm.content.manifest import RENDER_LABEL
 from swarm.crawler.extract.fields import (
     AUTO,
@@ -46,6 +47,7 @@ def hello_of(settings: WorkerSettings, identity: Identity, executors: Executors)
         kinds=kinds,
         slots=settings.fixed_slots or resolve_concurrency(settings, executors).requests,
         labels=(
+            *(SENDER_LABEL_PREFIX + name for name in settings.code_senders),
             *settings.labels,
             *((RENDER_LABEL,) if settings.render else ()),
             *(() if settings.allow_private or settings.allow_unresolved else (PUBLIC_ONLY_LABEL,)),

@@ -16,13 +16,14 @@ from collections.abc import Callable, Iterable, Mapping
 from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final, cast
 
 import structlog
 import trio
 
 import swarm
 from swarm.api.client import open_api_client
+from swarm.content.calls import CODE_KIND
 from swarm.crawler.parsing.parser import open_parser
 from swarm.crawler.parsing.parser_client import ParserProcess
 from swarm.errors import ConfigurationError
@@ -71,6 +72,9 @@ from swarm.worker.status_source import StatusSource
 from swarm.worker.tools import cache_robots_rules, fetcher_for, tools_for
 from swarm.worker.triage import Triage
 from swarm.worker.wake import Wake
+
+if TYPE_CHECKING:
+    from swarm.worker.code.executor import CodeExecutor
 
 log = structlog.get_logger()
 
@@ -283,6 +287,8 @@ async def work(
         limiter = RequestLimiter(machine, executions, apply, clock=clock, traffic=traffic)
         nursery.start_soon(limiter.run)
         input_cache = open_cache(identity.directory, settings.max_disk_bytes, means.blocks, storage)
+        if settings.runs_sent_code:
+            cast("CodeExecutor", means.executors[CODE_KIND]).use_cache(input_cache)
         if traffic is None:  # a limited connection is not spent on other workers
             p2p.inputs = InputServer(input_cache.get_file, key_id=api.key_id, on_sent=counters.add_shared)
         slot = partial(

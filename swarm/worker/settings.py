@@ -25,6 +25,8 @@ DEFAULT_DATA: Final = Path("~/.local/share/task-swarm/worker")  # expanded when 
 MAX_SLOTS: Final = 256
 #: At a lower rate, a large page would outlast its lease.
 MIN_BYTES_PER_S: Final = 10_000
+#: The name becomes part of a label.
+MAX_SENDER_CHARS: Final = 54
 
 
 class _DefaultSlots(int):
@@ -42,6 +44,13 @@ def _name(value: str) -> str:
     name = text(value)
     if len(name) > 64 or not name.isprintable():
         raise ValueError("a name of at most 64 printable characters")
+    return name
+
+
+def _sender(value: str) -> str:
+    name = text(value)
+    if len(name) > MAX_SENDER_CHARS:
+        raise ValueError(f"a requester's name of at most {MAX_SENDER_CHARS} characters")
     return name
 
 
@@ -118,7 +127,7 @@ class WorkerSettings:
     labels: tuple[str, ...] = setting("label that tasks can require", option="label", parse=_label, many=True)
     region: str | None = setting("region of this worker, which tasks can require", default=None, parse=_label)
     max_disk_bytes: int = setting(
-        "disk space limit for results and inputs",
+        "disk space limit for results, inputs and the packages of sent code",
         option="max-disk",
         default=10 * 1000**3,
         parse=bytes_size,
@@ -242,7 +251,7 @@ class WorkerSettings:
         "module or .py file whose @swarm.task functions this worker runs", parse=text, many=True
     )
     processes: int | None = setting(
-        "number of child processes that run the functions of --tasks",
+        "number of child processes that run functions",
         default=None,
         parse=count(1, MAX_SLOTS),
         unit="one per core",
@@ -255,6 +264,26 @@ class WorkerSettings:
     )
     send_output: bool = setting(
         "send the end of what each function prints to its caller, with secrets masked", default=False, parse=switch
+    )
+    accept_code: bool = setting(
+        "run the code of requesters whom the operator allows to send it, in a sandbox", default=False, parse=switch
+    )
+    code_senders: tuple[str, ...] = setting(
+        "like --accept-code, but only for this requester",
+        option="accept-code-from",
+        metavar="NAME",
+        parse=_sender,
+        many=True,
+    )
+    grants: tuple[str, ...] = setting(
+        "let sent code read a directory, or use the 'network' or the 'gpu'",
+        option="grant",
+        metavar="DIR|network|gpu",
+        parse=text,
+        many=True,
+    )
+    sandbox: bool = setting(
+        "run sent code in a sandbox; if off, it can do anything that this user can", default=True, parse=switch
     )
     local_pool: bool = setting(
         "run any function of the program that started this worker", default=False, parse=switch, hidden=True
@@ -276,6 +305,10 @@ class WorkerSettings:
             raise ConfigurationError(f"each of allow_hosts and deny_hosts must be {exc}") from None
         rules = TaskFilter(allow, deny, str(self.min_reward_wei or 0))
         return None if rules == TaskFilter() else rules
+
+    @property
+    def runs_sent_code(self) -> bool:
+        return self.accept_code or bool(self.code_senders)
 
     @property
     def fixed_slots(self) -> int | None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
+import sys
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -129,3 +130,33 @@ def test_wrong_results_are_caught_and_not_paid(scene: Scene, paid: Paid, settle:
 
     assert pool.job is not None
     assert count_rewards(root, paid, workers, pool.job, settle) == [0, CALLS, CALLS]
+
+
+SENT_PROGRAM = """
+import swarm
+from powers import EXPONENT
+
+@swarm.task(deterministic=True)
+def power(number):
+    return number**EXPONENT
+
+if __name__ == "__main__":
+    with swarm.Pool(reward="{reward}wei", acceptance="spot-check") as pool:
+        print(list(pool.map(power, range({calls}))))
+    print(pool.job)
+"""
+
+
+def test_spot_checked_job_with_sent_code_balances(scene: Scene, paid: Paid, tmp_path: Path) -> None:
+    root = scene.root(*paid.options)
+    assert run("swarm-root", "code", "allow", "operator", "--data", str(root.data)).returncode == 0
+    workers = scene.workers(root, "--p2p", "off", "--accept-code", "--processes", "1", names=["alice", "bob"])
+    (tmp_path / "powers.py").write_text("EXPONENT = 3")
+    (tmp_path / "program.py").write_text(SENT_PROGRAM.format(reward=REWARD, calls=CALLS))
+    program = scene.start("program", [sys.executable, str(tmp_path / "program.py")])
+    assert program.wait(TEST_TIMEOUT_S) == 0, program.tail()
+
+    results, job = program.out.read_text().splitlines()
+    assert results == str([number**3 for number in range(CALLS)])
+    rewards = count_rewards(root, paid, workers, job, Settle.TASK)
+    assert CALLS < sum(rewards) <= 2 * CALLS  # a checked call is paid to both workers

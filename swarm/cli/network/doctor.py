@@ -51,7 +51,7 @@ def doctor(url: str | None, data: Path | None, as_json: bool) -> int:
     Checks the root that you are logged in to, your account and jobs, and any root or worker on this machine. Exits with
     code 1 if a check fails. Warnings (!) do not affect the exit code.
     """
-    from swarm.doctor.plan import check_browser, plan
+    from swarm.doctor.plan import check_browser, check_sandbox, plan
 
     login, findings = None, []
     if data is None and is_logged_in():
@@ -73,6 +73,7 @@ def doctor(url: str | None, data: Path | None, as_json: bool) -> int:
         )
     if url is None:
         checks["the browser"] = partial(check_browser, os.environ)
+        checks["the sandbox"] = check_sandbox
     verdicts = set()
     for finding in [*findings, *_run_checks(checks)] if as_json else _print_findings(findings, checks):
         verdicts.add(finding.verdict)

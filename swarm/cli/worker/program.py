@@ -68,7 +68,7 @@ OPTION_SECTIONS: Final[HelpSections] = {
         "ca_file",
         "grace_s",
     ),
-    "Functions": ("tasks", "processes"),
+    "Functions": ("accept_code", "code_senders", "grants", "sandbox", "tasks", "processes"),
     "Limits": (
         "bandwidth_bytes_per_s",
         "monthly_traffic_bytes",

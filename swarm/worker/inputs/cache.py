@@ -7,6 +7,8 @@ A file is verified against its CID when this process first uses it, and again wh
 has changed. Only the blocks that are missing or damaged are then downloaded.
 
 The archive of a directory is unpacked in ``trees/`` when this process first uses it. The archive is kept for peers.
+
+A workspace is a directory that the worker fills itself, such as an environment. It is evicted like an input.
 """
 
 from __future__ import annotations
@@ -15,6 +17,7 @@ import contextlib
 import os
 from collections import OrderedDict
 from collections.abc import AsyncIterator, Awaitable, Callable
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -31,7 +34,7 @@ from swarm.storage.blocks import measure_usable_space
 from swarm.storage.disk_full import is_out_of_space
 from swarm.worker.inputs.blocks import BlockFile, list_leaves
 from swarm.worker.inputs.root import RootSource
-from swarm.worker.inputs.trees import Tree, backdate, delete_tree, measure_tree
+from swarm.worker.inputs.trees import Tree, backdate, delete_tree, measure_directory, measure_tree
 
 __all__: list[str] = []
 
@@ -44,6 +47,7 @@ INPUT_MODIFIED: Final = "input_modified"
 BUSY_WAIT_S: Final = 2.0
 #: It bounds the memory and the inodes that small inputs take.
 MAX_ENTRIES: Final = 10_000
+_WORKSPACE_PREFIX: Final = "work-"
 
 #: A file's inode, size and modification time.
 _Stamp = tuple[int, int, int]
@@ -74,6 +78,23 @@ class _Entry:
         return self.directory / "trees"
 
 
+@attrs.frozen
+class Workspace:
+    """An open workspace.
+
+    Attributes:
+        measure: Counts what has been written, and evicts other entries to make room. Raises ``TaskFailed``.
+    """
+
+    path: Path
+    measure: Callable[[], Awaitable[None]]
+
+    async def clear(self) -> None:
+        await trio.to_thread.run_sync(delete_tree, self.path)
+        self.path.mkdir(exist_ok=True)
+        await self.measure()
+
+
 class InputCache:
     """A cache that evicts the least recently used inputs, but none that is in use.
 
@@ -101,10 +122,13 @@ class InputCache:
         self._evict_results = evict_results
         self._admitting = trio.Lock()
         self._entries: OrderedDict[Cid, _Entry] = OrderedDict()
-        for path in sorted(self._directory.glob("baf*/"), key=os.path.getmtime):
-            stamp = _read_stamp(path / "data")
-            self._entries[path.name] = _Entry(path, stamp[1] if stamp else 0)
-            delete_tree(self._entries[path.name].trees)
+        for path in sorted(self._directory.glob("*/"), key=os.path.getmtime):
+            if path.name.startswith(_WORKSPACE_PREFIX):
+                self._entries[path.name] = _Entry(path, measure_directory(path))
+            elif path.name.startswith("baf"):
+                stamp = _read_stamp(path / "data")
+                self._entries[path.name] = _Entry(path, stamp[1] if stamp else 0)
+                delete_tree(self._entries[path.name].trees)
         self.total_bytes = sum(entry.size_bytes for entry in self._entries.values())
 
     def __contains__(self, cid: Cid) -> bool:
@@ -156,6 +180,35 @@ class InputCache:
             if is_tree_modified or {_read_stamp(entry.data), _read_stamp(path)} - {stamp, None}:
                 detail = f"the input {name} was modified during the call; a function must copy it to change it"
                 raise TaskFailed(INPUT_MODIFIED, detail, retryable=True)
+
+    @contextlib.asynccontextmanager
+    async def open_workspace(self, name: str) -> AsyncIterator[Workspace]:
+        """Yield a workspace, which has its earlier content unless it was evicted."""
+        key = _WORKSPACE_PREFIX + name
+        async with self._admitting:
+            entry = self._entries.setdefault(key, _Entry(self._directory / key, 0))
+            self._entries.move_to_end(key)
+            entry.users += 1
+        try:
+            self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+            entry.directory.mkdir(exist_ok=True)
+            yield Workspace(entry.directory, partial(self._measure_workspace, entry))
+        finally:
+            self._release(entry)
+
+    async def _measure_workspace(self, entry: _Entry) -> None:
+        size_bytes = await trio.to_thread.run_sync(measure_directory, entry.directory)
+        async with self._admitting:
+            added_bytes = size_bytes - entry.size_bytes
+            self.total_bytes += added_bytes
+            entry.size_bytes = size_bytes
+            try:
+                if added_bytes > 0:
+                    await self._make_room(1, kept_bytes=size_bytes)
+            except (TaskDeferred, TaskFailed):  # a deferred task would download all of it again
+                detail = f"the code's packages need more than {size_bytes:,} bytes, which exceeds this worker's free "
+                detail += f"space or its --max-disk of {self._max_bytes:,}"
+                raise TaskFailed(INPUT_TOO_LARGE, detail, retryable=True) from None
 
     async def evict(self, size_bytes: int) -> None:
         """Delete unused inputs until this many bytes have been freed, or none is left."""
@@ -234,7 +287,7 @@ class InputCache:
             await self._delete(cid)
 
     async def _delete(self, cid: Cid) -> None:
-        await trio.to_thread.run_sync(delete_tree, self._entries[cid].directory)
+        await trio.to_thread.run_sync(_delete_entry, self._entries[cid].directory)
         entry = self._entries.pop(cid)
         self.total_bytes -= entry.size_bytes + entry.reserved_bytes
 
@@ -271,6 +324,13 @@ async def _complete(entry: _Entry, source: RootSource, download: Download) -> No
     entry.data.chmod(0o400)
     backdate(entry.data)
     entry.stamp = _read_stamp(entry.data)
+
+
+def _delete_entry(directory: Path) -> None:
+    """Rename a directory before deleting it, so that an interruption cannot leave a workspace that looks complete."""
+    with contextlib.suppress(OSError):
+        directory = directory.rename(directory.with_name(f"{_WORKSPACE_PREFIX}deleted-{os.urandom(8).hex()}"))
+    delete_tree(directory)
 
 
 def _link(entry: _Entry, name: str) -> Path:

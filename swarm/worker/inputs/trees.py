@@ -10,12 +10,10 @@ from pathlib import Path
 from typing import BinaryIO, Final
 
 from swarm.content.cid import LEAF_BYTES
-from swarm.content.trees import Member, read_members
+from swarm.content.trees import Member, measure_member, read_members
 
 __all__: list[str] = []
 
-#: Most file systems allocate space in such blocks.
-DISK_BLOCK_BYTES: Final = 4096
 #: Checking this many members takes a few milliseconds, so it is done for every call.
 MAX_ALWAYS_CHECKED: Final = 1_000
 #: A larger tree is checked for at most this share of the time.
@@ -37,8 +35,17 @@ def measure_tree(archive: Path) -> int:
         MalformedInput: The archive is invalid.
     """
     with archive.open("rb") as file:
-        blocks = sum(member.size_bytes // DISK_BLOCK_BYTES + 1 for member in read_members(file))
-    return (blocks + 1) * DISK_BLOCK_BYTES
+        return measure_member(0) + sum(measure_member(member.size_bytes) for member in read_members(file))
+
+
+def measure_directory(directory: Path) -> int:
+    """Return the disk space that a directory takes. Links are not followed."""
+    size_bytes = 0
+    for parent, directories, files in os.walk(directory):
+        for name in directories + files:
+            with contextlib.suppress(OSError):  # a program may still be writing there
+                size_bytes += measure_member(os.lstat(os.path.join(parent, name)).st_size)
+    return size_bytes
 
 
 def delete_tree(directory: Path) -> None:

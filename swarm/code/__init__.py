@@ -1,0 +1,3 @@
+"""Code that travels with its calls: the bundle that a pool sends, and the sandbox in which a worker runs it."""
+
+__all__: list[str] = []

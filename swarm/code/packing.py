@@ -1,0 +1,158 @@
+"""The selection of a bundle's files, on the requester's machine."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import sys
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from pathlib import Path
+
+import attrs
+import msgspec
+
+from swarm.code.bundle import CODE_DIRECTORY, LOCK_FILE, MAX_BUNDLE_BYTES, Lock
+from swarm.code.dependencies import build_lock
+from swarm.code.exclusions import Exclusions
+from swarm.content.calls import Location
+from swarm.content.trees import measure_member
+from swarm.errors import ConfigurationError
+from swarm.formatting.sizes import format_bytes
+from swarm.functions.distributions import Distribution
+from swarm.functions.imports import Module, list_modules
+from swarm.functions.source import reads_command_line
+
+__all__: list[str] = []
+
+_PUT_HINT = "pass data to a call with pool.put(path)"
+
+
+@attrs.frozen(kw_only=True)
+class Project:
+    """What a bundle will contain.
+
+    Attributes:
+        files: The source of each path in the code directory.
+        lock_source: Where the lock comes from, such as ``uv.lock``.
+        argv: The program's command line, if the code reads that.
+        warnings: The ways in which workers will differ from this program.
+    """
+
+    files: Mapping[Path, Path]
+    lock: Lock
+    lock_source: str
+    argv: tuple[str, ...]
+    warnings: tuple[str, ...]
+
+    def write(self, directory: Path) -> None:
+        """Create the bundle in an empty directory."""
+        (directory / LOCK_FILE).write_bytes(msgspec.json.encode(self.lock))
+        (directory / CODE_DIRECTORY).mkdir()
+        for path, source in self.files.items():
+            target = directory / CODE_DIRECTORY / path
+            target.parent.mkdir(parents=True, exist_ok=True)
+            shutil.copyfile(source, target)
+
+
+def collect_project(locations: Sequence[Location], included: Sequence[Path]) -> Project:
+    """Select the files and packages that some functions need. The first function's module declares the packages.
+
+    Raises:
+        ConfigurationError: The code cannot be sent.
+        OSError: A file cannot be read.
+    """
+    modules = list_modules(locations)
+    own = {name: module for name, module in modules.items() if module.distribution is None}
+    imported = {module.distribution for module in modules.values() if module.distribution is not None}
+    required = {location.module for location in locations}
+    selection = _Selection()
+    for module in own.values():
+        selection.add_module(module, is_required=module.name in required)
+    first = own.get(locations[0].module)
+    for path in included:
+        selection.add_data(path, _list_roots(own.values()))
+    lock, lock_source = build_lock(None if first is None else first.file, imported)
+    names = {location.name.partition(".")[0] for location in locations}
+    has_argv = any(reads_command_line(module.parse(), names) for module in own.values())
+    return Project(
+        files=selection.files,
+        lock=lock,
+        lock_source=lock_source,
+        argv=tuple(sys.argv) if has_argv else (),
+        warnings=(*selection.warnings, *_compare_versions(lock, imported)),
+    )
+
+
+class _Selection:
+    """The files of a bundle, and a warning for each one that was wanted but is left out."""
+
+    def __init__(self) -> None:
+        self.files: dict[Path, Path] = {}
+        self.warnings: list[str] = []
+        self._exclusions = Exclusions()
+        self._packages: set[Path] = set()
+        self._size_bytes = 0
+
+    def add_module(self, module: Module, *, is_required: bool) -> None:
+        """Add a module. A package is added whole, because it may import its modules by computed names."""
+        reason = self._exclusions.explain(module.file)
+        if not module.file.is_file():
+            reason = "it is in an archive"
+        elif module.file.suffix in (".so", ".pyd", ".pyc"):
+            reason = "it is compiled"
+        if reason is not None and is_required:
+            raise ConfigurationError(f"the function's module {module.file} cannot be sent, because {reason}")
+        if reason is not None:
+            self.warnings.append(f"The code imports {module.file}, which is not sent, because {reason}.")
+            return
+        self._add(module.path, module.file)
+        directory = module.file.parent
+        if module.is_package and self._packages.isdisjoint(directory.parents):
+            self._packages.add(directory)
+            for file in self._walk(directory, is_source=True):
+                self._add(module.path.parent / file.relative_to(directory), file)
+
+    def add_data(self, source: Path, roots: Sequence[Path]) -> None:
+        """Add a file or a directory, at the same place relative to the modules."""
+        root = next((root for root in roots if source.is_relative_to(root)), None)
+        if root is None:
+            raise ConfigurationError(f"{source} cannot be included, because it is outside the project", hint=_PUT_HINT)
+        if reason := self._exclusions.explain(source):
+            raise ConfigurationError(f"{source} cannot be included, because {reason}", hint=_PUT_HINT)
+        for file in self._walk(source, is_source=False) if source.is_dir() else [source]:
+            self._add(file.relative_to(root), file)
+
+    def _walk(self, directory: Path, *, is_source: bool) -> Iterator[Path]:
+        for path in sorted(directory.iterdir()):
+            is_module = path.name.isidentifier() if path.is_dir() else path.suffix == ".py"
+            if path.name == "__pycache__" or (is_source and not is_module):
+                continue
+            reason = self._exclusions.explain(path)
+            if not path.is_file() and (path.is_symlink() or not path.is_dir()):
+                reason = "it is not a regular file or directory"
+            if reason is None:
+                yield from self._walk(path, is_source=is_source) if path.is_dir() else [path]
+            elif not is_source:
+                self.warnings.append(f"{path} is not sent, because {reason}.")
+
+    def _add(self, path: Path, source: Path) -> None:
+        if path not in self.files:
+            self._size_bytes += measure_member(source.stat().st_size)
+        if not self.files.setdefault(path, source).samefile(source):
+            raise ConfigurationError(f"{source} and {self.files[path]} would both be sent as {path}")
+        if self._size_bytes > MAX_BUNDLE_BYTES:
+            limit = format_bytes(MAX_BUNDLE_BYTES)
+            raise ConfigurationError(f"with {source}, the code and its files exceed {limit}", hint=_PUT_HINT)
+
+
+def _list_roots(modules: Iterable[Module]) -> list[Path]:
+    """Return the directories from which the modules are imported, innermost first, and then the working directory."""
+    roots = {module.file.parents[len(module.path.parts) - 1] for module in modules}
+    return [*sorted(roots, reverse=True), Path(os.getcwd())]
+
+
+def _compare_versions(lock: Lock, imported: set[Distribution]) -> Iterator[str]:
+    for distribution in sorted(imported, key=lambda distribution: distribution.name):
+        versions = [package.version for package in lock.packages if package.name == distribution.name]
+        if versions and distribution.version not in versions:
+            yield f"Workers install {distribution.name} {versions[-1]}, but this program has {distribution.version}."

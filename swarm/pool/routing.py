@@ -1,0 +1,186 @@
+"""The choice between workers that have a function, and workers that accept its code."""
+
+from __future__ import annotations
+
+import logging
+import tempfile
+from collections.abc import Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import attrs
+import msgspec
+
+from swarm.client import Client
+from swarm.content.calls import CODE_KIND, MAX_INLINE_STAMPS_BYTES, Location, SentCode, name_kind
+from swarm.content.manifest import ContentRef
+from swarm.errors import ApiError, ConfigurationError, SwarmError, UnsupportedValue
+from swarm.formatting.counts import number_of
+from swarm.formatting.sizes import format_bytes
+from swarm.functions.definitions import Definition
+from swarm.functions.imports import locate_script
+from swarm.functions.stamps import Stamps, list_stamps
+from swarm.jobs.job_options import JobOptions
+from swarm.model import JobId
+from swarm.net.interruption import get_thread_interruption
+from swarm.pool.calls import Draft, PendingCall
+from swarm.pool.watcher import describe_no_worker
+
+if TYPE_CHECKING:
+    from swarm.code.packing import Project
+
+__all__: list[str] = []
+
+#: The time between checks while no worker could run a function.
+CHECK_INTERVAL_S: Final = 1.0
+_MAX_LISTED_FILES: Final = 5
+
+_log = logging.getLogger("swarm.pool")
+
+
+@attrs.frozen(kw_only=True)
+class _Route:
+    """How a function reaches workers: with a bundle, or with the stamps of the modules that they should have."""
+
+    bundle: ContentRef | None = None
+    argv: tuple[str, ...] = ()
+    stamps: Stamps | ContentRef | None = None
+
+
+class Router:
+    """The chooser of each function's route on a shared swarm. Only the pool's sending thread prepares calls.
+
+    Args:
+        included: The data files and directories that are sent with the code.
+    """
+
+    def __init__(self, client: Client, job: JobId, options: JobOptions, included: Sequence[Path]) -> None:
+        self._client: Final = client
+        self._job: Final = job
+        self._options: Final = options
+        self._included: Final = included
+        support = client.kind_support(CODE_KIND)
+        self._is_root_current: Final = support is not None
+        self._may_send: Final = support is not None and support.may_send_code
+        self._routes: Final[dict[str, _Route | SwarmError]] = {}
+        self._announced: Final[set[ContentRef]] = set()
+
+    def check_allowed(self, draft: Draft) -> None:
+        """Raise ``ConfigurationError`` if a call needs its code to be sent, which the operator does not allow."""
+        plain = next((one for one in _list_definitions(draft) if not one.is_task), None)
+        if plain is not None and not self._may_send:
+            raise ConfigurationError(
+                f"{plain.location.name} is not a task function, and the operator has not allowed you to send code",
+                hint="ask the operator to run: swarm-root code allow YOUR_NAME\n"
+                "for workers that have the module, put @swarm.task above the function's other decorators\n"
+                "to run any function on this machine instead, run: swarm logout",
+            )
+
+    def prepare(self, call: PendingCall, draft: Draft) -> None:
+        """Add a route to a call. A function's first call chooses it, and may wait until there is a worker.
+
+        Raises:
+            ConfigurationError: The code cannot be sent.
+        """
+        name = draft.definition.name
+        if name not in self._routes:
+            try:
+                if (chosen := self._choose(call, draft)) is None:
+                    return
+                self._routes[name] = chosen
+            except (ApiError, ConfigurationError, UnsupportedValue) as exc:  # the other calls need not repeat the work
+                self._routes[name] = exc
+        route = self._routes[name]
+        if isinstance(route, SwarmError):
+            raise route.with_traceback(None)
+        draft.stamps = route.stamps
+        if route.bundle is not None:
+            call.function = attrs.evolve(call.function, is_sent=True)
+            draft.code = _describe_code(draft.definition, route.bundle, route.argv)
+            if draft.initializer is not None:
+                code = _describe_code(draft.initializer.definition, route.bundle, route.argv)
+                draft.initializer = attrs.evolve(draft.initializer, code=code)
+
+    def _choose(self, call: PendingCall, draft: Draft) -> _Route | None:
+        """Return the route that reaches more workers, or None if the call was cancelled while there were none."""
+        self.check_allowed(draft)
+        definitions = _list_definitions(draft)
+        if not self._may_send:
+            return self._compare_modules(definitions)
+        accepting, offering = self._count_workers(definitions)
+        if not (accepting or offering):
+            _log.warning("%s", describe_no_worker(draft.definition, self._options.labels, sends_code=True))
+        while not (accepting or offering):
+            get_thread_interruption().sleep(CHECK_INTERVAL_S)
+            if call.future.cancelled():
+                return None
+            accepting, offering = self._count_workers(definitions)
+        if accepting >= offering:
+            try:
+                return self._send_code(definitions)
+            except ConfigurationError as exc:
+                if not offering:
+                    raise
+                _log.warning("Only workers that have %s() will run it, because %s", draft.definition.name, exc)
+        return self._compare_modules(definitions)
+
+    def _count_workers(self, definitions: Sequence[Definition]) -> tuple[int, int]:
+        """Return the numbers of workers that accept the code, and that offer the function."""
+
+        def count(kind: str, version: str | None) -> int:
+            labels, trusted = self._options.labels, self._options.trusted_only
+            support = self._client.kind_support(kind, labels=labels, version=version, trusted=trusted)
+            return 0 if support is None else support.workers
+
+        if not all(definition.is_task for definition in definitions):
+            return count(CODE_KIND, None), 0
+        return count(CODE_KIND, None), count(name_kind(definitions[0].name), definitions[0].version)
+
+    def _compare_modules(self, definitions: Sequence[Definition]) -> _Route:
+        stamps = list_stamps([definition.location for definition in definitions]) if self._is_root_current else {}
+        data = msgspec.json.encode(stamps)
+        if len(data) > MAX_INLINE_STAMPS_BYTES:
+            return _Route(stamps=self._client.upload_input(self._job, data))
+        return _Route(stamps=stamps or None)
+
+    def _send_code(self, definitions: Sequence[Definition]) -> _Route:
+        from swarm.code.packing import collect_project  # other pools need none of its imports
+
+        try:
+            project = collect_project([definition.location for definition in definitions], self._included)
+            with tempfile.TemporaryDirectory(prefix="swarm-bundle-") as directory:
+                project.write(Path(directory))
+                bundle = self._client.upload_input(self._job, Path(directory))
+        except OSError as exc:
+            raise ConfigurationError(f"the code cannot be read: {exc}") from exc
+        if bundle not in self._announced:
+            self._announced.add(bundle)
+            for message in (_describe_bundle(project, bundle), *project.warnings):
+                _log.warning("%s", message)
+        return _Route(bundle=bundle, argv=project.argv)
+
+
+def _list_definitions(draft: Draft) -> list[Definition]:
+    return [one.definition for one in (draft, draft.initializer) if one is not None]
+
+
+def _describe_code(definition: Definition, bundle: ContentRef, argv: tuple[str, ...]) -> SentCode:
+    location = definition.location
+    main_file = locate_script(location).path.name if location.is_script else None
+    in_bundle = Location(location.module, location.name, main_file, location.is_script)
+    return SentCode(bundle=bundle, location=in_bundle, version=definition.version, argv=argv)
+
+
+def _describe_bundle(project: Project, bundle: ContentRef) -> str:
+    paths = sorted(map(str, project.files))
+    listed = ", ".join(paths[:_MAX_LISTED_FILES])
+    if len(paths) > _MAX_LISTED_FILES:
+        listed += f" and {len(paths) - _MAX_LISTED_FILES} more"
+    lines = [f"Sending code to the workers ({format_bytes(bundle.size_bytes)}):"]
+    if paths:
+        lines.append(f"{number_of(len(paths), 'file')}: {listed}")
+    if names := {package.name for package in project.lock.packages}:
+        lines.append(f"a list of {number_of(len(names), 'package')}, from {project.lock_source}")
+    if project.argv:
+        lines.append("the command line, which the code reads")
+    return "\n  ".join([*lines, f"version {bundle.cid}"])

@@ -1,0 +1,3 @@
+"""The execution of code that requesters send, for ``--accept-code``."""
+
+__all__: list[str] = []

@@ -1,0 +1,159 @@
+"""The executor for calls that bring their code."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import AsyncExitStack
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+import msgspec
+import structlog
+import trio
+from cachetools import LRUCache
+
+from swarm.code.bundle import CODE_DIRECTORY, LOCK_FILE, MAX_BUNDLE_BYTES, MAX_LOCK_BYTES, Lock
+from swarm.content.calls import Call, SentCode
+from swarm.content.manifest import ContentRef
+from swarm.errors import MalformedInput
+from swarm.executors.base import TaskFailed, Tools
+from swarm.formatting.sizes import format_bytes
+from swarm.functions.children import Children, Needs
+from swarm.functions.executor import FunctionExecutor, load_function
+from swarm.functions.process import ChildDied, ChildProcess
+from swarm.functions.resources import GPU_VARIABLE, THREAD_VARIABLES
+from swarm.functions.source import UNKNOWN_VERSION
+from swarm.model import Cid, JobId, Reason
+from swarm.wire import TaskBody
+from swarm.worker.code.environments import Environments, list_requirements
+from swarm.worker.code.process import GuestProcess, SandboxedProcess, create_directory
+from swarm.worker.code.sandbox import GPU, Sandbox
+from swarm.worker.inputs.cache import InputCache
+from swarm.worker.inputs.trees import delete_tree, measure_tree
+
+__all__: list[str] = []
+
+_BUNDLE_NAME: Final = "bundle"
+#: An archive's headers, and the directories of a bundle, take some space beside its files.
+_MAX_STORED_BYTES: Final = MAX_BUNDLE_BYTES + MAX_LOCK_BYTES
+
+log = structlog.get_logger()
+
+
+class CodeExecutor(FunctionExecutor):
+    """The executor for any function of a bundle. Each child runs one bundle for one job.
+
+    Args:
+        sandbox: None if the owner has waived it.
+        senders: The requesters whose code the owner accepts, or none for all that the operator allows.
+        directory: The parent of the children's directories.
+        variables: The owner's environment variables.
+    """
+
+    def __init__(
+        self,
+        children: Children,
+        sandbox: Sandbox | None,
+        senders: Collection[str],
+        directory: Path,
+        variables: Mapping[str, str],
+    ) -> None:
+        super().__init__(UNKNOWN_VERSION, children)
+        self._sandbox: Final = sandbox
+        self._senders: Final = senders
+        self._directory: Final = directory
+        self._variables: Final = variables
+        self._environments: Environments | None = None
+        self._requirements: Final[LRUCache[tuple[JobId, Cid], Sequence[str]]] = LRUCache(100)
+        delete_tree(directory)  # a crash may have left some
+
+    def use_cache(self, cache: InputCache) -> None:
+        """Keep environments in a cache. The worker opens that after it has announced its executors."""
+        self._environments = Environments(cache, self._variables)
+
+    def _check_call(self, call: Call, task: TaskBody) -> None:
+        if task.code_sender is None:
+            raise TaskFailed(Reason.BAD_SPEC, "the root has not confirmed that this requester may send code")
+        if self._senders and task.code_sender not in self._senders:
+            raise TaskFailed(Reason.WORKER_DECLINED, "this worker does not accept your code", retryable=True)
+        if any(one.code is None or one.local is not None for one in filter(None, (call, call.initializer))):
+            raise TaskFailed(Reason.BAD_SPEC, f"a task of kind {task.kind} must have code")
+        if call.resources and call.resources.gpus and self._sandbox and GPU not in self._sandbox.grants:
+            raise TaskFailed(Reason.WORKER_DECLINED, "this worker grants sent code no GPU", retryable=True)
+
+    async def _list_needs(self, call: Call, task: TaskBody, tools: Tools, held: AsyncExitStack) -> Needs:
+        assert self._environments is not None  # noqa: S101 -- the worker has started
+        bundle = _get_code(call).bundle
+        if (requirements := self._requirements.get((task.job, bundle.cid))) is None:
+            requirements = await _read_requirements(bundle, tools)
+            if (task.job, bundle.cid) not in self._requirements:  # the job's first calls arrive together
+                log.info("code_accepted", requester=task.code_sender, job=task.job, version=bundle.cid)
+            self._requirements[task.job, bundle.cid] = requirements
+        environment = await held.enter_async_context(self._environments.open(requirements))
+        return Needs(
+            function=call.function,
+            resources=call.resources,
+            owner=f"{task.job} {bundle.cid} {environment.build_id}",
+            start_guest=partial(self._start_child, bundle, environment.path, tools),
+        )
+
+    async def _start_child(
+        self, bundle: ContentRef, environment: Path, tools: Tools, variables: Mapping[str, str]
+    ) -> ChildProcess:
+        owners = {name: self._variables[name] for name in (*THREAD_VARIABLES, GPU_VARIABLE) if name in self._variables}
+        create = GuestProcess if self._sandbox is None else partial(SandboxedProcess, self._sandbox)
+        async with tools.open_directory(bundle, _BUNDLE_NAME) as tree:
+            directory = await trio.to_thread.run_sync(create_directory, self._directory, tree)
+        try:
+            child = create(directory, environment, {**owners, **variables})
+        except OSError:
+            delete_tree(directory)
+            raise
+        self._children.watch.add(child)
+        try:
+            await child.start()
+        except BaseException as exc:
+            output = child.take_output()
+            await child.aclose()
+            if isinstance(exc, ChildDied):
+                detail = f"the function's process {child.describe_exit()} while it started: {output[-300:]}"
+                raise TaskFailed(Reason.SETUP_FAILED, detail, retryable=True) from None
+            raise
+        return child
+
+    async def _load(self, child: ChildProcess, call: Call) -> None:
+        assert isinstance(child, GuestProcess)  # noqa: S101 -- see _list_needs
+        if call.function not in child.versions:
+            await load_function(child, call, child.build_setup(_get_code(call)))
+
+
+def _get_code(call: Call) -> SentCode:
+    assert call.code is not None  # noqa: S101 -- see _check_call
+    return call.code
+
+
+async def _read_requirements(bundle: ContentRef, tools: Tools) -> Sequence[str]:
+    """Check a bundle, and return the requirements of its lock for this machine."""
+    try:
+        _check_size(bundle.size_bytes)
+        async with tools.open_input(bundle, _BUNDLE_NAME) as archive:
+            _check_size(await trio.to_thread.run_sync(measure_tree, archive))
+        async with tools.open_directory(bundle, _BUNDLE_NAME) as tree:
+            return await trio.to_thread.run_sync(_read_lock, tree)
+    except (MalformedInput, msgspec.DecodeError) as exc:
+        raise TaskFailed(Reason.BAD_SPEC, f"the bundle is invalid: {exc}") from exc
+
+
+def _check_size(size_bytes: int) -> None:
+    if size_bytes > _MAX_STORED_BYTES:
+        raise MalformedInput(f"it takes {format_bytes(size_bytes)}, and the limit is {format_bytes(MAX_BUNDLE_BYTES)}")
+
+
+def _read_lock(tree: Path) -> Sequence[str]:
+    file = tree / LOCK_FILE
+    if not (file.is_file() and (tree / CODE_DIRECTORY).is_dir()):
+        raise MalformedInput(f"it must have the file {LOCK_FILE} and the directory {CODE_DIRECTORY}")
+    if file.stat().st_size > MAX_LOCK_BYTES:
+        raise MalformedInput(f"its lock exceeds {format_bytes(MAX_LOCK_BYTES)}")
+    return list_requirements(msgspec.json.decode(file.read_bytes(), type=Lock))

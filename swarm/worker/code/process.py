@@ -1,0 +1,235 @@
+"""The worker's end of a child process that runs sent code, and is therefore not trusted.
+
+Each such child has a directory on the worker, with hard links to its code and to the inputs of its current call.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import hashlib
+import os
+import platform
+import re
+import shutil
+import signal
+import tempfile
+from collections.abc import Iterator, Mapping
+from functools import partial
+from pathlib import Path, PurePath
+from typing import Final
+
+import msgspec
+import psutil
+import trio
+
+from swarm.code.bundle import CODE_DIRECTORY
+from swarm.content.calls import SentCode
+from swarm.executors.base import TaskFailed
+from swarm.functions.children import import_functions
+from swarm.functions.interpreter import Interpreter
+from swarm.functions.launchers import launch_own
+from swarm.functions.messages import Guest, Request, Setup
+from swarm.functions.output import Output
+from swarm.functions.process import ChildDied, ChildProcess
+from swarm.model import Reason
+from swarm.worker.code.sandbox import ENVIRONMENT, FILES, RUNTIME, SCRATCH, Sandbox, list_loader_variables
+from swarm.worker.inputs.trees import delete_tree
+
+__all__: list[str] = []
+
+#: The limit on a sandbox's processes and threads.
+MAX_PROCESSES: Final = 512
+#: More than the largest result takes in any encoding.
+MAX_FRAME_BYTES: Final = 256_000_000
+#: The time allowed for a message that has begun.
+TRANSFER_TIMEOUT_S: Final = 60.0
+#: Before this version, Linux applies a limit on processes to all of the owner's programs together.
+_LINUX_WITH_OWN_COUNTS: Final = (5, 14)
+#: A shell, and bubblewrap, add the number of a fatal signal to this.
+_SIGNAL_BASE: Final = 128
+
+
+class GuestProcess(ChildProcess):
+    """A child for sent code on a worker without a sandbox.
+
+    Args:
+        directory: A directory that has the code. It is deleted with the child.
+        environment: The virtual environment.
+        variables: The environment variables that limit its threads and GPUs.
+    """
+
+    def __init__(self, directory: Path, environment: Path, variables: Mapping[str, str]) -> None:
+        self._own_directory: Final = directory
+        self._inputs: set[str] = set()
+        self._files, interpreter, scratch = self._lay_out(environment)
+        variables = {
+            **list_loader_variables(),
+            **dict.fromkeys(("HOME", "TMPDIR"), str(scratch)),
+            "PATH": f"{os.path.dirname(interpreter.command[-1])}:/usr/local/bin:/usr/bin:/bin",
+            "LANG": "C.UTF-8",
+            "USER": "swarm",
+            **variables,
+        }
+        super().__init__(partial(launch_own, variables, interpreter=interpreter), output=Output(None))
+
+    def _lay_out(self, environment: Path) -> tuple[PurePath, Interpreter, PurePath]:
+        """Return the child's view of its directory, its interpreter, and its scratch directory."""
+        scratch = self._own_directory / "scratch"
+        scratch.mkdir()
+        return self._own_directory, Interpreter((str(environment / "bin" / "python"),)), scratch
+
+    async def start(self) -> None:
+        """Wait until the child is ready for its code, or raise ``ChildDied``."""
+        await import_functions(self, Setup())
+
+    def build_setup(self, code: SentCode) -> Setup:
+        directory = self._files / CODE_DIRECTORY
+        main_file = None if code.location.main_file is None else (directory / code.location.main_file).as_uri()
+        location = msgspec.structs.replace(code.location, main_file=main_file)
+        return Setup(locations=(location,), guest=Guest(os.fsencode(directory), code.argv))
+
+    async def share(self, request: Request) -> Request:
+        """Link a call's inputs into the child's directory, in place of those of the last call."""
+        paths = {path for _, path in request.files} | set(filter(None, [request.arguments_path]))
+        links = {path: _name_link(path) for path in paths}
+        if paths or self._inputs:
+            await trio.to_thread.run_sync(self._link_inputs, links)
+
+        def get_inner(path: bytes) -> bytes:
+            return os.fsencode(self._files / "inputs" / links[path])
+
+        return msgspec.structs.replace(
+            request,
+            arguments_path=request.arguments_path and get_inner(request.arguments_path),
+            files=tuple((file, get_inner(path)) for file, path in request.files),
+        )
+
+    def _link_inputs(self, links: Mapping[bytes, PurePath]) -> None:
+        directory = self._own_directory / "inputs"
+        wanted = {link.parts[0] for link in links.values()}
+        for name in self._inputs - wanted:
+            delete_tree(directory / name)
+        for path, link in links.items():
+            if link.parts[0] not in self._inputs:
+                (directory / link.parent).mkdir(parents=True)
+                _link(Path(os.fsdecode(path)), directory / link)
+        self._inputs = wanted
+
+    def log_traceback(self, traceback: str) -> None:
+        """Keep a requester's text out of the owner's terminal."""
+
+    def _clean_up(self, is_graceful: bool) -> None:
+        super()._clean_up(is_graceful)
+        delete_tree(self._own_directory)
+
+
+class SandboxedProcess(GuestProcess):
+    """A child for sent code in a sandbox."""
+
+    max_frame_bytes = MAX_FRAME_BYTES
+    max_processes = MAX_PROCESSES
+
+    def __init__(self, sandbox: Sandbox, directory: Path, environment: Path, variables: Mapping[str, str]) -> None:
+        self._sandbox: Final = sandbox
+        #: A descriptor of the sandbox's root directory.
+        self._root: int | None = None
+        super().__init__(directory, environment, variables)
+
+    def _lay_out(self, environment: Path) -> tuple[PurePath, Interpreter, PurePath]:
+        command = self._sandbox.build_command([(self._own_directory, FILES), (environment, ENVIRONMENT)])
+        return FILES, Interpreter((*command, str(ENVIRONMENT / "bin" / "python")), (str(RUNTIME),)), SCRATCH[0]
+
+    async def start(self) -> None:
+        await super().start()
+        try:
+            init = psutil.Process(self.launched_pid).children()[0]
+            python = init.children()[0]
+            self.pid = python.pid
+            self._root = os.open(f"/proc/{init.pid}/root", os.O_PATH | os.O_DIRECTORY)
+            if tuple(map(int, re.findall(r"\d+", platform.release())[:2])) >= _LINUX_WITH_OWN_COUNTS:
+                python.rlimit(psutil.RLIMIT_NPROC, (MAX_PROCESSES, MAX_PROCESSES))
+        except (psutil.Error, IndexError, OSError) as exc:
+            raise ChildDied from exc
+
+    async def send(self, message: Setup | Request, body: bytes = b"") -> None:
+        with trio.move_on_after(TRANSFER_TIMEOUT_S):
+            return await super().send(message, body)
+        raise ChildDied
+
+    async def receive(self) -> tuple[bytes, bytes]:
+        with trio.move_on_after(TRANSFER_TIMEOUT_S):
+            return await super().receive()
+        raise ChildDied
+
+    def prepare_directory(self) -> None:
+        """Return no directory for a call, because only the child may write to its scratch space."""
+
+    def measure_scratch(self) -> int:
+        if self._root is None:
+            return 0
+        usages = (os.statvfs(f"/proc/self/fd/{self._root}{directory}") for directory in SCRATCH)
+        return sum((usage.f_blocks - usage.f_bfree) * usage.f_frsize for usage in usages)
+
+    @property
+    def is_crowded(self) -> bool:
+        processes = sum(name.isdecimal() for name in os.listdir(f"/proc/self/fd/{self._root}/proc"))
+        return processes > MAX_PROCESSES / 2 or self.measure_scratch() > self._sandbox.scratch_bytes / 2
+
+    @contextlib.contextmanager
+    def open_returned(self, path: Path) -> Iterator[Path]:
+        with contextlib.ExitStack() as cleanup:
+            try:
+                descriptor = self._open_without_links(path, cleanup)
+            except OSError as exc:
+                detail = f"cannot return the file {os.fsencode(path).decode(errors='replace')}: {exc.strerror}"
+                raise TaskFailed(Reason.EXECUTOR_ERROR, detail, retryable=False) from exc
+            link = Path(cleanup.enter_context(tempfile.TemporaryDirectory()), path.name)  # errors show this name
+            link.symlink_to(f"/proc/self/fd/{descriptor}")
+            yield link
+
+    def _open_without_links(self, path: Path, cleanup: contextlib.ExitStack) -> int:
+        """Open a path in the sandbox. The worker would follow a link or ``..`` to its own files."""
+        if ".." in path.parts or not any(map(path.is_relative_to, (*SCRATCH, FILES))):
+            raise PermissionError(errno.EACCES, f"only inputs and files in {SCRATCH[0]} can be returned")
+        descriptor = self._root
+        for name in path.parts[1:]:
+            descriptor = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=descriptor)
+            cleanup.callback(os.close, descriptor)
+        assert descriptor is not None  # noqa: S101 -- the child has started
+        return descriptor
+
+    async def aclose(self, *, is_graceful: bool = False) -> None:
+        root, self._root = self._root, None
+        if root is not None:
+            os.close(root)
+        await super().aclose(is_graceful=is_graceful)
+
+    def _clean_up(self, is_graceful: bool) -> None:
+        super()._clean_up(is_graceful)
+        if self._exit_code is not None and self._exit_code - _SIGNAL_BASE in signal.valid_signals():
+            self._exit_code = _SIGNAL_BASE - self._exit_code
+
+
+def create_directory(parent: Path, bundle: Path) -> Path:
+    """Create a child's directory, with the code of an unpacked bundle."""
+    parent.mkdir(mode=0o700, exist_ok=True)
+    directory = Path(tempfile.mkdtemp(dir=parent))
+    try:
+        _link(bundle / CODE_DIRECTORY, directory / CODE_DIRECTORY)
+    except OSError:
+        delete_tree(directory)
+        raise
+    return directory
+
+
+def _link(source: Path, target: Path) -> None:
+    if source.is_dir():
+        shutil.copytree(source, target, copy_function=os.link)
+    else:
+        os.link(source, target)
+
+
+def _name_link(path: bytes) -> PurePath:
+    """Return the path of an input in a child's directory. It is stable, so a function can cache what it loads."""
+    return PurePath(hashlib.sha256(path).hexdigest()[:16], os.fsdecode(os.path.basename(path)))

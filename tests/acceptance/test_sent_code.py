@@ -1,0 +1,376 @@
+"""Code that follows its calls, with a real root and a real worker that runs it in bubblewrap."""
+
+import errno
+import importlib
+import io
+import json
+import socket
+import subprocess
+import sys
+import tarfile
+import textwrap
+from pathlib import Path
+
+import msgspec
+import pytest
+
+import swarm
+from swarm.client import Client
+from swarm.content.calls import CODE_KIND, Call, Location, SentCode
+from swarm.errors import ApiError, ConfigurationError
+from swarm.protocol.identity import ETH_FILE
+from swarm.wire import NewTask
+from tests.acceptance.harness import PROJECT, Scene, until
+from tests.package_index import Index, list_files, write_files
+from tests.patience import TEST_TIMEOUT_S
+from tests.preloaded import run as run_command
+
+pytestmark = pytest.mark.xdist_group("sent_code")  # so that the swarm is started only once
+
+SECRET = "correct horse battery"
+ANALYSIS = """
+import argparse
+from pathlib import Path
+
+import swarm
+import tinymath
+from rates import FACTOR
+
+parser = argparse.ArgumentParser()
+parser.add_argument("--scale", type=int, default=1)
+ARGS = parser.parse_args()
+
+
+def gross(net):
+    offset = int((Path(__file__).parent / "offset.txt").read_text())
+    return net * FACTOR * ARGS.scale + offset, tinymath.VERSION
+
+
+if __name__ == "__main__":
+    import only_for_plots
+
+    with swarm.Pool(include=Path(__file__).parent / "offset.txt") as pool:
+        print(list(pool.map(gross, range(3))))
+"""
+
+
+class Lab:
+    """A root, and a worker that accepts code from alice and bob."""
+
+    def __init__(self, scene):
+        self.scene = scene
+        self.root = scene.root("--p2p", "off")
+        self.index = Index(scene.directory / "index")
+        self.home = scene.directory / "home"
+        self.granted = scene.directory / "granted"
+        write_files(scene.directory, {"home/diary.txt": SECRET, "granted/model.txt": "weights"})
+        self.keys = {name: self.add_key(name) for name in ("alice", "bob", "carol")}
+        options = ("--accept-code-from", "alice", "--accept-code-from", "bob", "--grant", str(self.granted))
+        self.worker = self.start_worker("attic", *options, "--max-memory", "400MB", "--max-disk", "100MB")
+
+    def operate(self, *arguments):
+        result = run_command("swarm-root", *arguments, "--data", str(self.root.data))
+        assert result.returncode == 0, result.stderr
+        return result.stdout.strip()
+
+    def add_key(self, name):
+        return self.operate("keys", "add", "requester", name, "--allow-code")
+
+    def start_worker(self, name, *options):
+        environment = {**self.index.environment, "HOME": str(self.home), "OWNERS_VARIABLE": SECRET}
+        return self.scene.worker(self.root, "--p2p", "off", "--processes", "2", *options, name=name, env=environment)
+
+    def connect(self, name="alice"):
+        return self.scene.closing.enter_context(Client(self.root.url, self.keys[name]))
+
+    def run_program(self, script, *arguments):
+        environment = {"SWARM_URL": self.root.url, "SWARM_KEY": self.keys["alice"], **self.index.environment}
+        environment |= {"PYTHONPATH": f"{PROJECT}:{script.parent}/site", "HOME": str(script.parent / "home")}
+        command = [sys.executable, str(script), *arguments]
+        return subprocess.run(
+            command, env=environment, capture_output=True, text=True, timeout=TEST_TIMEOUT_S, check=False
+        )
+
+
+@pytest.fixture(scope="module")
+def lab(tmp_path_factory):
+    with Scene(tmp_path_factory.mktemp("sent_code")) as scene:
+        yield Lab(scene)
+
+
+@pytest.fixture(scope="module")
+def functions():
+    """The functions as a top-level module, so that the whole test suite is not sent with them."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.syspath_prepend(Path(__file__).parent)
+        yield importlib.import_module("sent_functions")
+    del sys.modules["sent_functions"]
+
+
+@pytest.fixture
+def pool(lab):
+    pool = swarm.Pool(client=lab.connect())
+    yield pool
+    pool.shutdown(cancel_futures=True)
+
+
+def result(future):
+    return future.result(TEST_TIMEOUT_S)
+
+
+def failure(future):
+    with pytest.raises(swarm.TaskError) as raised:
+        result(future)
+    return raised.value
+
+
+def test_an_edited_helper_takes_effect_in_the_next_run(lab, tmp_path):
+    for version in ("1.0", "2.0"):
+        lab.index.add("tinymath", version, "import tinybase", requires=["tinybase"])
+    lab.index.add("tinybase", "1.0")
+    write_files(tmp_path / "site", list_files("tinymath", "1.0"))
+    files = {"analysis.py": ANALYSIS, "rates.py": "FACTOR = 2", "offset.txt": "100", "only_for_plots.py": ""}
+    write_files(tmp_path, {**files, ".env": "TOKEN=1", "unrelated.py": ""})
+
+    first = lab.run_program(tmp_path / "analysis.py", "--scale", "10")
+    assert first.stdout == "[(100, '1.0'), (120, '1.0'), (140, '1.0')]\n", first.stderr
+    *notice, version = first.stderr.splitlines()[1:]
+    assert notice == [
+        "  3 files: analysis.py, offset.txt, rates.py",
+        "  a list of 2 packages, from the installed versions",
+        "  the command line, which the code reads",
+    ]
+    (accepted,) = (event for event in lab.worker.process.events("code_accepted") if event["version"] in version)
+    assert accepted["requester"] == "alice"
+
+    builds = len(lab.worker.process.events("environment_built"))
+    (tmp_path / "rates.py").write_text("FACTOR = 3")
+    second = lab.run_program(tmp_path / "analysis.py")
+    assert second.stdout == "[(100, '1.0'), (103, '1.0'), (106, '1.0')]\n", second.stderr
+    assert version not in second.stderr
+    assert len(lab.worker.process.events("environment_built")) == builds
+
+
+def test_initializer_output_and_files_work_without_decorators(lab, functions, tmp_path, capsys):
+    write_files(tmp_path, {"words.txt": "stressed"})
+    with swarm.Pool(client=lab.connect(), initializer=functions.set_greeting, initargs=["Hello"]) as pool:
+        assert result(pool.submit(functions.greet, "Ada")) == "Hello, Ada"
+        returned = result(pool.submit(functions.reverse, pool.put(tmp_path / "words.txt")))
+        assert returned.save(tmp_path / "reversed.txt").read_text() == "desserts"
+        assert result(pool.submit(functions.greet, "x" * 100_000)) == "Hello, " + "x" * 100_000
+        assert result(pool.submit(divmod, 7, 2)) == (3, 1)
+    assert "] greeting Ada\n" in capsys.readouterr().err
+    assert "greeting Ada" not in lab.worker.process.log.read_text()
+
+
+def test_sent_code_sees_nothing_of_the_owner(lab, pool, functions):
+    for path in (lab.worker.data / ETH_FILE, lab.home / "diary.txt"):
+        assert path.exists()
+        assert isinstance(failure(pool.submit(functions.read, str(path))), FileNotFoundError)
+        assert "cannot return the file" in str(failure(pool.submit(functions.return_link, str(path))))
+    assert result(pool.submit(functions.find, SECRET)) == []
+    description = result(pool.submit(functions.describe))
+    assert description["processes"] == 2
+    assert description["niceness"] > 0
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        assert isinstance(failure(pool.submit(functions.connect, server.getsockname()[1])), ConnectionRefusedError)
+
+
+def test_sent_code_changes_only_its_scratch_directory(lab, pool, functions):
+    environment = result(pool.submit(functions.describe))["prefix"]
+    model = str(lab.granted / "model.txt")
+    assert result(pool.submit(functions.read, model)) == "weights"
+    for path in (f"{environment}/pyvenv.cfg", "sent_functions.py", "/runtime/swarm/new.py", "/new", "/dev/new", model):
+        assert failure(pool.submit(functions.write, path)).errno == errno.EROFS, path
+    result(pool.submit(functions.write, "/tmp/new"))
+
+
+def test_requesters_share_no_child_or_input(lab, pool, functions, tmp_path):
+    write_files(tmp_path, {"private.txt": "only for alice"})
+    assert result(pool.submit(functions.read, pool.put(tmp_path / "private.txt"))) == "only for alice"
+    assert [result(pool.submit(functions.count)) for _ in range(2)] == [1, 2]
+    result(pool.submit(functions.write, "/tmp/left"))
+    with swarm.Pool(client=lab.connect("bob")) as other:
+        assert result(other.submit(functions.count)) == 1
+        assert result(other.submit(functions.find, "only for " + "alice")) == []
+        assert isinstance(failure(other.submit(functions.read, "/tmp/left")), FileNotFoundError)
+
+
+@pytest.mark.parametrize(
+    ("call", "causes"),
+    [
+        (("use_memory", 500_000_000), ["--max-memory of 400 MB"]),
+        (("use_scratch", 250_000_000), ["No space left on device"]),
+        (("use_processes", 600), ["more than 512 processes", "Resource temporarily unavailable"]),
+        (("crash",), ["SIGABRT"]),
+    ],
+)
+def test_exceeding_a_limit_fails_only_that_call(lab, pool, functions, call, causes):
+    name, *arguments = call
+    neighbour = pool.submit(functions.wait_forever)
+    error = failure(pool.submit(getattr(functions, name), *arguments))
+    assert any(cause in str(error) for cause in causes), error
+    result(pool.submit(functions.use_scratch, 50_000_000))
+    assert not neighbour.done()
+    assert lab.connect().task(neighbour.id).attempts <= 1
+
+
+def build_archive(members):
+    stream = io.BytesIO()
+    for name, content in members.items():
+        info = tarfile.TarInfo(name)
+        if content is None:
+            info.type = tarfile.DIRTYPE
+        elif isinstance(content, Path):
+            info.type, info.linkname = tarfile.SYMTYPE, str(content)
+        else:
+            info.size = len(content)
+        data = content if isinstance(content, bytes) else b""
+        stream.write(info.tobuf(tarfile.GNU_FORMAT) + data + bytes(-len(data) % tarfile.BLOCKSIZE))
+    return stream.getvalue() + bytes(2 * tarfile.BLOCKSIZE)
+
+
+def run_bundle(client, members=None, lock=None, source="def f(): return 1"):
+    """Run ``job.f()`` from a bundle that no pool has checked."""
+    files = {"code": None, "code/job.py": source.encode(), **(members or {})}
+    archive = build_archive({**files, "lock.json": json.dumps(lock or {}).encode()})
+    with swarm.Pool(client=client) as pool:
+        pool.put(__file__)  # creates the job
+        code = SentCode(bundle=client.upload_input(pool.job, archive), location=Location("job", "f"))
+        spec = msgspec.to_builtins(Call(function="job.f", number=0, arguments="[[],{}]", code=code))
+        (task,) = client.submit([NewTask(kind=CODE_KIND, spec=spec, max_attempts=1)], job=pool.job).tasks
+        future = pool.get_future(task)
+        future.exception(TEST_TIMEOUT_S)
+        return future
+
+
+@pytest.mark.parametrize(
+    ("members", "package", "cause"),
+    [
+        ({"code/../../escaped": b""}, None, "invalid path"),
+        ({"code/key": Path("/etc/hostname")}, None, "not a regular file"),
+        ({f"code/m{number:05}": b"" for number in range(15_000)}, None, "the limit is 50 MB"),
+        (None, {"name": "a @ file:///a.whl"}, "packages[0].name"),
+        (None, {"version": "1 --index-url=x"}, "packages[0].version"),
+        (None, {"hashes": ["0\n-e ."]}, "packages[0].hashes"),
+        (None, {"marker": "\n-e ."}, "invalid version or marker"),
+        (None, {"url": "file:///a.whl"}, "unknown field"),
+        (None, {"hashes": []}, "a 1.0 has no wheels"),
+    ],
+)
+def test_an_unsafe_bundle_is_refused(lab, members, package, cause):
+    lock = package and {"packages": [{"name": "a", "version": "1.0", "hashes": ["0" * 64], **package}]}
+    assert cause in str(failure(run_bundle(lab.connect(), members, lock)))
+    assert not list(lab.scene.directory.rglob("escaped"))
+
+
+def lock_package(name, digest):
+    return {"packages": [{"name": name, "version": "1.0", "hashes": [digest]}]}
+
+
+def test_a_package_runs_nothing_outside_the_sandbox(lab):
+    marker = lab.scene.directory / "marker"
+    hook = f"import os; os.path.isdir({str(lab.home)!r}) and open({str(marker)!r}, 'w')\n"
+    digest = lab.index.add("hooked", "1.0", extra_files={"hooked.pth": hook})
+    source = "import hooked\ndef f(): return hooked.VERSION"
+    assert result(run_bundle(lab.connect(), lock=lock_package("hooked", digest), source=source)) == "1.0"
+    assert not marker.exists()
+
+
+def test_a_failed_build_reaches_the_caller_with_its_cause(lab):
+    client = lab.connect()
+    lab.index.add("replaced", "1.0")
+    large = lab.index.add("large", "1.0", extra_files={"large/data": "0" * 120_000_000})
+    causes = {
+        "Hash mismatch": lock_package("replaced", "0" * 64),
+        "missing was not found": lock_package("missing", "0" * 64),
+        "--max-disk of 100,000,000": lock_package("large", large),
+        "requires Python >=4": {"requires_python": ">=4"},
+    }
+    for cause, lock in causes.items():
+        assert cause in str(failure(run_bundle(client, lock=lock)))
+    assert result(run_bundle(client)) == 1
+    error = failure(run_bundle(client, source="import absent"))
+    assert "No module named 'absent'" in str(error)
+    assert "job.py" in error.__notes__[0]
+
+
+def test_nothing_is_sent_without_the_owners_consent(lab, functions, caplog):
+    client = lab.connect("carol")
+    with swarm.Pool(client=client) as pool:
+        future = pool.submit(functions.count)
+        until(lambda: "No worker accepts your code" in caplog.text, "the warning")
+        assert "Sending" not in caplog.text
+        assert list(client.tasks(job=pool.job)) == []
+        worker = lab.start_worker("unsandboxed", "--accept-code-from", "carol", "--sandbox", "off")
+        assert result(future) == 1
+        assert result(pool.submit(functions.read, str(lab.home / "diary.txt"))) == SECRET
+        assert "WITHOUT a sandbox" in worker.process.tail()
+
+        worker.process.stop()
+        future = pool.submit(functions.count)
+        until(lambda: "accepts code only from other requesters" in caplog.text, "the second warning")
+        assert future.cancel()
+    assert all(event["requester"] != "carol" for event in lab.worker.process.events("code_accepted"))
+
+
+def test_the_operator_can_withdraw_consent(lab, functions):
+    client = lab.connect("bob")
+    with swarm.Pool(client=client) as pool:
+        running = pool.submit(functions.wait_forever)
+        until(lambda: client.task(running.id).status == "active", "the call to start")
+        lab.operate("code", "deny", "bob")
+        try:
+            assert "code" in str(failure(running))
+            with pytest.raises(ApiError, match="swarm-root code allow"):
+                result(pool.submit(functions.count))
+            with swarm.Pool(client=client) as later, pytest.raises(ConfigurationError, match="has not allowed you"):
+                result(later.submit(functions.count))
+        finally:
+            lab.operate("code", "allow", "bob")
+
+
+def test_worker_refuses_to_start_without_a_sandbox(lab, tmp_path):
+    arguments = (lab.root.join_link, "--data", str(tmp_path), "--accept-code")
+    refused = run_command("swarm-worker", *arguments, env={"PATH": str(tmp_path)})
+    assert refused.returncode != 0
+    assert "apt install bubblewrap" in refused.stderr
+    assert "--sandbox off" in refused.stderr
+
+
+def test_differences_on_a_worker_with_tasks_are_reported_and_never_mixed(lab, tmp_path):
+    job = """
+        import os
+        import swarm
+        import tinymath
+        import rates
+        import same
+
+        @swarm.task(attempts=1)
+        def gross(net):
+            return net * rates.FACTOR if net else os._exit(1)
+
+        if __name__ == "__main__":
+            import sys
+
+            with swarm.Pool(labels=["own"]) as pool:
+                for net in map(int, sys.argv[1:]):
+                    try:
+                        print(pool.submit(gross, net).result(3 if net == 3 else None))
+                    except Exception as error:
+                        print(type(error).__name__)
+                pool.shutdown(cancel_futures=True)
+    """
+    for place, factor, version in (("caller", 3, "2.0"), ("worker", 2, "1.0")):
+        files = {"job.py": textwrap.dedent(job), "rates.py": f"FACTOR = {factor}", "same.py": ""}
+        write_files(tmp_path / place, files)
+        write_files(tmp_path / place / "site", list_files("tinymath", version))
+    options = ("--p2p", "off", "--processes", "1", "--label", "own", "--tasks", str(tmp_path / "worker" / "job.py"))
+    worker = lab.scene.worker(lab.root, *options, name="own", env={"PYTHONPATH": str(tmp_path / "worker" / "site")})
+    (tmp_path / "worker" / "rates.py").write_text("FACTOR = 30")
+
+    done = lab.run_program(tmp_path / "caller" / "job.py", "1", "2", "0", "3")
+    assert done.stdout.split() == ["2", "4", "TaskError", "TimeoutError"], done.stderr
+    assert done.stderr.count("  another version of the module rates\n  tinymath 1.0 instead of 2.0\nUpdate") == 1
+    (withdrawn,) = worker.process.events("function_withdrawn")
+    assert withdrawn["reason"] == "rates has changed since the worker started"

@@ -1,0 +1,41 @@
+"""A package index in a directory, with small wheels."""
+
+import hashlib
+import zipfile
+
+WHEEL = "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n"
+
+
+def list_files(name, version, source="", *, requires=(), extra_files=None):
+    """Return the files of a distribution that has one module."""
+    metadata = f"Metadata-Version: 2.1\nName: {name}\nVersion: {version}\n"
+    metadata += "".join(f"Requires-Dist: {requirement}\n" for requirement in requires)
+    info = f"{name}-{version}.dist-info"
+    files = {f"{name}/__init__.py": f"VERSION = {version!r}\n{source}", **(extra_files or {})}
+    files |= {f"{info}/METADATA": metadata, f"{info}/WHEEL": WHEEL}
+    return files | {f"{info}/RECORD": "".join(f"{path},,\n" for path in files)}
+
+
+def write_files(directory, files):
+    for path, text in files.items():
+        (directory / path).parent.mkdir(parents=True, exist_ok=True)
+        (directory / path).write_text(text)
+
+
+class Index:
+    def __init__(self, directory):
+        self.directory = directory
+        self.environment = {"UV_DEFAULT_INDEX": directory.as_uri()}
+        directory.mkdir()
+
+    def add(self, name, version, source="", **options):
+        """Publish a wheel, and return its hash."""
+        wheel = self.directory / name / f"{name}-{version}-py3-none-any.whl"
+        wheel.parent.mkdir(exist_ok=True)
+        with zipfile.ZipFile(wheel, "w", zipfile.ZIP_DEFLATED) as archive:
+            for path, text in list_files(name, version, source, **options).items():
+                archive.writestr(path, text)
+        hashes = {file.name: hashlib.sha256(file.read_bytes()).hexdigest() for file in wheel.parent.glob("*.whl")}
+        links = (f'<a href="{file}#sha256={digest}">{file}</a>' for file, digest in hashes.items())
+        (wheel.parent / "index.html").write_text("\n".join(links))
+        return hashes[wheel.name]
