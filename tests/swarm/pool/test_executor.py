@@ -31,7 +31,7 @@ from swarm.jobs.runner import Run
 from swarm.model import Status
 from swarm.net.interruption import get_thread_interruption
 from swarm.pool import watcher
-from swarm.pool.calls import CallBuilder, PendingCall
+from swarm.pool.calls import CallBuilder, PendingCall, describe_function
 from swarm.pool.dispatcher import Dispatcher
 from swarm.pool.session import Session
 from swarm.pool.swarms import Processes, SharedSwarm
@@ -133,7 +133,8 @@ def completed(number, value=None, **fields):
 
 
 def pending_call():
-    return PendingCall(0, get_definition(identity), None, None, None, "t0")
+    definition = get_definition(identity)
+    return PendingCall(0, definition, describe_function(definition, is_local=False), None, None, "t0")
 
 
 @pytest.fixture
@@ -355,7 +356,7 @@ def test_result_that_the_stream_missed_is_recovered(client):
     client.permits.release()
     checker = watcher.Watcher(client, "job", [])
     assert not any(checker.check([pending_call()]) for _ in range(watcher.MAX_DELIVERY_CHECKS - 1))
-    session = Session(Run(client, "job", None), TaskBuilder(client, "job", JobOptions()), checker)
+    session = Session(Run(client, "job", None), TaskBuilder(client, "job", JobOptions()), checker, None)
     processes = Processes(max_workers=None, context=None, initializer=None, initargs=())
     calls = CallBuilder(is_local=False, is_spot_checked=False)
     call = calls.build(calls.draft(identity, [0], {}))
@@ -413,8 +414,7 @@ def define_nested_function():
 @pytest.mark.parametrize(
     ("function", "message"),
     [
-        (len, "len is not a task function"),
-        (functools.cache(identity), "identity is not a task function"),
+        (functools.cache(identity), "cannot import identity"),
         (define_nested_function(), "not at the top level"),
     ],
 )
@@ -422,6 +422,11 @@ def test_function_that_workers_cannot_import_is_refused(pool, function, message)
     with pytest.raises(ConfigurationError, match=message):
         pool.submit(function)
     assert pool.job is None
+
+
+def test_plain_function_is_refused_unless_code_may_be_sent(pool):
+    with pytest.raises(ConfigurationError, match="len is not a task function"):
+        pool.submit(len).result(TEST_TIMEOUT_S)
 
 
 def test_function_in_a_notebook_is_refused(pool, monkeypatch):
