@@ -131,6 +131,7 @@ class Pagination:
             earlier_pages=0 if self.page.is_probe else self.before.pages,
             each=self.each,
             matches=matches,
+            has_rows=bool(parsed.found),
             ignores_total=self.ignores_total,
         )
         rows = parsed.records.splitlines() if parsed.found else []

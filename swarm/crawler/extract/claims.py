@@ -14,7 +14,7 @@ import orjson
 
 from swarm.content.steps import ITEM_DIGEST_CHARS, MAX_KEYS
 from swarm.crawler.extract.page_data import PageData, absolute
-from swarm.crawler.extract.pagers import find_hidden_links, find_next_numbers, is_hidden, leads_forward
+from swarm.crawler.extract.pagers import find_hidden_controls, find_hidden_links, find_next_numbers, leads_forward
 from swarm.crawler.extract.printed_totals import PrintedRange, find_count_above, find_page_ranges, find_pager_count
 from swarm.errors import MalformedInput
 
@@ -143,6 +143,7 @@ def read_claims(
     earlier_pages: int,
     each: str | None = None,
     matches: Sequence[str] = (),
+    has_rows: bool = False,
     ignores_total: bool = False,
 ) -> Claims:
     """Read the claims of a response, in the parser process. See ``read_json_claims``.
@@ -156,8 +157,8 @@ def read_claims(
     claims = read_json_claims(document, headers, path, url=data.url, is_first=is_first, earlier_pages=earlier_pages)
     if not claims.is_json and isinstance(page, HtmlPage):
         _add_pager(claims, page, data, is_first=is_first)
-        _add_notice(claims, page)
-        claims.hidden_links = find_hidden_links(page, data, set(matches)) if matches else []
+        _add_notice(claims, page, has_rows=has_rows)
+        claims.hidden_links = find_hidden_links(page, data, matches) if matches else []
         if not ignores_total:
             _add_printed_total(claims, page, data, each, is_first=is_first)
     return msgspec.structs.replace(claims, total=None, count=None, item_digests=[]) if ignores_total else claims
@@ -335,6 +336,7 @@ def _add_pager(claims: Claims, page: HtmlPage, data: PageData, *, is_first: bool
     """Add what the links and buttons of an HTML page say."""
     url = urlsplit(data.url)
     next_numbers = {link.mem_id for link in find_next_numbers(page)}
+    hidden = find_hidden_controls(page)
     for control in page.elements("a, button, input[type=submit], link[rel~=next i]"):
         attributes = control.attributes
         href = (attributes.get("href") or "").strip()
@@ -351,11 +353,7 @@ def _add_pager(claims: Claims, page: HtmlPage, data: PageData, *, is_first: bool
         is_next = "next" in (attributes.get("rel") or "").lower().split()
         is_labelled = is_next or _NEXT_LABEL.fullmatch(label) or _is_named_next(control)
         is_numbered = control.mem_id in next_numbers
-        is_usable = (
-            (is_labelled or is_numbered)
-            and is_link
-            and not (_is_disabled(control) or is_hidden(control, control.parent))
-        )
+        is_usable = (is_labelled or is_numbered) and is_link and not (_is_disabled(control) or control.mem_id in hidden)
         if is_usable and leads_forward(data.url, target.geturl(), is_first=is_first, is_numbered=is_numbered):
             claims.later_urls.append(target.geturl())
             # Some sites show Next on their last page too, but they do not number a page that they lack.
@@ -392,20 +390,21 @@ def _stem(path: str) -> str:
     return re.sub(r"(/(page|p)?[/-]?\d+(\.\w+)?)?/?$", "", path)
 
 
-def _add_notice(claims: Claims, page: HtmlPage) -> None:
+def _add_notice(claims: Claims, page: HtmlPage, *, has_rows: bool) -> None:
     """Add what tells an HTML page with an empty list from a notice."""
-    parts = page.elements("body > :not(script, style)")
-    text = " ".join(" ".join(node.text(separator=" ") for node in parts or page.elements("body")).split())
-    claims.appearance = _digest((re.sub(r"\d", "", text), len(page.elements("body *"))))
     nodes = page.elements("link[href], script[src], a[href]")
-    if len(text) > _MAX_NOTICE_CHARS:
-        text = " ".join(" ".join(node.text() for node in page.elements("title, h1")).split())
-    else:
-        claims.is_notice = not (nodes or page.elements("script"))
-    claims.summary = text[:_MAX_ERROR_CHARS]
     if titles := page.elements("head > title"):  # a fragment has only its rows
         urls = dict.fromkeys(node.attributes.get("href") or node.attributes.get("src") or "" for node in nodes)
         claims.frame = [titles[0].text(), *urls][:MAX_KEYS]
+    if has_rows:
+        return
+    parts = page.elements("body > :not(script, style)")
+    text = " ".join(" ".join(node.text(separator=" ") for node in parts or page.elements("body")).split())
+    claims.appearance = _digest((re.sub(r"\d", "", text), len(page.elements("body *"))))
+    claims.is_notice = len(text) <= _MAX_NOTICE_CHARS and not (nodes or page.elements("script"))
+    if len(text) > _MAX_NOTICE_CHARS:
+        text = " ".join(" ".join(node.text() for node in page.elements("title, h1")).split())
+    claims.summary = text[:_MAX_ERROR_CHARS]
 
 
 def _iter_fields(data: Any, depth: int, only: re.Pattern[str] | None = None) -> Iterator[tuple[str, Any]]:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Container, Iterator
+from collections import Counter
+from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Final
 from urllib.parse import parse_qsl, urlsplit
 
@@ -22,8 +23,10 @@ _POSITION_NAME: Final = re.compile(rf"{_COUNTER_NAME.pattern}|cursor|after", re.
 #: The name under which a page number in the path is compared with query parameters.
 _PATH_PAGE: Final = "/page"
 _CURRENT: Final = "[aria-current]:not([aria-current=false]), [class*=active i], [class*=current i], [class*=selected i]"
-_HIDDEN_STYLE: Final = re.compile(r"display:\s*none|visibility:\s*hidden")
-_HIDDEN_CLASSES: Final = frozenset({"hidden", "invisible", "d-none"})
+_HIDDEN: Final = (
+    ':is([hidden], .hidden, .invisible, .d-none, [style*="display:none"], [style*="display: none"], '
+    '[style*="visibility:hidden"], [style*="visibility: hidden"])'
+)
 
 
 def leads_forward(url: str, target: str, *, is_first: bool, is_numbered: bool = False) -> bool:
@@ -84,26 +87,21 @@ def find_next_numbers(page: HtmlPage) -> Iterator[LexborNode]:
             yield link
 
 
-def is_hidden(*nodes: LexborNode | None) -> bool:
-    """Return whether the markup of any of the nodes hides it."""
-    return any(
-        "hidden" in attributes
-        or _HIDDEN_STYLE.search(attributes.get("style") or "")
-        or not _HIDDEN_CLASSES.isdisjoint((attributes.get("class") or "").split())
-        for attributes in (node.attributes for node in nodes if node is not None)
-    )
+def find_hidden_controls(page: HtmlPage) -> set[int]:
+    """Return the IDs of the elements that their own markup or that of their parent hides."""
+    return {node.mem_id for parent in page.elements(_HIDDEN) for node in (parent, *parent.iter())}
 
 
-def find_hidden_links(page: HtmlPage, data: PageData, urls: Container[str]) -> list[str]:
+def find_hidden_links(page: HtmlPage, data: PageData, urls: Iterable[str]) -> list[str]:
     """Return those of the URLs to which a page has links, but only within hidden elements."""
-    hidden: dict[str, bool] = {}
-    for link in page.elements("a[href]"):
-        if (url := data.resolve((link.attributes["href"] or "").strip())) in urls:
-            node: LexborNode | None = link
-            while node is not None and not is_hidden(node):
-                node = node.parent
-            hidden[url] = hidden.get(url, True) and node is not None
-    return [url for url in hidden if hidden[url]]
+
+    def count_links(css: str) -> Counter[str]:
+        return Counter(data.resolve((link.attributes["href"] or "").strip()) for link in page.elements(css))
+
+    hidden = count_links(f"a[href]:is({_HIDDEN}, {_HIDDEN} *)")
+    candidates = [url for url in urls if url in hidden]
+    links = count_links("a[href]") if candidates else hidden
+    return [url for url in candidates if hidden[url] == links[url]]
 
 
 def _split_position(url: str) -> tuple[str, dict[str, str]]:
