@@ -18,7 +18,8 @@ from rendezvous.store import RootStore
 from swarm.api.results import Result
 from swarm.crawler.reports.builder import MAX_JUDGED_TASKS, ReportBuilder
 from swarm.crawler.reports.catalog import UNINSPECTED, UNREADABLE
-from swarm.crawler.reports.samples import MAX_SAMPLE_BYTES, read_hints
+from swarm.crawler.reports.samples import read_hints
+from swarm.crawler.reports.siblings import MAX_SAMPLE_BYTES
 from swarm.crawler.reports.status import report_status
 from swarm.errors import SwarmError
 from swarm.jobs.report import JobReport
@@ -74,9 +75,9 @@ class JobReports:
             await asyncio.to_thread(_add_all, builder, batch)
         await self._read_job(job.id)  # results may be missing if it was deleted meanwhile
         first = await self._ledger.read(lambda reader: reader.tasks(None, job.id, limit=1))
-        links = await load_files(self._store, builder.list_link_files(), MAX_SAMPLE_BYTES)
-        await asyncio.to_thread(builder.navigation.read, links)
         async with self._parser_lock:
+            files = await load_files(self._store, await asyncio.to_thread(builder.list_files), MAX_SAMPLE_BYTES)
+            await asyncio.to_thread(builder.read_files, files)
             bodies = await load_files(self._store, builder.samples.urls, MAX_SAMPLE_BYTES)
             hints = await asyncio.to_thread(read_hints, bodies)
         task = next(iter(first.items), None)

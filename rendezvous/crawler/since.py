@@ -22,6 +22,7 @@ from rendezvous.store import RootStore
 from rendezvous.store.verify import read_manifests
 from swarm.content.manifest import Manifest
 from swarm.content.previous import PreviousPage
+from swarm.content.steps import TEMPLATES
 from swarm.crawler.extract.versions import VERSIONS
 from swarm.crawler.jobs.options import list_spec_keys
 from swarm.jobs.option_types import Affects
@@ -55,10 +56,22 @@ async def resolve_baseline(
     if job is None and rules.since != LAST:
         return Refusal(RefusalCode.NOT_FOUND, f"crawl {rules.since} not found, so it cannot be used as a baseline")
     since = job or LAST
+    pages = await ledger.read(partial(LedgerReader.pages_before, job=job, urls=rules.start)) if job else {}
+    earlier = next((page.spec for page in pages.values()), {})
     compared = tuple(
-        msgspec.structs.replace(task, spec={**task.spec, SINCE: since}) if task.kind == KIND else task for task in tasks
+        msgspec.structs.replace(task, spec={**_inherit_templates(task.spec, earlier), SINCE: since})
+        if task.kind == KIND
+        else task
+        for task in tasks
     )
     return msgspec.structs.replace(rules, since=since), compared
+
+
+def _inherit_templates(spec: Mapping[str, Any], earlier: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Keep the baseline's model of the site, so that rows change with their pages and not with the sample."""
+    if TEMPLATES in earlier and earlier.get("each") == spec.get("each"):
+        return {**spec, TEMPLATES: earlier[TEMPLATES]}
+    return spec
 
 
 async def attach_baseline(
@@ -136,10 +149,11 @@ def _build_earlier(page: PreviousPageRow, manifest: Manifest, is_stored: bool, s
         outcome = msgspec.structs.replace(outcome, records=None, record_count=0)
     # Scripts can change a page although its response, validators and ``lastmod`` stay the same.
     is_rendered = "render" in spec or "render" in page.spec
+    is_asked_alike = all(page.spec.get(key) == spec.get(key) for key in (REQUEST_DIGEST_KEY, TEMPLATES))
     return PreviousPage(
         outcome=outcome,
         is_alike=all(page.spec.get(key) == spec.get(key) for key in _EXTRACTION_KEYS),
-        is_asked_alike=page.spec.get(REQUEST_DIGEST_KEY) == spec.get(REQUEST_DIGEST_KEY) and not is_rendered,
+        is_asked_alike=is_asked_alike and not is_rendered,
         is_here=is_stored,
         begun_at=page.started_at,
         is_duplicate=page.is_duplicate,

@@ -33,6 +33,9 @@ ITEM_DIGEST_CHARS: Final = 10
 #: The row selector of ``--auto list``, and what precedes a ``Step.pattern`` that is appended to it.
 AUTO_LIST: Final = "auto:list"
 PATTERN_MARK: Final = "like="
+#: The spec key of the model that ``--auto`` learned from a sample of the site, and what precedes it in a row selector.
+TEMPLATES: Final = "templates"
+TEMPLATES_MARK: Final = " templates="
 
 _COUNTER: Final = re.compile(r"\+([1-9][0-9]{0,8})")
 
@@ -191,14 +194,18 @@ def selectors_of(spec: Mapping[str, Any]) -> dict[str, str]:
     return {**spec.get("extract", {}), **({DETAIL_URL: spec["detail"]} if spec.get("detail") else {})}
 
 
-def add_pattern(each: str | None, pattern: str) -> str | None:
-    """Return the row selector for a page that an earlier page has passed its pattern to."""
-    return f"{each} {PATTERN_MARK}{pattern}" if pattern and each == AUTO_LIST else each
+def add_pattern(each: str | None, pattern: str, templates: str = "") -> str | None:
+    """Return a row selector with the pattern that an earlier page has passed on, and with the site's model."""
+    if pattern and each == AUTO_LIST:
+        each = f"{each} {PATTERN_MARK}{pattern}"
+    if templates and each is not None and each.startswith("auto:"):
+        each += TEMPLATES_MARK + templates
+    return each
 
 
 def get_row_selector(spec: Mapping[str, Any]) -> str | None:
     """Return the row selector of a task's records."""
-    return add_pattern(spec.get("each"), (spec.get("step") or {}).get("pattern", ""))
+    return add_pattern(spec.get("each"), (spec.get("step") or {}).get("pattern", ""), spec.get(TEMPLATES, ""))
 
 
 def resolve_link(value: object, base_url: str, *, keep_route: bool = False) -> str | None:

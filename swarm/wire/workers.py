@@ -101,6 +101,8 @@ class KindSupport(Response, frozen=True):
     outdated: int
     #: The operator allows this requester to send code, whichever kind was asked about.
     may_send_code: bool = False
+    #: The root accepts ``templates`` in this kind's spec, and withholds it from workers that do not know it.
+    has_templates: bool = False
 
 
 DUPLICATE_IDENTITY: Final = Stall(

@@ -164,7 +164,7 @@ class ShopCrawler:
                     texts.update(str(row.get("text")) for row in result.records)
                 self.world.advance(0.1)
         builder.job = self.world.reader.job(job)
-        builder.navigation.read({cid: store.contents[cid] for cid in builder.list_link_files()})
+        builder.read_files({cid: store.contents[cid] for cid in builder.list_files()})
         bodies = [open_page(store.contents[cid], None, "text/html") for cid in builder.samples.urls]
         builder.inspect(spec, dict(zip(builder.samples.urls, list_hints(bodies), strict=True)))
         return Outcome(sum(text.startswith("Tea") for text in texts), builder.build())

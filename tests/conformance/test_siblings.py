@@ -141,6 +141,37 @@ async def test_a_list_for_members_is_a_gap_but_the_pages_of_an_account_are_not(c
         assert (await crawl(build_shop(pages, size=2))).alarms == alarms, pages
 
 
+async def test_a_closed_command_beside_a_view_of_the_items_is_a_note(crawl):
+    pages = {"/topic/active/": Reply(link_to("/topic/1/tea/")), "/topic/new/": TO_LOGIN}
+    outcome = await crawl(Shop(size=6, product_path="/topic/{}/tea/", menu=[*pages], pages=PAGES | pages))
+
+    assert (outcome.products, outcome.alarms, outcome.notes) == (6, {}, {"login_required"})
+
+
+async def test_an_empty_index_among_other_templates_is_not_a_shell(crawl):
+    script = "<script src=/theme.js></script>"
+    contents = {f"/{name}/": f"<article><h1>{name}</h1><p>{'Some words. ' * 30}</article>" for name in "abcd"}
+    contents["/categories/"] = "<header><h1>Categories</h1></header><ul></ul>"
+    pages = {path: Reply(f"{script}<main>{content}</main>") for path, content in contents.items()}
+    shells = {path: Reply(f"{script}<title>{path}</title><div id=app></div>") for path in pages}
+
+    assert (await crawl(Shop(size=3, menu=[*pages], pages=pages))).alarms == {}
+    assert (await crawl(Shop(size=3, menu=[*pages], pages=shells))).alarms == {"script_pages": 1}
+
+
+async def test_pages_without_rows_are_reported_if_a_few_with_their_template_have_rows(crawl):
+    def show(number):
+        offer = f"<b class=price>{'$5.00' if number < 2 else 'five dollars'}</b>"
+        return Reply(f"<div class=item><h1 class=name>Tea {number}</h1>{offer}<p class=about>Good</div>")
+
+    pages = {f"/p/{number}": show(number) for number in range(12)}
+    auto = await crawl(Shop(size=12, pages=pages), {"extract": {"text": "auto:name"}, "each": "auto:product"})
+    written = await crawl(Shop(size=12, pages=pages), {"extract": {"text": ".price::text number:"}})
+
+    assert (auto.products, auto.alarms) == (2, {"missed_items": 10})
+    assert (written.alarms, written.report.find("rowless_pages").count) == ({}, 10)
+
+
 async def test_missing_pages_are_a_gap_if_they_stand_for_many_rows(crawl):
     for paths, status, alarms in (
         ([f"/p/{n}" for n in range(8)], 404, {"http_4xx": 8}),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -17,6 +18,7 @@ from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import DoneItem, Granted, LedgerEvent, Submit
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.store.received import Received
+from swarm.content.steps import TEMPLATES
 from swarm.errors import LedgerUnavailable, MalformedInput
 from swarm.model import JobId, Refusal, RefusalCode, TaskId
 from swarm.urls.canonical import canonical
@@ -24,6 +26,9 @@ from swarm.wire import NewTask, Submission
 from swarm.wire.tasks import NO_HOST
 
 __all__: list[str] = []
+
+#: The versions of the ``crawl-page`` executor whose spec has no ``templates``.
+_WITHOUT_TEMPLATES: Final = (None, "1", "2", "3", "4")
 
 
 class PageFamily:
@@ -64,6 +69,7 @@ class PageFamily:
     async def prepare_grants(
         self, granted: Sequence[Granted], versions: Mapping[TaskId, str | None], services: Services, /
     ) -> Sequence[Granted]:
+        granted = [_withhold_templates(grant, versions.get(grant.task.id)) for grant in granted]
         return await attach_baseline(
             granted, store=services.store, ledger=services.ledger, baselines=services.baselines, versions=versions
         )
@@ -72,6 +78,14 @@ class PageFamily:
         self, results: Sequence[DoneItem], worker: WorkerRef, received: Received, services: Services, /
     ) -> Sequence[DoneItem | Refusal]:
         return await follow_all(results, worker=worker, store=services.store, ledger=services.ledger, received=received)
+
+
+def _withhold_templates(grant: Granted, version: str | None) -> Granted:
+    """Let an older worker read the page alone, because it would reject the spec."""
+    if TEMPLATES not in grant.task.spec or grant.task.kind != crawl.KIND or version not in _WITHOUT_TEMPLATES:
+        return grant
+    spec = {name: value for name, value in grant.task.spec.items() if name != TEMPLATES}
+    return replace(grant, task=replace(grant.task, spec=spec))
 
 
 async def run_after_first_page(ledger: Ledger, service: Callable[[int | None], Awaitable[None]]) -> None:

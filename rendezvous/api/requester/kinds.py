@@ -37,4 +37,6 @@ async def kind_support(server: ApiServer, call: Call) -> KindSupport:
     senders = await server.ledger.read(lambda reader: reader.list_code_senders(), brief=True)
     workers = server.fleet.list_eligible(kind, requires, owner=owner)
     outdated = [worker for worker in workers if BINARY_VALUES not in worker.facts.versions]
-    return KindSupport(workers=len(workers), outdated=len(outdated), may_send_code=owner in senders)
+    return KindSupport(
+        workers=len(workers), outdated=len(outdated), may_send_code=owner in senders, has_templates=kind == "crawl-page"
+    )

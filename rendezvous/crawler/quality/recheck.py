@@ -20,7 +20,7 @@ from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.ops import PreparedTask, Submit
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.policy.crawler.field_counts import Recheck
-from swarm.content.steps import selectors_of
+from swarm.content.steps import TEMPLATES, selectors_of
 from swarm.crawler.jobs.options import list_spec_keys
 from swarm.jobs.option_types import Affects
 from swarm.model import TERMINAL, Cid, Refusal, Status
@@ -39,7 +39,13 @@ MAX_RUN_S: Final = 60.0
 MAX_RENDER_S: Final = 300.0
 #: The ``spec`` keys that a recheck copies from the original task. ``step`` determines the request's method and body,
 #: and the site that may receive the job's headers.
-_COPIED_KEYS: Final = (*list_spec_keys(Affects.ROWS), "step", REQUEST_DIGEST_KEY, *list_spec_keys(Affects.RENDERING))
+_COPIED_KEYS: Final = (
+    *list_spec_keys(Affects.ROWS),
+    "step",
+    TEMPLATES,
+    REQUEST_DIGEST_KEY,
+    *list_spec_keys(Affects.RENDERING),
+)
 
 
 class Rechecks:

@@ -10,7 +10,7 @@ import click
 from swarm._compat import resume_keys
 from swarm.cli.base import EXIT_FIELD_DROPPED, EXIT_INTERRUPTED, is_logged_in, print_error, print_warning
 from swarm.cli.crawling.crawl_output import write_crawl
-from swarm.cli.crawling.examples import apply_examples
+from swarm.cli.crawling.examples import apply_auto, apply_examples
 from swarm.cli.local import keeps_running, open_swarm
 from swarm.cli.options.output import read_job_target
 from swarm.cli.options.payment import check_account, check_budget
@@ -45,6 +45,7 @@ def run_crawl(definition: JobDefinition) -> int:
     def build() -> Submission:
         nonlocal definition
         definition = apply_examples(definition, rules.start, request)  # a resumed job keeps its selectors
+        apply_auto(definition, request, client)
         if definition.options.reward_wei:
             check_account(definition, client.account(), len(rules.start), max_pages=rules.max_pages)
         return build_submission(definition, request)
@@ -96,9 +97,9 @@ def check_crawl(job: JobDefinition) -> RequestOptions | None:
 
 
 def select_local_settings(job: JobDefinition) -> dict[str, Any]:
-    """Return the settings for the local swarm. When logged in, some apply only to learning from examples."""
+    """Return the settings for the local swarm. When logged in, some apply only to sampling the site."""
     settings = job.select(Part.LOCAL)
-    if job.example and is_logged_in():
+    if (job.example or (job.auto and job.command == "crawl")) and is_logged_in():
         from swarm.crawler.by_example.site import FETCH_SETTINGS
 
         return {name: value for name, value in settings.items() if name not in FETCH_SETTINGS}

@@ -1,4 +1,4 @@
-"""``--example`` in ``swarm try`` and ``swarm crawl``."""
+"""What ``--example`` and ``--auto`` learn from a site before a job starts."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ import click
 from swarm.cli.base import EXIT_REFUSED, print_error
 
 if TYPE_CHECKING:
+    from swarm.client import Client
     from swarm.crawler.jobs.definition import JobDefinition
     from swarm.wire import RequestOptions
 
@@ -32,3 +33,11 @@ def apply_examples(
     for line in (*learned.report, *(f"warning: {warning}" for warning in learned.warnings)):
         click.echo(line, err=True)
     return learned.job
+
+
+def apply_auto(job: JobDefinition, request: RequestOptions | None, client: Client) -> None:
+    """Sample the site of a crawl with ``--auto``. See ``add_templates``."""
+    if job.auto:
+        from swarm.crawler.by_example.auto import add_templates
+
+        add_templates(job, request, client, report=lambda line: click.echo(line, err=True))

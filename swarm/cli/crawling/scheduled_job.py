@@ -6,9 +6,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any
 
-from swarm.cli.base import print_warning
+from swarm.cli.base import connect, print_warning
 from swarm.cli.crawling.crawl_run import check_crawl, select_local_settings
-from swarm.cli.crawling.examples import apply_examples
+from swarm.cli.crawling.examples import apply_auto, apply_examples
 from swarm.cli.crawling.job_arguments import COMMANDS, read_command, read_job_file
 from swarm.cli.crawling.submit_run import open_list
 from swarm.cli.local import refuse_local_settings
@@ -37,6 +37,9 @@ def open_scheduled_job(schedule: str, words: Sequence[str], output: dict[str, An
     refuse_local_settings(select_local_settings(job), f"swarm {job.command}")
     if job.command == "crawl":
         request = check_crawl(job)
+        if job.auto:
+            with connect() as client:
+                apply_auto(job, request, client)
         yield build_submission(apply_examples(job, build_rules(job).start, request), request, default_name=schedule)
     else:
         with open_list(job) as (urls, request):

@@ -4,37 +4,31 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Mapping, Sequence
-from typing import Any, Final, Literal
-from urllib.parse import urlsplit
+from typing import Any, Final
 
 import attrs
-import msgspec
 import orjson
 
-from swarm.crawler.by_example.kind import choose_kind_options
+from swarm.crawler.by_example.kind import choose_kind_options, select_related
+from swarm.crawler.by_example.sampling import Sampler
 from swarm.crawler.by_example.site import open_site
-from swarm.crawler.executors.direct import Fetch
 from swarm.crawler.extract import analyses
 from swarm.crawler.extract.errors import NEEDS_RENDERING
 from swarm.crawler.extract.learning.findings import Candidate
 from swarm.crawler.extract.learning.learn import choose_candidate
 from swarm.crawler.extract.parse import is_found
+from swarm.crawler.extract.templates import count_names, group_pages
 from swarm.crawler.jobs.definition import InvalidOption, JobDefinition
-from swarm.crawler.jobs.options import OPTIONS, Part
-from swarm.crawler.links.scope import Scope, matches
+from swarm.crawler.jobs.options import OPTIONS
+from swarm.crawler.links.scope import matches
 from swarm.crawler.parsing.parser import Parser, open_parser
 from swarm.errors import SwarmError
 from swarm.model import Reason
 from swarm.web.capture import Capture, TaskDeferred, TaskFailed
-from swarm.wire import CrawlRules, RequestOptions
+from swarm.wire import RequestOptions
 
 __all__: list[str] = []
 
-#: How many similar pages to check the selectors on, and how many pages to request in search of them.
-SIMILAR_PAGES: Final = 3
-MAX_REQUESTS: Final = 6
-#: How many pages of other parts of the site to request, in order to tell the example's kind from theirs.
-OTHER_PAGES: Final = 4
 #: With these options, the user has chosen the pages that give rows.
 _PAGE_CHOICES: Final = ("extract_from", "require", "next", "next_param")
 
@@ -64,8 +58,6 @@ class Evidence:
         other: The rows of pages of another kind, by URL.
         errors: The pages that were skipped, each with the reason.
         unmatched: The pages that the user named, and that do not have most of the fields.
-        pages: The responses by the requested URL, beginning with the page with the examples.
-        unvisited: Links to other parts of the site.
         kind_options: The options that leave out pages of other kinds.
         unwanted: The pages of other kinds that give a row without those options.
     """
@@ -80,8 +72,6 @@ class Evidence:
     other: dict[str, Rows] = attrs.field(factory=dict)
     errors: list[str] = attrs.field(factory=list)
     unmatched: list[str] = attrs.field(factory=list)
-    pages: dict[str, Capture] = attrs.field(factory=dict)
-    unvisited: list[str] = attrs.field(factory=list)
     kind_options: dict[str, Any] = attrs.field(factory=dict)
     unwanted: list[str] = attrs.field(factory=list)
 
@@ -105,20 +95,19 @@ class Evidence:
 
 async def gather_evidence(job: JobDefinition, urls: Sequence[str], request: RequestOptions, *, check: bool) -> Evidence:
     """Read the pages. See ``learn_selectors`` for the arguments and errors."""
-    if request.method == "GET":
-        request = msgspec.structs.replace(request, sites=tuple(urls))
     async with contextlib.AsyncExitStack() as stack:
         try:
             parser = await stack.enter_async_context(open_parser(max_processes=1))
-            fetch = await stack.enter_async_context(open_site(job, request, parser, first_url=urls[0]))
+            fetch = await stack.enter_async_context(open_site(job, request, parser, urls=urls))
             page = await fetch(urls[0])
             evidence = await _propose(job, page, parser)
         except (TaskFailed, TaskDeferred) as exc:
             raise PageUnavailable(f"cannot learn from {urls[0]}: {exc}", reason=exc.reason) from exc
         if check and request.method == "GET":
-            await _check(evidence, job, urls, page, fetch=fetch, parser=parser)
+            sampler = Sampler(job, urls, page, fetch=fetch, parser=parser)
+            related = await _check(evidence, job, urls, sampler, parser)
             if evidence.each is None and not any(job[name] for name in _PAGE_CHOICES):
-                await _learn_kind(evidence, job, fetch=fetch, parser=parser)
+                await _learn_kind(evidence, job, sampler, parser, related=related)
     return evidence
 
 
@@ -138,77 +127,49 @@ async def _propose(job: JobDefinition, page: Capture, parser: Parser) -> Evidenc
 
 
 async def _check(
-    evidence: Evidence, job: JobDefinition, urls: Sequence[str], page: Capture, *, fetch: Fetch, parser: Parser
-) -> None:
-    """Run the candidates on similar pages, and on an overview page, whose links also lead to similar ones."""
-    scope = Scope(CrawlRules(start=tuple(urls), **job.select(Part.RULES)), [page.final_url])
-    seen = {urls[0], page.final_url}
-    evidence.pages[urls[0]] = page
+    evidence: Evidence, job: JobDefinition, urls: Sequence[str], sampler: Sampler, parser: Parser
+) -> list[str]:
+    """Run the candidates on a sample of the site. Return the URLs that suggest the example's kind of page."""
+    rows: dict[str, Rows] = {}
 
-    async def list_links(source: Capture, kind: Literal["similar", "parents"]) -> list[str]:
-        links = await parser.run(analyses.rank_links, [source], like=evidence.url, is_list=bool(evidence.each))
-        evidence.unvisited += [url for url in links["others"] if scope.refuses(url) is None]
-        return [url for url in links[kind] if scope.refuses(url) is None]
+    async def has_fields(page: Capture) -> bool:
+        rows[page.final_url] = await evidence.extract(page, parser)
+        return evidence.is_similar(rows[page.final_url])
 
-    async def visit(url: str, *, is_parent: bool) -> None:
-        seen.add(url)
-        linked = await fetch(url)
-        if linked.final_url != url and linked.final_url in seen:
-            return
-        seen.add(linked.final_url)
-        rows = await evidence.extract(linked, parser)
-        evidence.pages[url] = linked
-        if is_parent:
-            pending.extend(await list_links(linked, "similar"))
-        if job.extract_from and not matches(url, job.extract_from):
-            return
-        if not is_parent and evidence.is_similar(rows):
-            evidence.similar[url] = rows
-        elif not is_parent:
-            evidence.errors.append(f"{url}: it does not have most of the fields")
-            evidence.unmatched += [url] * (url in urls)
-        elif evidence.each is None:
-            evidence.other[url] = rows
-
-    pending, parents, requests = list(urls[1:]), [], 0
     with contextlib.suppress(TaskFailed):  # the report says if no page was checked
-        pending += await list_links(page, "similar")
-        parents = (await list_links(page, "parents"))[:1]
-    while (url := next((url for url in (*parents, *pending) if url not in seen), None)) and requests < MAX_REQUESTS:
-        requests += 1
-        try:
-            await visit(url, is_parent=url in parents and url not in urls)
-        except (TaskFailed, TaskDeferred) as exc:
-            evidence.errors.append(f"{url}: {exc}")
-            if exc.reason == Reason.BLOCKED:
-                evidence.unvisited.clear()
-                return
-        if len(evidence.similar) == SIMILAR_PAGES:
-            return
+        await sampler.run(has_fields)
+    evidence.errors += [f"{url}: {error}" for url, error in sampler.errors.items()]
+    pages = [*sampler.pages.values()]
+    template = group_pages([count_names(page.body.decode(errors="replace")) for page in pages])[0]
+    related = select_related([*sampler.pages], template)
+    for index, page in enumerate(pages[1:], 1):
+        url = page.final_url
+        if job.extract_from and not matches(url, job.extract_from):
+            continue
+        if not (index in template or url in related or page.url in urls or evidence.each):
+            evidence.other[url] = rows[url]
+        elif evidence.is_similar(rows[url]):
+            evidence.similar[url] = rows[url]
+        elif url in related or page.url in urls or (index in template and not evidence.each):
+            evidence.errors.append(f"{url}: it does not have most of the fields")
+            evidence.unmatched += [page.url] * (page.url in urls)
+    return related
 
 
-async def _learn_kind(evidence: Evidence, job: JobDefinition, *, fetch: Fetch, parser: Parser) -> None:
-    """Sample other parts of the site, and find the options that leave out their pages."""
-    is_in_section = "/" in urlsplit(evidence.url).path.strip("/")
-    related = [page.final_url for url, page in evidence.pages.items() if is_in_section and url not in evidence.other]
-    pending = [url for url in dict.fromkeys(evidence.unvisited) if url not in evidence.pages]
-    for url in pending[:OTHER_PAGES]:
-        try:
-            evidence.pages[url] = await fetch(url)
-        except (TaskFailed, TaskDeferred) as exc:
-            if exc.reason == Reason.BLOCKED:
-                break
-    pages = {page.final_url: page for page in evidence.pages.values()}
+async def _learn_kind(
+    evidence: Evidence, job: JobDefinition, sampler: Sampler, parser: Parser, *, related: Sequence[str]
+) -> None:
+    """Find the options that leave out the sampled pages of other kinds."""
     fields = {name: candidate.expression for name, candidate in evidence.choose_candidates().items()}
     try:
         kind = await parser.run(
-            analyses.describe_kind, list(pages.values()), examples=job.example, fields=fields, related=related
+            analyses.describe_kind, [*sampler.pages.values()], examples=job.example, fields=fields, related=related
         )
     except TaskFailed as exc:
         evidence.errors.append(f"the comparison with other kinds of pages: {exc}")
         return
     evidence.unwanted = kind["unwanted"]
-    evidence.kind_options = choose_kind_options(kind, pending[OTHER_PAGES:])
+    evidence.kind_options = choose_kind_options(kind, sampler.unvisited)
 
 
 def list_values(rows: Rows, expression: str) -> list[Any]:

@@ -33,6 +33,19 @@ def choose_kind_options(kind: PageKinds, unvisited: Sequence[str]) -> dict[str, 
     return {"each": format_page_condition(kind["hints"])} if kind["hints"] else {}
 
 
+def select_related(urls: Sequence[str], template: Sequence[int]) -> list[str]:
+    """Return the URLs that have the constant parts of a template's URLs. ``template`` has indexes, beginning with 0."""
+    parts = [re.split("[/?&=#]", _generalize(url.split("/", 3)[-1].rstrip("/"))) for url in urls]
+    own = parts[0]
+    alike = [parts[index] for index in template[1:] if len(parts[index]) == len(own)] or [[*own[:-1], ""]]
+    constant = [index for index, part in enumerate(own) if all(other[index] == part for other in alike)]
+    return [
+        url
+        for url, other in zip(urls, parts, strict=True)
+        if constant and len(other) == len(own) and all(other[index] == own[index] for index in constant)
+    ]
+
+
 def _propose_globs(same: Sequence[str], unvisited: Sequence[str]) -> Iterator[tuple[str, ...]]:
     """Yield globs for URLs like the first, widest first, because other sections may have such pages too."""
     depth = len(_split_path(same[0]))

@@ -15,6 +15,7 @@ from swarm.formatting import shell
 __all__: list[str] = []
 
 MAX_SHOWN_CHARS: Final = 50
+MAX_SHOWN_URLS: Final = 3
 #: If every field leaves this many values unread, they are other items.
 MIN_SURPLUS: Final = 3
 
@@ -28,7 +29,7 @@ def describe_learning(evidence: Evidence, fields: Mapping[str, str], *, check: b
         yield f"{OPTIONS[name].flag} leaves out pages of other kinds, such as {evidence.unwanted[-1]}"
     rows = [row for rows in evidence.similar.values() for row in rows]
     if rows:
-        yield f"checked on {', '.join(evidence.similar)}:"
+        yield f"checked on {_list_urls([*evidence.similar])}:"
         for name, expression in fields.items():
             values = list_values(rows, expression)
             example = f", such as {_shorten(values[-1])}" if values else ""
@@ -71,6 +72,11 @@ def _list_row_warnings(evidence: Evidence, chosen: Mapping[str, Candidate], job:
             f"{evidence.unwanted[-1]} looks like another kind of page, but also gives a row; "
             f"to choose pages by their URLs, use {job.spell(OPTIONS['extract_from'])}"
         )
+
+
+def _list_urls(urls: list[str]) -> str:
+    shown = ", ".join(urls[:MAX_SHOWN_URLS])
+    return f"{shown} and {len(urls) - MAX_SHOWN_URLS} more" if len(urls) > MAX_SHOWN_URLS else shown
 
 
 def _shorten(value: object) -> str:

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from functools import partial
 from typing import Final
+
+from msgspec.structs import replace
 
 from swarm.crawler.executors.direct import Fetch, RateGate, open_direct_site
 from swarm.crawler.executors.each_url import check_status
@@ -26,15 +28,17 @@ FETCH_SETTINGS: Final = ("allow_private", "allow_unresolved", "contact", "site_c
 
 @contextlib.asynccontextmanager
 async def open_site(
-    job: JobDefinition, request: RequestOptions, parser: Parser, *, first_url: str
+    job: JobDefinition, request: RequestOptions, parser: Parser, *, urls: Sequence[str]
 ) -> AsyncIterator[Fetch]:
     """Log in if necessary, and yield a function that fetches and renders a page within the rate limit."""
+    if request.method == "GET":
+        request = replace(request, sites=tuple(urls))
     settings = FetchSettings(**{name: one for name, one in job.select(Part.LOCAL).items() if name in FETCH_SETTINGS})
     gate = RateGate(job.rate_per_s)
     # Without selectors, there is no way to tell whether a page needs its scripts.
     spec = RenderSpec.of(job.spec | {"render": job.spec.get("render") and "always", "screenshot": False})
     site = open_direct_site(
-        settings, request, parser, renders=bool(spec.render), first_url=first_url, gate=gate, purpose=job.purpose
+        settings, request, parser, renders=bool(spec.render), first_url=urls[0], gate=gate, purpose=job.purpose
     )
     async with site as (get, renderer):
 

@@ -256,7 +256,7 @@ async def _parse_page(
             "trusts_rows": task.trusts_rows,
             "require": spec.require,
         }
-        return parser.extract(page, selectors, each=spec.each, links=link_options, schema=spec.schema)
+        return parser.extract(page, selectors, each=spec.row_selector, links=link_options, schema=spec.schema)
 
     if spec.is_sitemap or not spec.render:
         return capture, await parse(capture)

@@ -56,6 +56,7 @@ class StepSpec(ScrapeSpec, frozen=True, kw_only=True):
         unique: The fields that identify a row. Readers remove the repeated rows.
         ignore_total: Do not compare the number of rows with the total that the site declares.
         step: The step that led to this task. Set by the root.
+        templates: What ``auto`` learned from a sample of the site (see ``swarm.crawler.extract.auto.site_model``).
     """
 
     next: Selector | None = None
@@ -66,6 +67,12 @@ class StepSpec(ScrapeSpec, frozen=True, kw_only=True):
     unique: _Names = ()
     step: Step | None = None
     ignore_total: bool = False
+    templates: Annotated[str, Meta(max_length=1_000, pattern=r"\A[0-9a-f /]*\Z")] = ""
+
+    @property
+    def row_selector(self) -> str | None:
+        """``each``, with what is known from other pages."""
+        return add_pattern(self.each, self.step.pattern if self.step else "", self.templates)
 
     @property
     def is_step(self) -> bool:
@@ -119,9 +126,7 @@ async def process_step(capture: Capture, task: TaskBody, spec: StepSpec, tools: 
     page = spec.step or Step(role="next", url=capture.url, origin=capture.url)
     pagination = _open_pagination(page, task, spec, tools.losses)
     may_be_past_end = pagination is not None and pagination.may_be_past_end
-    parse = partial(
-        parser.extract, selectors=spec.selectors, each=add_pattern(spec.each, page.pattern), schema=spec.schema
-    )
+    parse = partial(parser.extract, selectors=spec.selectors, each=spec.row_selector, schema=spec.schema)
     probe = partial(_probe, task, spec, tools, parse)
     if pagination and await pagination.is_past_end(capture, probe):  # the body is not a page, so it is not stored
         links = await tools.store(msgspec.json.encode(pagination.report_rejection(capture)))
@@ -200,7 +205,7 @@ def _open_pagination(page: Step, task: TaskBody, spec: StepSpec, losses: LossLog
         link=spec.next,
         params=spec.next_param,
         body=task.request.body if task.request else b"",
-        each=add_pattern(spec.each, page.pattern),
+        each=spec.row_selector,
         fields=spec.extract,
         keeps_routes=bool(spec.render),
         ignores_total=spec.ignore_total,

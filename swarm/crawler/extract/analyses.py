@@ -10,7 +10,7 @@ from collections.abc import Collection, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from swarm.crawler.extract.hints import ScriptSigns
-from swarm.crawler.extract.learning.findings import Endpoint, Finding, PageKinds, Proposal, RankedLinks
+from swarm.crawler.extract.learning.findings import Endpoint, Finding, PageKinds, Proposal
 
 if TYPE_CHECKING:
     from swarm.crawler.extract.html_tree import HtmlPage
@@ -58,10 +58,16 @@ def propose_selectors(pages: Pages, *, examples: Mapping[str, str], each: str | 
     return propose_selectors(pages, examples=examples, each=each)
 
 
-def rank_links(pages: Pages, *, like: str, is_list: bool) -> RankedLinks:
+def list_safe_links(pages: Pages, *, keep_routes: bool) -> dict[str, bool]:
     from swarm.crawler.extract.learning import examples
 
-    return examples.rank_links(pages, like=like, is_list=is_list)
+    return examples.list_safe_links(pages, keep_routes=keep_routes)
+
+
+def learn_model(pages: Pages, *, each: str) -> tuple[str, list[str]]:
+    from swarm.crawler.extract.auto import site_model
+
+    return site_model.learn_model(pages, each=each)
 
 
 def describe_kind(

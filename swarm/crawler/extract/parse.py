@@ -22,8 +22,8 @@ import attrs
 import orjson
 
 from swarm.content.manifest import UNREADABLE_NUMBERS
-from swarm.content.steps import PATTERN_MARK
-from swarm.crawler.extract.auto.page_types import GUESSED, PAGE_TYPES, find_rows
+from swarm.content.steps import PATTERN_MARK, TEMPLATES_MARK
+from swarm.crawler.extract.auto.page_types import GUESSED, PAGE_TYPES
 from swarm.crawler.extract.auto.rows import AutoRow
 from swarm.crawler.extract.page_data import PageData, starts_as_pdf
 from swarm.errors import MalformedInput
@@ -202,6 +202,7 @@ def _find_auto_rows(
     page: HtmlPage | XmlPage, data: PageData, row: Field, fields: Mapping[str, Field]
 ) -> list[tuple[Any, AutoRow]]:
     """Return the search context and the columns of each row that ``auto:TYPE`` finds."""
+    from swarm.crawler.extract.auto.site_model import SiteModel
     from swarm.crawler.extract.html_tree import HtmlPage
 
     if not isinstance(page, HtmlPage):
@@ -212,7 +213,8 @@ def _find_auto_rows(
         options["within"] = page.elements(argument)
     elif argument:
         options["pattern"] = argument
-    rows = find_rows(page_type, page, data, **options)
+    model = SiteModel.parse(row.argument.partition(TEMPLATES_MARK)[2])
+    rows = model.find_rows(page_type, page, data, **options)
     if not PAGE_TYPES[page_type].is_whole_page:
         return [(page if one.element is None else page.context_of(one.element), one) for one in rows]
     found: list[tuple[Any, AutoRow]] = []
@@ -346,7 +348,7 @@ def _read_auto(row: Field) -> tuple[str, str | None]:
     """Return the page type of the row selector ``auto:TYPE``, and the CSS of tables or the pattern of a list."""
     from swarm.crawler.extract.selectors import read_element_css
 
-    page_type, _, tables = row.argument.partition(" ")
+    page_type, _, tables = row.argument.partition(TEMPLATES_MARK)[0].partition(" ")
     if page_type == "list" and tables.startswith(PATTERN_MARK):
         return page_type, tables.removeprefix(PATTERN_MARK)
     if page_type not in PAGE_TYPES or row.steps or (tables and page_type != "table"):

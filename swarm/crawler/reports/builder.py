@@ -28,6 +28,7 @@ from swarm.crawler.reports.other_kinds import is_rowless, list_other_kinds
 from swarm.crawler.reports.samples import PageSamples, read_hints
 from swarm.crawler.reports.siblings import SiblingIndex
 from swarm.crawler.reports.status import DEFAULT_MAX_PAGES, list_status_findings
+from swarm.crawler.reports.templates import Templates
 from swarm.errors import SwarmError
 from swarm.formatting.counts import number_of
 from swarm.jobs.report import JobFinding, JobReport, Severity
@@ -81,7 +82,6 @@ class ReportBuilder:
 
     def __init__(self, job: JobView, *, is_snapshot: bool = False, spec: Mapping[str, Any] | None = None) -> None:
         self.job = job
-        self.samples = PageSamples()
         self._is_snapshot = is_snapshot
         self._spec = spec
         self._counts: dict[FindingType, tuple[int, str]] = {}
@@ -89,6 +89,8 @@ class ReportBuilder:
         self._failures = FailureLog(job)
         self._siblings = SiblingIndex()
         self.navigation = Navigation(self._siblings)
+        self._templates = Templates(self._siblings)
+        self.samples = PageSamples(self._templates)
         self._opt_outs: Counter[str] = Counter()
         self._guesses: Counter[str] = Counter()
         self._fields_with_values: set[str] = set()
@@ -230,14 +232,23 @@ class ReportBuilder:
         spec = self._spec or (first.spec if first else {})
         if self._totals.is_resumed:
             spec = self._find_written_values(client, spec)
-        self.navigation.read(_download(client, self.list_link_files()))
+        self.read_files(_download(client, self.list_files()))
         self.inspect(spec, read_hints(_download(client, list(self.samples.urls))), task=first)
         return self.build(imposed_max_pages=imposed_max_pages)
 
-    def list_link_files(self) -> list[Cid]:
-        """Return the files for ``navigation.read``, if the crawl has closed links or skipped routes to judge."""
+    def list_files(self) -> list[Cid]:
+        """Return the stored pages and links that ``read_files`` needs, once all results are added."""
+        return [*dict.fromkeys((*(page.body for page in self._siblings.list_sample()), *self._list_link_files()))]
+
+    def _list_link_files(self) -> list[Cid]:
+        """Return the links of the top-level pages, if the crawl has closed links or skipped routes to judge."""
         has_routes = self.job.crawl is not None and Skip.ROUTE in self.job.crawl.left_out
         return self.navigation.files if has_routes or self._failures.count_closed() else []
+
+    def read_files(self, contents: Mapping[Cid, bytes]) -> None:
+        """Read the contents of ``list_files``."""
+        self.navigation.read(contents)
+        self._templates.read(contents)
 
     def refresh(self, client: Client) -> None:
         """Wait for the root's review of the job, and read its status. Raise ``ApiError`` if it has been deleted."""
@@ -272,6 +283,7 @@ class ReportBuilder:
         self._inspected = [*self.samples.inspect(spec, hints, self._siblings, lacks_data=lacks_data)]
         if has_values and empty:
             self._inspected.append(catalog.EMPTY_FIELDS.create(len(empty), fields=", ".join(empty)))
+        self._inspected += self._templates.list_findings(spec)
         self._inspected += list_other_kinds(spec, self._totals.rowless)
         if self._totals.unwatched and task is not None and LOGIN_LABEL in task.requires.labels:
             self._inspected.append(catalog.UNWATCHED_SESSION.create(self._totals.unwatched))

@@ -110,6 +110,11 @@ BARE_PAGES: Final = _doubt(
     "{count} may be notices: similar URLs are much larger and have their own rows",
     "open the example; if it has data, run the job again with a lower `--rate`",
 )
+MISSED_ITEMS: Final = _doubt(
+    "missed_items",
+    "{count} had no row, unlike other pages with the same template",
+    "open the example; if it has data, use `--example` or `--extract` instead of `--auto`",
+)
 GUEST_PAGES: Final = _doubt(
     LossCode.GUEST_PAGE.value,
     "{count} had the guests' link to log in, although the session was valid",
@@ -229,6 +234,7 @@ ASSUMED_PAGES: Final = _note(
     "omit `--since` to fetch every page",
 )
 ROWLESS_ITEMS: Final = _note("rowless_items", "{count} had no row, unlike most pages with similar URLs")
+ROWLESS_PAGES: Final = _note("rowless_pages", MISSED_ITEMS.message)
 EMPTY_PAGES: Final = _note("empty_pages", "{count} had 0 rows")
 OTHER_KINDS: Final = _note(
     "other_kinds",

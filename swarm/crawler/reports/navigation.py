@@ -17,11 +17,11 @@ from swarm.content.outlinks import Outlinks
 from swarm.crawler.extract.load_more import MIN_ROWS
 from swarm.crawler.links.patterns import is_top_level, is_unrelated, sibling_pattern
 from swarm.crawler.links.skips import Skip
-from swarm.crawler.reports.samples import MAX_SAMPLE_BYTES, MAX_SAMPLES
+from swarm.crawler.reports.samples import MAX_SAMPLES
+from swarm.crawler.reports.siblings import MAX_SAMPLE_BYTES, SiblingIndex
 
 if TYPE_CHECKING:
     from swarm.content.manifest import UrlOutcome
-    from swarm.crawler.reports.siblings import SiblingIndex
     from swarm.model import Cid
 
 __all__: list[str] = []

@@ -19,19 +19,18 @@ from swarm.crawler.extract.printed_totals import find_ranges
 from swarm.crawler.extract.render_policy import NO_ROWS, has_placeholder, list_row_doubts
 from swarm.crawler.links.patterns import FEW_PAGES, is_unrelated, url_pattern
 from swarm.crawler.reports import catalog
+from swarm.crawler.reports.siblings import MAX_SAMPLE_BYTES, SiblingIndex
 
 if TYPE_CHECKING:
     from swarm.api.results import Result
     from swarm.content.manifest import UrlOutcome
-    from swarm.crawler.reports.siblings import SiblingIndex
+    from swarm.crawler.reports.templates import Templates
     from swarm.jobs.report import JobFinding
     from swarm.model import Cid
 
 __all__: list[str] = []
 
 MAX_SAMPLES: Final = 30
-#: All samples are held in memory at once.
-MAX_SAMPLE_BYTES: Final = 512 * 1024
 #: For all samples together. Real pages take a few seconds at most, but one deeply nested page can take minutes.
 INSPECTION_TIMEOUT_S: Final = 20.0
 
@@ -65,7 +64,8 @@ class _Sample(NamedTuple):
 class PageSamples:
     """Counts of rendered pages, and samples: the first page, and per pattern a list and a page with missing data."""
 
-    def __init__(self) -> None:
+    def __init__(self, templates: Templates) -> None:
+        self._templates = templates
         self._total = self._rendered = 0
         self._pages: dict[object, _Sample] = {}
         self._lists: dict[str, _Sample] = {}
@@ -142,6 +142,8 @@ class PageSamples:
                 return sample.url
             if lacks_data and (page.is_shell or sample.doubts):
                 return sample.url
+            if self._templates.is_exception(sample.url):  # such as an empty index among the top-level pages
+                continue
             if page.is_shell and (wants_text or NO_ROWS in sample.doubts) and _is_data_page(sample.url, page, siblings):
                 return sample.url
         return None

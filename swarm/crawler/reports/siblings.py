@@ -35,6 +35,9 @@ SUDDEN_SHARE: Final = 0.6
 ONLY_REPEAT_SHARE: Final = 0.9
 #: The copies of a notice differ in size by at most this much. Small pages that differ more have their own content.
 MAX_VARYING_BYTES: Final = 16
+#: Pages are grouped by their markup only in a sample, which is held in memory at once.
+MAX_SAMPLED_PAGES: Final = 40
+MAX_SAMPLE_BYTES: Final = 512 * 1024
 _NUMBER: Final = re.compile(r"\d")
 
 #: ``body`` identifies the response, and ``source`` is the task that has it. A duplicate has only its source at first.
@@ -108,6 +111,25 @@ _ODD_PAGES: Final = f"""
     WHERE body IS NOT NULL AND (is_bare OR (page.rows = 0 AND own > {FEW_PAGES} AND 2 * with_rows > originals))
     GROUP BY response HAVING count(*) > 1 OR max(page.rows) = 0 ORDER BY min(url)
 """  # noqa: S608 -- a constant
+#: The pages of every pattern take turns, with and without rows. Patterns that have both come first.
+_SAMPLE: Final = f"""
+    SELECT url, pattern, body, rows > 0, similar FROM (
+        SELECT url, pattern, body, rows, row_number() OVER (alike ORDER BY body) AS turn, count(*) OVER alike AS similar
+        FROM page WHERE source = task AND size <= ? WINDOW alike AS (PARTITION BY pattern, rows > 0)
+    ) JOIN (SELECT pattern, with_rows, originals FROM pattern) USING (pattern)
+    WHERE turn <= {FEW_PAGES + 1}
+    ORDER BY turn > 2, with_rows IN (0, originals), turn, with_rows DESC, originals DESC, url LIMIT {MAX_SAMPLED_PAGES}
+"""  # noqa: S608 -- constants
+
+
+class SampledPage(NamedTuple):
+    """A page whose markup is compared. ``similar`` counts its siblings that also have rows, or also have none."""
+
+    url: str
+    pattern: str
+    body: str
+    has_rows: bool
+    similar: int
 
 
 class Siblings(NamedTuple):
@@ -189,6 +211,13 @@ class SiblingIndex:
     def _sum(self, sql: str, *values: object) -> Siblings:
         return Siblings(*(int(value or 0) for value in self._database.execute(sql, *values) or ()))
 
+    def list_sample(self) -> list[SampledPage]:
+        """Return a few pages of each pattern, if only some of the job's pages have rows."""
+        self.count()
+        if self.total.pages_with_rows in (0, self.total.originals):
+            return []
+        return [SampledPage(*row) for row in self._database.select_rows(_SAMPLE, MAX_SAMPLE_BYTES)]
+
     def has_rows(self, url: str) -> bool:
         """Return whether the page at a URL had rows."""
         return self._database.execute("SELECT 1 FROM page WHERE url = ? AND rows > 0", url) is not None
@@ -210,9 +239,14 @@ class SiblingIndex:
     def may_be_list(self, url: str, count: int) -> bool:
         """Return whether ``count`` closed URLs resemble pages that were served, and so may link to rows.
 
-        The siblings of a login page are the pages of an account.
+        The siblings of a login page are the pages of an account. A word with a single sibling, in the directory of the
+        items, is a view or a command: ``/topic/new`` and ``/topic/active`` beside ``/topic/1/tea``.
         """
         pattern = sibling_pattern(url)
+        if self.find(url).pages == 1 and not has_number(url):
+            sql = "SELECT 1 FROM pattern WHERE with_rows > 0 AND pattern != ?1 AND instr(pattern, ?2) = 1"
+            if self._database.execute(sql, pattern, pattern.partition("*")[0] + "*"):
+                return False
         if not self.breaks_series(url, count) or (is_top_level(pattern) and not has_number(url)):
             return False
         return not any(map(is_login_url, self._database.select("SELECT url FROM page WHERE pattern = ?", pattern)))

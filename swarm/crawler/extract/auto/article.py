@@ -49,6 +49,7 @@ _OTHER_URL: Final = re.compile(
 
 #: Evidence for and against an article, chosen on the benchmark's tune split.
 WEIGHTS: Final = {
+    "template": 8,  # enough for a short text without a date
     "article_item": 3,
     "open_graph_article": 2,
     "post_class": 2,
@@ -89,14 +90,18 @@ _HEADLINE_BONUS: Final = {"h1": 0.6, "h2": 0.05}
 MIN_HEADLINE_SCORE: Final = 0.5
 
 
-def find_articles(page: HtmlPage, data: PageData) -> list[AutoRow]:
-    """Return the page's title, author, date and text, or no row if it is not a single article."""
+def find_articles(page: HtmlPage, data: PageData, *, has_template: bool = False) -> list[AutoRow]:
+    """Return the page's title, author, date and text, or no row if it is not a single article.
+
+    ``has_template`` is true if the page is built like the site's articles.
+    """
     if _is_other_type(page, data):
         return []
     article = _Article(page, data)
     if not article.text or article.is_teaser():
         return []
-    score = sum(WEIGHTS[name] for name, is_present in article.list_signals().items() if is_present)
+    signals = article.list_signals() | {"template": has_template}
+    score = sum(WEIGHTS[name] for name, is_present in signals.items() if is_present)
     return [article.to_row()] if score >= MIN_SCORE else []
 
 

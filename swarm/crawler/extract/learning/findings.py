@@ -72,20 +72,6 @@ class Proposal(TypedDict):
     candidates: dict[str, list[Candidate]]
 
 
-class RankedLinks(TypedDict):
-    """The links that help to check selectors.
-
-    Attributes:
-        similar: The URLs with a similar pattern, best first.
-        parents: The URLs of overview pages.
-        others: One URL for each other part of the site.
-    """
-
-    similar: list[str]
-    parents: list[str]
-    others: list[str]
-
-
 class PageKinds(TypedDict):
     """Sampled pages by kind, and the CSS selectors that only pages of the example's kind match.
 

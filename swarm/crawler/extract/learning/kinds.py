@@ -21,13 +21,12 @@ from swarm.crawler.extract.learning.paths import iter_ancestors
 from swarm.crawler.extract.page_data import PageData
 from swarm.crawler.extract.parse import is_found, records_of
 from swarm.crawler.extract.required import format_page_condition
+from swarm.crawler.extract.templates import count_names, group_pages
 from swarm.crawler.extract.xml_tree import XmlPage
 
 __all__: list[str] = []
 
 MAX_MARKERS: Final = 4
-#: Pages have one template if they share this part of their element paths, apart from the site's frame.
-MIN_SIMILARITY: Final = 0.5
 #: Names with digits or punctuation belong to one item or to a style.
 _NAME: Final = re.compile(r"[a-zA-Z_][a-zA-Z_-]{0,59}")
 
@@ -151,14 +150,12 @@ def _select_alike(
     own: _Page, sampled: Sequence[_Page], elements: Mapping[str, LexborNode], related: Collection[str]
 ) -> Iterator[_Page]:
     """Yield the pages that are built like the example, or have all its fields in the same places."""
-    frame = own.shape.intersection(*(page.shape for page in sampled))
+    templates = group_pages([count_names(page.data.text) for page in (own, *sampled)])
     places = {own.paths.get(element.mem_id) for element in elements.values()}
-    for page in sampled:
-        common = (page.shape & own.shape) - frame
-        is_alike = bool(common) and len(common) >= MIN_SIMILARITY * len((page.shape | own.shape) - frame)
+    for index, page in enumerate(sampled, 1):
         has_places = len(places) > 1 and places <= page.shape
         has_fields = page.found >= own.found and (has_places or page.data.url in related)
-        if (is_alike or has_fields) and not _is_list(page, own, elements.values()):
+        if (index in templates[0] or has_fields) and not _is_list(page, own, elements.values()):
             yield page
 
 

@@ -45,6 +45,8 @@ _SEMANTIC_ATTRIBUTES: Final = (
 _COLUMN_ATTRIBUTE: Final = re.compile(r"(?:[a-z]+-)*(?:field|col(?:umn)?-?(?:id|index|key))")
 _SEMANTIC_VALUE: Final = re.compile(r"(?!.*(?:noopener|noreferrer|nofollow))[\w:. -]+")
 _LABEL_TAGS: Final = frozenset({"th", "dt", "label"})
+#: A label in the same element as its value, as in ``<li>Product Code: TS-1054``.
+_OWN_LABEL: Final = re.compile(r"\s*([^\W\d]+(?: [^\W\d]+){0,2}:)\s+\S")
 _NAME: Final = re.compile(r"[A-Za-z_][\w-]*", re.ASCII)
 #: A part of a name that a person wrote: ``price``, ``productID``, ``h2``. Compare ``1hhimds`` and ``bdVaJa``.
 _WORD: Final = re.compile(r"(?:(?:[A-Z]?[a-z]+|[A-Z]+)(?:[A-Z][a-z]{2,})*(?:I[dD]|URL)?)?\d{0,2}|\dxl")
@@ -75,6 +77,8 @@ def list_selectors(match: Match, name: str, row: LexborNode | None) -> Iterator[
     if node is None:
         xpath_suffix = f"/@{match.attribute}" if match.attribute else ""
         yield from ((xpath + xpath_suffix, cost) for xpath, cost in list_labelled(element, name, row))
+        if "regex:" in match.filters and not match.attribute and (label := _OWN_LABEL.match(element.text())):
+            yield f'//{element.tag}[starts-with(normalize-space(), "{label[1]}")]', LABEL_COST
     else:
         yield from list_labelled(node, name, row)
         texts = [child.mem_id for child in element.iter(include_text=True) if child.is_text_node]

@@ -44,13 +44,13 @@ def test_selectors_are_checked_on_similar_pages(site):
 
     assert learned.job.spec == {"extract": {**FIELDS, "link": "a::text"}}
     assert learned.report[2:5] == [
-        f"checked on {site.url}/p/black, {site.url}/p/white:",
-        "  name: found in 2 of 2 pages, such as 'White tea'",
-        "  price: found in 2 of 2 pages, such as 20.0",
+        f"checked on {site.url}/p/white, {site.url}/p/black:",
+        "  name: found in 2 of 2 pages, such as 'Black tea'",
+        "  price: found in 2 of 2 pages, such as 9.9",
     ]
     assert "robots.txt" in learned.report[5]
     assert learned.warnings == []
-    assert site.paths == ["/robots.txt", "/p/green", "/", "/p/black", "/p/white"]
+    assert site.paths == ["/robots.txt", "/p/green", "/", "/p/white", "/p/black"]
     assert {request.headers["cookie"] for request in site.requests[1:]} == {"session=1"}
 
 

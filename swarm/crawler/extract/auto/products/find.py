@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 from swarm.crawler.extract.auto.element_text import read_text
 from swarm.crawler.extract.auto.markup import Item, get_text, read_meta
 from swarm.crawler.extract.auto.products import layout
-from swarm.crawler.extract.auto.products.currencies import guess_code, list_codes
+from swarm.crawler.extract.auto.products.currencies import MONEY, guess_code, list_codes
 from swarm.crawler.extract.auto.products.markup import list_products, read_product_meta, read_products
 from swarm.crawler.extract.auto.products.printed_prices import Price, find_prices
 from swarm.crawler.extract.auto.rows import AutoRow
@@ -20,6 +20,7 @@ from swarm.crawler.extract.page_data import PageData, absolute
 
 #: The evidence that a page offers one product.
 WEIGHTS: Final = {
+    "template": 3.5,
     "item": 1.5,
     "stated_price": 1.5,
     "og_product": 1.5,
@@ -63,8 +64,11 @@ _ID_PARAMETER: Final = re.compile(r"(?:^|&)(?:sku|(?:p|products?|item|goods)?_?i
 _SCRIPT_SKU: Final = re.compile(r'"sku": ?"([\w./-]+)"')
 
 
-def find_products(page: HtmlPage, data: PageData) -> list[AutoRow]:
-    """Return the page's product as one row, or no row if it does not offer exactly one."""
+def find_products(page: HtmlPage, data: PageData, *, has_template: bool = False) -> list[AutoRow]:
+    """Return the page's product as one row, or no row if it does not offer exactly one.
+
+    ``has_template`` is true if the page is built like the site's products.
+    """
     if _REVIEW_FORM_PATH.search(urlsplit(data.url).path):
         return []
     meta = read_meta(page)
@@ -82,6 +86,7 @@ def find_products(page: HtmlPage, data: PageData) -> list[AutoRow]:
     has_price = "price" in stated or price_score >= MIN_PRICE_SCORE
     availability = stated.get("availability") or layout.find_availability(texts)
     signals = {
+        "template": has_template,
         "item": bool(items),
         "stated_price": "price" in stated,
         "og_product": bool(re.search(r"product(?!\.group)|item", meta.get("og:type", "").lower())),
@@ -97,7 +102,7 @@ def find_products(page: HtmlPage, data: PageData) -> list[AutoRow]:
         "price_list": not has_price and sum(price.signals["other_product"] for price in prices) > 2,
         "article": not types.isdisjoint(_ARTICLE_TYPES),
     }
-    if sum(WEIGHTS[signal] for signal, is_present in signals.items() if is_present) < MIN_SCORE:
+    if _compute_score(signals) < MIN_SCORE or _is_category(signals, texts, prices):
         return []
     name = stated.get("name") or next(filter(None, names), "")
     image = stated.get("image") or layout.find_image(page, name)
@@ -115,6 +120,23 @@ def find_products(page: HtmlPage, data: PageData) -> list[AutoRow]:
     return [
         AutoRow(values | {"image": image and absolute(image, data.base_url)}, guessed=guessed, unreadable=unreadable)
     ]
+
+
+def _compute_score(signals: Mapping[str, bool]) -> float:
+    return sum(WEIGHTS[signal] for signal, is_present in signals.items() if is_present)
+
+
+def _is_category(signals: Mapping[str, bool], texts: Sequence[layout.Text], prices: Sequence[Price]) -> bool:
+    """Return whether a page has only a list of offers and a range that includes their prices, as a filter shows."""
+    cards = [price for price in prices if price.signals["other_product"]]
+    if len(cards) <= 2 or any(map(signals.get, ("template", "item", "stated_price", "sku"))):
+        return False
+    start = min(card.position for card in cards)
+    limits = [price.amount for price in prices if price.position < start and not price.is_struck]
+    if len(MONEY.findall(prices[0].text)) > 1:  # only the first amount of a text is read
+        limits.append(math.inf)
+    is_range = len(set(limits)) == 2 and all(min(limits) <= card.amount <= max(limits) for card in cards)
+    return is_range and not layout.has_purchase_button([text for text in texts if text.position < start])
 
 
 def _select_items(products: Sequence[Item], titles: Sequence[str], *, is_list: bool) -> list[Item]:

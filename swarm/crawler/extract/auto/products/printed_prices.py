@@ -117,8 +117,8 @@ def find_prices(texts: Sequence[Text], heading: LexborNode, numbers: NumberConte
     for index, text in enumerate(texts):
         if len(prices) < _MAX_PRICES and _DIGIT.search(text.value):
             ancestors = [element for element in list_ancestors(text.element) if element.mem_id not in shared]
-            label = texts[index - 1] if index and texts[index - 1].position > 0 else None
-            price = _read_price(text, ancestors or [text.element], label.value if label else "", numbers)
+            label = _read_label(texts[index - 1], text) if index else ""
+            price = _read_price(text, ancestors or [text.element], label, numbers)
             if price and not (prices and prices[-1].ancestors[0].mem_id == price.ancestors[0].mem_id):
                 prices.append(price)
     _mark_cards(prices)
@@ -126,6 +126,13 @@ def find_prices(texts: Sequence[Text], heading: LexborNode, numbers: NumberConte
     if first := next((price for price in prices if price.position >= 0 and not price.is_doubtful), None):
         first.signals["first"] = True
     return sorted(prices, key=lambda price: -price.score)
+
+
+def _read_label(previous: Text, text: Text) -> str:
+    """Return the text before an amount, unless it belongs to the heading, or to a link or a list without the amount."""
+    shared = {element.mem_id for element in list_ancestors(text.element)}
+    tags = {element.tag for element in list_ancestors(previous.element) if element.mem_id not in shared}
+    return previous.value if previous.position > 0 and tags.isdisjoint(("a", "ul", "ol")) else ""
 
 
 def _read_price(text: Text, ancestors: Sequence[LexborNode], label: str, numbers: NumberContext | None) -> Price | None:

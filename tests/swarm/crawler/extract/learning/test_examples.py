@@ -6,7 +6,7 @@ import pytest
 
 from swarm.crawler.extract.errors import ExtractionError
 from swarm.crawler.extract.html_tree import HtmlPage
-from swarm.crawler.extract.learning.examples import propose_selectors, rank_links
+from swarm.crawler.extract.learning.examples import list_safe_links, propose_selectors
 from swarm.crawler.extract.learning.learn import FRAGILE_COST
 from swarm.crawler.extract.page_data import PageData
 from swarm.crawler.extract.parse import records_of
@@ -108,20 +108,13 @@ def test_an_example_that_cannot_be_learned_is_an_error(html, examples, each, mes
     assert message in str(error.value)
 
 
-@pytest.mark.parametrize(
-    ("start", "is_list", "similar", "parent"),
-    [
-        ("/p/green-tea", False, ["/p/black-tea", "/p/7"], "/p/"),
-        ("/teas", True, ["/teas?page=2", "/about", "/p/"], "/"),
-    ],
-)
-def test_links_are_ranked_by_their_url_pattern(start, is_list, similar, parent):
-    paths = ["/", "/about", "/p/", "/p/7", "/p/black-tea", "/help/shipping", "/teas?page=2", "//other.example/p/tea"]
+def test_links_that_may_change_something_or_leave_the_site_are_not_sampled():
+    paths = ["/p/7", "/logout", "/cart?action=delete", "//other.example/p/tea"]
     html = "".join(f'<a href="{path}">link</a>' for path in paths) + '<a href="/p/leave">Log out</a>'
-    url = f"https://shop.example{start}"
-    links = rank_links([parse(html, url)], like=url, is_list=is_list)
-    assert links["similar"] == [f"https://shop.example{path}" for path in similar]
-    assert links["parents"][0] == f"https://shop.example{parent}"
+    html += '<nav><a href="/about">About</a><a href="/?lang=de" hreflang=de>Deutsch</a></nav>'
+
+    links = list_safe_links([parse(html, "https://shop.example/")], keep_routes=False)
+    assert links == {"https://shop.example/p/7": False, "https://shop.example/about": True}
 
 
 @pytest.mark.parametrize(

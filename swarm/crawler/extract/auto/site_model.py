@@ -1,0 +1,204 @@
+"""What ``--auto`` learns from a sample of a site's pages: the templates of its items, and its furniture.
+
+*Furniture* is what never varies between pages, such as a menu. The model is fixed before a job starts and is part of
+each task's spec, so the rows of a page depend only on that page and its task.
+"""
+
+from __future__ import annotations
+
+import re
+import zlib
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from typing import Any, Final, NamedTuple
+
+import attrs
+from selectolax.lexbor import LexborNode
+
+from swarm.crawler.extract.auto.page_types import PAGE_TYPES, find_rows
+from swarm.crawler.extract.auto.rows import AutoRow
+from swarm.crawler.extract.html_tree import HtmlPage
+from swarm.crawler.extract.page_data import PageData
+from swarm.crawler.extract.selectors import read_element_css
+from swarm.crawler.extract.templates import count_names, group_pages
+from swarm.crawler.extract.xml_tree import XmlPage
+
+__all__: list[str] = []
+
+#: Fewer pages or rows may agree by chance.
+MIN_AGREEING: Final = 3
+#: A single name, such as that of a price, does not identify a template.
+MIN_MARKERS: Final = 2
+#: Every task carries the model, so it is kept small.
+MAX_MARKERS: Final = 6
+MAX_FURNITURE: Final = 12
+_BLOCKS: Final = "body :is(aside, div, footer, header, nav, ol, section, table, ul)"
+_NUMBER: Final = re.compile(r"\d+")
+_PARAGRAPH_BREAK: Final = "\n\n"
+
+
+class SiteModel(NamedTuple):
+    """Digests of what a site's pages have in common.
+
+    Attributes:
+        blocks: The blocks of links that every page has.
+        values: The rows, images and paragraphs that every page of a template has.
+        templates: For each template of items, the names that its pages have exactly once.
+    """
+
+    blocks: Sequence[str] = ()
+    values: Sequence[str] = ()
+    templates: Sequence[Sequence[str]] = ()
+
+    @classmethod
+    def parse(cls, text: str) -> SiteModel:
+        blocks, values, *templates = (part.split() for part in f"{text}/".split("/"))
+        return cls(blocks, values, [markers for markers in templates if markers])
+
+    def format(self) -> str:
+        return "/".join(map(" ".join, (self.blocks, self.values, *self.templates))).rstrip("/")
+
+    def find_rows(self, page_type: str, page: HtmlPage, data: PageData, **options: Any) -> list[AutoRow]:
+        """Return a page's rows without the furniture. A page of an unknown template is judged alone."""
+        if self.blocks:
+            page = HtmlPage(data.text)  # links and the user's own fields are read from the whole page
+            for element in [element for digest, element in _iter_blocks(page) if digest in self.blocks][::-1]:
+                element.decompose()
+        if self.templates and PAGE_TYPES[page_type].is_whole_page:
+            names = set(map(_digest, _find_unique(count_names(data.text))))
+            options["has_template"] = any(map(names.issuperset, self.templates))
+        rows = find_rows(page_type, page, data, **options)
+        if not self.values:
+            return rows
+        return [self._clean(row, page_type) for row in rows if _digest(_describe(row)) not in self.values]
+
+    def _clean(self, row: AutoRow, page_type: str) -> AutoRow:
+        values = dict(row.values)
+        if page_type == "article":
+            paragraphs = values["text"].split(_PARAGRAPH_BREAK)
+            for edge in (0, -1):
+                while len(paragraphs) > 1 and _digest(_NUMBER.sub("0", paragraphs[edge])) in self.values:
+                    del paragraphs[edge]
+            values["text"] = _PARAGRAPH_BREAK.join(paragraphs)
+        elif page_type == "list" and _digest(str(values["image"])) in self.values:
+            values["image"] = None
+        return attrs.evolve(row, values=values)
+
+
+def learn_model(pages: Sequence[tuple[HtmlPage | XmlPage, PageData]], *, each: str) -> tuple[str, list[str]]:
+    """Return the model of a sample as text, and the values that it leaves out. ``each`` is ``auto:TYPE``."""
+    page_type, _, tables = each.partition(":")[2].partition(" ")
+    sample = [(page, data) for page, data in pages if isinstance(page, HtmlPage) and data.is_html]
+    names = [count_names(data.text) for _, data in sample]
+    groups = group_pages(names)
+    model = SiteModel(_find_frame(sample, page_type) if len(groups) > 1 else ())
+    rows = []
+    for page, data in sample:
+        options = {"within": page.elements(read_element_css("each", tables) or "")} if tables else {}
+        rows.append(model.find_rows(page_type, page, data, **options))
+    values: list[str] = []
+    templates = []
+    for group in groups:
+        # One item may have several URLs.
+        distinct = {tuple(map(_describe, rows[index])): rows[index] for index in group if rows[index]}
+        if len(distinct) > 1:
+            values += _find_constants([*distinct.values()], page_type)
+            if PAGE_TYPES[page_type].is_whole_page:
+                templates.append(_find_markers(names, group, rows))
+    values = list(dict.fromkeys(values))[:MAX_FURNITURE]
+    return SiteModel(model.blocks, [*map(_digest, values)], [*filter(None, templates)]).format(), values
+
+
+def _find_frame(sample: Sequence[tuple[HtmlPage, PageData]], page_type: str) -> list[str]:
+    """Return the outermost blocks that every page has exactly once. A list repeats the byline that its posts share."""
+    if len(sample) < MIN_AGREEING or not PAGE_TYPES[page_type].is_whole_page:
+        return []
+    if all(find_rows(page_type, page, data) for page, data in sample):  # items may agree on a brand or an author
+        return []
+    counts = (Counter(digest for digest, _ in _iter_blocks(page)) for page, _ in sample)
+    shared = set.intersection(*map(_find_unique, counts))
+    frame = []
+    inner: set[int] = set()
+    for digest, element in _iter_blocks(sample[0][0]):
+        if digest in shared and element.mem_id not in inner:
+            frame.append(digest)
+            inner.update(node.mem_id for node in element.traverse())
+    return frame[:MAX_FURNITURE]
+
+
+def _iter_blocks(page: HtmlPage) -> Iterator[tuple[str, LexborNode]]:
+    """Yield the digest and the element of each block with several links, unless it only has its parent's text."""
+    digests = {}
+    for element in page.elements(_BLOCKS):
+        if len(element.css("a[href]")) > 1 and (text := element.text(strip=True)):
+            digests[element.mem_id] = digest = _digest(text)
+            if element.parent is None or digests.get(element.parent.mem_id) != digest:
+                yield digest, element
+
+
+def _find_markers(names: Sequence[Counter[str]], group: Sequence[int], rows: Sequence[Sequence[AutoRow]]) -> list[str]:
+    """Return the first names that only a template's pages have exactly once, if at least half of them give a row."""
+    items = [_find_unique(names[index]) for index in group if rows[index]]
+    others = [_find_unique(page) for index, page in enumerate(names) if index not in group]
+    own = set.intersection(*items).difference(*others)
+    if not others or 2 * len(items) < len(group) or len(own) < MIN_MARKERS:
+        return []
+    in_order = dict.fromkeys(name for index in group for name in names[index] if name in own)
+    return [*map(_digest, in_order)][:MAX_MARKERS]
+
+
+def _find_constants(pages: Sequence[Sequence[AutoRow]], page_type: str) -> list[str]:
+    """Return the furniture among the rows of a template's pages."""
+    if page_type == "article":
+        return _find_constant_paragraphs([rows[0].values["text"].split(_PARAGRAPH_BREAK) for rows in pages])
+    return [] if page_type == "product" else _find_constant_rows(pages, page_type)
+
+
+def _find_constant_rows(pages: Sequence[Sequence[AutoRow]], page_type: str) -> list[str]:
+    """Return the repeated rows that are unlike the records, and the image that all records of a list share."""
+    repeated = set.intersection(*({*map(_describe, rows)} for rows in pages))
+    records = [row for rows in pages for row in rows if _describe(row) not in repeated]
+    if len(records) < MIN_AGREEING * len(pages):
+        return []
+    # A pinned post is repeated too, but it is a record like the others.
+    constants = [
+        _describe(row)
+        for row in pages[0]
+        if _describe(row) in repeated and all(_count_differences(row, record) > 1 for record in records)
+    ]
+    images = {row.values["image"] for row in records} if page_type == "list" else set()
+    return [*constants, *filter(None, images)] if len(images) == 1 else constants
+
+
+def _find_constant_paragraphs(texts: Sequence[Sequence[str]]) -> list[str]:
+    """Return the first or last paragraph if most texts have the same, and the rest differ only in its numbers."""
+    constants: list[str] = []
+    for edge in (0, -1):
+        paragraphs = Counter(text[edge] for text in texts if len(text) > 1)
+        patterns = {_NUMBER.sub("0", paragraph) for paragraph in paragraphs}
+        if len(patterns) == 1 and paragraphs.total() >= MIN_AGREEING and 2 * max(paragraphs.values()) > len(texts):
+            constants += patterns
+    return constants
+
+
+def _count_differences(row: AutoRow, other: AutoRow) -> int:
+    """Count the columns in which only one of two rows has a value, or only one has a number."""
+
+    def classify(value: object) -> tuple[bool, bool]:
+        return value is None, _NUMBER.search(str(value)) is not None
+
+    return sum(
+        classify(value) != classify(other.values[name]) for name, value in row.values.items() if name in other.values
+    )
+
+
+def _find_unique(counts: Counter[str]) -> set[str]:
+    return {name for name, count in counts.items() if count == 1}
+
+
+def _describe(row: AutoRow) -> str:
+    return " | ".join(str(value) for name, value in row.values.items() if value is not None and name[:1] != "_")
+
+
+def _digest(text: str) -> str:
+    return f"{zlib.crc32(text.encode(errors='replace')):x}"

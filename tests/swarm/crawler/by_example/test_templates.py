@@ -1,0 +1,282 @@
+"""Pages with one template get one extractor, which is learned from a sample of the site."""
+
+import random
+
+import pytest
+
+from swarm.content.steps import TEMPLATES, get_row_selector
+from swarm.crawler.by_example.auto import add_templates
+from swarm.crawler.by_example.job import learn_selectors
+from swarm.crawler.extract.auto.site_model import learn_model
+from swarm.crawler.extract.parse import extract, open_response
+from swarm.crawler.jobs.definition import JobDefinition
+from swarm.crawler.links.scope import matches
+from swarm.wire import KindSupport
+from tests.sites import open_site, reply
+
+HTML = {"Content-Type": "text/html; charset=utf-8"}
+LOCAL = {"allow_private": True, "rate_per_s": 0}
+ORIGIN = "http://site.test"
+NAMES = [f"{colour} {thing}" for colour in ("Amber", "Green", "White", "Black") for thing in ("pot", "cup", "jar")]
+TEXT = "The {} is made by hand in a small workshop, and it keeps the water warm for a long afternoon of tea."
+
+
+class Root:
+    def __init__(self, has_templates=True):
+        self._has_templates = has_templates
+
+    def kind_support(self, kind):
+        return KindSupport(workers=1, outdated=0, has_templates=self._has_templates)
+
+
+def serve(pages):
+    return open_site({path: reply(html.encode(), headers=HTML) for path, html in pages.items()})
+
+
+def read_rows(pages, spec):
+    """Return the rows that workers extract with a spec, by path."""
+    rows = {}
+    for path, html in pages.items():
+        if not spec.get("extract_from") or matches(ORIGIN + path, tuple(spec["extract_from"])):
+            found = extract(
+                html.encode(), "utf-8", spec["extract"], base_url=ORIGIN + path, each=get_row_selector(spec)
+            )
+            rows[path] = [row for row in found if any(row.values())]
+    return {path: found for path, found in rows.items() if found}
+
+
+def read_auto(pages, page_type, sample=None):
+    """Return the rows of all pages after learning from some."""
+    spec = JobDefinition("crawl", [ORIGIN], {"auto": page_type}).spec
+    opened = [open_response(pages[path].encode(), "utf-8", {}, base_url=ORIGIN + path) for path in sample or pages]
+    model, _ = learn_model([(tree, data) for tree, _, data in opened], each=spec["each"])
+    return read_rows(pages, spec | {TEMPLATES: model})
+
+
+def link_to(paths):
+    return "".join(f'<li><a href="{path}">Page {path}</a>' for path in paths)
+
+
+def build_shop(count=12):
+    menu = "<ul><li><a href=/>Home</a><li><a href=/ship>Delivery</a></ul>"
+    pages = {
+        f"/product/{number}": f"<h1>{name}</h1>{menu}<p>{TEXT.format(name)}</p>{'<s>$99.00</s> Now:' * (number < 2)}"
+        f"<span class=price>${12 + number}.50</span><button>Buy</button>"
+        for number, name in enumerate(f"{NAMES[number % 12]} {'I' * (number // 12)}".strip() for number in range(count))
+    }
+    return {"/": f"<h1>Shop</h1><ol>{link_to(pages)}</ol>", "/ship": "<h1>Delivery</h1>", **pages}
+
+
+@pytest.mark.parametrize("sample", [["/"], None], ids=["alone", "sampled"])
+def test_a_menu_entry_is_not_the_label_of_a_price(sample):
+    rows = read_auto(build_shop(), "product", sample)
+
+    assert [(row["name"], row["price"]) for (row,) in rows.values()] == [(NAMES[n], 12.5 + n) for n in range(12)]
+
+
+def build_blog(lead=""):
+    def show(title, paragraphs):
+        body = "".join(f"<p>{paragraph}</p>" for paragraph in paragraphs)
+        return f"<title>{title}</title><div class=story><h1 class=name>{title}</h1><div class=words>{lead}{body}"
+
+    pages = {f"/{name.replace(' ', '')}": show(name, [TEXT.format(f"{name} {n}") for n in range(16)]) for name in NAMES}
+    pages["/short"] = show("Closed today", ["We are closed today, and will be back on Monday with new teas."])
+    return {"/": f"<h1>Blog</h1><ul class=index>{link_to(pages)}</ul>", **pages}
+
+
+def test_a_short_post_gives_a_row_because_its_template_does():
+    pages = build_blog() | {"/contact": "<h1>Contact</h1><p>We are happy to answer any letter within a week or two."}
+
+    assert "/short" not in read_auto(pages, "article", ["/"])
+    rows = read_auto(pages, "article", [*pages][:4])
+    assert rows.keys() == pages.keys() - {"/", "/contact"}
+    assert rows["/short"][0]["text"].startswith("We are closed today")
+
+
+def test_a_template_that_was_not_sampled_is_still_extracted():
+    pages = build_shop() | {"/item/9": "<h2 class=x>Sale</h2><h1>Urn</h1><b class=price>$4.00</b><button>Buy</button>"}
+
+    assert read_auto(pages, "product", [*pages][:6])["/item/9"][0]["price"] == 4
+
+
+def test_a_paragraph_that_begins_every_text_is_left_out():
+    pages = build_blog("<p>This story has been discussed by our readers (0 comments).</p>")
+    pages["/Blackjar"] = pages["/Blackjar"].replace("(0 ", "(12 ")
+
+    assert "comments" in read_auto(pages, "article", ["/"])["/Blackjar"][0]["text"]
+    texts = [row["text"] for (row,) in read_auto(pages, "article", [*pages][:5]).values()]
+    assert texts == [row["text"] for (row,) in read_auto(build_blog(), "article").values()]
+
+
+@pytest.mark.parametrize(
+    "limits", ["<div><b class=price>€12.00</b> <b class=price>€27.00</b></div>", "€12.00 to €27.00"]
+)
+def test_a_category_with_a_price_filter_is_not_a_product(limits):
+    card = "<div class=card><a href=/p/{0}><img src={0}.jpg></a><h3><a href=/p/{0}>Tea number {0}</a></h3>"
+    cards = "".join(
+        card.format(n) + f"<b class=price>€{12 + n}.00</b><button>Add to cart</button></div>" for n in range(16)
+    )
+    pages = {
+        "/teas": f"<h1>Teas</h1>{limits}<div>{cards}</div>",
+        "/sencha": f"<h1>Sencha</h1><b class=price>€3.00</b><button>Add to cart</button><div>{cards}</div>",
+    }
+
+    assert read_auto(pages, "product").keys() == {"/sencha"}
+
+
+def build_members(first="", last=""):
+    rows = [f"<tr><td>{name}<td>{2001 + number}-05-01<td>{number}" for number, name in enumerate(NAMES)]
+    return {
+        f"/members?page={page}": f"<table>{first}{''.join(rows[4 * page : 4 * page + 4])}{last}</table>"
+        for page in range(3)
+    }
+
+
+def test_a_header_and_a_footer_that_every_page_repeats_are_not_rows():
+    rows = read_auto(build_members("<tr><td>Name<td>Joined<td>Posts", "<tr><td colspan=3>Sorted by date"), "table")
+
+    assert [[*row.values()][1] for page in rows.values() for row in page] == NAMES
+
+
+def test_a_pinned_row_is_kept():
+    rows = read_auto(build_members("<tr><td>Admin<td>2000-01-01<td>99"), "table")
+
+    assert [len(page) for page in rows.values()] == [5, 5, 5]
+
+
+@pytest.mark.parametrize("image", ["topic", "{0}"])
+def test_an_icon_that_all_records_share_is_not_their_image(image):
+    record = "<li class=topic><img src=/" + image + ".png><h3><a href=/t/{0}>About the {1}</a></h3><p>{2}"
+    records = [record.format(number, name, TEXT.format(name)) for number, name in enumerate(NAMES)]
+    pages = {f"/board?page={n + 1}": f"<h1>Board</h1><ul>{''.join(records[6 * n : 6 * n + 6])}</ul>" for n in range(2)}
+
+    images = [row["image"] for page in read_auto(pages, "list").values() for row in page]
+    assert images == ([None] * 12 if image == "topic" else [f"{ORIGIN}/{number}.png" for number in range(12)])
+
+
+def test_examples_on_a_site_with_one_script_give_every_product_and_no_other_page():
+    path = "/index.php?route={}".format
+    back = f'<a href="{path("list")}">All</a>'
+    pages = {
+        path(f"product&id={number}"): f"{back}<h1>{name}</h1><ul><li>Brand: <a>{name.split()[0]} Ltd</a>"
+        f"<li>Product Code: TS-{1054 + number}<li>Availability: In Stock</ul>"
+        for number, name in enumerate(NAMES)
+    }
+    pages[path("product&id=3")] = pages[path("product&id=3")].replace("<li>Brand: <a>Green Ltd</a>", "")
+    links = "".join(f'<a href="{one}">Open</a> ' for one in (*pages, path("contact")))
+    pages |= {path("list"): f"<h1>All</h1>{links}", path("contact"): f"{back}<h1>Contact</h1><p>Write to us"}
+    with serve(pages) as site:
+        url = site.url + path("product&id=0")
+        job = JobDefinition("crawl", [url], {"example": {"name": NAMES[0], "code": "TS-1054"}, **LOCAL})
+        learned = learn_selectors(job, [url], None)
+
+    rows = [row for page in read_rows(pages, learned.job.spec).values() for row in page]
+    assert rows == [{"name": name, "code": f"TS-{1054 + number}"} for number, name in enumerate(NAMES)]
+    assert learned.warnings == []
+
+
+def sample_site(pages, root=None, start="/", **options):
+    """Return the requested paths and the spec."""
+    with serve(pages) as site:
+        job = JobDefinition("crawl", [site.url + start], {"auto": "product", **LOCAL, **options})
+        add_templates(job, None, root or Root(), report=print)
+        return site.paths, job.spec
+
+
+def test_sampling_is_limited_and_finds_the_template_among_many_other_pages():
+    others = {f"/{letter}/help": "<h1>Help</h1>" for letter in "abcdefghijklmnopqrstuvwxyz"}
+    pages = build_shop(40) | others
+    pages["/"] += link_to(others)
+    paths, spec = sample_site(pages)
+
+    assert len(set(paths)) == len(paths) <= 20
+    assert spec[TEMPLATES]
+
+
+def test_sampling_obeys_robots_txt_and_the_limits_of_the_job():
+    pages = build_shop()
+    pages["/"] += link_to(["/logout", "/cart?action=delete"])
+
+    assert len(sample_site(pages, max_pages=3)[0]) == 1 + 3
+    assert sample_site(pages, depth=0)[0] == ["/robots.txt", "/"]
+    assert sample_site(pages, exclude=["/product/*"])[0] == ["/robots.txt", "/"]
+    assert sample_site(pages | {"/robots.txt": "User-agent: *\nDisallow: /product/"})[0] == ["/robots.txt", "/"]
+
+
+def test_only_the_later_pages_of_a_pagination_are_sampled():
+    pages = {"/members": link_to(["/about", "/members?sort=name", "/members?page=2"]), "/members?page=2": "<p>"}
+
+    assert sample_site(pages, start="/members", auto="table", next="a")[0][1:] == ["/members", "/members?page=2"]
+
+
+def test_nothing_is_sampled_for_an_older_root():
+    paths, spec = sample_site(build_shop(), Root(has_templates=False))
+
+    assert (paths, TEMPLATES in spec) == ([], False)
+
+
+#: Words that suggest a label, a price or an article to a rule that reads one page.
+ENTRIES = ("Delivery", "Save 20%", "Gifts over $50", "Brand", "Sold out", "Item no. 12345", "By Bo Berg", "May 1, 2020")
+
+
+def generate_site(seed, page_type, *, has_extras):
+    """Return a site with random wrappers and class names. The extras are a menu entry and a sidebar."""
+    rng = random.Random(seed)
+
+    def name():
+        return "".join(rng.choices("bcdfghkmnz", k=6))
+
+    def wrapper():
+        classes = [name() for _ in range(rng.randrange(1, 4))]
+        return "".join(f"<div class={one}>" for one in classes) + "{}" + "</div>" * len(classes)
+
+    def menu(entries):
+        return "<ul>" + "".join(f"<li><a href=/{len(entry)}>{entry}</a>" for entry in entries) + "</ul>"
+
+    frame, item, body, index, menus, sidebars = (wrapper() for _ in range(6))
+    entries = ["Home", "Help", *rng.sample(ENTRIES, 3)]
+    offers = "".join(f"<p><a href=/offer/{n}>Gift box {n}</a> <b class=price>${n}.00</b> In stock" for n in (3, 4))
+    parts = [menus.format(menu(entries if has_extras else entries[:-1])), sidebars.format(offers) * has_extras]
+    places = [rng.randrange(3) for _ in parts]
+
+    def show(title, content):
+        before, between, after = (
+            "".join(part for part, at in zip(parts, places, strict=True) if at == n) for n in range(3)
+        )
+        return f"<title>{title}</title>" + frame.format(f"{before}<h1>{title}</h1>{between}{content}{after}")
+
+    pages = {}
+    for number, title in enumerate(NAMES):
+        text = body.format("".join(f"<p>{TEXT.format(f'{title} {n}')}</p>" for n in range(5)))
+        lead = f"<time>2021-03-{10 + number}</time>"
+        if page_type == "product":
+            lead = f"<span class=price>${12 + number}.50</span><button>Add to cart</button>"
+        pages[f"/shelf/{100 + number}"] = show(title, item.format(lead + text))
+    return {"/": show("Teaware", index.format(f"<ol>{link_to(pages)}</ol>")), **pages}
+
+
+@pytest.mark.parametrize("page_type", ["product", "article"])
+def test_a_menu_entry_a_sidebar_and_another_url_never_change_the_rows(page_type):
+    for seed in range(12):
+        plain, extended = (generate_site(seed, page_type, has_extras=has_extras) for has_extras in (False, True))
+        rows = read_auto(plain, page_type, [*plain][:5])
+
+        assert [row.get("name") or row["title"] for (row,) in rows.values()] == NAMES, seed
+        assert read_auto(extended, page_type, [*extended][:5]) == rows, seed
+
+        # A sample of one item at several URLs must not make its values look constant.
+        aliases = {f"/shelf/100?from={letter}": plain["/shelf/100"] for letter in "abc"}
+        expected = rows | dict.fromkeys(aliases, rows["/shelf/100"])
+        assert read_auto(plain | aliases, page_type, ["/", "/shelf/100", "/shelf/101", *aliases]) == expected, seed
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_menu_entry_and_a_sidebar_never_change_the_rows_of_examples(seed):
+    pages = generate_site(seed, "product", has_extras=True)
+    with serve(pages) as site:
+        url = f"{site.url}/shelf/100"
+        job = JobDefinition("crawl", [url], {"example": {"name": NAMES[0], "price": "12.50"}, **LOCAL})
+        spec = learn_selectors(job, [url, site.url], None).job.spec
+
+    rows = [row for page in read_rows(pages, spec).values() for row in page]
+    assert rows == [{"name": name, "price": 12.5 + number} for number, name in enumerate(NAMES)]
