@@ -35,6 +35,8 @@ from rendezvous.settings import RootSettings
 from scripts.dev.findings_page import findings
 from swarm.cli.swarm import cli as swarm_cli
 from swarm.cli.worker.money import redeem, release, wallet, withdraw
+from swarm.cli.worker.pause import pause, resume
+from swarm.cli.worker.program import install_service, remove_service
 from swarm.cli.worker.program import worker as worker_cli
 from swarm.cli.worker.status import status as worker_status
 from swarm.crawler.links import skips
@@ -81,6 +83,10 @@ PROGRAMS: tuple[tuple[str, click.Command], ...] = (
     ("swarm", swarm_cli),
     ("swarm-worker", worker_cli),
     ("swarm-worker status", worker_status),
+    ("swarm-worker pause", pause),
+    ("swarm-worker resume", resume),
+    ("swarm-worker install-service", install_service),
+    ("swarm-worker remove-service", remove_service),
     ("swarm-worker wallet", wallet),
     ("swarm-worker redeem", redeem),
     ("swarm-worker release", release),

@@ -252,9 +252,8 @@ def load(
                 declaration.read(argument, source=f"--{declaration.option}") if _is_text(argument) else argument
             )
         elif env_value is not None:
-            texts = [part.strip() for part in env_value.split(",") if part.strip()]
             values[declaration.field] = declaration.read(
-                texts if declaration.many else env_value, source=declaration.variable
+                split_values(env_value) if declaration.many else env_value, source=declaration.variable
             )
         elif declaration.default is attrs.NOTHING:
             raise ConfigurationError(
@@ -263,6 +262,11 @@ def load(
         elif declaration.in_data_home:
             values[declaration.field] = _in_data_home(declaration.default, environment)
     return section(**values)
+
+
+def split_values(variable: str) -> list[str]:
+    """Return the values of a repeatable option in an environment variable."""
+    return [part.strip() for part in variable.split(",") if part.strip()]
 
 
 def _in_data_home(default: Path, environment: Mapping[str, str]) -> Path:

@@ -1,4 +1,4 @@
-"""The owner's limits that keep a worker idle: working hours and the monthly traffic cap."""
+"""The owner's limits that keep a worker idle: a pause, working hours and the monthly traffic cap."""
 
 from __future__ import annotations
 
@@ -23,6 +23,12 @@ __all__: list[str] = []
 HOLD_OFF_DUTY: Final = "a limit set by the worker's owner applies"
 #: The wall clock is polled, because it jumps at a change of time zone and after system suspend.
 CHECK_INTERVAL_S: Final = 1.0
+PAUSED: Final = Stall(
+    code="paused",
+    message="its owner has paused it",
+    hint="it continues when its owner runs swarm-worker resume",
+    is_planned=True,
+)
 
 
 @attrs.frozen
@@ -33,10 +39,11 @@ class Duty:
     hours: Hours | None
     cap: MonthlyCap | None
     wall: Callable[[], float] = time.time
+    is_paused: Callable[[], bool] | None = None
 
     async def run(self) -> None:
         """Call ``update`` periodically, until cancelled."""
-        while self.hours is not None or self.cap is not None:
+        while self.hours is not None or self.cap is not None or self.is_paused is not None:
             await trio.sleep(CHECK_INTERVAL_S)
             self.update()
 
@@ -48,6 +55,8 @@ class Duty:
             self.dispatch.stall(HOLD_OFF_DUTY, stall)
 
     def _find_limit(self) -> Stall | None:
+        if self.is_paused is not None and self.is_paused():
+            return PAUSED
         if self.cap is not None and self.cap.remaining_bytes <= 0:
             return Stall(
                 code="traffic_cap",
@@ -66,14 +75,20 @@ class Duty:
 
 
 def apply_owner_limits(
-    settings: WorkerSettings, directory: Path, dispatch: Dispatch, stack: AsyncExitStack, *, wall: Callable[[], float]
+    settings: WorkerSettings,
+    directory: Path,
+    dispatch: Dispatch,
+    stack: AsyncExitStack,
+    *,
+    wall: Callable[[], float],
+    is_paused: Callable[[], bool] | None = None,
 ) -> tuple[Duty, Traffic | None]:
     """Return the switch and, if traffic is limited, its meter. The month's traffic is saved when ``stack`` closes."""
     cap = None
     if settings.monthly_traffic_bytes is not None:
         cap = MonthlyCap(settings.monthly_traffic_bytes, directory / TRAFFIC_FILE, wall=wall)
         stack.callback(cap.save)
-    duty = Duty(dispatch, settings.hours, cap, wall)
+    duty = Duty(dispatch, settings.hours, cap, wall, is_paused)
     duty.update()
     if cap is None and settings.bandwidth_bytes_per_s is None:
         return duty, None

@@ -95,6 +95,10 @@ def _describe_limits(settings: WorkerSettings) -> Iterator[str]:
     bandwidth = "unlimited" if rate is None else f"{format_bytes(rate)}/s"
     monthly = "" if cap is None else f" and {format_bytes(cap)} per month"
     yield f"  bandwidth  {bandwidth}; at most {format_bytes(settings.max_body_bytes)} per page{monthly}"
+    if settings.max_memory_bytes is not None:
+        yield f"  memory     at most {format_bytes(settings.max_memory_bytes)} for functions"
+    if not settings.crawl:
+        yield "  crawling   off; the worker runs only functions"
     if settings.hours is not None:
         yield f"  hours      {settings.hours} ({settings.hours.zone or 'local time'})"
     for rule, hosts in (("only", settings.allow_hosts), ("never", settings.deny_hosts)):

@@ -71,6 +71,7 @@ class Resources:
         send_statement: reports earlier work to a restored root.
         foreign_url: returns a root URL at which another swarm now responds.
         fetch_earnings: asks the root for the worker's rewards.
+        is_paused: returns whether the owner has paused the worker.
     """
 
     identity: Identity
@@ -94,3 +95,4 @@ class Resources:
     send_statement: SendStatement | None = None
     foreign_url: Callable[[], str | None] = lambda: None
     fetch_earnings: Callable[[], Awaitable[EarningsView]] | None = None
+    is_paused: Callable[[], bool] | None = None

@@ -7,13 +7,14 @@ tasks.
 
 from __future__ import annotations
 
+import os
 import random
 import signal
 import ssl
 import time
 import uuid
-from collections.abc import Callable, Iterable, Mapping
-from contextlib import AsyncExitStack
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping
+from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, cast
@@ -29,6 +30,8 @@ from swarm.crawler.parsing.parser_client import ParserProcess
 from swarm.errors import ConfigurationError
 from swarm.executors.base import Executor
 from swarm.executors.families import get_family
+from swarm.executors.registry import Executors
+from swarm.formatting.terminal import escape_line
 from swarm.net.certificates import trust_certificates
 from swarm.process.platform import boottime
 from swarm.protocol.identity import Identity
@@ -63,7 +66,7 @@ from swarm.worker.payee import Payee
 from swarm.worker.rendering import open_shared_browser
 from swarm.worker.resources import Resources
 from swarm.worker.root_peer import RootPeerWatch
-from swarm.worker.settings import WorkerSettings
+from swarm.worker.settings import PAUSE_FILE, WorkerSettings
 from swarm.worker.signing_key import keep_published
 from swarm.worker.site_check import SiteCheck
 from swarm.worker.statement import Statements
@@ -102,6 +105,7 @@ async def run(
     started: Callable[[], None] = lambda: None,
     parser_process: ParserProcess | None = None,
     reporter: StatusReporter | None = None,
+    on_joined: Callable[[], None] | None = None,
 ) -> None:
     """Join a swarm and process tasks until stopped.
 
@@ -115,6 +119,7 @@ async def run(
         started: called once the worker is running and handles stop requests.
         parser_process: a parser that the caller has already started.
         reporter: publishes the worker's status.
+        on_joined: if given, the worker calls it once it has joined, and returns without taking a task.
 
     Raises:
         ApiUnreachable: no root responded on the first start.
@@ -127,7 +132,7 @@ async def run(
     # No fsync, as in the journal: tasks lost in a power failure are executed again.
     blocks = BlockStore(identity.directory / BLOCKS_DIRECTORY, max_bytes=settings.max_disk_bytes, sync=False)
     async with (
-        open_executors(settings, link, executors, say=say) as kinds,
+        _open_allowed_executors(settings, link, executors, say=say) as kinds,
         open_journal(identity.directory / JOURNAL_FILE if settings.journal else None, clock=time.time) as journal,
         open_api_client(
             link,
@@ -144,6 +149,12 @@ async def run(
         open_shared_browser(settings, fetcher) as browser,
         trio.open_nursery() as notices,
     ):
+        if on_joined is not None:
+            await api.wait_joined()
+            say(f'Joined "{escape_line(api.settings.swarm.name)}" at {api.url}.')
+            on_joined()
+            blocks.close()
+            return
         if reporter is None or not reporter.is_shown:
             notices.start_soon(partial(print_joined, api, settings, identity, link_url=link.url, say=say))
         notices.start_soon(keep_published, identity, api)
@@ -168,6 +179,7 @@ async def run(
             fetch_earnings=api.fetch_earnings,
             get_session=api.get_login_session,
             browser=browser,
+            is_paused=partial(os.path.exists, identity.directory / PAUSE_FILE),
             network=NetworkCheck(
                 partial(
                     probe_host, Guard(allow_private=settings.allow_private, allow_unresolved=settings.allow_unresolved)
@@ -178,6 +190,23 @@ async def run(
         await work(settings, means, stops=stops, say=say, started=started, reporter=reporter)
         notices.cancel_scope.cancel()  # these may still be waiting for a root
     blocks.close()
+
+
+@asynccontextmanager
+async def _open_allowed_executors(
+    settings: WorkerSettings, link: JoinLink, extra: Mapping[str, Executor] | None, *, say: Callable[[str], None]
+) -> AsyncIterator[Executors]:
+    """Yield the worker's executors. If its owner refuses crawling, leave out all that can fetch."""
+    async with open_executors(settings, link, extra, say=say) as executors:
+        if settings.crawl:
+            yield executors
+            return
+        allowed = {kind: executors[kind] for kind in executors if not get_family(executors.get(kind)).can_fetch}
+        if not allowed:
+            raise ConfigurationError(
+                "--crawl off leaves this worker nothing to run", hint="offer functions with --tasks"
+            )
+        yield Executors({}, allowed)
 
 
 async def work(
@@ -282,7 +311,9 @@ async def work(
             if overdue:
                 apply(overdue)
 
-        duty, traffic = apply_owner_limits(settings, identity.directory, dispatch, stack, wall=wall)
+        duty, traffic = apply_owner_limits(
+            settings, identity.directory, dispatch, stack, wall=wall, is_paused=means.is_paused
+        )
         nursery.start_soon(duty.run)
         limiter = RequestLimiter(machine, executions, apply, clock=clock, traffic=traffic)
         nursery.start_soon(limiter.run)

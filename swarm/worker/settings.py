@@ -22,6 +22,8 @@ ROOT_PREFIX: Final = "SWARM_ROOT_"
 #: Less than the 10 s after which Docker kills a container that it is stopping.
 DEFAULT_GRACE_S: Final = 8.0
 DEFAULT_DATA: Final = Path("~/.local/share/task-swarm/worker")  # expanded when it is used
+#: The worker takes no tasks while this file is in its data directory.
+PAUSE_FILE: Final = "paused"
 MAX_SLOTS: Final = 256
 #: At a lower rate, a large page would outlast its lease.
 MIN_BYTES_PER_S: Final = 10_000
@@ -229,6 +231,11 @@ class WorkerSettings:
         option="min-reward",
         default=None,
         parse=amount_wei,
+    )
+    crawl: bool = setting(
+        "take tasks that can fetch web pages, including those of plugins; if off, run only functions",
+        default=True,
+        parse=switch,
     )
     render: bool = setting(
         "accept jobs that need a browser, which runs the sites' JavaScript on this machine", default=False, parse=switch

@@ -27,6 +27,7 @@ from swarm.protocol.identity import Identity, load_identity, lock_directory
 from swarm.protocol.signing import JoinLink, is_address, parse_join_link
 from swarm.web.agent import trusted_cas, user_agent
 from swarm.worker.disk_wait import retry_while_disk_is_full
+from swarm.worker.last_run import record_options
 from swarm.worker.p2p import check_peer_options
 from swarm.worker.run import run
 from swarm.worker.settings import WorkerSettings
@@ -47,10 +48,13 @@ def start(
     executors: Mapping[str, Executor] | None = None,
     parser_process: ParserProcess | None = None,
     show_status: Callable[[WorkerStatus], None] | None = None,
+    options: Mapping[str, str] | None = None,
+    on_joined: Callable[[], None] | None = None,
 ) -> None:
     """Run a worker in this process until it has drained after SIGINT or SIGTERM.
 
     ``show_status`` is called once per second. If it is given, the startup summary is not passed to ``say``.
+    ``record_options`` describes ``options``, and ``run`` describes ``on_joined``.
 
     Raises:
         SwarmError: the worker failed.
@@ -74,7 +78,14 @@ def start(
         try:
             trio.run(
                 lambda: _run(
-                    settings, join_link, identity, reporter, say=say, executors=executors, parser_process=parser_process
+                    settings,
+                    join_link,
+                    identity,
+                    reporter,
+                    say=say,
+                    executors=executors,
+                    parser_process=parser_process,
+                    on_joined=on_joined,
                 )
             )
         finally:
@@ -82,6 +93,8 @@ def start(
 
     with ExitStack() as stack:
         retry_while_disk_is_full(lambda: stack.enter_context(lock_directory(directory)), directory)
+        if options is not None:
+            record_options(directory, options)
         reporter = stack.enter_context(closing(StatusReporter(directory, show_status)))
         retry_while_disk_is_full(lambda: run_locked(reporter), directory)
 
@@ -106,6 +119,8 @@ def _validate_settings(settings: WorkerSettings) -> None:
     user_agent(settings.contact, role="worker")
     trusted_cas(settings.site_ca_file)
     check_peer_options(settings)
+    if settings.render and not settings.crawl:
+        raise ConfigurationError("--render cannot be used with --crawl off")
     if settings.render:
         from swarm.crawler.browser.pool import verify_browser
 
@@ -132,6 +147,7 @@ async def _run(
     say: Callable[[str], None],
     executors: Mapping[str, Executor] | None,
     parser_process: ParserProcess | None,
+    on_joined: Callable[[], None] | None,
 ) -> None:
     stop, stops = trio.open_memory_channel[signal.Signals | None](MAX_STOPS)
     working = trio.Event()
@@ -155,6 +171,7 @@ async def _run(
                     started=started,
                     parser_process=parser_process,
                     reporter=reporter,
+                    on_joined=on_joined,
                 )
                 nursery.cancel_scope.cancel()
         except BaseExceptionGroup as group:

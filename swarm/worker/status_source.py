@@ -130,6 +130,8 @@ class StatusSource:
         for rule, hosts in (("only contacts", settings.allow_hosts), ("never contacts", settings.deny_hosts)):
             if hosts:
                 yield f"It {rule} {', '.join(hosts)}."
+        if not settings.crawl:
+            yield "It runs only functions, and does not crawl."
         if settings.allow_private:
             yield "Tasks may reach this machine and private networks."
         elif settings.allow_unresolved and list_proxy_variables(os.environ):

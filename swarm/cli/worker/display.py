@@ -51,6 +51,7 @@ SENTENCES: Final[Sentences] = {
     "functions_restored": "The root gives this worker calls of all its functions again.",
     "joining_postponed": "Waiting {wait_s} s to join: {reason}",
     "key_not_taken": "The root rejected the saved key, so the worker is enrolling again: {reason}",
+    "options_missing": "This start lacks options of the last run: {options}",
     "outcome_refused": "The root rejected a result: {reason}",
     "own_network_suspected": "This machine's network seems to be down. Retrying in {wait_s} s.",
     "parser_died": "The parser exited while it read a page of {page_bytes} bytes.",

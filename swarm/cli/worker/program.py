@@ -6,9 +6,11 @@ trio and the cryptography libraries are imported only when the worker starts, to
 from __future__ import annotations
 
 import contextlib
+import copy
 import difflib
 import json
 import os
+import pkgutil
 import sys
 from collections.abc import Callable, Sequence
 from typing import Any, Final
@@ -16,10 +18,12 @@ from typing import Any, Final
 import click
 
 from swarm import __version__
+from swarm.cli.worker.options import data_option, describe_options
 from swarm.errors import ApiError, DirectoryLocked, SwarmError, UnreachableError
 from swarm.model import RefusalCode
 from swarm.process.command_line import Command, HelpSections, run, setting_option
 from swarm.process.fast_import import configure_process, import_lean
+from swarm.process.init import fork_if_init
 from swarm.process.settings import declared, load
 from swarm.worker.settings import ROOT_PREFIX, WorkerSettings
 
@@ -49,7 +53,25 @@ MONEY_COMMANDS: Final = {
     "withdraw": "Send this worker's ether to your wallet.",
 }
 
-COMMANDS: Final = {"status": "Show what this machine's worker is doing.", **MONEY_COMMANDS}
+COMMANDS: Final = {
+    "status": "Show what this machine's worker is doing.",
+    "pause": "Stop taking tasks.",
+    "resume": "Take tasks again.",
+    "install-service": "Run this worker in the background, also after a reboot.",
+    "remove-service": "Stop and remove that service.",
+    **MONEY_COMMANDS,
+}
+#: Each command's module is imported only to run it.
+_COMMAND_PATHS: Final = {
+    "status": "swarm.cli.worker.status:status",
+    "pause": "swarm.cli.worker.pause:pause",
+    "resume": "swarm.cli.worker.pause:resume",
+    "install-service": f"{__name__}:install_service",
+    "remove-service": f"{__name__}:remove_service",
+    **{name: f"swarm.cli.worker.money:{name}" for name in MONEY_COMMANDS},
+}
+#: The value of ``click.Context.obj`` for a worker of the local swarm, whose options no person chooses.
+_LOCAL: Final = "local"
 
 #: Options are identified by their ``WorkerSettings`` field names.
 OPTION_SECTIONS: Final[HelpSections] = {
@@ -70,6 +92,7 @@ OPTION_SECTIONS: Final[HelpSections] = {
     ),
     "Functions": ("accept_code", "code_senders", "grants", "sandbox", "tasks", "processes"),
     "Limits": (
+        "max_memory_bytes",
         "bandwidth_bytes_per_s",
         "monthly_traffic_bytes",
         "hours",
@@ -78,6 +101,7 @@ OPTION_SECTIONS: Final[HelpSections] = {
         "min_reward_wei",
     ),
     "Crawling": (
+        "crawl",
         "contact",
         "allow_private",
         "allow_unresolved",
@@ -122,6 +146,7 @@ def _with_settings(command: Callable[..., None]) -> Callable[..., None]:
         ("send rewards to your own wallet", "swarm-worker LINK --payout 0x71C7656EC7ab88b098defB751B7401B5f6d8976F"),
         ("run a second worker on this machine", "swarm-worker LINK --data ~/second-worker"),
         ("connect only to the root, not to peers", "swarm-worker LINK --p2p off"),
+        ("keep a worker running, also after a reboot", "swarm-worker install-service LINK --tasks words"),
         ("check on a running worker", "swarm-worker status"),
         ("show earnings", "swarm-worker wallet"),
     ],
@@ -146,6 +171,9 @@ def worker(link: str | None, discover: bool, **options: Any) -> None:
     if link is not None and (commands := difflib.get_close_matches(link, COMMANDS)):
         raise click.UsageError(f"{link} is not a join link; did you mean 'swarm-worker {commands[0]} [OPTIONS]'?")
     settings = load(WorkerSettings, options, os.environ, other_prefixes=(ROOT_PREFIX,))
+    described = None
+    if click.get_current_context().obj != _LOCAL:
+        described = describe_options(settings, options, os.environ)
     import_lean("httpx", "structlog", "swarm.worker.start")
     from swarm.cli.worker.display import WorkerDisplay, describe_worker_event
     from swarm.process.logs import configure, configure_screen
@@ -178,7 +206,48 @@ def worker(link: str | None, discover: bool, **options: Any) -> None:
         from swarm.cli.worker.link import last_swarm
 
         settings, link = last_swarm(settings, echo=say)
-    start(settings, link, say=say, parser_process=parser, show_status=show_status)
+    start(settings, link, say=say, parser_process=parser, show_status=show_status, options=described)
+
+
+def _hide(parameter: click.Parameter) -> click.Parameter:
+    hidden = copy.copy(parameter)
+    if isinstance(hidden, click.Option):
+        hidden.hidden = True
+    return hidden
+
+
+@click.command(
+    cls=Command,
+    params=[_hide(param) for param in worker.params if param.name not in ("discover", "version")],
+    examples=[
+        ("lend this machine", "swarm-worker install-service LINK --tasks words --max-memory 4GB"),
+        ("replace the service's options", "swarm-worker install-service --tasks words --crawl off"),
+    ],
+    context_settings={"help_option_names": ["-h", "--help"]},
+)
+def install_service(link: str | None, **options: Any) -> None:
+    """Join a swarm, and keep the worker running as a service of the current user, under systemd or launchd.
+
+    It takes the LINK and all the options that swarm-worker --help lists. The service runs in the current directory. To
+    change its options, run this command again with all of them.
+    """
+    from swarm.cli.worker import service
+
+    settings = load(WorkerSettings, options, os.environ, other_prefixes=(ROOT_PREFIX,))
+    service.install(settings, link, options, final_exit_codes=(EXIT_USAGE, EXIT_VERSION, EXIT_REVOKED, EXIT_LOCKED))
+
+
+@click.command(
+    cls=Command,
+    examples=[("stop lending this machine", "swarm-worker remove-service")],
+    context_settings={"help_option_names": ["-h", "--help"]},
+)
+@data_option
+def remove_service(**options: Any) -> None:
+    """Stop and remove the service that install-service created. The data directory is kept."""
+    from swarm.cli.worker import service
+
+    service.remove(load(WorkerSettings, options, os.environ, other_prefixes=(ROOT_PREFIX,)))
 
 
 def _echo_if_possible(line: str) -> None:
@@ -201,13 +270,13 @@ def exit_code(error: SwarmError) -> int:
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the program and return its exit code. ``arguments`` defaults to the process's arguments."""
     if arguments is None:
+        fork_if_init()
         configure_process()
     args = list(sys.argv[1:] if arguments is None else arguments)
     command, name = worker, "swarm-worker"
     if args and args[0] in COMMANDS:  # a link is a URL, so it cannot be mistaken for a command
-        from swarm.cli.worker import money, status
-
-        command, name = getattr(money if args[0] in MONEY_COMMANDS else status, args[0]), f"swarm-worker {args[0]}"
+        command = pkgutil.resolve_name(_COMMAND_PATHS[args[0]])
+        name = f"swarm-worker {args[0]}"
         args = args[1:]
     return run(command, args, program=name, explain=_explain)
 
@@ -215,7 +284,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 def run_as_child() -> int:
     """Run a worker of the local swarm. Its parent reads the error that stops it from an event in its log."""
     configure_process()
-    return run(worker, sys.argv[1:], program="swarm-worker", explain=_explain, on_error=_log_error)
+    return run(worker, sys.argv[1:], program="swarm-worker", explain=_explain, obj=_LOCAL, on_error=_log_error)
 
 
 def _explain(error: SwarmError) -> tuple[str | None, int]:

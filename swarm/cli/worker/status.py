@@ -9,10 +9,11 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from swarm.cli.worker.options import data_option
 from swarm.formatting.durations import age
 from swarm.formatting.terminal import fit
-from swarm.process.command_line import Command, setting_option
-from swarm.process.settings import declared, load
+from swarm.process.command_line import Command
+from swarm.process.settings import load
 from swarm.worker.settings import ROOT_PREFIX, WorkerSettings
 
 if TYPE_CHECKING:
@@ -31,7 +32,7 @@ EXIT_NOT_RUNNING: Final = 1
     ],
     context_settings={"help_option_names": ["-h", "--help"]},
 )
-@setting_option(next(setting for setting in declared(WorkerSettings) if setting.field == "data"))
+@data_option
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def status(as_json: bool, **options: Any) -> int:
     """Show this machine's worker: its pages, peers, traffic and earnings.

@@ -1,0 +1,55 @@
+"""The options that the commands of ``swarm-worker`` share."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from swarm.formatting import shell
+from swarm.process.command_line import setting_option
+from swarm.process.settings import Declared, declared, split_values
+from swarm.worker.settings import WorkerSettings
+
+__all__: list[str] = []
+
+data_option: Final = setting_option(next(setting for setting in declared(WorkerSettings) if setting.field == "data"))
+
+
+def list_arguments(setting: Declared, given: Mapping[str, Any], environment: Mapping[str, str]) -> list[str]:
+    """Return the arguments that repeat a setting, whether it came from the command line or the environment."""
+    value = given.get(setting.field)
+    if value is True:  # a flag without a value
+        return [f"--{setting.option}"]
+    if not value and setting.variable in environment:
+        value = environment[setting.variable]
+        if setting.many:
+            value = split_values(value)
+    texts = [value] if isinstance(value, str) else value or []
+    return [f"--{setting.option}={text}" for text in texts]
+
+
+def describe_options(
+    settings: WorkerSettings, given: Mapping[str, Any], environment: Mapping[str, str]
+) -> dict[str, str]:
+    """Return, by option, the text for a shell that would restore it at another start. Secrets are left out.
+
+    The text is empty if nothing would be lost without the option.
+    """
+    described = {}
+    for setting in declared(WorkerSettings):
+        arguments = list_arguments(setting, given, environment)
+        if not arguments:
+            continue
+        is_default = getattr(settings, setting.field) == setting.default
+        if is_default or setting.field in ("data", "payout", "log_level"):
+            described[setting.option] = ""
+        elif setting.secret:
+            described[setting.option] = f"--{setting.option}=…"
+        else:
+            described[setting.option] = shell.join(arguments)
+    return described
+
+
+def suggest_command(name: str, data: str | None) -> str:
+    """Return a command for the worker that the user has selected with ``--data``."""
+    return shell.join(["swarm-worker", name, *(() if data is None else ("--data", data))])

@@ -1,0 +1,161 @@
+"""The installation and removal of the service that runs a worker for the current user."""
+
+from __future__ import annotations
+
+import fnmatch
+import hashlib
+import math
+import os
+import sys
+import threading
+import time
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Any, Final
+
+import click
+
+from swarm.cli.worker.display import describe_worker_event
+from swarm.cli.worker.link import last_swarm
+from swarm.cli.worker.options import describe_options, list_arguments, suggest_command
+from swarm.errors import ConfigurationError
+from swarm.functions.resources import GPU_VARIABLE, THREAD_VARIABLES
+from swarm.process.logs import configure, configure_screen
+from swarm.process.screen import open_screen
+from swarm.process.services import POLL_INTERVAL_S, Service, Supervisor, choose_supervisor
+from swarm.process.settings import ENVIRONMENT_PREFIX, declared, load
+from swarm.protocol.identity import is_locked, write_private
+from swarm.worker.settings import DEFAULT_GRACE_S, WorkerSettings
+from swarm.worker.start import start
+
+__all__: list[str] = []
+
+#: A service does not inherit the shell's environment. These variables change what a worker finds or may use.
+KEPT_VARIABLES: Final = (
+    *("PATH", "PYTHONPATH", "LD_LIBRARY_PATH", "XDG_*_HOME", "TZ", "UV_*"),
+    *("*_PROXY", "*_proxy", "SSL_CERT_FILE", "SSL_CERT_DIR"),
+    GPU_VARIABLE,
+    *THREAD_VARIABLES,
+)
+#: The time that a worker gets to exit after its grace period.
+EXIT_TIMEOUT_S: Final = 20
+#: The time in which a started worker locks its data directory, which it does before it imports any modules.
+LOCK_TIMEOUT_S: Final = 60.0
+
+
+def install(
+    settings: WorkerSettings, link: str | None, given: Mapping[str, Any], final_exit_codes: Sequence[int]
+) -> None:
+    """Join the swarm, and install or replace the service.
+
+    Joining first shows any error in the terminal, and uses up the invite, which therefore is not saved anywhere.
+    """
+    directory = settings.data.expanduser().resolve()
+    service = build_service(settings, given, os.environ, final_exit_codes)
+    supervisor = _find_supervisor(directory)
+    supervisor.check_available()
+    is_replaced = supervisor.path.exists()
+    if is_replaced:
+        click.echo("Stopping the installed service…")
+        supervisor.disable()
+    try:
+        _join(settings, link, given)
+    except BaseException:
+        if is_replaced:
+            click.echo("Restarting the installed service, which is unchanged…")
+            supervisor.enable()
+        raise
+    click.echo("Starting the service…")
+    supervisor.path.parent.mkdir(parents=True, exist_ok=True)
+    write_private(supervisor.path, supervisor.render(service))  # its variables can hold passwords
+    try:
+        supervisor.enable()
+        _wait_until_locked(directory, supervisor)
+    except BaseException:
+        _uninstall(supervisor)
+        click.echo("The service did not start, and was removed.")
+        raise
+    click.echo(f"The worker is running as a service: {supervisor.path}")
+    click.echo(supervisor.describe_start())
+    click.echo(f"  status     {suggest_command('status', given['data'])}")
+    click.echo(f"  log        {supervisor.log_command}")
+    click.echo(f"  remove     {suggest_command('remove-service', given['data'])}")
+
+
+def remove(settings: WorkerSettings) -> None:
+    directory = settings.data.expanduser().resolve()
+    supervisor = _find_supervisor(directory)
+    if not supervisor.path.exists():
+        raise ConfigurationError(
+            f"no service is installed for the worker in {directory}", hint="if you installed it with --data, pass that"
+        )
+    _uninstall(supervisor)
+    click.echo(f"Removed the service. The worker's keys and earnings remain in {directory}")
+
+
+def build_service(
+    settings: WorkerSettings, given: Mapping[str, Any], environment: Mapping[str, str], final_exit_codes: Sequence[int]
+) -> Service:
+    """Describe a worker that rejoins its swarm with the same options, in the current directory."""
+    command = [sys.executable, "-P", "-m", "swarm.cli.worker", f"--data={settings.data.expanduser().resolve()}"]
+    variables = {
+        name: value
+        for name, value in environment.items()
+        if name.isidentifier()
+        and not name.startswith(ENVIRONMENT_PREFIX)
+        and any(fnmatch.fnmatchcase(name, pattern) for pattern in KEPT_VARIABLES)
+    }
+    for setting in declared(WorkerSettings):
+        arguments = list_arguments(setting, given, environment)
+        if setting.secret and arguments:  # other users can list a process's arguments
+            variables[setting.variable] = ",".join(argument.partition("=")[2] for argument in arguments)
+        elif setting.field != "data":
+            command += arguments
+    grace_s = DEFAULT_GRACE_S if settings.grace_s is None else settings.grace_s
+    return Service(
+        description="Task swarm: worker",
+        command=tuple(command),
+        directory=Path.cwd(),
+        environment=variables,
+        stop_timeout_s=math.ceil(grace_s) + EXIT_TIMEOUT_S,
+        final_exit_codes=tuple(final_exit_codes),
+    )
+
+
+def _find_supervisor(directory: Path) -> Supervisor:
+    """Each data directory has its own service. That of the default one has the plain name."""
+    environment = {"XDG_DATA_HOME": os.environ.get("XDG_DATA_HOME", "")}
+    if directory == load(WorkerSettings, {}, environment).data.expanduser().resolve():
+        return choose_supervisor("swarm-worker")
+    return choose_supervisor(f"swarm-worker-{hashlib.sha256(os.fsencode(directory)).hexdigest()[:8]}")
+
+
+def _join(settings: WorkerSettings, link: str | None, given: Mapping[str, Any]) -> None:
+    options = describe_options(settings, given, os.environ)
+    if link is None:
+        settings, link = last_swarm(settings, echo=lambda _: None)
+    elif link == "-":
+        link = sys.stdin.readline()
+    has_joined = threading.Event()
+    with open_screen(sys.stdout) as screen:
+        if screen is None:
+            configure(level="warning")
+        else:
+            configure_screen(screen, describe_worker_event, level=settings.log_level)
+        start(settings, link, say=click.echo, options=options, on_joined=has_joined.set)
+    if not has_joined.is_set():  # a signal stopped it
+        raise click.Abort
+
+
+def _wait_until_locked(directory: Path, supervisor: Supervisor) -> None:
+    deadline = time.monotonic() + LOCK_TIMEOUT_S
+    while not is_locked(directory):
+        if time.monotonic() > deadline:
+            raise ConfigurationError("the worker did not start", hint=f"for the cause, run: {supervisor.log_command}")
+        time.sleep(POLL_INTERVAL_S)
+
+
+def _uninstall(supervisor: Supervisor) -> None:
+    supervisor.disable()
+    supervisor.path.unlink()
+    supervisor.forget()

@@ -1,0 +1,40 @@
+"""The options of a worker's last run. They are not applied again, so a start that lacks some gets a warning."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Final
+
+import msgspec
+import structlog
+
+from swarm.protocol.identity import write_private
+
+__all__: list[str] = []
+
+OPTIONS_FILE: Final = "options.json"
+
+log = structlog.get_logger()
+
+
+def record_options(directory: Path, options: Mapping[str, str]) -> None:
+    """Warn about the last run's options that are missing now, and save these for the next start.
+
+    Args:
+        directory: The locked data directory.
+        options: The text that restores each given option, or an empty string if it does not need restoring.
+    """
+    path = directory / OPTIONS_FILE
+    try:
+        previous = msgspec.json.decode(path.read_bytes(), type=dict[str, str])
+    except (OSError, ValueError):  # the first start, or a damaged file
+        previous = {}
+    missing = [text for option, text in previous.items() if text and option not in options]
+    if missing:
+        todo = "options are not saved between runs; if you still want these, pass them again"
+        log.warning("options_missing", options=" ".join(missing), todo=todo)
+    if options != previous:
+        with contextlib.suppress(OSError):  # a full disk is reported elsewhere
+            write_private(path, msgspec.json.encode(options))
