@@ -9,7 +9,7 @@ seconds, outside the request path. Counts cover the events that any root has com
 from __future__ import annotations
 
 import asyncio
-from collections import defaultdict
+from collections import defaultdict, deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Final
 
@@ -29,6 +29,7 @@ from rendezvous.policy.alarms import (
     check_success,
 )
 from rendezvous.policy.replication import find_failover_risk
+from swarm.content.calls import CODE_KIND, KIND_PREFIX
 from swarm.errors import SwarmError
 from swarm.model import Reason, RefusalCode, Transition
 from swarm.protocol.alerts import UNSAFE_REPLICATION
@@ -85,6 +86,8 @@ CLUSTER_WIDE_ALERTS: Final = frozenset(
     }
     | {SCHEDULE_FAILED, DELIVERY_FAILED, DELIVERY_INCOMPLETE, RECOVERY_WAITS, RECOVERY_EXCESS, RECOVERY_UNKNOWN}
 )
+#: At most this many errors of sent code are counted per check, because each needs its task's spec.
+_MAX_CODE_ERRORS: Final = 500
 #: The transitions that end an attempt without a result.
 _FAILED: Final = frozenset({Transition.RETRY, Transition.FAIL, Transition.EXPIRE_LEASE})
 #: The description and hint of each alert that is raised when a count reaches its threshold.
@@ -192,6 +195,7 @@ class AlertMonitor:
         self._failed: Final = Tally()
         #: Counts per alert code and subject.
         self._tallies: Final = {code: Tally() for code in _THRESHOLD_ALERTS}
+        self._code_errors: Final[deque[LedgerEvent]] = deque(maxlen=_MAX_CODE_ERRORS)
         #: The current error of each intake that cannot read its queue.
         self._intake_errors: Final[dict[str, str]] = {}
 
@@ -202,7 +206,7 @@ class AlertMonitor:
                 if event.worker is not None:
                     self._succeeded.add(event.worker.address, at=event.at)
             elif event.move in _FAILED and event.reason == Reason.EXECUTOR_ERROR:
-                self._tallies[EXECUTOR_ERRORS].add(event.kind, at=event.at)  # every worker would have failed
+                self._count_executor_error(event)  # every worker would have failed
             elif event.move in _FAILED and event.host == NO_HOST and event.reason != Reason.WORKER_LOST:
                 continue  # the task's own code failed, so neither a site nor the worker is at fault
             elif event.move in _FAILED:
@@ -214,6 +218,23 @@ class AlertMonitor:
                     self._tallies[BLOCKED].add(event.host, at=event.at)
             elif event.move is Transition.EXPIRE:
                 self._tallies[EXPIRED].add("", at=event.at)
+
+    def _count_executor_error(self, event: LedgerEvent) -> None:
+        if event.kind == CODE_KIND:
+            self._code_errors.append(event)
+        else:
+            self._tallies[EXECUTOR_ERRORS].add(event.kind, at=event.at)
+
+    async def count_code_errors(self) -> None:
+        """Count the recent errors of sent code by function. Only the tasks' specs have the names."""
+        events = list(self._code_errors)
+        self._code_errors.clear()
+        if not events:
+            return
+        functions = await self._ledger.read(lambda reader: reader.name_sent_functions({one.task for one in events}))
+        for event in events:
+            if event.task in functions:  # unless its job has been deleted
+                self._tallies[EXECUTOR_ERRORS].add(KIND_PREFIX + functions[event.task], at=event.at)
 
     def count_dead(self, subject: str, messages: int) -> None:
         """Count an intake's dead letters. ``subject`` gives the name and location of its queue."""
@@ -230,6 +251,7 @@ class AlertMonitor:
         """Evaluate the rules periodically until cancelled."""
         while True:
             try:
+                await self.count_code_errors()
                 ready_since = await self._ledger.read(lambda reader: reader.oldest_ready_since())
             except SwarmError as exc:  # the outage has its own alert, and the other rules do not need the ledger
                 log.debug("queue_age_unknown", error=str(exc))

@@ -72,7 +72,7 @@ def deny_sender(settings: RootSettings, name: str, why: str) -> None:
     find_data_directory(settings)
     if not apply(settings, DenyCode(owner=name, who=OPERATOR, why=why)):
         raise ConfigurationError(f"{name} is not among those who may send code", hint="see swarm-root code list")
-    print_text(f"{name} may no longer send code")
+    print_text(f"{name} may no longer send code; unfinished calls with such code will fail")
 
 
 @code.command(name="list", examples=[("list who may send code", "swarm-root code list")])

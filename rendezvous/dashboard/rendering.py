@@ -19,7 +19,7 @@ import orjson
 from rendezvous.fleet.registry import count_busy_slots
 from rendezvous.ledger.readers.hosts import MAX_COUNT
 from swarm._compat.stored_text import remove_url
-from swarm.content.calls import list_functions
+from swarm.content.calls import describe_senders, list_functions, read_bundle
 from swarm.content.task_names import is_call_task, measure_elapsed_s, name_task, read_error
 from swarm.eth.amounts import format_eth, show_wei
 from swarm.formatting.counts import format_counts
@@ -55,6 +55,7 @@ def _environment() -> Environment:
     environment.filters |= {"task_name": name_task, "run_time": format_run_time, "functions": list_functions}
     environment.tests["call"] = is_call_task
     environment.globals |= {"read_error": read_error, "measure_elapsed_s": measure_elapsed_s}
+    environment.globals |= {"describe_senders": describe_senders, "read_bundle": read_bundle}
     environment.globals["format_counts"] = format_counts
     environment.globals["count_busy_slots"] = count_busy_slots
     return environment

@@ -10,6 +10,7 @@ from typing import Final
 
 from rendezvous.ledger.admin import unpark
 from rendezvous.ledger.cluster.timekeeper import confirmed_time
+from rendezvous.ledger.code_senders import fail_denied_tasks
 from rendezvous.ledger.crawler.operations import revisit_previous_pages
 from rendezvous.ledger.db.counters import TERM
 from rendezvous.ledger.db.writer import Sql
@@ -106,6 +107,7 @@ def sweep(tx: Transaction, *, reaps: bool = True) -> float:
         reconsider_passed_over(tx, row)
         tx.hosts.place_now(row)
     has_more = unpark(tx)
+    has_more |= fail_denied_tasks(tx)
     tx.write()
     delete_finished_secrets(tx)  # before the next step adds tasks that the job counts don't include yet
     if tx.db.rows(INCREMENTAL_CRAWL):

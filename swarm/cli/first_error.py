@@ -10,6 +10,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from swarm._compat.stored_text import split_traceback
+from swarm.content.task_names import name_any_task
 from swarm.errors import SwarmError
 from swarm.formatting.terminal import escape_line, fit
 from swarm.model import Reason, Status
@@ -48,4 +49,5 @@ class FirstError:
 def _describe(task: TaskView) -> str:
     error, frames = split_traceback(task.detail or "")
     lines = [*frames, error, f"for details: swarm show {task.id}"]
-    return "\n  ".join([f"warning: a task of kind {task.kind} failed, and will be retried", *map(escape_line, lines)])
+    name = name_any_task(task.kind, task.spec)
+    return "\n  ".join([f"warning: {name} failed, and will be retried", *map(escape_line, lines)])

@@ -11,8 +11,8 @@ from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Iterable, Mapping
-from typing import Final
+from collections.abc import Container, Iterable, Mapping
+from typing import Any, Final
 
 import msgspec
 
@@ -29,6 +29,8 @@ LOCAL_KIND: Final = KIND_PREFIX + "local"
 CODE_KIND: Final = KIND_PREFIX + "code"
 #: A worker with such labels accepts code only from the requesters that they name.
 SENDER_LABEL_PREFIX: Final = "code-from:"
+#: How screens describe the senders that a worker without such labels accepts.
+ANY_SENDER: Final = "any allowed requester"
 #: The names of the module that a program runs. ``multiprocessing`` uses the second one in its children.
 MAIN_NAMES: Final = ("__main__", "__mp_main__")
 #: The key of the return value in a result's record.
@@ -150,10 +152,43 @@ def is_call(kind: str, *, has_urls: bool) -> bool:
 
 def accepts_sender(labels: Iterable[str], requester: str | None) -> bool:
     """Return whether a worker that offers ``CODE_KIND``, and has these labels, accepts a requester's code."""
-    names = {label.removeprefix(SENDER_LABEL_PREFIX) for label in labels if label.startswith(SENDER_LABEL_PREFIX)}
+    names = list_senders(labels)
     return requester is not None and (not names or requester in names)
+
+
+def list_senders(labels: Iterable[str]) -> list[str]:
+    """Return the requesters to which a worker's labels limit sent code. There are none if it has no such limit."""
+    return sorted(
+        {label.removeprefix(SENDER_LABEL_PREFIX) for label in labels if label.startswith(SENDER_LABEL_PREFIX)}
+    )
+
+
+def describe_senders(kinds: Container[str], labels: Iterable[str]) -> str | None:
+    """Return the words that complete "accepts code from" for a worker, or None if it accepts none."""
+    if CODE_KIND not in kinds:
+        return None
+    return ", ".join(list_senders(labels)) or ANY_SENDER
 
 
 def list_functions(kinds: Mapping[str, str]) -> dict[str, str]:
     """Return the version of each function among a worker's task kinds. Long names are as in ``name_kind``."""
-    return {kind.removeprefix(KIND_PREFIX): kinds[kind] for kind in sorted(kinds) if kind.startswith(KIND_PREFIX)}
+    offered = sorted(kind for kind in kinds if kind.startswith(KIND_PREFIX) and kind != CODE_KIND)
+    return {kind.removeprefix(KIND_PREFIX): kinds[kind] for kind in offered}
+
+
+def name_function(kind: str, spec: Mapping[str, Any]) -> str:
+    """Return the name of a call's function as in ``list_functions``. The kind does not have it if the code is sent."""
+    function = spec.get("function")
+    if kind == CODE_KIND and isinstance(function, str):
+        kind = name_kind(function)
+    return kind.removeprefix(KIND_PREFIX)
+
+
+def read_bundle(kind: str, spec: Mapping[str, Any]) -> str | None:
+    """Return the CID of the code that a task brings, or None if it brings none or its spec is invalid."""
+    if kind != CODE_KIND:
+        return None
+    try:
+        return msgspec.convert(spec.get("code"), SentCode).bundle.cid
+    except msgspec.ValidationError:
+        return None

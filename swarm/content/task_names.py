@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from swarm._compat.stored_text import split_exception, split_traceback
 from swarm.content.call_text import format_call
-from swarm.content.calls import NUMBER_KEY, is_call
+from swarm.content.calls import CODE_KIND, NUMBER_KEY, is_call, name_function
 from swarm.formatting.ids import shorten_id
 from swarm.model import Reason, Status
 from swarm.wire import NewTask, TaskView
@@ -28,7 +28,7 @@ class TaskNaming:
         return f"{task.kind} ({self.name_result(task.id, task.urls, task.meta)})"
 
     def name_new_task(self, task: NewTask) -> str:
-        return f"a task of kind {task.kind}"
+        return name_any_task(task.kind, task.spec)
 
     def describe_subject(self, task: TaskView) -> tuple[str, str]:
         """Return the label and the text of the line that says what a task works on."""
@@ -103,6 +103,13 @@ def name_result(task: str, urls: Sequence[str], meta: Mapping[str, Any]) -> str:
 def name_task(task: TaskView) -> str:
     """Name a task, as in ``fit(3, k=2)`` or ``noop (task 7f3a9c1e)``."""
     return get_naming(task.urls, task.meta, task.kind).name_task(task)
+
+
+def name_any_task(kind: str, spec: Mapping[str, Any]) -> str:
+    """Name a task by its kind, or by its function if it brings its code."""
+    if kind == CODE_KIND:
+        return f"a call of {name_function(kind, spec)}"
+    return f"a task of kind {kind}"
 
 
 def is_call_task(task: TaskView) -> bool:

@@ -64,6 +64,8 @@ class CallSummary(Response, frozen=True, kw_only=True):
     errors: tuple[CallError, ...] = ()
     #: One sentence for each part of a large job that the summary leaves out.
     omissions: tuple[str, ...] = ()
+    #: The CID of each version of the code that the calls bring, newest first.
+    bundles: tuple[str, ...] = ()
 
 
 class SearchMatch(Response, frozen=True, kw_only=True):

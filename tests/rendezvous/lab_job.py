@@ -2,8 +2,11 @@
 
 from typing import NamedTuple
 
+from rendezvous.ledger.code_senders import AllowCode
 from swarm.content.call_reports import Raised, encode_report
-from swarm.content.calls import Call
+from swarm.content.calls import CODE_KIND, Call, Location, SentCode
+from swarm.content.cid import raw_cid
+from swarm.content.manifest import ContentRef
 from swarm.wire import Hello
 from swarm.wire.workers import Resources
 from tests.rendezvous.api_harness import ApiHarness, Caller, Worker
@@ -11,6 +14,7 @@ from tests.rendezvous.api_harness import ApiHarness, Caller, Worker
 KIND = "fn.lab.fit"
 MARKUP = "<img src=x>\x1b[2J"
 BROKEN = "cellar <b>"
+BUNDLE = raw_cid(b"bundle")
 
 
 class Lab(NamedTuple):
@@ -40,3 +44,19 @@ async def start_lab(api: ApiHarness) -> Lab:
     busy = await api.worker("busy")
     await busy.poll(want=2, hello=build_hello("attic", "2"))
     return Lab(submitted["job"], [task["id"] for task in submitted["tasks"]], carol, broken)
+
+
+def build_sent_call(bundle: str) -> dict[str, object]:
+    code = SentCode(bundle=ContentRef(bundle, 1), location=Location("lab", "fit"))
+    return {"kind": CODE_KIND, "spec": Call(function="lab.fit", number=0, arguments="[[1],{}]", code=code)}
+
+
+async def start_sent_code(api: ApiHarness) -> tuple[str, str]:
+    """Start two workers that accept code, and submit a call that brings ``BUNDLE``. Return its job and task."""
+    await api.server.ledger.call(AllowCode(owner="operator", who="operator"))
+    for name, labels in (("lent", ()), ("choosy", ("code-from:carol", f"code-from:{MARKUP}"))):
+        fields = {"name": name, "labels": labels, "resources": Resources(cores=2), "has_optional_urls": True}
+        worker = await api.worker(name)
+        await worker.poll(hello=Hello(version="0.3.0", kinds={CODE_KIND: "1"}, slots=256, **fields))
+    submitted = (await api.operator.post("/v1/tasks", {"tasks": [build_sent_call(BUNDLE)]})).data
+    return submitted["job"], submitted["tasks"][0]["id"]

@@ -8,7 +8,7 @@ from anyio.from_thread import start_blocking_portal
 from swarm.client import Client
 from swarm.wire import encode
 from tests.rendezvous.api_harness import running_api
-from tests.rendezvous.lab_job import BROKEN, start_lab
+from tests.rendezvous.lab_job import BROKEN, BUNDLE, start_lab, start_sent_code
 from tests.terminal import COLUMNS, read_screen
 
 SWARM = (sys.executable, "-c", "from swarm.cli.swarm import main; main()")
@@ -99,3 +99,18 @@ def test_worker_can_be_revoked_by_name(stage, tmp_path):
     assert lines[0] == f"revoked the worker {lab.broken.address}"
     with Client(api.url, api.operator.key) as client:
         assert [worker["name"] for worker in client.workers()] == ["attic"]
+
+
+def test_screens_show_who_accepts_code_and_which_code_was_sent(tmp_path):
+    escaped = r"<img src=x>\u001b[2J"
+    with start_blocking_portal() as portal, portal.wrap_async_context_manager(running_api(tmp_path)) as api:
+        job, task = portal.call(start_sent_code, api)
+
+        status = show(api.operator, "status")
+        assert "sent code accepted from any allowed requester by 1 worker" in status
+        assert {"accepted from carol by 1 worker", f"accepted from {escaped} by 1 worker"} <= set(status)
+        assert not any(line.startswith("functions") for line in status)
+        workers = show(api.operator, "workers")
+        assert workers[-2:] == [f"choosy {escaped}, carol", "lent any allowed requester"]
+        assert f"code {BUNDLE}" in show(api.operator, "show", job)
+        assert {"function lab.fit", f"code {BUNDLE}"} <= set(show(api.operator, "show", task))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence, Set
+from collections.abc import Callable, Iterable, Mapping, Sequence, Set
 from typing import Final
 
 import msgspec
@@ -15,15 +15,19 @@ from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.ops import DoneItem, Submit
 from rendezvous.ledger.readers.workers import CheckedTask
 from rendezvous.ledger.state.live_workers import LIVE_S
+from rendezvous.policy.eligibility import WorkerFacts, check_sender
 from rendezvous.policy.families import CALL, choose_rules
 from rendezvous.policy.spot_checks import MAX_WORKERS, refetch_rate
 from rendezvous.store import RootStore
 from rendezvous.store.call_results import UNREADABLE, compute_digest
-from swarm.content.calls import KIND_PREFIX
+from swarm.content.calls import name_function
 from swarm.model import Refusal, RefusalCode, TaskId
 from swarm.wire import Submission
 
 __all__: list[str] = []
+
+#: The kind and owner of calls, which decide the workers that can run them.
+_Group = tuple[str, str | None]
 
 AWAITS_WORKERS: Final = Refusal(
     RefusalCode.RATE_LIMITED, "the root has restarted and is waiting for other workers; report this result again", 1.0
@@ -44,9 +48,10 @@ class CallFamily(PluginFamily):
             return op
         for task in op.tasks:
             if choose_rules(task.kind, task.urls) is CALL and task.spec.get("is_deterministic") is not True:
+                name = name_function(task.kind, task.spec)
                 return Refusal(
                     RefusalCode.BAD_REQUEST,
-                    f"spot checks compare results exactly, but {task.kind.removeprefix(KIND_PREFIX)} is not declared "
+                    f"spot checks compare results exactly, but {name} is not declared "
                     "deterministic: use @swarm.task(deterministic=True), or a job without spot checks",
                 )
         return op
@@ -69,30 +74,40 @@ class CallSampler:
         self, reported: Sequence[DoneItem | Refusal], calls: Mapping[TaskId, CheckedTask], passed: int
     ) -> list[DoneItem | Refusal]:
         """Attach a digest to each result that is to be compared, given the worker's number of passed checks."""
-        incomplete = await self._list_kinds_awaiting_workers({call.kind for call in calls.values()})
+        incomplete = await self._list_awaiting_workers({(call.kind, call.owner) for call in calls.values()})
         return [await self._sample_one(item, calls, passed, incomplete) for item in reported]
 
-    async def _list_kinds_awaiting_workers(self, kinds: Set[str]) -> Set[str]:
-        """Return the kinds that have too few workers to settle a dispute, because some have yet to reconnect."""
-        if not kinds or self._clock() - self._started_at > LIVE_S:
+    async def _list_awaiting_workers(self, groups: Set[_Group]) -> Set[_Group]:
+        """Return the groups that have too few workers to settle a dispute, because some have yet to reconnect."""
+        if not groups or self._clock() - self._started_at > LIVE_S:
             return set()
-        live = {worker.ref: worker.facts.kinds for worker in self._fleet.live() if not worker.facts.needs_urls}
-        scarce = {kind for kind in kinds if sum(kind in offered for offered in live.values()) < MAX_WORKERS}
+        live = {worker.ref: worker.facts for worker in self._fleet.live() if not worker.facts.needs_urls}
+        scarce = {group for group in groups if _count_workers(group, live.values()) < MAX_WORKERS}
         if not scarce:
             return scarce
         saved = await self._ledger.read(lambda reader: reader.workers(), brief=True)
-        hellos = (orjson.loads(seen.hello or "{}") for seen in saved if seen.worker not in live)
-        return scarce & {kind for hello in hellos for kind in hello.get("kinds", ())}
+        absent = [_read_facts(seen.hello) for seen in saved if seen.worker not in live]
+        return {group for group in scarce if _count_workers(group, absent)}
 
     async def _sample_one(
-        self, item: DoneItem | Refusal, calls: Mapping[TaskId, CheckedTask], passed: int, incomplete: Set[str]
+        self, item: DoneItem | Refusal, calls: Mapping[TaskId, CheckedTask], passed: int, incomplete: Set[_Group]
     ) -> DoneItem | Refusal:
         if isinstance(item, Refusal) or item.call_record is None or item.task not in calls:
             return item
-        if calls[item.task].kind in incomplete:  # before sampling, or a retry would be another chance to escape it
-            return AWAITS_WORKERS
         call = calls[item.task]
+        if (call.kind, call.owner) in incomplete:  # before sampling, or a retry would be another chance to escape it
+            return AWAITS_WORKERS
         if not (call.previous or call.has_failed) and self._chance() >= refetch_rate(passed):
             return item
         digest = await compute_digest(self._store, item)
         return UNREADABLE if digest is None else msgspec.structs.replace(item, call_digest=digest)
+
+
+def _read_facts(saved_hello: str | None) -> WorkerFacts:
+    hello = orjson.loads(saved_hello or "{}")
+    return WorkerFacts(kinds=frozenset(hello.get("kinds", ())), labels=frozenset(hello.get("labels", ())))
+
+
+def _count_workers(group: _Group, workers: Iterable[WorkerFacts]) -> int:
+    kind, owner = group
+    return sum(kind in facts.kinds and check_sender(kind, owner, facts) is None for facts in workers)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from functools import partial
+from itertools import chain
 from typing import Any, Final
 
 import msgspec
@@ -22,7 +23,7 @@ from rendezvous.fleet.cores import Cores
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.reader import LedgerReader
 from swarm import __version__
-from swarm.content.calls import list_functions
+from swarm.content.calls import CODE_KIND, list_functions, list_senders
 from swarm.model import Refusal, RefusalCode, Status
 from swarm.protocol.poll import Stats
 from swarm.protocol.readiness import LEDGER_TIME_HEADER
@@ -75,6 +76,10 @@ class StatusView(Response, frozen=True):
     active_calls: int = 0
     #: The number of live workers that offer each version of each function.
     functions: dict[str, dict[str, int]] = msgspec.field(default_factory=dict)
+    #: The number of live workers that accept code from any requester that may send it.
+    code_workers: int = 0
+    #: The number of live workers that accept code only from named requesters, for each of those names.
+    code_workers_by_sender: dict[str, int] = msgspec.field(default_factory=dict)
 
 
 class WebhookTestView(Response, frozen=True):
@@ -114,6 +119,7 @@ async def status(server: ApiServer, call: Call) -> StatusView:
     peer, capacity = server.publisher.peer(), await server.store.capacity()
     cores = await read_cores(server)
     total_cores = sum_cores(server, cores)
+    senders = _list_accepted_senders(server)
     return StatusView(
         name=server.publisher.charter.name,
         version=__version__,
@@ -125,6 +131,8 @@ async def status(server: ApiServer, call: Call) -> StatusView:
         busy_cores=total_cores.busy or 0,
         active_calls=total_cores.calls,
         functions=_count_functions(server),
+        code_workers=senders.count([]),
+        code_workers_by_sender=dict(Counter(chain.from_iterable(senders)).most_common()),
         slots=slots.total,
         free_slots=slots.free,
         sessions=len(server.sessions),
@@ -188,6 +196,11 @@ def _count_functions(server: ApiServer) -> dict[str, dict[str, int]]:
         for name, version in list_functions(worker.hello.task_kinds if worker.hello else {}).items():
             counts.setdefault(name, Counter())[version] += 1
     return {name: dict(counts[name].most_common()) for name in sorted(counts)}
+
+
+def _list_accepted_senders(server: ApiServer) -> list[list[str]]:
+    """Return the senders that each live worker with ``--accept-code`` is limited to, if any."""
+    return [list_senders(worker.facts.labels) for worker in server.fleet.live() if CODE_KIND in worker.facts.kinds]
 
 
 def _count_worker_states(server: ApiServer, cores: Mapping[WorkerRef, Cores]) -> dict[str, int]:

@@ -25,6 +25,7 @@ from swarm.wire.summaries import CallError, CallSummary, RunTimes, SlowCall, Wor
 __all__: list[str] = []
 
 MAX_ERRORS: Final = 20
+MAX_BUNDLES: Final = 10
 
 
 async def call_summary(server: ApiServer, call: Call) -> CallSummary | Refusal:
@@ -64,6 +65,10 @@ def summarize_calls(
     workers = [_summarize_worker(ref, _name_worker(ref, names), own) for ref, own in by_worker.items()]
     errors = group_errors(reader, [*attempts.older_failures, *attempts.recent], names)
     calls = len({attempt.task for attempt in attempts.recent})
+    omissions = list(_list_omissions(job, attempts, calls, errors))
+    bundles = reader.list_bundles(job.id, limit=MAX_BUNDLES + 1)
+    if len(bundles) > MAX_BUNDLES:
+        omissions.append(f"Only the latest {MAX_BUNDLES} versions of the code are listed.")
     return CallSummary(
         calls=calls,
         run_times=_measure_run_times(attempts.recent),
@@ -79,7 +84,8 @@ def summarize_calls(
             for attempt in attempts.slowest
         ),
         errors=errors,
-        omissions=tuple(_list_omissions(job, attempts, calls, errors)),
+        omissions=tuple(omissions),
+        bundles=tuple(bundles[:MAX_BUNDLES]),
     )
 
 

@@ -353,7 +353,8 @@ def _worker_warnings(server: ApiServer, submission: Submission, owner: str) -> I
 def _describe_missing_worker(server: ApiServer, kind: str, requires: Requires, owner: str) -> str:
     if server.fleet.anyone_fits(kind, Requires(), owner=owner):
         requirements = encode(requires).decode()
-        return f"no live worker meets the requirements of a {kind} task ({requirements}); it will wait for one"
+        subject = "a call with sent code" if kind == CODE_KIND else f"a {kind} task"
+        return f"no live worker meets the requirements of {subject} ({requirements}); it will wait for one"
     if kind == CODE_KIND:
         return f"no live worker accepts code from {owner}; the calls will wait until one joins with --accept-code"
     return f"no live worker runs {kind} tasks; they will wait until one joins"

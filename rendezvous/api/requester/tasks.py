@@ -23,8 +23,9 @@ from rendezvous.ledger.models.ops import Cancel, ChangeRules, Replay
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.ledger.readers.jobs import slowest_s
 from rendezvous.ledger.tasks.explain import MAX_COUNTED, Competition
-from rendezvous.policy.eligibility import NOT_TRUSTED
+from rendezvous.policy.eligibility import ACCEPTS_NO_CODE, NOT_TRUSTED, OTHER_SENDERS
 from rendezvous.policy.pauses import check_paused, pauses_of
+from swarm.content.calls import CODE_KIND
 from swarm.formatting.counts import number_of
 from swarm.formatting.forecast import Forecast
 from swarm.model import TERMINAL, JobId, Refusal, RefusalCode, Status, TaskId
@@ -271,10 +272,8 @@ def _explain(
         return f"the task has finished: {view.status}" + (f", {cause}" if cause else "")
     if paused is not None:
         return paused.message
-    if view.requires.trusted and all(refusal == NOT_TRUSTED for refusal in refusals):
-        return f"the task needs a trusted worker, and none is live; {TRUST_HINT}"
-    if not refusals:
-        return "there are no live workers; start one with the join link"
+    if missing := _describe_missing_worker(view, refusals):
+        return missing
     if all_busy and running:
         return f"the task is waiting for a free slot: its eligible workers are running {number_of(running, 'task')}"
     if all_busy and None in refusals:
@@ -298,6 +297,18 @@ def _explain(
         cause = view.detail if view.detail and not view.reason else refusals[0].message
         return f"every live worker declines the task: {cause}; add a worker that accepts it"
     return _summarize_codes(codes, refusals)
+
+
+def _describe_missing_worker(view: TaskView, refusals: list[Refusal | None]) -> str | None:
+    """Name the sort of worker that a task needs, if none of that sort is live."""
+    candidates = [refusal for refusal in refusals if refusal not in (ACCEPTS_NO_CODE, OTHER_SENDERS)]
+    if view.kind == CODE_KIND and not candidates:
+        return f"no live worker accepts code from {view.owner}; start one with: swarm-worker LINK --accept-code"
+    if view.requires.trusted and all(refusal == NOT_TRUSTED for refusal in candidates):
+        return f"the task needs a trusted worker, and none is live; {TRUST_HINT}"
+    if not refusals:
+        return "there are no live workers; start one with the join link"
+    return None
 
 
 def _find_shortest_block(view: TaskView, refusals: list[Refusal | None]) -> Refusal | None:

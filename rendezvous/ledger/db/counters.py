@@ -17,6 +17,8 @@ ORIGIN: Final = "origin"
 LEGACY_ORIGIN: Final = 1
 #: The counter that holds the number of requesters with a storage limit.
 STORAGE_LIMITS: Final = "storage_limits"
+#: The counter that is 1 from the withdrawal of a permission to send code until the affected tasks have failed.
+HAS_DENIED_CODE: Final = "has_denied_code"
 
 #: Exceeds the number of grants or events that can occur between two backups.
 COUNTER_GAP: Final = 1_000_000_000

@@ -380,6 +380,13 @@ CREATE TABLE invites (
 	expires_at DOUBLE NOT NULL,
 	PRIMARY KEY (digest)
 );
+CREATE TABLE job_bundles (
+	job INTEGER NOT NULL,
+	cid VARCHAR NOT NULL,
+	first_seq INTEGER NOT NULL,
+	PRIMARY KEY (job, cid)
+)
+ WITHOUT ROWID;
 CREATE TABLE job_cookies (
 	job INTEGER NOT NULL,
 	digest VARCHAR NOT NULL,

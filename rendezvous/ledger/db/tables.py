@@ -314,6 +314,17 @@ storage_limits = Table(
 #: The requesters that may send code (``ledger.code_senders``).
 code_senders = Table("code_senders", metadata, Column("owner", String, primary_key=True), sqlite_with_rowid=False)
 
+#: The distinct bundles of code that a job's calls bring.
+job_bundles = Table(
+    "job_bundles",
+    metadata,
+    Column("job", Number, primary_key=True, autoincrement=False),
+    Column("cid", String, primary_key=True),
+    #: The first task that brought it.
+    Column("first_seq", Number, nullable=False),
+    sqlite_with_rowid=False,
+)
+
 #: The robots.txt rules for our user agent (``ledger.robots``).
 robots = Table(
     "robots",

@@ -96,6 +96,9 @@ DELETE_INPUTS: Final = Sql("""
     DELETE FROM input_blocks
     WHERE job = :job AND (input, cid) IN (SELECT input, cid FROM input_blocks WHERE job = :job LIMIT :limit)
 """)
+DELETE_BUNDLES: Final = Sql("""
+    DELETE FROM job_bundles WHERE job = :job AND cid IN (SELECT cid FROM job_bundles WHERE job = :job LIMIT :limit)
+""")
 #: A repeated submission must create a new job instead of returning the deleted one.
 DELETE_RESPONSES: Final = Sql("""
     DELETE FROM idempotency WHERE (owner, key) IN (
@@ -183,7 +186,7 @@ def purge_job(tx: Transaction, op: PurgeJob) -> bool:
         tx.db.run(DELETE_TRAILS, keys=digests)
         tx.db.run(DELETE_SEEN_URLS, keys=digests)
         return True
-    statements = (DELETE_PATTERNS, DELETE_COOKIES, DELETE_REPAIRED, DELETE_INPUTS)
+    statements = (DELETE_PATTERNS, DELETE_COOKIES, DELETE_REPAIRED, DELETE_INPUTS, DELETE_BUNDLES)
     return any(tx.db.run(statement, **batch) for statement in statements)
 
 

@@ -6,7 +6,7 @@ Events have no index by job, to keep writes cheap, so attempts are read by follo
 from __future__ import annotations
 
 import enum
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
 import attrs
@@ -17,7 +17,8 @@ from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.rows import decode_requirements
 from rendezvous.ledger.readers.hosts import MAX_COUNT
 from swarm.content.call_text import format_call
-from swarm.model import JobId, Status, TaskId, Transition
+from swarm.content.calls import CODE_KIND, name_function
+from swarm.model import Cid, JobId, Status, TaskId, Transition
 from swarm.wire import JobView
 
 __all__: list[str] = []
@@ -136,6 +137,23 @@ class CallReader(Reader):
             archived=archived,
             abridged=abridged,
         )
+
+    def list_bundles(self, job: JobId, *, limit: int) -> list[Cid]:
+        """Return the CIDs of the code that a job's calls bring, the most recently introduced first."""
+        sql = """
+            SELECT cid FROM job_bundles WHERE job = (SELECT n FROM jobs WHERE id = :job)
+            ORDER BY first_seq DESC LIMIT :limit
+        """
+        return [row.cid for row in self._database.rows(sql, job=job, limit=limit)]
+
+    def name_sent_functions(self, tasks: Collection[TaskId]) -> dict[TaskId, str]:
+        """Return the function of each of these calls, which bring their code."""
+        sql = """
+            SELECT tasks.id, body FROM tasks JOIN task_bodies ON task_bodies.seq = tasks.seq
+            WHERE tasks.id IN (SELECT value FROM json_each(:tasks))
+        """
+        rows = self._database.rows(sql, tasks=list(tasks))
+        return {row.id: name_function(CODE_KIND, orjson.loads(row.body).get("spec", {})) for row in rows}
 
     def failed_calls(self, reason: str) -> list[CallAttempt]:
         """Return the last attempts of the calls among ``MAX_COUNT`` tasks that failed for a reason."""

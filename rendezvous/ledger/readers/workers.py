@@ -61,6 +61,8 @@ class CheckedTask:
     job: JobId = ""
     #: True if a worker has failed this call, which a result contradicts.
     has_failed: bool = False
+    #: The requester, if the task is a call.
+    owner: str | None = None
 
 
 @attrs.frozen
@@ -192,6 +194,7 @@ class WorkerReader(Reader):
                 can_refetch=row.seq in refetchable,
                 trusted=trusted,
                 job=row.job,
+                owner=decode_requirements(row.key).owner,
                 has_failed=any(loss.is_failure for loss in decode_losses(row.lost)),
             )
             for row in rows

@@ -21,7 +21,7 @@ from rendezvous.ledger.state.rules import IN_GRACE
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.assignee import is_live, not_found
 from rendezvous.ledger.tasks.cookies import attach_secrets
-from rendezvous.ledger.tasks.failures import expire, fail_denied
+from rendezvous.ledger.tasks.failures import expire, fail_if_denied
 from rendezvous.ledger.tasks.faults import list_own_faults
 from rendezvous.ledger.tasks.renewals import may_resume, postpone_expiry, regrant_with_same_fence, renew_lease
 from rendezvous.ledger.tasks.report import PollState
@@ -121,6 +121,7 @@ def _is_revoked(tx: Transaction, poll: PollState) -> bool:
 
 
 def _resend_grants(tx: Transaction, poll: PollState, rows: Sequence[TaskRow]) -> None:
+    rows = [row for row in rows if not fail_if_denied(tx, row)]
     bodies = _load_bodies(tx, rows)
     poll.granted += [(row, bodies[row.seq], renew_lease(tx, row), True) for row in rows]
 
@@ -204,9 +205,8 @@ def _fail_if_ungrantable(tx: Transaction, row: TaskRow) -> bool:
     """Fail a task that must no longer run, and that the sweep has not caught. Return True if it was failed."""
     if row.expires_at <= tx.now:
         expire(tx, row)
-    elif tx.rule_cache.check_code_sender(row.requirements.kind, row.owner):
-        fail_denied(tx, row)
-    return row.status is Status.FAILED
+        return True
+    return fail_if_denied(tx, row)
 
 
 def build_poll_result(tx: Transaction, poll: PollState) -> PollResult:

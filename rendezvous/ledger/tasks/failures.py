@@ -22,7 +22,7 @@ from rendezvous.policy.retry import (
     is_suspect,
     retry_delay_s,
 )
-from swarm.model import Actor, Reason, Status, Transition
+from swarm.model import TERMINAL, Actor, Reason, Status, Transition
 
 __all__ = ["expire", "expire_lease", "fail", "handle_worker_restart", "reconsider_passed_over", "release_task"]
 
@@ -228,9 +228,14 @@ def expire(tx: Transaction, row: TaskRow) -> None:
     tx.transition(row, Transition.EXPIRE, Status.FAILED, Actor.LEDGER, reason=Reason.EXPIRED)
 
 
-def fail_denied(tx: Transaction, row: TaskRow) -> None:
-    """Make a task a dead letter because its owner may no longer send code."""
+def fail_if_denied(tx: Transaction, row: TaskRow) -> bool:
+    """Return whether a task brings code that its owner may no longer send, and fail it unless it has finished."""
+    if tx.rule_cache.check_code_sender(row.requirements.kind, row.owner) is None:
+        return False
+    if row.status in TERMINAL:
+        return True
     row.reason = Reason.CODE_DENIED.value
     row.detail = f"the operator no longer allows {row.owner} to send code"
     row.lease_until = row.wake_at = None
     tx.transition(row, Transition.FAIL_BY_HAND, Status.FAILED, Actor.OPERATOR, reason=row.reason, detail=row.detail)
+    return True

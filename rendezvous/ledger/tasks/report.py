@@ -34,7 +34,14 @@ from rendezvous.ledger.tasks.assignee import (
     repeated_result,
 )
 from rendezvous.ledger.tasks.call_checks import check_failure, judge_result
-from rendezvous.ledger.tasks.failures import fail, hand_over, handle_worker_restart, release_task, set_report
+from rendezvous.ledger.tasks.failures import (
+    fail,
+    fail_if_denied,
+    hand_over,
+    handle_worker_restart,
+    release_task,
+    set_report,
+)
 from rendezvous.ledger.tasks.faults import blame_failed_workers, record_failure, record_result
 from rendezvous.ledger.tasks.quarantine import Report, clear_strikes, handle_block_report, record_accepted_result
 from rendezvous.ledger.tasks.renewals import renew_lease, resume_for_report, resume_running_call
@@ -242,9 +249,7 @@ def _handle_result(tx: Transaction, poll: PollState, row: TaskRow | None, item: 
     stored = repeated_result(row, worker.n, item)
     if stored is not None:
         return stored
-    resume_for_report(tx, row, worker.n, item.fence)
-    refusal = check_lease(row, worker.n, item.fence, now=tx.now)
-    if refusal is not None and not _is_honoured_after_cancel(tx, row, worker.n, item.fence):
+    if refusal := _check_reporter(tx, row, worker.n, item.fence):
         return refusal
     if not item.verified:  # granted after the API server's check, so an honest worker cannot have a result yet
         return Refusal(RefusalCode.RESULT_UNREADABLE, "the result has not been verified yet; report it again")
@@ -259,6 +264,17 @@ def _handle_result(tx: Transaction, poll: PollState, row: TaskRow | None, item: 
     if row.requirements.rules.returns_value:
         return _handle_call_result(tx, poll, row, item)
     return _handle_page_result(tx, poll, row, item)
+
+
+def _check_reporter(tx: Transaction, row: TaskRow, worker: int, fence: int) -> Refusal | None:
+    """Reject a result unless this worker may still complete the task."""
+    if fail_if_denied(tx, row):
+        return check_lease(row, worker, fence, now=tx.now)
+    resume_for_report(tx, row, worker, fence)
+    refusal = check_lease(row, worker, fence, now=tx.now)
+    if refusal is None or _is_honoured_after_cancel(tx, row, worker, fence):
+        return None
+    return refusal
 
 
 def _handle_call_result(tx: Transaction, poll: PollState, row: TaskRow, item: DoneItem) -> Status | Refusal:

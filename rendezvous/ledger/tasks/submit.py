@@ -29,7 +29,7 @@ from rendezvous.policy.eligibility import Requirements
 from rendezvous.policy.families import choose_rules
 from rendezvous.policy.order import rank
 from rendezvous.policy.resources import read_resources
-from swarm.content.calls import CODE_KIND
+from swarm.content.calls import CODE_KIND, read_bundle
 from swarm.model import JobId, Refusal, RefusalCode, Settle, Status, TaskId
 from swarm.wire import LAST, Requires
 from swarm.wire.workers import Resources
@@ -77,6 +77,9 @@ INSERT_TASKS: Final = Sql("""
 """)
 INSERT_BODIES: Final = Sql("""
     INSERT INTO task_bodies (seq, body, dedupe, dedupe_ttl_s) VALUES (:seq, :body, :dedupe, :dedupe_ttl_s)
+""")
+INSERT_BUNDLES: Final = Sql("""
+    INSERT INTO job_bundles (job, cid, first_seq) VALUES (:job, :cid, :first_seq) ON CONFLICT DO NOTHING
 """)
 #: Reads all parameters of ``INSERT_TASKS`` except the rank from a ``TaskRow``.
 _first_columns: Final = attrgetter(*INSERT_TASKS.names[:-1])
@@ -354,6 +357,7 @@ def _create_tasks(tx: Transaction, new_tasks: Sequence[_NewTask], rows: _Rows) -
     """Insert the tasks, each with its first event."""
     if not new_tasks:
         return
+    _record_bundles(new_tasks, rows)
     hosts = tx.hosts.numbers(item.task.host for item in new_tasks)
     key_of = functools.cache(_requirements_key)  # building a key costs 5 µs, and most tasks in a submission share one
     keys = [
@@ -406,6 +410,16 @@ def _create_tasks(tx: Transaction, new_tasks: Sequence[_NewTask], rows: _Rows) -
         rows[INSERT_BODIES].append((row.seq, encode_body(task), item.digest, task.dedupe_ttl_s))
         if task.request is not None:
             rows[SAVE_REQUEST].append(build_request_row(tx, job.n, *task.request))
+
+
+def _record_bundles(new_tasks: Sequence[_NewTask], rows: _Rows) -> None:
+    """Record the versions of the code that the tasks bring, so that no reader has to search a job's specs."""
+    first_seqs: dict[tuple[int, str], int] = {}
+    for item in new_tasks:
+        if cid := read_bundle(item.task.kind, item.task.spec):
+            first_seqs.setdefault((item.job.n, cid), item.seq)
+    for (job, cid), seq in first_seqs.items():
+        rows[INSERT_BUNDLES].append((job, cid, seq))
 
 
 def _requirements_key(

@@ -12,6 +12,7 @@ import click
 
 from swarm.cli.tables import Short, print_pairs, print_table
 from swarm.content.call_reports import decode_report
+from swarm.content.calls import read_bundle
 from swarm.content.task_names import measure_elapsed_s, name_task, read_call_number, read_error
 from swarm.errors import ApiError
 from swarm.formatting.counts import format_counts
@@ -55,6 +56,10 @@ def describe_run_times(times: RunTimes | None) -> str | None:
         return None
     median, p95, longest = map(format_run_time, (times.median_s, times.p95_s, times.max_s))
     return f"median {median}, 95% within {p95}, longest {longest}"
+
+
+def describe_bundles(summary: CallSummary) -> list[tuple[str, object]]:
+    return [("" if index else "code", cid) for index, cid in enumerate(summary.bundles)]
 
 
 def print_summary(summary: CallSummary) -> None:
@@ -123,8 +128,10 @@ def print_calls(tasks: Sequence[TaskView], names: Mapping[str, str]) -> None:
 
 def describe_call(task: TaskView) -> Iterator[tuple[str, object]]:
     """Yield the lines of ``swarm show`` that only a call has."""
-    version = task.requires.versions.get(task.kind)
+    bundle = read_bundle(task.kind, task.spec)
+    version = None if bundle else task.requires.versions.get(task.kind)
     yield "function", f"{task.spec.get('function', task.kind)}" + (f", version {version}" if version else "")
+    yield "code", bundle
     yield "number", read_call_number(task.urls, task.meta)
     if (elapsed_s := measure_elapsed_s(task, time.time())) is not None:
         yield "elapsed", format_run_time(elapsed_s)

@@ -170,7 +170,7 @@ def show(id_: str | None, as_json: bool) -> None:
         if job.cost is not None:
             pairs += [("cost", describe_cost(job.cost)), ("budget", describe_budget(job.cost))]
         pairs += [("size", format_size(job.size_bytes)), ("run time", calls.describe_run_times(summary.run_times))]
-        print_pairs(pairs)
+        print_pairs([*pairs, *calls.describe_bundles(summary)])
         calls.print_summary(summary)
         print_verdict(report)
         for stall in (*job.stalls, *job.faults):

@@ -14,7 +14,7 @@ import click
 from swarm.cli.base import Command, as_json, connect, print_notice
 from swarm.cli.output import format_time, number_of, print_json, print_json_lines
 from swarm.cli.tables import Short, print_pairs, print_table
-from swarm.content.calls import list_functions
+from swarm.content.calls import ANY_SENDER, describe_senders, list_functions
 from swarm.eth.amounts import format_eth
 from swarm.formatting.durations import age
 from swarm.formatting.ids import shorten_address, shorten_id, shorten_version
@@ -23,6 +23,8 @@ from swarm.formatting.sizes import format_bytes
 __all__: list[str] = []
 
 MAX_FUNCTIONS: Final = 5
+MAX_SENDERS: Final = 5
+_SENDERS_COLUMN: Final = "accepts code from"
 #: ``ADDRESS:INSTANCE`` is too long for a line of a terminal.
 _WORKER_ID: Final = re.compile(r"\b(0x[0-9a-fA-F]{40}):[\w-]+")
 #: The columns of ``swarm workers`` that a narrow terminal omits, in this order.
@@ -63,6 +65,7 @@ def _summarize(status: Mapping[str, Any]) -> Iterator[tuple[str, object]]:
         busy = status.get("busy_cores", 0)
         yield "cores", f"{busy:,} busy, {cores - busy:,} free"
     yield from _describe_functions(status.get("functions", {}))
+    yield from _describe_senders(status)
     yield "tasks", join(status["tasks"])
     if (counted := Counter(status.get("counted", {})))["tasks_done"] or counted["requests_sent"]:
         amounts = f"{number_of(counted['tasks_done'], 'task')}, {number_of(counted['requests_sent'], 'request')}"
@@ -77,7 +80,8 @@ def _summarize(status: Mapping[str, Any]) -> Iterator[tuple[str, object]]:
 def _describe_slots(status: Mapping[str, Any]) -> str:
     """Describe the slots, unless the swarm runs only function calls, which they do not limit."""
     has_other_tasks = status["tasks"].get("active", 0) > status.get("active_calls", 0)
-    if not status["slots"] or (status.get("functions") and not has_other_tasks):
+    runs_calls = status.get("functions") or status.get("code_workers") or status.get("code_workers_by_sender")
+    if not status["slots"] or (runs_calls and not has_other_tasks):
         return ""
     return f"; {status['free_slots']:,} of {status['slots']:,} slots free"
 
@@ -88,6 +92,16 @@ def _describe_functions(functions: Mapping[str, Mapping[str, int]]) -> Iterator[
         yield "" if index else "functions", f"{name}: version {', '.join(counts)}"
     if len(functions) > MAX_FUNCTIONS:
         yield "", f"and {len(functions) - MAX_FUNCTIONS:,} more, which swarm workers lists"
+
+
+def _describe_senders(status: Mapping[str, Any]) -> Iterator[tuple[str, object]]:
+    counts = list(status.get("code_workers_by_sender", {}).items())
+    if workers := status.get("code_workers"):
+        counts.insert(0, (ANY_SENDER, workers))
+    for index, (sender, count) in enumerate(counts[:MAX_SENDERS]):
+        yield "" if index else "sent code", f"accepted from {sender} by {number_of(count, 'worker')}"
+    if len(counts) > MAX_SENDERS:
+        yield "", f"and from {len(counts) - MAX_SENDERS:,} more, which swarm workers lists"
 
 
 def _format_action(action: Mapping[str, Any]) -> str:
@@ -136,6 +150,7 @@ def workers(as_json: bool) -> None:
     _print_workers(views)
     if sys.stdout.isatty():
         _print_functions(views)
+        _print_senders(views)
     if any("earnings" in worker for worker in views) and len({worker["payout"] for worker in views}) < len(views):
         print_notice("workers that share a payout address show its total earnings")
     for worker in views:
@@ -156,7 +171,33 @@ def _print_workers(views: Sequence[Mapping[str, Any]]) -> None:
     if any("active_calls" in worker for worker in views):
         columns += ["cores busy", "functions"]
         rows = [[*row, _format_cores(view), _format_functions(view)] for row, view in zip(rows, views, strict=True)]
+    _add_senders(columns, rows, views)
     print_table(columns, rows, empty="no workers yet", optional=_list_optional_columns(columns), cut=("name",))
+
+
+def _add_senders(columns: list[str], rows: list[list[object]], views: Sequence[Mapping[str, Any]]) -> None:
+    """Add the column of accepted senders, except on a terminal, which gets a separate table."""
+    senders = [_format_senders(view) for view in views]
+    if any(senders) and not sys.stdout.isatty():
+        columns.append(_SENDERS_COLUMN)
+        for row, text in zip(rows, senders, strict=True):
+            row.append(text)
+
+
+def _format_senders(worker: Mapping[str, Any]) -> str | None:
+    return describe_senders(worker.get("kinds", {}), worker.get("labels", ()))
+
+
+def _print_senders(views: Sequence[Mapping[str, Any]]) -> None:
+    """Print the online workers that accept code, grouped by the senders that they accept."""
+    groups: dict[str, list[str]] = {}
+    for worker in views:
+        if worker.get("status") != "offline" and (senders := _format_senders(worker)):
+            groups.setdefault(senders, []).append(worker.get("name") or shorten_address(worker["address"]))
+    if groups:
+        click.echo()
+        rows = ((", ".join(sorted(names)), senders) for senders, names in sorted(groups.items()))
+        print_table(("worker", _SENDERS_COLUMN), rows, empty="")
 
 
 def _list_optional_columns(columns: Sequence[str]) -> list[str]:

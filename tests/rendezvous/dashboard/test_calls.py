@@ -4,7 +4,7 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.rendezvous.dashboard.conftest import accessibility_problems
-from tests.rendezvous.lab_job import BROKEN, start_lab
+from tests.rendezvous.lab_job import BROKEN, BUNDLE, start_lab, start_sent_code
 
 pytestmark = pytest.mark.xdist_group("dashboard")
 
@@ -34,3 +34,16 @@ def test_pages_lead_from_a_search_to_a_failed_calls_output(dashboard, root):
     assert dashboard.url.endswith(f"/tasks/{lab.tasks[0]}")
     expect(dashboard.locator("#output")).to_contain_text("loading\n<img src=x>")
     expect(dashboard.locator("main img")).to_have_count(0)
+
+
+def test_pages_show_who_accepts_code_and_which_code_was_sent(dashboard, root):
+    job, task = root.call(start_sent_code, root.stage)
+    dashboard.goto("/workers")
+    expect(dashboard.get_by_role("row", name="lent")).to_contain_text("Accepts code from any allowed requester")
+    dashboard.get_by_role("link", name="choosy").click()
+    expect(dashboard.get_by_role("region", name="Details")).to_contain_text("<img src=x>")
+    expect(dashboard.get_by_role("heading", name="Functions")).to_have_count(0)
+    dashboard.goto(f"/jobs/{job}")
+    expect(dashboard.locator("#code")).to_have_text(f"Code: {BUNDLE}")
+    dashboard.goto(f"/tasks/{task}")
+    expect(dashboard.locator("main")).to_contain_text(BUNDLE)

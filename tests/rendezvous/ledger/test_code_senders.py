@@ -1,16 +1,30 @@
 """The operator's permission to send code, and the workers that get such calls."""
 
 import pytest
+from msgspec.structs import replace
 
+from rendezvous.ledger.admin import BATCH
 from rendezvous.ledger.code_senders import AllowCode, DenyCode
 from rendezvous.ledger.db.engine import open_engine
 from rendezvous.ledger.db.migrate import migrate
 from rendezvous.ledger.models.admin_ops import PutKey, Revoke
-from rendezvous.ledger.models.ops import Submit, SubmitResult
+from rendezvous.ledger.models.ops import FailedItem, Submit, SubmitResult
 from swarm.content.calls import CODE_KIND
+from swarm.content.manifest import ContentRef
 from swarm.model import RefusalCode, Role, Status
 from swarm.wire.tasks import NO_HOST
-from tests.rendezvous.ledger_harness import ALICE, BOB, UNDO_AFTER_0050, World, check_consistency, facts, new_task
+from tests.rendezvous.ledger.jobs.test_deletion import delete, purge
+from tests.rendezvous.ledger_harness import (
+    ALICE,
+    BOB,
+    CID,
+    OTHER_CID,
+    UNDO_AFTER_0050,
+    World,
+    check_consistency,
+    facts,
+    new_task,
+)
 
 ANY_SENDER = facts(kinds=frozenset({CODE_KIND, "fn.words.count"}))
 ALLOW = AllowCode(owner="owner", who="operator")
@@ -118,3 +132,78 @@ def test_migration_allows_nobody(database):
     world.apply(ALLOW)
     assert isinstance(submit(world, new_call()), SubmitResult)
     world.close()
+
+
+def test_denial_fails_only_the_senders_unfinished_code(world):
+    world.apply_group(ALLOW, AllowCode(owner="other", who="operator"))
+    done, running = world.submit(new_call(), new_call())
+    first, second = world.claim(ALICE, want=2, facts=ANY_SENDER)
+    world.complete(ALICE, first, call_record=ContentRef(CID, 1))
+    queued = world.submit(new_call(), new_call(not_before_s=60.0), max_running=1)
+    kept = [*world.submit(new_call(kind="fn.words.count"), new_task()), *world.submit(new_call(), owner="other")]
+
+    world.apply(DENY)
+    world.advance(0)
+
+    for task in (running, *queued):
+        view = world.task(task)
+        assert (view.status, view.reason) == ("failed", "code_denied")
+        assert view.detail == "the operator no longer allows owner to send code"
+    assert [world.task(task).status for task in (done, *kept)] == ["completed", "pending", "pending", "pending"]
+    assert world.poll(ALICE, held=(second,)).lost
+
+
+def test_denial_without_tasks_leaves_no_work_for_the_sweep(world):
+    world.apply_group(ALLOW, DENY)
+    assert world.sweep() > 0
+
+
+def test_lost_grant_is_not_resent_after_a_denial(world):
+    world.apply(ALLOW)
+    (task,) = world.submit(new_call())
+    world.claim(ALICE, facts=ANY_SENDER)
+    world.apply(DENY)
+    assert world.poll(ALICE, facts=ANY_SENDER).granted == ()
+    assert world.task(task).reason == "code_denied"
+
+
+@pytest.mark.parametrize("is_allowed_again", [False, True])
+def test_revocation_fails_more_than_one_batch(world, is_allowed_again):
+    key = PutKey(digest=b"1", role=Role.REQUESTER, owner="owner")
+    world.apply_group(ALLOW, key)
+    world.submit(*(new_call() for _ in range(BATCH + 1)))
+    world.apply(Revoke(owner="owner", who="operator", why="stolen"))
+    if is_allowed_again:
+        world.apply_group(ALLOW, replace(key, digest=b"2"))
+    world.advance(0)
+    assert world.rows("SELECT reason, count(*) FROM tasks GROUP BY reason") == [("code_denied", BATCH + 1)]
+
+
+@pytest.mark.parametrize(("accepted", "is_retried_here"), [("owner", False), ("other", True)])
+def test_retry_waits_only_for_a_worker_that_accepts_the_sender(world, accepted, is_retried_here):
+    world.apply(ALLOW)
+    world.submit(new_call())
+    (lease,) = world.claim(ALICE, facts=ANY_SENDER)
+    failure = FailedItem(task=lease.task, fence=lease.fence, reason="executor_error", retryable=True)
+    world.poll(ALICE, failed=(failure,), facts=ANY_SENDER, partial=True)
+    world.advance(20)
+    world.poll(BOB, facts=accept_from(accepted))
+    assert world.task(lease.task).status == "pending"
+    assert bool(world.claim(ALICE, facts=ANY_SENDER)) is is_retried_here
+
+
+def test_job_records_its_bundles_until_it_is_deleted(world):
+    def bring(cid):
+        code = {"bundle": {"cid": cid, "size_bytes": 1}, "location": {"module": "words", "name": "count"}}
+        return new_call(spec={"code": code})
+
+    world.apply(ALLOW)
+    tasks = world.submit(bring(OTHER_CID), bring(OTHER_CID), bring("not a CID"), new_call(), job="job")
+    tasks += world.submit(bring(CID), bring(OTHER_CID), job="job")
+    assert world.reader.list_bundles("job", limit=5) == [CID, OTHER_CID]
+    assert world.reader.list_bundles("job", limit=1) == [CID]
+
+    world.cancel(*tasks)
+    assert delete(world, "job") is None
+    purge(world)
+    assert world.rows("SELECT * FROM job_bundles") == []

@@ -43,7 +43,7 @@ class FakeFleet:
     newcomer: bool = False
     needs_offers: bool = False
 
-    def free_slots(self, kind: str, requires: Requires) -> int:
+    def free_slots(self, kind: str, requires: Requires, *, owner: str | None = None) -> int:
         return 0 if requires.region else self.slots
 
     def live_count(self) -> int:

@@ -1,16 +1,25 @@
 """The API for calls that bring their code."""
 
 import asyncio
+import hashlib
 import json
 
+import pytest
+from eth_account import Account
 from msgspec.structs import replace
 
+from rendezvous.api.requester.calls import MAX_BUNDLES
 from rendezvous.cli import run
 from rendezvous.ledger.code_senders import AllowCode
+from rendezvous.policy.alarms import MAX_EXECUTOR_ERRORS
 from swarm.client import Client
 from swarm.content.calls import CODE_KIND
+from swarm.content.cid import raw_cid
 from swarm.wire import BINARY_VALUES, KindSupport
+from tests.patience import TEST_TIMEOUT_S
+from tests.rendezvous.api.dispatch.test_call_checks import run as run_call
 from tests.rendezvous.api_harness import HELLO, running_api
+from tests.rendezvous.lab_job import build_sent_call
 
 ANY_SENDER = replace(HELLO, kinds={CODE_KIND: "1", BINARY_VALUES: "1"})
 CALL = {"kind": CODE_KIND, "spec": {"function": "words.count"}}
@@ -64,6 +73,7 @@ async def test_why_names_the_workers_options(tmp_path):
             "no live worker accepts code from carol; the calls will wait until one joins with --accept-code"
         ]
         why = json.dumps((await carol.get(f"/v1/tasks/{submitted['tasks'][0]['id']}/why")).data)
+        assert "no live worker accepts code from carol; start one with: swarm-worker LINK --accept-code" in why
         assert "does not accept sent code; its owner can start it with --accept-code" in why
         assert "accepts code only from other requesters; its owner can add --accept-code-from" in why
 
@@ -90,3 +100,71 @@ async def test_kind_support_counts_the_workers_that_could_run_the_task(tmp_path)
         assert await ask(dave, "fn.words.count", version="2") == KindSupport(workers=1, outdated=1)
         assert await ask(carol, "fn.words.count", version="1") == KindSupport(workers=0, outdated=0, may_send_code=True)
         assert (await carol.get("/v1/kinds/fn.code?" + "&".join(["label=a"] * 100))).code == "bad_request"
+
+
+async def test_deny_command_stops_a_running_call(tmp_path):
+    async with running_api(tmp_path) as api:
+        carol = await add_sender(api, "carol")
+        (task,) = await api.submit(carol, urls=(), **CALL)
+        await (await join(api, "alice")).poll(want=1)
+        events = asyncio.Queue()
+        api.server.ledger.subscribe(events.put_nowait)
+
+        assert await swarm_root(tmp_path, "code", "deny", "carol") == 0
+
+        (event,) = await asyncio.wait_for(events.get(), TEST_TIMEOUT_S)
+        assert (event.task, event.reason, event.worker.instance) == (task, "code_denied", "instance-alice")
+        assert (await carol.post(f"/v1/tasks/{task}/replay")).code == "forbidden"
+
+
+async def test_messages_name_the_function(tmp_path):
+    async with running_api(tmp_path) as api:
+        carol = await add_sender(api, "carol")
+        refused = await carol.post("/v1/tasks", {"tasks": [CALL], "acceptance": "spot-check"})
+        assert "words.count is not declared deterministic" in refused.body["error"]["message"]
+
+        tasks = [{**CALL, "spec": {"function": "words.count", "number": n}} for n in range(MAX_EXECUTOR_ERRORS)]
+        await carol.post("/v1/tasks", {"tasks": tasks})
+        worker = await join(api, "alice")
+        for _ in tasks:
+            (grant,) = (await worker.poll(want=1))["grants"]
+            failure = {"task": grant["task"]["id"], "fence": grant["fence"], "reason": "executor_error"}
+            await worker.poll(failed=[{**failure, "retryable": False}])
+        await api.server.watch.count_code_errors()
+        api.server.watch.check_counts()
+        (alert,) = [alert for alert in api.server.alerts.active if alert.code == "executor_errors"]
+        assert "executor errors in fn.words.count tasks" in alert.message
+
+
+@pytest.mark.parametrize(("accepted", "waits"), [("carol", True), ("dave", False)])
+async def test_restarted_root_waits_only_for_workers_that_accept_the_sender(tmp_path, accepted, waits):
+    async with running_api(tmp_path) as api:
+        await join(api, "bob", labels=(f"code-from:{accepted}",))
+    async with running_api(tmp_path) as api:
+        carol = await add_sender(api, "carol")
+        call = {**CALL, "spec": {"function": "words.count", "is_deterministic": True}}
+        await carol.post("/v1/tasks", {"tasks": [call], "acceptance": "spot-check"})
+        outcome = await run_call(api, await join(api, "alice"), kind=CODE_KIND)
+        assert outcome == ("rate_limited" if waits else "completed")
+
+
+async def test_trusted_only_job_stalls_if_the_trusted_worker_refuses_the_sender(tmp_path):
+    address = Account.from_key(hashlib.sha256(b"eth alice").digest()).address
+    async with running_api(tmp_path, trusted_worker=(address,)) as api:
+        await join(api, "alice", labels=("code-from:dave",))
+        for name, codes in (("carol", ["no_trusted_worker"]), ("dave", [])):
+            sender = await add_sender(api, name)
+            job = (await sender.post("/v1/tasks", {"tasks": [CALL], "trusted_only": True})).data["job"]
+            stalls = (await sender.get(f"/v1/jobs/{job}")).data.get("stalls", ())
+            assert [stall["code"] for stall in stalls] == codes
+        assert (await sender.get("/v1/kinds/fn.code?trusted=true")).data["workers"] == 1
+
+
+async def test_summary_lists_a_bounded_number_of_bundles(tmp_path):
+    async with running_api(tmp_path) as api:
+        carol = await add_sender(api, "carol")
+        cids = [raw_cid(bytes(number)) for number in range(MAX_BUNDLES + 1)]
+        job = (await carol.post("/v1/tasks", {"tasks": [build_sent_call(cid) for cid in cids]})).data["job"]
+        summary = (await carol.get(f"/v1/jobs/{job}/calls")).data
+        assert summary["bundles"] == cids[:0:-1]
+        assert summary["omissions"] == ["Only the latest 10 versions of the code are listed."]
