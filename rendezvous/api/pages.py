@@ -54,6 +54,7 @@ async def render_join_steps(charter: RootIdentity, link: str | None) -> str:
 <li>On the worker's machine (Linux or macOS), install
 <a href='https://docs.astral.sh/uv/getting-started/installation/'>uv</a>.</li>
 <li>Install Task swarm. This is the root's own copy, so continue only if you trust its operator.
+uv checks the download against the digest in the command.
 {_render_command("install", install)}</li>
 <li>Start the worker. In a new terminal, first run <code>{_ACTIVATE}</code>.
 {_render_command("join", f"{worker} --accept-code")}
@@ -69,9 +70,11 @@ machine, in a sandbox without your files or network. It needs Linux and the <cod
 def _format_install_command(charter: RootIdentity, wheel: Wheel) -> str:
     """Return the commands that install the wheel. ``uv pip`` checks the URL's digest, whereas ``uv tool`` does not."""
     url = charter.root_urls[0]
-    arguments = [f"{url}/wheels/{wheel.name}#sha256={wheel.sha256}"]
+    # Without this option, uv keeps an installation of the same version, even if the digest has changed.
+    arguments = ["--reinstall-package", "task-swarm"]
     if charter.self_certified:  # uv cannot verify the certificate
-        arguments = ["--allow-insecure-host", url, *arguments]
+        arguments += ["--allow-insecure-host", url]
+    arguments.append(f"{url}/wheels/{wheel.name}#sha256={wheel.sha256}")
     create = f"uv venv --allow-existing --python 3.13 {_ENVIRONMENT}"
     return f"{create} &&\n{_ACTIVATE} &&\n{format_uv_install(*arguments)}"
 
