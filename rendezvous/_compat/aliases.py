@@ -340,6 +340,7 @@ RENAMED: Final = {
     "rendezvous.api.operator.workers:view(one)": "worker",
     "rendezvous.api.operator.workers:worker(door)": "server",
     "rendezvous.api.operator.workers:workers(door)": "server",
+    "rendezvous.api.pages:format_join_steps": "rendezvous._compat.legacy:format_join_steps",
     "rendezvous.api.pages:join(door)": "server",
     "rendezvous.api.pages:settings(door)": "server",
     "rendezvous.api.pages:successor(door)": "server",

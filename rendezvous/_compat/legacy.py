@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import html
 from collections.abc import Iterable
 
 import attrs
@@ -11,6 +12,7 @@ from rendezvous.ledger.models.ops import DoneItem
 from rendezvous.ledger.models.rows import TaskRow, WorkerRow
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.spot_checks import CREDIT
+from swarm.formatting import shell
 
 __all__: list[str] = []
 
@@ -32,3 +34,13 @@ def credit(tx: Transaction, row: TaskRow, worker: WorkerRow) -> None:
 def json_keys(values: Iterable[object]) -> str:
     """Encode values as the keys of a JSON object."""
     return orjson.dumps(dict.fromkeys(map(str, values))).decode()
+
+
+def format_join_steps(link: str | None) -> str:
+    """Return the HTML of the commands that start a worker from a checkout."""
+    commands = {
+        "install": "./scripts/setup && source .venv/bin/activate",
+        "join": f"swarm-worker {shell.quote(link)}" if link else "swarm-worker 'LINK'",
+    }
+    items = "".join(f"<li><code id='{name}'>{html.escape(command)}</code></li>" for name, command in commands.items())
+    return f"<ol class='steps'>{items}</ol>"
