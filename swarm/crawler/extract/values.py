@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Final
 
+from swarm.crawler.extract.numbers.affixes import read_parentheses
 from swarm.crawler.extract.numbers.amounts import POINT, Amount, find_amounts, has_no_break_space
 from swarm.crawler.extract.numbers.cldr import normalize
 from swarm.crawler.extract.numbers.context import NumberContext
@@ -131,10 +132,13 @@ def number_in_data(value: str, decimal_mark: str = "", *, context: NumberContext
 
 
 def _find_number(text: str, find: Callable[[str], Iterator[Amount]]) -> Amount | None:
-    for part in text.split(_BOUNDARY):
+    parts = text.split(_BOUNDARY)
+    for index, part in enumerate(parts):
         joined = _DETACHED_CENTS.sub(POINT, _REPEATED_PRICE.sub(r"\1\2", part.strip()))
         if amount := next(find(joined), None):
-            return amount
+            after = "".join([joined[amount.end :], *parts[index + 1 :]])
+            sign = read_parentheses(joined[: amount.start], after, has_fraction=isinstance(amount.value, float))
+            return amount._replace(value=amount.value and sign and sign * amount.value)
     return None
 
 

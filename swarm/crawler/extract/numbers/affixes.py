@@ -69,6 +69,19 @@ def read_suffix(after: str) -> str:
     return "" if text[len(symbol) : len(symbol) + 1].isdecimal() else symbol
 
 
+def read_parentheses(before: str, after: str, *, has_fraction: bool) -> int | None:
+    """Return the sign that parentheses give a number, or None if they may enclose either a loss or a remark."""
+    outside, opening, start = before.rpartition("(")
+    end, _, rest = after.partition(")")  # financial tables put it in the next cell
+    currency = (start + end).strip(" .")
+    if not opening or read_suffix(currency) != currency:
+        return 1
+    if is_clear_currency(read_prefix(outside).currency):
+        return None if outside.endswith(" ") else -1
+    is_count = not (currency or has_fraction)
+    return 1 if is_count or any(map(is_letter, outside + rest)) else None
+
+
 def read_prefix(before: str) -> Prefix:
     """Read the end of the text before a number."""
     has_inner_dash = before.endswith(("-", "–", "−"))

@@ -108,6 +108,7 @@ def _compile_pattern(decimal_mark: str) -> re.Pattern[str]:
     marks = (decimal_mark or ".,") + POINT
     separators = ".,' ".replace(decimal_mark, "")
     fraction_groups = rf"(?:[{separators.strip()}]\d{{3}})*" if decimal_mark else ""
+    exponent_marks = "|".join(map(re.escape, cldr.list_exponent_marks()))
     return re.compile(
         rf"""
         (?:
@@ -120,7 +121,7 @@ def _compile_pattern(decimal_mark: str) -> re.Pattern[str]:
             (?=[{decimal_mark or "."}]\d+{fraction_groups}(?![.,]?\d))
         )
         (?:(?P<mark>[{marks}])(?P<fraction>\d+{fraction_groups})(?P<excess>[.,]\d)?)?
-        (?:(?P<exponent>(?(fraction)[eE][-+]?|(?:e[-+]?|E[-+]))\d{{1,3}})\b)?
+        (?:(?P<exponent_mark>{exponent_marks})(?P<exponent>[-+−]?\d{{1,3}})\b)?
         """,
         re.VERBOSE,
     )
@@ -172,11 +173,13 @@ class _Reader:
         rest = self._before.removesuffix("-").rstrip().removesuffix(self._leading)
         form = locale.prefixes.get(cldr.fold_word(self._leading)) if locale else None
         is_code = len(self._leading) == 1 and self._leading.isascii()  # as in "vitamin B12"
-        if is_code and ((locale and not form) or any(map(is_letter, rest + self._after))):
+        prefix = read_prefix(rest + "-" * self._before.endswith("-"))
+        may_be_code = is_code and not is_clear_currency(prefix.currency)
+        if may_be_code and ((locale and not form) or any(map(is_letter, rest + self._after))):
             return 0
         if form is None or not form.power:
             raise _AmbiguousError
-        self._prefix = read_prefix(rest + "-" * self._before.endswith("-"))
+        self._prefix = prefix
         self.is_compact = True
         return form.power
 
@@ -247,7 +250,10 @@ class _Reader:
         fraction = re.sub(r"\D", "", match["fraction"] or "")
         if len(whole) > MAX_DIGITS or match["excess"]:  # an identifier, a date or a version
             raise _AmbiguousError
-        number = Decimal(f"{whole}.{fraction}{match['exponent'] or ''}")
+        exponent = (match["exponent"] or "0").replace("−", "-")
+        if not fraction and exponent.isdecimal() and (match["exponent_mark"] or "").isupper():  # 5E3 may be a code
+            raise _AmbiguousError
+        number = Decimal(f"{whole}.{fraction}e{exponent}")
         mark = match["group"]
         if mark not in (".", ",") or fraction or self._decimal_mark or len(match["whole"]) != len(whole) + 1:
             return number

@@ -100,6 +100,11 @@ def list_prefixes() -> frozenset[str]:
     return frozenset(word for name in _load_table()["locales"] for word in load_locale(name).prefixes)
 
 
+def list_exponent_marks() -> list[str]:
+    """Return what any locale writes between a number and its power of ten."""
+    return list(_load_table()["exponent_marks"])
+
+
 @functools.cache
 def index_currencies() -> Mapping[str, int]:
     """Return the number of decimals of each currency code and symbol."""

@@ -18,7 +18,7 @@ from swarm.crawler.extract.numbers.context import NumberContext
 __all__: list[str] = []
 
 #: Everyday units. They are not read as multipliers without further evidence, even in a language that has them.
-_UNITS: Final = frozenset({"m", "t", "b", "L", "min"})
+_UNITS: Final = frozenset({"m", "м", "t", "b", "L", "min"})
 #: A shorter word of one language is often an ordinary word in another, such as "bin", "mila" and "bill".
 _DISTINCTIVE_CHARS: Final = 6
 #: 万 and 億. Other ideographs also start words, such as 千克 (kilogram) and 조각 (piece).

@@ -212,3 +212,47 @@ def test_a_json_integer_beyond_64_bits_keeps_its_digits(template, digits):
 )
 def test_any_text_gives_a_number_or_null(pieces, language):
     assert isinstance(number_in("".join(pieces), context=NumberContext(lambda: language)), int | float | None)
+
+
+@pytest.mark.parametrize(
+    ("markup", "number"),
+    [
+        ("$(0.09)", -0.09),
+        ("Net loss: $(1,200)", -1200),
+        ("$(1.2M)", -1_200_000),
+        ("$(<span>0.09</span>)", -0.09),
+        ("$(0.09", -0.09),
+        ("$ (0.09)", None),
+        ("($0.09)", None),
+        ("(0,09 €)", None),
+        ("(0.09)", None),
+        ("(0.09", None),
+        ("(1,200)", 1200),
+        ("Reviews (12)", 12),
+        ("Large ($5.50)", 5.5),
+        ("(<b>$3.98</b>/kg)", 3.98),
+        ("(-0.09)", -0.09),
+        ("$5.50 (12)", 5.5),
+    ],
+)
+def test_loss_in_parentheses_is_never_positive(markup: str, number: float | None) -> None:
+    assert read(markup, "en") == number
+
+
+@pytest.mark.parametrize(
+    ("language", "text", "number"),
+    [
+        ("fi", "3,5E−3", 0.0035),
+        ("fi", "−9E−2", -0.09),
+        ("uk", "1,2Е4", 12_000),
+        ("fa", "۱٫۲×۱۰^۴", 12_000),
+        ("en", "5E3", None),
+        ("sw-KE", "Ksh M7.8", 7_800_000),
+        ("sw-KE", "-Ksh M7.8", -7_800_000),
+        ("sw", "Ksh M7.8", None),
+        ("kk", "5 м", None),
+        ("kk", "250 м. ₸", 250_000),
+    ],
+)
+def test_exponent_or_multiplier_is_not_dropped_or_invented(language: str, text: str, number: float | None) -> None:
+    assert read(text, language) == number

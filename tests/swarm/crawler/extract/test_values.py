@@ -60,7 +60,7 @@ PAGE = """<div class=about><h2>Fi<b>ne</b></h2><p>tea &amp; cake</p><script>no</
         ("4.7k ohm", 4700),
         ("18k gold", None),
         ("1.5M cable", None),
-        ("(1,200.00)", 1200),
+        ("(1,200)", 1200),
         ("3.11.2", None),
         ("Free", 0),
         ("Free shipping", None),
