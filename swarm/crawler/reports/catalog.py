@@ -262,7 +262,7 @@ ROWS_WITHOUT_KEY: Final = _note(
     "rows_without_key", "{count} not checked for duplicates: the unique field is empty or missing", noun="row"
 )
 OPT_OUTS: Final = _note("opt_outs", "{count} opted out of {purpose}", "to skip them: `--purpose {purpose}`")
-GUESSES: Final = _note("guessed", "inferred from the page layout: {columns}", "see the _guessed column")
+GUESSES: Final = _note("guessed", "inferred from the layout, or possibly partial: {columns}", "see the _guessed column")
 
 #: The findings for ``UrlOutcome.losses``, by code.
 LOSSES: Final = {

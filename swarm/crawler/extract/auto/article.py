@@ -154,7 +154,7 @@ class _Article:
             "title": any(_words(self._title) <= _words(title) for title in self._declared_titles),
             "author": self._author == self._declared_author,
             "date": self._date == self._dates.declared,
-            "text": self._is_text_clear,
+            "text": self._is_text_clear and not any(map(_is_paywalled, self._items + self._data.jsonld)),
         }
         return AutoRow(values, guessed=tuple(name for name in values if values[name] and not is_confirmed[name]))
 
@@ -329,6 +329,11 @@ class _Article:
 
 def _is_home(url: SplitResult) -> bool:
     return bool(_HOME_PATH.fullmatch(url.path)) and not _POST_QUERY.search(url.query) and not url.fragment.strip("!/")
+
+
+def _is_paywalled(item: Item) -> bool:
+    values = get_values(item, "isAccessibleForFree")
+    return any(value is False or read_text(value).lower().endswith("false") for value in values)
 
 
 def _are_siblings(first: LexborNode, second: LexborNode) -> bool:

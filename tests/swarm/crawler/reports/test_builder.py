@@ -80,7 +80,7 @@ def test_guesses_are_counted():
     report = build_report(build_result(records=({"_guessed": ["brand", "price"]}, {"_guessed": ["price"]}, {})))
 
     assert [finding.describe() for finding in report.findings] == [
-        "inferred from the page layout: price in 2 rows, brand in 1 row; see the _guessed column"
+        "inferred from the layout, or possibly partial: price in 2 rows, brand in 1 row; see the _guessed column"
     ]
 
 

@@ -42,6 +42,18 @@ def read(column, *args, url=URL, **kwargs):
     return row.values[column]
 
 
+@pytest.mark.parametrize("kind", ["NewsArticle", "WebPage"])
+@pytest.mark.parametrize(
+    ("is_free", "may_be_partial"),
+    [(False, True), ("False", True), ("https://schema.org/False", True), (True, False), ("True", False), (None, False)],
+)
+def test_text_behind_a_paywall_is_reported_as_guessed(kind, is_free, may_be_partial):
+    markup = jsonld({"@type": kind, "headline": TITLE, "isAccessibleForFree": is_free})
+    (row,) = find(make_page(text=f"<p>{FIRST}</p><p>{SECOND}…</p>", head=OPEN_GRAPH + markup))
+    assert row.values["text"] == f"{FIRST}\n\n{SECOND}…"
+    assert ("text" in row.guessed) == may_be_partial
+
+
 def test_columns_from_the_layout_are_reported_as_guessed():
     (row,) = find(make_page("<p>By Ada Leaf | 5 March 2024</p>"))
     assert row.values == {"title": TITLE, "author": "Ada Leaf", "date": "2024-03-05", "text": f"{FIRST}\n\n{SECOND}"}
