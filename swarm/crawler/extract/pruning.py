@@ -6,6 +6,7 @@ for words in their class names, so its opinion can save an element, but is never
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable
 from typing import Final
 
@@ -34,6 +35,7 @@ _WIDGETS: Final = (
 _TARGET_ATTRIBUTES: Final = ("aria-controls", "data-target", "data-bs-target", "href")
 _OPENERS: Final = '[aria-controls], [data-target], [data-bs-target], a[href^="#"]'
 _PANEL_TITLE: Final = f"{DISCLOSURE}, button, h2, h3, h4, h5, h6, dt"
+_TEXT_INPUTS: Final = "input:is(:not([type]), [type=text], [type=email], [type=password])"
 _MAX_TITLE_LETTERS: Final = 150
 #: A panel that is mostly links is a menu if it has this many.
 _MIN_MENU_LINKS: Final = 3
@@ -47,6 +49,11 @@ _MIN_CAPTION_LETTERS: Final = 60
 _PANEL: Final = "data-swarm-panel"
 #: An element with one of these is not a teaser.
 STRUCTURED_CONTENT: Final = f"table, math, [{_PANEL}], [role=tabpanel], {DISCLOSURE}"
+#: Buttons that neither open a panel, nor are a title, a cell or a whole card.
+_PLAIN_BUTTONS: Final = (
+    f"button:not({DISCLOSURE}, :has(+ [{_PANEL}]), :has(+ [{_PANEL}]) > *,"
+    " *:is(h1, h2, h3, h4, h5, h6, dt, th, td, summary, button) *, :has(h2, h3, h4, h5, h6, p))"
+)
 
 
 def prune_page(body: LexborNode, counts: Counts) -> None:
@@ -64,14 +71,25 @@ def prune_page(body: LexborNode, counts: Counts) -> None:
 
     def is_unwanted(element: LexborNode) -> bool:
         letters = counts[element.mem_id]
-        if element.mem_id in unwanted:
-            return 2 * letters.kept <= page.kept
         if not is_hidden(element) or letters.kept > 0.75 * page.kept:  # a script reveals the whole content
-            return False
+            return element.mem_id in unwanted and 2 * letters.kept <= page.kept
         element.attrs[_PANEL] = ""
-        return not _is_hidden_content(element, counts, targets)
+        return element.mem_id in unwanted or not _is_hidden_content(element, counts, targets)
 
     _prune(body, is_unwanted)
+    _prune_buttons(body)
+
+
+def _prune_buttons(body: LexborNode) -> None:
+    """Remove the buttons that name an action. A series of different ones is a set of tabs, questions or choices."""
+    series = defaultdict(list)
+    for button in body.css(_PLAIN_BUTTONS):
+        if button.parent and not button.parent.text(deep=False).strip():
+            series[button.attributes.get("class")].append(button)
+    for buttons in series.values():
+        if len({button.text(strip=True) for button in buttons}) == 1:
+            for button in buttons:
+                button.decompose()
 
 
 def prune_teasers(article: LexborNode, counts: Counts) -> None:
@@ -123,7 +141,9 @@ def _is_hidden_content(element: LexborNode, counts: Counts, targets: set[str]) -
     is_form = letters.total <= _MAX_FORM_LETTERS and element.css_first("form input") is not None
     if is_menu or is_form:
         return False
-    return element.id in targets or "aria-labelledby" in attributes or _follows_title_or_panel(element, counts)
+    if element.id in targets or element.css_first(_TEXT_INPUTS):  # a sign-up box is not a panel just by its position
+        return element.id in targets
+    return "aria-labelledby" in attributes or _follows_title_or_panel(element, counts)
 
 
 def _follows_title_or_panel(element: LexborNode, counts: Counts) -> bool:

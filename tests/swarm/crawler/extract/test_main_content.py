@@ -13,6 +13,7 @@ pytestmark = pytest.mark.filterwarnings("ignore:SOCKS support in urllib3")  # on
 UNDATED = "<meta property=og:type content=article>"
 on_any_page = pytest.mark.parametrize("head", ["", UNDATED, ARTICLE], ids=["page", "undated", "article"])
 PROSE = f"<p>{BEFORE}</p><p>{AFTER}</p>"
+NEWSLETTER = "<h2>Newsletter</h2>" + "<p>Get our best recipes and offers in your inbox every Friday morning.</p>" * 4
 
 
 def read_added_words(page: str) -> str:
@@ -49,6 +50,12 @@ def read_added_words(page: str) -> str:
         ("<div hidden>Thank you for your order</div>", ""),
         ("<div><h2>Decaf?</h2><div hidden><input type=checkbox disabled> Yes</div></div>", "Decaf Yes"),
         ("<button aria-controls=f></button><div id=f hidden><form>Password <input></form></div>", ""),
+        ("<button>Share this page</button>", ""),
+        (f"<button>Share this page</button><div hidden role=dialog>{NEWSLETTER * 3}</div>", ""),
+        (f"<button>Share this page</button><div hidden>{NEWSLETTER}<form><input type=email></form></div>", ""),
+        (f"<div hidden aria-labelledby=n>{NEWSLETTER}<input><button>Subscribe</button></div>", ""),
+        ("<button>Hot</button><div>Boil</div><button>Cold</button><div>Chill</div>", "Hot Boil Cold Chill"),
+        ("<table><tr><th><button>Size</button><tr><td>3</table>", "Size 3"),
         ("<div><button>Copy</button><pre>pour</pre></div>", "pour"),
         ("<div><pre>pour</pre><div><button>Wrap</button><button>Copy</button></div></div>", "pour"),
         ("<div><pre>pour</pre><div><button>Decaf?</button><div hidden>Yes</div></div></div>", "pour Decaf Yes"),
@@ -63,6 +70,11 @@ def test_only_navigation_and_unreachable_elements_are_removed(head: str, layout:
     assert read_added_words(f"<html>{head}{layout.format(BEFORE, AFTER, html)}") == words
 
 
+def test_buttons_in_a_sentence_or_above_a_panel_are_kept() -> None:
+    for html in ("<p>Press <button>Brew</button></p>", "<div><button>Press</button></div><div hidden>Brew</div>"):
+        assert read_added_words(f"<html><main>{PROSE}{html}</main>") == "Press Brew"
+
+
 @on_any_page
 def test_page_of_closed_questions_is_whole(head: str) -> None:
     items = "".join(
@@ -70,6 +82,29 @@ def test_page_of_closed_questions_is_whole(head: str) -> None:
         for index, text in enumerate((BEFORE, AFTER))
     )
     assert read_added_words(f"<html>{head}<main><h1>FAQ</h1>{items}</main>") == "FAQ Why 0 Why 1"
+
+
+@on_any_page
+@pytest.mark.parametrize("layout", ["{consent}{main}", "{main}{consent}"])
+def test_longer_text_outside_a_titled_main_is_left_out(head: str, layout: str) -> None:
+    notice = "We and our partners store cookies on your device to measure how the site is used, for purpose"
+    consent = "".join(f"<p>{notice} {number}. You can withdraw your consent at any time.</p>" for number in range(6))
+    sections = "".join(f"<section><h2>Step {number}</h2><p>Pour cup {number}.</p></section>" for number in range(5))
+    page = layout.format(consent=f"<div id=consent>{consent}</div>", main=f"<main><h1>Tea</h1>{sections}</main>")
+    steps = [f"## Step {number}\n\nPour cup {number}." for number in range(5)]
+    assert convert(f"<html>{head}<body>{page}") == "\n\n".join(["# Tea", *steps])
+
+
+@on_any_page
+def test_text_below_a_main_that_is_only_a_banner_is_kept(head: str) -> None:
+    page = f"<html>{head}<div role=main><h1>Tea</h1></div><div>{PROSE}</div>"
+    assert read_added_words(page) == "Tea"
+
+
+def test_article_is_not_replaced_by_a_second_main_of_teasers() -> None:
+    teasers = "".join(f"<section><h2><a href=/{number}>Coffee</a></h2></section>" for number in range(5))
+    page = f"<html>{ARTICLE}<div role=main>{PROSE}</div><div role=main><h1><a href=/more>More</a></h1>{teasers}</div>"
+    assert "Coffee" not in read_added_words(page)
 
 
 @pytest.mark.parametrize("head", ["", UNDATED])
