@@ -431,6 +431,7 @@ RENAMED: Final = {
     "swarm.crawler.extract.fields:check_here": "swarm.crawler.extract.fields:check_dependencies",
     "swarm.crawler.extract.fields:data_of": "swarm.crawler.extract.fields:source_of",
     "swarm.crawler.extract.hints:is_made_by_scripts": "swarm.crawler.extract.hints:needs_javascript",
+    "swarm.crawler.extract.learning.examples:rank_links": "swarm._compat.link_ranking:rank_links",
     "swarm.crawler.extract.links:find": "swarm.crawler.extract.links:extract_links",
     "swarm.crawler.extract.page_data:absolute(address)": "url",
     "swarm.crawler.extract.page_data:next_pages(answer)": "data",
