@@ -238,7 +238,7 @@ class ReportBuilder:
 
     def list_files(self) -> list[Cid]:
         """Return the stored pages and links that ``read_files`` needs, once all results are added."""
-        return [*dict.fromkeys((*(page.body for page in self._siblings.list_sample()), *self._list_link_files()))]
+        return [*dict.fromkeys((*self._templates.choose_pages(), *self._list_link_files()))]
 
     def _list_link_files(self) -> list[Cid]:
         """Return the links of the top-level pages, if the crawl has closed links or skipped routes to judge."""

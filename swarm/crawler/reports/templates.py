@@ -25,17 +25,23 @@ _ITEM_SELECTORS: Final = ("auto:product", "auto:article")
 
 
 class Templates:
-    """The sampled pages of ``SiblingIndex.list_sample``. Call ``read`` with their bodies before asking."""
+    """A sample of a job's pages. Call ``choose_pages``, and ``read`` with their bodies, before asking."""
 
     def __init__(self, siblings: SiblingIndex) -> None:
         self._siblings = siblings
+        self._sample: list[SampledPage] = []
         self._groups: list[list[SampledPage]] = []
         #: The pages without rows that have the markup of those with rows.
         self._rowless: list[SampledPage] = []
 
+    def choose_pages(self) -> list[Cid]:
+        """Return the bodies of the sample. All results must have been added."""
+        self._sample = self._siblings.list_sample()
+        return [page.body for page in self._sample]
+
     def read(self, contents: Mapping[Cid, bytes]) -> None:
         """Group the pages. Those whose bodies are missing are judged only by their URLs."""
-        pages = [page for page in self._siblings.list_sample() if page.body in contents]
+        pages = [page for page in self._sample if page.body in contents]
         names = [count_names(contents[page.body].decode(errors="replace")) for page in pages]
         frame = find_frame(names)
         for group in group_pages(names):

@@ -166,6 +166,8 @@ def _find_constant_rows(pages: Sequence[Sequence[AutoRow]], page_type: str) -> l
         for row in pages[0]
         if _describe(row) in repeated and all(_count_differences(row, record) > 1 for record in records)
     ]
+    if 2 * len(constants) > MAX_FURNITURE:  # a whole table, of which the model could hold only a part
+        constants = []
     images = {row.values["image"] for row in records} if page_type == "list" else set()
     return [*constants, *filter(None, images)] if len(images) == 1 else constants
 
@@ -187,9 +189,7 @@ def _count_differences(row: AutoRow, other: AutoRow) -> int:
     def classify(value: object) -> tuple[bool, bool]:
         return value is None, _NUMBER.search(str(value)) is not None
 
-    return sum(
-        classify(value) != classify(other.values[name]) for name, value in row.values.items() if name in other.values
-    )
+    return sum(classify(value) != classify(other.values.get(name)) for name, value in row.values.items())
 
 
 def _find_unique(counts: Counter[str]) -> set[str]:

@@ -138,6 +138,14 @@ def test_a_header_and_a_footer_that_every_page_repeats_are_not_rows():
     assert [[*row.values()][1] for page in rows.values() for row in page] == NAMES
 
 
+@pytest.mark.parametrize(("count", "expected"), [(1, 4), (20, 24)])
+def test_a_repeated_table_is_left_out_only_as_a_whole(count, expected):
+    rows = "".join(f"<tr><td>Exactly<td>{number}" for number in range(count))
+    pages = {path: f"{html}<table><tr><th>Name<th>Sort{rows}</table>" for path, html in build_members().items()}
+
+    assert [len(page) for page in read_auto(pages, "table").values()] == [expected] * 3
+
+
 def test_a_pinned_row_is_kept():
     rows = read_auto(build_members("<tr><td>Admin<td>2000-01-01<td>99"), "table")
 
