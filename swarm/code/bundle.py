@@ -1,5 +1,6 @@
-"""The format of a bundle. It is a directory input (``swarm.content.trees``) with a lock and the project's files.
+"""The format of a bundle.
 
+It is a directory input (``swarm.content.trees``) with a lock, and the files that ``swarm.functions.guest`` reads.
 A bundle comes from a requester, so its lock is only data: it can name no URL, path or option.
 """
 
@@ -13,8 +14,6 @@ from msgspec import Meta
 __all__: list[str] = []
 
 LOCK_FILE: Final = "lock.json"
-#: The directory that is first on the function's ``sys.path``.
-CODE_DIRECTORY: Final = "code"
 #: The limit on the disk space of an unpacked bundle.
 MAX_BUNDLE_BYTES: Final = 50_000_000
 MAX_LOCK_BYTES: Final = 5_000_000
@@ -38,3 +37,5 @@ class Package(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
 class Lock(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
     packages: tuple[Package, ...] = ()
     requires_python: _Condition | None = None
+    #: The dependency groups that markers can name (PEP 751).
+    groups: tuple[str, ...] = ()

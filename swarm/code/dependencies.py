@@ -162,7 +162,8 @@ def _export(arguments: Sequence[str]) -> str:
 
 def _parse_lock(text: str, source: str) -> Lock:
     packages = []
-    for entry in tomllib.loads(text).get("packages", ()):
+    document = tomllib.loads(text)
+    for entry in document.get("packages", ()):
         name = normalize_name(entry.get("name", ""))
         if name == OWN_DISTRIBUTION or "directory" in entry or "vcs" in entry:  # their modules are sent instead
             continue
@@ -172,7 +173,7 @@ def _parse_lock(text: str, source: str) -> Lock:
         packages.append(
             {"name": name, "version": entry.get("version"), "hashes": sorted(hashes), "marker": entry.get("marker")}
         )
-    return msgspec.convert({"packages": packages}, Lock)
+    return msgspec.convert({"packages": packages, "groups": document.get("default-groups", ())}, Lock)
 
 
 def _build_source_error(name: str, source: str) -> ConfigurationError:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import re
 from pathlib import Path
 from typing import Final
 
@@ -22,12 +24,12 @@ class Exclusions:
     def __init__(self) -> None:
         self._specs: dict[Path, GitIgnoreSpec] = {}
 
-    def explain(self, path: Path) -> str | None:
-        """Return why a file or a directory must not be sent, or None if it may be. A link's target counts too."""
-        return self._explain_one(path) or self._explain_one(path.resolve())
+    def explain(self, path: Path, root: Path) -> str | None:
+        """Return why a path below a project's directory must not be sent, or None. A link's target counts too."""
+        return self._explain_one(path, root) or self._explain_one(path.resolve(), root.resolve())
 
-    def _explain_one(self, path: Path) -> str | None:
-        if path.name.startswith("."):
+    def _explain_one(self, path: Path, root: Path) -> str | None:
+        if any(name.startswith(".") for name in path.relative_to(os.path.commonpath([path, root])).parts):
             return "it is hidden"
         if path.suffix != ".py" and path.is_file() and _is_key(path):
             return "it looks like a key"
@@ -49,8 +51,18 @@ class Exclusions:
         if directory not in self._specs:
             files = filter(Path.is_file, (directory / ".git" / "info" / "exclude", directory / ".gitignore"))
             texts = (file.read_text(encoding="utf-8-sig", errors="replace") for file in files)
-            self._specs[directory] = GitIgnoreSpec.from_lines(line for text in texts for line in text.splitlines())
+            lines = (line for text in texts for line in text.splitlines())
+            self._specs[directory] = GitIgnoreSpec.from_lines(filter(_is_valid_pattern, lines))
         return self._specs[directory]
+
+
+def _is_valid_pattern(line: str) -> bool:
+    """Return False for a line that Git skips too, such as one that ends with a backslash."""
+    try:
+        GitIgnoreSpec.from_lines([line])
+    except (ValueError, re.error):
+        return False
+    return True
 
 
 def _is_key(file: Path) -> bool:

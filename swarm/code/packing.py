@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import os
+import json
 import shutil
 import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -11,7 +11,7 @@ from pathlib import Path
 import attrs
 import msgspec
 
-from swarm.code.bundle import CODE_DIRECTORY, LOCK_FILE, MAX_BUNDLE_BYTES, Lock
+from swarm.code.bundle import LOCK_FILE, MAX_BUNDLE_BYTES, Lock
 from swarm.code.dependencies import build_lock
 from swarm.code.exclusions import Exclusions
 from swarm.content.calls import Location
@@ -19,6 +19,7 @@ from swarm.content.trees import measure_member
 from swarm.errors import ConfigurationError
 from swarm.formatting.sizes import format_bytes
 from swarm.functions.distributions import Distribution
+from swarm.functions.guest import ARGUMENTS_FILE, CODE_DIRECTORY
 from swarm.functions.imports import Module, list_modules
 from swarm.functions.source import reads_command_line
 
@@ -47,6 +48,8 @@ class Project:
     def write(self, directory: Path) -> None:
         """Create the bundle in an empty directory."""
         (directory / LOCK_FILE).write_bytes(msgspec.json.encode(self.lock))
+        if self.argv:
+            (directory / ARGUMENTS_FILE).write_text(json.dumps(self.argv))
         (directory / CODE_DIRECTORY).mkdir()
         for path, source in self.files.items():
             target = directory / CODE_DIRECTORY / path
@@ -61,19 +64,21 @@ def collect_project(locations: Sequence[Location], included: Sequence[Path]) -> 
         ConfigurationError: The code cannot be sent.
         OSError: A file cannot be read.
     """
+    selection = _Selection()
     modules = list_modules(locations)
+    for path in included:
+        selection.add_data(path, _list_roots(modules.values()))
+    if named := [_name_module(path, file) for path, file in selection.files.items() if path.suffix == ".py"]:
+        modules = list_modules(locations, named)
     own = {name: module for name, module in modules.items() if module.distribution is None}
     imported = {module.distribution for module in modules.values() if module.distribution is not None}
     required = {location.module for location in locations}
-    selection = _Selection()
     for module in own.values():
         selection.add_module(module, is_required=module.name in required)
     first = own.get(locations[0].module)
-    for path in included:
-        selection.add_data(path, _list_roots(own.values()))
     lock, lock_source = build_lock(None if first is None else first.file, imported)
     names = {location.name.partition(".")[0] for location in locations}
-    has_argv = any(reads_command_line(module.parse(), names) for module in own.values())
+    has_argv = reads_command_line(map(Module.parse, own.values()), names)
     return Project(
         files=selection.files,
         lock=lock,
@@ -95,7 +100,7 @@ class _Selection:
 
     def add_module(self, module: Module, *, is_required: bool) -> None:
         """Add a module. A package is added whole, because it may import its modules by computed names."""
-        reason = self._exclusions.explain(module.file)
+        reason = self._exclusions.explain(module.file, module.root)
         if not module.file.is_file():
             reason = "it is in an archive"
         elif module.file.suffix in (".so", ".pyd", ".pyc"):
@@ -109,7 +114,7 @@ class _Selection:
         directory = module.file.parent
         if module.is_package and self._packages.isdisjoint(directory.parents):
             self._packages.add(directory)
-            for file in self._walk(directory, is_source=True):
+            for file in self._walk(directory, module.root, is_source=True):
                 self._add(module.path.parent / file.relative_to(directory), file)
 
     def add_data(self, source: Path, roots: Sequence[Path]) -> None:
@@ -117,21 +122,21 @@ class _Selection:
         root = next((root for root in roots if source.is_relative_to(root)), None)
         if root is None:
             raise ConfigurationError(f"{source} cannot be included, because it is outside the project", hint=_PUT_HINT)
-        if reason := self._exclusions.explain(source):
+        if reason := self._exclusions.explain(source, root):
             raise ConfigurationError(f"{source} cannot be included, because {reason}", hint=_PUT_HINT)
-        for file in self._walk(source, is_source=False) if source.is_dir() else [source]:
+        for file in self._walk(source, root, is_source=False) if source.is_dir() else [source]:
             self._add(file.relative_to(root), file)
 
-    def _walk(self, directory: Path, *, is_source: bool) -> Iterator[Path]:
+    def _walk(self, directory: Path, root: Path, *, is_source: bool) -> Iterator[Path]:
         for path in sorted(directory.iterdir()):
             is_module = path.name.isidentifier() if path.is_dir() else path.suffix == ".py"
             if path.name == "__pycache__" or (is_source and not is_module):
                 continue
-            reason = self._exclusions.explain(path)
+            reason = self._exclusions.explain(path, root)
             if not path.is_file() and (path.is_symlink() or not path.is_dir()):
                 reason = "it is not a regular file or directory"
             if reason is None:
-                yield from self._walk(path, is_source=is_source) if path.is_dir() else [path]
+                yield from self._walk(path, root, is_source=is_source) if path.is_dir() else [path]
             elif not is_source:
                 self.warnings.append(f"{path} is not sent, because {reason}.")
 
@@ -145,10 +150,14 @@ class _Selection:
             raise ConfigurationError(f"with {source}, the code and its files exceed {limit}", hint=_PUT_HINT)
 
 
+def _name_module(path: Path, file: Path) -> Module:
+    return Module(".".join(path.with_suffix("").parts).removesuffix(".__init__"), file, path)
+
+
 def _list_roots(modules: Iterable[Module]) -> list[Path]:
     """Return the directories from which the modules are imported, innermost first, and then the working directory."""
-    roots = {module.file.parents[len(module.path.parts) - 1] for module in modules}
-    return [*sorted(roots, reverse=True), Path(os.getcwd())]
+    roots = {module.root for module in modules if module.distribution is None}
+    return [*sorted(roots, reverse=True), Path.cwd()]
 
 
 def _compare_versions(lock: Lock, imported: set[Distribution]) -> Iterator[str]:

@@ -75,8 +75,6 @@ class SentCode(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     location: Location
     #: The version of a task function. Other functions have none.
     version: str | None = None
-    #: The program's command line, if its modules read that.
-    argv: tuple[str, ...] = ()
 
 
 class Call(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

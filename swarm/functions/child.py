@@ -23,8 +23,9 @@ from swarm.errors import ConfigurationError, MalformedInput, UnsupportedValue
 from swarm.executors.tracebacks import describe_exception
 from swarm.functions.definitions import get_definition
 from swarm.functions.exceptions import Describer, make_encodable
+from swarm.functions.guest import enter_bundle
 from swarm.functions.interpreter import NO_DESCRIPTOR
-from swarm.functions.messages import Guest, Imported, Offered, Privacy, Request, Response, Setup
+from swarm.functions.messages import MAX_FILES, Imported, Offered, Privacy, Request, Response, Setup
 from swarm.functions.modules import import_definitions, import_function
 from swarm.functions.paths import check_path, is_signed
 from swarm.functions.stamps import ImportObserver
@@ -121,9 +122,9 @@ class _Runner:
         self._use_temporary_directory(None)
         if setup.targets:
             self._observer = ImportObserver()
-        if setup.guest is not None and not self._is_guest:
+        if setup.bundle_path is not None and not self._is_guest:
             self._is_guest = True
-            _enter_bundle(setup.guest)
+            enter_bundle(Path(os.fsdecode(setup.bundle_path)))
         try:
             found = {name: task.function for name, task in import_definitions(setup.targets).items()}
             found |= {f"{where.module}.{where.name}": import_function(where) for where in setup.locations}
@@ -148,6 +149,8 @@ class _Runner:
         except MalformedInput as exc:
             return Response("bad_spec", make_encodable(f"the worker rejects the arguments: {exc}")), b""
         self._use_temporary_directory(request.temporary_path)
+        if self._observer is not None:
+            self._observer.begin_call()
         directory = None if request.is_initializer else _get_directory()
         try:
             result = _call(self._functions[request.function], args, kwargs)
@@ -161,6 +164,8 @@ class _Runner:
             return Response("executor_error", _summarize(UnsupportedValue(f"{exc}; {exc.hint}"))), b""
         paths = map(Path.resolve, encoded.files) if self._is_guest else encoded.files  # the worker follows no links
         files = tuple(map(os.fsencode, paths))
+        if len(files) > MAX_FILES:
+            return Response("executor_error", f"a result can have at most {MAX_FILES:,} files"), b""
         return Response(files=files, has_changed_tuples=encoded.has_changed_tuples), encoded.data
 
     def _read_arguments(self, codec: Codec, request: Request, body: bytes) -> tuple[list[Any], dict[str, Any]]:
@@ -191,13 +196,6 @@ class _Runner:
             lacks_module=isinstance(error, ImportError),
             traceback="" if self._privacy is None else make_encodable("".join(traceback.format_exception(error))),
         )
-
-
-def _enter_bundle(guest: Guest) -> None:
-    directory = os.fsdecode(guest.directory)
-    os.chdir(directory)
-    sys.path.insert(0, directory)
-    sys.argv = list(guest.argv or [""])
 
 
 def _describe_function(name: str, function: Callable[..., Any]) -> Offered:

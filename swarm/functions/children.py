@@ -271,7 +271,9 @@ async def import_functions(child: ChildProcess, setup: Setup) -> tuple[Offered, 
         ChildDied: It ended the process.
     """
     await child.send(setup)
-    await child.wait_for_output(math.inf)
+    if not await child.wait_for_output(child.max_import_s):
+        child.kill_reason = f"its imports took more than {child.max_import_s:g} s"
+        raise ChildDied
     head, _ = await child.receive()
     imported = msgspec.json.decode(head, type=Imported)
     if imported.error is not None:

@@ -123,6 +123,7 @@ class FunctionExecutor:
 
     def _check_modules(self, child: ChildProcess) -> None:
         """Raise ``SourceChanged`` if a child has imported a module of which another child has another version."""
+        child.stamps.clear()
 
     async def _load(self, child: ChildProcess, call: Call) -> None:
         """Make sure that a child has the right version of a call's function."""

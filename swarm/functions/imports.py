@@ -43,6 +43,11 @@ class Module:
     distribution: Distribution | None = None
 
     @property
+    def root(self) -> Path:
+        """The directory from which it is imported."""
+        return self.file.parents[min(len(self.path.parts), len(self.file.parents)) - 1]
+
+    @property
     def is_package(self) -> bool:
         return self.path.stem == "__init__"
 
@@ -54,10 +59,10 @@ class Module:
             return ast.Module([], [])
 
 
-def list_modules(locations: Iterable[Location]) -> dict[str, Module]:
-    """Return the modules of some functions, and all that the project's modules among them import, at any depth."""
+def list_modules(locations: Iterable[Location], others: Iterable[Module] = ()) -> dict[str, Module]:
+    """Return the modules of some functions, some others, and all that the project's modules import, at any depth."""
     found: dict[str, Module] = {}
-    pending: list[Module] = []
+    pending = list(others)
     for location in locations:
         pending += [locate_script(location)] if location.is_script else _resolve(location.module)
     names: set[str] = set()

@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from typing import Literal
+from typing import Annotated, Final, Literal
 
 import msgspec
 
@@ -16,6 +16,9 @@ from swarm.content.serialization.codec import Encoding
 
 __all__: list[str] = []
 
+#: The number of files in one result.
+MAX_FILES: Final = 10_000
+
 
 class Privacy(msgspec.Struct, frozen=True):
     """What a worker's owner keeps from callers. A local pool's processes keep nothing."""
@@ -25,20 +28,14 @@ class Privacy(msgspec.Struct, frozen=True):
     sends_output: bool = False
 
 
-class Guest(msgspec.Struct, frozen=True):
-    """The directory of a bundle's modules, and the command line of its program."""
-
-    directory: bytes
-    argv: tuple[str, ...]
-
-
 class Setup(msgspec.Struct, frozen=True, tag=True):
     """What to import: the values of ``--tasks``, or functions of a local pool or a bundle."""
 
     targets: tuple[str, ...] = ()
     locations: tuple[Location, ...] = ()
     privacy: Privacy | None = None
-    guest: Guest | None = None
+    #: The directory of the bundle that has the functions.
+    bundle_path: bytes | None = None
 
 
 class Offered(msgspec.Struct, frozen=True):
@@ -92,6 +89,6 @@ class Response(msgspec.Struct, frozen=True, omit_defaults=True):
     #: The whole traceback, for the worker's log. It is not part of the output, which the caller may get.
     traceback: str = ""
     #: The paths of the files in the result.
-    files: tuple[bytes, ...] = ()
+    files: Annotated[tuple[bytes, ...], msgspec.Meta(max_length=MAX_FILES)] = ()
     has_changed_tuples: bool = False
     stamps: dict[str, str] = {}

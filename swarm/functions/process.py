@@ -51,6 +51,7 @@ class ChildProcess:
     """
 
     max_frame_bytes: float = math.inf
+    max_import_s: float = math.inf
     max_processes: float = math.inf
 
     def __init__(self, launch: Launch, *, output: Output | None = None, keeps_files: bool = False) -> None:

@@ -7,6 +7,7 @@ import dis
 import functools
 import hashlib
 import inspect
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Set
 from importlib.util import decode_source
 from pathlib import Path
@@ -52,19 +53,41 @@ def iter_imported_nodes(node: ast.AST) -> Iterator[ast.AST]:
             pending += ast.iter_child_nodes(node)
 
 
-def reads_command_line(module: ast.Module, functions: Set[str]) -> bool:
-    """Return whether a module's import, or one of some functions in it, reads the command line."""
-    definitions = {node.name: node for node in module.body if isinstance(node, ast.FunctionDef)}
-    pending: list[ast.AST] = [node for node in module.body if not isinstance(node, ast.FunctionDef)]
-    pending += [definitions.pop(name) for name in functions & definitions.keys()]
+def reads_command_line(modules: Iterable[ast.Module], functions: Set[str]) -> bool:
+    """Return whether importing some modules, or calling some of their functions, may read the command line.
+
+    A function counts as called if its name, or that of its class, occurs in code that runs.
+    """
+    bodies: dict[str, list[ast.AST]] = defaultdict(list)
+    pending: list[ast.AST] = [ast.Name(name) for name in functions]
+    for module in modules:
+        pending += _split_definitions(module.body, (), bodies)
     while pending:
         for node in iter_imported_nodes(pending.pop()):
-            name = getattr(node, "id", None) or getattr(node, "attr", None)
-            if name in _ARGUMENT_READERS:
-                return True
-            if isinstance(node, ast.Name) and name in definitions:
-                pending.append(definitions.pop(name))
+            if isinstance(node, ast.alias) and node.asname:
+                pending.append(ast.Name(node.name))
+            elif isinstance(node, ast.Name | ast.Attribute):
+                name = node.id if isinstance(node, ast.Name) else node.attr
+                if name in _ARGUMENT_READERS:
+                    return True
+                pending += bodies.pop(name, ())
     return False
+
+
+def _split_definitions(
+    statements: Iterable[ast.stmt], classes: tuple[str, ...], bodies: Mapping[str, list[ast.AST]]
+) -> Iterator[ast.AST]:
+    """Yield what runs on import, and add each function's body to ``bodies``, under its name and its classes'."""
+    for statement in statements:
+        if isinstance(statement, ast.ClassDef):
+            yield from (*statement.decorator_list, *statement.bases)
+            yield from _split_definitions(statement.body, (*classes, statement.name), bodies)
+        elif isinstance(statement, ast.FunctionDef | ast.AsyncFunctionDef):
+            yield from (*statement.decorator_list, *statement.args.defaults)
+            for name in (*classes, statement.name):
+                bodies[name].extend(statement.body)
+        else:
+            yield statement
 
 
 def list_guarded_globals(function: Callable[..., Any]) -> list[str]:

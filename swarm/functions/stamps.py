@@ -5,8 +5,11 @@ A project's module is stamped with a digest of its source, and a distribution's 
 
 from __future__ import annotations
 
+import contextlib
+import math
 import sys
 import threading
+import time
 from collections.abc import Mapping, Sequence
 from importlib.machinery import ModuleSpec
 from typing import Final
@@ -22,6 +25,8 @@ Stamps = dict[str, str]
 #: The number of differences that a result names.
 MAX_DIFFERENCES: Final = 10
 _DIGEST_PREFIX: Final = "#"
+#: File systems take their times from a coarser clock.
+_FILE_CLOCK_LAG_S: Final = 0.02
 
 
 def list_stamps(locations: Sequence[Location]) -> Stamps:
@@ -58,7 +63,12 @@ class ImportObserver:
         #: The packages whose modules need no stamps of their own.
         self._covered = set(sys.stdlib_module_names)
         self._state = threading.local()
+        self._call_began_at = math.inf
         sys.meta_path.insert(0, self)
+
+    def begin_call(self) -> None:
+        """Ignore the files that are written from now on. A function may generate a different module in each call."""
+        self._call_began_at = time.time() - _FILE_CLOCK_LAG_S
 
     def take(self) -> Stamps:
         """Return the stamps of the modules that were imported since the last call."""
@@ -73,10 +83,16 @@ class ImportObserver:
         self._state.is_searching = True
         try:
             spec = find_spec(name)
-            if (module := None if spec is None else identify(name, spec)) is not None:
+            module = None if spec is None else identify(name, spec)
+            if module is not None and not self._is_generated(module):
                 self._new[name] = _stamp(module)
                 if module.distribution is not None:
                     self._covered.add(name)
         finally:
             self._state.is_searching = False
         return None
+
+    def _is_generated(self, module: Module) -> bool:
+        with contextlib.suppress(OSError):  # it is in an archive
+            return module.file.stat().st_ctime >= self._call_began_at
+        return False

@@ -132,7 +132,8 @@ class CallBuilder:
         function, args, kwargs = unwrap_call(function, args, kwargs)
         if id(function) not in self._known:
             definition = _define(function, is_local=self._is_local)
-            _report_guarded_globals(definition, is_forked=self._may_fork or (self._is_local and not definition.is_task))
+            if not self._is_local or (definition.is_task and not self._may_fork):
+                _report_guarded_globals(definition)
             self._known[id(function)] = definition, describe_function(definition, is_local=self._is_local)
         definition, described = self._known[id(function)]
         arguments = described.codec.encode_arguments(definition.name, args, kwargs, Encoding.JSON_IF_SMALL)
@@ -180,8 +181,8 @@ class CallBuilder:
             )
 
 
-def _report_guarded_globals(definition: Definition, *, is_forked: bool) -> None:
-    if definition.location.main_file and not is_forked:
+def _report_guarded_globals(definition: Definition) -> None:
+    if definition.location.main_file:
         for name in list_guarded_globals(definition.function):
             _log.warning(
                 '%s() reads %s, which is changed under if __name__ == "__main__".\n'

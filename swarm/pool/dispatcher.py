@@ -72,6 +72,9 @@ class Dispatcher:
         self._pending: Final[dict[int, PendingCall]] = {}
         self._unsent: Final[deque[PendingCall]] = deque()
         self._cancelled: Final[deque[PendingCall]] = deque()
+        #: The unsent calls that no worker could run, and the time at which they are next tried.
+        self._postponed: Final[list[PendingCall]] = []
+        self._retry_at = 0.0
         #: The size of the arguments that the root has not received, including those that are being sent.
         self._unsent_bytes = 0
         #: The calls that count as running, and those that will (see ``SharedSwarm.protected_calls``).
@@ -306,9 +309,9 @@ class Dispatcher:
             self._forget(call)
 
     def _send_batch(self, session: Session) -> None:
-        batch = self._take_batch()
+        batch = [call for call in self._take_batch() if self._route(session, call)]
         size_bytes = sum(map(_measure, batch))
-        self._submit(session, [call for call in batch if self._route(session, call)])
+        self._submit(session, [call for call in batch if not call.future.done()])
         for call in batch:
             call.draft = None
         with self._changed:
@@ -316,20 +319,29 @@ class Dispatcher:
             self._changed.notify_all()
 
     def _route(self, session: Session, call: PendingCall) -> bool:
-        """Choose how a call's function reaches workers, and return whether the call should be sent."""
+        """Choose how a call's function reaches workers. If there are none, set the call aside and return False."""
+        if session.router is None or call.draft is None or call.future.cancelled():
+            return True
         try:
-            if session.router is not None and call.draft is not None and not call.future.cancelled():
-                session.router.prepare(call, call.draft)
+            if not session.router.prepare(call, call.draft):
+                self._postponed.append(call)
+                return False
         except (ApiError, ConfigurationError, UnsupportedValue) as exc:
             self._reject([call], exc)
-            return False
-        return not call.future.cancelled()
+        return True
 
     def _wait_for_work(self) -> bool:
         """Wait until there is something to send. Return False if there never will be."""
         with self._changed:
-            self._changed.wait_for(lambda: self._unsent or self._cancelled or self._is_stopping or self._is_finished())
+            self._changed.wait_for(self._has_work, CHECK_INTERVAL_S if self._postponed else None)
+            if self._postponed and time.monotonic() >= self._retry_at:
+                self._retry_at = time.monotonic() + CHECK_INTERVAL_S
+                self._unsent.extendleft(reversed(self._postponed))
+                self._postponed.clear()
             return not (self._is_stopping or self._is_finished())
+
+    def _has_work(self) -> bool:
+        return bool(self._unsent or self._cancelled or self._is_stopping or self._is_finished())
 
     def _is_finished(self) -> bool:
         if self._is_detaching and not (self._unsent_bytes or self._cancelled):

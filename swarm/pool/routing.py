@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import tempfile
+import time
 from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -22,7 +23,6 @@ from swarm.functions.imports import locate_script
 from swarm.functions.stamps import Stamps, list_stamps
 from swarm.jobs.job_options import JobOptions
 from swarm.model import JobId
-from swarm.net.interruption import get_thread_interruption
 from swarm.pool.calls import Draft, PendingCall
 from swarm.pool.watcher import describe_no_worker
 
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 __all__: list[str] = []
 
 #: The time between checks while no worker could run a function.
-CHECK_INTERVAL_S: Final = 1.0
+CHECK_INTERVAL_S: Final = 0.5
 _MAX_LISTED_FILES: Final = 5
 
 _log = logging.getLogger("swarm.pool")
@@ -43,7 +43,6 @@ class _Route:
     """How a function reaches workers: with a bundle, or with the stamps of the modules that they should have."""
 
     bundle: ContentRef | None = None
-    argv: tuple[str, ...] = ()
     stamps: Stamps | ContentRef | None = None
 
 
@@ -62,7 +61,8 @@ class Router:
         support = client.kind_support(CODE_KIND)
         self._is_root_current: Final = support is not None
         self._may_send: Final = support is not None and support.may_send_code
-        self._routes: Final[dict[str, _Route | SwarmError]] = {}
+        self._routes: Final[dict[int, _Route | SwarmError]] = {}
+        self._next_checks: Final[dict[int, float]] = {}
         self._announced: Final[set[ContentRef]] = set()
 
     def check_allowed(self, draft: Draft) -> None:
@@ -76,45 +76,48 @@ class Router:
                 "to run any function on this machine instead, run: swarm logout",
             )
 
-    def prepare(self, call: PendingCall, draft: Draft) -> None:
-        """Add a route to a call. A function's first call chooses it, and may wait until there is a worker.
+    def prepare(self, call: PendingCall, draft: Draft) -> bool:
+        """Add a route to a call, or return False if it must wait because no worker could run it either way.
 
         Raises:
             ConfigurationError: The code cannot be sent.
         """
-        name = draft.definition.name
-        if name not in self._routes:
+        key = id(draft.definition.function)  # a module that is reloaded has new functions
+        if key not in self._routes and time.monotonic() >= self._next_checks.get(key, 0):
             try:
-                if (chosen := self._choose(call, draft)) is None:
-                    return
-                self._routes[name] = chosen
+                if (chosen := self._choose(draft)) is None:
+                    self._postpone(key, draft.definition)
+                else:
+                    self._routes[key] = chosen
             except (ApiError, ConfigurationError, UnsupportedValue) as exc:  # the other calls need not repeat the work
-                self._routes[name] = exc
-        route = self._routes[name]
+                self._routes[key] = exc
+        if (route := self._routes.get(key)) is None:
+            return False
         if isinstance(route, SwarmError):
             raise route.with_traceback(None)
         draft.stamps = route.stamps
         if route.bundle is not None:
             call.function = attrs.evolve(call.function, is_sent=True)
-            draft.code = _describe_code(draft.definition, route.bundle, route.argv)
+            draft.code = _describe_code(draft.definition, route.bundle)
             if draft.initializer is not None:
-                code = _describe_code(draft.initializer.definition, route.bundle, route.argv)
+                code = _describe_code(draft.initializer.definition, route.bundle)
                 draft.initializer = attrs.evolve(draft.initializer, code=code)
+        return True
 
-    def _choose(self, call: PendingCall, draft: Draft) -> _Route | None:
-        """Return the route that reaches more workers, or None if the call was cancelled while there were none."""
+    def _postpone(self, key: int, definition: Definition) -> None:
+        if key not in self._next_checks:
+            _log.warning("%s", describe_no_worker(definition, self._options.labels, sends_code=True))
+        self._next_checks[key] = time.monotonic() + CHECK_INTERVAL_S
+
+    def _choose(self, draft: Draft) -> _Route | None:
+        """Return the route that reaches more workers, or None if there are none."""
         self.check_allowed(draft)
         definitions = _list_definitions(draft)
         if not self._may_send:
             return self._compare_modules(definitions)
         accepting, offering = self._count_workers(definitions)
         if not (accepting or offering):
-            _log.warning("%s", describe_no_worker(draft.definition, self._options.labels, sends_code=True))
-        while not (accepting or offering):
-            get_thread_interruption().sleep(CHECK_INTERVAL_S)
-            if call.future.cancelled():
-                return None
-            accepting, offering = self._count_workers(definitions)
+            return None
         if accepting >= offering:
             try:
                 return self._send_code(definitions)
@@ -157,18 +160,18 @@ class Router:
             self._announced.add(bundle)
             for message in (_describe_bundle(project, bundle), *project.warnings):
                 _log.warning("%s", message)
-        return _Route(bundle=bundle, argv=project.argv)
+        return _Route(bundle=bundle)
 
 
 def _list_definitions(draft: Draft) -> list[Definition]:
     return [one.definition for one in (draft, draft.initializer) if one is not None]
 
 
-def _describe_code(definition: Definition, bundle: ContentRef, argv: tuple[str, ...]) -> SentCode:
+def _describe_code(definition: Definition, bundle: ContentRef) -> SentCode:
     location = definition.location
     main_file = locate_script(location).path.name if location.is_script else None
     in_bundle = Location(location.module, location.name, main_file, location.is_script)
-    return SentCode(bundle=bundle, location=in_bundle, version=definition.version, argv=argv)
+    return SentCode(bundle=bundle, location=in_bundle, version=definition.version)
 
 
 def _describe_bundle(project: Project, bundle: ContentRef) -> str:

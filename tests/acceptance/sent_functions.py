@@ -6,6 +6,7 @@ import socket
 import subprocess
 import sys
 import tempfile
+import threading
 import time
 from pathlib import Path
 
@@ -88,6 +89,11 @@ def use_scratch(size_bytes):
 def use_processes(number):
     for process in [subprocess.Popen(["sleep", "600"]) for _ in range(number)]:
         process.wait()
+
+
+def leave_threads(number):
+    for _ in range(number):
+        threading.Thread(target=wait_forever, daemon=True).start()
 
 
 def wait_forever():

@@ -32,11 +32,12 @@ ANALYSIS = """
 import argparse
 from pathlib import Path
 
-import swarm
 import tinymath
 from rates import FACTOR
+from swarm import CallFuture, File, Pool, TaskError, acrawl, crawl, task
 
 parser = argparse.ArgumentParser()
+parser.add_argument("files", nargs="*")
 parser.add_argument("--scale", type=int, default=1)
 ARGS = parser.parse_args()
 
@@ -49,7 +50,7 @@ def gross(net):
 if __name__ == "__main__":
     import only_for_plots
 
-    with swarm.Pool(include=Path(__file__).parent / "offset.txt") as pool:
+    with Pool(include=Path(__file__).parent / "offset.txt") as pool:
         print(list(pool.map(gross, range(3))))
 """
 
@@ -132,7 +133,7 @@ def test_an_edited_helper_takes_effect_in_the_next_run(lab, tmp_path):
     files = {"analysis.py": ANALYSIS, "rates.py": "FACTOR = 2", "offset.txt": "100", "only_for_plots.py": ""}
     write_files(tmp_path, {**files, ".env": "TOKEN=1", "unrelated.py": ""})
 
-    first = lab.run_program(tmp_path / "analysis.py", "--scale", "10")
+    first = lab.run_program(tmp_path / "analysis.py", "--scale", "10", *["a-long-file-name.csv"] * 5000)
     assert first.stdout == "[(100, '1.0'), (120, '1.0'), (140, '1.0')]\n", first.stderr
     *notice, version = first.stderr.splitlines()[1:]
     assert notice == [
@@ -161,6 +162,30 @@ def test_initializer_output_and_files_work_without_decorators(lab, functions, tm
         assert result(pool.submit(divmod, 7, 2)) == (3, 1)
     assert "] greeting Ada\n" in capsys.readouterr().err
     assert "greeting Ada" not in lab.worker.process.log.read_text()
+
+
+def test_a_reloaded_function_is_sent_again(pool, tmp_path, monkeypatch):
+    monkeypatch.syspath_prepend(tmp_path)
+    (tmp_path / "edited.py").write_text("def f(): return 'old'")
+    module = importlib.import_module("edited")
+    assert result(pool.submit(module.f)) == "old"
+    (tmp_path / "edited.py").write_text("def f(): return 'newer'")
+    assert result(pool.submit(importlib.reload(module).f)) == "newer"
+
+
+def test_a_locks_default_groups_are_installed(lab):
+    lock = lock_package("grouped", lab.index.add("grouped", "1.0")) | {"groups": ["default"]}
+    lock["packages"][0]["marker"] = '"default" in dependency_groups'
+    assert (
+        result(run_bundle(lab.connect(), lock=lock, source="from grouped import VERSION\ndef f(): return VERSION"))
+        == "1.0"
+    )
+
+
+def test_a_process_with_many_leftover_threads_is_replaced(pool, functions):
+    assert result(pool.submit(functions.count)) == 1
+    result(pool.submit(functions.leave_threads, 300))
+    assert result(pool.submit(functions.count)) == 1
 
 
 def test_sent_code_sees_nothing_of_the_owner(lab, pool, functions):
@@ -249,7 +274,7 @@ def run_bundle(client, members=None, lock=None, source="def f(): return 1"):
     [
         ({"code/../../escaped": b""}, None, "invalid path"),
         ({"code/key": Path("/etc/hostname")}, None, "not a regular file"),
-        ({f"code/m{number:05}": b"" for number in range(15_000)}, None, "the limit is 50 MB"),
+        ({f"code/m{number:05}": b"" for number in range(15_000)}, None, "the limit is 55 MB"),
         (None, {"name": "a @ file:///a.whl"}, "packages[0].name"),
         (None, {"version": "1 --index-url=x"}, "packages[0].version"),
         (None, {"hashes": ["0\n-e ."]}, "packages[0].hashes"),
@@ -309,7 +334,7 @@ def test_nothing_is_sent_without_the_owners_consent(lab, functions, caplog):
 
         worker.process.stop()
         future = pool.submit(functions.count)
-        until(lambda: "accepts code only from other requesters" in caplog.text, "the second warning")
+        until(lambda: "no live worker accepts code from carol" in caplog.text, "the second warning")
         assert future.cancel()
     assert all(event["requester"] != "carol" for event in lab.worker.process.events("code_accepted"))
 
@@ -340,20 +365,27 @@ def test_worker_refuses_to_start_without_a_sandbox(lab, tmp_path):
 
 def test_differences_on_a_worker_with_tasks_are_reported_and_never_mixed(lab, tmp_path):
     job = """
-        import os
+        import os, sys, tempfile
+        from pathlib import Path
         import swarm
         import tinymath
         import rates
         import same
 
+        def needs_sending():
+            pass
+
         @swarm.task(attempts=1)
         def gross(net):
-            return net * rates.FACTOR if net else os._exit(1)
+            directory = tempfile.mkdtemp()  # a generated module may differ between calls
+            Path(directory, "generated.py").write_text(f"NET = {net}")
+            sys.path.insert(0, directory)
+            sys.modules.pop("generated", None)
+            return __import__("generated").NET * rates.FACTOR if net else os._exit(1)
 
         if __name__ == "__main__":
-            import sys
-
             with swarm.Pool(labels=["own"]) as pool:
+                pool.submit(needs_sending)  # no such worker accepts code, which must not delay the other calls
                 for net in map(int, sys.argv[1:]):
                     try:
                         print(pool.submit(gross, net).result(3 if net == 3 else None))

@@ -28,7 +28,7 @@ from packaging.markers import Marker
 from packaging.specifiers import SpecifierSet
 from packaging.version import Version
 
-from swarm.code.bundle import Lock
+from swarm.code.bundle import Lock, Package
 from swarm.content.call_reports import encode_report
 from swarm.errors import MalformedInput
 from swarm.executors.base import TaskFailed
@@ -45,6 +45,10 @@ FAILURE_TTL_S: Final = 30.0
 #: The time between measurements of the disk space that a build has taken.
 MEASURE_INTERVAL_S: Final = 2.0
 _MAX_OUTPUT_BYTES: Final = 4000
+_INSTALL_OPTIONS: Final = (
+    *("--require-hashes", "--no-build", "--no-compile-bytecode", "--no-python-downloads"),
+    *("--link-mode=hardlink", "--allow-empty-requirements", "--quiet", "--color=never"),
+)
 
 log = structlog.get_logger()
 
@@ -67,7 +71,7 @@ def list_requirements(lock: Lock) -> tuple[str, ...]:
     python = platform.python_version()
     try:
         is_supported = SpecifierSet(lock.requires_python or "").contains(python, prereleases=True)
-        needed = [one for one in lock.packages if not one.marker or Marker(one.marker).evaluate(context="lock_file")]
+        needed = [package for package in lock.packages if _is_needed(package, lock)]
         pins = [f"{package.name} == {Version(package.version)}" for package in needed]
     except (ValueError, KeyError, RecursionError) as exc:
         raise MalformedInput(f"the lock has an invalid version or marker: {exc}") from exc
@@ -79,6 +83,10 @@ def list_requirements(lock: Lock) -> tuple[str, ...]:
             raise _build_error(f"{package.name} {package.version} has no wheels, and workers do not build packages")
         lines.append(" --hash=sha256:".join((pin, *package.hashes)))
     return tuple(lines)
+
+
+def _is_needed(package: Package, lock: Lock) -> bool:
+    return not package.marker or Marker(package.marker).evaluate({"dependency_groups": set(lock.groups)}, "lock_file")
 
 
 class Environments:
@@ -130,19 +138,19 @@ class Environments:
         venv = workspace.path / "venv"
         file = workspace.path / "requirements.txt"
         file.write_text("\n".join(requirements))
+        # uv could reach the interpreter through a link, which the sandbox would not have.
+        await self._run([BASE_PYTHON, "-I", "-S", "-m", "venv", "--without-pip", str(venv)], workspace)
+        with (venv / "pyvenv.cfg").open("a") as settings:
+            settings.write("relocatable = true\n")  # the installed scripts must work at another path
         async with self._cache.open_workspace("downloads") as downloads:
-            program = [uv.find_uv_bin(), f"--cache-dir={downloads.path}", "--no-python-downloads", "--color=never"]
-            create = ["venv", str(venv), f"--python={BASE_PYTHON}", "--no-project", "--relocatable"]
-            install = ["pip", "sync", str(file), f"--python={venv}", "--require-hashes", "--no-build"]
-            install += ["--no-compile-bytecode", "--link-mode=hardlink", "--allow-empty-requirements"]
-            for arguments in (create, install):
-                try:
-                    exit_code, output = await self._run([*program, "--quiet", *arguments], downloads)
-                except TaskFailed:
-                    await downloads.clear()
-                    raise
-                if exit_code:
-                    raise _explain_failure(output)
+            command = [uv.find_uv_bin(), "pip", "sync", str(file), f"--python={venv}", f"--cache-dir={downloads.path}"]
+            try:
+                exit_code, output = await self._run([*command, *_INSTALL_OPTIONS], downloads)
+            except TaskFailed:
+                await downloads.clear()
+                raise
+        if exit_code:
+            raise _explain_failure(output)
         await workspace.measure()
         # The sandbox cannot write bytecode, and importing a large package without it takes several times as long.
         command = [BASE_PYTHON, "-I", "-S", "-m", "compileall", "-qq", "-j0", "-x", "/tests/", str(venv / "lib")]

@@ -13,7 +13,7 @@ import structlog
 import trio
 from cachetools import LRUCache
 
-from swarm.code.bundle import CODE_DIRECTORY, LOCK_FILE, MAX_BUNDLE_BYTES, MAX_LOCK_BYTES, Lock
+from swarm.code.bundle import LOCK_FILE, MAX_BUNDLE_BYTES, MAX_LOCK_BYTES, Lock
 from swarm.content.calls import Call, SentCode
 from swarm.content.manifest import ContentRef
 from swarm.errors import MalformedInput
@@ -21,6 +21,7 @@ from swarm.executors.base import TaskFailed, Tools
 from swarm.formatting.sizes import format_bytes
 from swarm.functions.children import Children, Needs
 from swarm.functions.executor import FunctionExecutor, load_function
+from swarm.functions.guest import CODE_DIRECTORY
 from swarm.functions.process import ChildDied, ChildProcess
 from swarm.functions.resources import GPU_VARIABLE, THREAD_VARIABLES
 from swarm.functions.source import UNKNOWN_VERSION
@@ -35,8 +36,8 @@ from swarm.worker.inputs.trees import delete_tree, measure_tree
 __all__: list[str] = []
 
 _BUNDLE_NAME: Final = "bundle"
-#: An archive's headers, and the directories of a bundle, take some space beside its files.
-_MAX_STORED_BYTES: Final = MAX_BUNDLE_BYTES + MAX_LOCK_BYTES
+#: A pool limits the files. The lock, the directories and the archive's headers need some more.
+_MAX_STORED_BYTES: Final = MAX_BUNDLE_BYTES * 11 // 10
 
 log = structlog.get_logger()
 
@@ -147,7 +148,7 @@ async def _read_requirements(bundle: ContentRef, tools: Tools) -> Sequence[str]:
 
 def _check_size(size_bytes: int) -> None:
     if size_bytes > _MAX_STORED_BYTES:
-        raise MalformedInput(f"it takes {format_bytes(size_bytes)}, and the limit is {format_bytes(MAX_BUNDLE_BYTES)}")
+        raise MalformedInput(f"it takes {format_bytes(size_bytes)}, and the limit is {format_bytes(_MAX_STORED_BYTES)}")
 
 
 def _read_lock(tree: Path) -> Sequence[str]:

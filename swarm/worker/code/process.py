@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import glob
 import hashlib
 import os
 import platform
@@ -23,13 +24,13 @@ import msgspec
 import psutil
 import trio
 
-from swarm.code.bundle import CODE_DIRECTORY
 from swarm.content.calls import SentCode
 from swarm.executors.base import TaskFailed
 from swarm.functions.children import import_functions
+from swarm.functions.guest import ARGUMENTS_FILE, CODE_DIRECTORY
 from swarm.functions.interpreter import Interpreter
 from swarm.functions.launchers import launch_own
-from swarm.functions.messages import Guest, Request, Setup
+from swarm.functions.messages import Request, Setup
 from swarm.functions.output import Output
 from swarm.functions.process import ChildDied, ChildProcess
 from swarm.model import Reason
@@ -42,6 +43,8 @@ __all__: list[str] = []
 MAX_PROCESSES: Final = 512
 #: More than the largest result takes in any encoding.
 MAX_FRAME_BYTES: Final = 256_000_000
+#: A module may load a model when it is imported, which does not count towards a call's timeout.
+MAX_IMPORT_S: Final = 600.0
 #: The time allowed for a message that has begun.
 TRANSFER_TIMEOUT_S: Final = 60.0
 #: Before this version, Linux applies a limit on processes to all of the owner's programs together.
@@ -58,6 +61,8 @@ class GuestProcess(ChildProcess):
         environment: The virtual environment.
         variables: The environment variables that limit its threads and GPUs.
     """
+
+    max_import_s = MAX_IMPORT_S
 
     def __init__(self, directory: Path, environment: Path, variables: Mapping[str, str]) -> None:
         self._own_directory: Final = directory
@@ -87,7 +92,7 @@ class GuestProcess(ChildProcess):
         directory = self._files / CODE_DIRECTORY
         main_file = None if code.location.main_file is None else (directory / code.location.main_file).as_uri()
         location = msgspec.structs.replace(code.location, main_file=main_file)
-        return Setup(locations=(location,), guest=Guest(os.fsencode(directory), code.argv))
+        return Setup(locations=(location,), bundle_path=os.fsencode(self._files))
 
     async def share(self, request: Request) -> Request:
         """Link a call's inputs into the child's directory, in place of those of the last call."""
@@ -173,8 +178,8 @@ class SandboxedProcess(GuestProcess):
 
     @property
     def is_crowded(self) -> bool:
-        processes = sum(name.isdecimal() for name in os.listdir(f"/proc/self/fd/{self._root}/proc"))
-        return processes > MAX_PROCESSES / 2 or self.measure_scratch() > self._sandbox.scratch_bytes / 2
+        threads = sum(1 for _ in glob.iglob(f"/proc/self/fd/{self._root}/proc/[0-9]*/task/*"))
+        return threads > MAX_PROCESSES / 2 or self.measure_scratch() > self._sandbox.scratch_bytes / 2
 
     @contextlib.contextmanager
     def open_returned(self, path: Path) -> Iterator[Path]:
@@ -216,7 +221,9 @@ def create_directory(parent: Path, bundle: Path) -> Path:
     parent.mkdir(mode=0o700, exist_ok=True)
     directory = Path(tempfile.mkdtemp(dir=parent))
     try:
-        _link(bundle / CODE_DIRECTORY, directory / CODE_DIRECTORY)
+        for name in (CODE_DIRECTORY, ARGUMENTS_FILE):
+            if (bundle / name).exists():
+                _link(bundle / name, directory / name)
     except OSError:
         delete_tree(directory)
         raise

@@ -88,7 +88,12 @@ def test_a_script_saved_on_windows_gives_the_same_bundle(project, index):
 
 def test_ignored_modules_are_reported_and_not_sent(project):
     files = {"job.py": "import local_settings, app", "app/__init__.py": "", "app/kept_local.py": ""}
-    left_out = {".gitignore": "*local*.py", "app/.gitignore": "!kept*", "local_settings.py": "", "app/local.py": ""}
+    left_out = {
+        ".gitignore": "build\\\n*local*.py",
+        "app/.gitignore": "!kept*",
+        "local_settings.py": "",
+        "app/local.py": "",
+    }
     bundle = collect(project, files | left_out)
     assert list_paths(bundle) == sorted(files)
     assert bundle.warnings == (
@@ -134,11 +139,29 @@ def test_too_much_data_is_refused(project):
         ("ARGS = parser.parse_args()", True),
         ("def parse(): return parser.parse_args()\nARGS = parse()", True),
         ("def f(): return sys.argv[1]", True),
+        ("import settings\nARGS = settings.get_args()", True),
+        ("from settings import get_args as load\nclass Options:\n  scale = load().scale", True),
+        ("import settings\nOPTIONS = settings.Options()", True),
+        ("import settings\nif __name__ == '__main__': settings.Options()", False),
         ("def main(): parser.parse_args()\nif __name__ == '__main__': main(sys.argv)", False),
     ],
 )
 def test_the_command_line_is_sent_only_if_workers_would_read_it(project, source, is_read):
-    assert collect(project, {"job.py": source}).argv == (tuple(sys.argv) if is_read else ())
+    settings = "def get_args(): return parser.parse_args()\nclass Options:\n  def __init__(self): get_args()"
+    assert collect(project, {"job.py": source, "settings.py": settings}).argv == (tuple(sys.argv) if is_read else ())
+
+
+def test_the_imports_of_an_included_module_are_followed(project):
+    bundle = collect(project, {"job.py": "", "plugins/a.py": "import helper", "helper.py": ""}, "plugins")
+    assert list_paths(bundle) == ["helper.py", "job.py", "plugins/a.py"]
+
+
+def test_files_in_hidden_directories_are_not_sent(project):
+    write_files(project, {"job.py": "", ".aws/credentials": "", "data/table.csv": ""})
+    (project / "data" / "link").symlink_to(project / ".aws" / "credentials")
+    assert list_paths(collect(project, {}, "data")) == ["data/table.csv", "job.py"]
+    with pytest.raises(ConfigurationError, match="it is hidden"):
+        collect(project, {}, ".aws/credentials")
 
 
 def test_installed_versions_are_locked_with_their_hashes(project, index, monkeypatch):
