@@ -88,8 +88,8 @@ def _list_loaded_extras(distribution: Distribution) -> set[str]:
     texts = importlib.metadata.PathDistribution(distribution.directory).requires or ()
     names = {normalize_name(re.split(r"[^\w.-]", text)[0]) for text in texts if "extra" in text.partition(";")[2]}
     installed = list_installed()
-    loaded = (installed[name] for name in names & installed.keys() if name.replace("-", "_") in sys.modules)
-    return {one.name for one in loaded if not one.is_from_source}
+    optional = (installed[name] for name in names & installed.keys())
+    return {one.name for one in optional if one.is_loaded and not one.is_from_source}
 
 
 def _list_pins() -> list[str]:

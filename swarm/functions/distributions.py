@@ -32,6 +32,14 @@ class Distribution:
             return ""
 
     @property
+    def is_loaded(self) -> bool:
+        """True if this process has imported one of its modules, whose name may differ, as PyYAML has ``yaml``."""
+        files = (line.partition(",")[0] for line in self.read("RECORD").splitlines())
+        modules = (file.removesuffix(".py").removesuffix("/__init__") for file in files if file.endswith(".py"))
+        names = {self.name.replace("-", "_"), *(module.replace("/", ".") for module in modules)}
+        return any(name in sys.modules for name in names)
+
+    @property
     def is_from_source(self) -> bool:
         """True if it was installed from a directory or a repository, so that no index need have this version."""
         if self.read("INSTALLER").strip() == "conda":  # it records the directory in which the package was built

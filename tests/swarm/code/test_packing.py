@@ -174,6 +174,13 @@ def test_installed_versions_are_locked_with_their_hashes(project, index, monkeyp
     assert list_pins(collect(project, {})) == {"tinymath": "1.0", "tinyfast": "1.0"}
 
 
+def test_a_loaded_optional_dependency_is_found_by_the_names_of_its_modules(project, index, monkeypatch):
+    install(project, "tinymath", "1.0", requires=["tinyfast; extra == 'fast'"])
+    install(project, "tinyfast", "1.0", extra_files={"speedups/__init__.py": ""})
+    monkeypatch.setitem(sys.modules, "speedups", sys)
+    assert list_pins(collect(project, {"job.py": "import tinymath"})) == {"tinymath": "1.0", "tinyfast": "1.0"}
+
+
 def test_a_package_from_a_repository_is_sent_as_source(project):
     origin = {"tinylab-1.0.dist-info/direct_url.json": '{"url": "file:///lab", "vcs_info": {}}'}
     install(project, "tinylab", "1.0", extra_files=origin)
