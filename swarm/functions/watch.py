@@ -103,18 +103,18 @@ class Watch:
             await trio.sleep(CHECK_INTERVAL_S)
             self._trees = {child: tree for child, tree in self._trees.items() if child.is_running}
             if self._trees:
-                memory = await trio.to_thread.run_sync(self._measure, dict(self._trees))
+                scratch = {child: child.measure_scratch() for child in self._trees}
+                memory = await trio.to_thread.run_sync(self._measure, dict(self._trees), sum(scratch.values()))
                 self._limit_processes()
-                running = [child for child in memory if child.is_running]
-                self._limit_memory({child: memory[child] + child.measure_scratch() for child in running})
+                self._limit_memory({child: memory[child] + scratch[child] for child in memory if child.is_running})
 
-    def _measure(self, trees: Mapping[ChildProcess, ProcessTree]) -> dict[ChildProcess, int]:
-        """Update the trees, and return their memory in bytes."""
+    def _measure(self, trees: Mapping[ChildProcess, ProcessTree], scratch_bytes: int) -> dict[ChildProcess, int]:
+        """Update the trees, and return their memory in bytes, without their scratch space."""
         pids = frozenset(psutil.pids())
         for tree in trees.values():
             tree.update(pids)
         memory = {child: tree.measure_memory(_read_resident_bytes) for child, tree in trees.items()}
-        if self._limits.memory_bytes is not None and sum(memory.values()) > self._limits.memory_bytes:
+        if self._limits.memory_bytes is not None and sum(memory.values()) + scratch_bytes > self._limits.memory_bytes:
             memory = {child: tree.measure_memory(_read_proportional_bytes) for child, tree in trees.items()}
         return memory
 

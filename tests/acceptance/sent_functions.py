@@ -1,6 +1,7 @@
 """Functions that the tests of sent code run."""
 
 import itertools
+import multiprocessing
 import os
 import socket
 import subprocess
@@ -83,6 +84,17 @@ def use_scratch(size_bytes):
     with open(Path(tempfile.mkdtemp(), "large"), "wb") as file:
         for _ in range(size_bytes // 1_000_000):
             file.write(bytes(1_000_000))
+
+
+@swarm.task(attempts=1)
+def share_memory(shared_bytes, scratch_bytes):
+    """Share memory with a fork for long enough to be measured several times."""
+    use_scratch(scratch_bytes)
+    data = b"x" * shared_bytes
+    fork = multiprocessing.get_context("fork").Process(target=time.sleep, args=[1])
+    fork.start()
+    fork.join()
+    return len(data)
 
 
 @swarm.task(attempts=1)

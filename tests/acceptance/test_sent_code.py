@@ -240,6 +240,10 @@ def test_exceeding_a_limit_fails_only_that_call(lab, pool, functions, call, caus
     assert lab.connect().task(neighbour.id).attempts <= 1
 
 
+def test_shared_memory_counts_once_beside_scratch_space(pool, functions):
+    assert result(pool.submit(functions.share_memory, 100_000_000, 180_000_000)) == 100_000_000
+
+
 def build_archive(members):
     stream = io.BytesIO()
     for name, content in members.items():
