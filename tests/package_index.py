@@ -1,6 +1,7 @@
 """A package index in a directory, with small wheels."""
 
 import hashlib
+import shutil
 import zipfile
 
 WHEEL = "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n"
@@ -35,6 +36,17 @@ class Index:
         with zipfile.ZipFile(wheel, "w", zipfile.ZIP_DEFLATED) as archive:
             for path, text in list_files(name, version, source, **options).items():
                 archive.writestr(path, text)
+        return self._write_page(wheel)
+
+    def add_wheel(self, source):
+        """Publish an existing wheel."""
+        project = self.directory / source.name.partition("-")[0].replace("_", "-").lower()
+        project.mkdir(exist_ok=True)
+        shutil.copy(source, project)
+        self._write_page(project / source.name)
+
+    def _write_page(self, wheel):
+        """List the wheels of a wheel's project, and return its hash."""
         hashes = {file.name: hashlib.sha256(file.read_bytes()).hexdigest() for file in wheel.parent.glob("*.whl")}
         links = (f'<a href="{file}#sha256={digest}">{file}</a>' for file, digest in hashes.items())
         (wheel.parent / "index.html").write_text("\n".join(links))
