@@ -165,3 +165,5 @@ def _compare_versions(lock: Lock, imported: set[Distribution]) -> Iterator[str]:
         versions = [package.version for package in lock.packages if package.name == distribution.name]
         if versions and distribution.version not in versions:
             yield f"Workers install {distribution.name} {versions[-1]}, but this program has {distribution.version}."
+        elif distribution.is_from_archive:
+            yield f"Workers install {distribution.name} from their index, but this program has it from a file."

@@ -42,10 +42,18 @@ class Distribution:
     @property
     def is_from_source(self) -> bool:
         """True if it was installed from a directory or a repository, so that no index need have this version."""
-        if self.read("INSTALLER").strip() == "conda":  # it records the directory in which the package was built
-            return False
-        origin = json.loads(self.read("direct_url.json") or "{}")
+        origin = self._read_origin()
         return "dir_info" in origin or "vcs_info" in origin
+
+    @property
+    def is_from_archive(self) -> bool:
+        """True if it was installed from a wheel or another archive, which may differ from an index's release."""
+        return "archive_info" in self._read_origin()
+
+    def _read_origin(self) -> dict[str, object]:
+        if self.read("INSTALLER").strip() == "conda":  # it records the directory in which the package was built
+            return {}
+        return dict(json.loads(self.read("direct_url.json") or "{}"))
 
 
 def normalize_name(name: str) -> str:

@@ -188,6 +188,12 @@ def test_a_package_from_a_repository_is_sent_as_source(project):
     assert (list_paths(bundle), list_pins(bundle)) == (["job.py", "tinylab/__init__.py"], {})
 
 
+def test_a_package_from_a_file_may_differ_from_the_release(project, index):
+    install(project, "tinyfast", "1.0", extra_files={"tinyfast-1.0.dist-info/direct_url.json": '{"archive_info": {}}'})
+    (warning,) = collect(project, {"job.py": "import tinyfast"}).warnings
+    assert warning == "Workers install tinyfast from their index, but this program has it from a file."
+
+
 def test_a_package_that_no_index_has_is_an_error(project, index):
     install(project, "private", "1.0")
     with pytest.raises(ConfigurationError, match="private was not found"):
