@@ -294,7 +294,8 @@ def _split_header(rows: list[_Row]) -> tuple[list[_Row], list[_Row]]:
         elif _is_header(row, header):
             header.append(row)
         else:
-            return header, titles + rows[index:]
+            plain = _find_plain_header(rows[index:], header)
+            return header + plain, titles + rows[index + len(plain) :]
     if header and header[-1].group != "thead":  # every cell is a th or bold
         return header[:1], [row for row in rows if row is not header[0]]
     return header, []
@@ -319,7 +320,27 @@ def _is_header(row: _Row, above: list[_Row]) -> bool:
 
 
 def _is_emphasised(cell: _Cell) -> bool:
-    return cell.element.tag == "th" or " ".join(map(read_text, cell.element.css("b, strong"))) == cell.text
+    return _read_emphasis(cell) == cell.text
+
+
+def _read_emphasis(cell: _Cell) -> str:
+    return cell.text if cell.element.tag == "th" else " ".join(map(read_text, cell.element.css("b, strong")))
+
+
+def _find_plain_header(rows: list[_Row], above: list[_Row]) -> list[_Row]:
+    """Return the first row's emphasised texts if they begin each of its cells, and at most half of any other row's."""
+    if above:
+        return []
+    first, *others = rows
+    names = [cell._replace(text=_read_emphasis(cell)) for cell in first.cells]
+    if not all(
+        name.text and cell.text.startswith(name.text)
+        for name, cell in zip(names, first.cells, strict=True)
+        if cell.text
+    ):
+        return []
+    counts = [sum(bool(_read_emphasis(cell)) for cell in row.cells) for row in others if len(row.cells) > 1]
+    return [first._replace(cells=names)] if counts and max(2, 2 * max(counts)) <= sum(map(bool, first.texts)) else []
 
 
 def _read_first_section(table: LexborNode) -> str | None:
@@ -367,14 +388,16 @@ def _build_rows(header: list[_Row], body: list[_Row], number: int, first_section
 
 
 def _list_records(body: list[_Row], starts: list[int]) -> list[tuple[_Row, str | None]]:
-    """Return the data rows with their sections. A lone button may be the heading of a section, but not a row."""
+    """Return the data rows with their sections. A button or a form may be the heading of a section, but not a row."""
     records = _assign_sections(body, starts)
-    return [(row, section) for row, section in records if len(starts) == 1 or not _is_button(row)]
+    return [(row, section) for row, section in records if len(starts) == 1 or not _is_control(row)]
 
 
-def _is_button(row: _Row) -> bool:
-    cell = row.cells[0]
-    return len(row.cells) == 1 and any(_read_cell(one, row.group) == cell.text for one in row.element.css(_BUTTON))
+def _is_control(row: _Row) -> bool:
+    if len(row.cells) > 1:
+        return False
+    buttons = (_read_cell(one, row.group) for one in row.element.css(_BUTTON))
+    return row.cells[0].text in buttons or row.element.css_first("select, input[type=submit i]") is not None
 
 
 def _has_marked_up_text(cell: LexborNode) -> bool:

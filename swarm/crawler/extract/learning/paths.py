@@ -220,11 +220,6 @@ def _is_generated(name: str) -> bool:
     return bool(_GENERATED_PREFIX.match(name)) or not all(map(_WORD.fullmatch, re.split(r"[\W_]+", name)))
 
 
-def is_item_class(name: str) -> bool:
-    """Return whether a class tells items of one kind apart, by their state or their ID."""
-    return _STATE.search(name) is not None or re.search(r"(?<![a-z\d])\d+$", name) is not None
-
-
 def iter_ancestors(node: LexborNode, row: LexborNode | None = None) -> Iterator[LexborNode]:
     """Yield a node's ancestors below a row, or below the root element, from its parent upwards."""
     parent = node.parent

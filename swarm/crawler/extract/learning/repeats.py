@@ -1,24 +1,26 @@
-"""Detection of the repeated rows that example values belong to."""
+"""The list that example values belong to, and a selector for its records."""
 
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from itertools import islice
-from typing import Final
+from collections import Counter
+from collections.abc import Container, Iterator, Mapping, Sequence
+from typing import Final, NamedTuple
 
 from selectolax.lexbor import LexborNode
 
-from swarm.crawler.extract.auto.lists.find import is_plausible_list
+from swarm.crawler.extract.auto.lists.boxes import Box
+from swarm.crawler.extract.auto.lists.candidates import collect_records, group_boxes, split_by_place
+from swarm.crawler.extract.auto.lists.context import Context, Place
+from swarm.crawler.extract.auto.lists.features import describe_list
+from swarm.crawler.extract.auto.lists.find import Candidate
 from swarm.crawler.extract.html_tree import HtmlPage
-from swarm.crawler.extract.learning.learn import MAX_MATCHES, is_boilerplate, list_rows
+from swarm.crawler.extract.learning.learn import MAX_MATCHES, list_rows
 from swarm.crawler.extract.learning.locate import REGEX_COST, Match, Value, find_matches, query_json, walk_json
 from swarm.crawler.extract.learning.paths import (
-    MAX_FOLLOWERS,
     UNCERTAIN_LABEL_COST,
-    is_item_class,
+    describe,
     iter_ancestors,
-    iter_siblings,
     list_css,
     list_followers,
     list_labelled,
@@ -27,250 +29,191 @@ from swarm.crawler.extract.page_data import PageData
 from swarm.crawler.extract.selectors import read_selector
 from swarm.errors import MalformedInput
 
-#: One value repeats by chance more easily than several do together.
-MIN_ROWS: Final = 2
-MIN_ROWS_OF_ONE_FIELD: Final = 3
-#: A parent that has a run of siblings no more often than this is one item, not a list of them.
-MAX_RUNS_PER_ITEM: Final = 2
+#: Markup also repeats by chance, so a list needs two of these: a second value, this many rows, and this score.
+MIN_ROWS: Final = 3
+MIN_SCORE: Final = -6.0
+#: An element that repeats the markup of the values more often is a section of a list, not one item.
+MAX_REPEATS: Final = 2
 #: For a selector that matches only other elements than the rows.
 EXTRA_ROWS_COST: Final = 20.0
-_ITEM_TAGS: Final = frozenset({"li", "tr", "option", "article"})
+#: For naming descendants of the rows, and how many are named.
+PARTS_COST: Final = 0.9
+MAX_PARTS: Final = 3
+
+
+class _List(NamedTuple):
+    records: list[Box]
+    #: The record with the example values, and their matches in it.
+    example: Box
+    matches: list[Match]
+    #: The number of records that have a counterpart of each match.
+    complete: int
+    score: float
 
 
 def find_row_selector(page: HtmlPage, data: PageData, values: Mapping[str, Value]) -> str | None:
     """Return the selector of the rows of which one has these values, or None if they describe the whole page."""
     if data.json is not None:
         return _find_json_rows(data.json, values)
-    root = page.elements("html")[0]
-    matches = {
-        name: find_matches(root.css_first("body") or root, value, data.base_url) for name, value in values.items()
-    }
-    layout = _Layout(root)
-    if _is_subject(layout, matches):
+    context = Context(page, data, reads_all=True)
+    body = context.layout.boxes[0].element
+    found = _Examples(context, [find_matches(body, value, data.base_url) for value in values.values()]).choose_list()
+    if found is None or (len(values) == 1 and _is_property(page, found, next(iter(values)))):
         return None
-    groups: list[list[LexborNode]] = []
-    contents = [_index_by_ancestor(field) for field in matches.values()]
-    for seed in min(matches.values(), key=len)[:MAX_MATCHES]:
-        known = {row.mem_id for rows in groups for row in rows}
-        is_new = known.isdisjoint(node.mem_id for node in (seed.element, *iter_ancestors(seed.element)))
-        if is_new and (rows := layout.find_rows(seed.element, contents)):
-            groups.append(rows)
-    if not groups:
-        return None
-    rows = max(groups, key=lambda rows: (not is_boilerplate(rows[0]), len(rows)))
-    if (len(matches) == 1 or is_boilerplate(rows[0])) and _stands_alone(layout, rows, matches):
-        return None
-    return _describe_rows(page, rows) if len(matches) > 1 or _is_main_list(page, data, rows, matches) else None
+    return _describe_rows(page, context, found)
 
 
-class _Layout:
-    """The peers of a page's elements: those that are reached from the root through similar elements."""
+class _Examples:
+    """The matches of the example values in a page's layout."""
 
-    def __init__(self, root: LexborNode) -> None:
-        self._peers = {root.mem_id: [root]}
-        #: Elements of one kind share their list, so that a long table is searched only once.
-        self._kinds: dict[object, list[LexborNode]] = {}
+    def __init__(self, context: Context, matches: Sequence[Sequence[Match]]) -> None:
+        self._context = context
+        self._boxes = {box.element.mem_id: box for box in context.layout.boxes}
+        self._counts = Counter(map(_get_position, context.layout.boxes))
+        #: For each value, the cheapest match in each box. An empty element has no box of its own.
+        self._fields = [{self._find_box(match): match for match in reversed(field)} for field in matches]
 
-    def list_peers(self, element: LexborNode) -> list[LexborNode]:
-        for node in reversed([element, *iter_ancestors(element)]):
-            if node.mem_id not in self._peers and node.parent is not None:
-                parents = self._peers[node.parent.mem_id]
-                kind = (id(parents), node.tag, node.attributes.get("class"), bool(node.id))
-                if kind not in self._kinds:
-                    self._kinds[kind] = [one for parent in parents for one in parent.iter() if _is_similar(one, node)]
-                self._peers[node.mem_id] = self._kinds[kind]
-        return self._peers[element.mem_id]
+    def choose_list(self) -> _List | None:
+        """Return the best list that has the values, or None if they are the subject of the page."""
+        unique = list(map(self._list_unique, self._fields))
+        if any(box.tag == "h1" for boxes in unique for box in boxes):
+            return None
+        best = max(self._list_candidates(), key=lambda one: (one.score, one.complete), default=None)
+        if best is None or (len(self._fields) > 1 and best.score > MIN_SCORE):
+            return best
+        # The list may only mention values that the page also shows on their own.
+        outside = [[box for box in boxes if not any(one.contains(box) for one in best.records)] for boxes in unique]
+        return None if all(outside) else best
 
-    def find_rows(self, seed: LexborNode, matches: Sequence[Mapping[int, Match]]) -> list[LexborNode]:
-        """Return the smallest repeated element that holds a seed and a match of each field, followed by its peers.
+    def _list_unique(self, field: Mapping[Box, Match]) -> list[Box]:
+        """Return the boxes whose whole text is a value, and that the page does not repeat."""
+        boxes = [box for box, match in field.items() if not match.attribute and match.cost < REGEX_COST]
+        boxes = [box for box in boxes if self._counts[_get_position(box)] == 1]
+        return [box for box in boxes if box.tag == "h1" or self._context.find_place(box) != Place.SECONDARY]
 
-        An item without a wrapper, such as a ``dt`` and its ``dd``, is represented by its first element: its head.
-        """
-        for row in (seed, *iter_ancestors(seed)):
-            if row.tag in ("td", "th") or (len(matches) == 1 and _is_bare(row, seed)):
-                continue
-            inside = [field[row.mem_id] for field in matches if row.mem_id in field]
-            # A description may mention the name that precedes it.
-            has_values = sum(match.cost < REGEX_COST for match in inside) == len(matches)
-            if not has_values and (heads := self._find_heads(row, matches)):
-                return heads
-            if len(inside) == len(matches) and (rows := self._find_wrappers(row, inside)):
-                return rows
-        return []
+    def _list_candidates(self) -> list[_List]:
+        lists = list(self._iter_lists())
+        lists = [one for one in lists if one.score > MIN_SCORE] or lists
+        exact = [one for one in lists if len(one.matches) > 1 and not _count_mentions(one.matches)]
+        return [one for one in exact if all(other.complete <= MAX_REPEATS * one.complete for other in exact)] or lists
 
-    def _find_wrappers(self, row: LexborNode, inside: Sequence[Match]) -> list[LexborNode]:
-        """Return an element and its peers, if enough of them have a counterpart of each match."""
-        holders = [self._find_holders(match.element) for match in inside]
-        counts = [(peer, sum(peer.mem_id in ids for ids in holders)) for peer in self.list_peers(row)]
-        needed = MIN_ROWS if len(inside) > 1 else MIN_ROWS_OF_ONE_FIELD
-        if sum(count == len(inside) for _, count in counts) < needed:
-            return []
-        return _widen([row, *(peer for peer, count in counts if count and peer.mem_id != row.mem_id)])
+    def _iter_lists(self) -> Iterator[_List]:
+        rarest = min(self._fields, key=len)
+        parents = {outer for box in list(rarest)[-MAX_MATCHES:] for outer in box.iter_lineage()}
+        textless = {box.path for box in parents if not box.size}  # as in a gallery
+        for group in group_boxes(box for box in self._boxes.values() if box.size or box.path in textless):
+            for part in split_by_place(self._context, group).values():
+                if any(box.parent in parents for box in part) and (found := self._build_list(part)):
+                    yield found
 
-    def _find_heads(self, part: LexborNode, matches: Sequence[Mapping[int, Match]]) -> list[LexborNode]:
-        """Return the first elements of items that are runs of siblings, beginning with the item that has ``part``."""
-        for head in (part, *islice(iter_siblings(part, "prev"), MAX_FOLLOWERS)):
-            own = _find_cheapest(field.get(head.mem_id) for field in matches)
-            # If all siblings have one tag, as table rows do, only their content tells the heads apart.
-            for holders in map(self._find_holders, (own.element, _unwrap(own.element)) if own else ()):
-                heads = {one.mem_id: one for one in (head, *self.list_peers(head)) if one.mem_id in holders}
-                elements = _locate_in_run(heads, matches)
-                if elements and self._are_repeated(heads, elements):
-                    return list(heads.values())
-        return []
+    def _build_list(self, group: Sequence[Box]) -> _List | None:
+        """Return the list in a group if a record has the values, and others have elements in the same positions."""
+        records = collect_records(self._context, group)
+        # A later box is a record if it has those elements, however else it differs.
+        members = [box for box in group if records and box.index > records[0].index] + records
+        by_id = {box.element.mem_id: box for box in sorted(members, key=lambda box: box.index)}
+        contents = {box: self._list_contents(box, by_id) for box in by_id.values()}
+        examples = [(box, found) for box, inside in contents.items() if (found := self._locate_values(inside))]
+        if not examples:
+            return None
+        example, found = min(examples, key=lambda pair: _count_mentions(pair[1]))
+        positions = {_get_position(self._find_box(match)) for match in found}
+        complete = [box for box, inside in contents.items() if positions <= set(map(_get_position, inside))]
+        score = self._score(records, group[0])
+        evidence = (len(found) > 1, len(complete) >= MIN_ROWS, score > MIN_SCORE)
+        if len(complete) < 2 or sum(evidence) < 2:
+            return None
+        return _List([*records, *complete], example, found, len(complete), score)
 
-    def _are_repeated(self, heads: Mapping[int, LexborNode], elements: Sequence[LexborNode]) -> bool:
-        """Return whether the runs that have a peer of each element are a list, and not the parts of larger items."""
-        runs = [[head, *list_followers(head, heads)] for head in heads.values()]
-        for holders in map(self._find_holders, elements):
-            runs = [run for run in runs if any(part.mem_id in holders for part in run)]
-        parents = {head.parent.mem_id for head, *_ in runs if head.parent}
-        is_terms = all(head.tag == "dt" for head in heads.values())
-        return len(runs) > len(parents) * (1 if is_terms else MAX_RUNS_PER_ITEM)
+    def _score(self, records: Sequence[Box], first: Box) -> float:
+        is_prose = all(box.kind == "p" and not box.shape for box in records)
+        if is_prose or self._context.find_place(first) == Place.SECONDARY or not all(box.size for box in records):
+            return -math.inf
+        return Candidate(records, describe_list(self._context, records)).score
 
-    def _find_holders(self, element: LexborNode) -> set[int]:
-        """Return the IDs of an element's peers and of their ancestors."""
-        return {node.mem_id for peer in self.list_peers(element) for node in (peer, *iter_ancestors(peer))}
+    def _list_contents(self, record: Box, records: Container[int]) -> list[Box]:
+        """Return the boxes in a record and in its followers. A second value may be in any follower of another kind."""
+        contents = self._context.layout.list_inside(record)
+        for follower in list_followers(record.element, records) if len(self._fields) > 1 else ():
+            box = self._boxes.get(follower.mem_id)
+            if box is not None and box.kind != record.kind and not record.contains(box):
+                contents += self._context.layout.list_inside(box)
+        return contents
 
+    def _locate_values(self, boxes: Sequence[Box]) -> list[Match]:
+        """Return the cheapest match of each value in some boxes, or nothing if one is missing."""
+        found = [[field[box] for box in boxes if box in field] for field in self._fields]
+        return [min(matches, key=lambda match: match.cost) for matches in found] if all(found) else []
 
-def _unwrap(element: LexborNode) -> LexborNode:
-    """Return the innermost element that has all the text of an element."""
-    text = element.text(strip=True)
-    while inner := next((child for child in element.iter() if child.text(strip=True) == text), None):
-        element = inner
-    return element
-
-
-def _find_cheapest(matches: Iterable[Match | None]) -> Match | None:
-    return min(filter(None, matches), key=lambda match: match.cost, default=None)
-
-
-def _locate_in_run(heads: Mapping[int, LexborNode], matches: Sequence[Mapping[int, Match]]) -> list[LexborNode]:
-    """Return the element of each value in the first run, or nothing if one is missing or all are in its head."""
-    head = next(iter(heads.values()))
-    # Siblings that no selector tells from the heads are the cells of a grid, or the properties of one item.
-    classes = set.intersection(*map(_list_classes, heads.values()))
-    parts = [head, *(one for one in list_followers(head, heads) if one.tag != head.tag or classes - _list_classes(one))]
-    found = [_find_cheapest(field.get(part.mem_id) for part in parts) for field in matches]
-    elements = [match.element for match in found if match is not None]
-    return [] if None in found or all(_contains(head, element) for element in elements) else elements
+    def _find_box(self, match: Match) -> Box:
+        lineage = (self._boxes.get(node.mem_id) for node in (match.element, *iter_ancestors(match.element)))
+        return next(filter(None, lineage), self._context.layout.boxes[0])
 
 
-def _index_by_ancestor(matches: Sequence[Match]) -> dict[int, Match]:
-    """Return the cheapest match in each element, by the element's ID."""
-    return {node.mem_id: one for one in reversed(matches) for node in (one.element, *iter_ancestors(one.element))}
+def _get_position(box: Box) -> tuple[int, str]:
+    """Return what an element shares with its counterparts in other records. A tag such as ``dd`` needs no class."""
+    return box.path, box.tag if box.tag in ("dt", "dd", "td") else box.kind
 
 
-def _list_classes(element: LexborNode) -> set[str]:
-    return {name for name in (element.attributes.get("class") or "").split() if not is_item_class(name)}
+def _count_mentions(matches: Sequence[Match]) -> int:
+    return sum(match.cost >= REGEX_COST for match in matches)
 
 
-def _is_similar(one: LexborNode, other: LexborNode) -> bool:
-    if one.tag != other.tag:
-        return False
-    first, second = map(_list_classes, (one, other))
-    if not (first and second):
-        return one.tag in (*_ITEM_TAGS, "dt", "dd") or (first == second and bool(one.id) == bool(other.id))
-    return 2 * len(first & second) > min(len(first), len(second))
+def _is_property(page: HtmlPage, found: _List, name: str) -> bool:
+    """Return whether a value has a label that no other record has, as in a table of specifications."""
+    row, match = found.example.element, found.matches[0]
+    labels = list_labelled(match.text_node or match.element, name, row.parent if row.tag in ("dt", "dd") else row)
+    certain = (xpath for xpath, cost in labels if cost < UNCERTAIN_LABEL_COST)
+    return any(len(page.all(read_selector("label", xpath), "label")) == 1 for xpath in certain)
 
 
-def _contains(ancestor: LexborNode, element: LexborNode) -> bool:
-    return any(node.mem_id == ancestor.mem_id for node in (element, *iter_ancestors(element)))
-
-
-def _is_bare(element: LexborNode, seed: LexborNode) -> bool:
-    """Return whether an element holds just the value and nothing marks it as an item, like a paragraph."""
-    return element.mem_id == seed.mem_id and element.tag not in _ITEM_TAGS and "class" not in element.attributes
-
-
-def _widen(rows: list[LexborNode]) -> list[LexborNode]:
-    """Replace rows with their parents while each has its own, so that other fields of an item are in its row."""
-    while rows[0].tag not in _ITEM_TAGS:
-        parents = [row.parent for row in rows if row.parent is not None]
-        if len({parent.mem_id for parent in parents}) < len(rows):
-            break
-        rows = parents
-    return rows
-
-
-def _is_subject(layout: _Layout, matches: Mapping[str, Sequence[Match]]) -> bool:
-    """Return whether a value is the page's headline. Some lists have an ``h1`` in every item."""
-    return any(
-        match.element.tag == "h1" and _is_whole_text(match) and len(layout.list_peers(match.element)) < MIN_ROWS
-        for field in matches.values()
-        for match in field[:MAX_MATCHES]
-    )
-
-
-def _is_whole_text(match: Match) -> bool:
-    return not match.attribute and match.cost < REGEX_COST
-
-
-def _stands_alone(layout: _Layout, rows: Sequence[LexborNode], matches: Mapping[str, Sequence[Match]]) -> bool:
-    """Return whether the page also shows each value on its own, outside the rows and the menus."""
-    row_ids = {row.mem_id for row in rows}
-    return all(
-        any(
-            _is_whole_text(match)
-            and len(layout.list_peers(match.element)) < MIN_ROWS_OF_ONE_FIELD
-            and not is_boilerplate(match.element)
-            and row_ids.isdisjoint(node.mem_id for node in (match.element, *iter_ancestors(match.element)))
-            for match in field[:MAX_MATCHES]
-        )
-        for field in matches.values()
-    )
-
-
-def _is_main_list(
-    page: HtmlPage, data: PageData, rows: Sequence[LexborNode], matches: Mapping[str, Sequence[Match]]
-) -> bool:
-    """Return whether the rows of a single value are what the page is about. Any page repeats some of its elements."""
-    # A label that no other row has makes the value a property, as in a table of specifications.
-    if any(len(page.all(read_selector("label", xpath), "label")) == 1 for xpath in _list_labels(rows[0], matches)):
-        return False
-    return is_plausible_list(page, data, rows)
-
-
-def _list_labels(row: LexborNode, matches: Mapping[str, Sequence[Match]]) -> Iterator[str]:
-    for name, field in matches.items():
-        for match in (match for match in field if _contains(row, match.element)):
-            labels = list_labelled(match.text_node or match.element, name, row.parent if row.tag == "dd" else row)
-            yield from (xpath for xpath, cost in labels if cost < UNCERTAIN_LABEL_COST)
-
-
-def _describe_rows(page: HtmlPage, rows: Sequence[LexborNode]) -> str | None:
-    """Return the cheapest selector that matches all of the rows and few other elements."""
-    path = " > ".join(node.tag or "*" for node in reversed([rows[0], *iter_ancestors(rows[0])]))
-    proposals = [(css, cost) for css, cost in list_css(rows[0], None) if ":nth" not in css and " + " not in css]
+def _describe_rows(page: HtmlPage, context: Context, found: _List) -> str | None:
+    """Return the cheapest selector that matches all of the records and few other elements."""
+    row, wanted = found.example.element, {box.element.mem_id for box in found.records}
+    allowed = wanted | {box.element.mem_id for box in _iter_alike(context, found.example, found.records[0])}
+    path = " > ".join(node.tag or "*" for node in reversed([row, *iter_ancestors(row)]))
+    proposals = [(css, cost) for css, cost in list_css(row, None) if ":nth" not in css and " + " not in css]
     proposals.append((path, EXTRA_ROWS_COST / 2))
-    if rows[0].tag == "tr":  # leave out the header
-        proposals += [(f"{css}:has(td)", cost + 0.1) for css, cost in proposals]
-
-    def is_extra(element: LexborNode) -> bool:
-        """Return False also for an element that is built like a row, but is in another section of the page."""
-        if element.mem_id not in extras:
-            is_alike = "class" in element.attributes and _is_similar(element, rows[0]) and _outline(element) == outline
-            extras[element.mem_id] = not is_alike or is_boilerplate(element)
-        return extras[element.mem_id]
-
-    outline, extras = _outline(rows[0]), {row.mem_id: False for row in rows}
-    wanted, best, best_cost = set(extras), None, math.inf
+    holders = _find_common_parts(page, row, wanted)
+    best, best_cost = None, math.inf
     for css, cost in sorted(proposals, key=lambda proposal: (proposal[1], len(proposal[0]))):
-        if cost >= best_cost:
-            break
-        try:
-            found = list_rows(page, css)
-        except MalformedInput:  # a tag name that is not valid in CSS
+        if cost >= best_cost or not wanted <= (matched := _match(page, css)):
             continue
-        if wanted <= {element.mem_id for element in found}:
-            extra = sum(map(is_extra, found))
-            if (total := cost + bool(extra) + EXTRA_ROWS_COST * extra / len(found)) < best_cost:
-                best, best_cost = css, total
+        extras = matched - allowed
+        parts, fewest = _choose_parts(holders, extras)
+        for selector, base, others in ((css, cost, extras), (f"{css}:has({parts})", cost + PARTS_COST, fewest)):
+            if (total := base + bool(others) + EXTRA_ROWS_COST * len(others) / len(matched)) < best_cost:
+                best, best_cost = selector, total
     return best
 
 
-def _outline(element: LexborNode) -> list[str | None]:
-    return [child.tag for child in element.iter()]
+def _iter_alike(context: Context, example: Box, first: Box) -> Iterator[Box]:
+    """Yield the boxes of the example's class that continue its list in another section, or are irregular records."""
+    for box in context.layout.by_kind[example.kind] if example.kind != example.tag else ():
+        is_alike = box.shape == example.shape or (box.parent is example.parent and box.index > first.index)
+        if is_alike and context.find_place(box) != Place.SECONDARY:
+            yield box
+
+
+def _choose_parts(holders: Mapping[str, set[int]], extras: set[int]) -> tuple[str, set[int]]:
+    """Return the parts that the fewest extras have, and those extras. One part suffices, as a record may lack some."""
+    fewest = min((extras & ids for ids in holders.values()), key=len, default=extras)
+    return ", ".join([part for part, ids in holders.items() if extras & ids == fewest][:MAX_PARTS]), fewest
+
+
+def _find_common_parts(page: HtmlPage, row: LexborNode, records: set[int]) -> dict[str, set[int]]:
+    """Return the selectors of the parts that all records have, each with the IDs of the elements that have it."""
+    inside = row.css("*")[1:MAX_MATCHES]
+    parts = [one.tag or "*" for one in inside] + [describe(one)[0][0] for one in inside]
+    holders = {part: _match(page, f"{row.tag}:has({part})") for part in dict.fromkeys(parts)}
+    return {part: ids for part, ids in holders.items() if records <= ids}
+
+
+def _match(page: HtmlPage, css: str) -> set[int]:
+    try:
+        return {element.mem_id for element in list_rows(page, css)}
+    except MalformedInput:  # a tag name that is not valid in CSS
+        return set()
 
 
 def _find_json_rows(document: object, values: Mapping[str, Value]) -> str | None:

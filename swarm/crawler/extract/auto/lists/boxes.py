@@ -22,14 +22,14 @@ MAX_RECORD_LINKS: Final = 12
 #: Further kinds share their bits, which bounds the memory for a page whose every element has its own class.
 SHAPE_BITS: Final = 1024
 _NO_CONTENT: Final = frozenset(
-    {"-comment", "script", "style", "template", "noscript", "iframe", "svg", "select", "textarea", "source", "input"}
+    {"-comment", "script", "style", "template", "noscript", "iframe", "svg", "textarea", "source", "input"}
 )
 #: Other empty elements, such as icons, only separate words.
 _USEFUL_IF_EMPTY: Final = frozenset({"a", "img", "time", "td", "th"})
 _BLOCKS: Final = frozenset(BLOCK.pattern.split("|")) | HEADINGS
 #: Only these and its classes can hide an element or make it a menu.
 _HIDING_ATTRIBUTES: Final = frozenset({"hidden", "style", "role"})
-_MENU_TAGS: Final = frozenset({"nav", "dialog", "header", "footer"})
+_MENU_TAGS: Final = frozenset({"nav", "dialog", "header", "footer", "select"})
 _MENU_ROLES: Final = frozenset({"navigation", "banner", "contentinfo", "dialog", "menu", "menubar"})
 #: Classes that describe a state or a post's topics, not the element: "has-sidebar", "tag-social", "md:hidden".
 _MODIFIER: Final = re.compile(r"(?<![a-z])(?:has|with|without|no|tag)[-_]\S+|(?<!\S)(?:category-|[^\s:]*:)\S*")
@@ -91,20 +91,20 @@ class Box:
 
 
 class Layout:
-    """The boxes and the text of a page, in document order.
+    """The boxes and the text of a page, in document order. ``reads_all`` includes its menus and hidden elements.
 
     Attributes:
         texts: The pieces of text that are not blank, with their whitespace collapsed.
         owners: The innermost box around each piece.
     """
 
-    def __init__(self, body: LexborNode) -> None:
+    def __init__(self, body: LexborNode, *, reads_all: bool = False) -> None:
         self.boxes = [Box(body, "body", {}, None, 0, "", 0, 0)]
         self.texts: list[str] = []
         self.owners: list[Box] = []
         #: Each piece after whatever separates it from the previous one.
         self._spaced: list[str] = []
-        self._read()
+        self._read(_Filter(body, reads_all=reads_all))
 
     @cached_property
     def by_kind(self) -> dict[str, list[Box]]:
@@ -133,12 +133,11 @@ class Layout:
             yield self.boxes[index]
             index = self.boxes[index].stop
 
-    def _read(self) -> None:
+    def _read(self, rules: _Filter) -> None:
         boxes, texts, owners, spaced = self.boxes, self.texts, self.owners, self._spaced
         paths: dict[tuple[int, str], int] = {}
         bits: dict[str, int] = {}
         box = previous = boxes[0]
-        rules = _Filter(box.element)
         formulas = map_tex(box.element)
         gap, edges = " ", 0  # the separator and the number of tags since the last piece
         node = box.element.first_child
@@ -187,8 +186,9 @@ class Layout:
 class _Filter:
     """Decides which menus and hidden elements to read. It caches its searches, which would take quadratic time."""
 
-    def __init__(self, body: LexborNode) -> None:
+    def __init__(self, body: LexborNode, *, reads_all: bool) -> None:
         self._body = body
+        self._reads_all = reads_all
         #: The ``mem_id`` of headers and footers that are known to have few links.
         self._record_parts: set[int] = set()
         self._first_hrefs: dict[Box, str] = {}
@@ -210,7 +210,7 @@ class _Filter:
         else:
             is_skipped = tag in _MENU_TAGS or attributes.get("role") in _MENU_ROLES or is_hidden_markup(tag, attributes)
         # Scripts reveal a hidden page, and an unclosed nav swallows the rest of one.
-        return is_skipped and element.mem_id not in self._around_content
+        return is_skipped and not self._reads_all and element.mem_id not in self._around_content
 
     def _has_many_links(self, element: LexborNode) -> bool:
         if element.mem_id in self._record_parts:

@@ -1,31 +1,38 @@
-"""The groups of repeated elements that could be the records of a list."""
+"""The groups of repeated elements and their records, for both ``--auto list`` and ``--example``."""
 
 from __future__ import annotations
 
 import itertools
+import os.path
+import re
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from operator import attrgetter
 from typing import Final
 
 import attrs
 
 from swarm.crawler.extract.auto.lists.boxes import HEADINGS, Box, Layout
+from swarm.crawler.extract.auto.lists.context import Context, Place
 
 __all__: list[str] = []
 
 #: The share of its group's usual kinds of elements that a record has. Adverts and pagers in a grid have fewer.
 MIN_SIMILARITY: Final = 0.5
+#: The share of their kinds of elements that a record and an element outside its group have in common.
+MIN_OUTSIDE_SIMILARITY: Final = 0.6
+#: A record with fewer kinds of descendants, such as ``li > a``, resembles too much else.
+MIN_KINDS: Final = 2
+_SITE_ROOT: Final = re.compile(r"(?:(?:https?:)?//[^/]*)?[./]*")
 
 
-def group_boxes(layout: Layout) -> Iterator[list[Box]]:
+def group_boxes(boxes: Iterable[Box]) -> Iterator[list[Box]]:
     """Yield the siblings with one tag, and the boxes of one kind at one path, such as the cells of a grid."""
     levels: dict[int, list[Box]] = defaultdict(list)
-    for box in layout.boxes:
-        if box.size:
-            levels[box.path].append(box)
+    for box in boxes:
+        levels[box.path].append(box)
     for level in filter(_has_siblings, levels.values()):
-        families = {parent: list(boxes) for parent, boxes in itertools.groupby(level, attrgetter("parent"))}
+        families = {parent: list(family) for parent, family in itertools.groupby(level, attrgetter("parent"))}
         yield from (family for family in families.values() if len(family) > 1)
         kinds: dict[str, list[Box]] = defaultdict(list)
         for box in level:
@@ -38,7 +45,79 @@ def _has_siblings(boxes: Sequence[Box]) -> bool:
     return len(boxes) > 1 and len(boxes) > len({box.parent for box in boxes})
 
 
-def build_records(layout: Layout, group: Sequence[Box]) -> list[Box]:
+def split_by_place(context: Context, group: Sequence[Box]) -> dict[Place, list[Box]]:
+    """Return the boxes of a group in each part of the page that has several."""
+    places: dict[Place, list[Box]] = defaultdict(list)
+    for box in group:
+        places[context.find_place(box)].append(box)
+    return {place: boxes for place, boxes in places.items() if len(boxes) > 1}
+
+
+def collect_records(context: Context, group: Sequence[Box]) -> list[Box]:
+    """Return the records of a group and those that are missing from it, or nothing if it has fewer than two."""
+    layout = context.layout
+    records = _build_records(layout, group)
+    if len(records) < 2:
+        return []
+    records += _find_missing(context, records)
+    return _drop_other_kinds(layout, sorted(records, key=attrgetter("index")))
+
+
+def _find_missing(context: Context, records: Sequence[Box]) -> list[Box]:
+    """Return the related boxes that are built like the records, and have a link or a heading."""
+    layout, model = context.layout, find_model(records)
+    if model.shape.bit_count() < MIN_KINDS or model.tag == "tr" or any(is_extended(layout, box) for box in records):
+        return []
+    missing, taken = [], {layout.boxes[box.index] for box in records}  # a record with followers is a copy
+    for box in _list_related(context, records):
+        if (
+            box.tag == model.tag
+            and compare_shapes(box, model) >= MIN_OUTSIDE_SIMILARITY
+            and taken.isdisjoint(box.iter_lineage())
+        ):
+            inside = layout.list_inside(box)
+            if taken.isdisjoint(inside) and any(one.href or one.tag in HEADINGS for one in inside):
+                missing.append(box)
+                taken.add(box)
+    return missing
+
+
+def _list_related(context: Context, records: Sequence[Box]) -> list[Box]:
+    """Return the records' siblings, the boxes of their kinds that are as prominent, and the articles above them."""
+    layout, place = context.layout, context.find_place(records[0])
+    boxes = {box for parent in {box.parent or box for box in records} for box in layout.iter_children(parent)}
+    for kind in {box.kind for box in records if box.kind != box.tag or box.tag == "article"}:
+        for box in layout.by_kind[kind]:
+            if context.find_place(box) <= place or (box.tag == "article" and box.index < records[0].index):
+                boxes.add(box)
+    return sorted(boxes, key=attrgetter("index"))
+
+
+def _drop_other_kinds(layout: Layout, records: list[Box]) -> list[Box]:
+    """Remove the boxes above a list that lack half of the fields of all its records, such as subcategories."""
+    usual = _list_fields(layout, find_model(records))
+    first = list(itertools.takewhile(lambda box: 2 * len(_list_fields(layout, box)) <= len(usual), records))
+    if not first or 2 * len(first) >= len(records):
+        return records
+    rest = records[len(first) :]
+    common = usual.intersection(*(_list_fields(layout, box) for box in rest))
+    # A record can lack fields too, but it links to the same section of the site as the others.
+    section = os.path.commonprefix([_find_href(layout, box) for box in rest])  # noqa: RUF071 (it may be a query)
+    kept = [box for box in first if not _SITE_ROOT.fullmatch(section) and _find_href(layout, box).startswith(section)]
+    return [box for box in first if box in kept or 2 * len(_list_fields(layout, box)) > len(common)] + rest
+
+
+def _list_fields(layout: Layout, record: Box) -> set[str]:
+    """Return the kinds of the elements that have a record's texts, and ``img`` if it has an image."""
+    fields = {box.kind for box in layout.owners[record.text_start : record.text_stop]}
+    return fields | {box.tag for box in layout.list_inside(record) if box.tag == "img"}
+
+
+def _find_href(layout: Layout, record: Box) -> str:
+    return next((box.href for box in layout.list_inside(record) if box.href), "")
+
+
+def _build_records(layout: Layout, group: Sequence[Box]) -> list[Box]:
     """Return the boxes of a group that are built like most of it, each with the siblings that belong to it.
 
     The result is empty if the boxes cannot be records.
@@ -116,7 +195,7 @@ def _add_followers(layout: Layout, records: list[Box]) -> list[Box]:
         return records
     gaps = [list(_iter_followers(layout, left, right.index)) for left, right in apart]
     first = apart[0][0]
-    if 2 * sum(any(_is_twin(box, first) for box in gap) for gap in gaps) > len(gaps):
+    if 2 * sum(any(is_twin(box, first) for box in gap) for gap in gaps) > len(gaps):
         return records  # the records between these have another class, such as "even"
     counts = Counter(kind for gap in gaps for kind in {box.kind for box in gap if box.size})
     usual = {kind for kind, count in counts.items() if 2 * count >= len(gaps)}
@@ -132,7 +211,7 @@ def _add_followers(layout: Layout, records: list[Box]) -> list[Box]:
     return extended[:-1] if _is_next_section(layout, records, extended[-1]) else extended
 
 
-def _is_twin(box: Box, record: Box) -> bool:
+def is_twin(box: Box, record: Box) -> bool:
     return box.tag == record.tag and compare_shapes(box, record) > MIN_SIMILARITY
 
 

@@ -58,10 +58,10 @@ class Context:
         is_numbered: The URL has a page number.
     """
 
-    def __init__(self, page: HtmlPage, data: PageData) -> None:
+    def __init__(self, page: HtmlPage, data: PageData, *, reads_all: bool = False) -> None:
         root = page.elements("html")[0]
         head = root.css_first("head") or root
-        self.layout = layout = Layout(root.css_first("body") or root)
+        self.layout = layout = Layout(root.css_first("body") or root, reads_all=reads_all)
         self.site = data.url.partition("//")[2].partition("/")[0].removeprefix("www.")
         self.language = root.attributes.get("lang") or ""
         self.headline = next((box for box in layout.boxes if box.tag == "h1" and box.size), None)

@@ -8,22 +8,18 @@ from __future__ import annotations
 
 import json
 import re
-from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from selectolax.lexbor import LexborNode
-
 from swarm.crawler.extract.auto.lists.boxes import Box, Layout
-from swarm.crawler.extract.auto.lists.candidates import build_records, group_boxes, take_sample
+from swarm.crawler.extract.auto.lists.candidates import collect_records, group_boxes, split_by_place, take_sample
 from swarm.crawler.extract.auto.lists.columns import find_shared_texts, read_columns
 from swarm.crawler.extract.auto.lists.context import Context, Place
 from swarm.crawler.extract.auto.lists.features import MAX_RELATED, describe_list
 from swarm.crawler.extract.auto.lists.links import find_own_links
 from swarm.crawler.extract.auto.lists.lone import find_lone_record
 from swarm.crawler.extract.auto.lists.pattern import Pattern
-from swarm.crawler.extract.auto.lists.siblings import find_siblings
 from swarm.crawler.extract.auto.rows import AutoRow
 from swarm.crawler.extract.html_tree import HtmlPage
 from swarm.crawler.extract.page_data import PageData
@@ -36,9 +32,8 @@ MAX_CANDIDATES: Final = 10
 FULL_RECORD_SIZE: Final = 150
 #: Once a list is found, groups with less than this share of its text are not scored.
 MIN_SHARE: Final = 0.3
-#: The scores that suffice if something else suggests a list: a page number, or the user's example.
+#: The score that suffices if a page number suggests a list.
 MIN_NUMBERED_SCORE: Final = -3.0
-MIN_EXAMPLE_SCORE: Final = -6.0
 #: A directory, such as category tiles or annotated links, has plain records and often a long introduction.
 MIN_DIRECTORY_SCORE: Final = -1.0
 #: Its records are built alike and fill a part of the page. These are the least values of their features.
@@ -112,15 +107,6 @@ def _apply_pattern(context: Context, records: Sequence[Box], pattern: Pattern) -
     return records if is_included and len(records) > 1 else matched
 
 
-def is_plausible_list(page: HtmlPage, data: PageData, elements: Sequence[LexborNode]) -> bool:
-    """Return whether elements that the user pointed at could be the records of the page's main list."""
-    context = Context(page, data)
-    ids = {element.mem_id for element in elements}
-    records = [box for box in context.layout.boxes if box.size and box.element.mem_id in ids]
-    records = [box for box in records if context.find_place(box) != Place.SECONDARY]
-    return len(records) > 1 and Candidate(records, describe_list(context, records)).score > MIN_EXAMPLE_SCORE
-
-
 def _choose_records(context: Context, data: PageData) -> Sequence[Box]:
     candidates = sorted(iter_candidates(context), key=lambda candidate: -candidate.score)
     if not candidates or candidates[0].score <= _require_score(context, candidates[0]):
@@ -167,13 +153,13 @@ def iter_candidates(context: Context, min_share: float = MIN_SHARE) -> Iterator[
     """Yield the largest groups of repeated elements outside sidebars and menus, with their features."""
     seen: set[tuple[int, ...]] = set()
     min_size = 0.0
-    for group in sorted(group_boxes(context.layout), key=_measure, reverse=True):
+    groups = group_boxes(box for box in context.layout.boxes if box.size)
+    for group in sorted(groups, key=_measure, reverse=True):
         if len(seen) >= MAX_CANDIDATES or _measure(group) < min_size:
             return
-        for part in _split_by_place(context, group):
-            if len(records := build_records(context.layout, part)) < 2:
+        for place, part in split_by_place(context, group).items():
+            if place == Place.SECONDARY or not (records := collect_records(context, part)):
                 continue
-            records = _add_siblings(context, records)
             if (indexes := tuple(box.index for box in records)) not in seen:
                 seen.add(indexes)
                 candidate = Candidate(records, describe_list(context, records))
@@ -184,24 +170,3 @@ def iter_candidates(context: Context, min_share: float = MIN_SHARE) -> Iterator[
 
 def _measure(group: Sequence[Box]) -> int:
     return sum([box.size if box.size < FULL_RECORD_SIZE else FULL_RECORD_SIZE for box in group])
-
-
-def _split_by_place(context: Context, group: Sequence[Box]) -> list[list[Box]]:
-    places: dict[Place, list[Box]] = defaultdict(list)
-    for box in group:
-        places[context.find_place(box)].append(box)
-    return [boxes for place, boxes in places.items() if place != Place.SECONDARY and len(boxes) > 1]
-
-
-def _add_siblings(context: Context, records: Sequence[Box]) -> list[Box]:
-    """Add the similar elements that are beside the records or as prominent, and a featured article above them."""
-    place = context.find_place(context.layout.boxes[records[0].index])
-    parents = {box.parent for box in records}
-    siblings = [
-        box
-        for box, _ in find_siblings(context.layout, records)
-        if box.parent in parents
-        or context.find_place(box) <= place
-        or (box.tag == "article" and box.index < records[0].index)
-    ]
-    return sorted([*records, *siblings], key=lambda box: box.index)

@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 
 from swarm.crawler.extract.actions import is_action_label
 from swarm.crawler.extract.auto.lists.boxes import HEADINGS, Box, Layout
+from swarm.crawler.extract.auto.lists.candidates import is_twin
 
 __all__: list[str] = []
 
@@ -74,10 +75,21 @@ def _index_links(layout: Layout, record: Box) -> dict[tuple[str, str, int], Box]
     """Return a record's links by their position: their kind, their parent's, and their number among such links."""
     links = {}
     seen: dict[tuple[str, str], int] = {}
-    for box in [box for box in layout.list_inside(record) if box.tag == "a" and box.href][:MAX_LINKS]:
+    for box in _list_links(layout, record)[:MAX_LINKS]:
         kinds = box.kind, box.parent.kind if box.parent else ""
         seen[kinds] = seen.get(kinds, 0) + 1
         links[*kinds, seen[kinds]] = box
+    return links
+
+
+def _list_links(layout: Layout, record: Box) -> list[Box]:
+    """Return a record's links, up to the first record that is nested in it, such as a reply."""
+    links: list[Box] = []
+    for box in layout.list_inside(record):
+        if box.tag == "a" and box.href:
+            links.append(box)
+        elif box.tag == record.tag in ("li", "article") and is_twin(box, record) and any(link.size for link in links):
+            break
     return links
 
 

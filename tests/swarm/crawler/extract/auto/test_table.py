@@ -328,3 +328,20 @@ def test_buttons_can_be_sections_and_values():
 
     assert values_of(html) == [SENCHA | {"_section": "Green"}]
     assert cells_of("<tr><th>Tea<tr><td><button>Sencha</button>") == [["Sencha"]]
+
+
+def test_a_header_of_plain_cells_names_the_columns_and_a_form_is_not_a_row():
+    header = (
+        "<tr><td colspan=3><b>Members</b><tr><td><b>Avatar</b><td><a href=?s=n><b>Name</b></a>"
+        "<td><a href=?s=j><b>Joined</b></a> [<a href=?o=d>desc</a>]"
+    )
+    members = "".join(f"<tr><td><img src=/{n}.png><td><a href=/u/{n}><b>Ann {n}</b></a><td>May {n}" for n in range(6))
+    form = "<tr><td colspan=3><select><option>Sort by date</select><input type=submit>"
+
+    assert values_of(f"<table>{header}{members}{form}</table>") == [
+        {"Avatar": None, "Name": f"Ann {n}", "Joined": f"May {n}", "_table": 1, "_section": "Members"} for n in range(6)
+    ]
+
+
+def test_a_first_row_that_is_emphasised_like_the_others_is_data():
+    assert cells_of("<tr><td><b>Tea:</b> Assam<td><b>Price:</b> 4" * 2) == [["Tea: Assam", "Price: 4"]] * 2
