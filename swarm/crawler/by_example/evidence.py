@@ -142,15 +142,18 @@ async def _check(
     pages = [*sampler.pages.values()]
     template = group_pages([count_names(page.body.decode(errors="replace")) for page in pages])[0]
     related = select_related([*sampler.pages], template)
+    if len(related) > 1:  # the URLs tell the items from lists with a similar template
+        template = []
     for index, page in enumerate(pages[1:], 1):
         url = page.final_url
         if job.extract_from and not matches(url, job.extract_from):
             continue
-        if not (index in template or url in related or page.url in urls or evidence.each):
+        is_expected = url in related or page.url in urls
+        if not (is_expected or index in template or evidence.each):
             evidence.other[url] = rows[url]
         elif evidence.is_similar(rows[url]):
             evidence.similar[url] = rows[url]
-        elif url in related or page.url in urls or (index in template and not evidence.each):
+        elif is_expected or not evidence.each:
             evidence.errors.append(f"{url}: it does not have most of the fields")
             evidence.unmatched += [page.url] * (page.url in urls)
     return related

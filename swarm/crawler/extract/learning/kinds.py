@@ -153,9 +153,11 @@ def _select_alike(
     templates = group_pages([count_names(page.data.text) for page in (own, *sampled)])
     places = {own.paths.get(element.mem_id) for element in elements.values()}
     for index, page in enumerate(sampled, 1):
+        # A list can share most names with its items, but has their values in other places.
+        is_alike = index in templates[0] and (not places or bool(places & page.shape))
         has_places = len(places) > 1 and places <= page.shape
         has_fields = page.found >= own.found and (has_places or page.data.url in related)
-        if (index in templates[0] or has_fields) and not _is_list(page, own, elements.values()):
+        if (is_alike or has_fields) and not _is_list(page, own, elements.values()):
             yield page
 
 

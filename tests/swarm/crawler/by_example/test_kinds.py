@@ -112,6 +112,22 @@ def test_lists_that_repeat_the_template_of_a_post_give_no_rows(byline):
     assert {path for path in bodies if matches(f"http://blog.example{path}", globs)} == set(paths.values())
 
 
+def test_lists_that_share_the_layout_of_a_section_with_its_posts_give_no_rows():
+    def show(content):
+        menu = "<aside class=recent><a href=/blog>All</a><a href=/help>Help</a></aside>"
+        return f"<div class=blog>{menu}<main class=wide>{content}"
+
+    byline = "<b class=author>By Ann {}</b>".format
+    bodies = {f"/blog/{name}": show(f"<article><h1>{name}</h1>{byline(name[0])}</article>") for name in PRICES}
+    teasers = (
+        f"<article class=gap><h2><a href=/blog/{name}>{name}</a></h2>{byline(name[0])}</article>" for name in PRICES
+    )
+    bodies |= {"/blog": show("".join(teasers)), "/help": "<p>Write to us"}
+    bodies = {path: body.encode() for path, body in bodies.items()}
+
+    assert learn(bodies, "/blog/Assam", {"name": "Assam", "author": "By Ann A"})[1] == set(PRICES)
+
+
 def test_no_row_is_lost_if_the_kinds_cannot_be_told_apart():
     learned, names = learn(*build_shop("bare", flat))
 
