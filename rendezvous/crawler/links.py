@@ -10,6 +10,7 @@ from typing import Final
 
 import msgspec
 
+from rendezvous.crawler.merged_pages import ComparedPage, describe_earlier_urls
 from rendezvous.ledger.crawler.frontier.pages import is_canonical
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.base import WorkerRef
@@ -74,7 +75,25 @@ async def follow_all(
         separate[index] = _follow_separately(item, item.links, body, worker=worker, store=store, ledger=ledger)
     for index, result in zip(separate, await asyncio.gather(*separate.values()), strict=True):
         results[index] = result
-    return results
+    return await _name_earlier_urls(results, ledger)
+
+
+async def _name_earlier_urls(results: Sequence[DoneItem | Refusal], ledger: Ledger) -> list[DoneItem | Refusal]:
+    """Set ``baseline_detail`` of the results that have their links attached."""
+    pages = [
+        ComparedPage(item.follow, is_new=item.change == "new")
+        for item in results
+        if isinstance(item, DoneItem) and item.follow and item.change not in (None, "gone")
+    ]
+    if not pages:
+        return list(results)
+    details = await ledger.read(partial(describe_earlier_urls, pages=pages))
+    return [
+        msgspec.structs.replace(item, baseline_detail=details[item.task])
+        if isinstance(item, DoneItem) and item.task in details
+        else item
+        for item in results
+    ]
 
 
 async def _follow_separately(
@@ -89,7 +108,10 @@ async def _follow_separately(
         except (ContentMismatch, MalformedInput) as exc:
             return Refusal(RefusalCode.RESULT_UNREADABLE, f"{links.cid} is not a valid link list: {exc}")
         originals = [await ledger.call(follow) for follow in follows]
-        return msgspec.structs.replace(item, same_as=originals[0])
+        (named,) = await _name_earlier_urls([msgspec.structs.replace(item, follow=follows[0])], ledger)
+        if isinstance(named, Refusal):
+            return named
+        return msgspec.structs.replace(named, follow=None, same_as=originals[0])
 
 
 def _build_follows(item: DoneItem, body: bytes, worker: WorkerRef) -> Iterator[Follow]:

@@ -156,7 +156,7 @@ def _build_earlier(page: PreviousPageRow, manifest: Manifest, is_stored: bool, s
         is_asked_alike=is_asked_alike and not is_rendered,
         is_here=is_stored,
         begun_at=page.started_at,
-        is_duplicate=page.is_duplicate,
+        is_duplicate=page.original is not None,
     )
 
 

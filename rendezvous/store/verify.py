@@ -266,10 +266,15 @@ def _build_item(
         executor_version=manifest.versions.get(manifest.kind),
         opt_out=next((outcome.detail for outcome in manifest.outcomes if outcome.is_skipped), None),
         is_gone=any(outcome.change == "gone" and outcome.body is None for outcome in manifest.outcomes),
+        change=_read_row_change(manifest),
         call_record=call_record,
         rules=find_rules(manifest),
         is_moved=any(is_moved(outcome.answers) for outcome in manifest.outcomes),
     )
+
+
+def _read_row_change(manifest: Manifest) -> str | None:
+    return next((outcome.change for outcome in manifest.outcomes if outcome.record_count != 0), None)
 
 
 def _verify_proof(done: Done, worker: Address, payout: Address, network_id: str) -> SignedCompletion | Refusal | None:

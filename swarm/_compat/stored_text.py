@@ -16,6 +16,9 @@ __all__: list[str] = []
 PROXY_FAILURE: Final = "cannot reach the proxy"
 #: The end of the detail of a duplicate whose URL redirects permanently.
 MOVED_DETAIL: Final = " (moved permanently)"
+#: The starts of a detail that names the URL under which the baseline of an incremental crawl had a page's rows.
+SAME_PAGE_DETAIL: Final = "the baseline has the same page at "
+SAME_TEXT_DETAIL: Final = "the baseline has the same text at "
 #: The start of a detail that lists the required fields that a page lacks.
 MISSING_FIELDS: Final = "nothing found for "
 TRACEBACK_SEPARATOR: Final = "; traceback: "
@@ -57,6 +60,14 @@ def read_original_task(detail: str) -> str | None:
     """Return the task that a duplicate's detail names as having the same page."""
     match = _TASK_ID.search(detail)
     return match[0] if match else None
+
+
+def read_baseline_url(detail: str) -> tuple[str | None, bool]:
+    """Return the other URL under which the baseline had a page, and whether only their texts are known to match."""
+    for prefix in (SAME_PAGE_DETAIL, SAME_TEXT_DETAIL):
+        if detail.startswith(prefix):
+            return detail.removeprefix(prefix), prefix == SAME_TEXT_DETAIL
+    return None, False
 
 
 def remove_url(detail: str, url: str) -> str:

@@ -13,7 +13,9 @@ import attrs
 import msgspec
 import orjson
 
+from swarm.api.content import split_results
 from swarm.api.downloads import name_file
+from swarm.api.merged_pages import MergedPages
 from swarm.api.results import SCREENSHOT, WARNING, Result
 from swarm.content.manifest import UNREADABLE_NUMBERS
 from swarm.content.steps import DETAIL_URL, JOIN_KEY, Join, Role, list_links, resolve_link
@@ -53,22 +55,25 @@ def join_batches(batches: Iterable[Iterable[Result]]) -> Iterator[list[Result]]:
 class Joiner:
     """A filter that holds back a list page until its detail pages and files have finished.
 
-    Results of other jobs pass through unchanged. To make ``unique`` keep the same rows whatever the order in which
-    pages finish, its pages are held until the end. Everything that it holds is in temporary databases.
+    Results of other jobs pass through ``MergedPages``. To make ``unique`` keep the same rows whatever the order in
+    which pages finish, its pages are held until the end. Everything that it holds is in temporary databases.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, *, corrects_changes: bool = True) -> None:
         self._database = ScratchDatabase(
             "page (position, task, value, UNIQUE (position, task))", "part (role, url, value, UNIQUE (role, url))"
         )
         self._seen_keys: DiskSet[bytes] = DiskSet()
+        self._merged = MergedPages()
+        self._corrects_changes = corrects_changes
 
     def add(self, results: Iterable[Result]) -> list[Result]:
         """Take finished tasks, and return those that are ready. Detail pages and files have no rows of their own."""
         ready = []
         for result in results:
             if (join := _read_join(result)) is None:
-                ready.append(result)
+                if not (self._corrects_changes and self._merged.hold(result)):
+                    ready.append(result)
                 continue
             meta = {name: value for name, value in result.meta.items() if name != JOIN_KEY}
             joined = attrs.evolve(result, meta=meta, role=join.role or "list")
@@ -84,9 +89,10 @@ class Joiner:
         return ready + self._take_pages(wait=True)
 
     def drain(self) -> Iterator[list[Result]]:
-        """Yield the remaining list pages in batches."""
+        """Yield the remaining pages in batches."""
         while pages := self._take_pages(wait=False):
             yield pages
+        yield from filter(None, split_results([self._merged.drain()]))
 
     def _take_pages(self, *, wait: bool) -> list[Result]:
         """Join one batch of pages in the order in which they were queued. ``wait`` ends it at one that is not ready."""

@@ -16,10 +16,11 @@ from rendezvous.ledger.crawler.repairs import RepairReader
 from rendezvous.ledger.models.views import unpack
 from rendezvous.ledger.tasks.submit import dedupe_digest
 from rendezvous.policy.crawler.repairs import apply_repairs
+from swarm._compat.stored_text import read_original_task
 from swarm.crawler.links.endings import describe_progress
 from swarm.crawler.links.scope import clean_url
 from swarm.crawler.links.skips import DEFAULT_SITEMAP, DESCRIPTIONS, PAGINATION_ENDS, Skip, explain
-from swarm.model import DUPLICATE, GONE, OUT_OF_SCOPE, Cid, JobId, Reason, Status
+from swarm.model import DUPLICATE, GONE, OUT_OF_SCOPE, Cid, JobId, Reason, Status, TaskId
 from swarm.urls.canonical import canonical
 from swarm.wire import LAST, RUN_WARNINGS, AddressView, CrawlRules, CrawlView
 
@@ -39,13 +40,13 @@ class PreviousPageRow:
         result: the CID of its manifest.
         spec: its task's spec.
         started_at: the ledger time at which that crawl started.
-        is_duplicate: that crawl had the page's rows under another URL.
+        original: the task that had the page's rows, if the page was a duplicate.
     """
 
     result: Cid
     spec: Mapping[str, Any]
     started_at: float
-    is_duplicate: bool = False
+    original: TaskId | None = None
 
 
 class CrawlReader(RepairReader):
@@ -130,7 +131,7 @@ class CrawlReader(RepairReader):
         started_at = row.created_at
         digests = {dedupe_digest(row.owner, key_of(job, url)): url for url in urls}
         sql = """
-            SELECT digest, result, reason, body FROM dedupes
+            SELECT digest, result, reason, detail, body FROM dedupes
             JOIN tasks ON tasks.seq = dedupes.seq JOIN task_bodies ON task_bodies.seq = dedupes.seq
             WHERE digest IN (SELECT value FROM json_each(:digests)) AND status = 'completed'
         """
@@ -150,11 +151,36 @@ class CrawlReader(RepairReader):
                 result=repaired.get(row.result, row.result),
                 spec=apply_repairs(orjson.loads(row.body).get("spec", {}), repairs),
                 started_at=started_at,
-                is_duplicate=row.reason == DUPLICATE,
+                original=read_original_task(row.detail or "") if row.reason == DUPLICATE else None,
             )
             for digest, row in by_digest.items()
             if row.reason not in (GONE, Reason.OPTED_OUT)
         }
+
+    def read_bodies(self, tasks: Iterable[TaskId]) -> dict[TaskId, Mapping[str, Any]]:
+        """Return the URLs and specs of tasks, including archived ones."""
+        sql = """
+            SELECT tasks.id, body, NULL AS record FROM tasks JOIN task_bodies ON task_bodies.seq = tasks.seq
+            WHERE tasks.id IN (SELECT value FROM json_each(:ids))
+            UNION ALL
+            SELECT id, NULL, record FROM archive WHERE id IN (SELECT value FROM json_each(:ids))
+        """
+        rows = self._database.rows(sql, ids=list(tasks))
+        return {row.id: orjson.loads(row.body or unpack(row.record)[0].body) for row in rows}
+
+    def find_holders(self, job: JobId, names: Iterable[str]) -> dict[str, TaskId]:
+        """Return the completed task of a crawl that registered each of these page names, if one did."""
+        owner = self._database.row("SELECT owner FROM jobs WHERE id = :job", job=job)
+        if owner is None:
+            return {}
+        digests = {dedupe_digest(owner.owner, key_of(job, name)): name for name in names}
+        sql = """
+            SELECT digest, coalesce(tasks.id, archive.id) AS id FROM crawl_names
+            LEFT JOIN tasks ON tasks.seq = crawl_names.seq LEFT JOIN archive ON archive.seq = crawl_names.seq
+            WHERE digest IN (SELECT value FROM json_each(:digests))
+                AND coalesce(tasks.status, archive.status) = 'completed'
+        """
+        return {digests[row.digest]: row.id for row in self._database.rows(sql, digests=list(digests))}
 
     def explain_url(self, url: str, owner: str | None, job: JobId | None = None) -> AddressView | None:
         """Explain what happened to a URL in the latest crawl whose scope covers it; None if there is no crawl.

@@ -215,6 +215,10 @@ class DoneItem(Value, frozen=True, kw_only=True):
     inline_record: bytes | None = None
     #: The task's family according to the manifest. The ledger relies on its own record instead.
     rules: FamilyRules = PLUGIN
+    #: How a page with rows differs from the same URL in the baseline. None for any other result.
+    change: str | None = None
+    #: The task's detail if the baseline had these rows under another URL.
+    baseline_detail: str | None = None
 
 
 class FailedItem(Value, frozen=True, kw_only=True):

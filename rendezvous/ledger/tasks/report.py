@@ -346,7 +346,7 @@ def _build_manifest_row(item: DoneItem) -> dict[str, Any]:
 
 def _describe_completion(row: TaskRow, item: DoneItem) -> None:
     """Set the reason and the detail of a completed task."""
-    row.detail = None
+    row.detail = item.baseline_detail
     row.reason = DUPLICATE if item.same_as is not None else GONE if item.is_gone else None
     if item.opt_out is not None:
         row.reason, row.detail = Reason.OPTED_OUT, item.opt_out

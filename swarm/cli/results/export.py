@@ -42,10 +42,11 @@ from swarm.cli.results.archives import (
 from swarm.cli.results.bad_runs import accept_run, has_content, report_kept_output
 from swarm.cli.results.verdicts import print_report, print_verdict
 from swarm.content.manifest import UrlOutcome, decode_manifest
+from swarm.crawler.outputs.database import Table, open_table
 from swarm.crawler.outputs.downloads import save_files
 from swarm.crawler.outputs.formats import write_rows
 from swarm.crawler.outputs.rows import rows_of
-from swarm.crawler.outputs.saving import default_rows, has_markdown, save, stream_rows
+from swarm.crawler.outputs.saving import default_rows, has_markdown, name_run, save, stream_rows
 from swarm.crawler.outputs.target import DATABASES, MARKDOWN_FORMATS, Target, describe_bare_name
 from swarm.crawler.reports import catalog
 from swarm.crawler.reports.builder import ReportBuilder
@@ -253,11 +254,22 @@ class _RowFilter(NamedTuple):
         """The active flags, which distinguish exports of the same job."""
         return "+".join(name.replace("_", "-") for name, is_on in self._asdict().items() if is_on)
 
-    def select(self, result: Result) -> Iterator[dict[str, Any]]:
+    def select(self, result: Result, table: Table | None = None) -> Iterator[dict[str, Any]]:
+        """Return a result's rows. An unchanged page that ``table`` lacks is kept, because it may have a new URL."""
         rows = rows_of(result) if self.failed else default_rows(result)
-        if self.changed:
+        if self.changed and (table is None or table.count_at(result.urls)):
             rows = (row for row in rows if row.get("_change") != "unchanged")
         return without_ids(rows, self.no_ids)
+
+
+@contextlib.contextmanager
+def _open_updated_table(target: Target, job: str, rows: _RowFilter) -> Iterator[Table | None]:
+    """Open the table that ``--changed`` brings up to date. Yield None if the output has no rows of other runs."""
+    if not (rows.changed and target.format in DATABASES):
+        yield None
+        return
+    with open_table(target, name_run(job, rows.label)) as table:
+        yield table if table.has_previous else None
 
 
 def _handle_result(client: Client, builder: ReportBuilder, bodies: str | None, result: Result, *, by_url: bool) -> None:
@@ -307,7 +319,11 @@ def _save(
     had_content = has_content(target)
     archives: list[WrittenArchive] = []
     options: dict[str, Any] = {"chosen": rows.label, "force": force, "on_archive": archives.append, "builder": builder}
-    write = partial(save, client, job.id, target, rows=rows.select, **options)
+
+    def write(each: Callable[[Result], None]) -> int:
+        with _open_updated_table(target, job.id, rows) as table:
+            return save(client, job.id, target, rows=partial(rows.select, table=table), each=each, **options)
+
     if job.done:
         with _progress(job.total) as step:
 

@@ -133,11 +133,16 @@ def save(
         return map(load, client.results_together(job, known=known))
 
     selection = describe_selection(client, job, chosen) if target.format == MARKDOWN_FOLDER else ""
-    run = f"{job}+{chosen}" if chosen else job
+    run = name_run(job, chosen)
     written = write_output(
         client, builder, target, read_batches, run=run, selection=selection, each=on_result, force=force
     )
     return written or 0
+
+
+def name_run(job: str, chosen: str) -> str:
+    """Return the name under which an export is resumed, which is a table's ``_run``."""
+    return f"{job}+{chosen}" if chosen else job
 
 
 def _resolve_target(client: Client, job: str, output: str | Target, table: str) -> Target:

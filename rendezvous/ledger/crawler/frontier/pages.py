@@ -68,10 +68,7 @@ class Page:
         self.origin = origin
         self.links = links
         url: str = origin.body["urls"][0]
-        try:
-            self.final_url = clean_url(report.names[0] if report.names else url)
-        except MalformedInput:  # worker input is untrusted
-            self.final_url = url
+        self.final_url = read_final_url(report, url)
         self.is_redirected = self.final_url != strip_visitor_parameters(url)
         self.identity = self._identify()
         self.content_names = (
@@ -88,24 +85,16 @@ class Page:
         }
 
     def _identify(self) -> Identity:
-        """Compute the digests that identify the page.
-
-        A page is merged with the one at its canonical or stripped URL if their outlines match. The same holds for two
-        pages that name one canonical URL, if the worker found that specific enough.
-        """
+        """Compute the digests that identify the page."""
         report, digests = self.report, self.origin.digests
         names = [digests[name] for name in report.names]
         if not names or not (outline := report.fingerprint.outline):
             return Identity(lookups=names, names=names, aliases=[])
         url = report.names[0]
-        declared = report.fingerprint.canonical or url
-        targets = {declared, self.final_url} - {url}
-        own_page, own_copy = digests[f"page {outline} {url}"], digests[f"copy {outline} {url}"]
-        lookups = [*names, own_copy, *(digests[f"page {outline} {target}"] for target in targets)]
-        if report.fingerprint.shares_canonical and declared != url:
-            lookups.append(digests[f"copy {outline} {declared}"])
+        targets = _list_targets(report, self.final_url)
+        own_page = digests[f"page {outline} {url}"]
         return Identity(
-            lookups=lookups,
+            lookups=[*names, *(digests[name] for name in name_equivalents(report, self.final_url))],
             names=[*names, own_page, *(digests[f"copy {outline} {target}"] for target in targets)],
             aliases=[own_page],
         )
@@ -115,6 +104,35 @@ class Page:
         yield from (f"problem {url}" for url in self.report.problems)
         yield from map(strip_visitor_parameters, self.report.originals)
         yield from guards.name_parameters(self.final_url, (link.url for link in self.links.values()))
+
+
+def read_final_url(report: Follow, requested: str) -> str:
+    """Return a page's URL after redirects, without session and tracking parameters."""
+    try:
+        return clean_url(report.names[0] if report.names else requested)
+    except MalformedInput:  # worker input is untrusted
+        return requested
+
+
+def name_equivalents(report: Follow, final_url: str) -> list[str]:
+    """Return the names under which a crawl has the same page at another URL.
+
+    A page is merged with the one at its canonical or stripped URL if their outlines match. The same holds for two
+    pages that name one canonical URL, if the worker found that specific enough.
+    """
+    outline, declared = report.fingerprint.outline, report.fingerprint.canonical
+    if not (report.names and outline):
+        return []
+    url = report.names[0]
+    names = [f"copy {outline} {url}", *(f"page {outline} {target}" for target in _list_targets(report, final_url))]
+    if report.fingerprint.shares_canonical and declared and declared != url:
+        names.append(f"copy {outline} {declared}")
+    return names
+
+
+def _list_targets(report: Follow, final_url: str) -> set[str]:
+    url = report.names[0]
+    return {report.fingerprint.canonical or url, final_url} - {url}
 
 
 def read_origins(db: Writer, tasks: Sequence[TaskId]) -> dict[TaskId, Origin]:

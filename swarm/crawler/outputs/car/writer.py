@@ -131,7 +131,7 @@ class _Builder:
 
     def __init__(self, reader: ContentReader, put: Put, each: Callable[[Result], object]) -> None:
         self._reader, self._put, self._each = reader, put, each
-        self._joiner = Joiner()
+        self._joiner = Joiner(corrects_changes=False)  # every release must rebuild the same CID
         self._rows = FileBuilder()
         self._parts: dict[str, Entry] = {}
         self._lines: list[bytes] = []

@@ -501,6 +501,8 @@ def test_archived_crawl_can_be_baseline(world: World) -> None:
 
     assert world.reader.sample_tasks(1)[0].url == f"{SITE}/"
     assert world.reader.pages_before(first.job, [f"{SITE}/a", f"{SITE}/never"]).keys() == {f"{SITE}/a"}
+    holders = world.reader.find_holders(first.job, [f"{SITE}/a", f"{SITE}/never"])
+    assert [body["urls"] for body in world.reader.read_bodies(holders.values()).values()] == [[f"{SITE}/a"]]
     second = Crawl(world, since=first.job)
     second.run({"/": ["/a"]})
     _sweep_until_idle(world)

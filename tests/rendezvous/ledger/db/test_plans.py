@@ -91,6 +91,8 @@ def run_crawl(world: World, **rules: Any) -> str:
         reader.held_hosts(ALICE)
         reader.robots([SITE], since=0)
         reader.pages_before(job=rules.get("since", crawl.job), urls=[grant.task.urls[0] for grant in granted])
+        reader.read_bodies(grant.task.id for grant in granted)
+        reader.find_holders(rules.get("since", crawl.job), ["text 1"])
         done, failed = [], []
         for grant in granted:
             lease, url, number = {"task": grant.task.id, "fence": grant.fence}, grant.task.urls[0], number + 1
