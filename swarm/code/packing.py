@@ -7,6 +7,7 @@ import shutil
 import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
+from typing import Final
 
 import attrs
 import msgspec
@@ -14,6 +15,7 @@ import msgspec
 from swarm.code.bundle import LOCK_FILE, MAX_BUNDLE_BYTES, Lock
 from swarm.code.dependencies import build_lock
 from swarm.code.exclusions import Exclusions
+from swarm.code.surroundings import list_warnings, reads_command_line
 from swarm.content.calls import Location
 from swarm.content.trees import measure_member
 from swarm.errors import ConfigurationError
@@ -21,11 +23,12 @@ from swarm.formatting.sizes import format_bytes
 from swarm.functions.distributions import Distribution
 from swarm.functions.guest import ARGUMENTS_FILE, CODE_DIRECTORY
 from swarm.functions.imports import Module, list_modules
-from swarm.functions.source import reads_command_line
+from swarm.functions.source import iter_running_nodes
 
 __all__: list[str] = []
 
-_PUT_HINT = "pass data to a call with pool.put(path)"
+_PUT_HINT: Final = "pass a file to a call with pool.put(path), or a setting as an argument"
+_ARGUMENT_HINT: Final = "Import it in the main block, and pass its values as arguments."
 
 
 @attrs.frozen(kw_only=True)
@@ -37,6 +40,7 @@ class Project:
         lock_source: Where the lock comes from, such as ``uv.lock``.
         argv: The program's command line, if the code reads that.
         warnings: The ways in which workers will differ from this program.
+        modules: The names of the project's modules that the code imports.
     """
 
     files: Mapping[Path, Path]
@@ -44,6 +48,7 @@ class Project:
     lock_source: str
     argv: tuple[str, ...]
     warnings: tuple[str, ...]
+    modules: frozenset[str]
 
     def write(self, directory: Path) -> None:
         """Create the bundle in an empty directory."""
@@ -78,13 +83,14 @@ def collect_project(locations: Sequence[Location], included: Sequence[Path]) -> 
     first = own.get(locations[0].module)
     lock, lock_source = build_lock(None if first is None else first.file, imported)
     names = {location.name.partition(".")[0] for location in locations}
-    has_argv = reads_command_line(map(Module.parse, own.values()), names)
+    nodes = list(iter_running_nodes(map(Module.parse, own.values()), names))
     return Project(
         files=selection.files,
         lock=lock,
         lock_source=lock_source,
-        argv=tuple(sys.argv) if has_argv else (),
-        warnings=(*selection.warnings, *_compare_versions(lock, imported)),
+        argv=tuple(sys.argv) if reads_command_line(nodes) else (),
+        warnings=(*selection.warnings, *_compare_versions(lock, imported), *list_warnings(nodes, selection.files)),
+        modules=frozenset(own),
     )
 
 
@@ -108,7 +114,9 @@ class _Selection:
         if reason is not None and is_required:
             raise ConfigurationError(f"the function's module {module.file} cannot be sent, because {reason}")
         if reason is not None:
-            self.warnings.append(f"The code imports {module.file}, which is not sent, because {reason}.")
+            self.warnings.append(
+                f"The code imports {module.file}, which is not sent, because {reason}.\n{_ARGUMENT_HINT}"
+            )
             return
         self._add(module.path, module.file)
         directory = module.file.parent

@@ -110,7 +110,7 @@ class Call(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     #: Lets paths among the arguments name files of a worker that runs as the same user (``swarm.functions.paths``).
     signature: str | None = None
     code: SentCode | None = None
-    #: The caller's modules, which a worker compares with its own (``swarm.functions.stamps``).
+    #: The caller's modules or globals, which a worker compares with its own (``swarm.functions.stamps``).
     stamps: dict[str, str] | None = None
     stamps_input: ContentRef | None = None
 

@@ -21,14 +21,15 @@ from swarm.content.serialization.classes import find_classes
 from swarm.content.serialization.codec import Codec, Encoding
 from swarm.errors import ConfigurationError, MalformedInput, UnsupportedValue
 from swarm.executors.tracebacks import describe_exception
-from swarm.functions.definitions import get_definition
+from swarm.functions.definitions import get_definition, get_globals
 from swarm.functions.exceptions import Describer, make_encodable
-from swarm.functions.guest import enter_bundle
+from swarm.functions.guest import add_remedy, enter_bundle, report_scratch_paths
 from swarm.functions.interpreter import NO_DESCRIPTOR
 from swarm.functions.messages import MAX_FILES, Imported, Offered, Privacy, Request, Response, Setup
 from swarm.functions.modules import import_definitions, import_function
 from swarm.functions.paths import check_path, is_signed
 from swarm.functions.stamps import ImportObserver
+from swarm.functions.state import stamp_globals
 from swarm.process.frames import encode_frame, read_frame
 from swarm.process.platform import keep_freed_memory, kill_group_on_close, lower_priority, set_process_name
 
@@ -135,7 +136,10 @@ class _Runner:
         functions = tuple(_describe_function(name, function) for name, function in found.items())
         if any(function.is_async for function in functions):
             _get_loop()  # importing asyncio must not count towards a call's timeout
-        return Imported(functions, pid=os.getpid())
+        scripts = {
+            one.module: get_globals(found[f"{one.module}.{one.name}"]) for one in setup.locations if one.is_script
+        }
+        return Imported(functions, pid=os.getpid(), stamps=stamp_globals(setup.globals, scripts))
 
     def run(self, request: Request, body: bytes) -> tuple[Response, bytes]:
         """Return the response to a call, and the record of its result."""
@@ -147,7 +151,10 @@ class _Runner:
         try:
             args, kwargs = self._read_arguments(codec, request, body)
         except MalformedInput as exc:
-            return Response("bad_spec", make_encodable(f"the worker rejects the arguments: {exc}")), b""
+            detail = f"the worker rejects the arguments: {exc}"
+            if self._is_guest and isinstance(exc.__cause__ or exc.__context__, ImportError):
+                detail += "; import the value's package at the top of the function's module"
+            return Response("bad_spec", make_encodable(detail)), b""
         self._use_temporary_directory(request.temporary_path)
         if self._observer is not None:
             self._observer.begin_call()
@@ -162,8 +169,10 @@ class _Runner:
             encoded = codec.encode_result(None if request.is_initializer else result, request.encoding)
         except UnsupportedValue as exc:
             return Response("executor_error", _summarize(UnsupportedValue(f"{exc}; {exc.hint}"))), b""
-        paths = map(Path.resolve, encoded.files) if self._is_guest else encoded.files  # the worker follows no links
-        files = tuple(map(os.fsencode, paths))
+        files = tuple(map(os.fsencode, encoded.files))
+        if self._is_guest:
+            report_scratch_paths(encoded.paths)
+            files = tuple(map(os.path.realpath, files))  # the worker follows no links
         if len(files) > MAX_FILES:
             return Response("executor_error", f"a result can have at most {MAX_FILES:,} files"), b""
         return Response(files=files, has_changed_tuples=encoded.has_changed_tuples), encoded.data
@@ -189,6 +198,8 @@ class _Runner:
             self._own_temporary = None
 
     def _describe_error(self, error: BaseException, codec: Codec) -> Response:
+        if self._is_guest:
+            add_remedy(error)
         return Response(
             "executor_error",
             _summarize(error),

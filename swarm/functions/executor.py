@@ -67,7 +67,8 @@ class FunctionExecutor:
         self._check_call(call, task)
         async with AsyncExitStack() as inputs:
             needs = await self._list_needs(call, task, tools, inputs)
-            stamps = call.stamps if call.stamps_input is None else await _download_stamps(call.stamps_input, tools)
+            if call.stamps_input is not None:
+                call = msgspec.structs.replace(call, stamps=await _download_stamps(call.stamps_input, tools))
             # With one process, plain functions run in order, so a download must not let a later call pass.
             is_ordered = not call.is_task and self._children.size == 1
             prepared = None if is_ordered else await _prepare(call, tools, inputs)
@@ -81,10 +82,9 @@ class FunctionExecutor:
                     await self._initialize(child, initializer, task.max_run_s)
                 await self._load(child, call)
                 response, record, attachments = await _run_call(child, prepared, task.max_run_s, tools)
-                self._check_modules(child)
+                differences = self._compare(child, call.stamps or {})
                 output = child.take_output()
                 took_s = trio.current_time() - started_at
-        differences = list_differences(stamps, self._children.stamps) if stamps else ()
         if response.reason is not None:
             is_retryable = response.lacks_module or (response.error is not None and call.retries_errors)
             directory = needs.starter and os.path.dirname(needs.starter)
@@ -121,9 +121,11 @@ class FunctionExecutor:
         """Return what a call needs from a child. ``held`` is closed after the call."""
         raise NotImplementedError
 
-    def _check_modules(self, child: ChildProcess) -> None:
-        """Raise ``SourceChanged`` if a child has imported a module of which another child has another version."""
+    def _compare(self, child: ChildProcess, stamps: Stamps) -> tuple[str, ...]:
+        """Return how a child that has run a call differs from the caller. Each difference is reported once."""
+        differences = list_differences(stamps, child.stamps)
         child.stamps.clear()
+        return differences
 
     async def _load(self, child: ChildProcess, call: Call) -> None:
         """Make sure that a child has the right version of a call's function."""
@@ -156,7 +158,12 @@ class CallExecutor(FunctionExecutor):
             raise _withdraw(call.function)
         self._check_modules(child)
 
+    def _compare(self, child: ChildProcess, stamps: Stamps) -> tuple[str, ...]:
+        self._check_modules(child)
+        return list_differences(stamps, self._children.stamps)
+
     def _check_modules(self, child: ChildProcess) -> None:
+        """Raise ``SourceChanged`` if a child has imported a module of which another child has another version."""
         while child.stamps:
             name, stamp = child.stamps.popitem()
             if self._children.stamps.setdefault(name, stamp) != stamp:

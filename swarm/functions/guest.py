@@ -1,12 +1,18 @@
-"""The preparation of a child process for the modules of a bundle."""
+"""The preparation of a child process for the modules of a bundle, and advice on what such code does not have."""
 
 from __future__ import annotations
 
+import errno
+import functools
 import json
 import os
+import socket
 import sys
+import tempfile
+import traceback
+from collections.abc import Iterable
 from concurrent.futures import Executor
-from pathlib import Path
+from pathlib import Path, PurePath
 from typing import Any, Final, NoReturn
 
 import swarm
@@ -18,6 +24,7 @@ __all__: list[str] = []
 CODE_DIRECTORY: Final = "code"
 #: The program's command line, which a bundle has only if its code reads that.
 ARGUMENTS_FILE: Final = "arguments.json"
+_MAX_CAUSES: Final = 10
 
 
 class _Pool(Executor):
@@ -40,6 +47,42 @@ def enter_bundle(directory: Path) -> None:
     sys.argv = json.loads(file.read_bytes()) if file.is_file() else [""]
     # A script imports these for its main block. The sandbox does not have the packages that they need.
     vars(swarm).update(Pool=_Pool, crawl=_refuse, acrawl=_refuse)
+
+
+def add_remedy(error: BaseException) -> None:
+    """Add a note to an exception if it, or one of its causes, is typical of code that expects its own machine."""
+    cause: BaseException | None = error
+    for _ in range(_MAX_CAUSES):
+        if cause is None:
+            return
+        if (remedy := _find_remedy(cause)) is not None:
+            error.add_note(remedy)
+            return
+        cause = cause.__cause__ or cause.__context__
+
+
+def _find_remedy(error: BaseException) -> str | None:
+    if isinstance(error, FileNotFoundError):
+        return "Sent code has only the files that you name in Pool(include=[...]), or pass with pool.put(path)."
+    if isinstance(error, OSError) and error.errno == errno.EROFS:
+        return "Sent code can write only temporary files. To send one back, return swarm.File(path)."
+    if isinstance(error, socket.gaierror) or (isinstance(error, OSError) and error.errno == errno.ENETUNREACH):
+        return "Sent code has no network, unless the worker grants it. Download first, and pass pool.put(path)."
+    frames = [frame for frame, _ in traceback.walk_tb(error.__traceback__)]
+    if isinstance(error, KeyError) and frames and frames[-1].f_locals.get("self") is os.environ:
+        return "Environment variables are not sent. Pass the value as an argument."
+    return None
+
+
+def report_scratch_paths(paths: Iterable[PurePath]) -> None:
+    """Tell the caller if a result names a file that only this process can see."""
+    if any(path.is_relative_to(tempfile.gettempdir()) and os.path.exists(path) for path in paths):
+        _print_once("A returned path names a file that stays on the worker. To get it, return swarm.File(path).")
+
+
+@functools.cache
+def _print_once(text: str) -> None:
+    sys.stderr.write(f"{text}\n")
 
 
 def _refuse(*_args: Any, **_kwargs: Any) -> NoReturn:

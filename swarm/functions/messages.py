@@ -36,6 +36,8 @@ class Setup(msgspec.Struct, frozen=True, tag=True):
     privacy: Privacy | None = None
     #: The directory of the bundle that has the functions.
     bundle_path: bytes | None = None
+    #: The globals to stamp after the import (``swarm.functions.state``).
+    globals: tuple[str, ...] = ()
 
 
 class Offered(msgspec.Struct, frozen=True):

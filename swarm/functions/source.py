@@ -19,8 +19,6 @@ __all__: list[str] = []
 #: The version of a function whose source is not available.
 UNKNOWN_VERSION: Final = "1"
 _SCOPES: Final = (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef, ast.Lambda, ast.comprehension)
-#: The names through which Python, argparse and optparse read the command line.
-_ARGUMENT_READERS: Final = frozenset({"argv", "parse_args", "parse_known_args"})
 
 
 def read_version(function: Callable[..., Any]) -> str:
@@ -53,8 +51,8 @@ def iter_imported_nodes(node: ast.AST) -> Iterator[ast.AST]:
             pending += ast.iter_child_nodes(node)
 
 
-def reads_command_line(modules: Iterable[ast.Module], functions: Set[str]) -> bool:
-    """Return whether importing some modules, or calling some of their functions, may read the command line.
+def iter_running_nodes(modules: Iterable[ast.Module], functions: Set[str]) -> Iterator[ast.AST]:
+    """Yield the nodes that may run when some modules are imported, and some of their functions are called.
 
     A function counts as called if its name, or that of its class, occurs in code that runs.
     """
@@ -64,14 +62,11 @@ def reads_command_line(modules: Iterable[ast.Module], functions: Set[str]) -> bo
         pending += _split_definitions(module.body, (), bodies)
     while pending:
         for node in iter_imported_nodes(pending.pop()):
+            yield node
             if isinstance(node, ast.alias) and node.asname:
                 pending.append(ast.Name(node.name))
             elif isinstance(node, ast.Name | ast.Attribute):
-                name = node.id if isinstance(node, ast.Name) else node.attr
-                if name in _ARGUMENT_READERS:
-                    return True
-                pending += bodies.pop(name, ())
-    return False
+                pending += bodies.pop(node.id if isinstance(node, ast.Name) else node.attr, ())
 
 
 def _split_definitions(
@@ -95,7 +90,7 @@ def list_guarded_globals(function: Callable[..., Any]) -> list[str]:
     function = inspect.unwrap(function)
     try:
         statements = ast.parse("".join(inspect.findsource(function)[0])).body
-    except (OSError, SyntaxError):
+    except (OSError, SyntaxError, TypeError):  # it may be built in
         return []
     guarded = _list_assigned(part for statement in statements if _is_main_guard(statement) for part in statement.body)
     imported = _list_assigned(statement for statement in statements if not _is_main_guard(statement))

@@ -17,6 +17,7 @@ from typing import Final
 from swarm.content.calls import Location
 from swarm.functions.imports import Module, find_spec, identify, list_modules
 from swarm.functions.source import digest_file
+from swarm.functions.state import SEPARATOR
 
 __all__: list[str] = []
 
@@ -36,13 +37,15 @@ def list_stamps(locations: Sequence[Location]) -> Stamps:
 
 
 def list_differences(callers: Mapping[str, str], workers: Mapping[str, str]) -> tuple[str, ...]:
-    """Describe the modules that a worker has imported, and that differ from the caller's."""
+    """Describe the modules and globals that a worker has, and that differ from the caller's."""
     differences = []
     for name, stamp in callers.items():
         other = workers.get(name, stamp)
         if other == stamp:
             continue
-        if stamp.startswith(_DIGEST_PREFIX) or other.startswith(_DIGEST_PREFIX):
+        if SEPARATOR in name:
+            differences.append(name.replace(SEPARATOR, ".")[:200])
+        elif stamp.startswith(_DIGEST_PREFIX) or other.startswith(_DIGEST_PREFIX):
             differences.append(f"another version of the module {name:.200}")
         else:
             differences.append(f"{name:.200} {other:.64} instead of {stamp:.64}")

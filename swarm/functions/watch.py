@@ -136,7 +136,7 @@ class Watch:
         largest = max(candidates, key=memory.__getitem__)
         self._kill(
             largest,
-            f"the worker's functions exceeded its --max-memory of {format_bytes(limit_bytes)}; "
+            f"the worker's functions together exceeded its --max-memory of {format_bytes(limit_bytes)}; "
             f"this process used {format_bytes(memory[largest])}",
         )
 

@@ -415,7 +415,7 @@ class Dispatcher:
             return
         if result.reason == Reason.SETUP_FAILED and self._swarm.is_local:
             raise read_failure(result, call.function)
-        session.watcher.check_result(result)
+        session.watcher.check_result(result, call.function)
         deliver(result, call.future, call.function, self._swarm.stream)
         if not call.future.cancelled():
             self._forget(call)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 import operator
 import os
+import sys
 import threading
 import time
 import weakref
@@ -20,7 +21,7 @@ from swarm.api.profile import has_login
 from swarm.client import Client
 from swarm.content.call_values import InputFile
 from swarm.errors import ConfigurationError, TaskError
-from swarm.functions.definitions import get_definition
+from swarm.functions.definitions import get_definition, name_module
 from swarm.jobs.job_options import JobOptions
 from swarm.model import JobId, Settle, TaskId
 from swarm.pool.calls import CallBuilder, unwrap_call
@@ -57,7 +58,8 @@ class Pool(Executor):
         initializer: A function to call in each process, before its first call.
         initargs: The initializer's arguments.
         client: A client to use instead of the saved login or the local swarm. The pool does not close it.
-        name: The job's name. The default is the name of the first function that is submitted.
+        name: The job's name. The default is the name of the first function that is submitted, or of the
+            program if a file is uploaded first.
         labels: Run only on workers that have all of these labels.
         trusted_only: Run only on workers that the operator trusts.
         acceptance: ``trust`` (the default), or ``spot-check`` to repeat a sample of the calls on other workers. The
@@ -221,7 +223,7 @@ class Pool(Executor):
         deadline = None if timeout is None else time.monotonic() + timeout
         with self._lock:
             self._check_open()
-            dispatcher, _ = self._start(swarm, None)
+            dispatcher, _ = self._start(swarm, name_module(vars(sys.modules["__main__"])))
         self._wait_for_connection(dispatcher, timeout)
         return calls.add_file(InputFile.for_path(dispatcher.upload(file, deadline), file))
 

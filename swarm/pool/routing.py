@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import tempfile
 import time
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -16,11 +16,14 @@ from swarm.client import Client
 from swarm.content.calls import CODE_KIND, MAX_INLINE_STAMPS_BYTES, Location, SentCode, name_kind
 from swarm.content.manifest import ContentRef
 from swarm.errors import ApiError, ConfigurationError, SwarmError, UnsupportedValue
+from swarm.formatting import shell
 from swarm.formatting.counts import number_of
 from swarm.formatting.sizes import format_bytes
 from swarm.functions.definitions import Definition
 from swarm.functions.imports import locate_script
+from swarm.functions.source import list_guarded_globals
 from swarm.functions.stamps import Stamps, list_stamps
+from swarm.functions.state import SEPARATOR, list_globals, stamp_value
 from swarm.jobs.job_options import JobOptions
 from swarm.model import JobId
 from swarm.pool.calls import Draft, PendingCall
@@ -40,7 +43,7 @@ _log = logging.getLogger("swarm.pool")
 
 @attrs.frozen(kw_only=True)
 class _Route:
-    """How a function reaches workers: with a bundle, or with the stamps of the modules that they should have."""
+    """How a function reaches workers: its bundle, if any, and the stamps of what they should have."""
 
     bundle: ContentRef | None = None
     stamps: Stamps | ContentRef | None = None
@@ -70,9 +73,9 @@ class Router:
         plain = next((one for one in _list_definitions(draft) if not one.is_task), None)
         if plain is not None and not self._may_send:
             raise ConfigurationError(
-                f"{plain.location.name} is not a task function, and the operator has not allowed you to send code",
-                hint="ask the operator to run: swarm-root code allow YOUR_NAME\n"
-                "for workers that have the module, put @swarm.task above the function's other decorators\n"
+                f"the operator has not allowed you to send code, and {plain.location.name} is not a task function",
+                hint=f"ask the operator to run: swarm-root code allow {shell.quote(self._client.account().owner)}\n"
+                "for workers that have the module, make @swarm.task the first decorator\n"
                 "to run any function on this machine instead, run: swarm logout",
             )
 
@@ -141,10 +144,11 @@ class Router:
 
     def _compare_modules(self, definitions: Sequence[Definition]) -> _Route:
         stamps = list_stamps([definition.location for definition in definitions]) if self._is_root_current else {}
+        return _Route(stamps=self._upload_if_large(stamps))
+
+    def _upload_if_large(self, stamps: Stamps) -> Stamps | ContentRef | None:
         data = msgspec.json.encode(stamps)
-        if len(data) > MAX_INLINE_STAMPS_BYTES:
-            return _Route(stamps=self._client.upload_input(self._job, data))
-        return _Route(stamps=stamps or None)
+        return self._client.upload_input(self._job, data) if len(data) > MAX_INLINE_STAMPS_BYTES else stamps or None
 
     def _send_code(self, definitions: Sequence[Definition]) -> _Route:
         from swarm.code.packing import collect_project  # other pools need none of its imports
@@ -160,11 +164,20 @@ class Router:
             self._announced.add(bundle)
             for message in (_describe_bundle(project, bundle), *project.warnings):
                 _log.warning("%s", message)
-        return _Route(bundle=bundle)
+        return _Route(bundle=bundle, stamps=self._upload_if_large(_stamp_globals(definitions, project.modules)))
 
 
 def _list_definitions(draft: Draft) -> list[Definition]:
     return [one.definition for one in (draft, draft.initializer) if one is not None]
+
+
+def _stamp_globals(definitions: Sequence[Definition], modules: Container[str]) -> Stamps:
+    """Stamp a function's globals, except those that its initializer may set, or of which the pool has warned."""
+    first, *initializers = definitions
+    skipped = {key for initializer in initializers for key in list_globals(initializer.function, modules)}
+    skipped.update(first.location.module + SEPARATOR + name for name in list_guarded_globals(first.function))
+    values = list_globals(first.function, modules)
+    return {key: stamp_value(value) for key, value in values.items() if key not in skipped}
 
 
 def _describe_code(definition: Definition, bundle: ContentRef) -> SentCode:

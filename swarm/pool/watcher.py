@@ -17,6 +17,7 @@ from swarm.functions.definitions import Definition
 from swarm.jobs.job_options import JobOptions
 from swarm.model import TERMINAL, UNCONFIRMED, JobId, RefusalCode, Status, TaskId
 from swarm.pool.calls import PendingCall
+from swarm.pool.results import Function
 from swarm.wire.workers import Stall
 
 __all__: list[str] = []
@@ -107,25 +108,27 @@ class Watcher:
         self._undelivered = undelivered
         return MAX_DELIVERY_CHECKS in undelivered.values()
 
-    def check_result(self, result: Result) -> None:
+    def check_result(self, result: Result, function: Function) -> None:
         """Warn if a result was accepted without the spot check that it was due, or if its worker's modules differ."""
         if differences := _read_differences(result):
-            self._warn_of_differences(result, differences)
+            self._warn_of_differences(result, function, differences)
         if result.reason == UNCONFIRMED and result.detail not in self._doubts:
             self._doubts.add(result.detail)
             hint = f"To count such results, run: swarm show {self._job}"
             _log.warning("Task %s completed, but %s. %s", result.task, result.detail, hint)
 
-    def _warn_of_differences(self, result: Result, differences: Iterable[str]) -> None:
-        worker = (result.worker if result.manifest is None else result.manifest.worker) or ""
-        new = [difference for difference in differences if (worker, difference) not in self._differences]
-        self._differences.update((worker, difference) for difference in new)
+    def _warn_of_differences(self, result: Result, function: Function, differences: Iterable[str]) -> None:
+        if function.is_sent:
+            message = f"Results may differ, because {function.name}() sees other values of these globals:"
+            remedy = "Workers import your modules again, so pass the values as arguments."
+        else:
+            worker = (result.worker if result.manifest is None else result.manifest.worker) or ""
+            message = f"Results may differ from this program's, because worker {shorten_address(worker)} has:"
+            remedy = "Update that worker, and restart it."
+        new = [difference for difference in differences if (message, difference) not in self._differences]
+        self._differences.update((message, difference) for difference in new)
         if new:
-            _log.warning(
-                "Results may differ from this program's, because worker %s has:%s\nUpdate that worker, and restart it.",
-                escape_line(shorten_address(worker)),
-                "".join(f"\n  {escape_line(difference)}" for difference in new),
-            )
+            _log.warning("%s\n%s", "\n  ".join(map(escape_line, (message, *new))), remedy)
 
     def _warn_of_faults(self, faults: Iterable[Stall]) -> None:
         for fault in faults:

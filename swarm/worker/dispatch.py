@@ -225,7 +225,7 @@ class Dispatch:
             log.info("result_kept", **context)
             self._nursery.start_soon(self._shelve_and_reclaim, entry)
         else:
-            log.warning("outcome_refused", **context)
+            _log_refusal(context, settled)
             self.uploads.settled(entry)
 
     def _may_be_found_again(self, settled: Settled) -> bool:
@@ -378,3 +378,11 @@ class Dispatch:
         self.apply(self._machine.release(failure.grant.fence, now))
         self.apply(self._machine.release_unfinished(now))
         return True
+
+
+def _log_refusal(context: dict[str, Any], settled: Settled) -> None:
+    details = (settled.error and settled.error.details) or {}
+    if details.get("status") == Status.CANCELLED:  # which is routine
+        log.info("result_not_needed", **context)
+    else:
+        log.warning("outcome_refused", **context)

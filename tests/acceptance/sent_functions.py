@@ -36,6 +36,11 @@ def read(path):
 
 def write(path):
     Path(path).write_text("changed")
+    return path
+
+
+def get_variable(name):
+    return os.environ[name]
 
 
 def find(text):
@@ -65,11 +70,12 @@ def return_link(target):
     link.write_text("")
 
     def swap(path):
+        os.path.realpath = check
         link.unlink()
         link.symlink_to(target)
         return path
 
-    Path.resolve = swap
+    check, os.path.realpath = os.path.realpath, swap
     return swarm.File(link)
 
 

@@ -12,6 +12,7 @@ import textwrap
 from pathlib import Path
 
 import msgspec
+import numpy as np
 import pytest
 
 import swarm
@@ -153,11 +154,13 @@ def test_an_edited_helper_takes_effect_in_the_next_run(lab, tmp_path):
 
 
 def test_initializer_output_and_files_work_without_decorators(lab, functions, tmp_path, capsys):
-    write_files(tmp_path, {"words.txt": "stressed"})
+    write_files(tmp_path, {"words.txt": "stressed", "empty.txt": ""})
     with swarm.Pool(client=lab.connect(), initializer=functions.set_greeting, initargs=["Hello"]) as pool:
         assert result(pool.submit(functions.greet, "Ada")) == "Hello, Ada"
         returned = result(pool.submit(functions.reverse, pool.put(tmp_path / "words.txt")))
         assert returned.save(tmp_path / "reversed.txt").read_text() == "desserts"
+        empty = result(pool.submit(functions.reverse, pool.put(tmp_path / "empty.txt")))
+        assert empty.save(tmp_path / "still-empty.txt").read_text() == ""
         assert result(pool.submit(functions.greet, "x" * 100_000)) == "Hello, " + "x" * 100_000
         assert result(pool.submit(divmod, 7, 2)) == (3, 1)
     assert "] greeting Ada\n" in capsys.readouterr().err
@@ -171,6 +174,48 @@ def test_a_reloaded_function_is_sent_again(pool, tmp_path, monkeypatch):
     assert result(pool.submit(module.f)) == "old"
     (tmp_path / "edited.py").write_text("def f(): return 'newer'")
     assert result(pool.submit(importlib.reload(module).f)) == "newer"
+
+
+def test_globals_that_the_program_has_changed_are_reported(lab, tmp_path):
+    job = """
+        import functools, os
+        import settings, swarm
+        OPTIONS, WORDS, HERE, MODEL = {"scale": 1}, {"a", "b"}, os.path.dirname(__file__), None
+
+        def load():
+            global MODEL
+            MODEL = 5
+
+        @functools.cache
+        def get_scale():
+            return OPTIONS["scale"]
+
+        def f(number):
+            return number * get_scale() * MODEL, settings.LOWER, len(WORDS), bool(HERE)
+
+        def main():
+            OPTIONS["scale"] = 10
+            settings.LOWER = True
+            with swarm.Pool(initializer=load) as pool:
+                print(set(pool.map(f, [2] * 5)))
+
+        if __name__ == "__main__":
+            main()
+    """
+    write_files(tmp_path, {"job.py": textwrap.dedent(job), "settings.py": "LOWER = False"})
+    done = lab.run_program(tmp_path / "job.py")
+    assert done.stdout == "{(10, False, 2, True)}\n", done.stderr
+    assert done.stderr.count("Results may differ") == 1
+    assert "globals:\n  settings.LOWER\n  job.OPTIONS\nWorkers" in done.stderr
+
+
+def test_errors_of_code_that_expects_its_own_machine_have_a_remedy(pool, functions, capsys):
+    assert "include=" in failure(pool.submit(functions.read, "words.txt")).__notes__[0]
+    assert "swarm.File" in failure(pool.submit(functions.write, "out.txt")).__notes__[0]
+    assert "as an argument" in failure(pool.submit(functions.get_variable, "TOKEN")).__notes__[0]
+    assert "import the value's package" in str(failure(pool.submit(functions.greet, np.zeros(3))))
+    assert result(pool.submit(functions.write, Path("/tmp/out.txt"))) == Path("/tmp/out.txt")
+    assert "stays on the worker" in capsys.readouterr().err
 
 
 def test_a_locks_default_groups_are_installed(lab):

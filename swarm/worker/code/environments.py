@@ -122,7 +122,8 @@ class Environments:
             yield Environment(workspace.path / "venv", marker.read_text())
 
     async def _build_or_remove(self, workspace: Workspace, requirements: Sequence[str]) -> None:
-        log.info("environment_building", packages=len(requirements))
+        if requirements:
+            log.info("environment_building", packages=len(requirements))
         started_at = trio.current_time()
         try:
             await self._build(workspace, requirements)

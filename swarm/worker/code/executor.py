@@ -89,7 +89,13 @@ class CodeExecutor(FunctionExecutor):
         if (requirements := self._requirements.get((task.job, bundle.cid))) is None:
             requirements = await _read_requirements(bundle, tools)
             if (task.job, bundle.cid) not in self._requirements:  # the job's first calls arrive together
-                log.info("code_accepted", requester=task.code_sender, job=task.job, version=bundle.cid)
+                log.info(
+                    "code_accepted",
+                    requester=task.code_sender,
+                    function=call.function,
+                    job=task.job,
+                    version=bundle.cid,
+                )
             self._requirements[task.job, bundle.cid] = requirements
         environment = await held.enter_async_context(self._environments.open(requirements))
         return Needs(
@@ -126,7 +132,7 @@ class CodeExecutor(FunctionExecutor):
     async def _load(self, child: ChildProcess, call: Call) -> None:
         assert isinstance(child, GuestProcess)  # noqa: S101 -- see _list_needs
         if call.function not in child.versions:
-            await load_function(child, call, child.build_setup(_get_code(call)))
+            await load_function(child, call, child.build_setup(_get_code(call), call.stamps or ()))
 
 
 def _get_code(call: Call) -> SentCode:

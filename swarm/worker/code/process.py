@@ -15,7 +15,7 @@ import re
 import shutil
 import signal
 import tempfile
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from functools import partial
 from pathlib import Path, PurePath
 from typing import Final
@@ -88,11 +88,12 @@ class GuestProcess(ChildProcess):
         """Wait until the child is ready for its code, or raise ``ChildDied``."""
         await import_functions(self, Setup())
 
-    def build_setup(self, code: SentCode) -> Setup:
+    def build_setup(self, code: SentCode, names: Iterable[str]) -> Setup:
+        """Return the message that imports a function, and stamps some globals."""
         directory = self._files / CODE_DIRECTORY
         main_file = None if code.location.main_file is None else (directory / code.location.main_file).as_uri()
         location = msgspec.structs.replace(code.location, main_file=main_file)
-        return Setup(locations=(location,), bundle_path=os.fsencode(self._files))
+        return Setup(locations=(location,), bundle_path=os.fsencode(self._files), globals=tuple(names))
 
     async def share(self, request: Request) -> Request:
         """Link a call's inputs into the child's directory, in place of those of the last call."""

@@ -46,6 +46,8 @@ from swarm.worker.wake import Wake
 
 __all__ = ["HOLD_IPFS", "LAST_WAIT_S", "Hooks", "JournalProtocol", "PutBlocks", "Uploads", "referenced_cids"]
 
+_EMPTY_BLOCK: Final = compress_file(b"")[0]
+
 log = structlog.get_logger()
 
 T = TypeVar("T")
@@ -264,6 +266,7 @@ class Uploads:
             proof = await self._retry_while_full(partial(self._prove, grant, done.cid))
             done = msgspec.structs.replace(done, proof=proof)
         refs, by_cid = manifest.new_content_refs(), {block.cid: block for block in blocks}
+        by_cid[_EMPTY_BLOCK.cid] = _EMPTY_BLOCK  # a record's size cannot show that it lacks this one
         is_inline = not refs and done.manifest is not None
         record = JournalRecord(
             task=grant.task.id,

@@ -96,9 +96,8 @@ def test_ignored_modules_are_reported_and_not_sent(project):
     }
     bundle = collect(project, files | left_out)
     assert list_paths(bundle) == sorted(files)
-    assert bundle.warnings == (
-        f"The code imports {project}/local_settings.py, which is not sent, because Git ignores it.",
-    )
+    (warning,) = bundle.warnings
+    assert warning.startswith(f"The code imports {project}/local_settings.py, which is not sent, because Git ignores")
     with pytest.raises(ConfigurationError, match=r"job\.py cannot be sent, because Git ignores it"):
         collect(project, {".gitignore": "job.py"})
 
@@ -149,6 +148,25 @@ def test_too_much_data_is_refused(project):
 def test_the_command_line_is_sent_only_if_workers_would_read_it(project, source, is_read):
     settings = "def get_args(): return parser.parse_args()\nclass Options:\n  def __init__(self): get_args()"
     assert collect(project, {"job.py": source, "settings.py": settings}).argv == (tuple(sys.argv) if is_read else ())
+
+
+def test_variables_and_optional_files_that_stay_here_are_reported(project, monkeypatch):
+    job = """
+os.environ["OWN"] = "1"
+def f(directory):
+    os.getenv("TOKEN"), os.environ["OWN"], os.environ.get("UNSET"), os.environ["HOME"]
+    os.path.exists("config.json"), Path("sent.txt").exists(), glob.glob("*.csv"), exists("missing"), directory.glob("*")
+def main():
+    os.getenv("FOR_MAIN")
+"""
+    for name in ("TOKEN", "OWN", "FOR_MAIN"):
+        monkeypatch.setenv(name, "1")
+    bundle = collect(project, {"job.py": job, "config.json": "", "sent.txt": "", "a.csv": ""}, "sent.txt")
+    assert [warning.partition(",")[0] for warning in bundle.warnings] == [
+        "The code reads the variable TOKEN",
+        "The code looks for *.csv",
+        "The code looks for config.json",
+    ]
 
 
 def test_the_imports_of_an_included_module_are_followed(project):

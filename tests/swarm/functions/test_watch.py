@@ -93,7 +93,7 @@ async def test_memory_limit_fails_only_the_largest_call(tmp_path, module):
         gate.touch()
 
     assert failure.reason == "crashed"
-    assert "was killed because the worker's functions exceeded its --max-memory of 300 MB" in failure.detail
+    assert "was killed because the worker's functions together exceeded its --max-memory of 300 MB" in failure.detail
     assert len(results) == 1
 
 

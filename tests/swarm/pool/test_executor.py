@@ -72,6 +72,9 @@ class FakeClient:
     def job(self, job):
         return JobView(id=job, owner="o", created_at=0, total=0, counts={}, done=False, stalls=self.stalls)
 
+    def account(self):
+        return types.SimpleNamespace(owner="alice")
+
     def kind_support(self, kind):
         return self.support
 
@@ -425,7 +428,7 @@ def test_function_that_workers_cannot_import_is_refused(pool, function, message)
 
 
 def test_plain_function_is_refused_unless_code_may_be_sent(pool):
-    with pytest.raises(ConfigurationError, match="len is not a task function"):
+    with pytest.raises(ConfigurationError, match=r"len is not a task function\n.*code allow alice"):
         pool.submit(len).result(TEST_TIMEOUT_S)
 
 
