@@ -29,6 +29,7 @@ _REQUEST_KEYS: Final = {
     "header": 'request["headers"]',
     "login": 'request["login"]',
     "proxy": 'request["proxy"]',
+    "no-cookie-jar": 'request["cookie_jar"]',
     "login-check": 'request["login"]["check"]',
 }
 
