@@ -173,13 +173,17 @@ def _find_constant_rows(pages: Sequence[Sequence[AutoRow]], page_type: str) -> l
 
 
 def _find_constant_paragraphs(texts: Sequence[Sequence[str]]) -> list[str]:
-    """Return the first or last paragraph if most texts have the same, and the rest differ only in its numbers."""
-    constants: list[str] = []
+    """Return the first or last paragraph if every text has exactly the same, and it has no number but 0.
+
+    A few pages can agree on a quantity by chance. A 0 is taken for a counter, which is higher on other pages.
+    """
+    if len(texts) < MIN_AGREEING or any(len(text) < 2 for text in texts):
+        return []
+    constants = []
     for edge in (0, -1):
-        paragraphs = Counter(text[edge] for text in texts if len(text) > 1)
-        patterns = {_NUMBER.sub("0", paragraph) for paragraph in paragraphs}
-        if len(patterns) == 1 and paragraphs.total() >= MIN_AGREEING and 2 * max(paragraphs.values()) > len(texts):
-            constants += patterns
+        paragraph = texts[0][edge]
+        if all(text[edge] == paragraph for text in texts) and _NUMBER.sub("0", paragraph) == paragraph:
+            constants.append(paragraph)
     return constants
 
 

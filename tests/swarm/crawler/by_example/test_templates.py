@@ -109,6 +109,23 @@ def test_a_paragraph_that_begins_every_text_is_left_out():
 
 
 @pytest.mark.parametrize(
+    ("usual", "rare", "sample_size"),
+    [
+        ("Steep for 3 minutes at 80 degrees.", "Steep for 5 minutes at 95 degrees.", 5),
+        ("Steep for 3 minutes at 80 degrees.", "Steep for 5 minutes at 95 degrees.", 13),
+        ("One cup of it has 0 grams of sugar.", "One cup of it has 9 grams of sugar.", 13),
+    ],
+)
+def test_a_paragraph_that_varies_only_in_its_numbers_is_kept(usual, rare, sample_size):
+    pages = build_blog(f"<p>{usual}</p>")
+    pages["/Blackjar"] = pages["/Blackjar"].replace(usual, rare)
+
+    rows = read_auto(pages, "article", [*pages][:sample_size])
+
+    assert [rows[path][0]["text"].split("\n")[0] for path in [*pages][1:13]] == [usual] * 11 + [rare]
+
+
+@pytest.mark.parametrize(
     "limits", ["<div><b class=price>€12.00</b> <b class=price>€27.00</b></div>", "€12.00 to €27.00"]
 )
 def test_a_category_with_a_price_filter_is_not_a_product(limits):
