@@ -10,6 +10,7 @@ from typing import Final
 
 import attrs
 
+from swarm.crawler.by_example.site import MAX_REQUESTS, RequestLimitReached
 from swarm.crawler.executors.direct import Fetch
 from swarm.crawler.extract import analyses
 from swarm.crawler.jobs.definition import JobDefinition
@@ -23,8 +24,6 @@ from swarm.wire import CrawlRules
 
 __all__: list[str] = []
 
-#: Including redirects. This leaves room for robots.txt and for the last page's redirects within 20 requests.
-MAX_REQUESTS: Final = 15
 #: The pages that are fetched from one family of links, and the wanted pages after which other families come first.
 MAX_FAMILY_PAGES: Final = 4
 MAX_WANTED_PAGES: Final = 7
@@ -81,27 +80,26 @@ class Sampler:
         own.wanted = await is_wanted(self._first)
         await self._add_links(self._first, depth=1)
         starts = _Family(dict.fromkeys(self._rules.start[1 : MAX_FAMILY_PAGES + 1], 0))
-        requests = len(self._first.answers) or 1
-        while requests < min(MAX_REQUESTS, self._rules.max_pages):
+        for _ in range(1, min(MAX_REQUESTS, self._rules.max_pages)):
             family = starts if starts.pending else self._choose_family()
             if family is None:
                 return
             # Neighbours in a list have more in common than their template, such as a brand.
             url = min(family.pending, key=lambda url: zlib.crc32(url.split("/", 3)[-1].encode()))
-            depth = family.pending.pop(url)
-            family.fetched += 1
-            requests += 1
             try:
                 page = await self._fetch(url)
-                requests += len(page.answers[1:])
                 if page.final_url not in self.pages and self._scope.refuses_redirect(page.final_url) is None:
                     family.wanted += await is_wanted(page)
                     self.pages[page.final_url] = page
-                    await self._add_links(page, depth=depth + 1)
+                    await self._add_links(page, depth=family.pending[url] + 1)
+            except RequestLimitReached:
+                return
             except (TaskFailed, TaskDeferred) as exc:
                 self.errors[url] = str(exc)
                 if exc.reason == Reason.BLOCKED:
                     return
+            del family.pending[url]
+            family.fetched += 1
 
     def _choose_family(self) -> _Family | None:
         """Prefer the families that have wanted pages, then the least sampled, and then the largest."""

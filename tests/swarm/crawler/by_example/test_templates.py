@@ -12,7 +12,7 @@ from swarm.crawler.extract.parse import extract, open_response
 from swarm.crawler.jobs.definition import JobDefinition
 from swarm.crawler.links.scope import matches
 from swarm.wire import KindSupport
-from tests.sites import open_site, reply
+from tests.sites import open_site, redirect, reply
 
 HTML = {"Content-Type": "text/html; charset=utf-8"}
 LOCAL = {"allow_private": True, "rate_per_s": 0}
@@ -30,7 +30,9 @@ class Root:
 
 
 def serve(pages):
-    return open_site({path: reply(html.encode(), headers=HTML) for path, html in pages.items()})
+    """Serve strings as HTML pages, and bytes as whole responses."""
+    html = {path: reply(page.encode(), headers=HTML) for path, page in pages.items() if isinstance(page, str)}
+    return open_site(pages | html)
 
 
 def read_rows(pages, spec):
@@ -163,10 +165,11 @@ def test_a_repeated_table_is_left_out_only_as_a_whole(count, expected):
     assert [len(page) for page in read_auto(pages, "table").values()] == [expected] * 3
 
 
-def test_a_pinned_row_is_kept():
-    rows = read_auto(build_members("<tr><td>Admin<td>2000-01-01<td>99"), "table")
+@pytest.mark.parametrize(("cells", "expected"), [("<td>2000-01-01<td>99", 5), ("<td>Never<td>-", 4)])
+def test_a_pinned_row_is_kept_only_if_it_resembles_the_others(cells, expected):
+    rows = read_auto(build_members(f"<tr><td>Admin{cells}"), "table")
 
-    assert [len(page) for page in rows.values()] == [5, 5, 5]
+    assert [len(page) for page in rows.values()] == [expected] * 3
 
 
 @pytest.mark.parametrize("image", ["topic", "{0}"])
@@ -226,6 +229,38 @@ def test_sampling_obeys_robots_txt_and_the_limits_of_the_job():
     assert sample_site(pages, depth=0)[0] == ["/robots.txt", "/"]
     assert sample_site(pages, exclude=["/product/*"])[0] == ["/robots.txt", "/"]
     assert sample_site(pages | {"/robots.txt": "User-agent: *\nDisallow: /product/"})[0] == ["/robots.txt", "/"]
+
+
+LINKS = [f"/{section}/{number}" for section in "abcd" for number in range(6)]
+
+
+@pytest.mark.parametrize(
+    "redirects",
+    [
+        {path: redirect(path) for path in LINKS},
+        {path: redirect("/missing") for path in LINKS},
+        {"/": redirect("/")},
+    ],
+    ids=["loop", "missing", "start"],
+)
+def test_the_redirects_of_failed_fetches_count_towards_the_request_limit(redirects):
+    paths, _ = sample_site({"/": link_to(LINKS)} | redirects)
+
+    assert len(paths) == 1 + 15
+
+
+@pytest.mark.parametrize(("status", "headers"), [(503, {"Retry-After": "60"}), (503, {}), (429, {})])
+def test_sampling_stops_when_the_site_is_overloaded(status, headers):
+    paths, _ = sample_site({"/": link_to(LINKS)} | dict.fromkeys(LINKS, reply(b"Busy", status, headers)))
+
+    assert paths[:-1] == ["/robots.txt", "/"]
+
+
+@pytest.mark.parametrize("max_pages", [1, 5])
+def test_failed_pages_count_towards_max_pages(max_pages):
+    paths, _ = sample_site({"/": link_to(LINKS)}, max_pages=max_pages)
+
+    assert len(paths) == 1 + max_pages
 
 
 def test_only_the_later_pages_of_a_pagination_are_sampled():
