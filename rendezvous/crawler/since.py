@@ -68,10 +68,12 @@ async def resolve_baseline(
 
 
 def _inherit_templates(spec: Mapping[str, Any], earlier: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Keep the baseline's model of the site, so that rows change with their pages and not with the sample."""
-    if TEMPLATES in earlier and earlier.get("each") == spec.get("each"):
+    """Use the baseline's model, or none if it had none, so that rows change with their pages and not the sample."""
+    if earlier.get("each") != spec.get("each"):
+        return spec
+    if TEMPLATES in earlier:
         return {**spec, TEMPLATES: earlier[TEMPLATES]}
-    return spec
+    return {name: value for name, value in spec.items() if name != TEMPLATES}
 
 
 async def attach_baseline(

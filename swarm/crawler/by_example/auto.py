@@ -48,6 +48,8 @@ def add_templates(
         job.spec[TEMPLATES] = model
     for value in furniture:
         report(f"left out, because every sampled page of its template has it: {value[:100]!r}")
+    if furniture and rules.since:
+        report("this sample is ignored if there is a baseline of the same page type")
 
 
 async def _learn(job: JobDefinition, urls: list[str], request: RequestOptions) -> tuple[str, list[str]]:

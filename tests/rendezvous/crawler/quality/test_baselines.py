@@ -105,3 +105,26 @@ async def test_an_older_worker_gets_a_spec_without_templates(
         (grant,) = (await worker.poll(want=1, free=1, hello=build_hello(version)))["grants"]
 
     assert grant["task"]["spec"].get("templates") == expected
+
+
+@pytest.mark.parametrize(
+    ("earlier", "expected"),
+    [
+        ({"each": "auto:article", "templates": "ab"}, "ab"),
+        ({"each": "auto:article"}, None),
+        ({"each": "auto:product", "templates": "ab"}, "cd"),
+    ],
+)
+async def test_a_run_has_the_model_of_a_baseline_with_the_same_page_type(
+    tmp_path: Path, earlier: dict[str, str], expected: str | None
+) -> None:
+    async with running_api(tmp_path, host_rate=0.0) as api:
+        worker = await api.worker("alice")
+        rules: dict[str, Any] = {"start": URLS[:1]}
+        for spec in (earlier, {"each": "auto:article", "templates": "cd"}):
+            task = {"kind": KIND, "urls": URLS[:1], "spec": {"extract": {"_": "auto:_"}, **spec}}
+            rules["since"] = (await api.operator.post("/v1/tasks", {"tasks": [task], "crawl": rules})).data["job"]
+            (grant,) = (await worker.poll(want=1, free=1, hello=build_hello(CURRENT)))["grants"]
+            await complete(api, worker, [grant], CURRENT, lambda _: {"title": "Tea"})
+
+    assert grant["task"]["spec"].get("templates") == expected
