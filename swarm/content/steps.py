@@ -194,18 +194,24 @@ def selectors_of(spec: Mapping[str, Any]) -> dict[str, str]:
     return {**spec.get("extract", {}), **({DETAIL_URL: spec["detail"]} if spec.get("detail") else {})}
 
 
-def add_pattern(each: str | None, pattern: str, templates: str = "") -> str | None:
-    """Return a row selector with the pattern that an earlier page has passed on, and with the site's model."""
+def add_pattern(each: str | None, pattern: str) -> str | None:
+    """Return a row selector with the pattern that an earlier page has passed on."""
     if pattern and each == AUTO_LIST:
-        each = f"{each} {PATTERN_MARK}{pattern}"
-    if templates and each is not None and each.startswith("auto:"):
-        each += TEMPLATES_MARK + templates
+        return f"{each} {PATTERN_MARK}{pattern}"
+    return each
+
+
+def add_model(each: str | None, model: str) -> str | None:
+    """Return a row selector with the site's model, which must be its last part."""
+    if model and each is not None and each.startswith("auto:"):
+        return each + TEMPLATES_MARK + model
     return each
 
 
 def get_row_selector(spec: Mapping[str, Any]) -> str | None:
     """Return the row selector of a task's records."""
-    return add_pattern(spec.get("each"), (spec.get("step") or {}).get("pattern", ""), spec.get(TEMPLATES, ""))
+    each = add_pattern(spec.get("each"), (spec.get("step") or {}).get("pattern", ""))
+    return add_model(each, spec.get(TEMPLATES, ""))
 
 
 def resolve_link(value: object, base_url: str, *, keep_route: bool = False) -> str | None:

@@ -22,7 +22,7 @@ from swarm.cli.options.output import output_options, target_of, without_ids
 from swarm.cli.results.archives import DEFAULT_NODE, DEFAULT_TIMEOUT_S, Source, ipfs_options, open_job
 from swarm.cli.results.verdicts import print_report, print_verdict
 from swarm.content.losses import FIELD_LOSSES
-from swarm.content.steps import JOIN_KEY, TEMPLATES, add_pattern
+from swarm.content.steps import JOIN_KEY, TEMPLATES, add_model
 from swarm.crawler.links.scope import matches
 from swarm.crawler.outputs.formats import write_rows
 from swarm.crawler.outputs.markdown.documents import build_entries, describe_page
@@ -214,7 +214,7 @@ def _parse_job(
     original = next((task.spec for task in client.tasks(job=job)), {})
     globs = original.get("extract_from", ())
     if original.get("each") == spec.get("each"):
-        spec = {**spec, "each": add_pattern(spec.get("each"), "", original.get(TEMPLATES, ""))}
+        spec = {**spec, "each": add_model(spec.get("each"), original.get(TEMPLATES, ""))}
 
     def is_selected(page: UrlOutcome) -> bool:
         return not page.is_sitemap_or_feed and (not globs or matches(page.final_url or page.url, tuple(globs)))

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from swarm.content.losses import LossLog
 from swarm.content.manifest import UrlOutcome
 from swarm.content.outlinks import Outlinks
-from swarm.content.steps import AUTO_LIST, DETAIL_URL, Step, add_pattern
+from swarm.content.steps import AUTO_LIST, DETAIL_URL, Step, add_model, add_pattern
 from swarm.crawler.executors.each_url import check_status, outcome_of, store_page
 from swarm.crawler.executors.end_probe import ProbedPage
 from swarm.crawler.executors.login import check_login
@@ -72,7 +72,8 @@ class StepSpec(ScrapeSpec, frozen=True, kw_only=True):
     @property
     def row_selector(self) -> str | None:
         """``each``, with what is known from other pages."""
-        return add_pattern(self.each, self.step.pattern if self.step else "", self.templates)
+        each = add_pattern(self.each, self.step.pattern if self.step else "")
+        return add_model(each, self.templates)
 
     @property
     def is_step(self) -> bool:

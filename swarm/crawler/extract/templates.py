@@ -40,7 +40,7 @@ def count_names(html: str) -> Counter[str]:
 def group_pages(pages: Sequence[Mapping[str, int]]) -> list[list[int]]:
     """Return the indexes of each template's pages, given their names. The first template is that of the first page."""
     shapes = [{*names, *(f"{name}+" for name in names if _is_listed(name, names[name]))} for names in pages]
-    frame = find_frame(shapes)
+    frame = find_shared_names(shapes)
     own = [shape - frame for shape in shapes]
     groups: list[list[int]] = []
     for index, shape in enumerate(own):
@@ -52,7 +52,7 @@ def group_pages(pages: Sequence[Mapping[str, int]]) -> list[list[int]]:
     return groups
 
 
-def find_frame(pages: Sequence[Iterable[str]]) -> set[str]:
+def find_shared_names(pages: Sequence[Iterable[str]]) -> set[str]:
     """Return the names that every page has."""
     return set(pages[0]).intersection(*pages) if pages else set()
 

@@ -6,7 +6,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
-from swarm.crawler.extract.templates import count_names, find_frame, group_pages
+from swarm.crawler.extract.templates import count_names, find_shared_names, group_pages
 from swarm.crawler.links.patterns import sibling_pattern
 from swarm.crawler.links.scope import matches
 from swarm.crawler.reports import catalog
@@ -43,7 +43,7 @@ class Templates:
         """Group the pages. Those whose bodies are missing are judged only by their URLs."""
         pages = [page for page in self._sample if page.body in contents]
         names = [count_names(contents[page.body].decode(errors="replace")) for page in pages]
-        frame = find_frame(names)
+        frame = find_shared_names(names)
         for group in group_pages(names):
             self._groups.append([pages[index] for index in group])
             if with_rows := [set(names[index]) for index in group if pages[index].has_rows]:

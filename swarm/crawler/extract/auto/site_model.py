@@ -61,11 +61,11 @@ class SiteModel(NamedTuple):
     def find_rows(self, page_type: str, page: HtmlPage, data: PageData, **options: Any) -> list[AutoRow]:
         """Return a page's rows without the furniture. A page of an unknown template is judged alone."""
         if self.blocks:
-            page = HtmlPage(data.text)  # links and the user's own fields are read from the whole page
+            page = HtmlPage(data.source)  # links and the user's own fields are read from the whole page
             for element in [element for digest, element in _iter_blocks(page) if digest in self.blocks][::-1]:
                 element.decompose()
         if self.templates and PAGE_TYPES[page_type].is_whole_page:
-            names = set(map(_digest, _find_unique(count_names(data.text))))
+            names = set(map(_digest, _find_unique(count_names(data.source))))
             options["has_template"] = any(map(names.issuperset, self.templates))
         rows = find_rows(page_type, page, data, **options)
         if not self.values:
@@ -89,9 +89,9 @@ def learn_model(pages: Sequence[tuple[HtmlPage | XmlPage, PageData]], *, each: s
     """Return the model of a sample as text, and the values that it leaves out. ``each`` is ``auto:TYPE``."""
     page_type, _, tables = each.partition(":")[2].partition(" ")
     sample = [(page, data) for page, data in pages if isinstance(page, HtmlPage) and data.is_html]
-    names = [count_names(data.text) for _, data in sample]
+    names = [count_names(data.source) for _, data in sample]
     groups = group_pages(names)
-    model = SiteModel(_find_frame(sample, page_type) if len(groups) > 1 else ())
+    model = SiteModel(_find_shared_blocks(sample, page_type) if len(groups) > 1 else ())
     rows = []
     for page, data in sample:
         options = {"within": page.elements(read_element_css("each", tables) or "")} if tables else {}
@@ -109,7 +109,7 @@ def learn_model(pages: Sequence[tuple[HtmlPage | XmlPage, PageData]], *, each: s
     return SiteModel(model.blocks, [*map(_digest, values)], [*filter(None, templates)]).format(), values
 
 
-def _find_frame(sample: Sequence[tuple[HtmlPage, PageData]], page_type: str) -> list[str]:
+def _find_shared_blocks(sample: Sequence[tuple[HtmlPage, PageData]], page_type: str) -> list[str]:
     """Return the outermost blocks that every page has exactly once. A list repeats the byline that its posts share."""
     if len(sample) < MIN_AGREEING or not PAGE_TYPES[page_type].is_whole_page:
         return []
@@ -117,13 +117,13 @@ def _find_frame(sample: Sequence[tuple[HtmlPage, PageData]], page_type: str) -> 
         return []
     counts = (Counter(digest for digest, _ in _iter_blocks(page)) for page, _ in sample)
     shared = set.intersection(*map(_find_unique, counts))
-    frame = []
+    blocks = []
     inner: set[int] = set()
     for digest, element in _iter_blocks(sample[0][0]):
         if digest in shared and element.mem_id not in inner:
-            frame.append(digest)
+            blocks.append(digest)
             inner.update(node.mem_id for node in element.traverse())
-    return frame[:MAX_FURNITURE]
+    return blocks[:MAX_FURNITURE]
 
 
 def _iter_blocks(page: HtmlPage) -> Iterator[tuple[str, LexborNode]]:

@@ -150,7 +150,7 @@ def _select_alike(
     own: _Page, sampled: Sequence[_Page], elements: Mapping[str, LexborNode], related: Collection[str]
 ) -> Iterator[_Page]:
     """Yield the pages that are built like the example, or have all its fields in the same places."""
-    templates = group_pages([count_names(page.data.text) for page in (own, *sampled)])
+    templates = group_pages([count_names(page.data.source) for page in (own, *sampled)])
     places = {own.paths.get(element.mem_id) for element in elements.values()}
     for index, page in enumerate(sampled, 1):
         # A list can share most names with its items, but has their values in other places.
