@@ -95,6 +95,17 @@ def test_distinct_pages_keep_their_equal_rows(site, crawl, head, selector):
     assert "(2 repeated)\n    if the repeated rows are the same items, --unique FIELD removes them" in run.summary
 
 
+@pytest.mark.parametrize(
+    ("url", "section", "tag"), [("/jobs/{}", "/jobs", "p"), ("/jobs?id={}", "/jobs", "h2"), ("/{}", "/?page=1", "h2")]
+)
+def test_items_with_one_name_and_their_section_as_canonical_keep_their_rows(site, crawl, url, section, tag):
+    for city in ("Leeds", "York", "Bath"):
+        site.pages[url.format(city)] = html(f"{canonical(section)}<h1>Nurse</h1><{tag}>{city}</{tag}>")
+    site.page("/", *site.pages)
+
+    assert crawl().rows == ["Nurse"] * 3
+
+
 def test_a_sorted_list_is_merged_but_a_later_page_is_not(site, crawl):
     pages = {"": "abc", "?sort=down": "cba", "?page=2": "cde", "?page=3": "xxy", "?page=4": "xyx"}
     for query, rows in pages.items():
@@ -177,9 +188,19 @@ def test_a_login_form_with_many_return_addresses_is_one_page(site, crawl, echo):
     assert not run.report.gaps
 
 
-def test_pages_with_a_login_box_and_a_path_in_their_url_stay_apart(site, crawl):
+@pytest.mark.parametrize(
+    ("content", "selector", "row"),
+    [
+        ("<h1>{}</h1>", "h1::text", "{}"),
+        ("<h1>Index of /{}</h1>", "h1::text", "Index of /{}"),
+        ("<h1>File</h1> <b>/{}</b>", "b::text", "/{}"),
+        ("<h1>File</h1><b>Stored in /archive/{}</b>", "b::text", "Stored in /archive/{}"),
+        ("<h1>File</h1><b data-id={}>Download</b>", "b::attr(data-id)", "{}"),
+    ],
+)
+def test_pages_with_a_login_box_and_a_path_in_their_url_stay_apart(site, crawl, content, selector, row):
     for word in WORDS[:3]:
-        site.pages[f"/view?path=/{word}"] = html(f"<form><input type=password></form><h1>{word}</h1>")
+        site.pages[f"/view?path=/{word}"] = html(f"<form><input type=password></form>{content.format(word)}")
     site.page("/", *site.pages)
 
-    assert sorted(crawl().rows) == sorted(WORDS[:3])
+    assert sorted(crawl(selector=selector).rows) == sorted(map(row.format, WORDS[:3]))

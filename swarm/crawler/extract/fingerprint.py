@@ -11,7 +11,7 @@ import re
 from hashlib import blake2b
 from itertools import filterfalse, pairwise
 from typing import Final
-from urllib.parse import unquote
+from urllib.parse import quote, unquote, urlsplit
 
 from swarm.content.login import has_login_form
 from swarm.content.outlinks import MAX_ROW_DIGESTS, Fingerprint, Outlinks
@@ -35,9 +35,8 @@ _TIME: Final = re.compile(
 )
 _RENDER_TIME: Final = re.compile(r"[GgRr]en(?:erat|der)ed in\s+(?:about\s+)?[\d.]+\s*(?:ms|s|sec|seconds)\b")
 _POSITION: Final = re.compile(r"\bpage \d|\b(?:1[5-9]|2\d)\d\d\b")
-#: A path or a URL in a text, and as the value of a parameter.
-_ADDRESS: Final = re.compile(r"(?<!\w)(?:https?:)?/\S*")
-_ADDRESS_VALUE: Final = re.compile(r"=(?:/|%2F|https?(?::|%3A))[^&]*")
+#: A path or a URL as the value of a parameter.
+_ADDRESS_VALUE: Final = re.compile(r"(?<==)(?:/|%2F|https?(?::|%3A))[^&]*")
 #: A URL with a number or a query, unlike that of a section or of a script without its parameters.
 _ITEM_URL: Final = re.compile(r"\w+://[^/]*/.*[\d=]")
 
@@ -74,8 +73,9 @@ def fingerprint(
     # Without rows the stored page is the result, so only identical sources are merged.
     exact = _digest(_remove_render_time(visible), images, rows) if rows else _digest(source)
     names = [url, f"text {exact}"]
-    if _ADDRESS_VALUE.search(url) and has_login_form(source.encode(errors="replace")):
-        names.append(f"form {_digest(_ADDRESS_VALUE.sub('', url), _ADDRESS.sub('', visible), images)}")
+    if rows and (address := _find_return_address(url, source)):
+        content = _remove_address(f"{url} {visible} {rows}", address)
+        names.append(f"form {_digest(content, images, *outline)}")
     template, loose = "", exact
     if not (trusts_rows and rows) or echoes_url:
         text = visible.lower()
@@ -89,7 +89,7 @@ def fingerprint(
             template=template,
             outline=_digest(*_sort_distinct(lines), *(outline or (visible, images))),
             canonical=canonical,
-            shares_canonical=canonical is not None and _is_specific(canonical, is_named=is_named),
+            shares_canonical=canonical is not None and _is_specific(canonical, url, is_named=is_named),
             rows=tuple(map(_digest, lines)) if len(lines) <= MAX_ROW_DIGESTS else (),
             echoes_url=echoes_url,
             noindex=noindex,
@@ -101,9 +101,9 @@ def _read_outline(page: HtmlPage, rows: str) -> tuple[list[str], bool]:
     """Return the headings that tell a page from others with equal rows, and whether the rows have its ``h1``."""
     nodes = page.elements("title, h1, h2, h3") if rows else []
     main = filter(None, (" ".join(node.text().split()) for node in nodes if node.tag == "h1"))
-    # The title and the lesser headings often name the category through which an item was reached.
+    # The title and the sidebars often name the category through which an item was reached.
     if names := [text for text in main if f'"{text}"' in rows or f"# {text}\\n" in rows]:
-        return names, True
+        return names + [node.text() for node in page.elements(":is(h2, h3):not(aside *, nav *)")], True
     if all(node.tag == "title" for node in nodes):
         return [], False
     return sorted(node.text() for node in nodes), False
@@ -114,10 +114,24 @@ def _sort_distinct(rows: list[str]) -> list[str]:
     return sorted(rows) if len(set(rows)) == len(rows) else rows
 
 
-def _is_specific(canonical: str, *, is_named: bool) -> bool:
+def _is_specific(canonical: str, url: str, *, is_named: bool) -> bool:
     """Return whether a canonical URL stands for one page. Many sites name their home page or a section everywhere."""
     is_home = not canonical.split("/", 3)[3]
-    return not is_home and (is_named or bool(_ITEM_URL.match(canonical)))
+    slugs = {urlsplit(one).path.rstrip("/").rpartition("/")[2] for one in (canonical, url)}
+    return not is_home and ((is_named and len(slugs) == 1) or bool(_ITEM_URL.match(canonical)))
+
+
+def _find_return_address(url: str, source: str) -> str:
+    """Return the path or URL in the query of a page that has a login form, or else ""."""
+    address = _ADDRESS_VALUE.search(url)
+    return address[0] if address and has_login_form(source.encode(errors="replace")) else ""
+
+
+def _remove_address(text: str, address: str) -> str:
+    """Remove a return address from links and sentences. A field that consists of the address keeps it."""
+    plain = unquote(address)
+    forms = "|".join(map(re.escape, (address, plain, quote(plain), quote(plain, safe=""))))
+    return re.sub(rf"(?<=[=\s])(?:{forms})(?![\w/%-])", "", text)
 
 
 def _remove_render_time(text: str) -> str:
