@@ -11,6 +11,7 @@ import html
 import re
 import unicodedata
 from collections.abc import Iterator
+from itertools import filterfalse
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 if TYPE_CHECKING:
@@ -44,6 +45,8 @@ _CONTROL: Final = re.compile(r"<(a|button|label)\b.*?(?:</\1>|\Z)", re.IGNORECAS
 _NOT_CAPTIONS: Final = ("footer", "aside", "ul", "ol", "table", "article", "form")
 #: A number and a few words, as in "113 results", "Treffer: 113" or "共113条".
 _COUNT_LINE: Final = re.compile(r"(?=.*[^\W\d])[^\d(/+~]{0,20}0[^\d)/+]{0,20}")
+#: A number up to 100 after a word, as in "Size 42", is rarely the total of a list that is long enough to be capped.
+_SMALL_NUMBER: Final = re.compile(r"[^\W\d]\s(?:100|\d\d?)(?!\W?\d)")
 
 
 class PrintedRange(NamedTuple):
@@ -90,7 +93,8 @@ def find_count_above(page: HtmlPage, first_row: str) -> int | None:
     """Return the nearest number that a page prints with a few words above a row, given that row's HTML."""
     before, row, _ = "".join(body.html or "" for body in page.elements("body")).partition(first_row or "\0")
     lines = [text for text in _split_lines(_CONTROL.sub("<br>", before)) if text.strip()][-_MAX_LINES_ABOVE:]
-    counts = [count for count in map(_read_count, _list_lines("<br>".join(lines))) if count > 1]
+    captions = filterfalse(_SMALL_NUMBER.search, _list_lines("<br>".join(lines)))
+    counts = [count for count in map(_read_count, captions) if count > 1]
     return counts[-1] if row and counts else None
 
 
