@@ -176,7 +176,8 @@ def _describe_rows(page: HtmlPage, context: Context, found: _List) -> str | None
     proposals.append((path, EXTRA_ROWS_COST / 2))
     holders = _find_common_parts(page, row, wanted)
     best, best_cost = None, math.inf
-    for css, cost in sorted(proposals, key=lambda proposal: (proposal[1], len(proposal[0]))):
+    proposals.sort(key=lambda proposal: (proposal[1], len(proposal[0])))
+    for css, cost in proposals:
         if cost >= best_cost or not wanted <= (matched := _match(page, css)):
             continue
         extras = matched - allowed
@@ -184,7 +185,16 @@ def _describe_rows(page: HtmlPage, context: Context, found: _List) -> str | None
         for selector, base, others in ((css, cost, extras), (f"{css}:has({parts})", cost + PARTS_COST, fewest)):
             if (total := base + bool(others) + EXTRA_ROWS_COST * len(others) / len(matched)) < best_cost:
                 best, best_cost = selector, total
-    return best
+    return _prefer_container(page, best, proposals, wanted, allowed) if best else None
+
+
+def _prefer_container(
+    page: HtmlPage, best: str, proposals: Sequence[tuple[str, float]], wanted: set[int], allowed: set[int]
+) -> str:
+    """Replace a selector that names parts if another fits, because a record on a later page may lack them."""
+    if ":has(" not in best:
+        return best
+    return next((css for css, _ in proposals if wanted <= _match(page, css) <= allowed), best)
 
 
 def _iter_alike(context: Context, example: Box, first: Box) -> Iterator[Box]:

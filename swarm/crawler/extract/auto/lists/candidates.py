@@ -102,8 +102,12 @@ def _drop_other_kinds(layout: Layout, records: list[Box]) -> list[Box]:
     rest = records[len(first) :]
     common = usual.intersection(*(_list_fields(layout, box) for box in rest))
     # A record can lack fields too, but it links to the same section of the site as the others.
-    section = os.path.commonprefix([_find_href(layout, box) for box in rest])  # noqa: RUF071 (it may be a query)
-    kept = [box for box in first if not _SITE_ROOT.fullmatch(section) and _find_href(layout, box).startswith(section)]
+    prefix = os.path.commonprefix([_find_href(layout, box) for box in rest])  # noqa: RUF071 (it may be a query)
+    section = "".join(re.split(r"(?<=[/=])", prefix)[:-1])  # neighbours may share the start of their names or IDs
+    if _SITE_ROOT.fullmatch(section):
+        kept = [box for box in first if box.parent is rest[0].parent and box.kind == rest[0].kind]
+    else:
+        kept = [box for box in first if _find_href(layout, box).startswith(section)]
     return [box for box in first if box in kept or 2 * len(_list_fields(layout, box)) > len(common)] + rest
 
 

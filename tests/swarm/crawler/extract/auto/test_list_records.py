@@ -46,6 +46,13 @@ def test_a_product_without_an_image_or_a_price_is_a_record(position):
     assert [row["name"] for row in learn(html, {"name": "Tea C", "price": "3.50"})[1]] == NAMES
 
 
+@pytest.mark.parametrize("hrefs", [["/amber", "/{n}-tea"], ["/amber", "/black-{n}"], ["/p/9", "/p/1{n}"]])
+def test_a_first_product_without_a_price_is_a_record_whatever_its_url(hrefs):
+    bare = f"<div class=tile><h3><a href={hrefs[0]}>Tea A</a></h3></div>"
+
+    assert titles_of(bare + repeat(TILE.replace("/p/{n}", hrefs[1]), NAMES[1:])) == NAMES
+
+
 def test_a_thread_has_its_own_link_and_not_that_of_a_reply():
     message = "<li><b><a href=/m/{n}{path}>{prefix}{name}</a></b>, <i>Ann</i>"
     levels = [message.replace("{path}", "/r" * depth).replace("{prefix}", "Re: " * depth) for depth in range(3)]
