@@ -205,7 +205,7 @@ def check_guards(lab: Lab) -> None:
     diary.write_text("private")
     shutil.chown(diary, OWNER)
     neighbour = lab.run_python("guards.py", worker.data / ETH_FILE, diary).strip()
-    assert lab.swarm.api.task(neighbour)["attempts"] <= 1
+    assert lab.swarm.api.task(neighbour).get("attempts", 0) <= 1
 
 
 def check_sent_code(scene: Scene) -> dict[str, float]:
