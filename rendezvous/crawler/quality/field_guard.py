@@ -197,9 +197,9 @@ class FieldGuard:
             jobs = {page.job for page in pages} | self._rechecking.keys()
             runs = await self._ledger.read(partial(LedgerReader.field_runs, jobs=jobs))
             pages = [page for page in pages if page.job in runs]  # a job may have just been deleted
-            baselines = {run.n: await self._load_baseline(run) for run in runs.values()}
             rows = await self._load_pages({page.result for page in pages if page.result is not None})
             kinds = await asyncio.to_thread(_count_pages, pages, rows, runs)
+            baselines = {run.n: await self._load_baseline(run) for run in runs.values()}
             confirmed = {
                 (run.n, recheck.field) for run in runs.values() for recheck in await self._finish_rechecks(run, kinds)
             }
@@ -237,7 +237,8 @@ class FieldGuard:
     async def _load_baseline(self, run: FieldRun) -> FieldCounts | None:
         """Return the statistics of the last good run. They cannot change during this run, so they are cached."""
         if run.n not in self._baselines:
-            previous = await self._ledger.read(partial(LedgerReader.fields_before, job=run.n, run=run.run))
+            query = partial(LedgerReader.fields_before, job=run.n, run=run.run, like=run.counts)
+            previous = await self._ledger.read(query)
             if previous is not None:
                 await self._earlier_runs.discard_outdated_series(previous[1])
             self._baselines[run.n] = None if previous is None else previous[1]

@@ -151,7 +151,9 @@ class RunReviewer:
         drops, baseline = [], None
         for name, count in fields.counts.fields.items():
             if name not in fields.warned and not count.examples:
-                query = partial(LedgerReader.find_field_baseline, job=fields.n, run=fields.run, field=name)
+                query = partial(
+                    LedgerReader.find_field_baseline, job=fields.n, run=fields.run, field=name, like=fields.counts
+                )
                 baseline = await self._ledger.read(query)
                 if fields.counts.find_total_drop(name, baseline):
                     await self._baselines.discard_outdated_series(baseline)

@@ -272,11 +272,11 @@ class FieldReader(RepairReader):
             for row in self._database.rows(sql, jobs=numbers)
         }
 
-    def fields_before(self, job: int, run: str) -> tuple[JobId, FieldCounts] | None:
+    def fields_before(self, job: int, run: str, *, like: FieldCounts | None = None) -> tuple[JobId, FieldCounts] | None:
         """Return the ID and statistics of the last good run before a job, ignoring cancelled runs.
 
         The series of a field that broke in that run ends before the break. A field whose change was accepted has no
-        series.
+        series. With ``like``, the job's own statistics, runs of another page type are ignored too.
         """
         sql = """
             SELECT n, jobs.id, counts FROM job_fields JOIN jobs ON jobs.n = job_fields.job
@@ -286,12 +286,14 @@ class FieldReader(RepairReader):
             ) AND NOT EXISTS (
                 SELECT 1 FROM field_warnings
                 WHERE job = n AND field IN (SELECT value FROM json_each(:bad)) AND ended IS NULL
-            ) ORDER BY job_fields.job DESC LIMIT 1
+            ) ORDER BY job_fields.job DESC LIMIT :runs
         """
-        row = self._database.row(sql, run=run, job=job, bad=list(RUN_WARNINGS))
-        if row is None:
+        for row in self._database.rows(sql, run=run, job=job, bad=list(RUN_WARNINGS), runs=MAX_RUNS):
+            counts = _unpack_counts(row.counts)
+            if counts.is_comparable(like):
+                break
+        else:
             return None
-        counts = _unpack_counts(row.counts)
         sql = "SELECT field FROM field_warnings WHERE job = :job AND ended = :accepted"
         for (field,) in self._database.rows(sql, job=row.n, accepted=ACCEPTED):
             for series in counts.series.values():
@@ -316,7 +318,7 @@ class FieldReader(RepairReader):
         if row is None or owner not in (None, row.owner):
             return None
         run = self.field_runs([row.n])[row.n]
-        baseline = self.fields_before(row.n, run.run)
+        baseline = self.fields_before(row.n, run.run, like=run.counts)
         return FieldsView(
             job=job,
             pages=run.counts.pages,

@@ -14,7 +14,7 @@ import msgspec
 import orjson
 
 from rendezvous.ledger.crawler.crawl_reader import CrawlReader
-from rendezvous.ledger.crawler.field_stats import FieldReader
+from rendezvous.ledger.crawler.field_stats import MAX_RUNS, FieldReader
 from rendezvous.ledger.crawler.repairs import APPLIED
 from rendezvous.ledger.models.views import unpack
 from rendezvous.policy.crawler.field_counts import FieldCounts
@@ -132,19 +132,22 @@ class RunReader(CrawlReader, FieldReader):
                 return previous
         return None
 
-    def find_field_baseline(self, job: int, run: str, field: str) -> FieldCounts:
-        """Return the counts of the last good run in which a field worked; none if its loss was accepted."""
+    def find_field_baseline(self, job: int, run: str, field: str, *, like: FieldCounts | None = None) -> FieldCounts:
+        """Return the counts of the last good run in which a field worked; none if its loss was accepted.
+
+        With ``like``, the job's own counts, runs of another page type are ignored.
+        """
         sql = """
             SELECT job FROM job_fields WHERE run = :run AND job < :job AND NOT EXISTS (
                 SELECT 1 FROM field_warnings WHERE field_warnings.job = job_fields.job
                     AND field IN (SELECT value FROM json_each(:fields)) AND coalesce(ended, '') != 'accepted')
-            ORDER BY job DESC LIMIT 1
+            ORDER BY job DESC LIMIT :runs
         """
-        row = self._database.row(sql, run=run, job=job, fields=[field, *RUN_WARNINGS])
-        if row is None:
-            return FieldCounts()
-        previous = self.field_runs([row.job])[row.job]
-        return FieldCounts() if field in previous.warned else previous.counts
+        for row in self._database.rows(sql, run=run, job=job, fields=[field, *RUN_WARNINGS], runs=MAX_RUNS):
+            previous = self.field_runs([row.job])[row.job]
+            if previous.counts.is_comparable(like):
+                return FieldCounts() if field in previous.warned else previous.counts
+        return FieldCounts()
 
     def find_job_number(self, job: JobId) -> int | None:
         """Return a job's number, or None if it doesn't exist."""

@@ -8,6 +8,7 @@ from typing import Any, Final
 import msgspec
 
 from rendezvous.policy.crawler.fields import EMPTY, Drop, find_drop, has_vanished, trim_series, type_letter, url_pattern
+from swarm.crawler.extract.fields import AUTO, source_of
 from swarm.formatting.terminal import escape_line
 
 __all__ = ["Example", "FieldCount", "FieldCounts", "Recheck", "page_letter"]
@@ -85,6 +86,16 @@ class FieldCounts(msgspec.Struct, omit_defaults=True):
     def selectors(self) -> dict[str, str]:
         """The selectors of all fields, including those of detail pages."""
         return {**self.asked.get("extract", {}), **self.asked.get("detail_extract", {})}
+
+    @property
+    def page_type(self) -> str:
+        """The page type of automatic extraction, such as ``auto:article``, or "" for selectors."""
+        each = self.asked.get("each")
+        return each.split()[0] if isinstance(each, str) and source_of(each) == AUTO else ""
+
+    def is_comparable(self, other: FieldCounts | None) -> bool:
+        """Return False if another run extracts a different page type, whose fields only share their names."""
+        return other is None or not other.asked or self.page_type == other.page_type
 
     def add(
         self,

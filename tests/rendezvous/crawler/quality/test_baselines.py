@@ -128,3 +128,22 @@ async def test_a_run_has_the_model_of_a_baseline_with_the_same_page_type(
             await complete(api, worker, [grant], CURRENT, lambda _: {"title": "Tea"})
 
     assert grant["task"]["spec"].get("templates") == expected
+
+
+@pytest.mark.parametrize("pages", [4, 30])
+async def test_fields_are_compared_with_the_last_run_of_the_same_page_type(tmp_path: Path, pages: int) -> None:
+    urls = URLS[:pages]
+    runs = [("auto:article", "Tea"), ("auto:list", None), ("auto:article", None)]
+    jobs, views = [], []
+    async with running_api(tmp_path, host_rate=0.0, newcomer_budget=0) as api:
+        worker = await api.worker("alice")
+        for each, title in runs:
+            spec = {"extract": {"title": "auto:title", "text": "auto:text"}, "each": each}
+            tasks = [{"kind": KIND, "urls": [url], "spec": spec} for url in urls]
+            jobs.append((await api.operator.post("/v1/tasks", {"tasks": tasks, "crawl": {"start": urls}})).data["job"])
+            grants = (await worker.poll(want=100, free=100, hello=build_hello(CURRENT)))["grants"]
+            await complete(api, worker, grants, CURRENT, lambda _, title=title: {"title": title, "text": "Leaves"})
+            views.append((await api.operator.get(f"/v1/jobs/{jobs[-1]}/fields")).data)
+
+    assert [view.get("before") for view in views] == [None, None, jobs[0]]
+    assert [[warning["field"] for warning in view.get("warnings", [])] for view in views] == [[], [], ["title"]]
