@@ -186,7 +186,7 @@ async def _report_further_matches(
 def warn_if_javascript(capture: Capture, spec: Mapping[str, Any]) -> None:
     """Suggest rendering if the job does not ask for it and the page has almost no text."""
     if not spec.get("render") and needs_javascript(page := decode(capture.body, capture.charset)):
-        click.echo(f"{capture.url}: the content is rendered by JavaScript; add --render auto", err=True)
+        click.echo(f"{capture.url}: little text; if the page is rendered by JavaScript, add --render auto", err=True)
         if "application/ld+json" in page:
             click.echo("  the page has JSON-LD data; try --jsonld", err=True)
 

@@ -27,6 +27,7 @@ from swarm.crawler.extract.learning.repeats import find_row_selector
 from swarm.crawler.extract.links import extract_links
 from swarm.crawler.extract.page_data import PageData, absolute
 from swarm.crawler.extract.parse import records_of
+from swarm.crawler.extract.script_signs import find_signs
 from swarm.crawler.extract.xml_tree import XmlPage
 from swarm.urls.canonical import host_of
 
@@ -81,7 +82,9 @@ def _read_example(page: HtmlPage, data: PageData, name: str, text: str) -> Value
     closest = find_closest_text(root, data.json, text)
     message = f"{name}={text[:100]} is not on the page"
     reason = "bad_spec"
-    if needs_javascript(root.html or ""):
+    source = root.html or ""
+    # A static page can be short too, so it must also have a place for content, or the value in its source.
+    if needs_javascript(source) and (find_signs(page).is_shell or text in source):
         message += ", whose content is rendered by JavaScript"
         reason = NEEDS_RENDERING
     if closest:

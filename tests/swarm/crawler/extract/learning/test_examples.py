@@ -98,6 +98,7 @@ def test_a_detail_page_is_one_row(html, row):
         (DETAIL, {"price": "12.90"}, None, "the closest text is '$12.50'"),
         ('{"name": "Green tea"}', {"name": "Grean tea"}, None, "the closest text is 'Green tea'"),
         ('<div id="app"></div><script src="/app.js"></script>', BOTH, None, "rendered by JavaScript"),
+        ('<h1>Shop</h1><script>show("Green tea")</script>', {"name": "Green tea"}, None, "rendered by JavaScript"),
         (repeat(CARD), {"name": "Green tea", "price": "9.90"}, ".card", "price=9.90 is not in a row of .card"),
         (repeat(CARD), BOTH, ".item", "the row selector .item matches nothing"),
     ],
@@ -106,6 +107,14 @@ def test_an_example_that_cannot_be_learned_is_an_error(html, examples, each, mes
     with pytest.raises(ExtractionError) as error:
         learn(html, examples, each)
     assert message in str(error.value)
+
+
+def test_a_short_static_page_is_not_said_to_be_rendered_by_javascript():
+    html = "<header><ol class=hits></ol></header><h1>Welcome</h1><p>We sell tea.</p><script src=/search.js></script>"
+
+    with pytest.raises(ExtractionError, match="is not on the page") as error:
+        learn(html, {"name": "Green tea"})
+    assert "JavaScript" not in str(error.value)
 
 
 def test_links_that_may_change_something_or_leave_the_site_are_not_sampled():
