@@ -30,7 +30,7 @@ from swarm.wire import RequestOptions
 __all__: list[str] = []
 
 #: With these options, the user has chosen the pages that give rows.
-_PAGE_CHOICES: Final = ("extract_from", "require", "next", "next_param")
+_PAGE_CHOICES: Final = ("each", "extract_from", "require", "next", "next_param")
 
 Rows = list[dict[str, Any]]
 
@@ -56,6 +56,7 @@ class Evidence:
         own: The rows of that page.
         similar: The rows of similar pages, by URL.
         other: The rows of pages of another kind, by URL.
+        template: The URLs of the sampled pages that have the example's template.
         errors: The pages that were skipped, each with the reason.
         unmatched: The pages that the user named, and that do not have most of the fields.
         kind_options: The options that leave out pages of other kinds.
@@ -71,6 +72,7 @@ class Evidence:
     own: Rows = attrs.field(factory=list)
     similar: dict[str, Rows] = attrs.field(factory=dict)
     other: dict[str, Rows] = attrs.field(factory=dict)
+    template: list[str] = attrs.field(factory=list)
     errors: list[str] = attrs.field(factory=list)
     unmatched: list[str] = attrs.field(factory=list)
     kind_options: dict[str, Any] = attrs.field(factory=dict)
@@ -81,6 +83,12 @@ class Evidence:
         """Return the best candidate of each field."""
         similar, other = ([row for rows in pages.values() for row in rows] for pages in (self.similar, self.other))
         return {name: choose_candidate(one, self.own, similar, other) for name, one in self.candidates.items()}
+
+    def leave_out(self, urls: Sequence[str], options: dict[str, Any]) -> None:
+        """Record the options that leave out some pages. The candidates that they were verified with become final."""
+        self.candidates = {name: [candidate] for name, candidate in self.choose_candidates().items()}
+        self.similar = {url: rows for url, rows in self.similar.items() if url not in urls}
+        self.kind_options = options
 
     async def extract(self, page: Capture, parser: Parser) -> Rows:
         """Run all candidates on a page."""
@@ -108,9 +116,12 @@ async def gather_evidence(job: JobDefinition, urls: Sequence[str], request: Requ
         if check and request.method == "GET":
             sampler = Sampler(job, urls, page, fetch=fetch, parser=parser)
             related = await _check(evidence, job, urls, sampler, parser)
-            if evidence.each is None and not any(job[name] for name in _PAGE_CHOICES):
-                await _learn_kind(evidence, job, sampler, parser, related=related)
-            elif not job.each:
+            if not any(job[name] for name in _PAGE_CHOICES):
+                if evidence.each is None:
+                    await _learn_kind(evidence, job, sampler, parser, related=related)
+                else:
+                    await _learn_list_kind(evidence, sampler, parser, each=evidence.each)
+            if not job.each:
                 await _find_excluded(evidence, [*sampler.pages.values()], parser)
     return evidence
 
@@ -145,6 +156,7 @@ async def _check(
     evidence.errors += [f"{url}: {error}" for url, error in sampler.errors.items()]
     pages = [*sampler.pages.values()]
     template = group_pages([count_names(page.body.decode(errors="replace")) for page in pages])[0]
+    evidence.template = [pages[index].final_url for index in template]
     related = select_related([*sampler.pages], template)
     if len(related) > 1:  # the URLs tell the items from lists with a similar template
         template = []
@@ -195,7 +207,29 @@ async def _learn_kind(
         evidence.errors.append(f"the comparison with other kinds of pages: {exc}")
         return
     evidence.unwanted = kind["unwanted"]
-    evidence.kind_options = choose_kind_options(kind, sampler.unvisited)
+    if options := choose_kind_options(kind, sampler.unvisited):
+        evidence.leave_out(kind["other"], options)
+
+
+async def _learn_list_kind(evidence: Evidence, sampler: Sampler, parser: Parser, *, each: str) -> None:
+    """Narrow the row selector if its rows on another template lack a field that every row of the example has."""
+    expressions = [candidate.expression for candidate in evidence.choose_candidates().values()]
+    usual = [one for one in expressions if len(list_values(evidence.own, one)) == len(evidence.own)]
+    try:
+        for url, page in sampler.pages.items():
+            rows = [] if url in evidence.template else await evidence.extract(page, parser)
+            if rows and not all(list_values(rows, expression) for expression in usual):
+                evidence.unwanted.append(url)
+        if not evidence.unwanted:
+            return
+        pages = [*sampler.pages.values()]
+        narrowed = await parser.run(analyses.narrow_row_selector, pages, each=each, unwanted=evidence.unwanted)
+    except TaskFailed as exc:
+        evidence.errors.append(f"the comparison with other kinds of pages: {exc}")
+        return
+    if narrowed is not None:
+        evidence.each = narrowed
+        evidence.leave_out(evidence.unwanted, {"each": narrowed})
 
 
 def list_values(rows: Rows, expression: str) -> list[Any]:

@@ -78,6 +78,12 @@ def describe_kind(
     return kinds.describe_kind(pages, examples=examples, fields=fields, related=related)
 
 
+def narrow_row_selector(pages: Pages, *, each: str, unwanted: Collection[str]) -> str | None:
+    from swarm.crawler.extract.learning import repeats
+
+    return repeats.narrow_row_selector(pages, each=each, unwanted=unwanted)
+
+
 def find_repairs(
     pages: Pages,
     *,

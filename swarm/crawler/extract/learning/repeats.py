@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Container, Iterator, Mapping, Sequence
+from collections.abc import Collection, Container, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from selectolax.lexbor import LexborNode
@@ -27,6 +27,7 @@ from swarm.crawler.extract.learning.paths import (
 )
 from swarm.crawler.extract.page_data import PageData
 from swarm.crawler.extract.selectors import read_selector
+from swarm.crawler.extract.xml_tree import XmlPage
 from swarm.errors import MalformedInput
 
 #: Markup also repeats by chance, so a list needs two of these: a second value, this many rows, and this score.
@@ -61,6 +62,19 @@ def find_row_selector(page: HtmlPage, data: PageData, values: Mapping[str, Value
     if found is None or (len(values) == 1 and _is_property(page, found, next(iter(values)))):
         return None
     return _describe_rows(page, context, found)
+
+
+def narrow_row_selector(
+    pages: Sequence[tuple[HtmlPage | XmlPage, PageData]], *, each: str, unwanted: Collection[str]
+) -> str | None:
+    """Return a selector that matches nothing at the ``unwanted`` URLs, and the rows of ``each`` on the other pages."""
+    trees = {data.url: page for page, data in pages if isinstance(page, HtmlPage)}
+    expected = {url: set() if url in unwanted else _match(page, each) for url, page in trees.items()}
+    for row in list_rows(next(iter(trees.values())), each)[:1]:
+        for css, _ in sorted(_propose_selectors(row), key=lambda proposal: proposal[1]):
+            if all(_match(page, css) == expected[url] for url, page in trees.items()):
+                return css
+    return None
 
 
 class _Examples:
@@ -172,8 +186,7 @@ def _describe_rows(page: HtmlPage, context: Context, found: _List) -> str | None
     row, wanted = found.example.element, {box.element.mem_id for box in found.records}
     allowed = wanted | {box.element.mem_id for box in _iter_alike(context, found.example, found.records[0])}
     path = " > ".join(node.tag or "*" for node in reversed([row, *iter_ancestors(row)]))
-    proposals = [(css, cost) for css, cost in list_css(row, None) if ":nth" not in css and " + " not in css]
-    proposals.append((path, EXTRA_ROWS_COST / 2))
+    proposals = [*_propose_selectors(row), (path, EXTRA_ROWS_COST / 2)]
     holders = _find_common_parts(page, row, wanted)
     best, best_cost = None, math.inf
     proposals.sort(key=lambda proposal: (proposal[1], len(proposal[0])))
@@ -186,6 +199,10 @@ def _describe_rows(page: HtmlPage, context: Context, found: _List) -> str | None
             if (total := base + bool(others) + EXTRA_ROWS_COST * len(others) / len(matched)) < best_cost:
                 best, best_cost = selector, total
     return _prefer_container(page, best, proposals, wanted, allowed) if best else None
+
+
+def _propose_selectors(row: LexborNode) -> list[tuple[str, float]]:
+    return [(css, cost) for css, cost in list_css(row, None) if ":nth" not in css and " + " not in css]
 
 
 def _prefer_container(

@@ -160,3 +160,52 @@ def test_a_crawl_counts_the_pages_that_it_left_out(template, option, tmp_path, m
     assert "4 pages left out" in err
     assert f"without {option}" in err
     assert "Complete." in err
+
+
+def build_blog(card, post):
+    """Build two lists of posts, and the page of each post."""
+    dates = {name: f"May {number}, 2024" for number, name in enumerate(PRICES, 1)}
+    cards = [card.format(name=name, date=date) for name, date in dates.items()]
+    bodies = {"/blog/": "".join(cards[:4]) + "<a href=/blog/page/2/>Older</a>", "/blog/page/2/": "".join(cards[4:])}
+    bodies |= {f"/posts/{name}/": post.format(name=name, date=date) for name, date in dates.items()}
+    return {path: f"<!doctype html><nav><a href=/blog/>Blog</a></nav>{body}".encode() for path, body in bodies.items()}
+
+
+TEASER = "<time>{date}</time><h2><a class=link href=/posts/{name}/>{name}</a></h2><p>Notes on a pot of {name}</p>"
+POST = "<div class=post><time>{date}</time></div><section class=text><h1>{name}</h1><p>Leaves</p></section>"
+LISTED = {"name": "Bancha", "date": "May 2, 2024"}
+
+
+def test_a_row_selector_leaves_out_the_pages_of_its_items():
+    bodies = build_blog(f"<article class='post excerpt'>{TEASER}</article>", POST)
+
+    learned, names = learn(bodies, "/blog/", LISTED)
+
+    assert names == set(PRICES)
+    assert "--each leaves out pages of other kinds" in learned.report[2]
+    assert not learned.warnings
+
+
+def test_rows_of_another_template_are_reported_if_no_selector_leaves_them_out():
+    learned, names = learn(build_blog(f"<div class=post>{TEASER}</div>", POST), "/blog/", LISTED)
+
+    assert names == {*PRICES, None}
+    (warning,) = learned.warnings
+    assert "/posts/" in warning
+    assert "looks like another kind of page" in warning
+
+
+def test_the_check_does_not_count_pages_that_are_left_out():
+    def show(name, tags=""):
+        heading = f"<h1 class=title><a class=link href=/{name}/>{name}</a></h1>"
+        return f"<article class=entry>{heading}<p class=meta><b class=by>Ann {name}</b></p>{tags}</article>"
+
+    bodies = {"/": show("Bancha") + show("Ceylon"), "/help": "<form class=contact><input></form>"}
+    bodies |= {f"/{name}/": show(name, f"<i class=topic>Tea {name}</i><hr class=end>") for name in [*PRICES][:3]}
+    menu = "<nav><a href=/>Home</a> <a href=/help>Help</a></nav>"
+    bodies = {path: f"<!doctype html>{menu}{body}".encode() for path, body in bodies.items()}
+
+    learned, _ = learn(bodies, "/Assam/", {"name": "Assam", "author": "Ann Assam", "topic": "Tea Assam"})
+
+    assert "leaves out pages of other kinds" in learned.report[2]
+    assert any(line.startswith("  topic: found in 2 of 2 pages") for line in learned.report)
