@@ -125,7 +125,8 @@ def check_broken_worker(lab: Lab, fault: str, function: Any, *, calls: int = 100
                 text,
             )
             assert ERRORS[fault] in text, (reader, text)
-        assert ERRORS[fault] in lab.broken.process.events("function_fails")[-1]["reason"]
+        events = until(partial(lab.broken.process.events, "function_fails"), "the worker's warning")
+        assert ERRORS[fault] in events[-1]["reason"]
 
         lab.set_fault(fault, is_broken=False)
         repaired_at = time.monotonic()
