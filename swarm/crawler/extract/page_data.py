@@ -67,8 +67,7 @@ class PageData:
         self.has_cut_json = False
         self._pdf_text = pdf_text
         self._page = page
-        #: The decoded response.
-        self.source = text
+        self._text = text
         self.url = url
         self.encoding = encoding
         self._content_type = content_type or ""
@@ -83,9 +82,14 @@ class PageData:
         return absolute(href if href.isascii() else encode_query(href, self.encoding), self.base_url)
 
     @property
+    def source(self) -> str:
+        """The decoded response."""
+        return self._text
+
+    @property
     def is_pdf(self) -> bool:
         """True for an unread PDF, whose bytes must not be mistaken for text."""
-        return is_pdf(self.source)
+        return is_pdf(self._text)
 
     @property
     def is_html(self) -> bool:
@@ -95,7 +99,7 @@ class PageData:
     @property
     def is_json(self) -> bool:
         """True if the response is a JSON object or array, whatever type it declares."""
-        return _strip_guards(self.source)[:1] in ("{", "[") and isinstance(self.json, dict | list)
+        return _strip_guards(self._text)[:1] in ("{", "[") and isinstance(self.json, dict | list)
 
     @cached_property
     def json(self) -> Any:
@@ -104,7 +108,7 @@ class PageData:
         Raises:
             ExtractionError: The JSON is cut off.
         """
-        text = _strip_guards(self.source)
+        text = _strip_guards(self._text)
         if text[:1] in ("", "<"):
             return None
         value, is_truncated = _parse_json(text)
@@ -133,7 +137,7 @@ class PageData:
         from swarm.crawler.extract.numbers.context import NumberContext
 
         page = self._page
-        text = self.source  # a reference to self would be a cycle, which keeps the tree in memory
+        text = self._text  # a reference to self would be a cycle, which keeps the tree in memory
         if not isinstance(page, HtmlPage):
             return NumberContext()
         return NumberContext(partial(_read_language, page), lambda: HtmlPage(text).take_text())
@@ -161,14 +165,14 @@ class PageData:
             return self._pdf_text
         from swarm.crawler.extract.markdown import to_markdown
 
-        return to_markdown(self.source, resolve_url=self.resolve, content_type=self._content_type)
+        return to_markdown(self._text, resolve_url=self.resolve, content_type=self._content_type)
 
     def convert_to_markdown(self, fragment: str) -> str | None:
         """Return all of an HTML fragment from this page as Markdown, or None if it is empty."""
         from swarm.crawler.extract.main_content import parse_selection
         from swarm.crawler.extract.markdown import convert_element
 
-        return convert_element(parse_selection(fragment), self.resolve, page=self.source)
+        return convert_element(parse_selection(fragment), self.resolve, page=self._text)
 
     def list_unreadable_jsonld(self) -> list[str]:
         """Return the JSON-LD scripts that have properties, but are cut off or give no object."""
