@@ -81,6 +81,23 @@ async def test_well_formed_empty_page_is_the_end(crawl):
 
 
 async def test_rate_limit_with_status_400_is_not_the_end(crawl):
+    site = numbered(lambda n: items(page_of(n)) if n < 3 else Reply({"error": "Rate limit exceeded"}, 400))
+    result = await crawl(site, API | PAGE, "?page=1")
+    assert (result.numbers, result.causes) == (ALL[:6], {"bad_run"})
+
+
+async def test_error_in_the_sites_frame_is_not_the_end_while_earlier_pages_are_served(crawl):
+    for (spec, build, notice), rows in (
+        ((LIST, listing, listing([], "<p>Something went wrong</p>")), ALL[:6]),
+        ((LIST, listing, listing([], "<p>Too many requests</p>")), ALL[:5]),
+        ((API, items, items([], message="Please try again later")), ALL[:6]),
+    ):
+        site = numbered(lambda n, b=build, rows=rows, notice=notice: b(rows[3 * n - 3 : 3 * n]) if n < 3 else notice)
+        result = await crawl(site, spec | PAGE, "?page=1")
+        assert (result.numbers, result.causes) == (rows, {"error_page", "bad_run"}), notice
+
+
+async def test_status_400_that_also_replaces_the_previous_page_is_a_block(crawl):
     for message in ("Rate limit exceeded", "Zu viele Anfragen"):
         requests = itertools.count()
         limit = Reply({"error": message}, 400)

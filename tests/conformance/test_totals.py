@@ -188,8 +188,14 @@ async def test_notice_that_also_replaces_the_previous_page_is_a_block(crawl):
         assert (result.numbers, result.causes) == (rows, {"blocked", "bad_run"}), (notice, body)
 
 
-async def test_last_link_may_lead_to_an_empty_page_only_after_a_short_one(crawl):
-    for notice, (rows, causes) in itertools.product(NO_MORE[:2], ((ROWS[:5], set()), (ROWS[:6], {"empty_page"}))):
+async def test_last_link_may_lead_to_a_page_that_says_it_is_empty(crawl):
+    pages = [listing(page_of(n), link(f"?page={n + 1}")) for n in (1, 2)]
+    result = await crawl(ending_with(listing([], "<p>No more products</p>"), pages), LIST | NEXT)
+    assert (result.numbers, result.causes) == (ROWS[:6], set())
+
+
+async def test_last_link_may_lead_to_another_empty_page_only_after_a_short_one(crawl):
+    for notice, (rows, causes) in itertools.product(NO_MORE[1:3], ((ROWS[:5], set()), (ROWS[:6], {"empty_page"}))):
         pages = [listing(page_of(n, rows), link(f"?page={n + 1}")) for n in (1, 2)]
         result = await crawl(ending_with(listing([], f"<p>{notice}</p>"), pages), LIST | NEXT)
         assert (result.numbers, result.causes) == (rows, causes)

@@ -24,6 +24,7 @@ from swarm.crawler.executors.next_request import BAD_NEXT, build_next_step, is_c
 from swarm.crawler.executors.render import RenderedCapture
 from swarm.crawler.extract.claims import (
     MAX_HINT_BYTES,
+    MAX_NOTICE_CHARS,
     OUT_OF_RANGE,
     Claims,
     read_claims,
@@ -33,6 +34,7 @@ from swarm.crawler.extract.claims import (
 from swarm.crawler.extract.fields import JSON, selector_of, source_of
 from swarm.crawler.extract.pagers import counts_up, leads_forward, lies_between
 from swarm.crawler.extract.pagination import read_bare_path, read_json_path, translate_header
+from swarm.crawler.extract.wording import says_empty, says_error
 from swarm.crawler.links.endings import describe_progress, judge_end
 from swarm.crawler.links.skips import HEURISTIC_SKIPS, Skip
 from swarm.crawler.parsing.parser import Parsed, Parser
@@ -100,9 +102,12 @@ class Pagination:
         """Return whether a response rejects the page because the list has ended. Raise ``TaskFailed`` for a block."""
         if not (self.may_be_past_end and capture.status in OUT_OF_RANGE):
             return False
-        if capture.status == HTTPStatus.BAD_REQUEST and not self.before.is_complete:  # some rate limits use it too
+        if self.before.is_complete:
+            return True
+        if capture.status == HTTPStatus.BAD_REQUEST:  # some rate limits use it too
             await self._prepare_check(capture, probe).serves_previous_page("HTTP 400")
-        return True
+        is_notice = len(capture.body) <= MAX_NOTICE_CHARS
+        return not (is_notice and says_error(capture.body.decode(errors="replace"), expects_end=True))
 
     def _prepare_check(self, capture: Capture, probe: EndProbe) -> EndCheck:
         counters = {} if list_cursors(self.link, self.params) else self.params
@@ -206,7 +211,7 @@ class Pagination:
     def _check_closing_tag(self, capture: Capture, claims: Claims, *, has_rows: bool) -> bool | None:
         """Return whether a document has its closing tag. Raise ``TaskFailed`` if only the previous one has it."""
         is_closed = None if claims.is_json else _has_closing_tag(capture)
-        may_be_end = not has_rows and (self.may_be_past_end or self.before.looks_finished)
+        may_be_end = not has_rows and (self.may_be_past_end or self.before.looks_finished or says_empty(claims.notice))
         if self.before.is_closed and is_closed is False and not may_be_end:
             detail = f"{capture.final_url[:200]} is cut off: it lacks the </html> that the previous page has"
             raise TaskFailed(TRUNCATED_HTML, detail, retryable=True)
@@ -227,7 +232,7 @@ class Pagination:
         """Return the text of a page without rows, if it reports a failure or is unlike the list's other pages."""
         before = self.before
         if claims.error:
-            return claims.error
+            return "" if claims.is_refusal and says_empty(claims.notice) else claims.error
         frame = set(_hash_texts(claims.frame))
         if before.frame is None:
             is_foreign = claims.is_notice
@@ -235,10 +240,18 @@ class Pagination:
             is_foreign = not frame.issubset(before.frame)
         else:
             is_foreign = bool(before.frame) and frame.isdisjoint(before.frame)
-        return claims.summary if is_foreign else ""
+        return claims.summary if is_foreign and not says_empty(claims.notice) else ""
+
+    def _may_be_empty_list(self, claims: Claims) -> bool:
+        """Return whether a page without rows needs neither links nor the format of the other pages."""
+        needs_json = source_of(self._row_selector) == JSON
+        return claims.is_json or says_empty(claims.notice) or (self.before.looks_finished and not needs_json)
 
     async def _check_notice(self, capture: Capture, claims: Claims, probe: EndProbe) -> str:
         """Return the text of a page without rows, unless that is how the site ends its list."""
+        if says_error(claims.notice, expects_end=self.before.looks_finished):
+            claims.error = claims.error or claims.notice
+            claims.is_refusal = False
         error = self._find_error(claims)
         if self.is_first:
             return error
@@ -266,7 +279,7 @@ class Pagination:
             if claims.items is not None:
                 advice = f"use --each json:{self.each}"
             problem, is_retryable = f"JSON; {advice}", False
-        elif claims.is_json or (self.before.looks_finished and not needs_json):
+        elif self._may_be_empty_list(claims):
             return
         elif needs_json:
             problem = f"{'HTML' if capture.body.lstrip().startswith(b'<') else 'text'} instead of JSON"
@@ -417,7 +430,7 @@ class Pagination:
         names_next = (claims.links_next or claims.later_urls) and claims.has_more is None
         if names_next and self.page.is_expected and not self.before.has_short_page:
             return Skip.EMPTY_PAGE
-        if not claims.is_json:
+        if not (claims.is_json or says_empty(claims.notice)):
             return None if self.may_be_past_end else Skip.EMPTY_PAGE
         has_more = self.before.has_more if claims.has_more is None else claims.has_more
         return Skip.EMPTY_PAGE if has_more or claims.items or self._is_malformed(claims) else None
@@ -426,7 +439,7 @@ class Pagination:
         # Some APIs omit an empty list, but the rest of the response is then as on the previous page.
         has_new_keys = bool(self.before.keys) and not set(_hash_texts(claims.keys)) <= set(self.before.keys)
         lacks_linked_list = claims.omits_list and bool(self.link) and self.page.is_expected
-        return claims.items is None and (has_new_keys or lacks_linked_list)
+        return claims.items is None and (has_new_keys or lacks_linked_list) and not says_empty(claims.notice)
 
 
 def list_cursors(link: str | None, params: Mapping[str, str]) -> dict[str, str]:

@@ -55,7 +55,7 @@ MAX_HINT_BYTES: Final = 4 * 1024 * 1024
 OUT_OF_RANGE: Final = frozenset({400, 404, 416, 422})
 
 #: A longer page is summarised by its headings.
-_MAX_NOTICE_CHARS: Final = 300
+MAX_NOTICE_CHARS: Final = 300
 _NEXT_LABEL: Final = re.compile(r"(next( page)?|(load|show) more\b.*|older( \w+)?)\W*|[>›»→]+", re.IGNORECASE)
 _SECOND_PAGE: Final = re.compile(r"(?:page[\w-]*[=/-]|[?&]pg?=)2\b|[?&](?:offset|start|cursor|after)=[^0&]", re.I)
 _LINK_HEADER: Final = re.compile(r"""<([^<>]+)>[^<]*?;\s*rel\s*=\s*(?:"([^"]*)"|([^\s,;]+))""", re.IGNORECASE)
@@ -67,7 +67,7 @@ class Claims(msgspec.Struct, kw_only=True):
     """The statements of one response."""
 
     is_json: bool = False
-    #: The error that its JSON reports, which matters if it has no rows.
+    #: The error that it reports, which matters if it has no rows.
     error: str = ""
     #: Its JSON reports a failure of a kind that APIs also use past the end of a list, such as ``"success": false``.
     is_refusal: bool = False
@@ -78,6 +78,8 @@ class Claims(msgspec.Struct, kw_only=True):
     has_message: bool = False
     #: Further requests have shown that it is the notice with which the site ends its list.
     is_final_notice: bool = False
+    #: Its message or its short text, if it has no rows.
+    notice: str = ""
     #: It has data, and errors in place of the rest, as in GraphQL.
     is_partial: bool = False
     #: What the pages of a list share, even an empty one: the status in JSON, or a document's title, assets and links.
@@ -310,7 +312,7 @@ def _add_json_status(claims: Claims, data: Mapping[str, Any]) -> None:
     if message:
         _add_json_message(claims, message)
     if not claims.items:
-        _add_json_failure(claims, fields, [*status.values()])
+        _add_json_failure(claims, fields, [*status.values()], message)
         claims.summary = _summarize(data) if claims.frame else ""
 
 
@@ -323,10 +325,11 @@ def _add_json_message(claims: Claims, message: str) -> None:
         claims.frame.append(message[:_MAX_ERROR_CHARS])
 
 
-def _add_json_failure(claims: Claims, fields: Mapping[str, Any], codes: list[Any]) -> None:
+def _add_json_failure(claims: Claims, fields: Mapping[str, Any], codes: list[Any], message: str) -> None:
     error = next(filter(_has_value, map(fields.get, ("error", "errors"))), None)
     http_errors = {code for code in codes if type(code) is int and 400 <= code < 600}
     has_failed = any(code is False or code in ("error", "fail", "failed") for code in codes)
+    claims.notice = f"{message} {error or ''}".strip()[:MAX_NOTICE_CHARS]
     if error or http_errors or has_failed:
         claims.error = _summarize(error or fields)
         claims.is_refusal = not (http_errors - OUT_OF_RANGE or _has_value(fields.get("errors")))
@@ -401,9 +404,10 @@ def _add_notice(claims: Claims, page: HtmlPage, *, has_rows: bool) -> None:
     parts = page.elements("body > :not(script, style)")
     text = " ".join(" ".join(node.text(separator=" ") for node in parts or page.elements("body")).split())
     claims.appearance = _digest((re.sub(r"\d", "", text), len(page.elements("body *"))))
-    claims.is_notice = len(text) <= _MAX_NOTICE_CHARS and not (nodes or page.elements("script"))
-    if len(text) > _MAX_NOTICE_CHARS:
+    claims.is_notice = len(text) <= MAX_NOTICE_CHARS and not (nodes or page.elements("script"))
+    if len(text) > MAX_NOTICE_CHARS:
         text = " ".join(" ".join(node.text() for node in page.elements("title, h1")).split())
+    claims.notice = text[:MAX_NOTICE_CHARS]
     claims.summary = text[:_MAX_ERROR_CHARS]
 
 
