@@ -96,7 +96,13 @@ def test_distinct_pages_keep_their_equal_rows(site, crawl, head, selector):
 
 
 @pytest.mark.parametrize(
-    ("url", "section", "tag"), [("/jobs/{}", "/jobs", "p"), ("/jobs?id={}", "/jobs", "h2"), ("/{}", "/?page=1", "h2")]
+    ("url", "section", "tag"),
+    [
+        ("/jobs/{}", "/jobs", "p"),
+        ("/jobs?id={}", "/jobs", "h2"),
+        ("/jobs?id={}", "/jobs", "p"),
+        ("/{}", "/?page=1", "h2"),
+    ],
 )
 def test_items_with_one_name_and_their_section_as_canonical_keep_their_rows(site, crawl, url, section, tag):
     for city in ("Leeds", "York", "Bath"):

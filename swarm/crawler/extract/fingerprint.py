@@ -66,7 +66,7 @@ def fingerprint(
     images = " ".join((image.attributes.get("src") or "").partition("?")[0] for image in page.elements("img[src]"))
     rows = records.decode()
     lines = rows.split("\n")[:-1]
-    outline, is_named = _read_outline(page, rows)
+    outline, item_name = _read_outline(page, rows)
     visible = page.take_text()
     target = unquote(url.split("/", 3)[3]).lower()
     echoes_url = len(lines) == 1 and (f"/{target}" in rows.lower() or bool(_POSITION.search(rows.lower())))
@@ -89,7 +89,7 @@ def fingerprint(
             template=template,
             outline=_digest(*_sort_distinct(lines), *(outline or (visible, images))),
             canonical=canonical,
-            shares_canonical=canonical is not None and _is_specific(canonical, url, is_named=is_named),
+            shares_canonical=canonical is not None and _is_specific(canonical, url, item_name),
             rows=tuple(map(_digest, lines)) if len(lines) <= MAX_ROW_DIGESTS else (),
             echoes_url=echoes_url,
             noindex=noindex,
@@ -97,16 +97,16 @@ def fingerprint(
     )
 
 
-def _read_outline(page: HtmlPage, rows: str) -> tuple[list[str], bool]:
-    """Return the headings that tell a page from others with equal rows, and whether the rows have its ``h1``."""
+def _read_outline(page: HtmlPage, rows: str) -> tuple[list[str], str]:
+    """Return the headings that tell a page from others with equal rows, and its ``h1`` if the rows have it."""
     nodes = page.elements("title, h1, h2, h3") if rows else []
     main = filter(None, (" ".join(node.text().split()) for node in nodes if node.tag == "h1"))
     # The title and the sidebars often name the category through which an item was reached.
     if names := [text for text in main if f'"{text}"' in rows or f"# {text}\\n" in rows]:
-        return names + [node.text() for node in page.elements(":is(h2, h3):not(aside *, nav *)")], True
+        return names + [node.text() for node in page.elements(":is(h2, h3):not(aside *, nav *)")], names[0]
     if all(node.tag == "title" for node in nodes):
-        return [], False
-    return sorted(node.text() for node in nodes), False
+        return [], ""
+    return sorted(node.text() for node in nodes), ""
 
 
 def _sort_distinct(rows: list[str]) -> list[str]:
@@ -114,11 +114,12 @@ def _sort_distinct(rows: list[str]) -> list[str]:
     return sorted(rows) if len(set(rows)) == len(rows) else rows
 
 
-def _is_specific(canonical: str, url: str, *, is_named: bool) -> bool:
+def _is_specific(canonical: str, url: str, item_name: str) -> bool:
     """Return whether a canonical URL stands for one page. Many sites name their home page or a section everywhere."""
-    is_home = not canonical.split("/", 3)[3]
-    slugs = {urlsplit(one).path.rstrip("/").rpartition("/")[2] for one in (canonical, url)}
-    return not is_home and ((is_named and len(slugs) == 1) or bool(_ITEM_URL.match(canonical)))
+    if _ITEM_URL.match(canonical):
+        return True
+    slug, own_slug = (urlsplit(one).path.rstrip("/").rpartition("/")[2] for one in (canonical, url))
+    return slug == own_slug and bool(_distinct_words(unquote(slug).lower()) & _distinct_words(item_name.lower()))
 
 
 def _find_return_address(url: str, source: str) -> str:
