@@ -84,6 +84,6 @@ def learn_selectors(
         learned = JobDefinition(job.command, job.urls, learned.values | evidence.kind_options, interface=interface)
     return LearnedJob(
         job=learned,
-        report=list(describe_learning(evidence, fields, check=check)),
+        report=list(describe_learning(evidence, fields, job, check=check)),
         warnings=list(list_warnings(evidence, chosen, job)),
     )

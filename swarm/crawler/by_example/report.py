@@ -20,13 +20,18 @@ MAX_SHOWN_URLS: Final = 3
 MIN_SURPLUS: Final = 3
 
 
-def describe_learning(evidence: Evidence, fields: Mapping[str, str], *, check: bool) -> Iterator[str]:
+def describe_learning(
+    evidence: Evidence, fields: Mapping[str, str], job: JobDefinition, *, check: bool
+) -> Iterator[str]:
     """Yield the lines of the report. The dashboard's preview reads the options from the second."""
     yield f"learned from {evidence.url}" + (f", which has {evidence.row_count} rows:" if evidence.each else ":")
     options = {"each": evidence.each} if evidence.each else evidence.kind_options
     yield f"  {shell.join(format_arguments({**options, 'extract': fields}))}"
     for name in evidence.kind_options:
         yield f"{OPTIONS[name].flag} leaves out pages of other kinds, such as {evidence.unwanted[-1]}"
+    element, _, parts = (evidence.each or "").partition(":has(")
+    if parts and not job.each:
+        yield f"--each leaves out every {element} that contains none of these: {parts.removesuffix(')')}"
     rows = [row for rows in evidence.similar.values() for row in rows]
     if rows:
         yield f"checked on {_list_urls([*evidence.similar])}:"

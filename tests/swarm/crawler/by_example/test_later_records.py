@@ -9,7 +9,7 @@ NAMES = [f"{colour} {thing}" for colour in ("Amber", "Green", "White", "Black") 
 CATEGORIES = "".join(f"<li class=item><h3>{name}</h3></li>" for name in ("Teas", "Gifts"))
 
 
-def learn(frame, sold_out):
+def learn(frame, sold_out, messages="warnings"):
     """Return the names that the learned selectors find on a list of two pages, and the warnings."""
     cards = []
     for number, name in enumerate(NAMES):
@@ -31,7 +31,7 @@ def learn(frame, sold_out):
         for html in pages.values()
         for row in extract(html.encode(), None, fields, base_url=site.url, each=learned.job["each"])
     ]
-    return [row["name"] for row in rows], learned.warnings
+    return [row["name"] for row in rows], getattr(learned, messages)
 
 
 def test_records_are_told_from_a_menu_by_their_container():
@@ -45,3 +45,10 @@ def test_an_excluded_element_gives_a_warning_unless_the_first_page_has_it_too():
     _, (warning,) = learn(frame, sold_out="Black pot")
     assert "leaves out elements that may be rows" in warning
     assert "/shop/page/2" in warning
+
+
+def test_the_report_says_if_the_selector_needs_certain_parts():
+    _, report = learn(f"<ul>{CATEGORIES}{{}}</ul>", sold_out=None, messages="report")
+    assert report[2] == "--each leaves out every .item that contains none of these: a, img, span"
+    _, report = learn("<ul>{}</ul>", sold_out=None, messages="report")
+    assert "leaves out" not in "".join(report)
