@@ -66,7 +66,7 @@ class Router:
         self._may_send: Final = support is not None and support.may_send_code
         self._routes: Final[dict[int, _Route | SwarmError]] = {}
         self._next_checks: Final[dict[int, float]] = {}
-        self._announced: Final[set[ContentRef]] = set()
+        self._announced: Final[set[str]] = set()
 
     def check_allowed(self, draft: Draft) -> None:
         """Raise ``ConfigurationError`` if a call needs its code to be sent, which the operator does not allow."""
@@ -160,9 +160,9 @@ class Router:
                 bundle = self._client.upload_input(self._job, Path(directory))
         except OSError as exc:
             raise ConfigurationError(f"the code cannot be read: {exc}") from exc
-        if bundle not in self._announced:
-            self._announced.add(bundle)
-            for message in (_describe_bundle(project, bundle), *project.warnings):
+        for message in (_describe_bundle(project, bundle), *project.warnings):
+            if message not in self._announced:
+                self._announced.add(message)
                 _log.warning("%s", message)
         return _Route(bundle=bundle, stamps=self._upload_if_large(_stamp_globals(definitions, project.modules)))
 

@@ -22,6 +22,7 @@ from swarm.errors import ApiError, ConfigurationError
 from swarm.protocol.identity import ETH_FILE
 from swarm.wire import NewTask
 from tests.acceptance.harness import PROJECT, Scene, until
+from tests.acceptance.test_pool import failure, result
 from tests.package_index import Index, list_files, write_files
 from tests.patience import TEST_TIMEOUT_S
 from tests.preloaded import run as run_command
@@ -116,16 +117,6 @@ def pool(lab):
     pool.shutdown(cancel_futures=True)
 
 
-def result(future):
-    return future.result(TEST_TIMEOUT_S)
-
-
-def failure(future):
-    with pytest.raises(swarm.TaskError) as raised:
-        result(future)
-    return raised.value
-
-
 def test_an_edited_helper_takes_effect_in_the_next_run(lab, tmp_path):
     for version in ("1.0", "2.0"):
         lab.index.add("tinymath", version, "import tinybase", requires=["tinybase"])
@@ -174,6 +165,18 @@ def test_a_reloaded_function_is_sent_again(pool, tmp_path, monkeypatch):
     assert result(pool.submit(module.f)) == "old"
     (tmp_path / "edited.py").write_text("def f(): return 'newer'")
     assert result(pool.submit(importlib.reload(module).f)) == "newer"
+
+
+def test_each_function_of_a_module_has_its_own_warnings(pool, tmp_path, monkeypatch, caplog):
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setenv("LAB_SCALE", "10")
+    source = "import os\ndef plain(): return 1\ndef scaled(): return os.environ.get('LAB_SCALE')"
+    (tmp_path / "two_functions.py").write_text(source)
+    module = importlib.import_module("two_functions")
+    assert result(pool.submit(module.plain)) == 1
+    assert result(pool.submit(module.scaled)) is None
+    assert caplog.text.count("LAB_SCALE") == 1
+    assert caplog.text.count("Sending code") == 1
 
 
 def test_globals_that_the_program_has_changed_are_reported(lab, tmp_path):
