@@ -79,8 +79,16 @@ def find_provider(root: Path, file: Path) -> Distribution | None:
     return None
 
 
-@functools.cache
 def _list_directory(root: Path) -> tuple[Distribution, ...]:
+    """Return the distributions in a directory. A notebook may install more while it runs."""
+    try:
+        return _read_directory(root, root.stat().st_mtime_ns)
+    except OSError:
+        return ()
+
+
+@functools.lru_cache
+def _read_directory(root: Path, _modified_ns: int) -> tuple[Distribution, ...]:
     """Read the names of the metadata directories, which is many times faster than ``importlib.metadata``."""
     directories = list(root.glob("*.dist-info"))
     if root.name in SITE_DIRECTORIES:  # elsewhere, it describes a project that is being developed
