@@ -56,7 +56,7 @@ class Imported(msgspec.Struct, frozen=True):
     error: str | None = None
     hint: str | None = None
     pid: int = 0
-    #: With ``--tasks``, the stamps of the modules that it has imported since its last message.
+    #: The stamps of the globals of sent code. With ``--tasks``, those of the modules imported since the last message.
     stamps: dict[str, str] = {}
 
 

@@ -204,7 +204,7 @@ async def _open_allowed_executors(
         allowed = {kind: executors[kind] for kind in executors if not get_family(executors.get(kind)).can_fetch}
         if not allowed:
             raise ConfigurationError(
-                "--crawl off leaves this worker nothing to run", hint="offer functions with --tasks"
+                "--crawl off leaves this worker nothing to run", hint="add --tasks or --accept-code"
             )
         yield Executors({}, allowed)
 
