@@ -27,6 +27,8 @@ __all__: list[str] = []
 #: The pages that are fetched from one family of links, and the wanted pages after which other families come first.
 MAX_FAMILY_PAGES: Final = 4
 MAX_WANTED_PAGES: Final = 7
+#: A rendered page needs an unknown number of requests, so pages are counted instead.
+MAX_RENDERED_PAGES: Final = 10
 #: What the URL of a list's later pages adds: ``/page/2``, ``?p=2``, ``catalogue/page-2.html``.
 _PAGE_NUMBER: Final = re.compile(r"(?:.*[/?&])?(?:pages?|paged?|pg?|offset|start)[/_=-]?\d+(?:\.\w+|/)?", re.IGNORECASE)
 
@@ -66,6 +68,7 @@ class Sampler:
         self._rules = CrawlRules(start=tuple(urls), **job.select(Part.RULES))
         self._scope = Scope(self._rules, [first.final_url])
         self._is_paginated = bool(job.next or job.next_param)
+        self._max_pages = min(MAX_RENDERED_PAGES if job.render else MAX_REQUESTS, self._rules.max_pages)
         self._seen = {*urls, first.final_url}
         self._families: defaultdict[tuple[str, bool], _Family] = defaultdict(_Family)
 
@@ -80,7 +83,7 @@ class Sampler:
         own.wanted = await is_wanted(self._first)
         await self._add_links(self._first, depth=1)
         starts = _Family(dict.fromkeys(self._rules.start[1 : MAX_FAMILY_PAGES + 1], 0))
-        for _ in range(1, min(MAX_REQUESTS, self._rules.max_pages)):
+        for _ in range(1, self._max_pages):
             family = starts if starts.pending else self._choose_family()
             if family is None:
                 return
