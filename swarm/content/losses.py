@@ -51,10 +51,14 @@ class LossCode(StrEnum):
     UNREADABLE_JSONLD = "unreadable_jsonld"
     #: A ``json:`` filter read text that ends inside an object or array.
     CUT_JSON = "cut_json"
+    #: An element lacks the parts that the row selector requires with ``:has()``.
+    EXCLUDED_ELEMENT = "excluded_elements"
 
 
 #: The losses that depend on the fields, and that therefore change when a stored page is parsed again.
-FIELD_LOSSES: Final = frozenset({LossCode.TRUNCATED_DOCUMENT, LossCode.UNREADABLE_JSONLD, LossCode.CUT_JSON})
+FIELD_LOSSES: Final = frozenset(
+    {LossCode.TRUNCATED_DOCUMENT, LossCode.UNREADABLE_JSONLD, LossCode.CUT_JSON, LossCode.EXCLUDED_ELEMENT}
+)
 
 
 class LossLog:

@@ -8,6 +8,7 @@ from typing import Final
 from swarm.crawler.by_example.evidence import Evidence, list_values
 from swarm.crawler.extract.learning.findings import Candidate
 from swarm.crawler.extract.learning.learn import FRAGILE_COST
+from swarm.crawler.extract.required import ROW_CONDITION
 from swarm.crawler.jobs.definition import JobDefinition, format_arguments
 from swarm.crawler.jobs.options import OPTIONS
 from swarm.formatting import shell
@@ -29,9 +30,8 @@ def describe_learning(
     yield f"  {shell.join(format_arguments({**options, 'extract': fields}))}"
     for name in evidence.kind_options:
         yield f"{OPTIONS[name].flag} leaves out pages of other kinds, such as {evidence.unwanted[-1]}"
-    element, _, parts = (evidence.each or "").partition(":has(")
-    if parts and not job.each:
-        yield f"--each leaves out every {element} that contains none of these: {parts.removesuffix(')')}"
+    if not job.each and (condition := ROW_CONDITION.fullmatch(evidence.each or "")):
+        yield f"--each leaves out every {condition['element']} that contains none of these: {condition['parts']}"
     rows = [row for rows in evidence.similar.values() for row in rows]
     if rows:
         yield f"checked on {_list_urls([*evidence.similar])}:"
@@ -70,11 +70,6 @@ def _list_row_warnings(evidence: Evidence, chosen: Mapping[str, Candidate], job:
     if (evidence.each or len(chosen) > 1) and all(one.surplus >= MIN_SURPLUS for one in chosen.values()):
         yield (
             f"{'a row' if evidence.each else 'the page'} seems to have several items, but only one is extracted; "
-            f"to choose the rows, use {job.spell(OPTIONS['each'])}"
-        )
-    if evidence.excluded:
-        yield (
-            f"{evidence.each} leaves out elements that may be rows on {_list_urls(evidence.excluded)}; "
             f"to choose the rows, use {job.spell(OPTIONS['each'])}"
         )
     if evidence.unwanted and not evidence.kind_options:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Container, Iterable
 from typing import Final
 
@@ -11,6 +12,8 @@ __all__ = ["describe_missing"]
 
 #: The start of a row selector that makes a page one row if it has certain elements.
 PAGE_CONDITION: Final = "html:has("
+#: A row selector for the elements that have one of some parts, such as ``.tile:has(img, span)``.
+ROW_CONDITION: Final = re.compile(r"(?!html:)(?P<element>[^,(]+):has\((?P<parts>[^()]+)\)")
 
 
 def format_page_condition(selectors: Iterable[str]) -> str:

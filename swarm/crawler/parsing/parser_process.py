@@ -28,7 +28,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import orjson
 
-from swarm.content.losses import LossLog
+from swarm.content.losses import LossCode, LossLog
 from swarm.crawler.extract.errors import ExtractionError
 from swarm.crawler.extract.page_data import PageData, next_pages
 from swarm.crawler.extract.parse import is_found, open_page, open_response, records_of
@@ -62,7 +62,7 @@ def main() -> None:
 
 
 def _parse(head: bytes, page: bytes) -> tuple[bytes, bytes]:
-    from swarm.crawler.extract.unread import count_losses, is_read_in_part
+    from swarm.crawler.extract.unread import count_excluded, count_losses, is_read_in_part
 
     request = orjson.loads(head)
     link_options, schema = request.pop("links", None), request.pop("schema", None)
@@ -81,6 +81,7 @@ def _parse(head: bytes, page: bytes) -> tuple[bytes, bytes]:
         losses = LossLog()
         is_truncated = is_read_in_part(page, tree)
         count_losses(losses, data, records, is_truncated=is_truncated, has_links=link_options is not None, **request)
+        losses.add(LossCode.EXCLUDED_ELEMENT, count_excluded(tree, request.get("each")))
         if schema is not None:
             records, count = _validate_records(records, schema)
         lines = b"".join(orjson.dumps(record) + b"\n" for record in records)

@@ -244,6 +244,12 @@ OTHER_KINDS: Final = _note(
 OTHER_URLS: Final = _note(
     "other_kinds", OTHER_KINDS.message, "to include them, use the same `--extract` fields without `--extract-from`"
 )
+EXCLUDED_ELEMENTS: Final = _note(
+    LossCode.EXCLUDED_ELEMENT.value,
+    "{count} gave no row because of :has() in the row selector",
+    "to include them, remove :has() from `--each`",
+    noun="element",
+)
 SCROLL_LIMIT: Final = _note(
     "scroll_limit", "{count} reached a limit on scrolls or clicks", limit="--scroll or --max-clicks"
 )

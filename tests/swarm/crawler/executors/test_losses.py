@@ -155,4 +155,5 @@ def test_a_cookie_that_browsers_reject_for_its_size_is_a_note():
 
 def test_every_loss_has_a_finding():
     outcome = UrlOutcome("http://shop.example/", record_count=1, losses=dict.fromkeys(LossCode, 1))
-    assert list_findings(outcome).keys() == set(LossCode)
+    compared = {LossCode.EXCLUDED_ELEMENT}  # reported only if other pages have fewer
+    assert list_findings(outcome).keys() == set(LossCode) - compared
