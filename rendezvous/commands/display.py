@@ -82,6 +82,7 @@ class RootDisplay:
             say(login_note[0].upper() + login_note[1:])
         say("\nTo add a worker, run:")
         say(f"  swarm-worker '{info.join_link}'\n", wrap=False)
+        say("Add --accept-code to let it run the functions that requesters send.")
         if link_hint is not None:
             say(f"This link works only on this machine; {link_hint}.")
         if self._link_warning is not None:

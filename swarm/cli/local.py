@@ -82,7 +82,8 @@ def refuse_local_settings(local_settings: Mapping[str, Any], command: str | None
         raise ConfigurationError(
             f"{flags} {verb} only to local crawls",
             hint=f"you are logged in to {read_profile(os.environ).url}, whose operator controls {noun}\n"
-            f"omit {flags}, or crawl locally with: SWARM_PROFILE=none {command} …",
+            f"to crawl locally, run 'swarm logout' or SWARM_PROFILE=none {command} …\n"
+            f"to crawl on that swarm, omit {flags}",
         )
 
 
