@@ -16,7 +16,7 @@ import itertools
 import re
 import string
 import zipfile
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from datetime import UTC, datetime
 from http import HTTPStatus
 from typing import IO, TYPE_CHECKING, Any, Final
@@ -194,89 +194,55 @@ def write_warc(pieces: Iterable[bytes], file: IO[bytes], *, packed: bool = True)
 def write_wacz(pieces: Iterable[bytes], file: IO[bytes]) -> int:
     """Write a WACZ package that ReplayWeb.page can open, and return the number of pages."""
     lines, pages, written = [], [b'{"format":"json-pages-1.0","id":"pages","title":"All pages"}\n'], 0
+
+    def read_archive() -> Iterator[bytes]:
+        """Yield the contents of the WARC file, and index them meanwhile."""
+        nonlocal written
+        warcinfo = _warcinfo_record(packed=True)
+        yield warcinfo
+        offset = len(warcinfo)
+        for index, records in map(_parts, pieces):
+            yield records
+            written += _count_pages(index)
+            for entry in index:
+                lines.append(_index_line(entry, offset))
+                offset += entry.length + entry.request_length
+                if entry.mime in ("text/html", "application/xhtml+xml") and not _is_redirect(entry):
+                    page = {"id": str(len(pages)), "url": entry.url, "ts": entry.captured_at, "title": entry.title}
+                    pages.append(orjson.dumps(page) + b"\n")
+
     with zipfile.ZipFile(file, "w") as package:
-        resources = _Resources(package)
-        with resources.open(f"archive/{_ARCHIVE}") as archive:
-            offset = archive.write(_warcinfo_record(packed=True))
-            for piece in pieces:
-                index, records = _parts(piece)
-                archive.write(records)
-                written += _count_pages(index)
-                for entry in index:
-                    lines.append(_index_line(entry, offset))
-                    offset += entry.length + entry.request_length
-                pages += [
-                    orjson.dumps(
-                        {"id": str(len(pages)), "url": entry.url, "ts": entry.captured_at, "title": entry.title}
-                    )
-                    + b"\n"
-                    for entry in index
-                    if entry.mime in ("text/html", "application/xhtml+xml") and not _is_redirect(entry)
-                ]
-        lines.sort()
-        for name, content in (("indexes/index.cdx", lines), ("pages/pages.jsonl", pages)):
-            with resources.open(name) as part:
-                for line in content:
-                    part.write(line)
-        resources.write_manifest()
+        archive = _write_resource(package, f"archive/{_ARCHIVE}", read_archive())
+        cdx = _write_resource(package, "indexes/index.cdx", sorted(lines))
+        page_list = _write_resource(package, "pages/pages.jsonl", pages)
+        _write_manifest(package, [archive, cdx, page_list])
     return written
 
 
-class _Resources:
-    """The files in a WACZ package."""
-
-    def __init__(self, package: zipfile.ZipFile) -> None:
-        self._package = package
-        self._parts: list[_Part] = []
-
-    def open(self, name: str) -> _Part:
-        """Add a file. It is stored uncompressed to allow random access."""
-        part = _Part(name, self._package.open(name, "w", force_zip64=True))
-        self._parts.append(part)
-        return part
-
-    def write_manifest(self) -> None:
-        """Write ``datapackage.json`` and its digest."""
-        fields = {
-            "profile": "data-package",
-            "wacz_version": "1.1.1",
-            "software": _SOFTWARE,
-            "created": datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ"),
-            "resources": [part.descriptor() for part in self._parts],
-        }
-        description = orjson.dumps(fields, option=orjson.OPT_INDENT_2)
-        self._package.writestr("datapackage.json", description)
-        digest = {"path": "datapackage.json", "hash": f"sha256:{hashlib.sha256(description).hexdigest()}"}
-        self._package.writestr("datapackage-digest.json", orjson.dumps(digest))
+def _write_resource(package: zipfile.ZipFile, path: str, chunks: Iterable[bytes]) -> dict[str, Any]:
+    """Add a file, and return its entry in ``datapackage.json``. It is stored uncompressed to allow random access."""
+    digest = hashlib.sha256()
+    with package.open(path, "w", force_zip64=True) as file:
+        for chunk in chunks:
+            digest.update(chunk)
+            file.write(chunk)
+    size_bytes = package.getinfo(path).file_size
+    return {"name": path.rpartition("/")[2], "path": path, "hash": f"sha256:{digest.hexdigest()}", "bytes": size_bytes}
 
 
-class _Part:
-    """A file in a package, hashed as it is written."""
-
-    def __init__(self, name: str, file: IO[bytes]) -> None:
-        self._name, self._file = name, file
-        self._hash, self._size_bytes = hashlib.sha256(), 0
-
-    def __enter__(self) -> _Part:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._file.close()
-
-    def write(self, data: bytes) -> int:
-        self._hash.update(data)
-        self._size_bytes += len(data)
-        return self._file.write(data)
-
-    def descriptor(self) -> dict[str, Any]:
-        """Return the file's entry in ``datapackage.json``."""
-        name = self._name.rpartition("/")[2]
-        return {
-            "name": name,
-            "path": self._name,
-            "hash": f"sha256:{self._hash.hexdigest()}",
-            "bytes": self._size_bytes,
-        }
+def _write_manifest(package: zipfile.ZipFile, resources: list[dict[str, Any]]) -> None:
+    """Write ``datapackage.json`` and its digest."""
+    fields = {
+        "profile": "data-package",
+        "wacz_version": "1.1.1",
+        "software": _SOFTWARE,
+        "created": datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ"),
+        "resources": resources,
+    }
+    description = orjson.dumps(fields, option=orjson.OPT_INDENT_2)
+    package.writestr("datapackage.json", description)
+    digest = {"path": "datapackage.json", "hash": f"sha256:{hashlib.sha256(description).hexdigest()}"}
+    package.writestr("datapackage-digest.json", orjson.dumps(digest))
 
 
 def _warcinfo_record(*, packed: bool) -> bytes:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import io
 import itertools
 import json
@@ -628,6 +629,28 @@ def test_web_archive_records_posts_refreshes_and_non_ascii_locations(swarm: Swar
     for entry in index:
         (record,) = ArchiveIterator(io.BytesIO(archive[int(entry["offset"]) :][: int(entry["length"])]))
         assert (record.rec_type, record.rec_headers.get_header("WARC-Target-URI")) == ("response", entry["url"])
+
+
+def test_wacz_describes_its_files_and_numbers_the_pages_of_one_task(swarm: Swarm, api: FakeApi) -> None:
+    swarm("submit", "http://site/1")
+    (task,) = api.tasks
+    outcomes = tuple(
+        UrlOutcome(url=url, status=200, headers={"content-type": "text/html"}, body=api.store(PAGE))
+        for url in ("http://site/1", "http://site/2")
+    )
+    manifest = encode_manifest(Manifest(task=task, worker=WORKER, kind="fetch", outcomes=outcomes))
+    api.tasks[task] |= {"status": "completed", "result": api.store(manifest).cid}
+
+    assert "2 pages in site.wacz" in swarm("results", "-o", "site.wacz").err
+
+    with zipfile.ZipFile("site.wacz") as package:
+        files = {name: package.read(name) for name in package.namelist()}
+    assert [json.loads(line)["id"] for line in files["pages/pages.jsonl"].splitlines()] == ["pages", "1", "2"]
+    resources = json.loads(files["datapackage.json"])["resources"]
+    assert [resource["name"] for resource in resources] == ["data.warc.gz", "index.cdx", "pages.jsonl"]
+    for resource in resources:
+        content = files[resource["path"]]
+        assert (resource["hash"], resource["bytes"]) == (f"sha256:{hashlib.sha256(content).hexdigest()}", len(content))
 
 
 @pytest.mark.parametrize(("query", "key"), [("B=1&a=2", "a=2&b=1"), ("a1=2&a-b=3&a=1", "a=1&a-b=3&a1=2")])
