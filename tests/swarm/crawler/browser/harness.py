@@ -10,6 +10,7 @@ import attrs
 import pytest
 import trio
 
+from swarm.crawler.browser.interception import JobAccess
 from swarm.crawler.browser.model import BrowserSettings, RenderOptions
 from swarm.crawler.browser.pool import Browser, open_browser
 from swarm.process.browser import find_browser
@@ -54,15 +55,8 @@ class Renderer:
 
     async def render(self, url, *, context="job", request=PLAIN, cookies=None, gate=OPEN, **options):
         capture = await self.fetcher.get(url, options=request, cookies=cookies)
-        return await self.browser.render(
-            capture,
-            RenderOptions(**options),
-            context=context,
-            fetcher=self.fetcher,
-            request=request,
-            cookies=cookies,
-            gate=gate,
-        )
+        job = JobAccess(context=context, fetcher=self.fetcher, request=request, cookies=cookies, gate=gate)
+        return await self.browser.render(capture, RenderOptions(**options), job)
 
     async def expect_failure(self, url, **options):
         with pytest.raises(TaskFailed) as failed:
