@@ -13,9 +13,13 @@ def encode_frame(head: bytes, body: bytes) -> bytes:
 
 
 def read_frame(stream: BinaryIO) -> tuple[bytes, bytes] | None:
-    """Return the head and body of the next frame, or None at the end of the stream."""
+    """Return the head and body of the next frame, or None if the stream ends before the frame does."""
     lengths = stream.read(LENGTHS.size)
     if len(lengths) < LENGTHS.size:
         return None
     head_bytes, body_bytes = LENGTHS.unpack(lengths)
-    return stream.read(head_bytes), stream.read(body_bytes)
+    head = stream.read(head_bytes)
+    body = stream.read(body_bytes)
+    if len(head) < head_bytes or len(body) < body_bytes:
+        return None
+    return head, body

@@ -59,7 +59,7 @@ class _SpiderResume:
             return None
         for feed, backup in state.restore_feeds():
             click.echo(f"note: moved the interrupted run's items from {feed.name} to {backup.name}", err=True)
-        if not (saved_job and state.is_resumable(client)):
+        if not (saved_job and client.job(saved_job).is_open):  # it was deleted or cancelled
             return None
         if self.restart:
             client.cancel_job(state.job)

@@ -13,7 +13,6 @@ from __future__ import annotations
 import contextlib
 import queue
 import socket
-import struct
 import threading
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
@@ -28,14 +27,13 @@ from swarm.client import Client
 from swarm.errors import MalformedInput, SwarmError
 from swarm.model import JobId, Reason, Status, is_retryable
 from swarm.net.interruption import ThreadGroup
+from swarm.process.frames import encode_frame, read_frame
 from swarm.urls.canonical import canonical
 from swarm.web.own_request import is_reserved_header
 from swarm.wire import Dedupe, NewTask, ResultView, encode
 
 __all__: list[str] = []
 
-
-_LENGTHS: Final = struct.Struct(">II")
 #: The key in a task's ``meta`` that holds the request's key.
 _KEY: Final = "request"
 _DEDUPE_TTL_S: Final = 7 * 86_400.0
@@ -84,11 +82,8 @@ _decode: Final = msgspec.json.Decoder(Start | _Request | _Finish).decode
 def read_messages(connection: socket.socket) -> Iterator[tuple[Any, bytes]]:
     """Yield the spider's messages and their bodies until its process exits."""
     with connection.makefile("rb") as stream, contextlib.suppress(ConnectionError):
-        while len(lengths := stream.read(_LENGTHS.size)) == _LENGTHS.size:
-            fields_bytes, body_bytes = _LENGTHS.unpack(lengths)
-            fields, body = stream.read(fields_bytes), stream.read(body_bytes)
-            if len(fields) + len(body) == fields_bytes + body_bytes:
-                yield _decode(fields), body
+        for fields, body in iter(partial(read_frame, stream), None):
+            yield _decode(fields), body
 
 
 @attrs.define
@@ -286,8 +281,7 @@ class Bridge:
             messages += [self._build_message(response) for response in self._client.responses_of(views)]
             with contextlib.suppress(ConnectionError):  # _receive reports that the spider has exited
                 for fields, body in messages:
-                    encoded = encode(fields)
-                    self._connection.sendall(_LENGTHS.pack(len(encoded), len(body)) + encoded + body)
+                    self._connection.sendall(encode_frame(encode(fields), body))
 
     def _build_message(self, response: ExchangeResponse) -> tuple[dict[str, Any], bytes]:
         result = response.result

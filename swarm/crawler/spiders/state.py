@@ -9,9 +9,7 @@ from pathlib import Path
 
 import msgspec
 
-from swarm.client import Client
-from swarm.errors import ApiError
-from swarm.model import JobId, RefusalCode
+from swarm.model import JobId
 
 __all__: list[str] = []
 
@@ -47,15 +45,6 @@ class RunState(msgspec.Struct, frozen=True):
         """Return the job of the saved state, or None if there is none."""
         state = cls.load(path)
         return None if state is None else state.job
-
-    def is_resumable(self, client: Client) -> bool:
-        """Return False if the job was cancelled or deleted."""
-        try:
-            return client.job(self.job).is_open
-        except ApiError as exc:
-            if exc.code != RefusalCode.NOT_FOUND:
-                raise
-            return False
 
     def restore_feeds(self) -> list[tuple[Path, Path]]:
         """Remove the items that were appended to feeds, because the spider will yield them again.
