@@ -15,8 +15,9 @@ from swarm.content.manifest import UNREADABLE_NUMBERS
 from swarm.crawler.extract import analyses
 from swarm.crawler.extract.fields import ALL, AUTO, JSONLD, MARKDOWN, read_field, selector_of, source_of
 from swarm.crawler.extract.hints import list_row_traps, near_selectors, needs_javascript
-from swarm.crawler.extract.load_more import MIN_ROWS, find_buttons, format_advice
+from swarm.crawler.extract.load_more import MIN_ROWS, format_advice
 from swarm.crawler.extract.page_data import is_pdf
+from swarm.crawler.extract.page_hints import list_hints
 from swarm.crawler.extract.pagination import read_bare_path
 from swarm.crawler.extract.parse import check_selectors, is_found
 from swarm.crawler.extract.pdf import wants_pdf
@@ -99,7 +100,7 @@ async def suggest_click(capture: Capture, parser: Parser, spec: Mapping[str, Any
     if len(records) < MIN_ROWS or spec.get("click"):
         return
     with contextlib.suppress(TaskFailed):  # the suggestion is optional
-        if selector := (await parser.run(find_buttons, [capture]))[0]:
+        if selector := (await parser.run(list_hints, [capture]))[0].button:
             options = format_advice(selector, renders="render" in spec)
             click.echo(f"{capture.url}: a button may load more rows; add {options}", err=True)
 

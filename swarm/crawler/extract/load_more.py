@@ -14,8 +14,6 @@ if TYPE_CHECKING:
     from selectolax.lexbor import LexborNode
 
     from swarm.crawler.extract.html_tree import HtmlPage
-    from swarm.crawler.extract.page_data import PageData
-    from swarm.crawler.extract.xml_tree import XmlPage
 
 __all__: list[str] = []
 
@@ -38,13 +36,6 @@ _ELLIPSIS: Final = re.compile(r"[.…·\s]*")
 _HTMX: Final = ":is([hx-get], [data-hx-get])"
 _SCROLL_TRIGGER: Final = re.compile(r"\b(revealed|intersect)\b")
 _NAME: Final = re.compile(r"[a-zA-Z_][\w-]*")
-
-
-def find_buttons(pages: Sequence[tuple[HtmlPage | XmlPage, PageData]]) -> list[str | None]:
-    """Return the result of ``find_button`` for each page."""
-    from swarm.crawler.extract.html_tree import HtmlPage  # slow, and the summary of a job may not need it
-
-    return [find_button(page) if isinstance(page, HtmlPage) else None for page, _ in pages]
 
 
 def find_button(page: HtmlPage, *, must_be_sure: bool = False) -> str | None:

@@ -3,30 +3,24 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import NamedTuple
 
+from msgspec.structs import asdict, replace
+
+from swarm.crawler.extract.hints import ScriptSigns
 from swarm.crawler.extract.printed_totals import PrintedRange, find_page_ranges, find_pager_count
 
 __all__: list[str] = []
 
 
-class Continuation(NamedTuple):
-    """The signs that a list has more rows, on a page without links to them."""
+class PageHints(ScriptSigns, frozen=True, kw_only=True):
+    """The signs of a page's scripts, and of further rows. The last three are set only if no link leads to those."""
 
+    #: The selector of a button that may load more rows.
+    button: str | None = None
     loads_on_scroll: bool = False
     ranges: Sequence[PrintedRange] = ()
     #: The number beside a pager.
     pager_count: int | None = None
-
-
-class PageHints(NamedTuple):
-    """The signs of ``ScriptSigns`` that a report uses, and the selector of a button that may load more rows."""
-
-    is_shell: bool = False
-    is_unfinished: bool = False
-    button: str | None = None
-    is_blank: bool = False
-    continuation: Continuation = Continuation()
 
 
 def list_hints(pages: Sequence[tuple[object, object]]) -> list[PageHints]:
@@ -35,15 +29,11 @@ def list_hints(pages: Sequence[tuple[object, object]]) -> list[PageHints]:
     from swarm.crawler.extract.load_more import find_button, links_to_pages, loads_on_scroll
     from swarm.crawler.extract.script_signs import find_signs
 
-    hints = []
-    for page, _ in pages:
-        if isinstance(page, HtmlPage):
-            signs = find_signs(page)
-            hint = PageHints(signs.is_shell, signs.is_unfinished, find_button(page), signs.is_blank)
-            if not links_to_pages(page):
-                continuation = Continuation(loads_on_scroll(page), find_page_ranges(page), find_pager_count(page))
-                hint = hint._replace(continuation=continuation)
-            hints.append(hint)
-        else:
-            hints.append(PageHints())
-    return hints
+    def read_hints(page: HtmlPage) -> PageHints:
+        hints = PageHints(**asdict(find_signs(page)), button=find_button(page))
+        if links_to_pages(page):
+            return hints
+        ranges = find_page_ranges(page)
+        return replace(hints, loads_on_scroll=loads_on_scroll(page), ranges=ranges, pager_count=find_pager_count(page))
+
+    return [read_hints(page) if isinstance(page, HtmlPage) else PageHints() for page, _ in pages]

@@ -14,7 +14,7 @@ import msgspec
 
 from swarm.crawler.extract.fields import wants_markdown
 from swarm.crawler.extract.load_more import MIN_ROWS
-from swarm.crawler.extract.page_hints import Continuation, PageHints, list_hints
+from swarm.crawler.extract.page_hints import PageHints, list_hints
 from swarm.crawler.extract.printed_totals import find_ranges
 from swarm.crawler.extract.render_policy import NO_ROWS, has_placeholder, list_row_doubts
 from swarm.crawler.links.patterns import FEW_PAGES, is_unrelated, url_pattern
@@ -45,7 +45,7 @@ def read_hints(bodies: Mapping[Cid, bytes], *, timeout_s: float = INSPECTION_TIM
         pages = [PageSource("", bodies[cid], None, "text/html") for cid in scripted]
         results = analyze_each(name_analysis(list_hints), pages, timeout_s=timeout_s)
         for cid, result in zip(scripted, results, strict=False):
-            with contextlib.suppress(msgspec.DecodeError):  # the result is empty, or the time limit cut it short
+            with contextlib.suppress(msgspec.DecodeError):  # the result is empty
                 (hints[cid],) = msgspec.json.decode(result, type=list[PageHints])
     return hints
 
@@ -122,9 +122,9 @@ class PageSamples:
             page = hints.get(sample.body, PageHints())
             if page.button and not spec.get("click"):
                 yield catalog.LOAD_MORE.create(url=sample.url, mode=mode, selector=page.button)
-            if page.continuation.loads_on_scroll and not spec.get("scroll"):
+            if page.loads_on_scroll and not spec.get("scroll"):
                 yield catalog.SCROLL_FOR_MORE.create(url=sample.url, mode=mode)
-            total = _read_total(page.continuation, self._sizes.get(sample.body))
+            total = _read_total(page, self._sizes.get(sample.body))
             if self._rows < total and not spec.get("ignore_total"):
                 yield catalog.PRINTED_TOTAL.create(self._rows, url=sample.url, total=f"{total:,}")
 
@@ -149,12 +149,12 @@ class PageSamples:
         return None
 
 
-def _read_total(continuation: Continuation, size: int | None) -> int:
+def _read_total(page: PageHints, size: int | None) -> int:
     """Return the total that a page with ``size`` rows prints, or 0."""
-    totals = [printed.total for printed in continuation.ranges if size in (printed.size, printed.last)]
+    totals = [printed.total for printed in page.ranges if size in (printed.size, printed.last)]
     if size is None or totals:
         return max(totals, default=0)
-    return continuation.pager_count or 0
+    return page.pager_count or 0
 
 
 def _is_data_page(url: str, page: PageHints, siblings: SiblingIndex) -> bool:

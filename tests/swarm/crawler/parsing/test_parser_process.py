@@ -14,7 +14,7 @@ import trio.testing
 from swarm.crawler.executors.scrape import Scrape
 from swarm.crawler.extract import analyses
 from swarm.crawler.extract.hints import ScriptSigns
-from swarm.crawler.extract.load_more import find_buttons
+from swarm.crawler.extract.page_hints import list_hints
 from swarm.crawler.parsing.parser import GROW_AFTER_S, Parsed, Parser, open_parser
 from swarm.crawler.parsing.parser_client import SLOW_PAGE_S
 from swarm.protocol.poll import Grant
@@ -267,5 +267,6 @@ async def test_analysis_returns_the_type_that_its_function_declares() -> None:
     async with open_parser(max_processes=1) as parser:
         assert ("table", 5) in await parser.run(analyses.suggest_types, [table])
         assert isinstance((await parser.run(analyses.read_signs, [table]))[0], ScriptSigns)
-        assert await parser.run(find_buttons, [table, page(b"<p>Tea</p>")]) == ["button", None]
+        hints = await parser.run(list_hints, [table, page(b"<p>Tea</p>")])
+        assert [one.button for one in hints] == ["button", None]
         assert ["table", 5] in await parser.analyze("auto.suggest.suggest_types", [table])  # the released form

@@ -153,7 +153,7 @@ def test_other_numbers_are_not_a_total_that_was_missed(html):
 
 def test_page_without_scripts_is_inspected_if_it_prints_a_total():
     (hints,) = read_hints({"page": b"<p>1 to 10 of 113"}, timeout_s=TEST_TIMEOUT_S).values()
-    assert list(hints.continuation.ranges) == [(1, 10, 113)]
+    assert list(hints.ranges) == [(1, 10, 113)]
 
 
 def test_rows_that_load_when_revealed_are_advised():
