@@ -6,6 +6,7 @@ The order of the ``SPEC`` options is part of resume keys: add new ones after the
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import partial
 from typing import Any, Final
 
 from swarm.jobs.option_types import ALL, CRAWL, Affects, Kind, Option, Part
@@ -32,6 +33,9 @@ def _parse_browser_selector(text: str) -> str:
         raise ValueError("must be a CSS selector for elements, without ::text or ::attr()")
     return text
 
+
+_step_option = partial(Option, part=Part.SPEC, commands=CRAWL, affects=Affects.STEPS)
+_render_option = partial(Option, part=Part.SPEC, commands=ALL, affects=Affects.RENDERING)
 
 EXTRACTION: Final = (
     Option(
@@ -122,156 +126,122 @@ EXTRACTION: Final = (
     ),
 )
 STEPS: Final = (
-    Option(
+    _step_option(
         "next",
         Kind.TEXT,
-        Part.SPEC,
-        "Follow only this link to the next page, such as 'li.next a', json:next_url or headers:link.",
+        help="Follow only this link to the next page, such as 'li.next a', json:next_url or headers:link.",
         metavar="SELECTOR",
-        commands=CRAWL,
         parse=_parse_link_selector,
         example="li.next a",
         requires="extract",
         worker_label="steps",
-        affects=Affects.STEPS,
     ),
-    Option(
+    _step_option(
         "next-param",
         Kind.PAIRS,
-        Part.SPEC,
-        "Request the next page by setting a parameter of the URL or of --body. page=+1 counts until a page is empty or "
-        "repeats. cursor=json:next_cursor or headers:X-Cursor copies a value from each response until there is none.",
+        help="Request the next page by setting a parameter of the URL or of --body. page=+1 counts until a page is "
+        "empty or repeats. cursor=json:next_cursor or headers:X-Cursor copies a value from each response until there "
+        "is none.",
         metavar="NAME=+N|SELECTOR",
-        commands=CRAWL,
         example="page=+1",
         requires="extract",
         worker_label="steps",
-        affects=Affects.STEPS,
     ),
-    Option(
+    _step_option(
         "ignore-total",
         Kind.FLAG,
-        Part.SPEC,
-        "Do not compare the number of rows with the total that the site declares, if that is only an estimate.",
-        commands=CRAWL,
+        help="Do not compare the number of rows with the total that the site declares, if that is only an estimate.",
         requires="extract",
         worker_label="ignore-total",
         affects=Affects.OUTPUT,
     ),
-    Option(
+    _step_option(
         "detail",
         Kind.TEXT,
-        Part.SPEC,
-        "Fetch the page that each row links to, and add the --detail-extract fields to the row.",
+        help="Fetch the page that each row links to, and add the --detail-extract fields to the row.",
         metavar="SELECTOR",
-        commands=CRAWL,
         parse=_parse_link_selector,
         example="a::attr(href)",
         requires="detail_extract",
         worker_label="steps",
-        affects=Affects.STEPS,
     ),
-    Option(
+    _step_option(
         "detail-extract",
         Kind.PAIRS,
-        Part.SPEC,
-        "Extract a field from the detail page. If that page fails, the field is null and _error has the reason.",
+        help="Extract a field from the detail page. If that page fails, the field is null and _error has the reason.",
         metavar="NAME=SELECTOR",
-        commands=CRAWL,
         example="sku=.sku::text",
         requires="detail",
-        affects=Affects.STEPS,
     ),
-    Option(
+    _step_option(
         "download",
         Kind.LIST,
-        Part.SPEC,
-        "Save the files that this field links to in files/, next to the output, and add their paths as FIELD_path.",
+        help="Save the files that this field links to in files/, next to the output, and add their paths as "
+        "FIELD_path.",
         metavar="FIELD",
-        commands=CRAWL,
         requires="extract",
         worker_label="steps",
-        affects=Affects.STEPS,
     ),
-    Option(
+    _step_option(
         "unique",
         Kind.LIST,
-        Part.SPEC,
-        "Keep only the first row with each value of this field. Repeat the option to combine fields.",
+        help="Keep only the first row with each value of this field. Repeat the option to combine fields.",
         metavar="FIELD",
-        commands=CRAWL,
         requires="extract",
         worker_label="steps",
         affects=Affects.OUTPUT,
     ),
 )
 RENDERING: Final = (
-    Option(
+    _render_option(
         "render",
         Kind.TEXT,
-        Part.SPEC,
-        "Run the page's JavaScript in Chromium: never, only where it changes the result (auto), or always.",
-        commands=ALL,
+        help="Run the page's JavaScript in Chromium: never, only where it changes the result (auto), or always.",
         default="never",
         choices=("never", "auto", "always"),
         parse=lambda mode: None if mode == "never" else mode,
         example="always",
         worker_label="render",
-        affects=Affects.RENDERING,
     ),
-    Option(
+    _render_option(
         "wait-for",
         Kind.TEXT,
-        Part.SPEC,
-        "Also wait until this CSS selector matches. The page fails if it never does.",
+        help="Also wait until this CSS selector matches. The page fails if it never does.",
         metavar="SELECTOR",
-        commands=ALL,
         parse=_parse_browser_selector,
         example=".results li",
         requires="render",
-        affects=Affects.RENDERING,
     ),
-    Option(
+    _render_option(
         "scroll",
         Kind.INTEGER,
-        Part.SPEC,
-        "Scroll to the end of the page until nothing more loads, at most N times.",
+        help="Scroll to the end of the page until nothing more loads, at most N times.",
         metavar="N",
-        commands=ALL,
         bounds=(1, 1_000),
         requires="render",
-        affects=Affects.RENDERING,
     ),
-    Option(
+    _render_option(
         "click",
         Kind.TEXT,
-        Part.SPEC,
-        "Click this 'load more' or Next button until it is gone or disabled, or nothing more loads.",
+        help="Click this 'load more' or Next button until it is gone or disabled, or nothing more loads.",
         metavar="SELECTOR",
-        commands=ALL,
         parse=_parse_browser_selector,
         example="button.more",
         requires="render",
-        affects=Affects.RENDERING,
     ),
-    Option(
+    _render_option(
         "max-clicks",
         Kind.INTEGER,
-        Part.SPEC,
-        "Click at most N times per page.",
+        help="Click at most N times per page.",
         metavar="N",
-        commands=ALL,
         default=20,
         bounds=(1, 1_000),
         requires="click",
-        affects=Affects.RENDERING,
     ),
-    Option(
+    _render_option(
         "screenshot",
         Kind.FLAG,
-        Part.SPEC,
-        "Save a PNG of each page in files/, next to the output, and add its path as _screenshot.",
-        commands=ALL,
+        help="Save a PNG of each page in files/, next to the output, and add its path as _screenshot.",
         requires="render",
         affects=Affects.OUTPUT,
     ),

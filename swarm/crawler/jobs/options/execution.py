@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -35,6 +36,8 @@ def _parse_duration(text: str, *, limit_s: float, unit: str) -> float:
         raise ValueError("must be greater than 0")
     return value_s
 
+
+_task_option = partial(Option, part=Part.JOB, commands=SUBMIT)
 
 JOB: Final = (
     common_options.NAME,
@@ -88,71 +91,58 @@ JOB: Final = (
     ),
 )
 TASKS: Final = (
-    Option(
+    _task_option(
         "kind",
         Kind.TEXT,
-        Part.JOB,
-        "Task kind: fetch, scrape, noop or a plugin's.  [default: scrape with --extract, otherwise fetch]",
+        help="Task kind: fetch, scrape, noop or a plugin's.  [default: scrape with --extract, otherwise fetch]",
         metavar="KIND",
-        commands=SUBMIT,
         limit="NewTask.kind",
         example="scrape",
     ),
-    Option(
+    _task_option(
         "spec",
         Kind.OBJECT,
-        Part.JOB,
-        "Parameters for the task kind, as a JSON object.",
+        help="Parameters for the task kind, as a JSON object.",
         metavar="JSON",
-        commands=SUBMIT,
         example='{"sleep_s": 1}',
     ),
-    Option(
+    _task_option(
         "timeout",
         Kind.TEXT,
-        Part.JOB,
-        "Time limit for each attempt of a task, such as 30s or 10m. At most 1h.  [default: 5m, or 15m with --render]",
+        help="Time limit for each attempt of a task, such as 30s or 10m. At most 1h.  "
+        "[default: 5m, or 15m with --render]",
         metavar="TIME",
-        commands=SUBMIT,
         parse=_parse_timeout,
         example="30s",
     ),
-    Option(
+    _task_option(
         "attempts",
         Kind.INTEGER,
-        Part.JOB,
-        "Maximum number of attempts for each task, from 1 to 20.  [default: 3]",
+        help="Maximum number of attempts for each task, from 1 to 20.  [default: 3]",
         metavar="N",
-        commands=SUBMIT,
         limit="NewTask.max_attempts",
     ),
-    Option(
+    _task_option(
         "priority",
         Kind.INTEGER,
-        Part.JOB,
-        "Task priority, from 0 to 9. Higher values run first.",
+        help="Task priority, from 0 to 9. Higher values run first.",
         metavar="N",
-        commands=SUBMIT,
         default=5,
         limit="NewTask.priority",
     ),
-    Option(
+    _task_option(
         "tier",
         Kind.TEXT,
-        Part.JOB,
-        "Capacity tier: interactive or bulk.",
-        commands=SUBMIT,
+        help="Capacity tier: interactive or bulk.",
         default="bulk",
         limit="NewTask.tier",
         example="interactive",
     ),
-    Option(
+    _task_option(
         "meta",
         Kind.PAIRS,
-        Part.JOB,
-        "Attach metadata that is returned with each result.",
+        help="Attach metadata that is returned with each result.",
         metavar="KEY=VALUE",
-        commands=SUBMIT,
         example="batch=2026-11",
     ),
 )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from typing import Final
 
 from swarm.jobs.option_types import ALL, CRAWL, Kind, Option, Part
@@ -14,38 +15,34 @@ def _list_formats() -> Sequence[str]:
     return FORMAT_NAMES
 
 
+_input_option = partial(Option, part=Part.COMMAND, commands=("submit", "try"))
+_link_option = partial(Option, part=Part.RULES, commands=CRAWL)
+_request_option = partial(Option, part=Part.REQUEST, commands=ALL)
+
 INPUT: Final = (
-    Option(
+    _input_option(
         "url-column",
         Kind.TEXT,
-        Part.COMMAND,
-        "Name or number of the column, or JSON key, that holds the URLs.  [default: auto-detect]",
+        help="Name or number of the column, or JSON key, that holds the URLs.  [default: auto-detect]",
         metavar="NAME",
-        commands=("submit", "try"),
     ),
-    Option(
+    _input_option(
         "columns",
         Kind.TEXT,
-        Part.COMMAND,
-        "Input columns to copy to the results, or 'none'.  [default: all]",
+        help="Input columns to copy to the results, or 'none'.  [default: all]",
         metavar="NAME,...",
-        commands=("submit", "try"),
     ),
-    Option(
+    _input_option(
         "sheet",
         Kind.TEXT,
-        Part.COMMAND,
-        "The sheet of an .xlsx file to read.  [default: the first]",
+        help="The sheet of an .xlsx file to read.  [default: the first]",
         metavar="NAME",
-        commands=("submit", "try"),
     ),
-    Option(
+    _input_option(
         "encoding",
         Kind.TEXT,
-        Part.COMMAND,
-        "Encoding of the input files, such as windows-1252.  [default: auto-detect]",
+        help="Encoding of the input files, such as windows-1252.  [default: auto-detect]",
         metavar="NAME",
-        commands=("submit", "try"),
     ),
 )
 OUTPUT: Final = (
@@ -72,166 +69,133 @@ OUTPUT: Final = (
     Option("no-ids", Kind.FLAG, Part.COMMAND, "Omit the _task and _cid columns. Not supported for databases."),
 )
 LINK_FOLLOWING: Final = (
-    Option(
+    _link_option(
         "scope",
         Kind.TEXT,
-        Part.RULES,
-        "Which links to follow: none (page), those under URL's path (prefix), on its host (host), or also on its "
+        help="Which links to follow: none (page), those under URL's path (prefix), on its host (host), or also on its "
         "subdomains (domain).",
-        commands=CRAWL,
         default="host",
         choices=("page", "prefix", "host", "domain"),
     ),
-    Option(
+    _link_option(
         "include",
         Kind.LIST,
-        Part.RULES,
-        "Follow only links whose path or URL matches, such as '/docs/*'.",
+        help="Follow only links whose path or URL matches, such as '/docs/*'.",
         metavar="GLOB",
-        commands=CRAWL,
         limit="CrawlRules.include",
     ),
-    Option(
+    _link_option(
         "exclude",
         Kind.LIST,
-        Part.RULES,
-        "Skip links whose path or URL matches.",
+        help="Skip links whose path or URL matches.",
         metavar="GLOB",
-        commands=CRAWL,
         limit="CrawlRules.exclude",
     ),
-    Option(
+    _link_option(
         "depth",
         Kind.INTEGER,
-        Part.RULES,
-        "Follow links at most N levels deep.",
+        help="Follow links at most N levels deep.",
         metavar="N",
-        commands=CRAWL,
         limit="CrawlRules.depth",
     ),
-    Option(
+    _link_option(
         "max-pages",
         Kind.INTEGER,
-        Part.RULES,
-        "Fetch at most N pages.",
+        help="Fetch at most N pages.",
         metavar="N",
-        commands=CRAWL,
         default=100_000,
         limit="CrawlRules.max_pages",
     ),
-    Option(
+    _link_option(
         "follow-nofollow",
         Kind.FLAG,
-        Part.RULES,
-        "Also follow links marked nofollow. robots.txt still applies.",
-        commands=CRAWL,
+        help="Also follow links marked nofollow. robots.txt still applies.",
         worker_label="crawl-options",
     ),
-    Option(
+    _link_option(
         "disable-guard",
         Kind.LIST,
-        Part.RULES,
-        "Turn off a guard: follow endless-looking patterns (traps), fetch images and downloads (file-types), fetch "
-        "URLs with session and tracking parameters (parameters), keep identical pages (duplicates), or follow delete "
-        "and logout links with your credentials (actions, logout).",
+        help="Turn off a guard: follow endless-looking patterns (traps), fetch images and downloads (file-types), "
+        "fetch URLs with session and tracking parameters (parameters), keep identical pages (duplicates), or follow "
+        "delete and logout links with your credentials (actions, logout).",
         dest="disabled_guards",
-        commands=CRAWL,
         choices=("traps", "file-types", "parameters", "duplicates", "actions", "logout"),
         limit="CrawlRules.disabled_guards",
         worker_label="crawl-options",
     ),
 )
 REQUESTS: Final = (
-    Option(
+    _request_option(
         "header",
         Kind.LIST,
-        Part.REQUEST,
-        "Add a request header. It is sent only to the sites of the given URLs. @FILE reads one header per line.",
+        help="Add a request header. It is sent only to the sites of the given URLs. @FILE reads one header per line.",
         metavar="'NAME: VALUE'",
         short="-H",
         dest="headers",
-        commands=ALL,
         separator=":",
         is_secret=True,
     ),
-    Option(
+    _request_option(
         "cookie",
         Kind.LIST,
-        Part.REQUEST,
-        "Send a cookie to the site of the given URLs. Separate several with semicolons. @FILE reads a Cookie header "
-        "or a cookie jar from curl -c.",
+        help="Send a cookie to the site of the given URLs. Separate several with semicolons. @FILE reads a Cookie "
+        "header or a cookie jar from curl -c.",
         metavar="NAME=VALUE",
         dest="cookies",
-        commands=ALL,
         separator="=",
         is_secret=True,
     ),
-    Option(
+    _request_option(
         "login",
         Kind.TEXT,
-        Part.REQUEST,
-        "Log in with the form on this page, and again when the session expires. Workers never see the password.",
+        help="Log in with the form on this page, and again when the session expires. Workers never see the password.",
         metavar="URL",
-        commands=ALL,
     ),
-    Option(
+    _request_option(
         "login-field",
         Kind.LIST,
-        Part.REQUEST,
-        "Fill in a field of the login form. NAME=@FILE reads the value, and @FILE one NAME=VALUE per line.",
+        help="Fill in a field of the login form. NAME=@FILE reads the value, and @FILE one NAME=VALUE per line.",
         metavar="NAME=VALUE",
         dest="login_fields",
-        commands=ALL,
         separator="=",
         is_secret=True,
     ),
-    Option(
+    _request_option(
         "login-check",
         Kind.TEXT,
-        Part.REQUEST,
-        "Accept the login only if this selector matches on the first page, or on the page that follows the form.",
+        help="Accept the login only if this selector matches on the first page, or on the page that follows the form.",
         metavar="SELECTOR",
-        commands=ALL,
         example="a.logout",
     ),
-    Option(
+    _request_option(
         "no-cookie-jar",
         Kind.FLAG,
-        Part.REQUEST,
-        "Do not send cookies that one page sets with requests for other pages.",
-        commands=ALL,
+        help="Do not send cookies that one page sets with requests for other pages.",
     ),
-    Option(
+    _request_option(
         "method",
         Kind.TEXT,
-        Part.REQUEST,
-        "HTTP method.  [default: POST with --body, otherwise GET]",
+        help="HTTP method.  [default: POST with --body, otherwise GET]",
         commands=("submit", "try"),
         choices=("GET", "POST"),
     ),
-    Option(
+    _request_option(
         "body",
         Kind.TEXT,
-        Part.REQUEST,
-        "Request body: JSON, or form data such as 'q=tea&page=1'. In a crawl, it requires --next-param.",
+        help="Request body: JSON, or form data such as 'q=tea&page=1'. In a crawl, it requires --next-param.",
         metavar="TEXT|@FILE",
-        commands=ALL,
     ),
-    Option(
+    _request_option(
         "body-raw",
         Kind.TEXT,
-        Part.REQUEST,
-        "Like --body, but a leading @ is sent as text and does not name a file.",
+        help="Like --body, but a leading @ is sent as text and does not name a file.",
         metavar="TEXT",
-        commands=ALL,
         is_literal=True,
     ),
-    Option(
+    _request_option(
         "proxy",
         Kind.TEXT,
-        Part.REQUEST,
-        "Send requests through a proxy: http://USER:PASSWORD@HOST:PORT or socks5://…",
+        help="Send requests through a proxy: http://USER:PASSWORD@HOST:PORT or socks5://…",
         metavar="URL",
-        commands=ALL,
     ),
 )
