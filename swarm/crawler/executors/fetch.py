@@ -13,7 +13,7 @@ from typing import Annotated, Any
 from msgspec import Meta
 
 from swarm.content.manifest import UrlOutcome
-from swarm.crawler.executors.each_url import PageSpec, check_status, each_url, outcome_of, store_page
+from swarm.crawler.executors.each_url import PageSpec, check_status, each_url, store_page
 from swarm.crawler.executors.login import check_login
 from swarm.crawler.executors.render import read_page
 from swarm.crawler.parsing.parser import Parsed
@@ -53,8 +53,6 @@ class Fetch:
             check_status(capture, ok_status)
             if task.request is not None and task.request.login is not None:
                 check_login(capture, task.request)
-            if spec.render is None:
-                return outcome_of(capture, body=await tools.store(capture.body))
             page, _ = await read_page(capture, spec, tools.renderer, _extract_nothing)
             return await store_page(page, tools, {})
 

@@ -129,42 +129,32 @@ async def read_page(
         raise TaskDeclined("this worker does not render pages; its owner can start it with --render on")
     if not wants_rows:  # the awaited element belongs to the pages with rows
         spec = msgspec.structs.replace(spec, wait_for=None)
-    read = partial(_read, response, spec, renderer, parse, fields=fields, wants_rows=wants_rows, each=each)
+    render = partial(_render, response, spec.build_render_options(each), renderer)
+
+    async def read() -> tuple[Capture, Parsed]:
+        warnings: tuple[str, ...] = ()
+        page: Capture
+        if spec.renders_all:
+            page = await render()
+            parsed = await parse(page)
+        else:
+            page, parsed, warnings = await renderer.policy.read(
+                renderer.job, response, parse, render, parser=renderer.parser, fields=fields, wants_rows=wants_rows
+            )
+        if not isinstance(page, RenderedCapture):
+            return page, parsed
+        # A page with data is accepted, because logging in again for every optional request could lock the account.
+        if renderer.request.login and page.page.is_unauthorized and not parsed.found:
+            raise TaskFailed(LOGIN_REQUIRED, "the site responded to the page's scripts with HTTP 401", retryable=False)
+        warnings += page.page.warnings + await _weigh_problems(page, parsed if fields else None, renderer.parser)
+        return attrs.evolve(page, page=attrs.evolve(page.page, warnings=warnings)), parsed
+
     page, parsed = await renderer.in_session(read)
     failure = get_request_failure(page)
     if failure is not None and fields and not may_be_empty and _is_empty(parsed):
         # The request's own reason would be held against the page's site, although it may concern another.
         raise TaskFailed(RENDER_INCOMPLETE, failure.detail, retryable=False)
     return page, parsed
-
-
-async def _read(
-    response: Capture,
-    spec: RenderSpec,
-    renderer: Renderer,
-    parse: Parse,
-    *,
-    fields: Collection[str],
-    wants_rows: bool,
-    each: str | None,
-) -> tuple[Capture, Parsed]:
-    render = partial(_render, response, spec.build_render_options(each), renderer)
-    warnings: tuple[str, ...] = ()
-    page: Capture
-    if spec.renders_all:
-        page = await render()
-        parsed = await parse(page)
-    else:
-        page, parsed, warnings = await renderer.policy.read(
-            renderer.job, response, parse, render, parser=renderer.parser, fields=fields, wants_rows=wants_rows
-        )
-    if not isinstance(page, RenderedCapture):
-        return page, parsed
-    # A page with data is accepted, because logging in again for every optional request could lock the account.
-    if renderer.request.login and page.page.is_unauthorized and not parsed.found:
-        raise TaskFailed(LOGIN_REQUIRED, "the site responded to the page's scripts with HTTP 401", retryable=False)
-    warnings += page.page.warnings + await _weigh_problems(page, parsed if fields else None, renderer.parser)
-    return attrs.evolve(page, page=attrs.evolve(page.page, warnings=warnings)), parsed
 
 
 async def _weigh_problems(page: RenderedCapture, parsed: Parsed | None, parser: Parser) -> tuple[str, ...]:

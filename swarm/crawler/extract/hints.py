@@ -21,12 +21,13 @@ MIN_TEXT_CHARS: Final = 250
 #: Low enough to match "h1" with "h2", "price" with "prices" and "product-title" with "producttitle".
 MIN_SIMILARITY: Final = 0.5
 
-#: Elements whose content is not visible text.
-_HIDDEN: Final = frozenset({"script", "style", "noscript", "template", "svg", "head"})
-_TAG_START: Final = re.compile(r"(/?)([a-zA-Z][\w:-]*)")
+#: Elements whose content is not visible text, up to the name in their end tag.
+_HIDDEN: Final = re.compile(
+    r"<(script|style|noscript|template|svg|head)(?![\w:-]).*?(?:</\1(?![\w:-])|\Z)", re.IGNORECASE | re.DOTALL
+)
 _TAG: Final = re.compile(r"<([a-zA-Z][\w:-]*)")
-#: A script that is not executed, such as JSON-LD.
-_DATA_SCRIPT: Final = re.compile(r"[^>]*\btype\s*=[\s\"']*[\w/+.-]*json", re.IGNORECASE)
+#: A script that is executed, unlike JSON-LD, for example.
+_SCRIPT: Final = re.compile(r"<script(?![\w:-])(?![^<>]*\btype\s*=[\s\"']*[\w/+.-]*json)", re.IGNORECASE)
 _NAMES: Final = re.compile(r"\b(?:class|id)\s*=\s*(?:\"([^\"]*)\"|'([^']*)'|([^\s\"'>]+))", re.IGNORECASE)
 #: A trailing ``::text`` or ``::attr(name)``.
 _PSEUDO_ELEMENT: Final = re.compile(r"\s*::[\w-]+(?:\([^)]*\))?\s*$")
@@ -91,18 +92,9 @@ def is_placeholder(text: str) -> bool:
 
 def needs_javascript(page: str) -> bool:
     """Return whether a page has scripts but almost no text of its own."""
-    hidden, has_scripts, characters = "", False, 0
-    for piece in page.split("<"):
-        tag = _TAG_START.match(piece)
-        closes, name = (bool(tag[1]), tag[2].lower()) if tag else (False, "")
-        has_scripts = has_scripts or (name == "script" and not closes and not _DATA_SCRIPT.match(piece))
-        if hidden:
-            hidden = "" if closes and name == hidden else hidden
-        elif name in _HIDDEN and not closes:
-            hidden = name
-        if not hidden:
-            characters += len(" ".join(piece.partition(">")[2].split()))
-    return has_scripts and characters < MIN_TEXT_CHARS
+    texts = (piece.partition(">")[2] for piece in _HIDDEN.sub("<", page).split("<"))
+    characters = sum(len(" ".join(text.split())) for text in texts)
+    return _SCRIPT.search(page) is not None and characters < MIN_TEXT_CHARS
 
 
 def near_selectors(selector: str, page: str) -> list[str]:

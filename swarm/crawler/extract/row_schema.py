@@ -9,6 +9,7 @@ from __future__ import annotations
 import functools
 import re
 from collections.abc import Mapping
+from itertools import islice
 from typing import Any, Final
 
 import orjson
@@ -55,11 +56,9 @@ class RowSchema:
         instance.pop(GUESSED, None)
         instance.pop(UNREADABLE_NUMBERS, None)
         errors = []
-        for error in self._validator.iter_errors(instance):
+        for error in islice(self._validator.iter_errors(instance), MAX_REPORTED_ERRORS):
             path = ".".join(map(str, error.instance_path))
             errors.append(f"{path}: {error.message}" if path else error.message)
-            if len(errors) == MAX_REPORTED_ERRORS:
-                break
         return (
             row | {"_reason": SCHEMA_VIOLATION, "_detail": "; ".join(errors)[:MAX_DETAIL_CHARACTERS]} if errors else row
         )

@@ -54,15 +54,7 @@ def _find_table(file: TextIO, url_column: str | None) -> Table | None:
         return None
     if count == 1 and url_column is None:
         _reject_envelope(row)
-    return Table(
-        names=tuple(samples),
-        url=find_url_column(samples, url_column),
-        delimiter="",
-        unnamed=frozenset(),
-        first_line=1,
-        spaced=False,
-        has_comments=False,
-    )
+    return Table(names=tuple(samples), url=find_url_column(samples, url_column))
 
 
 def _reject_envelope(row: dict[str, Any]) -> None:

@@ -164,15 +164,12 @@ def _choose_encoding(file: BinaryIO, encoding: str | None) -> tuple[str, bool]:
     """Return the codec for a file, and whether it is a guess."""
     head = file.read(HEAD_BYTES)
     _check_magic(head)
-    guessed = False
-    if encoding is not None:
-        codec = webencodings.lookup(encoding)
-        if codec is None:
-            raise ConfigurationError(f"unknown encoding {encoding}", hint="examples: utf-8, windows-1252, utf-16le")
-        name = "utf-8-sig" if codec.name == "utf-8" else codec.codec_info.name
-    else:
-        name, guessed = _detect_encoding(file, head)
-    return name, guessed
+    if encoding is None:
+        return _detect_encoding(file, head)
+    codec = webencodings.lookup(encoding)
+    if codec is None:
+        raise ConfigurationError(f"unknown encoding {encoding}", hint="examples: utf-8, windows-1252, utf-16le")
+    return "utf-8-sig" if codec.name == "utf-8" else codec.codec_info.name, False
 
 
 def _check_magic(head: bytes) -> None:

@@ -49,7 +49,7 @@ SEPARATOR_LINE: Final = re.compile(r'"?sep=(.)"?[;,\s]*', re.IGNORECASE)
 
 @attrs.frozen(kw_only=True)
 class Table:
-    """The layout of a table.
+    """The layout of a table. One that is read from JSON has only ``names`` and ``url``.
 
     Args:
         delimiter: The cell delimiter.
@@ -61,13 +61,13 @@ class Table:
         has_comments: True if rows that start with # are comments. False if all rows do (#1, #2).
     """
 
-    delimiter: str
+    delimiter: str = ""
     names: tuple[str, ...]
-    unnamed: frozenset[str]
+    unnamed: frozenset[str] = frozenset()
     url: int
-    first_line: int
-    spaced: bool
-    has_comments: bool
+    first_line: int = 1
+    spaced: bool = False
+    has_comments: bool = False
 
     @property
     def delimiter_name(self) -> str:

@@ -238,12 +238,10 @@ def format_arguments(values: Mapping[str, Any]) -> Iterator[str]:
     for name, value in values.items():
         option = OPTIONS[name]
         flag = option.short or option.flag
-        if option.kind is Kind.SWITCH and value:
+        if option.kind in (Kind.FLAG, Kind.SWITCH) and value:
             yield flag
         elif option.kind is not Kind.FLAG:
             yield from (word for text in format_value(option, value) for word in (flag, text))
-        elif value:
-            yield flag
 
 
 def format_value(option: Option, value: Any) -> Iterable[str]:

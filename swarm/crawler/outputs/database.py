@@ -40,10 +40,8 @@ def open_table(target: Target, run: str) -> Iterator[Table]:
         from swarm.crawler.outputs.postgres import Postgres
 
         database = Postgres(target)
-    try:
+    with contextlib.closing(database):
         yield Table(database, run)
-    finally:
-        database.close()
 
 
 class Table:

@@ -187,8 +187,7 @@ class _File:
             self._spool.flush()
 
     def finish(self, *, may_shrink: bool = True) -> int:
-        with self._discard_on_error():
-            self._spool.flush()
+        self.flush()
         written = self._replace(_Rows(self._spool), may_shrink=may_shrink)
         self._spool.delete()
         return written

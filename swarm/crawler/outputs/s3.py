@@ -39,7 +39,6 @@ class Bucket:
         self.may_replace = True
         self._name = target.name
         self._bucket, _, self._key = target.location.removeprefix("s3://").partition("/")
-        self._error_types = (BotoCoreError, ClientError, boto3.exceptions.Boto3Error)
         with self._translate_errors():
             session = boto3.session.Session()
             if session.get_credentials() is None:
@@ -142,5 +141,5 @@ class Bucket:
     def _translate_errors(self) -> Iterator[None]:
         try:
             yield
-        except self._error_types as exc:
+        except (BotoCoreError, ClientError, boto3.exceptions.Boto3Error) as exc:
             raise SwarmError(f"cannot write {self._name}: {exc}") from exc

@@ -143,11 +143,9 @@ class Parser:
             "selectors": selectors,
             "base_url": page.final_url,
             "each": each,
+            "links": links,
+            "schema": schema,
         }
-        if links is not None:
-            request["links"] = links
-        if schema is not None:
-            request["schema"] = schema
         response, body = await self._call(orjson.dumps(request), page.body, page.final_url)
         records_bytes = len(body) - response.get("links_bytes", 0)
         return Parsed(
