@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 from email.message import Message
+from functools import partial
 from typing import Any, Final
 from urllib.parse import parse_qsl, quote, unquote, urlsplit
 
@@ -79,10 +80,7 @@ def prepare_link(step: Step | None, tools: Tools) -> Tools:
     options: dict[str, Any] = {"spelling": step.spelling}
     if step.role == "file":
         options |= {"referrer": step.source or step.origin, "open_writer": tools.open_writer}
-
-    async def fetch(url: str, *args: Any, **kwargs: Any) -> Capture:
-        return await download(url, *args, **options, **kwargs)
-
+    fetch = partial(download, **options)
     return attrs.evolve(tools, fetch=fetch, download=fetch)
 
 

@@ -26,10 +26,12 @@ from functools import partial
 from html import escape
 from typing import TYPE_CHECKING, Any, Final
 
+import msgspec
 import orjson
 
 from swarm.content.losses import LossCode, LossLog
 from swarm.crawler.extract.errors import ExtractionError
+from swarm.crawler.extract.mentions import mentions
 from swarm.crawler.extract.page_data import PageData, next_pages
 from swarm.crawler.extract.parse import is_found, open_page, open_response, records_of
 from swarm.errors import MalformedInput
@@ -39,7 +41,6 @@ from swarm.web.encodings import encoding_of
 
 if TYPE_CHECKING:
     from swarm.crawler.extract.html_tree import HtmlPage
-    from swarm.crawler.extract.xml_tree import XmlPage
 
 #: A tree can be 200 times the size of its page. A page that needs more than this fails.
 MAX_MEMORY_BYTES: Final = 2 * 1024 * 1024 * 1024
@@ -62,6 +63,7 @@ def main() -> None:
 
 
 def _parse(head: bytes, page: bytes) -> tuple[bytes, bytes]:
+    from swarm.crawler.extract.links import extract_links
     from swarm.crawler.extract.unread import count_excluded, count_losses, is_read_in_part
 
     request = orjson.loads(head)
@@ -72,7 +74,7 @@ def _parse(head: bytes, page: bytes) -> tuple[bytes, bytes]:
         charset, content_type = request.pop("charset"), request.pop("content_type") or ""
         if "values" in request:
             _, text, _ = open_response(page, charset, {"text": "body text:"}, base_url="")  # a PDF's text, too
-            return orjson.dumps({"mentions": _mentions(text, request["values"])}), b""
+            return orjson.dumps({"mentions": mentions(text, request["values"])}), b""
         tree, text, data = open_response(page, charset, content_type=content_type, **request)
         del request["base_url"]
         records = records_of(tree, data, **request) if request["selectors"] else []
@@ -96,7 +98,7 @@ def _parse(head: bytes, page: bytes) -> tuple[bytes, bytes]:
                 "is_truncated": is_truncated,
                 "losses": losses,
             }
-            links = _extract_links(tree, text, lines if found_fields else b"", link_options)
+            links = msgspec.json.encode(extract_links(tree, text, lines if found_fields else b"", **link_options))
     except ExtractionError as exc:
         return orjson.dumps({"error": str(exc), "reason": exc.reason}), b""
     except MalformedInput as exc:
@@ -108,8 +110,6 @@ def _parse(head: bytes, page: bytes) -> tuple[bytes, bytes]:
 
 
 def _analyze(bodies: bytes, function: str, pages: list[list[Any]], arguments: Mapping[str, Any]) -> bytes:
-    import msgspec
-
     stream, parsed = io.BytesIO(bodies), []
     for url, size_bytes, charset, content_type in pages:
         tree, text = open_page(stream.read(size_bytes), charset, content_type)
@@ -117,12 +117,6 @@ def _analyze(bodies: bytes, function: str, pages: list[list[Any]], arguments: Ma
     module, _, name = function.rpartition(".")
     analyze = getattr(importlib.import_module(f"swarm.crawler.extract.{module}"), name)
     return msgspec.json.encode(analyze(parsed, **arguments))
-
-
-def _mentions(text: str, values: list[str]) -> bool:
-    from swarm.crawler.extract.mentions import mentions
-
-    return mentions(text, values)
 
 
 def _validate_records(records: list[dict[str, Any]], schema: Mapping[str, Any]) -> tuple[list[dict[str, Any]], int]:
@@ -139,14 +133,6 @@ def _build_json_page(text: str, next_urls: Iterable[str]) -> HtmlPage:
     from swarm.crawler.extract.html_tree import HtmlPage
 
     return HtmlPage("".join(f'<link rel=next href="{escape(url)}">' for url in next_urls) + escape(text, quote=False))
-
-
-def _extract_links(page: HtmlPage | XmlPage, text: str, records: bytes, link_options: Mapping[str, Any]) -> bytes:
-    import msgspec
-
-    from swarm.crawler.extract.links import extract_links
-
-    return msgspec.json.encode(extract_links(page, text, records, **link_options))
 
 
 def _set_limits() -> None:
