@@ -27,6 +27,7 @@ from selectolax.lexbor import LexborHTMLParser, LexborNode
 
 from swarm.crawler.extract.document import is_streamed, join_divided_text, may_have_divided_text, place_streamed_content
 from swarm.crawler.extract.lexbor_css import adapt_css
+from swarm.crawler.extract.nodes import iter_lineage
 from swarm.crawler.extract.selectors import ALL_TEXT, ROW, TEXT, Selector, read_selector
 from swarm.crawler.extract.xpath import NOT_XML, all_of, first_of, nodes_of
 
@@ -221,10 +222,9 @@ class HtmlRow:
 
 
 def _inherit_language(node: LexborNode | None) -> str:
-    while node is not None and node.is_element_node:
-        if language := node.attributes.get("lang"):
+    for element in iter_lineage(node):
+        if language := element.attributes.get("lang"):
             return language
-        node = node.parent
     return ""
 
 

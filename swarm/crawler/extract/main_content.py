@@ -18,6 +18,7 @@ from selectolax.lexbor import LexborHTMLParser, LexborNode
 from swarm.crawler.extract.boilerplate import MAIN
 from swarm.crawler.extract.document import is_streamed, place_streamed_content
 from swarm.crawler.extract.letter_counts import Counts, Evidence, Letters, count_letters
+from swarm.crawler.extract.nodes import iter_lineage, iter_siblings
 from swarm.crawler.extract.pruning import (
     NAVIGATION,
     NOT_TEXT,
@@ -150,7 +151,7 @@ def _find_titled_section(content: LexborNode) -> LexborNode | None:
     """Return the element around the content that starts with the page's title, such as a chapter and its contents."""
     title = content.parser.css_first("head > title")
     words = title.text().split() if title else []
-    for section in _list_ancestors(content):
+    for section in iter_lineage(content):
         if section.tag == "body" or not words:
             break
         heading = section.css_first(_HEADINGS)
@@ -195,15 +196,14 @@ def _score_page(letters: Letters) -> float:
 
 def _find_archive(content: LexborNode, body: LexborNode, counts: Counts) -> LexborNode | None:
     """Return the element around several whole articles, if the content is one of them. trafilatura keeps only one."""
-    ancestors = _list_ancestors(content)
-    own = next((ancestor for ancestor in reversed(ancestors) if ancestor.tag == "article"), None)
-    if own is None:
+    articles = [ancestor for ancestor in iter_lineage(content) if ancestor.tag == "article"]
+    if not articles:
         return None
-    peers = [entry for entry in body.css("article:not(article *)") if _is_peer(entry, own, counts)]
+    peers = [entry for entry in body.css("article:not(article *)") if _is_peer(entry, articles[-1], counts)]
     if len(peers) < 2:
         return None
-    around_first = {ancestor.mem_id for ancestor in _list_ancestors(peers[0])}
-    return next(ancestor for ancestor in _list_ancestors(peers[-1]) if ancestor.mem_id in around_first)
+    around_first = {ancestor.mem_id for ancestor in iter_lineage(peers[0])}
+    return next(ancestor for ancestor in iter_lineage(peers[-1]) if ancestor.mem_id in around_first)
 
 
 def _is_peer(entry: LexborNode, article: LexborNode, counts: Counts) -> bool:
@@ -216,19 +216,12 @@ def _is_peer(entry: LexborNode, article: LexborNode, counts: Counts) -> bool:
     return heading is not None and entry_heading is not None and heading.tag == entry_heading.tag
 
 
-def _list_ancestors(element: LexborNode) -> list[LexborNode]:
-    ancestors = [element]
-    while (parent := ancestors[-1].parent) is not None:
-        ancestors.append(parent)
-    return ancestors
-
-
 def _trim_edges(content: LexborNode, counts: Counts, *, core: LexborNode | None = None) -> None:
     """Move the boundary past the elements that precede or follow the content in the same container.
 
     A page that is not an article has a ``core``, which stays whole. Only the elements around it are entered.
     """
-    wrappers = _list_ancestors(core)[1:] if core else content.css(_WRAPPERS)
+    wrappers = iter_lineage(core.parent) if core else content.css(_WRAPPERS)
     entered = {wrapper.mem_id for wrapper in wrappers if not wrapper.text(deep=False).strip()}
     max_kept = counts[content.mem_id].kept / 10
     for direction in (-1, 1):
@@ -239,7 +232,7 @@ def _trim_edges(content: LexborNode, counts: Counts, *, core: LexborNode | None 
             if not letters.total or element.tag == "h1":
                 continue
             if letters.kept <= max_kept and _is_outside(element, letters, is_article=core is None):
-                for ancestor in _list_ancestors(element)[1:]:
+                for ancestor in iter_lineage(element.parent):
                     counts[ancestor.mem_id].add(letters, sign=-1)
                 element.decompose()
             elif element.mem_id in entered:
@@ -267,8 +260,7 @@ def _attach_introduction(body: LexborNode, content: LexborNode, counts: Counts) 
     if content.css_first("h1"):
         return
     for block in body.css(":is(div, header):has(> h1:first-child):has(p)"):
-        letters, following = counts[block.mem_id], block.next
-        while following and not following.is_element_node:
-            following = following.next
+        letters = counts[block.mem_id]
+        following = next(iter_siblings(block, "next"), None)
         if following and following.mem_id == content.mem_id and not letters.linked and content.first_child:
             content.first_child.insert_before(block)

@@ -7,6 +7,8 @@ from typing import Final
 
 from selectolax.lexbor import LexborNode
 
+from swarm.crawler.extract.nodes import iter_lineage, iter_siblings
+
 __all__: list[str] = []
 
 _GRAPHICS: Final = ":is(img, svg, i, span, [role=img]):not(svg *, pre *)"
@@ -56,15 +58,8 @@ def _find_in_empty_cells(content: LexborNode) -> set[int]:
 
 def _repeats_header(image: LexborNode) -> bool:
     """Return whether an image only decorates the header in the next cell, as "[Tip]" does "Tip"."""
-    header = _find_next_element(image.parent) if image.parent else None
+    header = next(iter_siblings(image.parent, "next"), None) if image.parent else None
     return header is not None and header.tag == "th" and header.text().strip() == _read_label(image).strip("[]")
-
-
-def _find_next_element(element: LexborNode) -> LexborNode | None:
-    following = element.next
-    while following and not following.is_element_node:
-        following = following.next
-    return following
 
 
 def _read_label(graphic: LexborNode) -> str:
@@ -118,7 +113,7 @@ def _move_label(tab: LexborNode, panel: LexborNode | None) -> None:
     paragraph = tab.parser.create_node("div")
     for child in tab.iter(include_text=True):
         paragraph.insert_child(child)
-    if panel and panel.first_child and not _contains(tab, panel):
+    if panel and panel.first_child and all(outer.mem_id != tab.mem_id for outer in iter_lineage(panel)):
         start = panel if panel.tag in ("pre", "code") else panel.first_child
         start.insert_before(paragraph)
         item = tab.parent
@@ -127,10 +122,6 @@ def _move_label(tab: LexborNode, panel: LexborNode | None) -> None:
             item.decompose(recursive=False)
     elif tab.tag not in ("li", "a"):
         tab.replace_with(paragraph)
-
-
-def _contains(outer: LexborNode, inner: LexborNode) -> bool:
-    return any(element.mem_id == inner.mem_id for element in outer.traverse())
 
 
 def _find_panels(
@@ -142,7 +133,7 @@ def _find_panels(
     named = [by_id.get(target) for target in targets]
     if all(named) and len({panel.mem_id for panel in named if panel}) == len(tabs):
         return named
-    following = _find_next_element(bar)
+    following = next(iter_siblings(bar, "next"), None)
     panels: list[LexborNode | None] = [child for child in following.iter() if child.tag == "div"] if following else []
     return panels if len(panels) == len(tabs) else [None] * len(tabs)
 

@@ -14,6 +14,7 @@ from selectolax.lexbor import LexborNode
 
 from swarm.crawler.extract.boilerplate import CODE_LABELS, DISCLOSURE, MAIN
 from swarm.crawler.extract.letter_counts import Counts, Letters
+from swarm.crawler.extract.nodes import iter_lineage, iter_siblings
 from swarm.crawler.extract.visible_text import BLOCK, is_hidden
 
 __all__: list[str] = []
@@ -123,10 +124,8 @@ def _frames_page(frame: LexborNode, counts: Counts, page: Letters) -> bool:
     letters = counts[frame.mem_id]
     if frame.css_first("h1") and not letters.is_mostly_links:
         return False
-    parent = frame.parent
-    while parent is not None and counts[parent.mem_id].total == letters.total:
-        parent = parent.parent
-    return parent is not None and 2 * counts[parent.mem_id].total > page.total
+    totals = (counts[ancestor.mem_id].total for ancestor in iter_lineage(frame))
+    return 2 * next((total for total in totals if total != letters.total), 0) > page.total
 
 
 def _is_hidden_content(element: LexborNode, counts: Counts, targets: set[str]) -> bool:
@@ -148,9 +147,7 @@ def _is_hidden_content(element: LexborNode, counts: Counts, targets: set[str]) -
 
 def _follows_title_or_panel(element: LexborNode, counts: Counts) -> bool:
     """Recognise the panels of accordions and tabs that have no ARIA attributes."""
-    previous = element.prev
-    while previous is not None and not previous.is_element_node:
-        previous = previous.prev
+    previous = next(iter_siblings(element, "prev"), None)
     if previous is None or not BLOCK.fullmatch(element.tag or ""):
         return False
     classes = set((element.attributes.get("class") or "").split())

@@ -7,6 +7,7 @@ from typing import Any, Final
 from selectolax.lexbor import LexborNode
 
 from swarm.crawler.extract.html_tree import HtmlPage
+from swarm.crawler.extract.nodes import iter_lineage
 
 Item = dict[str, Any]
 
@@ -54,13 +55,10 @@ def _read_scope(scope: LexborNode, items: dict[int, Item]) -> None:
             item_type = (attributes.get("itemtype") or "").rstrip("/").rpartition("/")[2]
             value = items[element.mem_id] = {"@type": item_type, "@element": element}
         if element.mem_id != scope.mem_id and (names := attributes.get("itemprop")):
-            owner = element.parent
-            while owner is not None and owner.mem_id not in items:
-                owner = owner.parent
-            if owner is not None:
-                for name in names.split():
-                    if not name.startswith("@"):
-                        items[owner.mem_id].setdefault(name, []).append(value)
+            owner = next(outer for outer in iter_lineage(element.parent) if outer.mem_id in items)
+            for name in names.split():
+                if not name.startswith("@"):
+                    items[owner.mem_id].setdefault(name, []).append(value)
 
 
 def get_values(item: Any, name: str) -> list[Any]:

@@ -20,6 +20,7 @@ from swarm.crawler.extract.auto.lists.boxes import HEADINGS
 from swarm.crawler.extract.auto.rows import AutoRow
 from swarm.crawler.extract.errors import ExtractionError
 from swarm.crawler.extract.html_tree import HtmlPage
+from swarm.crawler.extract.nodes import iter_lineage, iter_siblings
 from swarm.crawler.extract.page_data import PageData
 from swarm.crawler.extract.visible_text import is_hidden
 
@@ -202,11 +203,10 @@ def _is_form(rows: list[_Row]) -> bool:
     )
 
 
-def _is_in_hidden_element(element: LexborNode | None) -> bool:
+def _is_in_hidden_element(element: LexborNode) -> bool:
     """Return whether an element is hidden with its part of the page. That may be a tab, so it can still be data."""
-    while element is not None and element.is_element_node and not is_hidden(element):
-        element = element.parent
-    return element is not None and element.is_element_node and element.css_first("main, h1") is None
+    hidden = next(filter(is_hidden, iter_lineage(element)), None)
+    return hidden is not None and hidden.css_first("main, h1") is None
 
 
 def _is_pager(row: _Row) -> bool:
@@ -345,9 +345,7 @@ def _find_plain_header(rows: list[_Row], above: list[_Row]) -> list[_Row]:
 
 def _read_first_section(table: LexborNode) -> str | None:
     """Return the heading directly above a table if it looks like those inside, which title the later sections."""
-    above = table.prev
-    while above is not None and not above.is_element_node:
-        above = above.prev
+    above = next(iter_siblings(table, "prev"), None)
     if above is None or above.tag not in HEADINGS:
         return None
     classes = above.attributes.get("class")

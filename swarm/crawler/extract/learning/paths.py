@@ -5,11 +5,12 @@ from __future__ import annotations
 import re
 from collections.abc import Container, Iterator, Sequence
 from itertools import islice, takewhile
-from typing import Final, Literal
+from typing import Final
 
 from selectolax.lexbor import LexborNode
 
 from swarm.crawler.extract.learning.locate import Match, fold
+from swarm.crawler.extract.nodes import iter_lineage, iter_siblings
 
 SEMANTIC_COST: Final = 1.0
 CLASS_COST: Final = 2.0
@@ -119,14 +120,6 @@ def list_followers(row: LexborNode, rows: Container[int]) -> list[LexborNode]:
     return list(takewhile(lambda sibling: sibling.mem_id not in rows, siblings))
 
 
-def iter_siblings(element: LexborNode, side: Literal["prev", "next"]) -> Iterator[LexborNode]:
-    """Yield the elements on one side of an element, nearest first."""
-    node = element
-    while (node := getattr(node, side)) is not None:
-        if node.is_element_node:
-            yield node
-
-
 def list_css(element: LexborNode, row: LexborNode | None) -> Iterator[tuple[str, float]]:
     """Yield CSS that describes an element alone, within an ancestor, or after a sibling."""
     if row is not None and element.mem_id == row.mem_id:
@@ -148,7 +141,7 @@ def list_css(element: LexborNode, row: LexborNode | None) -> Iterator[tuple[str,
                     yield f"{outer} > {inner}", cost + LEVEL_COST
             if level < 3:
                 yield f"{outer} > {_build_steps(element, ancestor)}", POSITION_COST + outer_cost / 2 + level / 2
-    if (previous := _find_previous(element, with_text=False)) is not None:
+    if (previous := next(iter_siblings(element, "prev"), None)) is not None:
         for outer, outer_cost in describe(previous)[:2]:
             yield f"{outer} + {element.tag}", TAG_COST + outer_cost / 2
 
@@ -160,7 +153,7 @@ def list_labelled(node: LexborNode, name: str, row: LexborNode | None) -> Iterat
         if row is not None and target.mem_id == row.mem_id:
             return
         step = "text()[normalize-space()]" if target.is_text_node else target.tag or "*"
-        if (label := _find_previous(target, with_text=True)) is not None:
+        if (label := _find_previous(target)) is not None:
             text = re.sub(r"[ \t\r\n]+", " ", label.text()).strip(" ")
             if len(text) <= MAX_LABEL_CHARS and '"' not in text and re.search(r"[^\W\d]{2}", text):
                 is_certain = (
@@ -174,7 +167,7 @@ def list_labelled(node: LexborNode, name: str, row: LexborNode | None) -> Iterat
                 test = f'normalize-space()="{text}"' if words == text else f'starts-with(normalize-space(), "{words}")'
                 start = f"//{'text()' if label.is_text_node else label.tag}[{test}]"
                 cost = LABEL_COST if is_certain and not re.search(r"\d", text) else UNCERTAIN_LABEL_COST
-                is_list_item = label.tag == target.tag and _find_previous(label, with_text=True) is not None
+                is_list_item = label.tag == target.tag and _find_previous(label) is not None
                 if is_certain or not is_list_item:
                     yield f"{start}/following-sibling::{step}[1]{tail}", cost + level / 2
             return
@@ -222,12 +215,10 @@ def _is_generated(name: str) -> bool:
 
 def iter_ancestors(node: LexborNode, row: LexborNode | None = None) -> Iterator[LexborNode]:
     """Yield a node's ancestors below a row, or below the root element, from its parent upwards."""
-    parent = node.parent
-    while parent is not None and parent.tag != "html" and parent.is_element_node:
-        if row is not None and row.mem_id in (parent.mem_id, node.mem_id):
+    for ancestor in iter_lineage(node.parent):
+        if ancestor.tag == "html" or (row is not None and row.mem_id in (ancestor.mem_id, node.mem_id)):
             return
-        yield parent
-        parent = parent.parent
+        yield ancestor
 
 
 def _repeats_text(name: str, element: LexborNode) -> bool:
@@ -236,13 +227,11 @@ def _repeats_text(name: str, element: LexborNode) -> bool:
     return len(text) > 3 and text in re.sub(r"[\W_]", "", name.lower())
 
 
-def _find_previous(node: LexborNode, *, with_text: bool) -> LexborNode | None:
-    """Return the previous sibling element, or with ``with_text``, the previous sibling that has text."""
+def _find_previous(node: LexborNode) -> LexborNode | None:
+    """Return the previous sibling that has text."""
     previous = node.prev
     while previous is not None:
-        if with_text and (previous.is_element_node or previous.is_text_node) and previous.text().strip(" \t\r\n:\xa0"):
-            break
-        if not with_text and previous.is_element_node:
+        if (previous.is_element_node or previous.is_text_node) and previous.text().strip(" \t\r\n:\xa0"):
             break
         previous = previous.prev
     return previous

@@ -14,6 +14,7 @@ from selectolax.lexbor import LexborNode
 
 from swarm.crawler.extract.html_tree import HtmlPage
 from swarm.crawler.extract.learning.locate import Value, find_matches, fold
+from swarm.crawler.extract.nodes import iter_lineage
 
 #: The number of pieces of text that are compared on each side.
 NEIGHBOURS: Final = 2
@@ -42,8 +43,7 @@ def read_surroundings(element: LexborNode) -> Surroundings:
 
 def _iter_texts(element: LexborNode, side: str) -> Iterator[str]:
     """Yield the visible text nodes on one side of an element, nearest first."""
-    node: LexborNode | None = element
-    while node is not None:
+    for node in iter_lineage(element):
         sibling = node
         while (sibling := getattr(sibling, side)) is not None:
             leaves = [sibling] if sibling.is_text_node else list(sibling.traverse(include_text=True))
@@ -51,4 +51,3 @@ def _iter_texts(element: LexborNode, side: str) -> Iterator[str]:
                 is_visible = leaf.is_text_node and leaf.parent and leaf.parent.tag not in ("script", "style")
                 if is_visible and (text := fold(leaf.text_content or "")):
                     yield text
-        node = node.parent

@@ -5,11 +5,13 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Iterator, Sequence
+from itertools import takewhile
 from typing import Final, NamedTuple
 
 from selectolax.lexbor import LexborNode
 
 from swarm.crawler.extract.html_tree import HtmlPage
+from swarm.crawler.extract.nodes import iter_lineage
 from swarm.crawler.extract.visible_text import is_hidden_markup
 
 #: How many texts before and after the heading are read. This bounds the time per page.
@@ -132,11 +134,7 @@ def _is_skipped(element: LexborNode) -> bool:
 
 def list_ancestors(element: LexborNode | None) -> list[LexborNode]:
     """Return an element and its ancestors inside the body."""
-    ancestors = []
-    while element is not None and element.tag != "body" and element.is_element_node:
-        ancestors.append(element)
-        element = element.parent
-    return ancestors
+    return list(takewhile(lambda ancestor: ancestor.tag != "body", iter_lineage(element)))
 
 
 def describe(element: LexborNode) -> str:
