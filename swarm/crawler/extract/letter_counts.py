@@ -11,7 +11,7 @@ import attrs
 from selectolax.lexbor import LexborNode
 
 from swarm.crawler.extract.boilerplate import DISCLOSURE
-from swarm.crawler.extract.visible_text import BLOCK
+from swarm.crawler.extract.visible_text import BLOCKS
 
 __all__: list[str] = []
 
@@ -81,7 +81,7 @@ def count_letters(body: LexborNode, evidence: Evidence) -> Counts:
         parent = node.parent.mem_id if node.parent else 0
         if node.is_element_node:
             elements.append((node, parent))
-            blocks[node.mem_id] = node.mem_id if BLOCK.fullmatch(node.tag or "") else blocks.get(parent, parent)
+            blocks[node.mem_id] = node.mem_id if node.tag in BLOCKS else blocks.get(parent, parent)
         elif node.is_text_node and (text := _letters(node.text_content or "")):
             paragraphs[blocks[parent]].append((parent, text))
 

@@ -16,6 +16,8 @@ import orjson
 from swarm.crawler.extract.errors import ExtractionError
 
 if TYPE_CHECKING:
+    from selectolax.lexbor import LexborNode
+
     from swarm.crawler.extract.html_tree import HtmlPage
     from swarm.crawler.extract.numbers.context import NumberContext
     from swarm.crawler.extract.xml_tree import XmlPage
@@ -111,7 +113,7 @@ class PageData:
         text = _strip_guards(self._text)
         if text[:1] in ("", "<"):
             return None
-        value, is_truncated = _parse_json(text)
+        value, is_truncated = parse_json(text)
         if is_truncated and text[0] in "{[":
             raise ExtractionError(f"the JSON response is cut off after {len(text)} characters", reason="truncated_json")
         return value
@@ -121,7 +123,7 @@ class PageData:
         """The top-level JSON-LD nodes, including those of a ``@graph``."""
         from swarm.crawler.extract.linked_data import list_nodes
 
-        return list_nodes([read_json(script) for script in self._scripts()])
+        return list_nodes([read_json(script.text()) for script in self._select(_LINKED_DATA)])
 
     @cached_property
     def jsonld_by_type(self) -> dict[str, list[Any]]:
@@ -145,17 +147,13 @@ class PageData:
     @cached_property
     def links(self) -> list[dict[str, str]]:
         """The URL, text and ``rel`` of each link of an HTML page, in document order."""
-        from swarm.crawler.extract.html_tree import HtmlPage
-
-        if not isinstance(self._page, HtmlPage):
-            return []
         return [
             {
                 "url": self.resolve((link.attrs["href"] or "").strip()),
                 "text": " ".join(link.text(deep=True).split()),
                 "rel": " ".join((link.attributes.get("rel") or "").split()),
             }
-            for link in self._page.elements("a[href], area[href]")
+            for link in self._select("a[href], area[href]")
         ]
 
     @cached_property
@@ -176,15 +174,14 @@ class PageData:
 
     def list_unreadable_jsonld(self) -> list[str]:
         """Return the JSON-LD scripts that have properties, but are cut off or give no object."""
-        parsed = ((script, *parse_json(script)) for script in self._scripts() if ":" in script)
+        scripts = (script.text() for script in self._select(_LINKED_DATA))
+        parsed = ((script, *parse_json(script)) for script in scripts if ":" in script)
         return [script for script, value, is_truncated in parsed if is_truncated or not isinstance(value, dict | list)]
 
-    def _scripts(self) -> Iterator[str]:
+    def _select(self, css: str) -> list[LexborNode]:
         from swarm.crawler.extract.html_tree import HtmlPage
 
-        if isinstance(self._page, HtmlPage):
-            for script in self._page.elements(_LINKED_DATA):
-                yield script.text(deep=True)
+        return self._page.elements(css) if isinstance(self._page, HtmlPage) else []
 
 
 def _read_language(page: HtmlPage) -> str:
@@ -222,11 +219,6 @@ def read_json(text: str) -> Any:
     return parse_json(text)[0]
 
 
-def parse_json(text: str) -> tuple[Any, bool]:
-    """Return the result of ``read_json``, and whether the text ends in the middle of it."""
-    return _parse_json(_strip_guards(text))
-
-
 def _strip_guards(text: str) -> str:
     text = text.strip("\ufeff \t\r\n")
     for guard in _GUARDS:
@@ -234,8 +226,9 @@ def _strip_guards(text: str) -> str:
     return text.lstrip()
 
 
-def _parse_json(text: str) -> tuple[Any, bool]:
-    """Return the value in a text, and whether the text ends in the middle of it."""
+def parse_json(text: str) -> tuple[Any, bool]:
+    """Return the result of ``read_json``, and whether the text ends in the middle of it."""
+    text = _strip_guards(text)
     if '"' not in text and "&quot;" in text:
         text = html.unescape(text)
     with contextlib.suppress(orjson.JSONDecodeError):

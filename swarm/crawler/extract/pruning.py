@@ -15,7 +15,7 @@ from selectolax.lexbor import LexborNode
 from swarm.crawler.extract.boilerplate import CODE_LABELS, DISCLOSURE, MAIN
 from swarm.crawler.extract.letter_counts import Counts, Letters
 from swarm.crawler.extract.nodes import iter_lineage, iter_siblings
-from swarm.crawler.extract.visible_text import BLOCK, is_hidden
+from swarm.crawler.extract.visible_text import BLOCKS, is_hidden
 
 __all__: list[str] = []
 
@@ -148,7 +148,7 @@ def _is_hidden_content(element: LexborNode, counts: Counts, targets: set[str]) -
 def _follows_title_or_panel(element: LexborNode, counts: Counts) -> bool:
     """Recognise the panels of accordions and tabs that have no ARIA attributes."""
     previous = next(iter_siblings(element, "prev"), None)
-    if previous is None or not BLOCK.fullmatch(element.tag or ""):
+    if previous is None or element.tag not in BLOCKS:
         return False
     classes = set((element.attributes.get("class") or "").split())
     if classes and classes <= set((previous.attributes.get("class") or "").split()):  # the previous one is "active"

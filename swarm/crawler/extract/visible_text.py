@@ -27,9 +27,10 @@ from swarm.crawler.extract.document import join_divided_text, may_have_divided_t
 from swarm.crawler.extract.formulas import read_formula
 
 #: Elements that start a new line or cell.
-BLOCK: Final = re.compile(
-    r"address|article|aside|blockquote|body|br|caption|center|dd|details|div|dl|dt|fieldset|figcaption|figure|footer"
-    r"|form|h[1-6]|header|hr|legend|li|main|nav|ol|option|p|pre|section|summary|table|tbody|td|tfoot|th|thead|tr|ul"
+BLOCKS: Final = frozenset(
+    "address article aside blockquote body br caption center dd details div dl dt fieldset figcaption figure footer"  # noqa: SIM905
+    " form h1 h2 h3 h4 h5 h6 header hr legend li main nav ol option p pre section summary table tbody td"
+    " tfoot th thead tr ul".split()
 )
 _NOT_RENDERED: Final = frozenset({"script", "style", "template", "noscript", "iframe", "datalist"})
 #: Descriptions inside SVG and MathML.
@@ -296,7 +297,7 @@ def iter_runs(root: LexborNode) -> Iterator[Run]:
             elif tag not in _METADATA or not node.css_matches("svg *, math *"):
                 if tag == "td":
                     yield _NEW_CELL
-                if BLOCK.fullmatch(tag):
+                if tag in BLOCKS:
                     yield LINE_BREAK
                     pending.append((None, LINE_BREAK))
                 pending.append((node.first_child, _inherit(style, node, tag, attributes)))

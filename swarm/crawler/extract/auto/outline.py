@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator
-from functools import cache
 from typing import Final
 
 from selectolax.lexbor import LexborNode
@@ -17,7 +16,7 @@ from swarm.crawler.extract.auto.body.model import choose_paragraphs
 from swarm.crawler.extract.auto.paragraph import Paragraph
 from swarm.crawler.extract.boilerplate import NEVER_CONTENT
 from swarm.crawler.extract.formulas import map_tex
-from swarm.crawler.extract.visible_text import BLOCK, SUPERSCRIPT, is_hidden, separate_superscripts
+from swarm.crawler.extract.visible_text import BLOCKS, SUPERSCRIPT, is_hidden, separate_superscripts
 
 _NEIGHBOUR_LINKS: Final = "a:is([rel~=prev], [rel~=next], *:is(.pager, .pagination, .previous, .prev, .next) *)"
 _DESCRIPTION: Final = 'meta[property="og:description"], meta[name=description]'
@@ -106,11 +105,11 @@ class Outline:
             if node is None:
                 node, tag, start = ancestors.pop()
                 link_depth -= tag == "a"
-                if _is_block(tag):
+                if tag in BLOCKS:
                     end_paragraph()
                     pre_depth -= tag == "pre"
                     blocks.pop()
-                self._spans[node.mem_id] = range(start, len(self.paragraphs) + (not _is_block(tag) and bool(runs)))
+                self._spans[node.mem_id] = range(start, len(self.paragraphs) + (tag not in BLOCKS and bool(runs)))
             elif (text := formulas.get(node.mem_id, node.text_content)) is not None:
                 if runs or not text.isspace():
                     first = first if runs else node.parent
@@ -125,7 +124,7 @@ class Outline:
                     runs.append("\n")
                     node = node.next
                     continue
-                if _is_block(tag):
+                if tag in BLOCKS:
                     end_paragraph()
                     pre_depth += tag == "pre"
                     blocks.append(node)
@@ -137,8 +136,3 @@ class Outline:
     def _is_skipped(self, element: LexborNode, skipped: set[int]) -> bool:
         # Scripts reveal a hidden page, and an unclosed nav swallows the rest of one.
         return (element.mem_id in skipped or is_hidden(element)) and element.css_first("h1, main") is None
-
-
-@cache
-def _is_block(tag: str) -> bool:
-    return BLOCK.fullmatch(tag) is not None

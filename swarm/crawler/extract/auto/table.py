@@ -359,8 +359,6 @@ def _build_rows(header: list[_Row], body: list[_Row], number: int, first_section
     repeated = {row.texts for row in header}
     body = [row for row in body if row.texts not in repeated]
     records = _list_records(body, starts)
-    if not records:
-        return []
     headings = [_spread(row, starts) for row in header]
     grid = [_spread(row, starts[:1] if _is_full_width(row, starts) else starts) for row, _ in records]
     _check_size(sum(len(text) for texts in grid for text in texts), MAX_CHARACTERS, "characters")

@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from selectolax.lexbor import LexborHTMLParser, LexborNode
 
-from swarm.crawler.extract.visible_text import BLOCK
+from swarm.crawler.extract.visible_text import BLOCKS
 from swarm.crawler.outputs.markdown.links import CONTAINERS, FENCED_CODE
 
 __all__: list[str] = []
@@ -62,7 +62,7 @@ def _walk(root: LexborNode | None) -> Iterator[LexborNode | None]:
         if node is not None and node.is_element_node:
             children = [child for child in node.iter(include_text=True) if not child.is_comment_node]
             for child in reversed(children):
-                is_block = node.tag != "pre" and BLOCK.fullmatch(child.tag or "")
+                is_block = node.tag != "pre" and child.tag in BLOCKS
                 pending += (None, child, None) if is_block else (child,)
     yield None
 

@@ -12,11 +12,10 @@ import attrs
 from selectolax.lexbor import LexborNode
 
 from swarm.crawler.extract.formulas import map_tex
-from swarm.crawler.extract.visible_text import BLOCK, SUPERSCRIPT, is_hidden_markup, separate_superscripts
+from swarm.crawler.extract.visible_text import BLOCKS, SUPERSCRIPT, is_hidden_markup, separate_superscripts
 
 HEADINGS: Final = frozenset({"h1", "h2", "h3", "h4", "h5", "h6"})
 TITLE_NAMES: Final = frozenset({"title", "headline", "heading", "name"})
-_TITLE: Final = re.compile("|".join(TITLE_NAMES))
 #: A ``header`` or ``footer`` with more links belongs to the page, not to a record.
 MAX_RECORD_LINKS: Final = 12
 #: Further kinds share their bits, which bounds the memory for a page whose every element has its own class.
@@ -26,7 +25,6 @@ _NO_CONTENT: Final = frozenset(
 )
 #: Other empty elements, such as icons, only separate words.
 _USEFUL_IF_EMPTY: Final = frozenset({"a", "img", "time", "td", "th"})
-_BLOCKS: Final = frozenset(BLOCK.pattern.split("|")) | HEADINGS
 #: Only these and its classes can hide an element or make it a menu.
 _HIDING_ATTRIBUTES: Final = frozenset({"hidden", "style", "role"})
 _MENU_TAGS: Final = frozenset({"nav", "dialog", "header", "footer", "select"})
@@ -149,7 +147,7 @@ class Layout:
                 if box.size:
                     parent.size += box.size
                     parent.shape |= box.shape | 1 << bits.setdefault(box.kind, len(bits)) % SHAPE_BITS
-                gap, edges = " " if box.tag in _BLOCKS else gap, edges + 1
+                gap, edges = " " if box.tag in BLOCKS else gap, edges + 1
                 node, box, previous = box.element, parent, box
             elif (raw := formulas.get(node.mem_id, node.text_content)) is not None:
                 if not (text := " ".join(raw.split())):
@@ -166,7 +164,7 @@ class Layout:
             elif (tag := node.tag or "-comment") in _NO_CONTENT:
                 pass
             elif (child := node.first_child) is None and tag not in _USEFUL_IF_EMPTY:
-                gap, edges = " " if tag in _BLOCKS else gap, edges + 2
+                gap, edges = " " if tag in BLOCKS else gap, edges + 2
             else:
                 attributes = node.attributes
                 kind, is_title, is_shown = _read_markup(tag, attributes.get("class") or "")
@@ -177,7 +175,7 @@ class Layout:
                     box = Box(node, tag, attributes, box, path, href, len(boxes), len(texts))
                     box.kind, box.is_title = kind, is_title
                     boxes.append(box)
-                    gap, edges = " " if tag in _BLOCKS else gap or SUPERSCRIPT * (tag == "sup"), edges + 1
+                    gap, edges = " " if tag in BLOCKS else gap or SUPERSCRIPT * (tag == "sup"), edges + 1
                     node = child
                     continue
             node = node.next
@@ -248,12 +246,10 @@ def _read_markup(tag: str, classes: str) -> tuple[str, bool, bool]:
     """Return an element's ``kind`` and ``is_title``, and whether its tag and classes show it."""
     first = _FIRST_CLASS.search(classes)
     is_shown = tag not in _MENU_TAGS and not is_hidden_markup(tag, {"class": classes})
-    is_title = tag in HEADINGS or (_TITLE.search(classes.lower()) is not None and _has_name(classes, TITLE_NAMES))
+    is_title = tag in HEADINGS or _has_name(classes, TITLE_NAMES)
     return f"{tag}.{_DIGITS.sub('', first[0])}" if first else tag, is_title, is_shown
 
 
 @lru_cache(maxsize=4096)
 def _has_name(classes: str, words: frozenset[str]) -> bool:
-    if words.isdisjoint(map(str.lower, _WORD.findall(classes))):
-        return False
     return not words.isdisjoint(map(str.lower, _WORD.findall(_MODIFIER.sub("", classes))))

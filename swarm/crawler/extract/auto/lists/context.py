@@ -90,8 +90,6 @@ class Context:
 
     def _include_thread(self) -> None:
         """Take the comments for the main content if they are most of its text."""
-        if not any(box.is_named(_COMMENT_NAMES) or box.is_identified(_COMMENT_NAMES) for box in self.layout.boxes):
-            return
         size = self.measure_main_text()
         self._divide(_SECONDARY_NAMES)
         if self.measure_main_text() <= 2 * size:
