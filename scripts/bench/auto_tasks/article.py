@@ -21,7 +21,7 @@ from typing import Any, Final
 from urllib.parse import urljoin, urlsplit
 
 from swarm.crawler.extract.auto.article import find_articles
-from swarm.crawler.extract.auto.rows import AutoRow
+from swarm.crawler.extract.auto.page_types import AutoRow
 
 from .harness import Benchmark, Page, Score, read_gzip, run_extractor, site_key
 from .product import read_products

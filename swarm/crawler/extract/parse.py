@@ -23,8 +23,7 @@ import orjson
 
 from swarm.content.manifest import UNREADABLE_NUMBERS
 from swarm.content.steps import PATTERN_MARK, TEMPLATES_MARK
-from swarm.crawler.extract.auto.page_types import GUESSED, PAGE_TYPES
-from swarm.crawler.extract.auto.rows import AutoRow
+from swarm.crawler.extract.auto.page_types import GUESSED, PAGE_TYPES, AutoRow
 from swarm.crawler.extract.page_data import PageData, starts_as_pdf
 from swarm.errors import MalformedInput
 from swarm.web.encodings import decode, encoding_of

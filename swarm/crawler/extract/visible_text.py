@@ -255,6 +255,22 @@ def starts_with_expression(runs: Iterable[Run]) -> bool:
     return _OPENS_FORMULA.match(first.text) is not None
 
 
+def read_text(element: LexborNode, *, with_labels: bool = False, with_controls: bool = True) -> str:
+    """Return an element's text with whitespace collapsed, without hidden descendants, icons and footnote marks.
+
+    ``with_labels`` includes the text for screen readers, and ``with_controls`` the values of form controls.
+    """
+    if next(element.iter(), None) is None:  # most table cells
+        return " ".join(element.text().split())
+    return join_text(
+        run
+        for run in iter_runs(element)
+        if not (run.is_footnote or run.is_drawn)
+        and (with_labels or not run.is_for_screen_readers)
+        and (with_controls or not run.is_control)
+    )
+
+
 def read_runs(fragment: str) -> Iterator[Run]:
     """Yield the visible text of a string that may be HTML.
 

@@ -16,7 +16,7 @@ from swarm.crawler.extract.auto.byline import MAX_LINE_CHARS, Byline, clean_name
 from swarm.crawler.extract.auto.dates import find_dates
 from swarm.crawler.extract.auto.markup import Item, get_text, get_values, read_meta, read_microdata, read_text
 from swarm.crawler.extract.auto.outline import Outline
-from swarm.crawler.extract.auto.rows import AutoRow
+from swarm.crawler.extract.auto.page_types import AutoRow
 from swarm.crawler.extract.html_tree import HtmlPage
 from swarm.crawler.extract.page_data import PageData
 

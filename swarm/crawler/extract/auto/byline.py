@@ -9,9 +9,9 @@ from typing import Final
 import attrs
 from selectolax.lexbor import LexborNode
 
+from swarm.crawler.extract.auto.body.layout import Paragraph
 from swarm.crawler.extract.auto.dates import find_dates
 from swarm.crawler.extract.auto.outline import Outline
-from swarm.crawler.extract.auto.paragraph import Paragraph
 from swarm.crawler.extract.boilerplate import describe
 
 #: How many paragraphs before and after the headline, or after the text, a byline can be.

@@ -11,9 +11,8 @@ from typing import Final
 
 from selectolax.lexbor import LexborNode
 
-from swarm.crawler.extract.auto.body.layout import Layout, Totals
+from swarm.crawler.extract.auto.body.layout import Layout, Paragraph, Totals
 from swarm.crawler.extract.auto.body.model import choose_paragraphs
-from swarm.crawler.extract.auto.paragraph import Paragraph
 from swarm.crawler.extract.boilerplate import NEVER_CONTENT
 from swarm.crawler.extract.formulas import map_tex
 from swarm.crawler.extract.visible_text import BLOCKS, SUPERSCRIPT, is_hidden, separate_superscripts

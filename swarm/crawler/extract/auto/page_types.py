@@ -6,13 +6,35 @@ import importlib
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+import attrs
+
 if TYPE_CHECKING:
-    from swarm.crawler.extract.auto.rows import AutoRow
+    from selectolax.lexbor import LexborNode
+
     from swarm.crawler.extract.html_tree import HtmlPage
     from swarm.crawler.extract.page_data import PageData
 
 #: The column that lists the columns whose values were inferred from the layout.
 GUESSED: Final = "_guessed"
+
+
+@attrs.frozen
+class AutoRow:
+    """A row that was found without selectors.
+
+    Args:
+        values: JSON values by column. A column without a value is None.
+        element: The element that the user's own fields are relative to, or None for the whole page.
+        guessed: The columns that were inferred from the layout, although the page type has markup for them.
+        sources: The element that a column was read from, if it has markup that ``number:`` should see.
+        unreadable: The text of each column that is None because its number is ambiguous.
+    """
+
+    values: dict[str, Any]
+    element: LexborNode | None = None
+    guessed: tuple[str, ...] = ()
+    sources: dict[str, LexborNode] = attrs.field(factory=dict)
+    unreadable: dict[str, str] = attrs.field(factory=dict)
 
 
 class PageType(NamedTuple):

@@ -15,8 +15,7 @@ from typing import Any, Final, NamedTuple
 import attrs
 from selectolax.lexbor import LexborNode
 
-from swarm.crawler.extract.auto.page_types import PAGE_TYPES, find_rows
-from swarm.crawler.extract.auto.rows import AutoRow
+from swarm.crawler.extract.auto.page_types import PAGE_TYPES, AutoRow, find_rows
 from swarm.crawler.extract.html_tree import HtmlPage
 from swarm.crawler.extract.page_data import PageData
 from swarm.crawler.extract.selectors import read_element_css

@@ -15,14 +15,13 @@ from typing import Any, Final, NamedTuple
 from selectolax.lexbor import LexborNode
 
 from swarm.crawler.extract.auto.aria_grids import GRID, RowElements, is_column_header, list_grid_rows, read_index
-from swarm.crawler.extract.auto.element_text import read_text
 from swarm.crawler.extract.auto.lists.boxes import HEADINGS
-from swarm.crawler.extract.auto.rows import AutoRow
+from swarm.crawler.extract.auto.page_types import AutoRow
 from swarm.crawler.extract.errors import ExtractionError
 from swarm.crawler.extract.html_tree import HtmlPage
 from swarm.crawler.extract.nodes import iter_lineage, iter_siblings
 from swarm.crawler.extract.page_data import PageData
-from swarm.crawler.extract.visible_text import is_hidden
+from swarm.crawler.extract.visible_text import is_hidden, read_text
 
 __all__ = ["find_table_rows"]
 

@@ -9,9 +9,8 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import lru_cache
 from typing import Final, NamedTuple
 
+import attrs
 from selectolax.lexbor import LexborNode
-
-from swarm.crawler.extract.auto.paragraph import Paragraph
 
 __all__: list[str] = []
 
@@ -24,13 +23,36 @@ _EXCLUDED_NAMES: Final = frozenset({"comment", "comments", "footer", "<footer>"}
 #: Elements that structure a text, and do not set anything apart from it.
 _FLOW: Final = re.compile(r"p|h[1-6]|[uod]l|li|d[td]|blockquote|pre|figure|details|summary|table|thead|tbody|t[rdh]")
 _KINDS: Final = {"pre": "code", "td": "cell", "th": "cell", "li": "item", "dt": "item", "dd": "item"}
+_HEADING: Final = re.compile(r"h[1-6]")
 _YEAR: Final = re.compile(r"(?:19|20)\d\d")
 #: A name that covers more of the prose describes the text itself, even if it suggests boilerplate ("has-sidebar").
 _MAX_BOX_SHARE: Final = 0.5
 _MAX_LINK_SHARE: Final = 0.8
 _MIN_MENU_LINKS: Final = 5
+#: Labels, buttons and captions are about this long. Only the rest of a paragraph is evidence of content.
+LABEL_CHARS: Final = 25
 MAX_SHORT_CHARS: Final = 50
 MAX_MEDIUM_CHARS: Final = 160
+
+
+@attrs.frozen
+class Paragraph:
+    """Text that no block boundary or line break interrupts."""
+
+    text: str
+    link_chars: int
+    #: The innermost block element around the text.
+    element: LexborNode
+    #: The innermost element around its first word, which may be an inline element.
+    start: LexborNode | None = None
+
+    @property
+    def prose_chars(self) -> int:
+        return max(0, len(self.text) - self.link_chars - LABEL_CHARS)
+
+    @property
+    def is_heading(self) -> bool:
+        return _HEADING.fullmatch(self.element.tag or "") is not None
 
 
 class Totals:

@@ -20,7 +20,7 @@ from swarm.crawler.extract.auto.lists.features import MAX_RELATED, describe_list
 from swarm.crawler.extract.auto.lists.links import find_own_links
 from swarm.crawler.extract.auto.lists.lone import find_lone_record
 from swarm.crawler.extract.auto.lists.pattern import Pattern
-from swarm.crawler.extract.auto.rows import AutoRow
+from swarm.crawler.extract.auto.page_types import AutoRow
 from swarm.crawler.extract.html_tree import HtmlPage
 from swarm.crawler.extract.page_data import PageData
 from swarm.crawler.extract.xml_tree import XmlPage

@@ -8,15 +8,15 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 from urllib.parse import urlsplit
 
-from swarm.crawler.extract.auto.element_text import read_text
 from swarm.crawler.extract.auto.markup import Item, get_text, read_meta
+from swarm.crawler.extract.auto.page_types import AutoRow
 from swarm.crawler.extract.auto.products import layout
 from swarm.crawler.extract.auto.products.currencies import MONEY, guess_code, list_codes
 from swarm.crawler.extract.auto.products.markup import list_products, read_product_meta, read_products
 from swarm.crawler.extract.auto.products.printed_prices import Price, find_prices
-from swarm.crawler.extract.auto.rows import AutoRow
 from swarm.crawler.extract.html_tree import HtmlPage
 from swarm.crawler.extract.page_data import PageData, absolute
+from swarm.crawler.extract.visible_text import read_text
 
 #: The evidence that a page offers one product.
 WEIGHTS: Final = {
