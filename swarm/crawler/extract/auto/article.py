@@ -142,7 +142,7 @@ class _Article:
         self._indexes = indexes
         self._start = span[-1] if span else min(indexes, default=0)
         self._end = max(indexes, default=self._start)
-        self._byline = Byline(self.outline, root, self._start, self._end)
+        self._byline = Byline(self.outline, root, self._start, min(indexes, default=self._start), self._end)
         self._dates = ArticleDates(page, data, self._items, self._meta, self._byline)
         self._date = self._dates.choose()
         self._paragraphs = [self.outline.paragraphs[index].text for index in dropwhile(self._byline.is_byline, indexes)]
@@ -196,7 +196,6 @@ class _Article:
             "post_url": bool(_POST_PATH.search(path)),
             "long_slug": len(re.split(r"[-_]", path.rstrip("/").rpartition("/")[2])) >= 4,
             "long_title": len(self._title.split()) >= 6,
-            "visible_date": bool(self._dates.printed),
             "dated_entry": is_entry and any(not printed.is_update for printed in self._dates.printed),
             "author": bool(self._author),
             "long_text": len(self.text) > LONG_TEXT_CHARS,
@@ -209,9 +208,17 @@ class _Article:
             "many_dates": sum(any(find_dates(text)) for text in lines) >= 4,
             "shop": is_shop,
             "teasers": has_teasers and not self._items,
-            "undated": not self._date,
-            "short_and_undated": not self._date and len(self.text) < SHORT_TEXT_CHARS,
             "no_headline": self._headline is None,
+            **self._list_date_signals(),
+        }
+
+    def _list_date_signals(self) -> dict[str, bool]:
+        states_age = self._byline.states_age()
+        is_undated = not (self._date or states_age)
+        return {
+            "visible_date": bool(self._dates.printed) or states_age,
+            "undated": is_undated,
+            "short_and_undated": is_undated and len(self.text) < SHORT_TEXT_CHARS,
         }
 
     def _is_running_text(self) -> bool:
@@ -241,7 +248,8 @@ class _Article:
     def _title(self) -> str:
         if self._headline is not None:
             return self._remove_kicker(self._headline)
-        return next(map(_strip_site_name, self._declared_titles), "")
+        titles = map(_strip_site_name, self._declared_titles)
+        return next((title for title in titles if title != self._meta.get("og:site_name")), "")
 
     def _remove_kicker(self, heading: LexborNode) -> str:
         """Return a heading's text, without the elements that precede a declared title in it."""

@@ -33,9 +33,10 @@ _CREDIT: Final = re.compile(
     rf"(?:(?:^|(?<=[\d|•·,—–])\s?|(?<=[ap]m|\s-)\s)(?:{_BY}|{_FOREIGN_BY}(?:\s|$))|\bwritten by)[\s:]*", re.IGNORECASE
 )
 _NAME_LABEL: Final = re.compile(rf"^\W*(?:(?:about(?:\sthe)?\s)?(?:{_BY})|about\b|.*posts by\b)?\W*", re.IGNORECASE)
+#: A date without a value, such as "2 years, 3 months ago".
+_AGE: Final = re.compile(r"\s(?:(?:about|almost|over|less than)\s)?(?:(?:an?|\d+)\s\w+,?\s){1,2}ago\b")
 _NAME_END: Final = re.compile(
     r"[|•·/(<*—–]|\s-\s|\s(?:on|in|at|am|is)\s|\b(?i:last|updated|published|posted|reviewed|edited)\b|\s\d[\d\W]"
-    r"|\s(?:(?:about|almost|over|less than)\s)?(?:an?|\d+)\s\w+\sago\b"
 )
 _NAME_SEPARATOR: Final = re.compile(r",|\s(?:and|&|und|et)\s")
 _UNRELATED: Final = re.compile(r"(?<![a-z])(?:comments?|related|recent|latest|card|teaser|next|prev|previous)(?![a-z])")
@@ -53,12 +54,14 @@ class Byline:
         outline: The page.
         root: Its ``html`` element.
         headline: The index of the headline's paragraph.
+        start: The index of the first paragraph of the text.
         end: The index of the last paragraph of the text.
     """
 
     outline: Outline
     root: LexborNode
     headline: int
+    start: int
     end: int
 
     def find_authors(self) -> Iterator[str]:
@@ -78,6 +81,11 @@ class Byline:
             for element in sorted(named.get(index, []), key=lambda element: element.tag != "a"):
                 if names := _read_names(_first_text(element)):
                     yield names
+
+    def states_age(self) -> bool:
+        """Return whether a byline gives the article's age instead of its date."""
+        texts = (self.outline.paragraphs[index].text for index in self._list_lines())
+        return any(_CREDIT.match(text) and _AGE.search(text) for text in texts)
 
     def is_byline(self, index: int) -> bool:
         """Return whether a paragraph only credits an author or states a date, as in "By Ann Lee"."""
@@ -101,9 +109,10 @@ class Byline:
             [*range(self.headline + 1, self.headline + 1 + AFTER), *range(self.headline - BEFORE, self.headline)],
             key=self.measure_distance,
         )
+        before_text = range(self.start, self.start - 2, -1)  # a menu may separate the text from its headline
         return [
             index
-            for index in dict.fromkeys([*near, *range(self.end - 1, self.end + AFTER)])
+            for index in dict.fromkeys([*near, *before_text, *range(self.end - 1, self.end + AFTER)])
             if 0 <= index < len(paragraphs)
             and len(paragraphs[index].text) <= MAX_LINE_CHARS
             and not self.is_unrelated(index)
@@ -146,7 +155,7 @@ def clean_name(text: str) -> str | None:
 
 def _read_names(text: str) -> str | None:
     """Return the names at the start of a byline, without the role, date or category that follows."""
-    text = clean_name(text) or ""
+    text = _AGE.split(clean_name(text) or "")[0]
     if re.match(r"\w{3,9}\.? \d\d?\b|\d\d?\b", text):  # a date without a year
         return None
     text = _NAME_END.split(text[: next((offset for _, offset in find_dates(text)), None)])[0]

@@ -416,3 +416,22 @@ def test_the_byline_and_links_to_neighbours_are_not_text(tag, wrapper):
 
     assert row.values["text"] == "\n\n".join(paragraphs)
     assert row.values["author"] == "Ann Lee"
+
+
+@pytest.mark.parametrize("author", ["bob", "Ann Lee"])
+def test_a_short_post_may_have_its_age_in_a_byline_that_follows_a_menu(author):
+    menu = "".join(f"<li><a href=/shop/{number}>Shelf {number}</a>" for number in range(15))
+    byline = f"<h6>Posted by: <a href=/people/1>{author}</a> 2\xa0years, 3\xa0months ago</h6>"
+    html = f"<title>{TITLE}</title><h1>{TITLE}</h1><div><ul>{menu}</ul></div><div>{byline}<p>{FIRST}</p></div>"
+
+    (row,) = find(html, f"{URL}-at-home")
+
+    assert row.values == {"title": TITLE, "author": author, "date": None, "text": FIRST}
+
+
+def test_the_name_of_the_site_is_not_the_title_of_an_untitled_post():
+    head = f'<title>Tea Notes</title>{OPEN_GRAPH}<meta property="og:site_name" content="Tea Notes">'
+
+    (row,) = find(f"{head}<h1><a href=/>Tea Notes</a></h1><article class=h-entry>{DATED}{TEXT}</article>")
+
+    assert (row.values["title"], row.values["text"]) == (None, f"{FIRST}\n\n{SECOND}")
