@@ -79,6 +79,7 @@ async def test_a_page_without_rows_costs_one_request_and_is_not_retried(crawl):
 
     assert (outcome.products, outcome.alarms) == (18, {})
     assert outcome.report.find("rowless_items").count == 2
+    assert not outcome.report.find("rowless_pages")
     assert sum(shop.requests[path] for path in shop.products) == 21
 
 

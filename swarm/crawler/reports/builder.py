@@ -28,7 +28,7 @@ from swarm.crawler.reports.other_kinds import OtherKinds
 from swarm.crawler.reports.samples import PageSamples, read_hints
 from swarm.crawler.reports.siblings import SiblingIndex
 from swarm.crawler.reports.status import DEFAULT_MAX_PAGES, list_status_findings
-from swarm.crawler.reports.templates import Templates
+from swarm.crawler.reports.templates import Templates, drop_repeated_note
 from swarm.errors import SwarmError
 from swarm.formatting.counts import number_of
 from swarm.jobs.report import JobFinding, JobReport, Severity
@@ -299,7 +299,7 @@ class ReportBuilder:
         is_limited = any(finding.code in (Skip.MAX_PAGES, Skip.DEPTH) for finding in status)
         findings = [*self._failures.list_findings(), *self._siblings.list_findings()]
         findings += self._list_counted(is_limited=is_limited)
-        findings += [*self._inspected, *self._list_row_notes(), *status]
+        findings = drop_repeated_note([*findings, *self._inspected, *self._list_row_notes(), *status])
         report = JobReport(job=self.job, findings=tuple(findings))
         if not (report.gaps or totals.pages_with_rows):
             if totals.has_opt_outs:

@@ -76,6 +76,15 @@ class Templates:
         return [kind.create(count, example) for kind, (count, example) in found.items()]
 
 
+def drop_repeated_note(findings: list[JobFinding]) -> list[JobFinding]:
+    """Report pages without rows once, if their URLs and their markup give the same count."""
+    counts = {finding.code: finding.count for finding in findings}
+    for kept, note in ((catalog.MISSED_ITEMS, catalog.ROWLESS_ITEMS), (catalog.ROWLESS_ITEMS, catalog.ROWLESS_PAGES)):
+        if counts.get(kept.code) == counts.get(note.code, 0):
+            return [finding for finding in findings if finding.code != note.code]
+    return findings
+
+
 def _group_by_pattern(pages: Iterable[SampledPage]) -> dict[str, list[SampledPage]]:
     groups = defaultdict(list)
     for page in pages:
