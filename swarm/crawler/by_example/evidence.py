@@ -57,7 +57,7 @@ class Evidence:
         similar: The rows of similar pages, by URL.
         other: The rows of pages of another kind, by URL.
         template: The URLs of the sampled pages that have the example's template.
-        errors: The pages that were skipped, each with the reason.
+        errors: The reason why each page or step was skipped.
         unmatched: The pages that the user named, and that do not have most of the fields.
         kind_options: The options that leave out pages of other kinds.
         unwanted: The pages of other kinds that give a row without those options.
@@ -72,7 +72,7 @@ class Evidence:
     similar: dict[str, Rows] = attrs.field(factory=dict)
     other: dict[str, Rows] = attrs.field(factory=dict)
     template: list[str] = attrs.field(factory=list)
-    errors: list[str] = attrs.field(factory=list)
+    errors: dict[str, str] = attrs.field(factory=dict)
     unmatched: list[str] = attrs.field(factory=list)
     kind_options: dict[str, Any] = attrs.field(factory=dict)
     unwanted: list[str] = attrs.field(factory=list)
@@ -86,6 +86,7 @@ class Evidence:
         """Record the options that leave out some pages. The candidates that they were verified with become final."""
         self.candidates = {name: [candidate] for name, candidate in self.choose_candidates().items()}
         self.similar = {url: rows for url, rows in self.similar.items() if url not in urls}
+        self.errors = {url: error for url, error in self.errors.items() if url not in urls}
         self.kind_options = options
 
     async def extract(self, page: Capture, parser: Parser) -> Rows:
@@ -149,7 +150,7 @@ async def _check(
 
     with contextlib.suppress(TaskFailed):  # the report says if no page was checked
         await sampler.run(has_fields)
-    evidence.errors += [f"{url}: {error}" for url, error in sampler.errors.items()]
+    evidence.errors.update(sampler.errors)
     pages = [*sampler.pages.values()]
     template = group_pages([count_names(page.body.decode(errors="replace")) for page in pages])[0]
     evidence.template = [pages[index].final_url for index in template]
@@ -166,7 +167,7 @@ async def _check(
         elif evidence.is_similar(rows[url]):
             evidence.similar[url] = rows[url]
         elif is_expected or not evidence.each:
-            evidence.errors.append(f"{url}: it does not have most of the fields")
+            evidence.errors[url] = "it does not have most of the fields"
             evidence.unmatched += [page.url] * (page.url in urls)
     return related
 
@@ -181,7 +182,7 @@ async def _learn_kind(
             analyses.describe_kind, [*sampler.pages.values()], examples=job.example, fields=fields, related=related
         )
     except TaskFailed as exc:
-        evidence.errors.append(f"the comparison with other kinds of pages: {exc}")
+        evidence.errors["the comparison with other kinds of pages"] = str(exc)
         return
     evidence.unwanted = kind["unwanted"]
     if options := choose_kind_options(kind, sampler.unvisited):
@@ -202,7 +203,7 @@ async def _learn_list_kind(evidence: Evidence, sampler: Sampler, parser: Parser,
         pages = [*sampler.pages.values()]
         narrowed = await parser.run(analyses.narrow_row_selector, pages, each=each, unwanted=evidence.unwanted)
     except TaskFailed as exc:
-        evidence.errors.append(f"the comparison with other kinds of pages: {exc}")
+        evidence.errors["the comparison with other kinds of pages"] = str(exc)
         return
     if narrowed is not None:
         evidence.each = narrowed

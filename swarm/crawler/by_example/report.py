@@ -41,7 +41,7 @@ def describe_learning(
             yield f"  {name}: found in {len(values)} of {len(rows)} {'rows' if evidence.each else 'pages'}{example}"
     elif check:
         yield "not checked on other pages, because no similar page was found"
-    yield from (f"  skipped {error}" for error in evidence.errors)
+    yield from (f"  skipped {subject}: {error}" for subject, error in evidence.errors.items())
 
 
 def list_warnings(evidence: Evidence, chosen: Mapping[str, Candidate], job: JobDefinition) -> Iterator[str]:

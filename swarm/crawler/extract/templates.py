@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence, Set
 from typing import Final
 
 __all__: list[str] = []
@@ -44,7 +44,7 @@ def group_pages(pages: Sequence[Mapping[str, int]]) -> list[list[int]]:
     own = [shape - frame for shape in shapes]
     groups: list[list[int]] = []
     for index, shape in enumerate(own):
-        scores = [sum(_compare(shape, own[other]) for other in group) / len(group) for group in groups]
+        scores = [sum(compare_shapes(shape, own[other]) for other in group) / len(group) for group in groups]
         if max(scores, default=0) >= MIN_SIMILARITY:
             groups[scores.index(max(scores))].append(index)
         else:
@@ -62,5 +62,6 @@ def _is_listed(name: str, count: int) -> bool:
     return count > 2 and "." in name
 
 
-def _compare(first: set[str], second: set[str]) -> float:
+def compare_shapes(first: Set[object], second: Set[object]) -> float:
+    """Return the share of two pages' names or paths that both have."""
     return len(first & second) / len(first | second) if first or second else 1.0

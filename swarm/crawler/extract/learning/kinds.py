@@ -18,10 +18,11 @@ from swarm.crawler.extract.html_tree import HtmlPage
 from swarm.crawler.extract.learning.findings import PageKinds
 from swarm.crawler.extract.learning.locate import find_matches, parse_example
 from swarm.crawler.extract.learning.paths import iter_ancestors
+from swarm.crawler.extract.learning.repeats import MAX_REPEATS
 from swarm.crawler.extract.page_data import PageData
 from swarm.crawler.extract.parse import is_found, records_of
 from swarm.crawler.extract.required import format_page_condition
-from swarm.crawler.extract.templates import count_names, group_pages
+from swarm.crawler.extract.templates import compare_shapes, count_names, group_pages
 from swarm.crawler.extract.xml_tree import XmlPage
 
 __all__: list[str] = []
@@ -152,19 +153,26 @@ def _select_alike(
     """Yield the pages that are built like the example, or have all its fields in the same places."""
     templates = group_pages([count_names(page.data.source) for page in (own, *sampled)])
     places = {own.paths.get(element.mem_id) for element in elements.values()}
+    lists = [page for page in sampled if _is_list(page, own, elements.values())]
     for index, page in enumerate(sampled, 1):
+        # A list with a single item repeats nothing, but resembles the longer ones.
+        nearest = max((own, *lists), key=lambda other: compare_shapes(page.shape, other.shape))
         # A list can share most names with its items, but has their values in other places.
         is_alike = index in templates[0] and (not places or bool(places & page.shape))
         has_places = len(places) > 1 and places <= page.shape
         has_fields = page.found >= own.found and (has_places or page.data.url in related)
-        if (is_alike or has_fields) and not _is_list(page, own, elements.values()):
+        if (is_alike or has_fields) and page not in lists and nearest is own:
             yield page
 
 
 def _is_list(page: _Page, own: _Page, elements: Iterable[LexborNode]) -> bool:
     """Return whether a page repeats the example's template, as a blog's home page repeats that of a post."""
     present = [element for element in elements if own.paths.get(element.mem_id) in page.shape]
-    return bool(present) and all(page.count(own.find_unique_path(element)) > 1 for element in present)
+    if present and all(page.count(own.find_unique_path(element)) > 1 for element in present):
+        return True
+    # The heading may be outside the repeated part. An item can repeat a value itself, such as an author.
+    containers = (own.find_unique_path(element.parent) for element in present if element.parent)
+    return any(page.count(path) > MAX_REPEATS for path in containers)
 
 
 def _list_classes(element: LexborNode) -> list[str]:

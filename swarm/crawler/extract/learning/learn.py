@@ -54,6 +54,10 @@ MISS_COST: Final = 3.5
 #: The expression gives no other value on any page, so it may match a menu or the site's name.
 CONSTANT_COST: Final = 2.0
 OTHER_PAGE_COST: Final = 3.0
+#: On a similar page, the expression gives only the start of a text, as a summary or a first paragraph does.
+EXCERPT_COST: Final = 10.0
+#: A shorter value is a name, which another element may extend with a label.
+MIN_EXCERPT_CHARS: Final = 80
 #: The expression gives the value in another case, although the page also has it as the user wrote it.
 OTHER_CASE_COST: Final = 3.0
 #: In some rows, the expression gives a value that is struck out, such as a former price.
@@ -147,9 +151,21 @@ def choose_candidate(
             + MISS_COST * sum(not is_found(value) for value in values) / max(len(values), 1)
             + CONSTANT_COST * (len(distinct) == 1)
             + OTHER_PAGE_COST * any(is_found(row[candidate.expression]) for row in other)
+            + EXCERPT_COST * any(_is_excerpt(row, candidate, candidates) for row in similar)
         )
 
     return min(candidates, key=rate)
+
+
+def _is_excerpt(row: Mapping[str, Any], candidate: Candidate, candidates: Sequence[Candidate]) -> bool:
+    """Return whether a reliable candidate continues the text that another gives in a row."""
+    value = row[candidate.expression]
+    if not isinstance(value, str) or len(value) < MIN_EXCERPT_CHARS:
+        return False
+    start = "".join(value.split()).rstrip(".…")
+    others = (row[other.expression] for other in candidates if other.cost < FRAGILE_COST)
+    texts = ("".join(text.split()).rstrip(".…") for text in others if isinstance(text, str))
+    return any(text != start and text.startswith(start) for text in texts)
 
 
 def list_rows(page: HtmlPage, each: str) -> list[LexborNode]:

@@ -209,3 +209,36 @@ def test_the_check_does_not_count_pages_that_are_left_out():
 
     assert "leaves out pages of other kinds" in learned.report[2]
     assert any(line.startswith("  topic: found in 2 of 2 pages") for line in learned.report)
+
+
+def test_lists_below_the_same_heading_as_a_post_give_no_rows():
+    def show(title, content):
+        frame = "".join(f"<div class=frame-{letter}></div>" for letter in "abcdefghijkl")
+        return f"<nav><a href=/blog/>Blog</a><a href=/login>Log in</a></nav>{frame}<h1>{title}</h1><main>{content}"
+
+    def show_list(names):
+        teasers = (f"<h2><a href=/blog/{name}/>{name}</a></h2>{byline(name)}" for name in names)
+        return show("Blog", "".join(teasers) + "<a href=/blog/by/ann/>Ann</a><a href=/blog/by/bo/>Bo</a>")
+
+    byline = "<h6 class=meta>By <i>Ann {0[0]}</i></h6>".format
+    bodies = {f"/blog/{name}/": show(name, f"{byline(name)}<p>Leaves</p><hr class=share>") for name in PRICES}
+    bodies |= {"/blog/": show_list(PRICES), "/blog/by/ann/": show_list([*PRICES][1:]), "/login": "<form><input>"}
+    bodies["/blog/by/bo/"] = show_list(["Assam"])
+    bodies = {path: body.encode() for path, body in bodies.items()}
+
+    learned, names = learn(bodies, "/blog/Assam/", {"name": "Assam", "author": "Ann A"})
+
+    assert names == set(PRICES)
+    assert not learned.warnings
+
+
+def test_a_post_with_several_authors_is_not_a_list():
+    def show(name):
+        authors = "".join(f"<i>{author} {name}</i>" for author in ("Ann", "Bo", "Cy")[: 1 if name == "Assam" else 3])
+        return f"<nav><a href=/>Home</a></nav><div class=post><h1>{name}</h1><p class=meta>{authors}</p></div>"
+
+    bodies = {f"/{name}": show(name) for name in PRICES}
+    bodies["/"] = "<h1>Blog</h1>" + "".join(f"<a href={path}>Read</a>" for path in bodies)
+    bodies = {path: body.encode() for path, body in bodies.items()}
+
+    assert learn(bodies, "/Assam", {"name": "Assam", "author": "Ann Assam"})[1] == set(PRICES)

@@ -203,6 +203,21 @@ def test_examples_on_a_site_with_one_script_give_every_product_and_no_other_page
     assert learned.warnings == []
 
 
+def test_an_example_text_is_not_read_from_a_summary_that_cuts_longer_texts():
+    texts = {f"/post/{number}": [TEXT.format(name)] * (number + 1) for number, name in enumerate(NAMES[:4])}
+    pages = {
+        path: f'<meta name=description content="{" ".join(text)[:150]}"><ul>{link_to(texts)}</ul>'
+        f"<div class=mt-4><p>{'</p> <p>'.join(text)}</p></div>"
+        for path, text in texts.items()
+    }
+    with serve(pages) as site:
+        urls = [f"{site.url}/post/0"]
+        job = JobDefinition("crawl", urls, {"example": {"text": texts["/post/0"][0]}, **LOCAL})
+        rows = read_rows(pages, learn_selectors(job, urls, None).job.spec)
+
+    assert {path: row["text"] for path, (row,) in rows.items()} == {path: " ".join(one) for path, one in texts.items()}
+
+
 def sample_site(pages, root=None, start="/", **options):
     """Return the requested paths and the spec."""
     with serve(pages) as site:
