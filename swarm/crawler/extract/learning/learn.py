@@ -10,6 +10,7 @@ import re
 import statistics
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import islice
+from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Final
 
 import attrs
@@ -98,7 +99,8 @@ def learn_field(
     seeds = ((sample, index) for sample in samples for index, value in enumerate(sample.values) if is_found(value))
     for found in islice(filter(None, (list(propose_expressions(name, *seed, each)) for seed in seeds)), MAX_SEEDS):
         for expression, cost, place in found:
-            proposals[expression] = min((cost, place), proposals.get(expression, (cost, place)))
+            earlier = proposals.get(expression, (cost, place))
+            proposals[expression] = min(earlier, (cost, place), key=itemgetter(0))  # a place's ID has no stable order
     candidates: list[Candidate] = []
     verified: list[tuple[str, int]] = []
     ranked = sorted(
