@@ -139,6 +139,20 @@ def test_all_of_several_articles_are_kept(head: str, tag: str) -> None:
     assert re.findall(r"Post\d|Part\d\d", markdown) == re.findall(r"Post\d|Part\d\d", articles)
 
 
+def test_shorter_articles_beside_a_long_one_are_kept() -> None:
+    articles = ""
+    for post, length in enumerate((6, 3, 3)):
+        paragraphs = "".join(f"<p>{BEFORE.replace(' ', f' {post}{part} ')}</p>" for part in range(length))
+        articles += f"<article><h2>Post{post}</h2><div class=entry-content>{paragraphs}</div></article>"
+    markdown = convert(f"<html>{ARTICLE}<div>{articles}</div>")
+    assert re.findall(r"Post\d", markdown) == ["Post0", "Post1", "Post2"]
+
+
+def test_introduction_above_the_main_element_is_kept() -> None:
+    page = f"<header><h1>Sencha</h1><p>A short guide</p></header><main>{PROSE}</main>"
+    assert read_added_words(page) == "Sencha A short guide"
+
+
 def test_repeated_caption_in_an_article_is_kept_once() -> None:
     caption = "Workers pick the first leaves of the year on a terraced hillside above the river at Uji"
     gallery = f"<figure><figcaption>{caption}</figcaption></figure>" * 2
