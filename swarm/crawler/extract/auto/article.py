@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 from functools import cached_property
 from itertools import dropwhile, pairwise
 from typing import Final
@@ -90,14 +91,17 @@ _HEADLINE_BONUS: Final = {"h1": 0.6, "h2": 0.05}
 MIN_HEADLINE_SCORE: Final = 0.5
 
 
-def find_articles(page: HtmlPage, data: PageData, *, has_template: bool = False) -> list[AutoRow]:
+def find_articles(
+    page: HtmlPage, data: PageData, *, has_template: bool = False, is_text: Callable[[LexborNode], bool] | None = None
+) -> list[AutoRow]:
     """Return the page's title, author, date and text, or no row if it is not a single article.
 
-    ``has_template`` is true if the page is built like the site's articles.
+    ``has_template`` is true if the page is built like the site's articles. ``is_text`` then tells whether a paragraph
+    is in the place where they have their text.
     """
     if _is_other_type(page, data):
         return []
-    article = _Article(page, data)
+    article = _Article(page, data, is_text)
     if not article.text or article.is_teaser():
         return []
     signals = article.list_signals() | {"template": has_template}
@@ -128,7 +132,7 @@ def _is_other_type(page: HtmlPage, data: PageData) -> bool:
 class _Article:
     """A page, read as if it were an article."""
 
-    def __init__(self, page: HtmlPage, data: PageData) -> None:
+    def __init__(self, page: HtmlPage, data: PageData, is_text: Callable[[LexborNode], bool] | None = None) -> None:
         self._page = page
         self._data = data
         self._url = urlsplit(data.url)
@@ -139,6 +143,11 @@ class _Article:
         span = self.outline.locate(self._headline) if self._headline else None
         self.headline_index = span[-1] if span else -1
         indexes, self._is_text_clear = self.outline.select_body(self.headline_index)
+        if is_text is not None:
+            usual = [index for index, paragraph in enumerate(self.outline.paragraphs) if is_text(paragraph.element)]
+            if usual and set(usual).isdisjoint(indexes):  # a very short text looks less like one than a sidebar does
+                indexes = usual
+                self._is_text_clear = False
         self._indexes = indexes
         self._start = span[-1] if span else min(indexes, default=0)
         self._end = max(indexes, default=self._start)
@@ -156,7 +165,9 @@ class _Article:
             "date": self._date == self._dates.declared,
             "text": self._is_text_clear and not any(map(_is_paywalled, self._items + self._data.jsonld)),
         }
-        return AutoRow(values, guessed=tuple(name for name in values if values[name] and not is_confirmed[name]))
+        guessed = tuple(name for name in values if values[name] and not is_confirmed[name])
+        longest = max((self.outline.paragraphs[index] for index in self._indexes), key=lambda one: len(one.text))
+        return AutoRow(values, guessed=guessed, sources={"text": longest.element})
 
     def is_teaser(self) -> bool:
         """Return whether the headline links to another page of the site, as in an archive that shows a whole post."""

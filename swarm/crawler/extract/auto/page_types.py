@@ -26,7 +26,7 @@ class AutoRow:
         values: JSON values by column. A column without a value is None.
         element: The element that the user's own fields are relative to, or None for the whole page.
         guessed: The columns that were inferred from the layout, although the page type has markup for them.
-        sources: The element that a column was read from, if it has markup that ``number:`` should see.
+        sources: The element that a column was read from, if its markup or its place matters.
         unreadable: The text of each column that is None because its number is ambiguous.
     """
 

@@ -17,6 +17,7 @@ from selectolax.lexbor import LexborNode
 
 from swarm.crawler.extract.auto.page_types import PAGE_TYPES, AutoRow, find_rows
 from swarm.crawler.extract.html_tree import HtmlPage
+from swarm.crawler.extract.nodes import iter_lineage
 from swarm.crawler.extract.page_data import PageData
 from swarm.crawler.extract.selectors import read_element_css
 from swarm.crawler.extract.templates import count_names, group_pages
@@ -41,7 +42,7 @@ class SiteModel(NamedTuple):
 
     Attributes:
         blocks: The blocks of links that every page has.
-        values: The rows, images and paragraphs that every page of a template has.
+        values: The rows, images and paragraphs that every page of a template has, and the place of its text.
         templates: For each template of items, the names that its pages have exactly once.
     """
 
@@ -64,12 +65,18 @@ class SiteModel(NamedTuple):
             for element in [element for digest, element in _iter_blocks(page) if digest in self.blocks][::-1]:
                 element.decompose()
         if self.templates and PAGE_TYPES[page_type].is_whole_page:
-            names = set(map(_digest, _find_unique(count_names(data.source))))
-            options["has_template"] = any(map(names.issuperset, self.templates))
+            options["has_template"] = self._has_template(data.source)
+            if options["has_template"] and page_type == "article":
+                options["is_text"] = lambda element: _digest(_describe_place(element)) in self.values
         rows = find_rows(page_type, page, data, **options)
         if not self.values:
             return rows
         return [self._clean(row, page_type) for row in rows if _digest(_describe(row)) not in self.values]
+
+    def _has_template(self, source: str) -> bool:
+        """Return whether a page has the names of a template. A list repeats the first, and comments the later ones."""
+        counts = {_digest(name): count for name, count in count_names(source).items()}
+        return any(counts.get(markers[0]) == 1 and counts.keys() >= set(markers) for markers in self.templates)
 
     def _clean(self, row: AutoRow, page_type: str) -> AutoRow:
         values = dict(row.values)
@@ -97,6 +104,7 @@ def learn_model(pages: Sequence[tuple[HtmlPage | XmlPage, PageData]], *, each: s
         rows.append(model.find_rows(page_type, page, data, **options))
     values: list[str] = []
     templates = []
+    places = []
     for group in groups:
         # One item may have several URLs.
         distinct = {tuple(map(_describe, rows[index])): rows[index] for index in group if rows[index]}
@@ -104,8 +112,22 @@ def learn_model(pages: Sequence[tuple[HtmlPage | XmlPage, PageData]], *, each: s
             values += _find_constants([*distinct.values()], page_type)
             if PAGE_TYPES[page_type].is_whole_page:
                 templates.append(_find_markers(names, group, rows))
+            if page_type == "article":
+                places += _find_usual_place([*distinct.values()])
     values = list(dict.fromkeys(values))[:MAX_FURNITURE]
-    return SiteModel(model.blocks, [*map(_digest, values)], [*filter(None, templates)]).format(), values
+    return SiteModel(model.blocks, [*map(_digest, values + places)], [*filter(None, templates)]).format(), values
+
+
+def _find_usual_place(pages: Sequence[Sequence[AutoRow]]) -> list[str]:
+    """Return the place where most of a template's articles have their longest paragraph, if there is one."""
+    places = Counter(_describe_place(rows[0].sources["text"]) for rows in pages)
+    return [place for place, count in places.items() if 2 * count > len(pages)]
+
+
+def _describe_place(element: LexborNode) -> str:
+    """Return the tags from an element to the root, and the classes of the element and its parent."""
+    lineage = list(iter_lineage(element))
+    return repr([[node.tag for node in lineage], [node.attributes.get("class") for node in lineage[:2]]])
 
 
 def _find_shared_blocks(sample: Sequence[tuple[HtmlPage, PageData]], page_type: str) -> list[str]:

@@ -95,6 +95,25 @@ def test_a_short_post_gives_a_row_because_its_template_does():
     assert rows["/short"][0]["text"].startswith("We are closed today")
 
 
+def test_a_very_short_post_has_its_text_where_the_other_posts_have_theirs():
+    months = "".join(f"<li><a href=/archive/{number}>Month {number}</a> (4)" for number in range(6))
+    sidebar = f"<div class=side><p>{TEXT.format('archive')}<p>{TEXT.format('index')}<ul>{months}</ul></div>"
+    pages = build_blog()
+    pages["/short"] = pages["/short"].partition("<p>")[0] + f"<p>Closed.</p></div></div>{sidebar}"
+
+    (row,) = read_auto(pages, "article", [*pages][:5])["/short"]
+
+    assert (row["text"], "text" in row["_guessed"]) == ("Closed.", True)
+
+
+def test_comments_may_repeat_a_part_of_their_posts_template():
+    pages = build_blog()
+    pages = {path: page + "<form class=rating></form>" * (path != "/") for path, page in pages.items()}
+    pages["/short"] += "<form class=rating></form>" * 3
+
+    assert "/short" in read_auto(pages, "article", [*pages][:5])
+
+
 def test_a_template_that_was_not_sampled_is_still_extracted():
     pages = build_shop() | {"/item/9": "<h2 class=x>Sale</h2><h1>Urn</h1><b class=price>$4.00</b><button>Buy</button>"}
 
