@@ -14,7 +14,6 @@ import msgspec
 from rendezvous.crawler.quality.baselines import Baselines
 from rendezvous.ledger.crawler.run_reader import SAMPLE_PAGES, FinishedJob, FinishedTask
 from rendezvous.ledger.ledger import Ledger
-from rendezvous.policy.crawler.field_counts import read_page_type
 from rendezvous.policy.crawler.repairs import apply_repairs
 from rendezvous.policy.crawler.runs import LOGIN_REJECTED, Page, Run
 from rendezvous.store import RootStore
@@ -90,7 +89,6 @@ async def load_run(
         extraction=[spec.get(name) for name in _EXTRACTION_KEYS],
         rules=job.rules and (msgspec.structs.replace(job.rules, since=None), [spec.get(name) for name in _STEP_KEYS]),
         has_credentials=_sent_credentials(spec),
-        page_type=read_page_type(spec),
     )
 
 

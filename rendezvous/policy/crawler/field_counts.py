@@ -89,8 +89,9 @@ class FieldCounts(msgspec.Struct, omit_defaults=True):
 
     @property
     def page_type(self) -> str:
-        """See ``read_page_type``."""
-        return read_page_type(self.asked)
+        """The page type of automatic extraction, such as ``auto:article``, or "" for selectors."""
+        each = self.asked.get("each")
+        return each.split()[0] if isinstance(each, str) and source_of(each) == AUTO else ""
 
     def is_comparable(self, other: FieldCounts | None) -> bool:
         """Return False if another run extracts a different page type, whose fields only share their names."""
@@ -200,9 +201,3 @@ class FieldCounts(msgspec.Struct, omit_defaults=True):
             if name in series:
                 self.series.setdefault(other, {})[name] = series[name]
         self.series[kind][name] = trim_series(previous.get(kind, {}).get(name, "") + good)
-
-
-def read_page_type(spec: Mapping[str, Any]) -> str:
-    """Return the page type of automatic extraction, such as ``auto:article``, or "" for selectors."""
-    each = spec.get("each")
-    return each.split()[0] if isinstance(each, str) and source_of(each) == AUTO else ""

@@ -64,7 +64,6 @@ class Run:
         extraction: compares equal between runs with the same selectors.
         rules: compares equal between crawls that follow the same links; None for a URL list.
         has_credentials: its requests had cookies or headers that may be a login.
-        page_type: the type of its automatic extraction, if any.
     """
 
     pages: Sequence[Page] = ()
@@ -72,7 +71,6 @@ class Run:
     extraction: object = None
     rules: object = None
     has_credentials: bool = False
-    page_type: str = ""
 
 
 @attrs.frozen
@@ -110,7 +108,11 @@ def check_rows(run: Run, baseline: Run) -> Verdict | None:
     """Reject a run that lost most of the baseline's rows although the site did not remove their pages."""
     expected = [page for page in _select_by_baseline(run, baseline, _has_rows) if not page.is_removed]
     lost = [page.url for page in expected if not page.rows and (page.obstacle or not page.is_duplicate)]
-    if _is_large_loss(run, baseline, lost=len(lost), expected=len(expected)):
+    if any(map(_has_rows, run.pages)):
+        is_bad = run.extraction == baseline.extraction and len(lost) > max(FEW_PAGES, len(expected) / 2)
+    else:
+        is_bad = len(lost) > (FEW_PAGES if run.rules is None else 0)
+    if is_bad:
         return Verdict(f"no rows from {len(lost)} of {_count_pages(len(expected), run)} that had rows before", lost)
     if _has_shrunk(run, baseline, COLLAPSED_SHARE):
         reached = {page.url for page in run.pages if page.rows}
@@ -145,14 +147,6 @@ def _lost_access_since(run: Run, baseline: Run) -> bool:
     """Return whether the run ended at a login where the baseline got rows, or lost many pages behind an obstacle."""
     expected = _select_by_baseline(run, baseline, _has_rows)
     return any(page.needs_login for page in expected[-1:]) or _has_shrunk(run, baseline, SHRUNK_SHARE)
-
-
-def _is_large_loss(run: Run, baseline: Run, *, lost: int, expected: int) -> bool:
-    if run.page_type != baseline.page_type:  # a site with tables need not have products
-        return False
-    if any(map(_has_rows, run.pages)):
-        return run.extraction == baseline.extraction and lost > max(FEW_PAGES, expected / 2)
-    return lost > (FEW_PAGES if run.rules is None else 0)
 
 
 def _has_shrunk(run: Run, baseline: Run, share: float) -> bool:

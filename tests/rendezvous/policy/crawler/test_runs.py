@@ -88,12 +88,6 @@ def test_narrower_options_and_short_lists_are_not_bad_runs() -> None:
     assert not check_rows(make_run("----", rules=None), baseline)
 
 
-def test_a_run_without_rows_is_bad_only_if_it_has_the_same_page_type() -> None:
-    baseline = make_run("rr", page_type="auto:table")
-    assert check_rows(make_run("--", page_type="auto:table", extraction="other"), baseline)
-    assert not check_rows(make_run("--", page_type="auto:product", extraction="other"), baseline)
-
-
 def test_samples_without_common_urls_are_compared_by_pattern() -> None:
     verdict = check_rows(make_run("rr------", first=100, scale=9), make_run("rrrrrrrr", scale=9))
     assert verdict is not None
