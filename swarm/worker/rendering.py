@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable
-from typing import TYPE_CHECKING, Any
+from functools import partial
+from typing import TYPE_CHECKING
 
 import attrs
 
-from swarm.crawler.browser.model import BrowserSettings, RenderedPage, RenderOptions
-from swarm.web.capture import Capture
+from swarm.crawler.browser.model import BrowserSettings, RenderedPage
 from swarm.web.fetcher import Fetcher
 from swarm.worker.settings import WorkerSettings
 
@@ -24,7 +24,7 @@ class SharedBrowser:
     """The browser that all tasks of a worker use.
 
     Args:
-        render: ``Browser.render``, with the fields of ``JobAccess`` other than the fetcher as keyword arguments.
+        render: ``Browser.render``, bound to the worker's fetcher.
         policy: decides which pages of a job with ``render: auto`` need the browser.
     """
 
@@ -38,15 +38,10 @@ async def open_shared_browser(settings: WorkerSettings, fetcher: Fetcher) -> Asy
     if not settings.render:
         yield None
         return
-    from swarm.crawler.browser.interception import JobAccess
     from swarm.crawler.browser.pool import open_browser
     from swarm.crawler.executors.adaptive import AdaptivePolicy
     from swarm.process.browser import find_browser
 
     program = find_browser(settings.browser)
     async with open_browser(BrowserSettings(program=program, max_tabs=settings.render_tabs)) as browser:
-
-        async def render(response: Capture, options: RenderOptions, **access: Any) -> RenderedPage:
-            return await browser.render(response, options, JobAccess(fetcher=fetcher, **access))
-
-        yield SharedBrowser(render=render, policy=AdaptivePolicy())
+        yield SharedBrowser(render=partial(browser.render, fetcher=fetcher), policy=AdaptivePolicy())

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import contextlib
 import re
 import time
 from collections import Counter
@@ -24,7 +25,7 @@ from swarm.urls.canonical import host_of
 from swarm.web.capture import Capture, TaskDeclined, TaskDeferred, TaskFailed
 from swarm.web.cookies import Cookies
 from swarm.web.fetcher import Fetcher
-from swarm.web.gate import OPEN, Gate
+from swarm.web.gate import Gate
 from swarm.web.own_request import PLAIN
 from swarm.web.robots_source import ROBOTS_UNAVAILABLE
 from swarm.web.transfer import RequestParts, canonical_or_refused
@@ -60,22 +61,14 @@ _MAX_TIMESTAMP_AGE_S: Final = 600
 
 @attrs.frozen(kw_only=True)
 class JobAccess:
-    """The means by which a job reaches sites.
-
-    Args:
-        context: Identifies the job. Pages with different contexts share no tab and no cached file.
-        fetcher: Sends a page's requests.
-        request: The job's headers, cookies and proxy.
-        cookies: The jar to use and update.
-        gate: Admits each request. It is entered concurrently.
-        purpose: The intended use of the documents and data that a page loads.
-    """
+    """The means by which a job reaches sites. See ``Browser.render``."""
 
     context: Hashable
     fetcher: Fetcher
     request: RequestOptions
-    cookies: Cookies | None = None
-    gate: Gate = OPEN
+    cookies: Cookies | None
+    gate: Gate
+    cache: AssetCache
     purpose: str | None = None
 
 
@@ -99,16 +92,7 @@ class Interceptor:
         activity: A number that changes whenever a request that the page waits for starts or ends.
     """
 
-    def __init__(
-        self,
-        tab: Tab,
-        capture: Capture,
-        options: RenderOptions,
-        job: JobAccess,
-        problems: Problems,
-        *,
-        cache: AssetCache,
-    ) -> None:
+    def __init__(self, tab: Tab, capture: Capture, options: RenderOptions, job: JobAccess, problems: Problems) -> None:
         self.allows_navigation = True
         self.counts: Counter[str] = Counter()
         self.json_responses: list[JsonResponse] = []
@@ -118,7 +102,6 @@ class Interceptor:
         self._capture = capture
         self._options = options
         self._job = job
-        self._cache = cache
         self._problems = problems
         self._asset_types = _ASSET_TYPES | _SCREENSHOT_TYPES if options.screenshot else _ASSET_TYPES
         self._slots = trio.CapacityLimiter(MAX_CONCURRENT_REQUESTS)
@@ -257,8 +240,8 @@ class Interceptor:
             return await self._fetch(request)
         # CORS headers depend on the Origin header.
         key = (self._job.context, request.url, request.headers.get("Origin"))
-        async with self._cache.lock(key) as cached:
-            return cached or self._cache.store(key, await self._fetch(request))
+        async with self._job.cache.lock(key) as cached:
+            return cached or self._job.cache.store(key, await self._fetch(request))
 
     async def _fetch(self, request: _Request) -> Response:
         def on_admitted() -> None:
@@ -274,7 +257,8 @@ class Interceptor:
         is_authorized = is_own and (not self._has_left_site or (request.type, request.method) == ("Document", "GET"))
         headers = build_headers(request.headers, job.request.headers if is_authorized else {})
         parts = RequestParts(method=request.method, headers=headers, body=request.body)
-        try:
+        with contextlib.ExitStack() as stack:
+            stack.callback(self._sent.discard, request)
             async with self._slots:
                 hop = await job.fetcher.send(
                     url,
@@ -286,8 +270,6 @@ class Interceptor:
                     options=job.request if is_authorized else PLAIN,
                     cookies=job.cookies,
                 )
-        finally:
-            self._sent.discard(request)
         self._transfer_bytes += len(hop.body)
         response = convert_hop(hop)
         if job.cookies is not None:

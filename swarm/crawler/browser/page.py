@@ -12,7 +12,6 @@ from swarm.crawler.browser.credentials import list_cookies
 from swarm.crawler.browser.interception import Interceptor, JobAccess
 from swarm.crawler.browser.model import RenderedPage, RenderOptions
 from swarm.crawler.browser.problems import Problems, Severity, shorten_url
-from swarm.crawler.browser.responses import AssetCache
 from swarm.crawler.browser.settling import GRACE_S, settle
 from swarm.crawler.browser.tab import Tab
 from swarm.model import Reason
@@ -47,11 +46,11 @@ class _Snapshot(msgspec.Struct, frozen=True, rename="camel"):
 
 
 async def render_page(
-    tab: Tab, capture: Capture, options: RenderOptions, job: JobAccess, cache: AssetCache, *, timeout_s: float
+    tab: Tab, capture: Capture, options: RenderOptions, job: JobAccess, *, timeout_s: float
 ) -> RenderedPage:
     """Load a captured document in a tab, and serve its requests until it is complete."""
     problems = Problems(capture.final_url)
-    interceptor = Interceptor(tab, capture, options, job, problems, cache=cache)
+    interceptor = Interceptor(tab, capture, options, job, problems)
     for name in await tab.set_cookies(list_cookies(capture.final_url, job.cookies, job.request, capture.url)):
         problems.warn(f"the browser rejected the cookie {name}")
     try:

@@ -21,7 +21,12 @@ from swarm.errors import ConfigurationError
 from swarm.process.exception_groups import single_exception
 from swarm.process.platform import is_executable_memory_denied
 from swarm.web.capture import Capture, TaskFailed
+from swarm.web.cookies import Cookies
+from swarm.web.fetcher import Fetcher
+from swarm.web.gate import OPEN, Gate
+from swarm.web.own_request import PLAIN
 from swarm.web.transfer import origin_of
+from swarm.wire import RequestOptions
 
 __all__: list[str] = []
 
@@ -85,13 +90,29 @@ class Browser:
         self._start_error = ""
         self._idle_scope = trio.CancelScope()
 
-    async def render(self, capture: Capture, options: RenderOptions, job: JobAccess) -> RenderedPage:
+    async def render(
+        self,
+        capture: Capture,
+        options: RenderOptions,
+        *,
+        context: Hashable,
+        fetcher: Fetcher,
+        request: RequestOptions = PLAIN,
+        cookies: Cookies | None = None,
+        gate: Gate = OPEN,
+        purpose: str | None = None,
+    ) -> RenderedPage:
         """Run the scripts of a page, and return the result once it has settled.
 
         Args:
             capture: The HTML document. It is not fetched again. The fragment of its URL selects a hash route.
             options: What to wait for and to do on the page.
-            job: The means for the page's requests.
+            context: Identifies the job. Pages with different contexts share no tab and no cached file.
+            fetcher: Sends the page's requests.
+            request: The job's headers, cookies and proxy.
+            cookies: The jar to use and update.
+            gate: Admits each request. It is entered concurrently.
+            purpose: The intended use of the documents and data that the page loads.
 
         Raises:
             TaskFailed: With reason ``render_timeout``, ``render_crash`` or ``render_memory``; ``selector_missing`` or
@@ -99,17 +120,24 @@ class Browser:
                 that the page depends on failed, such as ``blocked`` or ``http_5xx``.
             TaskDeclined: A limit of the worker's owner rules out the page.
         """
+        job = JobAccess(
+            context=context,
+            fetcher=fetcher,
+            request=request,
+            cookies=cookies,
+            gate=gate,
+            cache=self._cache,
+            purpose=purpose,
+        )
         origin = origin_of(capture.final_url)
-        key = (job.context, origin, options)
+        key = (context, origin, options)
         async with self._use_chromium() as chromium:
             tab = self._take_idle_tab(chromium, key) or chromium.add_tab(origin)
             try:
                 with tab.watch():
                     if not tab.pages:
                         await tab.open(options)
-                    page = await render_page(
-                        tab, capture, options, job, self._cache, timeout_s=self._settings.timeout_s
-                    )
+                    page = await render_page(tab, capture, options, job, timeout_s=self._settings.timeout_s)
                 with contextlib.suppress(TaskFailed), trio.move_on_after(RESET_TIMEOUT_S), tab.watch():
                     if tab.pages < MAX_PAGES_PER_TAB and await tab.reset():
                         self._idle_tabs[tab] = key

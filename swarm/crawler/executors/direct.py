@@ -86,7 +86,6 @@ async def open_direct_site(
         if not renders:
             yield fetch, None
             return
-        from swarm.crawler.browser.interception import JobAccess
         from swarm.crawler.browser.pool import open_browser
         from swarm.crawler.executors.adaptive import AdaptivePolicy
         from swarm.process.browser import find_browser
@@ -95,9 +94,16 @@ async def open_direct_site(
         async with open_browser(BrowserSettings(program=program, max_tabs=1)) as browser:
 
             async def render(response: Capture, options: RenderOptions, *, request: RequestOptions) -> RenderedPage:
-                job = JobAccess(
-                    context="", fetcher=fetcher, request=request, cookies=cookies, gate=gate, purpose=purpose
+                options = attrs.evolve(options, record_json=record_json)
+                return await browser.render(
+                    response,
+                    options,
+                    context="",
+                    fetcher=fetcher,
+                    request=request,
+                    cookies=cookies,
+                    gate=gate,
+                    purpose=purpose,
                 )
-                return await browser.render(response, attrs.evolve(options, record_json=record_json), job)
 
             yield fetch, Renderer(render=render, policy=AdaptivePolicy(), parser=parser, job="", request=request)

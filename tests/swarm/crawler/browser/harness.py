@@ -10,7 +10,6 @@ import attrs
 import pytest
 import trio
 
-from swarm.crawler.browser.interception import JobAccess
 from swarm.crawler.browser.model import BrowserSettings, RenderOptions
 from swarm.crawler.browser.pool import Browser, open_browser
 from swarm.process.browser import find_browser
@@ -55,8 +54,15 @@ class Renderer:
 
     async def render(self, url, *, context="job", request=PLAIN, cookies=None, gate=OPEN, **options):
         capture = await self.fetcher.get(url, options=request, cookies=cookies)
-        job = JobAccess(context=context, fetcher=self.fetcher, request=request, cookies=cookies, gate=gate)
-        return await self.browser.render(capture, RenderOptions(**options), job)
+        return await self.browser.render(
+            capture,
+            RenderOptions(**options),
+            context=context,
+            fetcher=self.fetcher,
+            request=request,
+            cookies=cookies,
+            gate=gate,
+        )
 
     async def expect_failure(self, url, **options):
         with pytest.raises(TaskFailed) as failed:
