@@ -17,6 +17,7 @@ from swarm.crawler.extract.errors import NEEDS_RENDERING
 from swarm.crawler.extract.learning.findings import Candidate
 from swarm.crawler.extract.learning.learn import choose_candidate
 from swarm.crawler.extract.parse import is_found
+from swarm.crawler.extract.required import select_excluded
 from swarm.crawler.extract.templates import count_names, group_pages
 from swarm.crawler.jobs.definition import InvalidOption, JobDefinition
 from swarm.crawler.jobs.options import OPTIONS
@@ -61,6 +62,7 @@ class Evidence:
         unmatched: The pages that the user named, and that do not have most of the fields.
         kind_options: The options that leave out pages of other kinds.
         unwanted: The pages of other kinds that give a row without those options.
+        excluded: The similar pages on which ``each`` leaves out an element that the page with the examples lacks.
     """
 
     url: str
@@ -76,6 +78,7 @@ class Evidence:
     unmatched: list[str] = attrs.field(factory=list)
     kind_options: dict[str, Any] = attrs.field(factory=dict)
     unwanted: list[str] = attrs.field(factory=list)
+    excluded: list[str] = attrs.field(factory=list)
 
     def choose_candidates(self) -> dict[str, Candidate]:
         """Return the best candidate of each field."""
@@ -120,6 +123,8 @@ async def gather_evidence(job: JobDefinition, urls: Sequence[str], request: Requ
                     await _learn_kind(evidence, job, sampler, parser, related=related)
                 else:
                     await _learn_list_kind(evidence, sampler, parser, each=evidence.each)
+            if not job.each:
+                await _find_excluded(evidence, [*sampler.pages.values()], parser)
     return evidence
 
 
@@ -170,6 +175,24 @@ async def _check(
             evidence.errors[url] = "it does not have most of the fields"
             evidence.unmatched += [page.url] * (page.url in urls)
     return related
+
+
+async def _find_excluded(evidence: Evidence, pages: Sequence[Capture], parser: Parser) -> None:
+    """Find the pages where elements lack the parts that ``each`` names, and are no repeated header or menu."""
+    if (excluded := select_excluded(evidence.each)) is None:
+        return
+
+    async def read_excluded(page: Capture) -> set[bytes]:
+        parsed = await parser.extract(page, {"text": ":scope text:"}, each=excluded)
+        return set(parsed.records.splitlines())
+
+    try:
+        known = await read_excluded(pages[0])
+        for page in pages[1:]:
+            if page.final_url in evidence.similar and await read_excluded(page) - known:
+                evidence.excluded.append(page.final_url)
+    except TaskFailed as exc:
+        evidence.errors["the search for elements that are left out"] = str(exc)
 
 
 async def _learn_kind(

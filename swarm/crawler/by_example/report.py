@@ -72,6 +72,11 @@ def _list_row_warnings(evidence: Evidence, chosen: Mapping[str, Candidate], job:
             f"{'a row' if evidence.each else 'the page'} seems to have several items, but only one is extracted; "
             f"to choose the rows, use {job.spell(OPTIONS['each'])}"
         )
+    if evidence.excluded:
+        yield (
+            f"{evidence.each} leaves out elements that may be rows on {_list_urls(evidence.excluded)}; "
+            f"to choose the rows, use {job.spell(OPTIONS['each'])}"
+        )
     if evidence.unwanted and not evidence.kind_options:
         yield (
             f"{evidence.unwanted[-1]} looks like another kind of page, but also gives a row; "

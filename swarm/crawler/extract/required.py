@@ -21,6 +21,14 @@ def format_page_condition(selectors: Iterable[str]) -> str:
     return f"{PAGE_CONDITION}{', '.join(selectors)})"
 
 
+def select_excluded(each: str | None) -> str | None:
+    """Return the selector of the elements that ``ROW_CONDITION`` leaves out, unless they are the headers of tables."""
+    condition = ROW_CONDITION.fullmatch(each or "")
+    if condition is None or condition["parts"] == "td":
+        return None
+    return f"{condition['element']}:not(:has({condition['parts']}))"
+
+
 def describe_missing(required: Iterable[str], found: Container[str]) -> str:
     """Return a detail such as ``nothing found for price, sku``, or "" if no field is missing."""
     missing = [name for name in required if name not in found]

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 from swarm.content.losses import LossCode, LossLog
 from swarm.crawler.extract.fields import JSONLD, read_field, source_of
 from swarm.crawler.extract.parse import GZIP_SIGNATURE
-from swarm.crawler.extract.required import ROW_CONDITION
+from swarm.crawler.extract.required import select_excluded
 from swarm.crawler.extract.xml_tree import XmlPage
 
 if TYPE_CHECKING:
@@ -68,9 +68,9 @@ def count_losses(
 
 def count_excluded(tree: HtmlPage | XmlPage, each: str | None) -> int:
     """Count the elements that are not rows only because they lack the parts that ``each`` names."""
-    if each is None or (condition := ROW_CONDITION.fullmatch(each)) is None:
+    if (excluded := select_excluded(each)) is None:
         return 0
-    row = read_field("each", f"{condition['element']}:not(:has({condition['parts']}))")
+    row = read_field("each", excluded)
     return 0 if row.selector is None or row.markup else len(tree.rows(row.selector, []))
 
 

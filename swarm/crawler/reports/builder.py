@@ -24,7 +24,7 @@ from swarm.crawler.reports import catalog
 from swarm.crawler.reports.catalog import FindingType
 from swarm.crawler.reports.failures import FailureLog, PageFailure
 from swarm.crawler.reports.navigation import Navigation
-from swarm.crawler.reports.other_kinds import OtherKinds
+from swarm.crawler.reports.other_kinds import is_rowless, list_other_kinds
 from swarm.crawler.reports.samples import PageSamples, read_hints
 from swarm.crawler.reports.siblings import SiblingIndex
 from swarm.crawler.reports.status import DEFAULT_MAX_PAGES, list_status_findings
@@ -58,6 +58,8 @@ class _Totals:
     pages: int = 0
     pages_with_rows: int = 0
     sitemaps: int = 0
+    #: Pages that were read and gave no row.
+    rowless: int = 0
     #: Tasks that failed, were cancelled or opted out.
     failures: int = 0
     gaps: int = 0
@@ -89,7 +91,6 @@ class ReportBuilder:
         self.navigation = Navigation(self._siblings)
         self._templates = Templates(self._siblings)
         self.samples = PageSamples(self._templates)
-        self._other_kinds = OtherKinds()
         self._opt_outs: Counter[str] = Counter()
         self._guesses: Counter[str] = Counter()
         self._fields_with_values: set[str] = set()
@@ -157,6 +158,7 @@ class ReportBuilder:
         is_sitemap = any(page.is_sitemap_or_feed for page in pages)
         self._totals.sitemaps += is_sitemap
         self._totals.pages += not is_sitemap
+        self._totals.rowless += sum(map(is_rowless, pages))
         # Without fields, each page is a row.
         self._totals.pages_with_rows += bool(result.records) or any(page.record_count is None for page in pages)
         for page in pages:
@@ -164,7 +166,6 @@ class ReportBuilder:
             self._add_losses(page)
             self.samples.add(result, page)
             self.navigation.add(page)
-            self._other_kinds.add(page, is_detail=result.role in ("detail", "file"))
         rows = (*map(describe_rendering, pages), *result.records)
         if warning := next((row[WARNING] for row in rows if row.get(WARNING)), None):
             self.count(catalog.PARTIAL_PAGES, f"{result.subject}: {warning}")
@@ -187,9 +188,7 @@ class ReportBuilder:
     def _add_losses(self, page: UrlOutcome) -> None:
         for code, count in page.losses.items():
             kind = catalog.LOSSES.get(code)
-            if kind is None or kind is catalog.EXCLUDED_ELEMENTS:  # OtherKinds compares those between pages
-                continue
-            if kind is not catalog.GUEST_PAGES or page.record_count != 0:
+            if kind is not None and (kind is not catalog.GUEST_PAGES or page.record_count != 0):
                 self.count(kind, page.url, count)
 
     def _add_rows(self, result: Result) -> None:
@@ -285,7 +284,7 @@ class ReportBuilder:
         if has_values and empty:
             self._inspected.append(catalog.EMPTY_FIELDS.create(len(empty), fields=", ".join(empty)))
         self._inspected += self._templates.list_findings(spec)
-        self._inspected += self._other_kinds.list_findings(spec)
+        self._inspected += list_other_kinds(spec, self._totals.rowless)
         if self._totals.unwatched and task is not None and LOGIN_LABEL in task.requires.labels:
             self._inspected.append(catalog.UNWATCHED_SESSION.create(self._totals.unwatched))
 

@@ -245,10 +245,7 @@ OTHER_URLS: Final = _note(
     "other_kinds", OTHER_KINDS.message, "to include them, use the same `--extract` fields without `--extract-from`"
 )
 EXCLUDED_ELEMENTS: Final = _note(
-    LossCode.EXCLUDED_ELEMENT.value,
-    "{count} gave no row because of :has() in the row selector",
-    "to include them, remove :has() from `--each`",
-    noun="element",
+    LossCode.EXCLUDED_ELEMENT.value, "{count} left out by :has() in the row selector", noun="element"
 )
 SCROLL_LIMIT: Final = _note(
     "scroll_limit", "{count} reached a limit on scrolls or clicks", limit="--scroll or --max-clicks"

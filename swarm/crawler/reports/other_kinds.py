@@ -1,45 +1,29 @@
-"""The notes on the pages and elements that a job leaves out because of their kind, as after ``--example``."""
+"""The note on the pages that a job leaves out because of their kind, as after ``--example``."""
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
-from swarm.content.losses import LossCode
 from swarm.crawler.extract.required import PAGE_CONDITION
 from swarm.crawler.reports import catalog
+from swarm.jobs.report import JobFinding
 
 if TYPE_CHECKING:
     from swarm.content.manifest import UrlOutcome
-    from swarm.jobs.report import JobFinding
 
 __all__: list[str] = []
 
 
-class OtherKinds:
-    """Counts of what a job's row selector or URL patterns left out."""
+def is_rowless(page: UrlOutcome) -> bool:
+    """Return whether a page was read and gave no row."""
+    return page.record_count == 0 and page.body is not None and not page.is_sitemap_or_feed
 
-    def __init__(self) -> None:
-        self._rowless = 0
-        #: The pages with rows, and one of their URLs, by the number of elements that were left out.
-        self._pages: Counter[int] = Counter()
-        self._examples: dict[int, str] = {}
 
-    def add(self, page: UrlOutcome, *, is_detail: bool) -> None:
-        if page.record_count and not is_detail:
-            excluded = page.losses.get(LossCode.EXCLUDED_ELEMENT, 0)
-            self._pages[excluded] += 1
-            self._examples.setdefault(excluded, page.url)
-        elif page.record_count == 0 and page.body is not None and not page.is_sitemap_or_feed:
-            self._rowless += 1
-
-    def list_findings(self, spec: Mapping[str, Any]) -> Iterator[JobFinding]:
-        if self._rowless and str(spec.get("each")).startswith(PAGE_CONDITION):
-            yield catalog.OTHER_KINDS.create(self._rowless, condition=spec["each"])
-        elif self._rowless and isinstance(globs := spec.get("extract_from"), list | tuple) and globs:
-            yield catalog.OTHER_URLS.create(self._rowless, condition=" or ".join(map(str, globs)))
-        if len(self._pages) > 1:
-            usual = min(self._pages)  # such as a header or a menu, which every page has
-            count = sum((excluded - usual) * pages for excluded, pages in self._pages.items())
-            yield catalog.EXCLUDED_ELEMENTS.create(count, self._examples[max(self._pages)])
+def list_other_kinds(spec: Mapping[str, Any], rowless: int) -> list[JobFinding]:
+    """Return the note if the spec selects pages by their markup or URL, and some gave no row."""
+    if rowless and str(spec.get("each")).startswith(PAGE_CONDITION):
+        return [catalog.OTHER_KINDS.create(rowless, condition=spec["each"])]
+    if rowless and isinstance(globs := spec.get("extract_from"), list | tuple) and globs:
+        return [catalog.OTHER_URLS.create(rowless, condition=" or ".join(map(str, globs)))]
+    return []

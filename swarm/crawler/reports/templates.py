@@ -77,10 +77,10 @@ class Templates:
 
 
 def drop_repeated_note(findings: list[JobFinding]) -> list[JobFinding]:
-    """Report pages without rows once, if their URLs and their markup give the same count."""
-    counts = {finding.code: finding.count for finding in findings}
+    """Report pages without rows once, if their URLs and their markup point to the same ones."""
+    pages = {finding.code: (finding.count, finding.example) for finding in findings}
     for kept, note in ((catalog.MISSED_ITEMS, catalog.ROWLESS_ITEMS), (catalog.ROWLESS_ITEMS, catalog.ROWLESS_PAGES)):
-        if counts.get(kept.code) == counts.get(note.code, 0):
+        if kept.code in pages and pages[kept.code] == pages.get(note.code):
             return [finding for finding in findings if finding.code != note.code]
     return findings
 

@@ -22,13 +22,7 @@ if TYPE_CHECKING:
 __all__: list[str] = []
 
 #: Besides failures and limits, these notes are logged as warnings, which Python prints by default.
-_WARNED_NOTES: Final = (
-    Skip.NOFOLLOW,
-    catalog.EXCLUDED_ELEMENTS.code,
-    catalog.GUESSES.code,
-    catalog.OPT_OUTS.code,
-    catalog.ROWS_WITHOUT_KEY.code,
-)
+_WARNED_NOTES: Final = (Skip.NOFOLLOW, catalog.OPT_OUTS.code, catalog.GUESSES.code, catalog.ROWS_WITHOUT_KEY.code)
 #: The options that ``crawl()`` takes in its ``request`` argument.
 _REQUEST_KEYS: Final = {
     "cookie": 'request["cookies"]',

@@ -1,80 +1,54 @@
-"""A learned row selector keeps the records that lack a field on later pages, or the job's report counts them."""
+"""A learned row selector keeps the records that lack a field on later pages, or a warning says that it may not."""
 
-import orjson
-import trio
-
-from swarm.content.manifest import UrlOutcome
 from swarm.crawler.by_example.job import learn_selectors
+from swarm.crawler.extract.parse import extract
 from swarm.crawler.jobs.definition import JobDefinition
-from swarm.crawler.parsing.parser import open_parser
-from swarm.crawler.reports.builder import ReportBuilder
-from swarm.web.capture import Capture
 from tests.sites import open_site, reply
-from tests.swarm.crawler.reports.jobs import JOB, build_result
 
 NAMES = [f"{colour} {thing}" for colour in ("Amber", "Green", "White", "Black") for thing in ("pot", "cup", "jar")]
 CATEGORIES = "".join(f"<li class=item><h3>{name}</h3></li>" for name in ("Teas", "Gifts"))
-HTML = {"content-type": "text/html"}
 
 
-def build_list(frame, sold_out=()):
+def learn(frame, sold_out, messages="warnings"):
+    """Return the names that the learned selectors find on a list of two pages, and the warnings."""
     cards = []
     for number, name in enumerate(NAMES):
         offer = f"<a href=/p/{number}><img src=/{number}.jpg></a><span class=price>${number}.50</span>"
-        cards.append(f"<li class=item><h3>{name}</h3>{'' if name in sold_out else offer}</li>")
-    return {
+        cards.append(f"<li class=item><h3>{name}</h3>{'' if name == sold_out else offer}</li>")
+    pages = {
         "/shop": frame.format("".join(cards[:6])) + "<a rel=next href=/shop/page/2>Next</a>",
         "/shop/page/2": frame.format("".join(cards[6:])),
     }
-
-
-def learn(pages):
+    routes = {path: reply(html.encode(), headers={"Content-Type": "text/html"}) for path, html in pages.items()}
     options = {"example": {"name": "Green pot", "price": "3.50"}, "next": "a[rel=next]::attr(href)"}
-    with open_site({path: reply(html.encode(), headers=HTML) for path, html in pages.items()}) as site:
+    with open_site(routes) as site:
         urls = [f"{site.url}/shop"]
         job = JobDefinition("crawl", urls, options | {"allow_private": True, "rate_per_s": 0})
-        return learn_selectors(job, urls, None)
-
-
-async def run_job(job, pages):
-    """Return the names that a job finds, and its finding on the elements that it left out."""
-    names = []
-    builder = ReportBuilder(JOB)
-    async with open_parser(max_processes=1) as parser:
-        for path, html in pages.items():
-            url = f"https://shop.example{path}"
-            page = Capture(url=url, final_url=url, status=200, headers=HTML, body=html.encode(), charset=None, took_s=0)
-            parsed = await parser.extract(page, job["extract"], each=job["each"])
-            names += [orjson.loads(line)["name"] for line in parsed.records.splitlines()]
-            builder.add(build_result(url, page=UrlOutcome(url, record_count=parsed.count, losses=parsed.losses)))
-    builder.add(build_result("https://shop.example/p/1", role="detail"))  # the row selector does not apply to it
-    builder.inspect(job.spec, {})
-    return names, builder.build().find("excluded_elements")
+        learned = learn_selectors(job, urls, None)
+    fields = learned.job["extract"]
+    rows = [
+        row
+        for html in pages.values()
+        for row in extract(html.encode(), None, fields, base_url=site.url, each=learned.job["each"])
+    ]
+    return [row["name"] for row in rows], getattr(learned, messages)
 
 
 def test_records_are_told_from_a_menu_by_their_container():
-    pages = build_list(f"<nav><ul>{CATEGORIES}</ul></nav><ul>{{}}</ul>", sold_out=["Black pot"])
-
-    learned = learn(pages)
-
-    assert trio.run(run_job, learned.job, pages) == (NAMES, None)
-    assert not learned.warnings
+    assert learn(f"<nav><ul>{CATEGORIES}</ul></nav><ul>{{}}</ul>", sold_out="Black pot") == (NAMES, [])
 
 
-def test_excluded_elements_are_counted_unless_every_page_has_them():
+def test_an_excluded_element_gives_a_warning_unless_the_first_page_has_it_too():
     frame = f"<ul>{CATEGORIES}{{}}</ul>"
-    pages = build_list(frame)
-    learned = learn(pages)
 
-    assert learned.report[2] == "--each leaves out every .item that contains none of these: a, img, span"
-    assert not learned.warnings
-    assert trio.run(run_job, learned.job, pages) == (NAMES, None)
-
-    names, finding = trio.run(run_job, learned.job, build_list(frame, sold_out=["White pot", "Black pot"]))
-    assert len(names) + finding.count == len(NAMES)
-    assert finding.message.startswith("2 elements gave no row")
-    assert finding.example == "https://shop.example/shop/page/2"
+    assert learn(frame, sold_out=None) == (NAMES, [])
+    _, (warning,) = learn(frame, sold_out="Black pot")
+    assert "leaves out elements that may be rows" in warning
+    assert "/shop/page/2" in warning
 
 
-def test_the_report_names_no_parts_if_the_selector_needs_none():
-    assert "leaves out" not in "".join(learn(build_list("<ul>{}</ul>")).report)
+def test_the_report_says_if_the_selector_needs_certain_parts():
+    _, report = learn(f"<ul>{CATEGORIES}{{}}</ul>", sold_out=None, messages="report")
+    assert report[2] == "--each leaves out every .item that contains none of these: a, img, span"
+    _, report = learn("<ul>{}</ul>", sold_out=None, messages="report")
+    assert "leaves out" not in "".join(report)

@@ -33,6 +33,8 @@ GAP = {"truncated_documents": ("gap", 1)}
 DOUBT = {"unreadable_jsonld": ("doubt", 1)}
 CUT_SCRIPT = b'<script>window.data = {"name": "Shop", "teas": [1, 2, 3</script>'
 CUT = {"cut_json": ("doubt", 1)}
+CARDS = b"<ul><li>Teas<li>Green <b>$5</b><li>Sold out</ul>"
+TEXT = {"extract": {"text": "::text"}}
 
 
 def cut_gzip(data):
@@ -109,6 +111,10 @@ CASES = {
         {},
     ),
     "whole script": (Scrape, b"<script>data = {a: 1}; run()</script>", {"extract": {"b": "script::text json:b"}}, {}),
+    "records without a part": (Scrape, CARDS, {"each": "li:has(b, i)", **TEXT}, {"excluded_elements": ("note", 2)}),
+    "only records without a part": (Crawl, CARDS, {"each": "li:has(u)", **TEXT}, {"excluded_elements": ("note", 3)}),
+    "header row": (Scrape, b"<table><tr><th>Tea<tr><td>Green</table>", {"each": "tr:has(td)", **TEXT}, {}),
+    "page of another kind": (Scrape, CARDS, {"each": "html:has(u)", **TEXT}, {}),
     "many invalid links": (
         Crawl,
         b"".join(b"<a href=http://[%d>x</a>" % number for number in range(MAX_PROBLEMS + 2)) + b"<a href=#/teas>x</a>",
@@ -155,5 +161,4 @@ def test_a_cookie_that_browsers_reject_for_its_size_is_a_note():
 
 def test_every_loss_has_a_finding():
     outcome = UrlOutcome("http://shop.example/", record_count=1, losses=dict.fromkeys(LossCode, 1))
-    compared = {LossCode.EXCLUDED_ELEMENT}  # reported only if other pages have fewer
-    assert list_findings(outcome).keys() == set(LossCode) - compared
+    assert list_findings(outcome).keys() == set(LossCode)
