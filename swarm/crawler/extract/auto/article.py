@@ -143,19 +143,29 @@ class _Article:
         span = self.outline.locate(self._headline) if self._headline else None
         self.headline_index = span[-1] if span else -1
         indexes, self._is_text_clear = self.outline.select_body(self.headline_index)
-        if is_text is not None:
-            usual = [index for index, paragraph in enumerate(self.outline.paragraphs) if is_text(paragraph.element)]
-            if usual and set(usual).isdisjoint(indexes):  # a very short text looks less like one than a sidebar does
-                indexes = usual
-                self._is_text_clear = False
+        if is_text is not None and (usual := self._find_missed_text(indexes, is_text)):
+            indexes = usual
+            self._is_text_clear = False
         self._indexes = indexes
         self._start = span[-1] if span else min(indexes, default=0)
         self._end = max(indexes, default=self._start)
-        self._byline = Byline(self.outline, root, self._start, min(indexes, default=self._start), self._end)
+        self._byline = Byline(self.outline, root, self._start, self._end, start=min(indexes, default=0))
         self._dates = ArticleDates(page, data, self._items, self._meta, self._byline)
         self._date = self._dates.choose()
         self._paragraphs = [self.outline.paragraphs[index].text for index in dropwhile(self._byline.is_byline, indexes)]
         self.text = "\n\n".join(self._paragraphs)
+
+    def _find_missed_text(self, chosen: list[int], is_text: Callable[[LexborNode], bool]) -> list[int]:
+        """Return the paragraphs in the usual place, if the chosen ones are all outside their container.
+
+        A text of a few words looks less like one than a sidebar does.
+        """
+        elements = [paragraph.element for paragraph in self.outline.paragraphs]
+        usual = [index for index, element in enumerate(elements) if is_text(element)]
+        container = elements[usual[0]].parent if usual else None
+        if container is None or not set(chosen).isdisjoint(self.outline.locate(container) or ()):
+            return []
+        return usual
 
     def to_row(self) -> AutoRow:
         values = {"title": self._title or None, "author": self._author, "date": self._date, "text": self.text}

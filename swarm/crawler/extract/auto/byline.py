@@ -54,15 +54,15 @@ class Byline:
         outline: The page.
         root: Its ``html`` element.
         headline: The index of the headline's paragraph.
-        start: The index of the first paragraph of the text.
         end: The index of the last paragraph of the text.
+        start: The index of its first paragraph.
     """
 
     outline: Outline
     root: LexborNode
     headline: int
-    start: int
     end: int
+    start: int = 0
 
     def find_authors(self) -> Iterator[str]:
         """Yield the names of each byline, nearest first."""
@@ -84,8 +84,13 @@ class Byline:
 
     def states_age(self) -> bool:
         """Return whether a byline gives the article's age instead of its date."""
-        texts = (self.outline.paragraphs[index].text for index in self._list_lines())
-        return any(_CREDIT.match(text) and _AGE.search(text) for text in texts)
+        for index in self._list_lines():
+            text = self.outline.paragraphs[index].text
+            credit = _CREDIT.match(text)
+            age = _AGE.search(text)
+            if credit and age and age.end() == len(text) and _is_name(text[credit.end() : age.start()]):
+                return True
+        return False
 
     def is_byline(self, index: int) -> bool:
         """Return whether a paragraph only credits an author or states a date, as in "By Ann Lee"."""
@@ -109,7 +114,8 @@ class Byline:
             [*range(self.headline + 1, self.headline + 1 + AFTER), *range(self.headline - BEFORE, self.headline)],
             key=self.measure_distance,
         )
-        before_text = range(self.start, self.start - 2, -1)  # a menu may separate the text from its headline
+        # A menu may separate the text from its headline. A line that far away needs a link to be a byline.
+        before_text = [index for index in (self.start, self.start - 1) if index > 0 and paragraphs[index].link_chars]
         return [
             index
             for index in dict.fromkeys([*near, *before_text, *range(self.end - 1, self.end + AFTER)])

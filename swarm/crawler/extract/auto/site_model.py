@@ -65,18 +65,14 @@ class SiteModel(NamedTuple):
             for element in [element for digest, element in _iter_blocks(page) if digest in self.blocks][::-1]:
                 element.decompose()
         if self.templates and PAGE_TYPES[page_type].is_whole_page:
-            options["has_template"] = self._has_template(data.source)
+            names = set(map(_digest, _find_unique(count_names(data.source))))
+            options["has_template"] = any(map(names.issuperset, self.templates))
             if options["has_template"] and page_type == "article":
                 options["is_text"] = lambda element: _digest(_describe_place(element)) in self.values
         rows = find_rows(page_type, page, data, **options)
         if not self.values:
             return rows
         return [self._clean(row, page_type) for row in rows if _digest(_describe(row)) not in self.values]
-
-    def _has_template(self, source: str) -> bool:
-        """Return whether a page has the names of a template. A list repeats the first, and comments the later ones."""
-        counts = {_digest(name): count for name, count in count_names(source).items()}
-        return any(counts.get(markers[0]) == 1 and counts.keys() >= set(markers) for markers in self.templates)
 
     def _clean(self, row: AutoRow, page_type: str) -> AutoRow:
         values = dict(row.values)

@@ -24,6 +24,7 @@ from swarm.crawler.extract.parse import is_found, records_of
 from swarm.crawler.extract.required import format_page_condition
 from swarm.crawler.extract.templates import compare_shapes, count_names, group_pages
 from swarm.crawler.extract.xml_tree import XmlPage
+from swarm.crawler.links.patterns import sibling_pattern
 
 __all__: list[str] = []
 
@@ -45,6 +46,9 @@ class _Page:
         self.data = data
         self.row = records_of(tree, data, fields)[0]
         self.found = {name for name in fields if is_found(self.row[name])}
+        self.pattern = sibling_pattern(data.url)
+        links = (data.resolve(link.attrs["href"] or "") for link in tree.elements("a[href]"))
+        self.links = {url.partition("#")[0] for url in links if url.startswith(("http://", "https://"))}
         self.paths: dict[int, int] = {}
         for element in tree.elements("body *"):
             outer = self.paths.get(element.parent.mem_id) if element.parent else None
@@ -153,26 +157,35 @@ def _select_alike(
     """Yield the pages that are built like the example, or have all its fields in the same places."""
     templates = group_pages([count_names(page.data.source) for page in (own, *sampled)])
     places = {own.paths.get(element.mem_id) for element in elements.values()}
-    lists = [page for page in sampled if _is_list(page, own, elements.values())]
+    lists = [page for page in sampled if _has_teasers(page, own, elements.values())]
     for index, page in enumerate(sampled, 1):
-        # A list with a single item repeats nothing, but resembles the longer ones.
-        nearest = max((own, *lists), key=lambda other: compare_shapes(page.shape, other.shape))
         # A list can share most names with its items, but has their values in other places.
         is_alike = index in templates[0] and (not places or bool(places & page.shape))
         has_places = len(places) > 1 and places <= page.shape
         has_fields = page.found >= own.found and (has_places or page.data.url in related)
-        if (is_alike or has_fields) and page not in lists and nearest is own:
+        if (is_alike or has_fields) and not (_is_list(page, own, elements.values()) or _resembles(page, own, lists)):
             yield page
 
 
 def _is_list(page: _Page, own: _Page, elements: Iterable[LexborNode]) -> bool:
     """Return whether a page repeats the example's template, as a blog's home page repeats that of a post."""
     present = [element for element in elements if own.paths.get(element.mem_id) in page.shape]
-    if present and all(page.count(own.find_unique_path(element)) > 1 for element in present):
-        return True
-    # The heading may be outside the repeated part. An item can repeat a value itself, such as an author.
-    containers = (own.find_unique_path(element.parent) for element in present if element.parent)
+    return bool(present) and all(page.count(own.find_unique_path(element)) > 1 for element in present)
+
+
+def _has_teasers(page: _Page, own: _Page, elements: Iterable[LexborNode]) -> bool:
+    """Return whether a page repeats the element around one value, and links to other pages like the example."""
+    links = [url for url in page.links - own.links if sibling_pattern(url) == own.pattern]
+    if page.pattern == own.pattern or len(links) <= MAX_REPEATS:
+        return False
+    containers = (own.find_unique_path(element.parent) for element in elements if element.parent)
     return any(page.count(path) > MAX_REPEATS for path in containers)
+
+
+def _resembles(page: _Page, own: _Page, lists: Sequence[_Page]) -> bool:
+    """Return whether a page is more like a list than like the example. A list with one item repeats nothing."""
+    similarity = compare_shapes(page.shape, own.shape)
+    return page.pattern != own.pattern and any(compare_shapes(page.shape, one.shape) > similarity for one in lists)
 
 
 def _list_classes(element: LexborNode) -> list[str]:

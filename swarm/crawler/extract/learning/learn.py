@@ -55,7 +55,7 @@ MISS_COST: Final = 3.5
 #: The expression gives no other value on any page, so it may match a menu or the site's name.
 CONSTANT_COST: Final = 2.0
 OTHER_PAGE_COST: Final = 3.0
-#: On a similar page, the expression gives only the start of a text, as a summary or a first paragraph does.
+#: On a similar page, the expression gives only the start of a text, from metadata or its first paragraph.
 EXCERPT_COST: Final = 10.0
 #: A shorter value is a name, which another element may extend with a label.
 MIN_EXCERPT_CHARS: Final = 80
@@ -70,6 +70,7 @@ _LAST_RESORT: Final = ("body > ", "/html/", ":scope", "./")
 _POSITION: Final = re.compile(r":nth-of-type\(\d+\)|^\w+ \+ ")
 #: Unlike the cells of a table, more paragraphs than this are unusual even if every row has them.
 MAX_USUAL_PARAGRAPHS: Final = 3
+_SENTENCE_END: Final = re.compile(r"[^.][.!?。]$")
 _STRUCK: Final = "del, s, strike, [style*=line-through]"
 _SYNONYMS: Final = dict.fromkeys(("name", "title"), r"name(?!=)|title|headline|\bh1\b")
 _BOILERPLATE: Final = re.compile(r"(?<![a-z])(?:nav|aside|footer|menu|sidebar|related|comments?)(?![a-z])")
@@ -160,14 +161,21 @@ def choose_candidate(
 
 
 def _is_excerpt(row: Mapping[str, Any], candidate: Candidate, candidates: Sequence[Candidate]) -> bool:
-    """Return whether a reliable candidate continues the text that another gives in a row."""
+    """Return whether a reliable candidate continues the text that another may have cut off."""
     value = row[candidate.expression]
-    if not isinstance(value, str) or len(value) < MIN_EXCERPT_CHARS:
+    if not isinstance(value, str) or len(value) < MIN_EXCERPT_CHARS or not _may_be_cut(candidate.expression, value):
         return False
     start = "".join(value.split()).rstrip(".…")
     others = (row[other.expression] for other in candidates if other.cost < FRAGILE_COST)
     texts = ("".join(text.split()).rstrip(".…") for text in others if isinstance(text, str))
     return any(text != start and text.startswith(start) for text in texts)
+
+
+def _may_be_cut(expression: str, value: str) -> bool:
+    """Return whether a value is the first of any paragraphs, or is metadata that ends within a sentence."""
+    if read_field("field", expression, in_row=True).selector is None or "::attr(" in expression:
+        return _SENTENCE_END.search(value) is None
+    return selector_of(expression).removesuffix("::text").split()[-1] == "p"
 
 
 def list_rows(page: HtmlPage, each: str) -> list[LexborNode]:

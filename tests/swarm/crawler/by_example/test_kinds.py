@@ -242,3 +242,16 @@ def test_a_post_with_several_authors_is_not_a_list():
     bodies = {path: body.encode() for path, body in bodies.items()}
 
     assert learn(bodies, "/Assam", {"name": "Assam", "author": "Ann Assam"})[1] == set(PRICES)
+
+
+@pytest.mark.parametrize("path", [flat, in_own_section])
+def test_a_product_with_more_specifications_is_not_a_list(path):
+    def show(name):
+        rows = "<tr><th>Origin<td>India" * 3 if name in ("Ceylon", "Earl") else ""
+        note = "" if rows else "<p class=plain>No details</p>"
+        return f"<div class=product><h1>{name}</h1><table><tr><th>Price<td>{PRICES[name]}{rows}</table>{note}</div>"
+
+    bodies = {path(name, 0): f"<nav><a href=/>Home</a></nav>{show(name)}" for name in PRICES}
+    bodies["/"] = "<h1>Shop</h1>" + "".join(f"<a href={link}>See</a>" for link in bodies)
+
+    assert learn({link: body.encode() for link, body in bodies.items()}, path("Assam", 0))[1] == set(PRICES)

@@ -106,12 +106,15 @@ def test_a_very_short_post_has_its_text_where_the_other_posts_have_theirs():
     assert (row["text"], "text" in row["_guessed"]) == ("Closed.", True)
 
 
-def test_comments_may_repeat_a_part_of_their_posts_template():
+@pytest.mark.parametrize("body", ["<p>Sponsored.</p><div>{}</div>", "<blockquote>{}</blockquote><p><a href=/>Back</a>"])
+def test_a_text_that_is_nested_in_the_usual_place_is_kept(body):
     pages = build_blog()
-    pages = {path: page + "<form class=rating></form>" * (path != "/") for path, page in pages.items()}
-    pages["/short"] += "<form class=rating></form>" * 3
+    head, _, text = pages["/Blackjar"].partition("<div class=words>")
+    pages["/Blackjar"] = f"{head}<div class=words>{body.format(text)}"
 
-    assert "/short" in read_auto(pages, "article", [*pages][:5])
+    (row,) = read_auto(pages, "article", [*pages][:5])["/Blackjar"]
+
+    assert row["text"].count("Black jar") == 16
 
 
 def test_a_template_that_was_not_sampled_is_still_extracted():
@@ -235,6 +238,22 @@ def test_an_example_text_is_not_read_from_a_summary_that_cuts_longer_texts():
         rows = read_rows(pages, learn_selectors(job, urls, None).job.spec)
 
     assert {path: row["text"] for path, (row,) in rows.items()} == {path: " ".join(one) for path, one in texts.items()}
+
+
+@pytest.mark.parametrize("text", [TEXT, TEXT.rstrip(".")])
+def test_an_example_text_is_not_read_from_a_wrapper_that_has_more_on_other_pages(text):
+    paths = [f"/p/{number}" for number in range(4)]
+    pages = {
+        path: f"<ul>{link_to(paths)}</ul><div class=details><p class=about>{text.format(path)}</p>"
+        + "<div>Bob: it broke.</div>" * (path == "/p/2")
+        for path in paths
+    }
+    with serve(pages) as site:
+        urls = [f"{site.url}/p/0"]
+        job = JobDefinition("crawl", urls, {"example": {"about": text.format("/p/0")}, **LOCAL})
+        rows = read_rows(pages, learn_selectors(job, urls, None).job.spec)
+
+    assert rows["/p/2"] == [{"about": text.format("/p/2")}]
 
 
 def sample_site(pages, root=None, start="/", **options):

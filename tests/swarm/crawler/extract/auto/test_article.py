@@ -435,3 +435,9 @@ def test_the_name_of_the_site_is_not_the_title_of_an_untitled_post():
     (row,) = find(f"{head}<h1><a href=/>Tea Notes</a></h1><article class=h-entry>{DATED}{TEXT}</article>")
 
     assert (row.values["title"], row.values["text"]) == (None, f"{FIRST}\n\n{SECOND}")
+
+
+def test_an_age_in_a_sentence_does_not_date_a_page():
+    html = f"<title>Our story</title><h1>Our story</h1><p>By hand, as it was done 200 years ago.<p>{FIRST * 3}"
+
+    assert find(html, "https://tea.example/how-we-make-tea") == []
