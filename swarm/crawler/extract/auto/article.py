@@ -143,6 +143,8 @@ class _Article:
         span = self.outline.locate(self._headline) if self._headline else None
         self.headline_index = span[-1] if span else -1
         indexes, self._is_text_clear = self.outline.select_body(self.headline_index)
+        if len(indexes) > 1 and self.outline.paragraphs[indexes[0]].text == self._title:  # the end of a breadcrumb
+            del indexes[0]
         if is_text is not None and (usual := self._find_missed_text(indexes, is_text)):
             indexes = usual
             self._is_text_clear = False

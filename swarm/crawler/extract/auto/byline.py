@@ -17,6 +17,8 @@ from swarm.crawler.extract.boilerplate import describe
 #: How many paragraphs before and after the headline, or after the text, a byline can be.
 BEFORE: Final = 6
 AFTER: Final = 12
+#: How many paragraphs are searched from the start of the text backwards.
+BEFORE_TEXT: Final = 3
 #: A longer paragraph is prose, whose dates and names are its subject.
 MAX_LINE_CHARS: Final = 140
 MAX_NAME_WORDS: Final = 5
@@ -115,10 +117,11 @@ class Byline:
             key=self.measure_distance,
         )
         # A menu may separate the text from its headline. A line that far away needs a link to be a byline.
-        before_text = [index for index in (self.start, self.start - 1) if index > 0 and paragraphs[index].link_chars]
+        before_text = range(self.start, max(self.start - BEFORE_TEXT, 0), -1)
+        linked = [index for index in before_text if paragraphs[index].link_chars]
         return [
             index
-            for index in dict.fromkeys([*near, *before_text, *range(self.end - 1, self.end + AFTER)])
+            for index in dict.fromkeys([*near, *linked, *range(self.end - 1, self.end + AFTER)])
             if 0 <= index < len(paragraphs)
             and len(paragraphs[index].text) <= MAX_LINE_CHARS
             and not self.is_unrelated(index)

@@ -441,3 +441,7 @@ def test_an_age_in_a_sentence_does_not_date_a_page():
     html = f"<title>Our story</title><h1>Our story</h1><p>By hand, as it was done 200 years ago.<p>{FIRST * 3}"
 
     assert find(html, "https://tea.example/how-we-make-tea") == []
+
+
+def test_a_repetition_of_the_title_does_not_begin_the_text():
+    assert read("text", text=f"<p>{TITLE}</p>{TEXT}") == f"{FIRST}\n\n{SECOND}"
