@@ -1,6 +1,6 @@
 """All sites, by name."""
 
-from .django_sites import Machina, Oscar
+from .django_sites import Machina, Mezzanine, Oscar
 from .evershop import EverShop
 from .file_sites import Autoindex, Cgit, HttpServer, Manual
 from .hugo import Hugo
@@ -33,6 +33,7 @@ SITES = {
         EverShop(),
         Docusaurus(),
         Hugo(),
+        Mezzanine(),
         TableWidget("bootstrap-table", "bootstrap-table@1.28.0", "bootstrap@5.3.9", "jquery@4.1.0"),
         TableWidget("gridjs", "gridjs@6.2.0"),
         TableWidget("tabulator", "tabulator-tables@6.7.1"),

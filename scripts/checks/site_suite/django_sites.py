@@ -1,4 +1,4 @@
-"""A shop and a forum from PyPI, with their own templates."""
+"""A shop, a forum and a blog from PyPI, with their own templates."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import json
 from pathlib import Path
 
 from .content import ITEMS
+from .hugo import POSTS
 from .site import BACKEND, BACKEND_PORT, Site
 from .system import Command, run
 
@@ -61,3 +62,21 @@ class Machina(DjangoSite):
 
     name = "machina"
     python_packages = ("django-machina==1.3.1", "django==4.2.*", "whoosh==2.7.4", "setuptools<81")
+
+
+class Mezzanine(Site):
+    """A blog whose posts state only their age, and whose lists have the markup of its posts."""
+
+    name = "mezzanine"
+    python_packages = ("mezzanine==6.1.1", "django==4.2.*", "setuptools<81")
+
+    def build(self, directory: Path) -> None:
+        manage = (self.venv / "bin/python", "manage.py")
+        run(self.venv / "bin/mezzanine-project", "teaware", directory)
+        with (directory / "teaware/local_settings.py").open("a") as settings:
+            settings.write("DEBUG = False\n")  # otherwise, its robots.txt disallows everything
+        run(*manage, "createdb", "--noinput", "--nodata", cwd=directory)
+        run(*manage, "shell", "--command", "import populate", stdin=json.dumps(POSTS), cwd=directory)
+
+    def list_servers(self, directory: Path) -> dict[int, Command]:
+        return {BACKEND_PORT: [self.venv / "bin/python", "manage.py", "runserver", "--noreload", BACKEND]}

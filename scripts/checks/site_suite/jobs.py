@@ -367,6 +367,16 @@ def list_docusaurus_jobs() -> list[Job]:
     ]
 
 
+def list_mezzanine_jobs() -> list[Job]:
+    newest = POSTS[-1]
+    examples = format_examples(title=newest["title"], author=newest["author"])
+    return [
+        Job("article", "/blog/ --auto article", make_rows(POSTS, title="{title}", author="{author}", text=join_text)),
+        Job("list", "/blog/ --auto list --next-param page=+1", make_rows(POSTS, title="{title}")),
+        Job("example", f"/blog/{slugify(newest)}/ {examples}", make_rows(POSTS, title="{title}", author="{author}")),
+    ]
+
+
 def list_hugo_jobs() -> list[Job]:
     newest, third = POSTS[-1], POSTS[-3]
     listed = "/posts/ --next 'a[aria-label=Next]'"
@@ -431,6 +441,7 @@ JOBS = {
     "evershop": list_evershop_jobs(),
     "docusaurus": list_docusaurus_jobs(),
     "hugo": list_hugo_jobs(),
+    "mezzanine": list_mezzanine_jobs(),
     "bootstrap-table": list_widget_jobs('a[aria-label="next page"]'),
     "gridjs": list_widget_jobs('button[aria-label="Next"]'),
     "tabulator": [
