@@ -47,7 +47,7 @@ class _Page:
         self.row = records_of(tree, data, fields)[0]
         self.found = {name for name in fields if is_found(self.row[name])}
         self.pattern = sibling_pattern(data.url)
-        links = (data.resolve(link.attrs["href"] or "") for link in tree.elements("a[href]"))
+        links = (link["url"] for link in data.links)
         self.links = {url.partition("#")[0] for url in links if url.startswith(("http://", "https://"))}
         self.paths: dict[int, int] = {}
         for element in tree.elements("body *"):
