@@ -194,6 +194,18 @@ def test_narrowing_extraction_is_not_a_broken_field(swarm: Swarm, shop: Shop) ->
     assert (result.code, len(result.rows)) == (0, 1), result.err
 
 
+def test_another_command_does_not_hide_a_bad_run(swarm: Swarm, shop: Shop) -> None:
+    swarm("crawl", shop.url, *TITLE, "-o", "titles.csv")
+    titles = Path("titles.csv").read_text()
+    assert swarm("crawl", shop.url, *PRICE, "-o", "prices.csv").code == 0
+    shop.pages["/"] = html("<h1>Down for maintenance</h1>")
+
+    result = swarm("crawl", shop.url, *TITLE, "-o", "titles.csv")
+
+    assert (result.code, "fell from 12 to 1" in result.err) == (6, True), result.err
+    assert Path("titles.csv").read_text() == titles
+
+
 def test_the_python_api_raises_after_a_bad_run(account: tuple[str, str], shop: Shop) -> None:
     with Client(*account) as client:
         assert len(list(crawl(shop.url, title="h1::text", client=client))) == 12

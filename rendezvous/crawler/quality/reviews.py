@@ -37,6 +37,8 @@ log = structlog.get_logger()
 
 MAX_CACHED_REVIEWS: Final = 1_000
 EXAMPLE_URLS: Final = 3
+#: Other commands may crawl a site between two runs of the same one.
+MAX_SEARCHED_RUNS: Final = 10
 
 
 class RunReviewer:
@@ -108,8 +110,7 @@ class RunReviewer:
         run = await load(job)
         if run is None:
             return
-        previous = await self._ledger.read(lambda reader: reader.find_baseline(job))
-        baseline = (await load(previous) if previous else None) or Run()
+        previous, baseline = await self._find_baseline(job, run, load)
         new_warnings: list[StoredWarning] = []
         name, verdict = ACCESS_LOST, check_access(run, baseline)
         if verdict is None and (verdict := await self._check_pagination(job)):
@@ -136,6 +137,22 @@ class RunReviewer:
             new_warnings.append(StoredWarning(job=job.n, field=name, warning=encode(warning).decode()))
         if new_warnings or job.warnings.keys() & RUN_WARNINGS:
             await self._ledger.call(SaveReview(job=job.n, run=fields.run, warnings=tuple(new_warnings)))
+
+    async def _find_baseline(
+        self, job: FinishedJob, run: Run, load: Callable[[FinishedJob], Awaitable[Run | None]]
+    ) -> tuple[FinishedJob | None, Run]:
+        """Return the last good run with the same selectors if it is a recent one, and otherwise the last good run."""
+        others: list[tuple[FinishedJob, Run]] = []
+        while len(others) < MAX_SEARCHED_RUNS:
+            previous = await self._ledger.read(partial(LedgerReader.find_baseline, job=job))
+            if previous is None:
+                break
+            baseline = await load(previous) or Run()
+            if baseline.extraction == run.extraction:
+                return previous, baseline
+            others.append((previous, baseline))
+            job = previous
+        return others[0] if others else (None, Run())
 
     async def _check_pagination(self, job: FinishedJob) -> Verdict | None:
         """Reject a run whose pagination stopped at a failed page."""
