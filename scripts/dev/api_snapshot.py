@@ -58,7 +58,7 @@ def list_python_api() -> Iterator[str]:
                 value = getattr(module, name)
                 yield f"python {path}:{name}{_format_signature(value)}"
                 for member in _list_members(value):
-                    yield f"python {path}:{name}.{member}{_format_signature(getattr(value, member, None))}"
+                    yield f"python {path}:{name}.{member}{_format_signature(_get_member(value, member))}"
 
 
 def _is_our_callable(value: object) -> bool:
@@ -69,6 +69,13 @@ def _is_our_callable(value: object) -> bool:
 def _list_members(value: object) -> set[str]:
     bases = filter(_is_our_callable, value.__mro__) if inspect.isclass(value) else ()
     return {name for base in bases for name in vars(base) if not name.startswith("_")}
+
+
+def _get_member(owner: type, name: str) -> object:
+    try:
+        return getattr(owner, name)
+    except (AttributeError, TypeError):  # a descriptor that needs an instance
+        return None
 
 
 def _format_signature(value: object) -> str:
