@@ -175,8 +175,8 @@ def list_definitions(module: ModuleType) -> list[Definition]:
 
 
 def define_plain(function: Callable[..., Any]) -> Definition:
-    """Return the definition of a function without a decorator, which runs once and for as long as it needs."""
-    return Definition(function=function, version=None, timeout_s=MAX_CALL_RUN_S, attempts=1)
+    """Return the definition of a function without a decorator, which runs for as long as it needs."""
+    return Definition(function=function, version=None, timeout_s=MAX_CALL_RUN_S, attempts=None)
 
 
 def get_globals(function: Callable[..., Any]) -> Mapping[str, Any]:

@@ -6,7 +6,6 @@ import functools
 import inspect
 import itertools
 import logging
-import os
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
@@ -15,17 +14,13 @@ import attrs
 import msgspec
 
 from swarm.content.call_values import InputFile
-from swarm.content.calls import MAIN_NAMES, MAX_INLINE_BYTES, LocalCall, SentCode
-from swarm.content.manifest import ContentRef
-from swarm.content.serialization.classes import find_classes
-from swarm.content.serialization.codec import Codec, Encoded, Encoding
+from swarm.content.calls import MAX_INLINE_BYTES
+from swarm.content.serialization.codec import Encoded
 from swarm.errors import ConfigurationError, UnsupportedValue
 from swarm.functions.definitions import Definition, define_plain, get_definition, get_globals
-from swarm.functions.source import list_guarded_globals
-from swarm.functions.stamps import Stamps
 from swarm.model import TaskId
 from swarm.pool.futures import CallFuture
-from swarm.pool.results import Function
+from swarm.pool.routes import Route
 from swarm.wire import MAX_TASK_BYTES
 
 __all__: list[str] = []
@@ -40,16 +35,13 @@ _log = logging.getLogger("swarm.pool")
 
 @attrs.define(kw_only=True, eq=False)
 class Draft:
-    """A function and its encoded arguments. The pool's swarm fills in the other attributes."""
+    """A function and its encoded arguments. The pool's swarm completes it, and may replace its route."""
 
     definition: Definition
-    function: Function
+    route: Route
     arguments: Encoded
-    local: LocalCall | None = None
     initializer: Draft | None = None
     max_calls_per_child: int | None = None
-    code: SentCode | None = None
-    stamps: Stamps | ContentRef | None = None
 
     def estimate_task_bytes(self, max_inline_bytes: int = MAX_INLINE_BYTES) -> int:
         """Return the most that the call's task takes. Escaping can double the size of its arguments."""
@@ -72,7 +64,7 @@ class PendingCall:
 
     number: int
     definition: Definition
-    function: Function
+    route: Route
     draft: Draft | None
     future: CallFuture[Any]
     task_id: TaskId | None = None
@@ -89,33 +81,17 @@ def unwrap_call(
     return function, args, kwargs
 
 
-def describe_function(definition: Definition, *, is_local: bool) -> Function:
-    codec = Codec(
-        classes=find_classes(definition.function, with_module=is_local or not definition.is_task),
-        keeps_tuples=bool(definition.keeps_tuples),
-    )
-    return Function(
-        name=definition.name,
-        codec=codec,
-        is_task=definition.is_task,
-        is_local=is_local,
-        warns_of_tuples=definition.keeps_tuples is None,
-    )
-
-
 class CallBuilder:
     """The builder of one job's calls."""
 
-    def __init__(self, *, is_local: bool, is_spot_checked: bool, may_fork: bool = False) -> None:
-        self._may_fork: Final = may_fork
-        self._is_local: Final = is_local
+    def __init__(self, open_route: Callable[[Definition], Route], *, is_spot_checked: bool) -> None:
+        self._open_route: Final = open_route
         self._is_checked: Final = is_spot_checked
         self._numbers: Final = itertools.count()
         self._files: Final[set[InputFile]] = set()
         #: By the identity of a function, which its definition keeps alive.
-        self._known: Final[dict[int, tuple[Definition, Function]]] = {}
+        self._known: Final[dict[int, tuple[Definition, Route]]] = {}
         self._has_reported_unread = False
-        self._has_reported_path = False
 
     def add_file(self, file: InputFile) -> InputFile:
         """Record that a file was uploaded to this job."""
@@ -131,20 +107,14 @@ class CallBuilder:
         """
         function, args, kwargs = unwrap_call(function, args, kwargs)
         if id(function) not in self._known:
-            definition = _define(function, is_local=self._is_local)
-            if not self._is_local or (definition.is_task and not self._may_fork):
-                _report_guarded_globals(definition)
-            self._known[id(function)] = definition, describe_function(definition, is_local=self._is_local)
-        definition, described = self._known[id(function)]
-        arguments = described.codec.encode_arguments(definition.name, args, kwargs, Encoding.JSON_IF_SMALL)
+            definition = _define(function)
+            self._known[id(function)] = definition, self._open_route(definition)
+        definition, route = self._known[id(function)]
+        arguments = route.encode_arguments(args, kwargs)
         for file in arguments.inputs:
             if file not in self._files:
                 raise UnsupportedValue(f"{file.name} was uploaded to another pool", hint="call this pool's put()")
-        if arguments.has_changed_tuples:
-            described.report_changed_tuples()
-        if not (self._is_local or self._has_reported_path):
-            self._report_own_path(definition, arguments)
-        return Draft(definition=definition, function=described, arguments=arguments)
+        return Draft(definition=definition, route=route, arguments=arguments)
 
     def check_comparable(self, definition: Definition) -> None:
         """Raise ``ConfigurationError`` if the job has spot checks, which a function would fail."""
@@ -162,37 +132,15 @@ class CallBuilder:
                 hint="put them in one directory, and upload that",
             )
         future: CallFuture[Any] = CallFuture(self._report_unread)
-        return PendingCall(next(self._numbers), draft.definition, draft.function, draft, future)
+        return PendingCall(next(self._numbers), draft.definition, draft.route, draft, future)
 
     def _report_unread(self, error: BaseException) -> None:
         if not self._has_reported_unread:
             self._has_reported_unread = True
             _log.warning("A call failed, and its result was never read: %s. Other calls may have failed too.", error)
 
-    def _report_own_path(self, definition: Definition, arguments: Encoded) -> None:
-        path = next(filter(os.path.exists, arguments.paths), None)
-        if path is not None:
-            self._has_reported_path = True
-            _log.warning(
-                "%s() gets the path %r, but its content stays on this machine.\n"
-                "A worker looks for it on its own disk. To send it, pass pool.put(path).",
-                definition.name,
-                str(path),
-            )
 
-
-def _report_guarded_globals(definition: Definition) -> None:
-    if definition.location.main_file:
-        for name in list_guarded_globals(definition.function):
-            _log.warning(
-                '%s() reads %s, which is changed under if __name__ == "__main__".\n'
-                "Workers do not run that block, so pass the value as an argument.",
-                definition.name,
-                name,
-            )
-
-
-def _define(function: Callable[..., Any], *, is_local: bool) -> Definition:
+def _define(function: Callable[..., Any]) -> Definition:
     """Return a function's definition, or raise ``ConfigurationError`` if no worker could import the function."""
     name = getattr(function, "__qualname__", None)
     definition = get_definition(function)
@@ -203,17 +151,11 @@ def _define(function: Callable[..., Any], *, is_local: bool) -> Definition:
             "define a function at the top level, and bind its arguments with functools.partial",
         )
     if definition is None:
-        # On other machines, a call must survive the loss of a worker.
-        definition = attrs.evolve(define_plain(function), attempts=1 if is_local else None)
-    elif not name.isidentifier():
+        return define_plain(function)
+    if not name.isidentifier():
         raise ConfigurationError(
             f"workers cannot import {name}(), because it is not at the top level of its module",
             hint="move it out of the enclosing function or class; if it is a decorator's wrapper, use functools.wraps",
-        )
-    if definition.location.module in MAIN_NAMES and not is_local:
-        raise ConfigurationError(
-            f"workers cannot import {name}(), because it was not defined in a file",
-            hint="move it to a module and import it; in a notebook, start its cell with: %%writefile tasks.py",
         )
     return definition
 

@@ -10,21 +10,19 @@ from contextlib import ExitStack, suppress
 from functools import partial
 from typing import Any, Final
 
-import attrs
 import msgspec
 
 from swarm.api.references import match_job
 from swarm.client import Client
 from swarm.content.calls import Call, is_call
-from swarm.content.serialization.codec import Codec
 from swarm.errors import ClosedError, ConfigurationError, SwarmError
 from swarm.functions.definitions import define_plain, get_definition, name_module
 from swarm.model import JobId, TaskId
 from swarm.net.backoff import backoff
 from swarm.net.interruption import ThreadGroup
-from swarm.pool.calls import describe_function
 from swarm.pool.futures import CallFuture, assign_id, fail, mark_running
-from swarm.pool.results import Function, deliver
+from swarm.pool.routes import Route
+from swarm.pool.sent_code import SentRoute
 from swarm.pool.swarms import SharedSwarm
 from swarm.wire import TaskView
 
@@ -59,15 +57,15 @@ class Collector:
         client = self._connect()
         job = match_job(client.jobs(), job, is_change=False) or job
         client.job(job)  # the list of an unknown job is empty
-        functions: dict[str, Function] = {}
-        calls: list[tuple[int, TaskId, Function]] = []
+        routes: dict[str, Route] = {}
+        calls: list[tuple[int, TaskId, Route]] = []
         for view in client.tasks(job=job):
             call = _read_call(view)
-            if call.function not in functions:
-                functions[call.function] = _find_function(call, is_local=self._swarm.is_local)
-            calls.append((call.number, view.id, functions[call.function]))
+            if call.function not in routes:
+                routes[call.function] = _find_route(call, self._swarm)
+            calls.append((call.number, view.id, routes[call.function]))
         calls.sort(key=lambda call: call[0])
-        waiting = {task: (_create_future(task), function) for _, task, function in calls}
+        waiting = {task: (_create_future(task), route) for _, task, route in calls}
         futures = [future for future, _ in waiting.values()]
         if waiting:
             self._start(partial(self._receive, client, job, waiting), futures)
@@ -103,15 +101,15 @@ class Collector:
         try:
             client = self._connect()
             view = client.task(task)
-            function = _find_function(_read_call(view), is_local=self._swarm.is_local)
+            route = _find_route(_read_call(view), self._swarm)
             while (result := client.result(view, raw=True)) is None:
-                if self._swarm.is_local and client.job(view.job).is_paused:
+                if self._swarm.ends_with_program and client.job(view.job).is_paused:
                     raise SwarmError("the program that ran this call on the local swarm has ended")
                 if not looked_up.done():
                     looked_up.set_result(None)
                 self._threads.stopped.sleep(next(delays))
                 view = client.task(task)
-            deliver(result, future, function, self._swarm.stream)
+            route.deliver(result, future, self._swarm.stream)
         except BaseException as exc:
             if not looked_up.done():
                 looked_up.set_exception(exc)
@@ -123,10 +121,11 @@ class Collector:
                 if self._followed.get(task, (None,))[0] is future:
                     del self._followed[task]
 
-    def _receive(self, client: Client, job: JobId, waiting: dict[TaskId, tuple[CallFuture[Any], Function]]) -> None:
+    def _receive(self, client: Client, job: JobId, waiting: dict[TaskId, tuple[CallFuture[Any], Route]]) -> None:
         for result in client.as_completed(job, raw=True):
             if result.task in waiting:
-                deliver(result, *waiting.pop(result.task), self._swarm.stream)
+                future, route = waiting.pop(result.task)
+                route.deliver(result, future, self._swarm.stream)
             if not waiting:
                 return
 
@@ -145,16 +144,13 @@ def _read_call(view: TaskView) -> Call:
     raise ConfigurationError(f"task {view.id} is not a function call", hint=f"to see it, run: swarm show {view.id}")
 
 
-def _find_function(call: Call, *, is_local: bool) -> Function:
-    """Describe a call's function. Its annotations are known only if this process has imported it."""
+def _find_route(call: Call, swarm: SharedSwarm) -> Route:
+    """Return a call's route. Its function's annotations are known only if this process has imported it."""
     module_name, _, name = call.function.rpartition(".")
     main = sys.modules["__main__"]
     module = main if module_name == name_module(vars(main)) else sys.modules.get(module_name)
     function = getattr(module, "__dict__", {}).get(name)
+    route_class = swarm.route_class if call.code is None else SentRoute
     if callable(function) and hasattr(function, "__qualname__"):
-        found = describe_function(get_definition(function) or define_plain(function), is_local=is_local)
-    else:
-        found = Function(
-            name=call.function, codec=Codec(), is_task=call.is_task, is_local=is_local, warns_of_tuples=False
-        )
-    return attrs.evolve(found, is_sent=call.code is not None)
+        return route_class.for_function(get_definition(function) or define_plain(function))
+    return route_class(name=call.function, is_task=call.is_task)

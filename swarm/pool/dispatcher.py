@@ -23,13 +23,10 @@ from swarm.client import Result
 from swarm.content.calls import MAX_INLINE_BYTES, NUMBER_KEY
 from swarm.content.manifest import ContentRef
 from swarm.errors import ApiError, ConfigurationError, SwarmError, UnsupportedValue
-from swarm.model import Reason
 from swarm.net.interruption import ThreadGroup
 from swarm.pool.calls import Draft, PendingCall
 from swarm.pool.futures import assign_id, fail, force_cancel, mark_running
-from swarm.pool.results import deliver, read_failure
-from swarm.pool.session import Session
-from swarm.pool.swarms import SharedSwarm
+from swarm.pool.swarms import Session, SharedSwarm
 from swarm.process.idle import close_idle
 from swarm.wire import MAX_SUBMISSION_BYTES, MAX_TASKS_PER_SUBMISSION, NewTask
 
@@ -413,10 +410,10 @@ class Dispatcher:
         call = self._pending.get(result.meta.get(NUMBER_KEY, -1))
         if call is None:
             return
-        if result.reason == Reason.SETUP_FAILED and self._swarm.is_local:
-            raise read_failure(result, call.function)
-        session.watcher.check_result(result, call.function)
-        deliver(result, call.future, call.function, self._swarm.stream)
+        if result.reason in call.route.fatal_reasons:
+            raise call.route.read_failure(result)
+        session.watcher.check_result(result, call.route)
+        call.route.deliver(result, call.future, self._swarm.stream)
         if not call.future.cancelled():
             self._forget(call)
 

@@ -41,13 +41,13 @@ class ErrorBuilder:
 
     Attributes:
         is_task: The error describes itself as a ``TaskError``. Otherwise, it has the original name and message.
-        is_local: The report comes from the caller's own processes, so its text needs no escaping.
+        escapes_text: The report does not come from the caller's own processes.
     """
 
     function: str
     codec: Codec
     is_task: bool
-    is_local: bool
+    escapes_text: bool
 
     def build(self, result: Result, report: Report) -> TaskError:
         """Return the error for a failed call."""
@@ -84,7 +84,7 @@ class ErrorBuilder:
             state = state | _list_state(failure) if is_task else _list_state(failure) | state
         error = _assemble_first(raised, name, is_task=is_task, is_failure=failure is not None, args=args, state=state)
         error.__notes__ = self._list_notes(raised, notes, omitted)
-        if isinstance(error, SyntaxError) and not self.is_local:
+        if isinstance(error, SyntaxError) and self.escapes_text:
             _escape_syntax_error(error)
         if raised.cause is not None:
             error.__cause__ = self._rebuild(raised.cause)
@@ -110,7 +110,7 @@ class ErrorBuilder:
         return tuple(args), {name: attributes[name] for name in names}
 
     def _escape(self, text: str) -> str:
-        return text if self.is_local else escape_line(text)
+        return escape_line(text) if self.escapes_text else text
 
 
 def _get_attribute(error: Exception, name: str) -> object:

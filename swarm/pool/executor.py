@@ -29,18 +29,14 @@ from swarm.pool.collector import Collector
 from swarm.pool.dispatcher import Dispatcher
 from swarm.pool.futures import CallFuture
 from swarm.pool.mapping import start_map
-from swarm.pool.session import open_session
-from swarm.pool.swarms import LocalSwarm, Processes, SharedSwarm, check_not_importing, count_processes
-from swarm.pool.waiting import limit_wait, run_before
+from swarm.pool.swarms import LocalSwarm, Processes, SharedSwarm, check_not_importing, count_processes, open_session
+from swarm.pool.waiting import FIRST_RESPONSE_S, limit_wait, run_before
 from swarm.wire import AcceptedBy
 
 __all__: list[str] = []
 
 P = ParamSpec("P")
 T = TypeVar("T")
-
-#: For this long, a method waits for its first response from a shared swarm, so that it raises an error itself.
-FIRST_RESPONSE_S: Final = 2.0
 
 _pools: Final[weakref.WeakSet[Pool]] = weakref.WeakSet()
 
@@ -165,7 +161,7 @@ class Pool(Executor):
             swarm.prepare(draft, calls)
             dispatcher, is_new = self._start(swarm, draft.definition.name)
         if is_new:
-            self._wait_for_connection(dispatcher, limit_wait(None if swarm.is_local else FIRST_RESPONSE_S))
+            self._wait_for_connection(dispatcher, limit_wait(swarm.first_response_s))
         dispatcher.check_allowed(draft)
         call = calls.build(draft)
         dispatcher.add(call, wait_s=limit_wait(None))
@@ -248,7 +244,7 @@ class Pool(Executor):
             SwarmError: The root has rejected calls, so the job lacks them.
         """
         swarm, _ = self._choose_swarm()
-        if swarm.is_local:
+        if swarm.ends_with_program:
             raise ConfigurationError(
                 "a pool cannot detach from the local swarm, whose processes end with this program",
                 hint="start a root and a worker, or log in to a shared swarm with: swarm login URL",
@@ -316,13 +312,7 @@ class Pool(Executor):
                         hint = "omit reward, or run: swarm login URL"
                         raise ConfigurationError("the local swarm cannot pay rewards", hint=hint)
                     swarm = LocalSwarm(self._processes, self._options.labels, os.environ)
-                may_fork = swarm.is_local and self._processes.context is not None
-                self._chosen = (
-                    swarm,
-                    CallBuilder(
-                        is_local=swarm.is_local, is_spot_checked=self._options.is_spot_checked, may_fork=may_fork
-                    ),
-                )
+                self._chosen = swarm, CallBuilder(swarm.open_route, is_spot_checked=self._options.is_spot_checked)
             return self._chosen
 
     def _start(self, swarm: SharedSwarm, default_name: str | None) -> tuple[Dispatcher, bool]:

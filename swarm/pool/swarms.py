@@ -1,4 +1,4 @@
-"""The two swarms on which a pool can run: a shared one, or the local one."""
+"""The two swarms on which a pool can open its job: a shared one, or the local one."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from multiprocessing.context import BaseContext
+from pathlib import Path
 from typing import Any, Final
 
 import attrs
@@ -20,14 +21,23 @@ from swarm.api.profile import read_profile, roots_path
 from swarm.client import Client
 from swarm.content.calls import MAIN_NAMES, LocalCall
 from swarm.errors import ConfigurationError, SwarmError
+from swarm.functions.definitions import Definition
 from swarm.functions.modules import IMPORTING_VARIABLE
+from swarm.functions.source import list_guarded_globals
+from swarm.jobs.job_options import JobOptions
+from swarm.jobs.runner import Run, open_run
 from swarm.local import LocalClient, LocalSettings, describe_large_directory, open_local
 from swarm.model import Cid
 from swarm.pool.calls import CallBuilder, Draft
+from swarm.pool.routes import InstalledRoute, LocalRoute, Route
+from swarm.pool.sent_code import Router
 from swarm.pool.starter import Ending, Starter
+from swarm.pool.tasks import TaskBuilder
+from swarm.pool.waiting import FIRST_RESPONSE_S
+from swarm.pool.watcher import Watcher, warn_of_gas
 from swarm.process.idle import Idle, keep_idle, take_idle
 from swarm.process.platform import count_cores
-from swarm.wire import MAX_SLOTS
+from swarm.wire import MAX_SLOTS, Submission
 
 __all__: list[str] = []
 
@@ -49,6 +59,17 @@ class Processes:
     max_calls_per_child: int | None = None
 
 
+@attrs.frozen
+class Session:
+    """An open job, and the objects that build its tasks and explain why they wait."""
+
+    run: Run
+    tasks: TaskBuilder
+    watcher: Watcher
+    #: None on the local swarm, which has only one route.
+    router: Router | None
+
+
 class SharedSwarm:
     """The swarm of a client, or else the one that the user is logged in to.
 
@@ -57,7 +78,9 @@ class SharedSwarm:
         protected_calls: The number of a job's oldest calls that count as running, and cannot be cancelled.
     """
 
-    is_local = False
+    route_class: type[Route] = InstalledRoute
+    first_response_s: float | None = FIRST_RESPONSE_S
+    ends_with_program = False
 
     def __init__(self, processes: Processes, client: Client | None, environment: Mapping[str, str]) -> None:
         self.max_running = processes.max_workers
@@ -67,11 +90,24 @@ class SharedSwarm:
         self._environment = dict(environment)
         self._client: Client | None = None
         self._initializer: Draft | None = None
+        self._has_reported_path = False
+
+    def open_route(self, definition: Definition) -> Route:
+        """Return the route on which a function starts, or raise ``ConfigurationError`` if there is none."""
+        if definition.location.module in MAIN_NAMES:
+            raise ConfigurationError(
+                f"workers cannot import {definition.location.name}(), because it was not defined in a file",
+                hint="move it to a module and import it; in a notebook, start its cell with: %%writefile tasks.py",
+            )
+        _report_guarded_globals(definition)
+        return InstalledRoute.for_function(definition)
 
     def prepare(self, draft: Draft, calls: CallBuilder) -> None:
         """Add what this swarm's workers need to run a call."""
+        self._report_own_path(draft)
         if self._processes.initializer is not None and self._initializer is None:
             self._initializer = calls.draft(self._processes.initializer, self._processes.initargs, {})
+            self._report_own_path(self._initializer)
         draft.initializer = self._initializer
         draft.max_calls_per_child = self._processes.max_calls_per_child
 
@@ -100,11 +136,23 @@ class SharedSwarm:
     def stop_processes(self, *, is_graceful: bool) -> None:
         """End the processes that this program has started for the job."""
 
+    def _report_own_path(self, draft: Draft) -> None:
+        if not self._has_reported_path and (path := next(filter(os.path.exists, draft.arguments.paths), None)):
+            self._has_reported_path = True
+            _log.warning(
+                "%s() gets the path %r, but its content stays on this machine.\n"
+                "A worker looks for it on its own disk. To send it, pass pool.put(path).",
+                draft.definition.name,
+                str(path),
+            )
+
 
 class LocalSwarm(SharedSwarm):
     """The local swarm, with a worker that runs only this program's calls."""
 
-    is_local = True
+    route_class = LocalRoute
+    first_response_s = None
+    ends_with_program = True
 
     def __init__(self, processes: Processes, labels: tuple[str, ...], environment: Mapping[str, str]) -> None:
         super().__init__(processes, None, environment)
@@ -113,6 +161,11 @@ class LocalSwarm(SharedSwarm):
         self._settings = LocalSettings(workers=1, labels=labels, pool_processes=self._size)
         self._starter: Starter | None = None
 
+    def open_route(self, definition: Definition) -> Route:
+        if definition.is_task and self._processes.context is None:
+            _report_guarded_globals(definition)
+        return LocalRoute.for_function(definition)
+
     def prepare(self, draft: Draft, calls: CallBuilder) -> None:
         if self._starter is None:
             self._starter = self._open_starter(draft, calls)
@@ -120,9 +173,8 @@ class LocalSwarm(SharedSwarm):
         draft.max_calls_per_child = self._processes.max_calls_per_child
         for one in filter(None, (draft, draft.initializer)):
             definition = one.definition
-            one.local = LocalCall(
-                starter=self._starter.address, location=definition.location, version=definition.version
-            )
+            local = LocalCall(starter=self._starter.address, location=definition.location, version=definition.version)
+            one.route = attrs.evolve(one.route, local=local)
 
     def connect(self, resources: ExitStack) -> Client:
         client = self._reuse_or_open()
@@ -187,6 +239,19 @@ class _PatientClient(Client):
         super()._wait_to_retry(delay_s)
 
 
+def open_session(
+    swarm: SharedSwarm, options: JobOptions, included: Sequence[Path], default_name: str | None, resources: ExitStack
+) -> Session:
+    """Connect, and create a job. Closing ``resources`` cancels it unless it has finished."""
+    client = swarm.connect(resources)
+    if options.reward_wei:
+        warn_of_gas(client, options)
+    submission = options.apply_to(Submission(tasks=(), name=default_name))
+    run = resources.enter_context(open_run(client, lambda: submission, max_running=swarm.max_running))
+    router = Router(client, run.job, options, included) if swarm.route_class.is_offered else None
+    return Session(run, TaskBuilder(client, run.job, options), Watcher(client, run.job, options.labels), router)
+
+
 def check_not_importing() -> None:
     """Raise ``ConfigurationError`` if a child process is importing the module that uses a pool."""
     if os.environ.get(IMPORTING_VARIABLE) or getattr(multiprocessing.current_process(), "_inheriting", False):
@@ -194,6 +259,17 @@ def check_not_importing() -> None:
             "a module uses a pool when a worker imports it",
             hint='move that code under: if __name__ == "__main__":',
         )
+
+
+def _report_guarded_globals(definition: Definition) -> None:
+    if definition.location.main_file:
+        for name in list_guarded_globals(definition.function):
+            _log.warning(
+                '%s() reads %s, which is changed under if __name__ == "__main__".\n'
+                "Workers do not run that block, so pass the value as an argument.",
+                definition.name,
+                name,
+            )
 
 
 def _initialize(initializer: Callable[..., object], initargs: Sequence[Any]) -> None:

@@ -11,7 +11,7 @@ from typing import Any, Final
 import msgspec
 
 from swarm.client import Client
-from swarm.content.calls import CODE_KIND, LOCAL_KIND, MAX_INLINE_BYTES, NUMBER_KEY, Call, SentCode, name_kind
+from swarm.content.calls import MAX_INLINE_BYTES, NUMBER_KEY, Call, SentCode
 from swarm.content.manifest import ContentRef
 from swarm.content.serialization.codec import Encoded, Encoding
 from swarm.errors import UnsupportedValue
@@ -42,7 +42,6 @@ class TaskBuilder:
 
     def build(self, draft: Draft, number: int) -> NewTask:
         definition = draft.definition
-        kind = _choose_kind(draft)
         arguments = self._choose_arguments(draft)
         versions = _list_versions(draft)
         # A worker from before 0.3.0 would ignore these, and give a wrong result.
@@ -50,20 +49,19 @@ class TaskBuilder:
         if arguments.is_binary or any(new_options):
             versions[BINARY_VALUES] = BINARY_VALUES_VERSION
         return NewTask(
-            kind=kind,
+            kind=draft.route.kind,
             spec=msgspec.to_builtins(self._build_spec(draft, arguments, number, MAX_INLINE_BYTES)),
             meta={NUMBER_KEY: number},
             requires=Requires(labels=self._options.labels, versions=versions),
             reward_wei=str(self._options.reward_wei),
-            max_attempts=definition.attempts or DEFAULT_ATTEMPTS,
+            max_attempts=draft.route.get_attempts(definition) or DEFAULT_ATTEMPTS,
             max_run_s=definition.timeout_s,
         )
 
     def _build_spec(self, draft: Draft, arguments: Encoded, number: int, max_inline_bytes: int) -> Call:
         data = arguments.data
-        signature = None
-        if arguments.paths and not (draft.local or draft.code):
-            signature = sign_arguments(draft.definition.name, data)
+        route = draft.route
+        signature = sign_arguments(route.name, data) if arguments.paths and route.is_offered else None
         is_inline = len(data) <= max_inline_bytes
         if is_inline and arguments.is_binary:
             data = base64.b64encode(data)
@@ -73,35 +71,36 @@ class TaskBuilder:
             number=number,
             files=arguments.inputs,
             is_deterministic=draft.definition.is_deterministic,
-            retries_errors=draft.definition.attempts is not None,
+            retries_errors=route.get_attempts(draft.definition) is not None,
             is_base64=is_inline and arguments.is_binary,
             accepts_binary=self._get_support(draft, max_age_s=math.inf) is not None,
             is_compared=self._options.is_spot_checked,
-            keeps_tuples=bool(draft.definition.keeps_tuples),
+            keeps_tuples=route.codec.keeps_tuples,
             initializer=None if draft.initializer is None else self._get_initializer(draft.initializer),
             max_calls_per_child=draft.max_calls_per_child,
             resources=draft.definition.resources,
-            local=draft.local,
+            local=route.local,
             signature=signature,
-            code=draft.code,
-            stamps=None if isinstance(draft.stamps, ContentRef) else draft.stamps,
-            stamps_input=draft.stamps if isinstance(draft.stamps, ContentRef) else None,
+            code=route.code,
+            stamps=None if isinstance(route.stamps, ContentRef) else route.stamps,
+            stamps_input=route.stamps if isinstance(route.stamps, ContentRef) else None,
         )
 
     def _get_initializer(self, draft: Draft) -> Call:
+        code = draft.route.code
         with self._lock:
-            if draft.code not in self._initializers:
-                self._initializers[draft.code] = self._build_spec(draft, draft.arguments, 0, MAX_INLINE_INITARGS_BYTES)
-            return self._initializers[draft.code]
+            if code not in self._initializers:
+                self._initializers[code] = self._build_spec(draft, draft.arguments, 0, MAX_INLINE_INITARGS_BYTES)
+            return self._initializers[code]
 
     def _choose_arguments(self, draft: Draft) -> Encoded:
         """Return the arguments in the released encoding if it can hold them, unless no worker needs that."""
-        if not draft.arguments.is_binary or draft.local or draft.code:
+        if not (draft.arguments.is_binary and draft.route.is_offered):
             return draft.arguments
         support = self._get_support(draft, max_age_s=SUPPORT_LIFETIME_S)
         if support is not None and support.workers and not support.outdated:
             return draft.arguments
-        codec = draft.function.codec
+        codec = draft.route.codec
         args, kwargs = codec.decode_arguments(draft.arguments.data, _keep_handle)
         try:
             return codec.encode_arguments(draft.definition.name, args, kwargs, Encoding.JSON)
@@ -109,25 +108,17 @@ class TaskBuilder:
             return draft.arguments
 
     def _get_support(self, draft: Draft, *, max_age_s: float) -> KindSupport | None:
-        kind = _choose_kind(draft)
+        kind = draft.route.kind
         with self._lock:
             if kind not in self._support or time.monotonic() - self._support[kind][0] > max_age_s:
                 self._support[kind] = time.monotonic(), self._client.kind_support(kind)
             return self._support[kind][1]
 
 
-def _choose_kind(draft: Draft) -> str:
-    if draft.local is not None:
-        return LOCAL_KIND
-    return name_kind(draft.definition.name) if draft.code is None else CODE_KIND
-
-
 def _list_versions(draft: Draft) -> dict[str, str]:
     """Return the versions of the functions that a worker must offer. Other workers check them on import."""
-    if draft.local or draft.code:
-        return {}
-    definitions = (one.definition for one in (draft, draft.initializer) if one is not None)
-    return {name_kind(definition.name): str(definition.version) for definition in definitions}
+    drafts = filter(None, (draft, draft.initializer))
+    return {one.route.kind: str(one.definition.version) for one in drafts if one.route.is_offered}
 
 
 def _keep_handle(file: Any) -> Any:

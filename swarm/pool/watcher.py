@@ -8,16 +8,12 @@ from typing import Any, Final
 
 from swarm.client import Client, Result
 from swarm.content.call_reports import decode_report
-from swarm.errors import ConfigurationError
 from swarm.eth.job_costs import PaidJob, find_warnings
-from swarm.formatting import shell
-from swarm.formatting.ids import shorten_address
 from swarm.formatting.terminal import escape_line, escape_text
-from swarm.functions.definitions import Definition
 from swarm.jobs.job_options import JobOptions
 from swarm.model import TERMINAL, UNCONFIRMED, JobId, RefusalCode, Status, TaskId
 from swarm.pool.calls import PendingCall
-from swarm.pool.results import Function
+from swarm.pool.routes import Route
 from swarm.wire.workers import Stall
 
 __all__: list[str] = []
@@ -48,26 +44,13 @@ def warn_of_gas(client: Client, options: JobOptions) -> None:
         _log.warning("%s", warning)
 
 
-def describe_no_worker(definition: Definition, labels: Sequence[str], *, sends_code: bool) -> str:
-    command = _format_command(definition, labels, sends_code=sends_code)
-    if sends_code:
-        return f"No worker accepts your code, so {definition.name}() is waiting. To start one, run:\n  {command}"
-    return f"No worker has {definition.name}(), so its calls are waiting. To start one, run:\n  {command}"
-
-
-def _format_command(definition: Definition, labels: Sequence[str], *, sends_code: bool) -> str:
-    option = "--accept-code" if sends_code else f"--tasks {shell.quote(definition.target)}"
-    return f"swarm-worker LINK {option}" + "".join(f" --label {shell.quote(label)}" for label in labels)
-
-
 class Watcher:
     """A reporter of the reasons why a job's calls do not run. It logs each reason once, when it begins."""
 
-    def __init__(self, client: Client, job: JobId, labels: Sequence[str], *, is_local: bool = False) -> None:
+    def __init__(self, client: Client, job: JobId, labels: Sequence[str]) -> None:
         self._client = client
         self._job = job
         self._labels = labels
-        self._is_local = is_local
         self._warnings: dict[str, str] = {}
         self._doubts: set[str | None] = set()
         self._faults: set[str] = set()
@@ -108,23 +91,18 @@ class Watcher:
         self._undelivered = undelivered
         return MAX_DELIVERY_CHECKS in undelivered.values()
 
-    def check_result(self, result: Result, function: Function) -> None:
+    def check_result(self, result: Result, route: Route) -> None:
         """Warn if a result was accepted without the spot check that it was due, or if its worker's modules differ."""
         if differences := _read_differences(result):
-            self._warn_of_differences(result, function, differences)
+            self._warn_of_differences(result, route, differences)
         if result.reason == UNCONFIRMED and result.detail not in self._doubts:
             self._doubts.add(result.detail)
             hint = f"To count such results, run: swarm show {self._job}"
             _log.warning("Task %s completed, but %s. %s", result.task, result.detail, hint)
 
-    def _warn_of_differences(self, result: Result, function: Function, differences: Iterable[str]) -> None:
-        if function.is_sent:
-            message = f"Results may differ, because {function.name}() sees other values of these globals:"
-            remedy = "Workers import your modules again, so pass the values as arguments."
-        else:
-            worker = (result.worker if result.manifest is None else result.manifest.worker) or ""
-            message = f"Results may differ from this program's, because worker {shorten_address(worker)} has:"
-            remedy = "Update that worker, and restart it."
+    def _warn_of_differences(self, result: Result, route: Route, differences: Iterable[str]) -> None:
+        worker = result.worker if result.manifest is None else result.manifest.worker
+        message, remedy = route.describe_differences(worker or "")
         new = [difference for difference in differences if (message, difference) not in self._differences]
         self._differences.update((message, difference) for difference in new)
         if new:
@@ -138,27 +116,16 @@ class Watcher:
 
     def _explain(self, call: PendingCall, why: Mapping[str, Any], stalls: Sequence[Stall]) -> str | None:
         """Explain why no worker takes a pending call. Return None if one will, or if a stall gives the reason."""
-        definition = call.definition
         codes = {worker.get("refusal", {}).get("code") for worker in why.get("workers", ())}
         if not codes <= _LASTING:
             return None
-        if self._is_local and RefusalCode.WORKER_TOO_SMALL in codes:
-            hint = "reserve less; a local pool has as many cores as max_workers says"
-            raise ConfigurationError(f"{definition.name}() cannot run here: {why['message']}", hint=hint)
         if not codes <= _MISSING:
+            call.route.check_refusals(codes, why["message"])
             if any(stall.message in why["message"] for stall in stalls):
                 return None
-            return f"Calls of {definition.name}() are waiting: {why['message']}."
-        if self._is_local:  # its worker has every function, and is offline only after the machine has slept
-            return None
-        if call.function.is_sent or RefusalCode.REQUIRES_UNMET not in codes:
-            return describe_no_worker(definition, self._labels, sends_code=call.function.is_sent)
-        command = _format_command(definition, self._labels, sends_code=False)
-        return (
-            f"No worker can run version {definition.version} of {definition.name}(), so its calls are waiting.\n"
-            f"To see what each worker lacks, run:\n  swarm why {why['task']}\n"
-            f"To start one that can, give it this release and source file, and run:\n  {command}"
-        )
+            return f"Calls of {call.route.name}() are waiting: {why['message']}."
+        unmet = call.task_id if RefusalCode.REQUIRES_UNMET in codes else None
+        return call.route.describe_no_worker(call.definition, self._labels, unmet)
 
 
 def _read_differences(result: Result) -> tuple[str, ...]:

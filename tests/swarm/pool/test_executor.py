@@ -31,10 +31,10 @@ from swarm.jobs.runner import Run
 from swarm.model import Status
 from swarm.net.interruption import get_thread_interruption
 from swarm.pool import watcher
-from swarm.pool.calls import CallBuilder, PendingCall, describe_function
+from swarm.pool.calls import CallBuilder, PendingCall
 from swarm.pool.dispatcher import Dispatcher
-from swarm.pool.session import Session
-from swarm.pool.swarms import Processes, SharedSwarm
+from swarm.pool.routes import InstalledRoute, LocalRoute
+from swarm.pool.swarms import Processes, Session, SharedSwarm
 from swarm.pool.tasks import TaskBuilder
 from swarm.wire import BINARY_VALUES, MAX_SUBMISSION_BYTES, JobView
 from swarm.wire.workers import KindSupport, Stall
@@ -137,7 +137,7 @@ def completed(number, value=None, **fields):
 
 def pending_call():
     definition = get_definition(identity)
-    return PendingCall(0, definition, describe_function(definition, is_local=False), None, None, "t0")
+    return PendingCall(0, definition, InstalledRoute.for_function(definition), None, None, "t0")
 
 
 @pytest.fixture
@@ -361,7 +361,7 @@ def test_result_that_the_stream_missed_is_recovered(client):
     assert not any(checker.check([pending_call()]) for _ in range(watcher.MAX_DELIVERY_CHECKS - 1))
     session = Session(Run(client, "job", None), TaskBuilder(client, "job", JobOptions()), checker, None)
     processes = Processes(max_workers=None, context=None, initializer=None, initargs=())
-    calls = CallBuilder(is_local=False, is_spot_checked=False)
+    calls = CallBuilder(InstalledRoute.for_function, is_spot_checked=False)
     call = calls.build(calls.draft(identity, [0], {}))
 
     dispatcher = Dispatcher(SharedSwarm(processes, client, {}), lambda _: session)  # makes the last check
@@ -508,7 +508,7 @@ def test_own_path_is_reported_once(pool, caplog, tmp_path, monkeypatch):
 @pytest.mark.parametrize("function", [lambda: 0, [].append, define_nested_function.__call__, functools.cache(abs)])
 def test_local_pool_refuses_a_function_that_needs_pickle(function):
     with pytest.raises(ConfigurationError, match="not a function at the top level"):
-        CallBuilder(is_local=True, is_spot_checked=False).draft(function, [], {})
+        CallBuilder(LocalRoute.for_function, is_spot_checked=False).draft(function, [], {})
 
 
 def test_detach_reports_rejected_calls(pool, client):

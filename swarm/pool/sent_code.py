@@ -1,4 +1,4 @@
-"""The choice between workers that have a function, and workers that accept its code."""
+"""The route to workers that accept a function's code, and the choice between it and the installed route."""
 
 from __future__ import annotations
 
@@ -25,9 +25,9 @@ from swarm.functions.source import list_guarded_globals
 from swarm.functions.stamps import Stamps, list_stamps
 from swarm.functions.state import SEPARATOR, list_globals, stamp_value
 from swarm.jobs.job_options import JobOptions
-from swarm.model import JobId
+from swarm.model import JobId, TaskId
 from swarm.pool.calls import Draft, PendingCall
-from swarm.pool.watcher import describe_no_worker
+from swarm.pool.routes import InstalledRoute, Route, format_worker_command
 
 if TYPE_CHECKING:
     from swarm.code.packing import Project
@@ -42,11 +42,18 @@ _log = logging.getLogger("swarm.pool")
 
 
 @attrs.frozen(kw_only=True)
-class _Route:
-    """How a function reaches workers: its bundle, if any, and the stamps of what they should have."""
+class SentRoute(Route):
+    """The route of a function whose code travels with its calls."""
 
-    bundle: ContentRef | None = None
-    stamps: Stamps | ContentRef | None = None
+    kind: str = CODE_KIND
+
+    def describe_no_worker(self, _definition: Definition, labels: Sequence[str], _unmet: TaskId | None) -> str:
+        command = format_worker_command("--accept-code", labels)
+        return f"No worker accepts your code, so {self.name}() is waiting. To start one, run:\n  {command}"
+
+    def describe_differences(self, _worker: str) -> tuple[str, str]:
+        heading = f"Results may differ, because {self.name}() sees other values of these globals:"
+        return heading, "Workers import your modules again, so pass the values as arguments."
 
 
 class Router:
@@ -64,7 +71,8 @@ class Router:
         support = client.kind_support(CODE_KIND)
         self._is_root_current: Final = support is not None
         self._may_send: Final = support is not None and support.may_send_code
-        self._routes: Final[dict[int, _Route | SwarmError]] = {}
+        #: The route of each function, followed by that of the initializer, if any.
+        self._routes: Final[dict[int, list[Route] | SwarmError]] = {}
         self._next_checks: Final[dict[int, float]] = {}
         self._announced: Final[set[str]] = set()
 
@@ -94,26 +102,23 @@ class Router:
                     self._routes[key] = chosen
             except (ApiError, ConfigurationError, UnsupportedValue) as exc:  # the other calls need not repeat the work
                 self._routes[key] = exc
-        if (route := self._routes.get(key)) is None:
+        if (routes := self._routes.get(key)) is None:
             return False
-        if isinstance(route, SwarmError):
-            raise route.with_traceback(None)
-        draft.stamps = route.stamps
-        if route.bundle is not None:
-            call.function = attrs.evolve(call.function, is_sent=True)
-            draft.code = _describe_code(draft.definition, route.bundle)
-            if draft.initializer is not None:
-                code = _describe_code(draft.initializer.definition, route.bundle)
-                draft.initializer = attrs.evolve(draft.initializer, code=code)
+        if isinstance(routes, SwarmError):
+            raise routes.with_traceback(None)
+        call.route = draft.route = routes[0]
+        if draft.initializer is not None:
+            draft.initializer = attrs.evolve(draft.initializer, route=routes[1])
         return True
 
     def _postpone(self, key: int, definition: Definition) -> None:
         if key not in self._next_checks:
-            _log.warning("%s", describe_no_worker(definition, self._options.labels, sends_code=True))
+            route = SentRoute.for_function(definition)
+            _log.warning("%s", route.describe_no_worker(definition, self._options.labels, None))
         self._next_checks[key] = time.monotonic() + CHECK_INTERVAL_S
 
-    def _choose(self, draft: Draft) -> _Route | None:
-        """Return the route that reaches more workers, or None if there are none."""
+    def _choose(self, draft: Draft) -> list[Route] | None:
+        """Return the routes that reach more workers, or None if there are none."""
         self.check_allowed(draft)
         definitions = _list_definitions(draft)
         if not self._may_send:
@@ -142,15 +147,16 @@ class Router:
             return count(CODE_KIND, None), 0
         return count(CODE_KIND, None), count(name_kind(definitions[0].name), definitions[0].version)
 
-    def _compare_modules(self, definitions: Sequence[Definition]) -> _Route:
+    def _compare_modules(self, definitions: Sequence[Definition]) -> list[Route]:
         stamps = list_stamps([definition.location for definition in definitions]) if self._is_root_current else {}
-        return _Route(stamps=self._upload_if_large(stamps))
+        return self._add_stamps([InstalledRoute.for_function(definition) for definition in definitions], stamps)
 
-    def _upload_if_large(self, stamps: Stamps) -> Stamps | ContentRef | None:
+    def _add_stamps(self, routes: Sequence[Route], stamps: Stamps) -> list[Route]:
         data = msgspec.json.encode(stamps)
-        return self._client.upload_input(self._job, data) if len(data) > MAX_INLINE_STAMPS_BYTES else stamps or None
+        sent = self._client.upload_input(self._job, data) if len(data) > MAX_INLINE_STAMPS_BYTES else stamps or None
+        return [attrs.evolve(routes[0], stamps=sent), *routes[1:]]
 
-    def _send_code(self, definitions: Sequence[Definition]) -> _Route:
+    def _send_code(self, definitions: Sequence[Definition]) -> list[Route]:
         from swarm.code.packing import collect_project  # other pools need none of its imports
 
         try:
@@ -164,7 +170,8 @@ class Router:
             if message not in self._announced:
                 self._announced.add(message)
                 _log.warning("%s", message)
-        return _Route(bundle=bundle, stamps=self._upload_if_large(_stamp_globals(definitions, project.modules)))
+        routes = [SentRoute.for_function(one, code=_describe_code(one, bundle)) for one in definitions]
+        return self._add_stamps(routes, _stamp_globals(definitions, project.modules))
 
 
 def _list_definitions(draft: Draft) -> list[Definition]:
