@@ -24,6 +24,7 @@ import attrs
 import click
 
 from rendezvous.commands.base import (
+    ENV_PREFIX,
     apply,
     check_owner_name,
     duration_of,
@@ -177,6 +178,8 @@ def run_root(settings: RootSettings, share: bool = False) -> None:
     from swarm.process.logs import configure, configure_screen
     from swarm.process.screen import open_screen
 
+    if share:
+        settings = _apply_sharing(settings)
     display = None
     if screen := click.get_current_context().with_resource(open_screen(sys.stdout)):
         display = RootDisplay(screen)
@@ -187,7 +190,22 @@ def run_root(settings: RootSettings, share: bool = False) -> None:
         settings = attrs.evolve(settings, recovery_waits=waits)
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     with asyncio.Runner(loop_factory=_uvloop_factory()) as runner:
-        runner.run(_run(settings.with_sharing() if share else settings, display))
+        runner.run(_run(settings, display))
+
+
+def _apply_sharing(settings: RootSettings) -> RootSettings:
+    """Return the settings for ``--share``, and warn if they replace an address that the operator has set."""
+    shared = settings.with_sharing()
+    variable = f"{ENV_PREFIX}BIND"
+    has_option = bool(click.get_current_context().params["bind"])
+    if shared.bind != settings.bind and (has_option or os.environ.get(variable)):
+        source = "--bind" if has_option else variable
+        print_text(
+            f"warning: --share ignores the address {settings.bind.host} in {source}, and listens on all interfaces "
+            f"({shared.bind}); omit --share to accept connections only from this machine",
+            err=True,
+        )
+    return shared
 
 
 def _uvloop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:

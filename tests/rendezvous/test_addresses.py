@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import re
 import socket
 from collections.abc import AsyncIterator, Iterator
 from ipaddress import ip_network
@@ -132,6 +133,25 @@ def test_address_is_kept_when_a_vpn_takes_the_default_route(host: Host) -> None:
 def test_repeated_bind_is_rejected(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["run", "--data", str(tmp_path), "--bind", "127.0.0.1:0", "--bind", "[::1]:0"]) == 2
     assert "--bind can be given only once" in capsys.readouterr().err
+
+
+@pytest.mark.usefixtures("host")
+@pytest.mark.parametrize(
+    ("options", "variable", "ignored"),
+    [
+        (["--bind", f"127.0.0.1:{PORT}"], "", ["127.0.0.1 in --bind"]),
+        (["--bind", "[::1]:9000"], "0.0.0.0:9000", ["::1 in --bind"]),
+        ([], "localhost:9000", ["localhost in SWARM_ROOT_BIND"]),
+        (["--bind", "0.0.0.0:9000"], "localhost:9000", []),
+        ([], "", []),
+    ],
+)
+def test_sharing_warns_if_it_ignores_an_address(options, variable, ignored, *, tmp_path, capsys, monkeypatch) -> None:
+    monkeypatch.setenv("SWARM_ROOT_BIND", variable)
+    (tmp_path / "file").touch()  # the root exits when it cannot create its directory
+    assert run(["run", "--data", str(tmp_path / "file" / "data"), "--share", *options]) != 0
+    warning = "warning: --share ignores the address (.*), and listens on all interfaces"
+    assert re.findall(warning, capsys.readouterr().err) == ignored
 
 
 LOOPBACK = "/ip4/127.0.0.1/tcp/4000/p2p/ID"
