@@ -487,7 +487,7 @@ def test_upload_blocks_neither_a_timeout_nor_an_event_loop(pool, client):
 
     assert not any(future.done() for future in asyncio.run(submit_large_values()))
     with pytest.raises(TimeoutError):  # instead of holding ever more arguments in memory
-        pool.map(identity, itertools.repeat(bytes(40_000_000)), timeout=0.01)
+        pool.map(identity, itertools.repeat(bytes(40_000_000), 3), timeout=0.01)
 
 
 def test_id_of_a_rejected_call_raises_its_error(pool, client):

@@ -97,6 +97,18 @@ def test_call_that_waits_for_a_gpu_holds_back_only_its_own_core(world):
     assert [lease.task for lease in world.claim(ALICE, facts=LARGE, want=9)][1:] == plain[:2]
 
 
+@pytest.mark.parametrize(("resource", "half"), [("gpus", 1), ("memory_bytes", 4000)])
+def test_later_call_does_not_take_what_a_waiting_one_needs(world, resource, half):
+    facts = msgspec.structs.replace(LARGE, resources=Resources(4, 8000, 2))
+    submit(world, 1, **{resource: half})
+    (running,) = world.claim(ALICE, facts=facts)
+    waiting = submit(world, 1, **{resource: 2 * half})
+    submit(world, 1, **{resource: half})
+    assert world.claim(ALICE, facts=facts, want=3) == []
+    complete(world, ALICE, running)
+    assert [lease.task for lease in world.claim(ALICE, facts=facts, want=3)] == waiting
+
+
 def test_workers_keep_room_in_turn(world):
     """Alice's call never ends, and each of Bob's takes 100 seconds."""
     submit(world, 2)
