@@ -1,7 +1,7 @@
 """Recorder of a finished function job, and of one whose program and worker were killed during a call.
 
-``scripts/dev/old_data --functions`` calls ``record``. The result has the data directories of the root and the worker,
-the program, its output, and the root's API responses about the finished job.
+``scripts/dev/old_data --functions`` calls ``record``, and ``--code`` calls ``record_sent_code``. The result has the
+data directories of the root and the worker, the program, its output, and the API responses about the finished job.
 """
 
 from __future__ import annotations
@@ -13,14 +13,16 @@ import tempfile
 from pathlib import Path
 from typing import Any, Final
 
-from tests.acceptance.harness import Root, Scene, until
+from tests.acceptance.harness import ChildProcess, Root, Scene, Worker, until
 from tests.patience import TEST_TIMEOUT_S
-from tests.upgrade import pool_program
+from tests.upgrade import code_program, pool_program
 from tests.upgrade.store_crawls import delete_machine_files
 
 PROGRAM: Final = "pool_program.py"
+CODE_PROGRAM: Final = "code_program.py"
 ROOT_OPTIONS: Final = ("--p2p", "off", "--name", "example")
 WORKER_OPTIONS: Final = ("--p2p", "off", "--name", "alice", "--processes", "1")
+_ENVIRONMENT: Final = {"PYTHONDONTWRITEBYTECODE": "1"}
 
 
 def find_job(root: Root, name: str) -> dict[str, Any]:
@@ -29,39 +31,78 @@ def find_job(root: Root, name: str) -> dict[str, Any]:
     return min(jobs, key=lambda job: job["created_at"], default={})
 
 
-def _has_stalled(root: Root) -> bool:
-    job = find_job(root, "interrupted")
-    if job.get("total") != len(pool_program.TEXTS):
-        return False
-    return job["counts"].get("completed") == pool_program.CALLS_BEFORE_STALL and "active" in job["counts"]
+def _start_program(root: Root, program: Path, name: str, *arguments: str) -> ChildProcess:
+    return root.scene.start(name, [sys.executable, str(program), name, *arguments], env=_ENVIRONMENT)
+
+
+def _record_finished_job(root: Root, program: Path) -> None:
+    finished = _start_program(root, program, "finished")
+    assert finished.wait(TEST_TIMEOUT_S) == 0, root.scene.tails()
+    shutil.copy(finished.out, program.with_name("output.txt"))
+    job = find_job(root, "finished")["id"]
+    paths = [f"/v1/jobs/{job}", f"/v1/jobs/{job}/results"]
+    paths += [f"/v1/tasks/{task['id']}" for task in root.api.tasks_of(job)]
+    responses = {path: root.api.call("GET", path).ok() for path in paths}
+    program.with_name("responses.json").write_text(json.dumps(responses))
+
+
+def _kill_when_stalled(root: Root, worker: Worker, program: ChildProcess, *, completed: int, total: int) -> None:
+    def has_stalled() -> bool:
+        job = find_job(root, "interrupted")
+        return job.get("total") == total and job["counts"].get("completed") == completed and "active" in job["counts"]
+
+    until(has_stalled, "a call to stall", guard=[program])
+    program.kill()
+    worker.kill()
+
+
+def _move_data(root: Root, worker: Worker, home: Path) -> None:
+    root.process.stop()
+    for name in ("settings.json", "options.json"):  # these have the program's path
+        (worker.data / name).unlink(missing_ok=True)
+    for environment in worker.data.glob("inputs/work-*"):  # these have the interpreter's path
+        shutil.rmtree(environment)
+    for directory in (root.data, worker.data):
+        shutil.move(directory, home)
+    delete_machine_files(home)
 
 
 def record(code: Path, home: Path, *root_options: str) -> None:
-    """Fill ``home`` by running the release in ``code``."""
+    """Fill ``home`` by running ``pool_program`` with the release in ``code``."""
     home.mkdir()
     program = shutil.copy(pool_program.__file__, home / PROGRAM)
     with tempfile.TemporaryDirectory() as scratch, Scene(Path(scratch), cold_start=True, source=code) as scene:
-        env = {"PYTHONDONTWRITEBYTECODE": "1"}
         root = scene.root(*ROOT_OPTIONS, *root_options)
         options = (*WORKER_OPTIONS, "--tasks", str(program))
 
-        worker = scene.worker(root, *options, name="alice", env=env)
-        finished = scene.start("finished", [sys.executable, str(program), "finished"], env=env)
-        assert finished.wait(TEST_TIMEOUT_S) == 0, scene.tails()
-        shutil.copy(finished.out, home / "output.txt")
-        job = find_job(root, "finished")["id"]
-        paths = [f"/v1/jobs/{job}", f"/v1/jobs/{job}/results"]
-        paths += [f"/v1/tasks/{task['id']}" for task in root.api.tasks_of(job)]
-        (home / "responses.json").write_text(json.dumps({path: root.api.call("GET", path).ok() for path in paths}))
+        worker = scene.worker(root, *options, name="alice", env=_ENVIRONMENT)
+        _record_finished_job(root, program)
         worker.process.stop()
 
-        worker = scene.worker(root, *options, name="alice", env={**env, pool_program.STALL_VARIABLE: "1"})
-        interrupted = scene.start("interrupted", [sys.executable, str(program), "interrupted"], env=env)
-        until(lambda: _has_stalled(root), "a call to stall", guard=[interrupted])
-        interrupted.kill()
-        worker.kill()
-        root.process.stop()
-        (worker.data / "settings.json").unlink()  # it has the program's path
-        for directory in (root.data, worker.data):
-            shutil.move(directory, home)
-    delete_machine_files(home)
+        worker = scene.worker(root, *options, name="alice", env={**_ENVIRONMENT, pool_program.STALL_VARIABLE: "1"})
+        caller = _start_program(root, program, "interrupted")
+        total = len(pool_program.TEXTS)
+        _kill_when_stalled(root, worker, caller, completed=pool_program.CALLS_BEFORE_STALL, total=total)
+        _move_data(root, worker, home)
+
+
+def record_sent_code(code: Path, home: Path, *root_options: str) -> None:
+    """Fill ``home`` by running ``code_program`` with the release in ``code``."""
+    home.mkdir()
+    program = shutil.copy(code_program.__file__, home / CODE_PROGRAM)
+    (home / code_program.PRICES_FILE).write_text(code_program.PRICES)
+    with tempfile.TemporaryDirectory() as scratch, Scene(Path(scratch), cold_start=True, source=code) as scene:
+        root = scene.root(*ROOT_OPTIONS, *root_options)
+        granted = tempfile.mkdtemp(dir=scratch)
+        options = (*WORKER_OPTIONS, "--tasks", str(program), "--accept-code", "--grant", granted)
+        worker = scene.worker(root, *options, name="alice", env=_ENVIRONMENT)
+        assert _start_program(root, program, "arrays").wait(TEST_TIMEOUT_S) == 0, scene.tails()
+
+        allow = ["swarm-root", "code", "allow", find_job(root, "arrays")["owner"], "--data", str(root.data)]
+        assert scene.start("allow", [*allow, *root_options]).wait(TEST_TIMEOUT_S) == 0, scene.tails()
+        _record_finished_job(root, program)
+
+        caller = _start_program(root, program, "interrupted", granted)
+        total = len(code_program.TEAS)
+        _kill_when_stalled(root, worker, caller, completed=code_program.CALLS_BEFORE_STALL, total=total)
+        _move_data(root, worker, home)

@@ -35,7 +35,14 @@ from tests.upgrade.store_crawls import ROOT_OPTIONS, WORKER_OPTIONS
 pytestmark = pytest.mark.xdist_group("recorded-commands")
 
 #: Each format needs its own root and worker. Format 3 is the last whose unfinished outputs differ from today's.
-FORMATS = {1: pytest.mark.long, 2: pytest.mark.long, 3: (), 4: pytest.mark.long, 5: pytest.mark.long}
+FORMATS = {
+    1: pytest.mark.long,
+    2: pytest.mark.long,
+    3: (),
+    4: pytest.mark.long,
+    5: pytest.mark.long,
+    6: pytest.mark.long,
+}
 RELEASES = [
     pytest.param(data_format, marks=marks, id=f"format_{data_format}") for data_format, marks in FORMATS.items()
 ]

@@ -1,9 +1,10 @@
-"""The function jobs that version 0.2.0 stored open whole and resume, and its programs still run."""
+"""The function jobs that versions 0.2.0 and 0.3.0 stored open whole and resume, and their programs still run."""
 
 import hashlib
 import json
 import sys
 import tarfile
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -20,25 +21,56 @@ from tests.upgrade.store_functions import PROGRAM, ROOT_OPTIONS, WORKER_OPTIONS,
 
 pytestmark = pytest.mark.xdist_group("recorded-functions")
 
+FORMATS = {"0.2.0": "format_5", "0.3.0": "format_6"}
+LEDGERS = ["sqlite", pytest.param("postgresql", marks=pytest.mark.long)]
 
-@pytest.fixture(scope="module", params=["sqlite", pytest.param("postgresql", marks=pytest.mark.long)])
-def root(request, tmp_path_factory):
-    """Today's root and worker, on the recorded data directories."""
-    directory = tmp_path_factory.mktemp("functions")
-    with tarfile.open(Path(__file__).with_name("format_5.functions.tar.xz")) as archive:
+
+@contextmanager
+def open_recorded_swarm(request, archive_name, ledger):
+    """Start today's root on a recorded data directory."""
+    directory = request.getfixturevalue("tmp_path_factory").mktemp("functions")
+    with tarfile.open(Path(__file__).with_name(archive_name)) as archive:
         archive.extractall(directory, filter="tar")
-    home = directory / request.param
+    home = directory / ledger
     options = ROOT_OPTIONS
-    if request.param == "postgresql":
+    if ledger == "postgresql":
         database = request.getfixturevalue("postgres").new_database()
         engine = open_engine(database)
         restore(engine, home / "ledger.pgdump")
         engine.dispose()
         options += ("--ledger", database)
     with Scene(home) as scene:
-        started = scene.root(*options)
-        scene.worker(started, *WORKER_OPTIONS, "--tasks", str(home / PROGRAM), name="alice")
-        yield started
+        yield scene.root(*options)
+
+
+@pytest.fixture(scope="module", params=["0.2.0", pytest.param("0.3.0", marks=pytest.mark.long)])
+def version(request):
+    return request.param
+
+
+@pytest.fixture(scope="module", params=LEDGERS)
+def root(request, version):
+    with open_recorded_swarm(request, f"{FORMATS[version]}.functions.tar.xz", request.param) as root:
+        root.scene.worker(root, *WORKER_OPTIONS, "--tasks", str(root.scene.directory / PROGRAM), name="alice")
+        yield root
+
+
+def check_responses(root):
+    for path, expected in json.loads((root.scene.directory / "responses.json").read_text()).items():
+        assert without_new_fields(root.api.call("GET", path).ok(), expected) == expected, path
+
+
+def check_output(root, program_name):
+    home = root.scene.directory
+    program = root.scene.start("program", [sys.executable, str(home / program_name), "finished"])
+    assert program.wait(TEST_TIMEOUT_S) == 0, root.scene.tails()
+    assert program.out.read_text() == (home / "output.txt").read_text()
+
+
+def list_calls_run_by(root, job, version):
+    with Client(root.url, root.operator_key) as client:
+        results = list(client.results(job))
+        return [call for call, result in enumerate(results) if version.encode() in client.content(result.cid)]
 
 
 def read_values(root, job):
@@ -51,8 +83,7 @@ def digest(text):
 
 
 def test_finished_job_keeps_its_values_and_its_error(root):
-    for path, expected in json.loads((root.scene.directory / "responses.json").read_text()).items():
-        assert without_new_fields(root.api.call("GET", path).ok(), expected) == expected, path
+    check_responses(root)
 
     with Client(root.url, root.operator_key) as client:
         *completed, failed = client.results(find_job(root, "finished")["id"])
@@ -62,22 +93,14 @@ def test_finished_job_keeps_its_values_and_its_error(root):
     assert failed.detail.startswith("KeyError: 'mate'")
 
 
-def test_interrupted_job_resumes_without_repeating_its_finished_calls(root):
+def test_interrupted_job_resumes_without_repeating_its_finished_calls(root, version):
     job = find_job(root, "interrupted")["id"]
 
     until(lambda: root.api.job(job)["counts"] == {"completed": len(TEXTS)}, "the remaining calls")
 
     assert read_values(root, job) == dict(enumerate(map(digest, TEXTS)))
-    with Client(root.url, root.operator_key) as client:
-        results = list(client.results(job))
-        manifests = [client.content(result.cid) for result in results]
-    assert [b"0.2.0" in manifest for manifest in manifests] == [call < CALLS_BEFORE_STALL for call in range(len(TEXTS))]
+    assert list_calls_run_by(root, job, version) == list(range(CALLS_BEFORE_STALL))
 
 
 def test_program_prints_what_it_printed_before(root):
-    home = root.scene.directory
-
-    program = root.scene.start("program", [sys.executable, str(home / PROGRAM), "finished"])
-
-    assert program.wait(TEST_TIMEOUT_S) == 0, root.scene.tails()
-    assert program.out.read_text() == (home / "output.txt").read_text()
+    check_output(root, PROGRAM)
