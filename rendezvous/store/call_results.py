@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import hashlib
 from collections.abc import Sequence
@@ -17,9 +18,10 @@ from rendezvous.store.manifests import load_manifest
 from rendezvous.store.received import MAX_INLINE_RECORD_BYTES, Received
 from swarm.content.call_values import MAX_VALUE_BYTES
 from swarm.content.calls import RESULT_KEY
-from swarm.content.cid import is_raw
+from swarm.content.cid import build, is_raw
 from swarm.content.manifest import ContentRef, Manifest, UrlOutcome, decode_manifest
 from swarm.content.serialization import records as binary
+from swarm.content.serialization.nans import normalize_nans
 from swarm.errors import ContentMismatch, MalformedInput
 from swarm.model import Refusal, RefusalCode
 from swarm.protocol.inputs import MAX_INPUT_BYTES
@@ -102,16 +104,17 @@ async def compute_digest(store: RootStore, item: DoneItem) -> str | None:
 
 
 async def _digest_value(store: RootStore, item: DoneItem) -> str | None:
-    """Return the digest of a call's record. That of a large one is its CID."""
-    if item.inline_record is not None:
-        return digest_record(item.inline_record)
-    ref = item.call_record
-    if ref is None:
+    """Return the digest of a call's record, whatever the bits of its NaNs. That of a large one is a CID."""
+    record = item.inline_record
+    if record is None and item.call_record is not None:
+        record = await _read_record(store, item.call_record)
+    if record is None:
         return None
-    if ref.size_bytes > MAX_PARSED_BYTES:
-        return ref.cid
-    record = await _read_record(store, ref)
-    return None if record is None else digest_record(record)
+    if binary.is_binary(record):
+        record = await asyncio.to_thread(normalize_nans, record)
+    if len(record) > MAX_PARSED_BYTES:
+        return (await asyncio.to_thread(build, record)).root
+    return digest_record(record)
 
 
 async def _read_record(store: RootStore, ref: ContentRef) -> bytes | None:

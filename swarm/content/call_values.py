@@ -19,7 +19,7 @@ import re
 import reprlib
 import sys
 from base64 import b64decode, b64encode
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator, MappingView
 from pathlib import Path, PurePath
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
@@ -49,6 +49,19 @@ _MIN_BULK_ITEMS: Final = 8
 _SIZE_HINT: Final = "split the work into smaller calls, pass an input with pool.put(path), or return swarm.File(path)"
 _TAGS: Final = frozenset({"$bytes", "$int", "$file", "$dict"})
 _SUPPORTED: Final = "use None, bool, int, float, str, bytes, list, tuple or dict"
+_BASE_TYPES: Final = (dict, list, tuple, set, frozenset, str, bytes, int, float)
+#: The NumPy types whose values Python's own types hold exactly.
+_PLAIN_DTYPES: Final = "?bhilqBHILQefdSU"
+_HINTS: Final = {
+    "bytearray": "convert it with bytes()",
+    "array.array": "convert it with .tolist()",
+    "numpy.ma.MaskedArray": "send its .data and .mask, and rebuild it with numpy.ma.array(data, mask=mask)",
+    **dict.fromkeys(["numpy.matrix", "numpy.memmap", "numpy.rec.recarray"], "convert it with numpy.asarray()"),
+    **dict.fromkeys(
+        ["mappingproxy", "collections.Counter", "collections.OrderedDict", "collections.defaultdict"],
+        "convert it with dict()",
+    ),
+}
 
 FileName = Annotated[str, Meta(max_length=255, pattern=r"\A(?!\.\.?\Z)[^/\x00]+\Z")]
 
@@ -168,7 +181,7 @@ class JsonConverter:
             return convert_integer(value)
         if kind is float:
             if not math.isfinite(value):
-                raise Rejection(f"is {value}, which is not a JSON number", "use None or a string instead")
+                raise Rejection(f"is {value}, which is not a JSON number", "send it as a string")
             return value
         if kind is bytes:
             self._count(len(value) * 4 // 3)
@@ -284,14 +297,29 @@ def name_type(kind: type) -> str:
 def _suggest_conversion(value: object) -> str:
     if isinstance(value, PurePath):
         return "send the file's content as bytes, or upload an argument with pool.put(path)"
-    if isinstance(value, bytearray | memoryview):
-        return "convert it with bytes()"
-    if hasattr(type(value), "tolist"):  # NumPy, PyTorch and pandas
+    if type(value).__module__ == "numpy" and hasattr(value, "dtype") and value.dtype.char in _PLAIN_DTYPES:
         return "convert it with .tolist()"
-    for base in (dict, list, tuple, str, bytes, int, float):
-        if isinstance(value, base):
-            return f"convert it with {base.__name__}()"
-    return _SUPPORTED
+    return suggest_lossless_conversion(value) or _SUPPORTED
+
+
+def suggest_lossless_conversion(value: Any) -> str | None:
+    """Return a hint for an unsupported container or array. It names a conversion only if that keeps all the data.
+
+    Generic conversions do not: ``numpy.asarray`` drops masks, labels and units, and ``list`` drops a mapping's values.
+    """
+    kind = type(value)
+    if kind is memoryview and (value.format, value.ndim) == ("B", 1):
+        return "convert it with bytes()"
+    if name_type(kind) in _HINTS:
+        return _HINTS[name_type(kind)]
+    if isinstance(value, Iterator | MappingView):
+        return "convert it with list()"
+    if hasattr(kind, "__array__"):
+        return "send it as bytes in its library's own format, or send its values with their mask, labels or units"
+    for base in _BASE_TYPES:
+        if kind is not base and isinstance(value, base):
+            return f"send its content as a plain {base.__name__}, and any other state separately"
+    return None
 
 
 def _find_tag(document: dict[str, Any]) -> str | None:

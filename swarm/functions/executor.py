@@ -18,6 +18,7 @@ from swarm.content.call_reports import encode_report
 from swarm.content.calls import Call, name_kind
 from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.content.serialization.codec import Encoding
+from swarm.content.serialization.nans import normalize_nans
 from swarm.errors import ConfigurationError
 from swarm.executors.base import Execution, TaskDeferred, TaskFailed, Tools
 from swarm.executors.families import Family
@@ -92,7 +93,7 @@ class FunctionExecutor:
             raise TaskFailed(response.reason, response.detail, retryable=is_retryable, report=report)
         outcome = UrlOutcome(
             url="",
-            records=await tools.store(record),
+            records=await tools.store(await _adapt_record(record, call, task)),
             record_count=1,
             took_s=round(took_s, 6),  # the root charges this time to the job
             attachments=attachments,
@@ -226,6 +227,13 @@ def _withdraw(name: str) -> SourceChanged:
     reason = f"{name} has changed since the worker started"
     log.warning("function_withdrawn", reason=reason, todo="restart the worker to offer the new version")
     return SourceChanged(reason, retry_after_s=0.0, site_held=True)
+
+
+async def _adapt_record(record: bytes, call: Call, task: TaskBody) -> bytes:
+    """Normalize a result for a root of 0.3.0, whose spot checks would blame this worker for the bits of a NaN."""
+    if call.is_compared and not task.ignores_nan_bits:
+        return await trio.to_thread.run_sync(normalize_nans, record)
+    return record
 
 
 async def _download_stamps(ref: ContentRef, tools: Tools) -> Stamps:

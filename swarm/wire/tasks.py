@@ -206,6 +206,8 @@ class TaskBody(Response, frozen=True):
     code_sender: str | None = None
     #: The request may change the site's language, so it gets no cookie jar unless a login needs one.
     is_isolated: bool = False
+    #: The call may be spot-checked, and the root ignores the bits of NaNs. A root before 0.4.0 compares them.
+    ignores_nan_bits: bool = False
 
     @property
     def url(self) -> str:

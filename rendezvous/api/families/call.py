@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence, Set
 from typing import Final
 
@@ -29,6 +30,7 @@ __all__: list[str] = []
 #: The kind and owner of calls, which decide the workers that can run them.
 _Group = tuple[str, str | None]
 
+_MAX_CONCURRENT_DIGESTS: Final = 2
 AWAITS_WORKERS: Final = Refusal(
     RefusalCode.RATE_LIMITED, "the root has restarted and is waiting for other workers; report this result again", 1.0
 )
@@ -69,6 +71,8 @@ class CallSampler:
         self._chance: Final = chance
         self._clock: Final = clock
         self._started_at: Final = clock()
+        #: A digest needs several copies of a record in memory, and many workers may report large ones at once.
+        self._digest_slots: Final = asyncio.Semaphore(_MAX_CONCURRENT_DIGESTS)
 
     async def sample(
         self, reported: Sequence[DoneItem | Refusal], calls: Mapping[TaskId, CheckedTask], passed: int
@@ -99,7 +103,8 @@ class CallSampler:
             return AWAITS_WORKERS
         if not (call.previous or call.has_failed) and self._chance() >= refetch_rate(passed):
             return item
-        digest = await compute_digest(self._store, item)
+        async with self._digest_slots:
+            digest = await compute_digest(self._store, item)
         return UNREADABLE if digest is None else msgspec.structs.replace(item, call_digest=digest)
 
 

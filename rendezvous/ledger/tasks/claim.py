@@ -276,6 +276,8 @@ def _build_task_body(tx: Transaction, row: TaskRow, body: str) -> TaskBody:
     task = task_body(row, body, signed=tx.settings.signs_all or row.reward_wei != "0")
     if task.kind == CODE_KIND and tx.rule_cache.check_code_sender(task.kind, row.owner) is None:
         task = replace(task, code_sender=row.owner)
+    if task.spec.get("is_compared"):
+        task = replace(task, ignores_nan_bits=True)
     return attach_secrets(tx, row, task)
 
 

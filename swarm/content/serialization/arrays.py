@@ -1,11 +1,11 @@
 """The conversions of NumPy's arrays, scalars and seed sequences.
 
-An array is sent in C order, with zeroed padding and one bit pattern for NaN, so that equal arrays have equal bytes.
+An array is sent in C order, with every bit of its values. The padding of a structured array is zeroed, because it may
+hold uninitialized memory, or the fields that a selection such as ``users[["name"]]`` left out.
 """
 
 from __future__ import annotations
 
-import math
 import re
 import sys
 from collections.abc import Iterator
@@ -15,6 +15,7 @@ import numpy as np
 
 from swarm.content.call_values import MAX_VALUE_BYTES, Rejection, TooLarge
 from swarm.content.serialization.conversions import Conversion
+from swarm.content.serialization.layout import count_items
 
 __all__: list[str] = []
 
@@ -24,7 +25,7 @@ _SIMPLE_DTYPE: Final = re.compile(
 )
 _OBJECTS: Final = "object"
 _STRINGS: Final = "string"
-_MAX_DIMENSIONS: Final = 64
+_BYTES_HINT: Final = "send its .tobytes() and its shape, and rebuild it with numpy.frombuffer()"
 #: Mixing a seed takes quadratic time. NumPy's default is 4 words, and a seed usually has 128 bits.
 _MAX_POOL_WORDS: Final = 256
 _MAX_SEED_BITS: Final = 2**16
@@ -47,7 +48,7 @@ def _build_dtype(description: object) -> Any:
             return np.dtype(description)
         case [base, list(shape)]:
             base_dtype = _build_dtype(base)
-            if 0 < _count_items(shape) * base_dtype.itemsize <= MAX_VALUE_BYTES:
+            if 0 < count_items(shape) * base_dtype.itemsize <= MAX_VALUE_BYTES:
                 return np.dtype((base_dtype, tuple(shape)))
         case [list(names), list(formats), list(offsets), int(size), bool(is_aligned)]:
             dtypes = [_build_dtype(field) for field in formats]
@@ -55,12 +56,6 @@ def _build_dtype(description: object) -> Any:
                 fields = {"names": names, "formats": dtypes, "offsets": offsets, "itemsize": size}
                 return np.dtype(fields, align=is_aligned)
     raise ValueError("an array has an unsupported dtype")
-
-
-def _count_items(shape: list[Any]) -> int:
-    if len(shape) > _MAX_DIMENSIONS or not all(type(size) is int and 0 <= size <= sys.maxsize for size in shape):
-        raise ValueError("an array has an invalid shape")
-    return int(math.prod(shape))
 
 
 def _list_fields(array: Any) -> Iterator[Any]:
@@ -72,29 +67,29 @@ def _list_fields(array: Any) -> Iterator[Any]:
         yield from _list_fields(array[name])
 
 
-def _list_floats(array: Any) -> list[Any]:
-    if array.dtype.kind == "c":
-        return [array.real, array.imag]
-    return [array] if array.dtype.kind == "f" else []
-
-
-def _has_unusual_nan(floats: Any) -> bool:
-    bits = floats.dtype.str.replace("f", "u")
-    usual = np.array(np.nan, floats.dtype).view(bits)
-    return bool((floats.view(bits)[np.isnan(floats)] != usual).any())
-
-
-def _normalize(array: Any) -> Any:
-    """Return an equal array whose bytes depend only on its values. An ordinary array is not copied."""
-    is_simple = array.dtype.names is None
-    if is_simple and array.flags.c_contiguous and not any(map(_has_unusual_nan, _list_floats(array))):
+def _pack(array: Any) -> Any:
+    """Return an array in C order and with zeroed padding. An ordinary array is not copied."""
+    if array.dtype.names is None and array.flags.c_contiguous:
         return array
     copy = np.zeros(array.shape, array.dtype)
     for target, source in zip(_list_fields(copy), _list_fields(array), strict=True):
         target[...] = source
-        for floats in _list_floats(target):
-            floats[np.isnan(floats)] = np.nan
     return copy
+
+
+def _check_text(array: Any) -> Any:
+    for field in _list_fields(array):
+        if field.dtype.kind == "U" and field.size:
+            code_points = np.ascontiguousarray(field).view(field.dtype.str[0] + "u4")
+            if code_points.max() > sys.maxunicode:
+                raise Rejection("has invalid text", _BYTES_HINT)
+    return array
+
+
+def _suggest_conversion(dtype: Any) -> str:
+    if dtype.kind == "T":
+        return "convert it with .astype(object)"
+    return "send each field as an array of its own" if dtype.hasobject else _BYTES_HINT
 
 
 def _split_array(array: Any) -> list[object]:
@@ -110,16 +105,15 @@ def _split_array(array: Any) -> list[object]:
     except ValueError:
         is_supported = False
     if not is_supported:
-        raise Rejection(f"has the unsupported dtype {dtype}", "convert it with .astype() or .tolist()")
+        raise Rejection(f"has the unsupported dtype {dtype}", _suggest_conversion(dtype))
     if array.nbytes > MAX_VALUE_BYTES:
         raise TooLarge
-    with np.errstate(invalid="ignore"):  # a signalling NaN
-        data = _normalize(array).reshape(-1).view(np.uint8)
+    data = _check_text(_pack(array)).reshape(-1).view(np.uint8)
     return [description, shape, None, memoryview(data)]
 
 
 def _build_array(description: object, shape: list[Any], items: list[Any] | None, data: memoryview) -> Any:
-    count = _count_items(shape)
+    count = count_items(shape)
     if items is not None:
         if len(items) != count:
             raise ValueError("an array's items do not match its shape")
@@ -129,13 +123,7 @@ def _build_array(description: object, shape: list[Any], items: list[Any] | None,
     dtype = _build_dtype(description)
     if dtype.subdtype is not None or count * dtype.itemsize != len(data):
         raise ValueError("an array's data does not match its shape")
-    array = np.frombuffer(data, np.uint8).copy().view(dtype).reshape(shape)
-    for field in _list_fields(array):
-        if field.dtype.kind == "U" and field.size:
-            code_points = np.ascontiguousarray(field).view(field.dtype.str[0] + "u4")
-            if code_points.max() > sys.maxunicode:
-                raise ValueError("an array has invalid text")
-    return array
+    return _check_text(np.frombuffer(data, np.uint8).copy().view(dtype).reshape(shape))
 
 
 def _split_scalar(scalar: Any) -> list[object]:

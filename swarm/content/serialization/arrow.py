@@ -16,6 +16,7 @@ from swarm.content.serialization.conversions import check_zone_key
 __all__: list[str] = []
 
 _RAW: Final = np.dtype("V1")
+_FEATHER_HINT: Final = "send the frame as bytes, with .to_feather() and pandas.read_feather(dtype_backend='pyarrow')"
 
 
 def split_column(column: Any) -> list[object]:
@@ -25,11 +26,15 @@ def split_column(column: Any) -> list[object]:
     except ValueError:
         is_supported = False
     if not is_supported:
-        raise Rejection(f"has the unsupported Arrow type {column.type}", "convert the column with .astype(object)")
+        raise Rejection(f"has the unsupported Arrow type {column.type}", _FEATHER_HINT)
     if column.nbytes > MAX_VALUE_BYTES:
         raise TooLarge
     nulls = column.is_null().to_numpy()
     values = pa.concat_arrays([pa.array([], column.type), *column.drop_null().chunks])
+    try:
+        values.validate(full=True)
+    except pa.ArrowInvalid as exc:  # the receiver would reject it
+        raise Rejection(f"has an invalid Arrow column: {exc}", _FEATHER_HINT) from None
     buffers = [np.frombuffer(buffer or b"", _RAW) for buffer in values.buffers()[1:]]
     return [description, nulls, buffers]
 

@@ -39,7 +39,7 @@ def translate_errors() -> Iterator[None]:
         raise
     except ImportError as exc:
         package = (exc.name or "").partition(".")[0]
-        if package not in ("numpy", "pandas", "pyarrow"):
+        if package not in ("numpy", "pandas", "pyarrow", "pytz"):
             raise MalformedInput(f"the value needs a package that cannot be imported: {exc}") from exc
         message = f"the value needs {package}, which is not installed on the receiving machine"
         raise MalformedInput(message, hint=install_hint(package)) from exc

@@ -22,6 +22,7 @@ from swarm.content.call_values import (
     TooLarge,
     count_characters,
     name_type,
+    suggest_lossless_conversion,
 )
 from swarm.content.serialization import instances, registry
 from swarm.content.serialization.classes import is_rebuildable
@@ -34,7 +35,6 @@ __all__: list[str] = []
 _MAX_PATHS: Final = 16
 #: A shorter list is written faster one item at a time.
 _MIN_ROWS: Final = 8
-_BASE_TYPES: Final = (dict, list, tuple, set, frozenset, str, bytes, int, float)
 
 #: Adds the position of an item to a rejection.
 _Locate = Callable[[Rejection, int], None]
@@ -246,13 +246,6 @@ def _suggest_conversion(value: object) -> str:
         return f"annotate the function's parameter or return value with {kind.__qualname__}"
     if callable(value):
         return "functions and classes cannot be sent; pass a name, and look it up in the function"
-    if kind is memoryview:
-        return "convert it with bytes()"
-    if hasattr(kind, "__array__"):
-        return "convert it with numpy.asarray()"
-    for base in _BASE_TYPES:
-        if isinstance(value, base):
-            return f"convert it with {base.__name__}()"
-    if hasattr(kind, "__iter__"):
-        return "convert it with list()"
+    if hint := suggest_lossless_conversion(value):
+        return hint
     return "convert it to built-in types, or to a dataclass that the function's annotations name"

@@ -25,6 +25,9 @@ _OPTIONAL_TEXT: Final = (str, NoneType)
 #: pandas warns about a frame with more than 100 blocks, so a wide frame is copied into a few.
 _MAX_SEPARATE_COLUMNS: Final = 32
 _MAX_FREQUENCY_CHARS: Final = 32
+#: In these years, pytz agrees with ``zoneinfo``. It rounds earlier offsets to minutes, and has no later clock changes.
+_FIRST_PYTZ_YEAR: Final = 1973
+_LAST_PYTZ_YEAR: Final = 2037
 
 
 def _get_values(holder: Any) -> Any:
@@ -95,14 +98,20 @@ def _name_frequency(index: Any) -> str | None:
             return str(index.freqstr)
     except ValueError:
         pass  # a DateOffset has no name
-    raise Rejection(f"has an index with the custom frequency {index.freqstr}", "set the index's freq to None")
+    hint = "set the index's freq to None, and set it again on the other side"
+    raise Rejection(f"has an index with the custom frequency {index.freqstr}", hint)
 
 
 def _build_index(values: Any, name: object = None, frequency: str | None = None) -> Any:
     index = pd.Index(_check_column(values), dtype=values.dtype, name=name, copy=False, tupleize_cols=False)
     if frequency is None:
         return index
-    return type(index)(index, freq=_parse_frequency(frequency))
+    if not isinstance(index, pd.DatetimeIndex | pd.TimedeltaIndex):
+        raise ValueError("an index with a frequency does not hold times")
+    # Across a clock change, pandas creates indexes whose frequency its public setter rejects. Pickle bypasses it too.
+    holder = index if hasattr(index, "_freq") else index.array  # it depends on the version of pandas
+    holder._freq = _parse_frequency(frequency)
+    return index
 
 
 def _expand_range(index: Any) -> Any:
@@ -138,7 +147,20 @@ def _split_zone(zone: Any) -> object:
 def _localize(moments: Any, zone: dt.tzinfo | str | None) -> Any:
     if zone is None:
         return moments
-    return moments.tz_localize("UTC").tz_convert(check_zone_key(zone) if isinstance(zone, str) else zone)
+    if isinstance(zone, str):
+        zone = _find_pytz_zone(check_zone_key(zone), moments)
+    return moments.tz_localize("UTC").tz_convert(zone)
+
+
+def _find_pytz_zone(key: str, moments: Any) -> Any:
+    """Return a zone of pytz. If that is not installed, return the key, provided that it gives the same local times."""
+    try:
+        import pytz
+    except ImportError:
+        if key != "UTC" and np.any((moments.year < _FIRST_PYTZ_YEAR) | (moments.year > _LAST_PYTZ_YEAR)):
+            raise
+        return key
+    return pytz.timezone(key)
 
 
 def _split_datetimes(values: Any) -> list[object]:

@@ -7,8 +7,10 @@ holds the result or the arguments.
 
 from __future__ import annotations
 
+import math
 import struct
-from collections.abc import Callable, Iterator, Sequence
+import sys
+from collections.abc import Callable, Container, Iterator, Sequence
 from typing import Any, Final
 
 import msgspec
@@ -36,20 +38,38 @@ _ARRAY_32: Final = 0xDD
 #: The last node, the list of arguments, and a leaf such as bytes are nodes too.
 _MAX_NODE_DEPTH: Final = MAX_DEPTH + 3
 NO_BUFFER: Final = memoryview(b"")
+#: What reading a malformed record may raise.
+READ_ERRORS: Final = (msgspec.DecodeError, ValueError, TypeError, LookupError, ArithmeticError)
+_MAX_DIMENSIONS: Final = 64
+#: These limit the memory that ``find_buffers`` takes for a record of any size.
+_MAX_SEARCHED_NODES: Final = 1_000_000
+_MAX_DESCRIPTION_BYTES: Final = 1_000_000
 
+_Scalar = bool | int | float | str | None
 _Build = Callable[[str, list[Any], memoryview], Any]
 
 
 class _Node(msgspec.Struct, array_like=True, forbid_unknown_fields=True, gc=False):
     tag: str
-    items: list[bool | int | float | str | None]
+    items: list[_Scalar]
     #: The positions in ``items`` that the preceding nodes fill.
     slots: tuple[int, ...]
     buffer_bytes: int
 
 
+class _RawNode(msgspec.Struct, array_like=True, forbid_unknown_fields=True, gc=False):
+    """A node whose lists, which may be long, are parsed only if they are needed."""
+
+    tag: str
+    items: msgspec.Raw
+    slots: msgspec.Raw
+    buffer_bytes: int
+
+
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode_nodes: Final = msgspec.msgpack.Decoder(list[_Node]).decode
+_decode_raw_nodes: Final = msgspec.msgpack.Decoder(list[_RawNode]).decode
+_decode_items: Final[Callable[[msgspec.Raw], list[Any]]] = msgspec.msgpack.Decoder(list[_Scalar]).decode
 
 
 class RecordWriter:
@@ -134,6 +154,45 @@ def read_record(record: bytes, last_tag: str, build: _Build) -> list[Any]:
     if stack or offset != len(buffers):
         raise ValueError("the record has unused parts")
     return node.items
+
+
+def find_buffers(record: bytes, tags: Container[str]) -> Iterator[tuple[Any, int, int]]:
+    """Yield the first item, and the buffer's position and size, of each node that has one of the tags and a buffer.
+
+    Only these nodes and their children, which must be lists, are parsed. This raises one of ``READ_ERRORS``.
+    """
+    head, buffers = split_record(record)
+    if head[0] != _ARRAY_32 or int.from_bytes(head[1 : _ARRAY_HEADER.size]) > _MAX_SEARCHED_NODES:
+        raise ValueError("the record has too many nodes")
+    start = len(record) - len(buffers)
+    preceding: list[_RawNode] = []
+    for node in _decode_raw_nodes(head):
+        if not 0 <= node.buffer_bytes <= len(record) - start:
+            raise ValueError("a buffer is truncated")
+        preceding.append(node)
+        if node.buffer_bytes and node.tag in tags:
+            items, _ = _pop_items(preceding, _MAX_DESCRIPTION_BYTES)
+            yield items[0], start, node.buffer_bytes
+        start += node.buffer_bytes
+
+
+def _pop_items(nodes: list[_RawNode], free_bytes: int) -> tuple[list[Any], int]:
+    """Remove the last node and its descendants. Return its items, and how much more may be parsed."""
+    node = nodes.pop()
+    free_bytes -= len(node.items) + len(node.slots)
+    if free_bytes < 0:
+        raise ValueError("the description of a buffer is too long")
+    items = _decode_items(node.items)
+    for slot in reversed(_decode_items(node.slots)):
+        items[slot], free_bytes = _pop_items(nodes, free_bytes)
+    return items, free_bytes
+
+
+def count_items(shape: list[Any]) -> int:
+    """Return the number of items in an array whose shape may be untrusted."""
+    if len(shape) > _MAX_DIMENSIONS or not all(type(size) is int and 0 <= size <= sys.maxsize for size in shape):
+        raise ValueError("an array has an invalid shape")
+    return int(math.prod(shape))
 
 
 def split_pairs(items: list[Any]) -> Iterator[tuple[Any, Any]]:

@@ -11,7 +11,7 @@ import orjson
 
 from swarm.content.calls import RESULT_KEY
 from swarm.content.serialization.json_forms import RELEASED_TAGS, convert_node, convert_scalars
-from swarm.content.serialization.layout import MARKER, RESULT_TAG, read_record, split_pairs, split_record
+from swarm.content.serialization.layout import MARKER, READ_ERRORS, RESULT_TAG, read_record, split_pairs, split_record
 from swarm.errors import MalformedInput
 
 __all__: list[str] = []
@@ -20,7 +20,6 @@ __all__: list[str] = []
 MAX_DIGESTED_HEAD_BYTES: Final = 4_000_000
 #: Up to this size, bytes are digested in base64, as in a JSON record.
 _MAX_BASE64_BYTES: Final = 3_000_000
-_READ_ERRORS: Final = (msgspec.DecodeError, ValueError, TypeError, LookupError, ArithmeticError)
 
 _check_syntax: Final = msgspec.msgpack.Decoder(msgspec.Raw).decode
 
@@ -51,7 +50,7 @@ def digest_record(record: bytes) -> str:
             build = functools.partial(_canonicalize, uses_base64=len(buffers) <= _MAX_BASE64_BYTES)
             (value,) = convert_scalars(read_record(record, RESULT_TAG, build), _mark)
             record = _dump({RESULT_KEY: value})
-    except _READ_ERRORS:
+    except READ_ERRORS:
         pass
     return hashlib.sha256(record).hexdigest()
 
@@ -64,7 +63,7 @@ def to_json_record(record: bytes) -> dict[str, Any]:
     """
     try:
         (value,) = convert_scalars(read_record(record, RESULT_TAG, convert_node))
-    except _READ_ERRORS as exc:
+    except READ_ERRORS as exc:
         raise MalformedInput(f"invalid encoded value: {exc!s:.300}") from exc
     return {RESULT_KEY: value}
 

@@ -12,7 +12,7 @@ import trio
 
 from swarm._compat.stored_text import split_exception
 from swarm.content.call_reports import decode_report
-from swarm.content.call_values import InputFile, from_json, to_json
+from swarm.content.call_values import InputFile, to_json
 from swarm.content.calls import Call, name_kind
 from swarm.content.cid import build
 from swarm.content.manifest import ContentRef
@@ -49,12 +49,12 @@ class Caller:
         (self._directory / name).write_bytes(self._contents[ref])
         yield self._directory / name
 
-    async def run(self, function, spec, timeout_s=TEST_TIMEOUT_S):
+    async def run(self, function, spec, timeout_s=TEST_TIMEOUT_S, **fields):
         kind = name_kind(function)
-        task = msgspec.structs.replace(grant().task, kind=kind, urls=(), spec=spec, max_run_s=timeout_s)
+        task = msgspec.structs.replace(grant().task, kind=kind, urls=(), spec=spec, max_run_s=timeout_s, **fields)
         tools = Tools(fetch=None, store=self.store, worker="", open_input=self.open_input)
         (outcome,) = (await self.executors[kind].run(task, tools)).outcomes
-        return from_json(json.loads(self._contents[outcome.records])["result"])
+        return Codec().decode_result(self._contents[outcome.records])
 
     async def __call__(self, function, *args, timeout_s=TEST_TIMEOUT_S, **fields):
         files = []
@@ -220,6 +220,19 @@ async def test_exception_has_no_text_beyond_its_message(tmp_path):
         report = decode_report((await failure_of(call("fail", "parse"))).report)
     _, attributes = Codec().decode_arguments(report.error.state, None)
     assert attributes == {"msg": "Expecting value", "pos": 0, "lineno": 1, "colno": 1}
+
+
+async def test_nans_are_normalized_only_for_the_spot_checks_of_an_old_root(tmp_path):
+    module = tmp_path / "points.py"
+    module.write_text(
+        "import numpy, swarm\n@swarm.task\ndef red():\n    return numpy.uint32([0xFFC81E0A]).view('f4')\n"
+    )
+    spec = {"function": "points.red", "number": 0, "arguments": "[[],{}]", "accepts_binary": True}
+    async with open_caller(tmp_path, str(module)) as call:
+        unchecked = await call.run("points.red", spec)
+        checked = await call.run("points.red", {**spec, "is_compared": True}, ignores_nan_bits=True)
+        for_old_root = await call.run("points.red", {**spec, "is_compared": True})
+    assert [array.view("u4")[0] for array in (unchecked, checked, for_old_root)] == [0xFFC81E0A, 0xFFC81E0A, 0x7FC00000]
 
 
 async def test_reservations_decide_threads_and_gpus(tmp_path):

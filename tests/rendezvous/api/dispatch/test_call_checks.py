@@ -6,6 +6,7 @@ import math
 from pathlib import Path
 from typing import Any
 
+import numpy as np
 import pytest
 
 from rendezvous.policy.spot_checks import REFETCH_UNTIL
@@ -31,6 +32,7 @@ def build_call(number: int = 0, *, is_deterministic: bool = True) -> NewTask:
         "number": number,
         "arguments": "[[],{}]",
         "is_deterministic": is_deterministic,
+        "is_compared": True,
     }
     return NewTask(kind=KIND, spec=spec, max_attempts=1)
 
@@ -110,6 +112,24 @@ async def test_requester_sees_only_the_result_of_the_majority(tmp_path: Path, da
         (finished,) = await list_finished(api, job)
         assert "reason" not in finished
         assert cid.build(large).root.encode() in await api.server.store.get(finished["result"])
+
+
+@pytest.mark.parametrize("size_bytes", [8, 100_000, MAX_PARSED_BYTES + 8])
+async def test_bits_of_nans_are_kept_but_not_compared(tmp_path: Path, size_bytes: int) -> None:
+    infinite, x86, arm = (encode_binary(np.full(size_bytes // 8, value)) for value in (np.inf, -np.nan, np.nan))
+    assert x86 != arm
+    async with running_api(tmp_path) as api:
+        await submit(api)
+        mallory, alice, bob = [await join(api, name) for name in ("mallory", "alice", "bob")]
+        assert [await run(api, mallory, infinite), await run(api, alice, x86)] == ["pending"] * 2
+        assert await run(api, bob, arm) == "completed"
+
+
+async def test_worker_is_told_that_it_can_keep_the_bits_of_nans(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api:
+        await submit(api)
+        (grant,) = (await (await join(api, "alice")).poll(want=1))["grants"]
+        assert grant["task"]["ignores_nan_bits"]
 
 
 async def test_returned_files_are_compared_and_output_is_not(tmp_path: Path) -> None:

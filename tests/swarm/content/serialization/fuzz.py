@@ -11,7 +11,7 @@ from pathlib import Path
 import msgspec
 import orjson
 
-from swarm.content.serialization import records
+from swarm.content.serialization import nans, records
 from swarm.content.serialization.layout import split_record
 from swarm.errors import MalformedInput
 from tests.swarm.content.serialization.samples import CODEC, FRAME, LEAVES, encode, generate
@@ -57,7 +57,7 @@ def damage(rng, record, tags):
 def read(record):
     """Return whether the record was decoded."""
     records.is_well_formed(record)
-    records.digest_record(record)
+    records.digest_record(nans.normalize_nans(record))
     with contextlib.suppress(MalformedInput):
         orjson.dumps(records.to_json_record(record))
     try:

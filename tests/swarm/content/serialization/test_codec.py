@@ -7,7 +7,9 @@ import hashlib
 import os
 import random
 import re
+import time
 import tracemalloc
+import types
 from pathlib import Path
 
 import numpy as np
@@ -166,10 +168,20 @@ def test_tuples_become_lists_on_request(value, expected):
         (collections.defaultdict(lambda: 0), "factory", "dict()"),
         (dt.datetime(2020, 1, 1, tzinfo=Zone()), "time zone", "ZoneInfo"),
         (np.array([1, object()]), "[1] has the unsupported type object", "built-in types"),
-        (np.ma.array([1]), "MaskedArray", "asarray"),
-        (np.zeros(1, [("a", "O")]), "unsupported dtype", "astype"),
-        (pd.Series([1], dtype="Sparse[int]"), "SparseArray", "asarray"),
-        (pd.Series([[1]], dtype=pd.ArrowDtype(pa.list_(pa.int8()))), "Arrow type list", "astype"),
+        (np.ma.array([1]), "MaskedArray", ".data and .mask"),
+        (np.rec.array([(1, 2.5)]), "recarray", "asarray"),
+        (pa.table({"id": [2**53 + 1], "price": [1.5]}), "Table", "its library's own format"),
+        (types.MappingProxyType({"a": 1}), "mappingproxy", "dict()"),
+        (collections.UserDict(a=1), "UserDict", "built-in types"),
+        (time.gmtime(0), "struct_time", "any other state"),
+        (memoryview(b"ab"), "memoryview", "bytes()"),
+        (memoryview(np.eye(2)), "memoryview", "built-in types"),
+        (np.zeros(1, np.dtype("f8", metadata={"unit": "m"})), "unsupported dtype", "tobytes"),
+        (np.array([2**31], "u4").view("U1"), "invalid text", "tobytes"),
+        (pd.arrays.ArrowExtensionArray(pa.array([1]).view(pa.date64())), "invalid Arrow column", "to_feather"),
+        (np.zeros(1, [("a", "O")]), "unsupported dtype", "each field"),
+        (pd.Series([1], dtype="Sparse[int]"), "SparseArray", "its library's own format"),
+        (pd.Series([[1]], dtype=pd.ArrowDtype(pa.list_(pa.int8()))), "Arrow type list", "to_feather"),
         (pd.date_range("2020", periods=2, freq=pd.offsets.CDay(holidays=["2020-01-02"])), "frequency", "freq"),
         (INPUT, "cannot be returned", "swarm.File"),
         (File("/missing/a.txt"), "'a.txt' is missing", "keep the file"),
@@ -180,6 +192,16 @@ def test_unsupported_values_are_explained(value, message, hint):
     with pytest.raises(UnsupportedValue, match=re.escape(message)) as error:
         encode(value)
     assert hint in error.value.hint
+
+
+@pytest.mark.parametrize(
+    ("value", "is_lossless"),
+    [(np.eye(2), True), (np.int8(1), True), (np.zeros(1, "M8[ns]"), False), (pd.Series({"a": 1}), False)],
+)
+def test_list_is_suggested_for_json_only_if_it_keeps_the_data(value, is_lossless):
+    with pytest.raises(UnsupportedValue) as error:
+        CODEC.encode_result(value, Encoding.JSON)
+    assert ("tolist" in error.value.hint) == is_lossless
 
 
 def test_dataclass_with_hidden_state_is_rejected():

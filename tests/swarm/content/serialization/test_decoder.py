@@ -80,9 +80,9 @@ def test_keys_with_colliding_hashes_are_rejected():
 def test_missing_package_is_named(package, value):
     program = f"""
 import sys
-from swarm.content.serialization import codec, records
+from swarm.content.serialization import codec, nans, records
 record = sys.stdin.buffer.read()
-records.digest_record(record), records.to_json_record(record)
+records.digest_record(nans.normalize_nans(record)), records.to_json_record(record)
 codec.Codec().decode_result(codec.Codec().encode_result({{1j}}, codec.Encoding.JSON_IF_SMALL).data)
 assert not {{"numpy", "pandas", "pyarrow", "httpx", "trio"}} & set(sys.modules)
 sys.modules[{package!r}] = None

@@ -16,6 +16,7 @@ import pytest
 
 from swarm.content.serialization.codec import Codec, Encoding
 from swarm.content.serialization.files import File
+from swarm.content.serialization.nans import normalize_nans
 from swarm.content.serialization.records import digest_record, is_binary, is_well_formed, to_json_record
 from tests.swarm.content.serialization.samples import (
     FRAME,
@@ -34,7 +35,7 @@ MATRIX = np.arange(6.0).reshape(2, 3)
 
 
 def digest(value):
-    return digest_record(encode((value,)))
+    return digest_record(normalize_nans(encode((value,))))
 
 
 def with_dirty_padding(array):
