@@ -44,10 +44,8 @@ class Route:
     plain_attempts: ClassVar[int | None] = None
     #: The failures that break the whole pool.
     fatal_reasons: ClassVar[tuple[Reason, ...]] = ()
-    #: Workers offer the function by kind and version, and may be older than 0.3.0.
+    #: Workers offer the function by kind and version, know only its annotated classes, and may be older than 0.3.0.
     is_offered: ClassVar[bool] = False
-    #: A task function's values may have the classes of its module, not only those of its annotations.
-    has_module_classes: ClassVar[bool] = False
 
     name: str
     kind: str = attrs.field(default=attrs.Factory(lambda route: name_kind(route.name), takes_self=True))
@@ -62,7 +60,7 @@ class Route:
 
     @classmethod
     def for_function(cls, definition: Definition, **fields: Any) -> Self:
-        classes = find_classes(definition.function, with_module=cls.has_module_classes or not definition.is_task)
+        classes = find_classes(definition.function, with_module=not (cls.is_offered and definition.is_task))
         codec = Codec(classes=classes, keeps_tuples=bool(definition.keeps_tuples))
         warns = definition.keeps_tuples is None
         return cls(name=definition.name, is_task=definition.is_task, codec=codec, warns_of_tuples=warns, **fields)
@@ -138,7 +136,6 @@ class LocalRoute(Route):
     """The route to this program's own processes. Their worker is offline only after the machine has slept."""
 
     plain_attempts = 1
-    has_module_classes = True
     fatal_reasons = (Reason.SETUP_FAILED,)
     kind: str = LOCAL_KIND
 

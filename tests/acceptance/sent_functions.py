@@ -1,5 +1,6 @@
 """Functions that the tests of sent code run."""
 
+import dataclasses
 import itertools
 import multiprocessing
 import os
@@ -19,6 +20,16 @@ settings = {}
 
 def count():
     return next(calls)
+
+
+@dataclasses.dataclass
+class Total:
+    amount: int
+
+
+@swarm.task
+def add_up(*amounts):
+    return Total(sum(amounts))
 
 
 def set_greeting(text):

@@ -158,6 +158,12 @@ def test_initializer_output_and_files_work_without_decorators(lab, functions, tm
     assert "greeting Ada" not in lab.worker.process.log.read_text()
 
 
+def test_task_function_returns_an_unannotated_dataclass(pool, functions):
+    future = pool.submit(functions.add_up, 1, 2)
+    assert result(future) == functions.Total(3)
+    assert result(pool.get_future(future.id)) == functions.Total(3)
+
+
 def test_a_reloaded_function_is_sent_again(pool, tmp_path, monkeypatch):
     monkeypatch.syspath_prepend(tmp_path)
     (tmp_path / "edited.py").write_text("def f(): return 'old'")
