@@ -6,6 +6,7 @@ import contextlib
 import os
 import traceback
 from collections.abc import Mapping
+from types import MemberDescriptorType
 from typing import Any, Final
 
 import attrs
@@ -21,6 +22,18 @@ __all__: list[str] = []
 
 #: The limit on each argument and attribute that leaves the machine.
 MAX_VALUE_BYTES: Final = 4096
+#: The attributes of built-in exceptions that their arguments do not restore.
+_BUILT_IN_SLOTS: Final[Mapping[type, tuple[str, ...]]] = {ImportError: ("name", "path"), AttributeError: ("name",)}
+
+
+def list_slots(kind: type) -> dict[str, MemberDescriptorType]:
+    """Return the descriptors of the attributes that a class of exceptions keeps outside ``__dict__``."""
+    slots: dict[str, MemberDescriptorType] = {}
+    for base in reversed(kind.__mro__):
+        members = vars(base)
+        names = members if "__slots__" in members else _BUILT_IN_SLOTS.get(base, ())
+        slots |= {name: members[name] for name in names if isinstance(members[name], MemberDescriptorType)}
+    return slots
 
 
 def make_encodable(text: str) -> str:
@@ -53,12 +66,13 @@ class Describer:
         public = None if self.privacy is None or self.privacy.sends_output else message
         arguments = () if members else _list_arguments(error)
         args = self._select(dict(enumerate(arguments)), public)
-        attributes = self._select(vars(error), public)
+        state = _list_attributes(error)
+        attributes = self._select(state, public)
         return Raised(
             classes=tuple((base.__module__, base.__qualname__) for base in type(error).__mro__[:-2]),
             message=make_encodable(message if self.is_local else mask_message(message, None, os.environ)),
             state=self._encode([args.get(index, "…") for index in range(len(arguments))], attributes),
-            attributes=tuple(make_encodable(str(name)) for name in vars(error)),
+            attributes=tuple(make_encodable(str(name)) for name in state),
             lacks_arguments=len(args) < len(arguments),
             frames=tuple(map(make_encodable, _format_frames(error) if self.is_local else list_frames(error))),
             cause=describe_link(error.__cause__ if error.__suppress_context__ else error.__context__),
@@ -89,6 +103,14 @@ def _list_arguments(error: BaseException) -> tuple[Any, ...]:
         arguments: tuple[Any, ...] = OSError.__reduce__(error)[1]  # type: ignore[assignment]
         return arguments
     return error.args
+
+
+def _list_attributes(error: BaseException) -> dict[str, object]:
+    attributes = dict(vars(error))
+    for name, slot in list_slots(type(error)).items():
+        with contextlib.suppress(AttributeError):  # the slot is empty
+            attributes[name] = slot.__get__(error)
+    return attributes
 
 
 def _mask(value: Any, public: str | None) -> object:

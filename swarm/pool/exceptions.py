@@ -23,6 +23,7 @@ from swarm.content.serialization.codec import Codec
 from swarm.errors import MalformedInput, TaskError
 from swarm.formatting.terminal import escape_line
 from swarm.functions.definitions import name_module
+from swarm.functions.exceptions import list_slots
 from swarm.model import Reason
 
 __all__: list[str] = []
@@ -83,7 +84,7 @@ class ErrorBuilder:
         if failure is not None:
             state = state | _list_state(failure) if is_task else _list_state(failure) | state
         error = _assemble_first(raised, name, is_task=is_task, is_failure=failure is not None, args=args, state=state)
-        error.__notes__ = self._list_notes(raised, notes, omitted)
+        error.__notes__ = _note_lost_class(error, raised) + self._list_notes(raised, notes, omitted)
         if isinstance(error, SyntaxError) and self.escapes_text:
             _escape_syntax_error(error)
         if raised.cause is not None:
@@ -150,6 +151,14 @@ def _list_known_classes(raised: Raised) -> Iterator[type[Exception]]:
             yield found
 
 
+def _note_lost_class(error: Exception, raised: Raised) -> list[str]:
+    for original in _list_known_classes(raised):
+        if not isinstance(error, original):
+            kept = type(error).__bases__[0].__qualname__
+            return [f"`except {original.__qualname__}` does not match, as that class cannot be rebuilt. Catch {kept}."]
+    return []
+
+
 def _assemble_first(raised: Raised, name: str, **options: Any) -> Any:
     for original in _list_known_classes(raised):
         with contextlib.suppress(Exception):  # the class is final, or rejects the arguments
@@ -173,8 +182,11 @@ def _assemble(
     try:
         built_in.__init__(error, *args)  # sets attributes such as errno
     except TypeError:
-        error.args = args
+        object.__setattr__(error, "args", args)  # the class may be frozen
     vars(error).update({key: value for key, value in state.items() if not callable(getattr(derived, key, None))})
+    for key, slot in list_slots(original).items():
+        if key in state:
+            slot.__set__(error, state[key])
     return error
 
 

@@ -1,0 +1,79 @@
+"""Exceptions that a child describes and the pool rebuilds."""
+
+import pickle
+
+import attrs
+import numpy as np
+import pydantic
+import pytest
+
+from swarm.client import Result
+from swarm.content.call_reports import encode_report
+from swarm.content.serialization.codec import Codec
+from swarm.executors.tracebacks import describe_exception
+from swarm.functions.exceptions import Describer
+from swarm.functions.messages import Privacy
+from swarm.model import Reason, Status
+from swarm.pool.routes import LocalRoute
+
+
+@attrs.frozen
+class Rejected(Exception):
+    order: int
+
+
+class Slotted(Exception):
+    __slots__ = ("__line", "empty", "password")
+
+    def __init__(self):
+        self.__line = 7
+        self.password = 1234
+
+    @property
+    def line(self):
+        return self.__line
+
+
+def transfer(error, *, route=LocalRoute, name="shop.order", is_task=False, privacy=None):
+    result = Result(
+        task="t0",
+        urls=(),
+        status=Status.FAILED,
+        reason=Reason.EXECUTOR_ERROR,
+        detail=describe_exception(error, None, {}),
+        report=encode_report(Describer(Codec(), privacy).describe(error), ""),
+    )
+    return route(name=name, is_task=is_task).read_failure(result)
+
+
+@pytest.mark.parametrize("is_task", [False, True])
+@pytest.mark.parametrize(
+    ("original", "name"),
+    [
+        (ModuleNotFoundError("No module named 'lxml'", name="lxml"), "name"),
+        (ImportError("cannot import", path="/app/shop.py"), "path"),
+        (AttributeError("no price", name="price"), "name"),
+        (np.exceptions.AxisError(3, 2), "axis"),
+        (Rejected(5), "order"),
+        (Slotted(), "line"),
+    ],
+)
+def test_slots_arrive(original, name, is_task):
+    error = transfer(original, is_task=is_task)
+    for copy in (error, pickle.loads(pickle.dumps(error))):  # noqa: S301
+        assert isinstance(copy, type(original))
+        assert getattr(copy, name) == getattr(original, name)
+    assert error.__notes__ == []
+
+
+def test_slots_are_as_private_as_other_attributes():
+    error = transfer(Slotted(), privacy=Privacy())
+    assert (error.line, hasattr(error, "password"), hasattr(error, "empty")) == (7, False, False)
+    assert error.__notes__ == ["These parts of the exception were not sent: password"]
+
+
+def test_class_that_cannot_be_rebuilt_is_named():
+    with pytest.raises(pydantic.ValidationError) as raised:
+        pydantic.TypeAdapter(int).validate_python("many")
+    note = transfer(raised.value).__notes__[0]
+    assert note == "`except ValidationError` does not match, as that class cannot be rebuilt. Catch ValueError."
