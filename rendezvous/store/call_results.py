@@ -61,6 +61,7 @@ def find_record(manifest: Manifest) -> ContentRef | None:
         took_s=outcome.took_s,
         attachments=outcome.attachments,
         output=outcome.output,
+        undone=outcome.undone,
         has_changed_tuples=outcome.has_changed_tuples,
         differences=outcome.differences,
     )

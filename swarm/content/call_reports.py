@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import enum
 import os
 import tempfile
 from typing import Final
@@ -15,6 +16,15 @@ __all__: list[str] = []
 
 #: The limit on a chain of causes, which may also be circular.
 MAX_DEPTH: Final = 5
+
+
+class Undone(enum.StrEnum):
+    """An effect of a call that lasted in 0.2.0, and that workers now undo."""
+
+    #: It changed the working directory.
+    DIRECTORY = "directory"
+    #: Its result names a temporary file.
+    FILE = "file"
 
 
 class Raised(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -46,16 +56,22 @@ class Report(msgspec.Struct, frozen=True, omit_defaults=True):
     path: str | None = None
     #: See ``UrlOutcome.differences``.
     differences: tuple[str, ...] = ()
+    undone: tuple[str, ...] = ()
 
 
 def encode_report(
-    error: Raised | None, output: str, *, directory: str | None = None, differences: tuple[str, ...] = ()
+    error: Raised | None,
+    output: str,
+    *,
+    directory: str | None = None,
+    differences: tuple[str, ...] = (),
+    undone: tuple[str, ...] = (),
 ) -> str:
     """Return a report that fits ``MAX_REPORT_BYTES``, or an empty string if there is nothing to report.
 
     If it has to be shortened, all of it is written to a file in ``directory``, which a local pool provides.
     """
-    whole = msgspec.json.encode(Report(error, output, None, differences)) if error or output else b""
+    whole = msgspec.json.encode(Report(error, output, None, differences, undone)) if error or output else b""
     if len(whole) <= MAX_REPORT_BYTES:
         return whole.decode()
     path = None
@@ -71,7 +87,7 @@ def encode_report(
             frames=error.frames[-10:],
             is_shortened=True,
         )
-    shorter = (msgspec.json.encode(Report(error, end, path, differences)) for end in (output, output[-1000:]))
+    shorter = (msgspec.json.encode(Report(error, end, path, differences, undone)) for end in (output, output[-1000:]))
     return next((data.decode() for data in shorter if len(data) <= MAX_REPORT_BYTES), "")
 
 

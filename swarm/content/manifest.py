@@ -130,6 +130,8 @@ class UrlOutcome(Response, frozen=True):
     has_changed_tuples: bool = False
     #: The modules and packages that differ between a call's worker and its caller.
     differences: Annotated[tuple[DetailText, ...], Meta(max_length=16)] = ()
+    #: The effects of a call that its worker undoes (``swarm.content.call_reports.Undone``).
+    undone: Annotated[tuple[Label, ...], Meta(max_length=16)] = ()
 
     def content_refs(self) -> tuple[ContentRef, ...]:
         """Return all content references, in order."""

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from swarm.content.call_reports import Undone
 from swarm.content.serialization.classes import find_classes
 from swarm.content.serialization.codec import Codec, Encoding
 from swarm.errors import ConfigurationError, MalformedInput, UnsupportedValue
@@ -162,9 +163,9 @@ class _Runner:
         try:
             result = _call(self._functions[request.function], args, kwargs)
         except BaseException as exc:  # noqa: BLE001 -- supervision boundary: even sys.exit() fails only the call
-            return self._describe_error(exc, Codec(classes=codec.classes)), b""
-        finally:
-            _restore_directory(directory)
+            response = self._describe_error(exc, Codec(classes=codec.classes))
+            return msgspec.structs.replace(response, undone=_restore_directory(directory)), b""
+        undone = _restore_directory(directory)
         try:
             encoded = codec.encode_result(None if request.is_initializer else result, request.encoding)
         except UnsupportedValue as exc:
@@ -175,7 +176,7 @@ class _Runner:
             files = tuple(map(os.path.realpath, files))  # the worker follows no links
         if len(files) > MAX_FILES:
             return Response("executor_error", f"a result can have at most {MAX_FILES:,} files"), b""
-        return Response(files=files, has_changed_tuples=encoded.has_changed_tuples), encoded.data
+        return Response(files=files, has_changed_tuples=encoded.has_changed_tuples, undone=undone), encoded.data
 
     def _read_arguments(self, codec: Codec, request: Request, body: bytes) -> tuple[list[Any], dict[str, Any]]:
         paths = {file: Path(os.fsdecode(path)) for file, path in request.files}
@@ -228,10 +229,12 @@ def _get_directory() -> str | None:
         return None
 
 
-def _restore_directory(path: str | None) -> None:
-    if path is not None and _get_directory() != path:
-        with contextlib.suppress(OSError):  # the function has removed it
-            os.chdir(path)
+def _restore_directory(path: str | None) -> frozenset[Undone]:
+    if path is None or _get_directory() == path:
+        return frozenset()
+    with contextlib.suppress(OSError):  # the function has removed it
+        os.chdir(path)
+    return frozenset({Undone.DIRECTORY})
 
 
 def _set_temporary_directory(variable: str | None, cached: str | None) -> None:

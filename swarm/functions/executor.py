@@ -14,7 +14,7 @@ import msgspec
 import structlog
 import trio
 
-from swarm.content.call_reports import encode_report
+from swarm.content.call_reports import Undone, encode_report
 from swarm.content.calls import Call, name_kind
 from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.content.serialization.codec import Encoding
@@ -86,10 +86,11 @@ class FunctionExecutor:
                 differences = self._compare(child, call.stamps or {})
                 output = child.take_output()
                 took_s = trio.current_time() - started_at
+        undone = tuple(sorted(response.undone))
         if response.reason is not None:
             is_retryable = response.lacks_module or (response.error is not None and call.retries_errors)
             directory = needs.starter and os.path.dirname(needs.starter)
-            report = encode_report(response.error, output, directory=directory, differences=differences)
+            report = encode_report(response.error, output, directory=directory, differences=differences, undone=undone)
             raise TaskFailed(response.reason, response.detail, retryable=is_retryable, report=report)
         outcome = UrlOutcome(
             url="",
@@ -98,6 +99,7 @@ class FunctionExecutor:
             took_s=round(took_s, 6),  # the root charges this time to the job
             attachments=attachments,
             output=output,
+            undone=undone,
             has_changed_tuples=response.has_changed_tuples,
             differences=differences,
         )
@@ -300,7 +302,8 @@ async def _run_call(
             file.unlink(missing_ok=True)
             with suppress(OSError):  # it has other files
                 file.parent.rmdir()
-    await child.release_directory(request.function)
+    if await child.release_directory(request.function) and directory and os.fsencode(directory.name) in record:
+        response = msgspec.structs.replace(response, undone=response.undone | {Undone.FILE})
     return response, record, tuple(attachments)
 
 

@@ -9,7 +9,7 @@ from typing import Annotated, Final, Literal
 
 import msgspec
 
-from swarm.content.call_reports import Raised
+from swarm.content.call_reports import Raised, Undone
 from swarm.content.call_values import InputFile
 from swarm.content.calls import Location
 from swarm.content.serialization.codec import Encoding
@@ -93,4 +93,5 @@ class Response(msgspec.Struct, frozen=True, omit_defaults=True):
     #: The paths of the files in the result.
     files: Annotated[tuple[bytes, ...], msgspec.Meta(max_length=MAX_FILES)] = ()
     has_changed_tuples: bool = False
+    undone: frozenset[Undone] = frozenset()
     stamps: dict[str, str] = {}

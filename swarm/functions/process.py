@@ -86,20 +86,24 @@ class ChildProcess:
             self._directory = Path(tempfile.mkdtemp(prefix="swarm-call-"))
         return self._directory
 
-    async def release_directory(self, function: str) -> None:
-        """Remove what a call has left. A function's first call may have cached its files, so those stay for now."""
+    async def release_directory(self, function: str) -> bool:
+        """Remove what a call has left, and return whether it loses any files.
+
+        A function's first call may have cached its files, so those stay until the process ends.
+        """
         is_first = function not in self._functions
         self._functions.add(function)
         if (directory := self._directory) is None or _is_empty(directory):
-            return
+            return False
         self._directory = None
         if self._keeps_files:
-            return
+            return False
         if is_first:
             self._used_directories.append(directory)
         else:
             with trio.CancelScope(shield=True):
                 await trio.to_thread.run_sync(partial(shutil.rmtree, directory, ignore_errors=True))
+        return True
 
     async def share(self, request: Request) -> Request:
         """Make a call's inputs readable, and return the request with the paths at which the process finds them."""

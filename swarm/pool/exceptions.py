@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import os
 import sys
 from collections.abc import Iterator
 from concurrent.futures.process import BrokenProcessPool
@@ -21,6 +22,7 @@ from swarm.content.call_reports import Raised, Report
 from swarm.content.calls import MAIN_NAMES
 from swarm.content.serialization.codec import Codec
 from swarm.errors import MalformedInput, TaskError
+from swarm.executors.tracebacks import mask_message
 from swarm.formatting.terminal import escape_line
 from swarm.functions.definitions import name_module
 from swarm.functions.exceptions import list_slots
@@ -64,11 +66,18 @@ class ErrorBuilder:
         name, message, frames = split_exception(detail)
         raised = report.error
         if raised is not None and not raised.members:
-            message = self._escape(raised.message)
+            message = self._read_message(raised)
         error = TaskError(self.function, result.task, reason, message, type_name=name or None, traceback=tuple(frames))
         if raised is not None:
             error = self._rebuild(raised, error)
+        if self.is_task and not error.args:  # programs for 0.2.0 read args[0]
+            object.__setattr__(error, "args", (str(error),))
         return error
+
+    def _read_message(self, raised: Raised) -> str:
+        if self.is_task:  # programs for 0.2.0 rely on one line that is safe to log
+            return escape_line(mask_message(raised.message, None, os.environ))
+        return self._escape(raised.message)
 
     def _rebuild(self, raised: Raised, failure: TaskError | None = None) -> Any:
         """Return an exception with its causes. Only the outermost one is also a ``TaskError``."""

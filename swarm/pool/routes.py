@@ -6,13 +6,13 @@ import logging
 import sys
 from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from contextlib import suppress
-from functools import partial
+from functools import cache, partial
 from typing import Any, ClassVar, Final, Self
 
 import attrs
 
 from swarm.client import Result
-from swarm.content.call_reports import Report, decode_report
+from swarm.content.call_reports import Report, Undone, decode_report
 from swarm.content.calls import LOCAL_KIND, LocalCall, SentCode, name_kind
 from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.content.serialization.classes import find_classes
@@ -32,8 +32,22 @@ __all__: list[str] = []
 #: The ``reason`` of a ``TaskError`` for a task that completed, but whose result cannot be used.
 UNREADABLE: Final = "unreadable"
 
+_TUPLE_WARNING: Final = (
+    "A tuple that %s() takes or returns arrives as a list.\n"
+    "To keep tuples, use @swarm.task(keep_tuples=True).\nTo keep lists, use keep_tuples=False."
+)
+_TIMEOUT_WARNING: Final = (
+    "%s() raised TimeoutError, which looks like a timeout of result().\n"
+    "If you poll with `except TimeoutError`, catch swarm.TaskError first."
+)
+_UNDONE_WARNINGS: Final[Mapping[str, str]] = {
+    Undone.DIRECTORY: "%s() changed the working directory, which is restored after each call.\n"
+    "To keep it, change it in Pool(initializer=...). Otherwise, use contextlib.chdir.",
+    Undone.FILE: "%s() returned the name of a temporary file, which its worker deletes.\n"
+    "Return swarm.File(path), or write to a directory that you pass as an argument.",
+}
+
 _log = logging.getLogger("swarm.pool")
-_functions_with_tuples: Final[set[str]] = set()
 
 
 @attrs.frozen(kw_only=True)
@@ -107,6 +121,9 @@ class Route:
     def _build_error(self, result: Result, report: Report, *, escapes_text: bool) -> TaskError:
         builder = ErrorBuilder(function=self.name, codec=self.codec, is_task=self.is_task, escapes_text=escapes_text)
         error = builder.build(result, report)
+        self._report_undone(report.undone)
+        if self.is_task and isinstance(error, TimeoutError):
+            _warn_once(_TIMEOUT_WARNING, self.name)
         if result.reason == Reason.SETUP_FAILED and report.output:
             error.add_note(escape_text(report.output) if escapes_text else report.output)
         else:
@@ -119,16 +136,17 @@ class Route:
         outcome = result.manifest.outcomes[0]
         _print_output(outcome.output, result.manifest.worker)
         self._report_tuples(outcome)
+        self._report_undone(outcome.undone)
         return self.codec.decode_result(result.raw_record, partial(_open_file, outcome, stream))
 
     def _report_tuples(self, values: Encoded | UrlOutcome) -> None:
-        if values.has_changed_tuples and self.warns_of_tuples and self.name not in _functions_with_tuples:
-            _functions_with_tuples.add(self.name)
-            _log.warning(
-                "A tuple that %s() takes or returns arrives as a list.\n"
-                "To keep tuples, use @swarm.task(keep_tuples=True).\nTo keep lists, use keep_tuples=False.",
-                self.name,
-            )
+        if values.has_changed_tuples and self.warns_of_tuples:
+            _warn_once(_TUPLE_WARNING, self.name)
+
+    def _report_undone(self, effects: Sequence[str]) -> None:
+        for effect in effects:
+            if self.is_task and effect in _UNDONE_WARNINGS:
+                _warn_once(_UNDONE_WARNINGS[effect], self.name)
 
 
 @attrs.frozen(kw_only=True)
@@ -173,6 +191,11 @@ class InstalledRoute(Route):
 
 def format_worker_command(options: str, labels: Sequence[str]) -> str:
     return f"swarm-worker LINK {options}" + "".join(f" --label {shell.quote(label)}" for label in labels)
+
+
+@cache
+def _warn_once(message: str, function: str) -> None:
+    _log.warning(message, function)
 
 
 def _open_file(

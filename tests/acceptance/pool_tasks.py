@@ -18,6 +18,23 @@ def echo(*args, **kwargs):
 
 
 @swarm.task
+def enter(directory):
+    os.chdir(directory)
+
+
+@swarm.task
+def enter_and_fail(directory):
+    os.chdir(directory)
+    raise ValueError
+
+
+@swarm.task
+def write_temporary(*, keeps_file, returns_name):
+    with tempfile.NamedTemporaryFile(delete=not keeps_file) as file:
+        return {"path": Path(file.name)} if returns_name else None
+
+
+@swarm.task
 def square(number):
     return number * number
 

@@ -115,6 +115,19 @@ def test_tuple_that_becomes_a_list_is_reported_once(pool, caplog):
     assert "@swarm.task(keep_tuples=True)" in message
 
 
+@pytest.mark.parametrize("function", [tasks.enter, tasks.enter_and_fail])
+def test_restored_directory_is_reported_once(pool, caplog, function):
+    for directory, warnings in ((".", 0), ("/usr", 1), ("/usr", 1)):
+        pool.submit(function, directory).exception(TEST_TIMEOUT_S)
+        assert caplog.text.count("changed the working directory") == warnings
+
+
+def test_name_of_a_deleted_file_is_reported_once(pool, caplog):
+    for keeps_file, returns_name, warnings in ((True, False, 0), (False, True, 0), (True, True, 1), (True, True, 1)):
+        result(pool.submit(tasks.write_temporary, keeps_file=keeps_file, returns_name=returns_name))
+        assert caplog.text.count("returned the name of a temporary file") == warnings
+
+
 def test_directory_goes_in_and_a_file_comes_back(client, tmp_path):
     (tmp_path / "in" / "b").mkdir(parents=True)
     (tmp_path / "in" / "a.txt").write_text("one ")

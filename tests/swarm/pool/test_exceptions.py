@@ -15,6 +15,7 @@ from swarm.functions.exceptions import Describer
 from swarm.functions.messages import Privacy
 from swarm.model import Reason, Status
 from swarm.pool.routes import LocalRoute
+from swarm.pool.sent_code import SentRoute
 
 
 @attrs.frozen
@@ -77,3 +78,26 @@ def test_class_that_cannot_be_rebuilt_is_named():
         pydantic.TypeAdapter(int).validate_python("many")
     note = transfer(raised.value).__notes__[0]
     assert note == "`except ValidationError` does not match, as that class cannot be rebuilt. Catch ValueError."
+
+
+@pytest.mark.parametrize("route", [LocalRoute, SentRoute])
+def test_message_of_a_task_function_is_one_masked_line(route):
+    original = ValueError("cannot read\nhttps://user:hunter2@shop.example/x")
+    error = transfer(original, route=route, is_task=True)
+    assert error.message.startswith("cannot read https://")
+    assert "hunter2" not in error.message + str(error)
+    assert error.args == original.args
+    assert "hunter2" in str(transfer(original, route=route))
+
+
+def test_error_of_a_task_function_always_has_an_argument():
+    assert transfer(KeyError(), is_task=True).args == ("shop.order() raised KeyError",)
+    assert transfer(KeyError()).args == ()
+
+
+def test_timeout_error_of_a_task_function_is_reported_once(caplog):
+    transfer(TimeoutError(), name="shop.plain")
+    for _ in range(2):
+        assert isinstance(transfer(TimeoutError(), name="shop.slow", is_task=True), TimeoutError)
+    (message,) = caplog.messages
+    assert message.startswith("shop.slow() raised TimeoutError")
