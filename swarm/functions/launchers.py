@@ -19,7 +19,7 @@ __all__: list[str] = []
 KILL_TIMEOUT_S: Final = 5.0
 #: The time that a child gets to flush its files and run its exit handlers.
 EXIT_TIMEOUT_S: Final = 5.0
-#: Asks a pool to give a child that time.
+#: Asks a pool to give a child time to exit.
 GRACEFUL: Final = b"g"
 _STDERR: Final = 2
 
@@ -76,7 +76,9 @@ def launch_in_program(
 
     def kill(is_graceful: bool) -> int | None:
         with control, contextlib.suppress(OSError, ValueError):  # the pool has closed
-            control.sendall(GRACEFUL if is_graceful else b"")
+            if is_graceful:
+                control.settimeout(None)  # the pool decides how long the child may take
+                control.sendall(GRACEFUL)
             control.shutdown(socket.SHUT_WR)
             return int(control.recv(16))
         return None

@@ -162,6 +162,7 @@ class Dispatcher:
             self._stopped.wait()
         except BaseException:
             self.abort()
+            self._swarm.interrupt_exit()
             raise
         self._threads.stop()  # one of them may have stopped the others
 

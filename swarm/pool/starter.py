@@ -35,13 +35,16 @@ from swarm.functions.launchers import EXIT_TIMEOUT_S, GRACEFUL, KILL_TIMEOUT_S
 __all__: list[str] = []
 
 _PARENT_CHECK_INTERVAL_S: Final = 1.0
+_EXIT_CHECK_INTERVAL_S: Final = 0.1
 _MAX_MESSAGE_BYTES: Final = 65536
+
+_log = logging.getLogger("swarm.pool")
 
 
 class Ending(enum.Enum):
     """How a pool ends its children."""
 
-    EXIT = b""
+    EXIT = b"e"
     #: Running calls get ``KeyboardInterrupt``, and time to handle it.
     INTERRUPT = b"i"
     KILL = b"k"
@@ -60,15 +63,17 @@ class Starter:
     Args:
         context: The ``multiprocessing`` context. Without one, each child is a new interpreter, as on other machines.
         initializer: Called in each child that ``context`` starts.
+        size: The number of children that run at once.
+        exit_timeout_s: The time that an idle child gets to finish its threads and exit handlers.
 
     Attributes:
         address: The path of the socket.
     """
 
-    def __init__(self, context: BaseContext | None, initializer: Initializer) -> None:
+    def __init__(self, context: BaseContext | None, initializer: Initializer, size: int, exit_timeout_s: float) -> None:
         self._context = cast(Any, context)  # the stubs lack BaseContext.Process
         self._initializer = initializer
-        self._numbers = itertools.count(1)
+        self._exit_timeout_s = exit_timeout_s
         self._program_pid = os.getpid()
         self._argv = list(sys.argv)
         self._environment = dict(os.environ)
@@ -83,6 +88,8 @@ class Starter:
         self._server: threading.Thread | BaseProcess
         if self._context is not None and self._context.get_start_method() == "fork":
             self._server = self._context.Process(target=self._serve_in_fork, name="swarm-starter")
+            for _ in range(size - 1):  # reserves the children's numbers, which start at the server's
+                self._context.Process()
         else:
             self._server = threading.Thread(target=self._serve, name="pool_starter", daemon=True)
         self._server.start()
@@ -90,10 +97,34 @@ class Starter:
     def close(self, ending: Ending) -> None:
         """End the children, and wait for the server."""
         with self._listener, self._stop, self._stop_sender:
-            self._stop_sender.sendall(ending.value)
-            self._stop_sender.shutdown(socket.SHUT_WR)  # closing has no effect while a fork has a copy
+            self.signal_ending(ending)
             self._server.join()
         shutil.rmtree(self._directory, ignore_errors=True)
+
+    def signal_ending(self, ending: Ending) -> None:
+        """Tell the server how to end the children. This overrides an earlier ``EXIT``."""
+        with contextlib.suppress(OSError):  # it is closed
+            self._stop_sender.sendall(ending.value)
+
+    def _read_ending(self) -> Ending | None:
+        if self._program_pid not in (os.getpid(), os.getppid()):
+            return Ending.KILL
+        if not multiprocessing.connection.wait([self._stop], 0):
+            return None
+        sent = self._stop.recv(_MAX_MESSAGE_BYTES, socket.MSG_PEEK)  # the children watch this socket too
+        return next((ending for ending in (Ending.KILL, Ending.INTERRUPT) if ending.value in sent), Ending.EXIT)
+
+    def _let_exit(self, processes: Collection[Child]) -> None:
+        deadline = time.monotonic() + self._exit_timeout_s
+        for process in processes:
+            while self._read_ending() in (None, Ending.EXIT) and _wait(process, _EXIT_CHECK_INTERVAL_S) is None:
+                if time.monotonic() > deadline:
+                    _log.warning(
+                        "A process of the pool did not exit within %g s, and is killed.\n"
+                        "If a task function starts threads, join them before it returns.",
+                        self._exit_timeout_s,
+                    )
+                    return
 
     def _serve_in_fork(self) -> None:
         signal.signal(signal.SIGINT, signal.SIG_IGN)  # the program decides what Ctrl-C does
@@ -103,7 +134,7 @@ class Starter:
     def _serve(self) -> None:
         children: dict[Any, Child] = {}
         try:
-            while self._program_pid in (os.getpid(), os.getppid()):
+            while self._read_ending() is None:
                 sockets = [self._stop, self._listener, *children]
                 ready = multiprocessing.connection.wait(sockets, _PARENT_CHECK_INTERVAL_S)
                 if self._stop in ready:
@@ -112,12 +143,13 @@ class Starter:
                     process = children.pop(control)
                     with contextlib.suppress(OSError):
                         if control.recv(1) == GRACEFUL:
-                            _wait(process, EXIT_TIMEOUT_S)
+                            self._let_exit([process])
                     _report_end(control, process)
                 if self._listener in ready:
                     self._accept(children)
-            if self._stop in ready:
-                _let_exit(children.values(), Ending(self._stop.recv(1, socket.MSG_PEEK)))
+            self._let_exit(children.values())
+            if self._read_ending() is Ending.INTERRUPT:
+                _interrupt(children.values())
         finally:
             for control, process in children.items():
                 _report_end(control, process)
@@ -127,15 +159,17 @@ class Starter:
         control, _ = self._listener.accept()
         variables, descriptors, _, _ = socket.recv_fds(control, _MAX_MESSAGE_BYTES, 2)
         try:
-            children[control] = self._start_child(json.loads(variables), *descriptors)
-        except Exception:
-            logging.getLogger("swarm.pool").exception("The pool cannot start a process.")
+            children[control] = self._start_child(children.values(), json.loads(variables), *descriptors)
+        except Exception:  # noqa: BLE001 -- supervision boundary: only this child fails
+            _log.exception("The pool cannot start a process.")
             control.close()
         finally:
             for descriptor in descriptors:
                 os.close(descriptor)
 
-    def _start_child(self, variables: dict[str, str], connection: int, lifeline: int) -> Child:
+    def _start_child(
+        self, others: Collection[Child], variables: dict[str, str], connection: int, lifeline: int
+    ) -> Child:
         if self._context is None:
             return start_interpreter(
                 connection,
@@ -157,9 +191,18 @@ class Starter:
             process: BaseProcess = self._context.Process(
                 target=_run_child, args=(ends, variables, self._initializer, inherited, handler)
             )
-            process.name = f"{type(process).__name__}-{next(self._numbers)}"
+            if is_fork:
+                _number_as_sibling(process, self._server, others)
             process.start()
             return process
+
+
+def _number_as_sibling(process: Any, server: Any, others: Collection[Any]) -> None:
+    """Give a child the identity of a child of the program. Functions choose a GPU or a file by it."""
+    *ancestors, first = server._identity
+    used = {other._identity[-1] for other in others}
+    process._identity = (*ancestors, next(number for number in itertools.count(first) if number not in used))
+    process.name = f"{type(process).__name__}-{':'.join(map(str, process._identity))}"
 
 
 def _run_child(
@@ -181,11 +224,9 @@ def _run_child(
         child.serve(connection, ends[1].fileno(), ends[2].fileno(), initializer)
 
 
-def _let_exit(processes: Collection[Child], ending: Ending) -> None:
-    if ending is Ending.KILL:
-        return
+def _interrupt(processes: Collection[Child]) -> None:
     for process in processes:
-        if ending is Ending.INTERRUPT and _wait(process, 0) is None:
+        if _wait(process, 0) is None:
             with contextlib.suppress(ProcessLookupError, PermissionError):
                 os.killpg(process.pid or 0, signal.SIGINT)
     deadline = time.monotonic() + EXIT_TIMEOUT_S

@@ -22,6 +22,7 @@ from swarm.client import Client
 from swarm.content.calls import MAIN_NAMES, LocalCall
 from swarm.errors import ConfigurationError, SwarmError
 from swarm.functions.definitions import Definition
+from swarm.functions.launchers import EXIT_TIMEOUT_S
 from swarm.functions.modules import IMPORTING_VARIABLE
 from swarm.functions.source import list_guarded_globals
 from swarm.jobs.job_options import JobOptions
@@ -136,6 +137,9 @@ class SharedSwarm:
     def stop_processes(self, *, is_graceful: bool) -> None:
         """End the processes that this program has started for the job."""
 
+    def interrupt_exit(self) -> None:
+        """Keep ``stop_processes`` from waiting for the threads of those processes."""
+
     def _report_own_path(self, draft: Draft) -> None:
         if not self._has_reported_path and (path := next(filter(os.path.exists, draft.arguments.paths), None)):
             self._has_reported_path = True
@@ -192,20 +196,27 @@ class LocalSwarm(SharedSwarm):
             unfinished = Ending.INTERRUPT if self.protected_calls else Ending.KILL
             self._starter.close(Ending.EXIT if is_graceful else unfinished)
 
+    def interrupt_exit(self) -> None:
+        if self._starter is not None:
+            self._starter.signal_ending(Ending.INTERRUPT)
+
     def _open_starter(self, first: Draft, calls: CallBuilder) -> Starter:
         """Start processes in the way that suits the pool's first function."""
         processes = self._processes
         definition = first.definition
-        if not definition.is_task:
-            self.protected_calls = self._size + 1  # as in ProcessPoolExecutor
+        exit_timeout_s = EXIT_TIMEOUT_S
+        if not definition.is_task:  # as in ProcessPoolExecutor
+            self.protected_calls = self._size + 1
+            exit_timeout_s = math.inf
         if definition.is_task and processes.context is None and definition.location.module not in MAIN_NAMES:
             if processes.initializer is not None:
                 self._initializer = calls.draft(processes.initializer, processes.initargs, {})
-            return Starter(None, None)
+            return Starter(None, None, self._size, exit_timeout_s)
         context = processes.context or multiprocessing.get_context("spawn" if processes.max_calls_per_child else None)
-        if processes.initializer is None:
-            return Starter(context, None)
-        return Starter(context, functools.partial(_initialize, processes.initializer, processes.initargs))
+        initializer = None
+        if processes.initializer is not None:
+            initializer = functools.partial(_initialize, processes.initializer, processes.initargs)
+        return Starter(context, initializer, self._size, exit_timeout_s)
 
     def _reuse_or_open(self) -> LocalClient:
         idle = take_idle()

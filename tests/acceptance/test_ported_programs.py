@@ -9,6 +9,7 @@ import zipapp
 
 import pytest
 
+from swarm.functions.launchers import EXIT_TIMEOUT_S
 from tests.patience import TEST_TIMEOUT_S
 
 STANDARD = "from concurrent.futures import ProcessPoolExecutor as Pool\n"
@@ -175,6 +176,53 @@ def test_one_process_runs_calls_in_order_and_exits_cleanly(run, tmp_path):
             print(open("log").read())
     """
     assert compare(run, tmp_path, source).endswith("998\n999\nabc\n")
+
+
+def test_processes_have_their_own_numbers_and_finish_their_threads(run, tmp_path):
+    source = f"""
+        import multiprocessing, sys, threading
+
+        def start(shared):
+            global barrier
+            barrier = shared
+
+        def identify(_):
+            barrier.wait()
+            return multiprocessing.current_process()._identity, multiprocessing.current_process().name
+
+        def print_later(delay_s):
+            threading.Timer(delay_s, print, ["thread finished"]).start()
+
+        if __name__ == "__main__":
+            for method in ("fork", "spawn", "fork"):
+                context = multiprocessing.get_context(method)
+                with Pool(2, context, start, [context.Barrier(2)]) as pool:
+                    print(sorted(pool.map(identify, range(2))), flush=True)
+            with Pool(2) as pool:
+                pool.submit(print_later, {EXIT_TIMEOUT_S + 1} if "swarm" in sys.modules else 0)
+            print("closed")
+    """
+    assert compare(run, tmp_path, source).endswith("((6,), 'ForkProcess-6')]\nthread finished\nclosed\n")
+
+
+def test_interrupt_ends_the_wait_for_a_thread(run, tmp_path):
+    (tmp_path / "main.py").write_text(
+        textwrap.dedent("""
+        import os, signal, threading, swarm
+
+        def linger(program):
+            threading.main_thread().join()
+            os.kill(program, signal.SIGINT)
+            threading.Event().wait()
+
+        def work(program):
+            threading.Thread(target=linger, args=[program]).start()
+
+        with swarm.Pool(1) as pool:
+            pool.submit(work, os.getpid())
+        """)
+    )
+    run("main.py", code=-signal.SIGINT)
 
 
 def test_interrupted_call_runs_its_finally_block(run, tmp_path):
