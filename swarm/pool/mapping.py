@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import threading
 import time
 from collections import deque
 from collections.abc import Iterable, Iterator
@@ -75,12 +76,15 @@ class _ProgressBar:
         )
         self._task = self._progress.add_task(title, total=None)
         self._shown = ExitStack()
+        self._lock = threading.Lock()
+        self._uncounted: set[Future[Any]] = set()
 
     def track(self, submissions: Iterator[Future[T]]) -> Iterator[Future[T]]:
         count = 0
         for count, future in enumerate(submissions, 1):
             if count == 1:  # only now, because the first call may fork
                 self._shown.enter_context(self._progress)
+            self._uncounted.add(future)
             future.add_done_callback(self._advance)
             yield future
             del future
@@ -88,13 +92,21 @@ class _ProgressBar:
         self._close_if_finished()
 
     def close(self) -> None:
+        for future in self._uncounted.copy():  # result() can return before a future's callbacks run
+            self._count(future)
         self._progress.refresh()
         self._shown.close()
 
     def _advance(self, future: Future[Any]) -> None:
-        if not future.cancelled():
-            self._progress.advance(self._task)
-            self._close_if_finished()
+        self._count(future)
+        self._close_if_finished()
+
+    def _count(self, future: Future[Any]) -> None:
+        with self._lock:
+            if future.done() and future in self._uncounted:
+                self._uncounted.remove(future)
+                if not future.cancelled():
+                    self._progress.advance(self._task)
 
     def _close_if_finished(self) -> None:
         if self._progress.finished:
