@@ -2,18 +2,19 @@
 
 from __future__ import annotations
 
+import sys
+
 __all__ = ["leaf_exceptions", "single_exception"]
 
 
 def leaf_exceptions(group: BaseExceptionGroup[BaseException]) -> list[BaseException]:
     """Return the exceptions in a nested group, in order and without cancellations."""
-    import trio  # it would double the start-up time of a child process
-
+    cancelled = getattr(sys.modules.get("trio"), "Cancelled", ())  # a sandbox does not have trio
     errors: list[BaseException] = []
     for exc in group.exceptions:
         if isinstance(exc, BaseExceptionGroup):
             errors += leaf_exceptions(exc)
-        elif not isinstance(exc, trio.Cancelled):
+        elif not isinstance(exc, cancelled):
             errors.append(exc)
     return errors
 

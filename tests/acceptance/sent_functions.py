@@ -32,6 +32,10 @@ def add_up(*amounts):
     return Total(sum(amounts))
 
 
+def fail_twice():
+    raise ExceptionGroup("both", [KeyError("a"), ValueError("b")])
+
+
 def set_greeting(text):
     settings["greeting"] = text
 

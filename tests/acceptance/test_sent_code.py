@@ -164,6 +164,10 @@ def test_task_function_returns_an_unannotated_dataclass(pool, functions):
     assert result(pool.get_future(future.id)) == functions.Total(3)
 
 
+def test_exception_group_arrives(pool, functions):
+    assert repr(failure(pool.submit(functions.fail_twice)).exceptions) == "(KeyError('a'), ValueError('b'))"
+
+
 def test_a_reloaded_function_is_sent_again(pool, tmp_path, monkeypatch):
     monkeypatch.syspath_prepend(tmp_path)
     (tmp_path / "edited.py").write_text("def f(): return 'old'")
