@@ -64,6 +64,7 @@ def find_record(manifest: Manifest) -> ContentRef | None:
         undone=outcome.undone,
         has_changed_tuples=outcome.has_changed_tuples,
         differences=outcome.differences,
+        environment=outcome.environment,
     )
     if outcome != expected or outcome.records is None or outcome.records.size_bytes > MAX_RECORD_BYTES:
         return None

@@ -10,6 +10,7 @@ from typing import Final
 
 import msgspec
 
+from swarm.content.environment import EnvironmentReport
 from swarm.wire import MAX_REPORT_BYTES
 
 __all__: list[str] = []
@@ -57,6 +58,7 @@ class Report(msgspec.Struct, frozen=True, omit_defaults=True):
     #: See ``UrlOutcome.differences``.
     differences: tuple[str, ...] = ()
     undone: tuple[str, ...] = ()
+    environment: EnvironmentReport | None = None
 
 
 def encode_report(
@@ -66,12 +68,15 @@ def encode_report(
     directory: str | None = None,
     differences: tuple[str, ...] = (),
     undone: tuple[str, ...] = (),
+    environment: EnvironmentReport | None = None,
 ) -> str:
     """Return a report that fits ``MAX_REPORT_BYTES``, or an empty string if there is nothing to report.
 
     If it has to be shortened, all of it is written to a file in ``directory``, which a local pool provides.
     """
-    whole = msgspec.json.encode(Report(error, output, None, differences, undone)) if error or output else b""
+    if not (error or output or environment):
+        return ""
+    whole = msgspec.json.encode(Report(error, output, None, differences, undone, environment))
     if len(whole) <= MAX_REPORT_BYTES:
         return whole.decode()
     path = None
@@ -87,7 +92,10 @@ def encode_report(
             frames=error.frames[-10:],
             is_shortened=True,
         )
-    shorter = (msgspec.json.encode(Report(error, end, path, differences, undone)) for end in (output, output[-1000:]))
+    shorter = (
+        msgspec.json.encode(Report(error, end, path, differences, undone, environment))
+        for end in (output, output[-1000:])
+    )
     return next((data.decode() for data in shorter if len(data) <= MAX_REPORT_BYTES), "")
 
 

@@ -17,6 +17,7 @@ from typing import Any, Final
 import msgspec
 
 from swarm.content.call_values import InputFile
+from swarm.content.environment import PythonVersion
 from swarm.content.manifest import ContentRef
 from swarm.wire import Count
 from swarm.wire.workers import Resources
@@ -75,6 +76,10 @@ class SentCode(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     location: Location
     #: The version of a task function. Other functions have none.
     version: str | None = None
+    #: The version of Python to use if the worker can. Workers before 0.4.0 always use their own.
+    python: PythonVersion | None = None
+    #: No other version will do. The task must also require that version's label, which older workers lack.
+    needs_python: bool = False
 
 
 class Call(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

@@ -13,6 +13,7 @@ import msgspec
 import orjson
 from msgspec import Meta
 
+from swarm.content.environment import EnvironmentReport
 from swarm.errors import MalformedInput
 from swarm.wire import (
     MAX_MANIFEST_BYTES,
@@ -132,6 +133,8 @@ class UrlOutcome(Response, frozen=True):
     differences: Annotated[tuple[DetailText, ...], Meta(max_length=16)] = ()
     #: The effects of a call that its worker undoes (``swarm.content.call_reports.Undone``).
     undone: Annotated[tuple[Label, ...], Meta(max_length=16)] = ()
+    #: What sent code has met on its worker. Workers before 0.4.0 do not report it.
+    environment: EnvironmentReport | None = None
 
     def content_refs(self) -> tuple[ContentRef, ...]:
         """Return all content references, in order."""

@@ -32,12 +32,14 @@ class Family:
         is_plugin: Other people's code runs in the worker's process. It is guarded, and few such tasks run at once.
         applies_time_limit: The executor applies ``max_run_s`` itself.
         resources: What the child processes that run the tasks may use together.
+        labels: Further labels of the worker.
     """
 
     can_fetch: bool = True
     is_plugin: bool = False
     applies_time_limit: bool = False
     resources: Resources | None = None
+    labels: tuple[str, ...] = ()
 
     @property
     def processes(self) -> int:

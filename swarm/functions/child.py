@@ -24,10 +24,11 @@ from swarm.errors import ConfigurationError, MalformedInput, UnsupportedValue
 from swarm.executors.tracebacks import describe_exception
 from swarm.functions.definitions import get_definition, get_globals
 from swarm.functions.exceptions import Describer, make_encodable
-from swarm.functions.guest import add_remedy, enter_bundle, report_scratch_paths
+from swarm.functions.guest import CODE_DIRECTORY, add_remedy, enter_bundle, is_missing_from_lock, report_scratch_paths
 from swarm.functions.interpreter import NO_DESCRIPTOR
 from swarm.functions.messages import MAX_FILES, Imported, Offered, Privacy, Request, Response, Setup
 from swarm.functions.modules import import_definitions, import_function
+from swarm.functions.observer import Observer
 from swarm.functions.paths import check_path, is_signed
 from swarm.functions.stamps import ImportObserver
 from swarm.functions.state import stamp_globals
@@ -85,7 +86,7 @@ def serve(connection: socket.socket, lifeline: int, stop: int, initializer: Call
             _send(connection, runner.add_stamps(runner.load(message)))
         else:
             response, record = runner.run(message, frame[1])
-            _send(connection, runner.add_stamps(response), record)
+            _send(connection, runner.add_stamps(runner.add_environment(response, message)), record)
             del record
         del frame  # these may be large
 
@@ -113,7 +114,15 @@ class _Runner:
         self._functions: dict[str, Callable[..., Any]] = {}
         self._classes: dict[str, Mapping[str, type]] = {}
         self._observer: ImportObserver | None = None
-        self._is_guest = False
+        #: Only sent code has one.
+        self._guest: Observer | None = None
+
+    def add_environment(self, response: Response, request: Request) -> Response:
+        has_failed = response.reason is not None
+        if self._guest is None or (request.is_initializer and not has_failed):
+            return response
+        report = self._guest.report(has_failed=has_failed, returned=response.files)
+        return msgspec.structs.replace(response, environment=report)
 
     def add_stamps(self, message: Imported | Response) -> Imported | Response:
         stamps = self._observer and self._observer.take()
@@ -124,14 +133,17 @@ class _Runner:
         self._use_temporary_directory(None)
         if setup.targets:
             self._observer = ImportObserver()
-        if setup.bundle_path is not None and not self._is_guest:
-            self._is_guest = True
-            enter_bundle(Path(os.fsdecode(setup.bundle_path)))
+        if setup.bundle_path is not None and self._guest is None:
+            bundle = Path(os.fsdecode(setup.bundle_path))
+            enter_bundle(bundle)
+            self._guest = Observer(bundle / CODE_DIRECTORY)
+            self._guest.install()
         try:
             found = {name: task.function for name, task in import_definitions(setup.targets).items()}
             found |= {f"{where.module}.{where.name}": import_function(where) for where in setup.locations}
         except ConfigurationError as exc:
-            return Imported(error=make_encodable(str(exc)), hint=make_encodable(exc.hint or ""))
+            report = None if self._guest is None else self._guest.report(has_failed=True)
+            return Imported(error=make_encodable(str(exc)), hint=make_encodable(exc.hint or ""), environment=report)
         self._functions |= found
         self._classes |= {name: find_classes(found[name], with_module=self._privacy is None) for name in found}
         functions = tuple(_describe_function(name, function) for name, function in found.items())
@@ -153,8 +165,6 @@ class _Runner:
             args, kwargs = self._read_arguments(codec, request, body)
         except MalformedInput as exc:
             detail = f"the worker rejects the arguments: {exc}"
-            if self._is_guest and isinstance(exc.__cause__ or exc.__context__, ImportError):
-                detail += "; import the value's package at the top of the function's module"
             return Response("bad_spec", make_encodable(detail)), b""
         self._use_temporary_directory(request.temporary_path)
         if self._observer is not None:
@@ -171,7 +181,7 @@ class _Runner:
         except UnsupportedValue as exc:
             return Response("executor_error", _summarize(UnsupportedValue(f"{exc}; {exc.hint}"))), b""
         files = tuple(map(os.fsencode, encoded.files))
-        if self._is_guest:
+        if self._guest is not None:
             report_scratch_paths(encoded.paths)
             files = tuple(map(os.path.realpath, files))  # the worker follows no links
         if len(files) > MAX_FILES:
@@ -199,13 +209,15 @@ class _Runner:
             self._own_temporary = None
 
     def _describe_error(self, error: BaseException, codec: Codec) -> Response:
-        if self._is_guest:
+        lacks_module = isinstance(error, ImportError)
+        if self._guest is not None:
             add_remedy(error)
+            lacks_module = lacks_module and not is_missing_from_lock(error)
         return Response(
             "executor_error",
             _summarize(error),
             error=Describer(codec, self._privacy).describe(error),
-            lacks_module=isinstance(error, ImportError),
+            lacks_module=lacks_module,
             traceback="" if self._privacy is None else make_encodable("".join(traceback.format_exception(error))),
         )
 

@@ -276,6 +276,7 @@ async def import_functions(child: ChildProcess, setup: Setup) -> tuple[Offered, 
         raise ChildDied
     head, _ = await child.receive()
     imported = msgspec.json.decode(head, type=Imported)
+    child.environment = imported.environment
     if imported.error is not None:
         raise ConfigurationError(imported.error, hint=imported.hint or None)
     child.pid = child.pid or imported.pid

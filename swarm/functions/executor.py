@@ -90,7 +90,14 @@ class FunctionExecutor:
         if response.reason is not None:
             is_retryable = response.lacks_module or (response.error is not None and call.retries_errors)
             directory = needs.starter and os.path.dirname(needs.starter)
-            report = encode_report(response.error, output, directory=directory, differences=differences, undone=undone)
+            report = encode_report(
+                response.error,
+                output,
+                directory=directory,
+                differences=differences,
+                undone=undone,
+                environment=response.environment,
+            )
             raise TaskFailed(response.reason, response.detail, retryable=is_retryable, report=report)
         outcome = UrlOutcome(
             url="",
@@ -102,6 +109,7 @@ class FunctionExecutor:
             undone=undone,
             has_changed_tuples=response.has_changed_tuples,
             differences=differences,
+            environment=response.environment,
         )
         return Execution(outcomes=(outcome,))
 
@@ -113,7 +121,7 @@ class FunctionExecutor:
         response, _ = await _exchange(child, request, initializer.body, timeout_s)
         if response.reason is not None:
             detail = f"the initializer {request.function}() failed with {response.detail}"
-            report = encode_report(response.error, child.take_output())
+            report = encode_report(response.error, child.take_output(), environment=response.environment)
             raise TaskFailed(Reason.SETUP_FAILED, detail, retryable=initializer.call.local is None, report=report)
 
     def _check_call(self, call: Call, task: TaskBody) -> None:
@@ -209,7 +217,8 @@ async def load_function(child: ChildProcess, call: Call, setup: Setup) -> None:
     """Have a child import the function of a local pool or a bundle, or raise ``TaskFailed``."""
 
     def fail(detail: str, hint: str) -> TaskFailed:
-        return TaskFailed(Reason.SETUP_FAILED, detail, retryable=call.local is None, report=encode_report(None, hint))
+        report = encode_report(None, hint, environment=child.environment)
+        return TaskFailed(Reason.SETUP_FAILED, detail, retryable=call.local is None, report=report)
 
     try:
         await import_functions(child, setup)

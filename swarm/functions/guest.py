@@ -9,8 +9,7 @@ import os
 import socket
 import sys
 import tempfile
-import traceback
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from concurrent.futures import Executor
 from pathlib import Path, PurePath
 from typing import Any, Final, NoReturn
@@ -51,26 +50,29 @@ def enter_bundle(directory: Path) -> None:
 
 def add_remedy(error: BaseException) -> None:
     """Add a note to an exception if it, or one of its causes, is typical of code that expects its own machine."""
-    cause: BaseException | None = error
+    if remedy := next(filter(None, map(_find_remedy, _iter_causes(error))), None):
+        error.add_note(remedy)
+
+
+def is_missing_from_lock(error: BaseException) -> bool:
+    """Return whether an exception comes from a package that every worker lacks, so that a retry is useless."""
+    names = (str(cause.name) for cause in _iter_causes(error) if isinstance(cause, ModuleNotFoundError))
+    return any(name.partition(".")[0] not in sys.stdlib_module_names for name in names)
+
+
+def _iter_causes(error: BaseException | None) -> Iterator[BaseException]:
     for _ in range(_MAX_CAUSES):
-        if cause is None:
+        if error is None:
             return
-        if (remedy := _find_remedy(cause)) is not None:
-            error.add_note(remedy)
-            return
-        cause = cause.__cause__ or cause.__context__
+        yield error
+        error = error.__cause__ or error.__context__
 
 
 def _find_remedy(error: BaseException) -> str | None:
-    if isinstance(error, FileNotFoundError):
-        return "Sent code has only the files that you name in Pool(include=[...]), or pass with pool.put(path)."
     if isinstance(error, OSError) and error.errno == errno.EROFS:
         return "Sent code can write only temporary files. To send one back, return swarm.File(path)."
     if isinstance(error, socket.gaierror) or (isinstance(error, OSError) and error.errno == errno.ENETUNREACH):
         return "Sent code has no network, unless the worker grants it. Download first, and pass pool.put(path)."
-    frames = [frame for frame, _ in traceback.walk_tb(error.__traceback__)]
-    if isinstance(error, KeyError) and frames and frames[-1].f_locals.get("self") is os.environ:
-        return "Environment variables are not sent. Pass the value as an argument."
     return None
 
 

@@ -10,12 +10,24 @@ from typing import Final, NamedTuple
 
 __all__: list[str] = []
 
-#: The child also searches its parent's path, which an application may have extended.
+#: The child also searches its parent's path, which an application may have extended. If the environment of sent code
+#: has packages that are too old for the child, it imports those of that path, and leaves the others to the code.
 _PROGRAM: Final = """import sys
 lifeline, stop, count = map(int, sys.argv[1:4])
 path, argv = sys.argv[4 : 4 + count], sys.argv[4 + count :]
 sys.path += [entry for entry in path if entry not in sys.path]
-from swarm.functions.child import main
+try:
+    from swarm.functions.child import main
+except (ImportError, AttributeError, TypeError):
+    shared = {"attr", "attrs", "msgspec", "orjson", "typing_extensions"}
+    def forget(packages):
+        for name in [name for name in sys.modules if name.partition(".")[0] in packages]:
+            del sys.modules[name]
+    forget({"swarm", *shared})
+    sys.path[:0] = path
+    from swarm.functions.child import main
+    del sys.path[:count]
+    forget(shared)
 main(lifeline, stop, path, argv)"""
 #: The value of ``stop`` for a child that does not belong to a local pool.
 NO_DESCRIPTOR: Final = -1

@@ -12,6 +12,7 @@ import msgspec
 from swarm.content.call_reports import Raised, Undone
 from swarm.content.call_values import InputFile
 from swarm.content.calls import Location
+from swarm.content.environment import EnvironmentReport
 from swarm.content.serialization.codec import Encoding
 
 __all__: list[str] = []
@@ -58,6 +59,7 @@ class Imported(msgspec.Struct, frozen=True):
     pid: int = 0
     #: The stamps of the globals of sent code. With ``--tasks``, those of the modules imported since the last message.
     stamps: dict[str, str] = {}
+    environment: EnvironmentReport | None = None
 
 
 class Request(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=True):
@@ -95,3 +97,4 @@ class Response(msgspec.Struct, frozen=True, omit_defaults=True):
     has_changed_tuples: bool = False
     undone: frozenset[Undone] = frozenset()
     stamps: dict[str, str] = {}
+    environment: EnvironmentReport | None = None

@@ -16,6 +16,7 @@ from typing import Final
 import msgspec
 import trio
 
+from swarm.content.environment import EnvironmentReport
 from swarm.functions.launchers import Launch
 from swarm.functions.messages import Request, Setup
 from swarm.functions.output import Output, write_to_log
@@ -48,6 +49,7 @@ class ChildProcess:
         launched_pid: The ID of the process that the launcher has started, which may be an ancestor of that one.
         kill_reason: The limit that it was killed for, if any.
         stamps: The stamps that it has reported, and that have not been checked yet.
+        environment: The report of its last failed import, if it runs sent code.
     """
 
     max_frame_bytes: float = math.inf
@@ -60,6 +62,7 @@ class ChildProcess:
         self.calls_left = math.inf
         self.pid = 0
         self.stamps: dict[str, str] = {}
+        self.environment: EnvironmentReport | None = None
         self.kill_reason: str | None = None
         self._output = output
         self._keeps_files = keeps_files

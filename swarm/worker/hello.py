@@ -62,6 +62,7 @@ def hello_of(settings: WorkerSettings, identity: Identity, executors: Executors)
             AUTO,
             PDF,
             *((MARKDOWN, ELEMENT_MARKDOWN) if has_markdown() else ()),
+            *(label for kind in executors for label in get_family(executors.get(kind)).labels),
         )[:MAX_LABELS],
         region=settings.region,
         peer_id=identity.peer_id,

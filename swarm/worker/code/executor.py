@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping
 from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
 from typing import Final
 
+import attrs
 import msgspec
 import structlog
 import trio
@@ -15,6 +16,7 @@ from cachetools import LRUCache
 
 from swarm.code.bundle import LOCK_FILE, MAX_BUNDLE_BYTES, MAX_LOCK_BYTES, Lock
 from swarm.content.calls import Call, SentCode
+from swarm.content.environment import OWN_PYTHON, PYTHON_LABEL_PREFIX
 from swarm.content.manifest import ContentRef
 from swarm.errors import MalformedInput
 from swarm.executors.base import TaskFailed, Tools
@@ -27,8 +29,9 @@ from swarm.functions.resources import GPU_VARIABLE, THREAD_VARIABLES
 from swarm.functions.source import UNKNOWN_VERSION
 from swarm.model import Cid, JobId, Reason
 from swarm.wire import TaskBody
-from swarm.worker.code.environments import Environments, list_requirements
+from swarm.worker.code.environments import Environment, Environments, Plan, list_requirements
 from swarm.worker.code.process import GuestProcess, SandboxedProcess, create_directory
+from swarm.worker.code.pythons import BASE_PYTHON, Python, list_versions
 from swarm.worker.code.sandbox import GPU, Sandbox
 from swarm.worker.inputs.cache import InputCache
 from swarm.worker.inputs.trees import delete_tree, measure_tree
@@ -61,17 +64,21 @@ class CodeExecutor(FunctionExecutor):
         variables: Mapping[str, str],
     ) -> None:
         super().__init__(UNKNOWN_VERSION, children)
+        labels = tuple(PYTHON_LABEL_PREFIX + version for version in list_versions(variables))
+        self.family = attrs.evolve(self.family, labels=labels)
         self._sandbox: Final = sandbox
         self._senders: Final = senders
         self._directory: Final = directory
         self._variables: Final = variables
         self._environments: Environments | None = None
-        self._requirements: Final[LRUCache[tuple[JobId, Cid], Sequence[str]]] = LRUCache(100)
+        self._plans: Final[LRUCache[tuple[JobId, Cid, str | None], Plan]] = LRUCache(100)
         delete_tree(directory)  # a crash may have left some
 
-    def use_cache(self, cache: InputCache) -> None:
-        """Keep environments in a cache. The worker opens that after it has announced its executors."""
-        self._environments = Environments(cache, self._variables)
+    def start(self, cache: InputCache, withdraw_label: Callable[[str], None]) -> None:
+        """Provide what exists only after the worker has announced its executors."""
+        self._environments = Environments(
+            cache, self._variables, lambda version: withdraw_label(PYTHON_LABEL_PREFIX + version)
+        )
 
     def _check_call(self, call: Call, task: TaskBody) -> None:
         if task.code_sender is None:
@@ -84,29 +91,46 @@ class CodeExecutor(FunctionExecutor):
             raise TaskFailed(Reason.WORKER_DECLINED, "this worker grants sent code no GPU", retryable=True)
 
     async def _list_needs(self, call: Call, task: TaskBody, tools: Tools, held: AsyncExitStack) -> Needs:
-        assert self._environments is not None  # noqa: S101 -- the worker has started
         bundle = _get_code(call).bundle
-        if (requirements := self._requirements.get((task.job, bundle.cid))) is None:
-            requirements = await _read_requirements(bundle, tools)
-            if (task.job, bundle.cid) not in self._requirements:  # the job's first calls arrive together
+        environment = await self._open_environment(call, task, tools, held)
+        return Needs(
+            function=call.function,
+            resources=call.resources,
+            owner=f"{task.job} {bundle.cid} {environment.build_id}",
+            start_guest=partial(self._start_child, bundle, environment, tools),
+        )
+
+    async def _open_environment(self, call: Call, task: TaskBody, tools: Tools, held: AsyncExitStack) -> Environment:
+        """Open a call's environment. Unless the task requires the caller's Python, the worker's own may replace it."""
+        assert self._environments is not None  # noqa: S101 -- the worker has started
+        code = _get_code(call)
+        key = (task.job, code.bundle.cid, code.python)
+        if (plan := self._plans.get(key)) is None:
+            python = await self._environments.find_python(code.python or OWN_PYTHON)
+            plan = await _read_plan(code.bundle, python or BASE_PYTHON, tools)
+            if key not in self._plans:  # the job's first calls arrive together
                 log.info(
                     "code_accepted",
                     requester=task.code_sender,
                     function=call.function,
                     job=task.job,
-                    version=bundle.cid,
+                    version=code.bundle.cid,
                 )
-            self._requirements[task.job, bundle.cid] = requirements
-        environment = await held.enter_async_context(self._environments.open(requirements))
-        return Needs(
-            function=call.function,
-            resources=call.resources,
-            owner=f"{task.job} {bundle.cid} {environment.build_id}",
-            start_guest=partial(self._start_child, bundle, environment.path, tools),
-        )
+            self._plans[key] = plan
+        if code.needs_python and not plan.python.version.startswith(f"{code.python}."):
+            raise TaskFailed(Reason.WORKER_DECLINED, f"this worker cannot get Python {code.python}", retryable=True)
+        try:
+            return await held.enter_async_context(self._environments.open(plan))
+        except TaskFailed as exc:
+            if code.needs_python or plan.python == BASE_PYTHON or exc.reason != Reason.SETUP_FAILED:
+                raise
+        plan = await _read_plan(code.bundle, BASE_PYTHON, tools)  # a package may have no wheel for the other version
+        environment = await held.enter_async_context(self._environments.open(plan))
+        self._plans[key] = plan
+        return environment
 
     async def _start_child(
-        self, bundle: ContentRef, environment: Path, tools: Tools, variables: Mapping[str, str]
+        self, bundle: ContentRef, environment: Environment, tools: Tools, variables: Mapping[str, str]
     ) -> ChildProcess:
         owners = {name: self._variables[name] for name in (*THREAD_VARIABLES, GPU_VARIABLE) if name in self._variables}
         create = GuestProcess if self._sandbox is None else partial(SandboxedProcess, self._sandbox)
@@ -140,14 +164,14 @@ def _get_code(call: Call) -> SentCode:
     return call.code
 
 
-async def _read_requirements(bundle: ContentRef, tools: Tools) -> Sequence[str]:
-    """Check a bundle, and return the requirements of its lock for this machine."""
+async def _read_plan(bundle: ContentRef, python: Python, tools: Tools) -> Plan:
+    """Check a bundle, and return what its lock requires on this machine."""
     try:
         _check_size(bundle.size_bytes)
         async with tools.open_input(bundle, _BUNDLE_NAME) as archive:
             _check_size(await trio.to_thread.run_sync(measure_tree, archive))
         async with tools.open_directory(bundle, _BUNDLE_NAME) as tree:
-            return await trio.to_thread.run_sync(_read_lock, tree)
+            return await trio.to_thread.run_sync(_read_lock, tree, python)
     except (MalformedInput, msgspec.DecodeError) as exc:
         raise TaskFailed(Reason.BAD_SPEC, f"the bundle is invalid: {exc}") from exc
 
@@ -157,10 +181,10 @@ def _check_size(size_bytes: int) -> None:
         raise MalformedInput(f"it takes {format_bytes(size_bytes)}, and the limit is {format_bytes(_MAX_STORED_BYTES)}")
 
 
-def _read_lock(tree: Path) -> Sequence[str]:
+def _read_lock(tree: Path, python: Python) -> Plan:
     file = tree / LOCK_FILE
     if not (file.is_file() and (tree / CODE_DIRECTORY).is_dir()):
         raise MalformedInput(f"it must have the file {LOCK_FILE} and the directory {CODE_DIRECTORY}")
     if file.stat().st_size > MAX_LOCK_BYTES:
         raise MalformedInput(f"its lock exceeds {format_bytes(MAX_LOCK_BYTES)}")
-    return list_requirements(msgspec.json.decode(file.read_bytes(), type=Lock))
+    return Plan(python, list_requirements(msgspec.json.decode(file.read_bytes(), type=Lock), python.version))

@@ -34,7 +34,17 @@ from swarm.functions.messages import Request, Setup
 from swarm.functions.output import Output
 from swarm.functions.process import ChildDied, ChildProcess
 from swarm.model import Reason
-from swarm.worker.code.sandbox import ENVIRONMENT, FILES, RUNTIME, SCRATCH, Sandbox, list_loader_variables
+from swarm.worker.code.environments import Environment
+from swarm.worker.code.pythons import list_runtime
+from swarm.worker.code.sandbox import (
+    ENVIRONMENT,
+    FILES,
+    OWN_DIRECTORIES,
+    RUNTIME,
+    SCRATCH,
+    Sandbox,
+    list_loader_variables,
+)
 from swarm.worker.inputs.trees import delete_tree
 
 __all__: list[str] = []
@@ -64,13 +74,13 @@ class GuestProcess(ChildProcess):
 
     max_import_s = MAX_IMPORT_S
 
-    def __init__(self, directory: Path, environment: Path, variables: Mapping[str, str]) -> None:
+    def __init__(self, directory: Path, environment: Environment, variables: Mapping[str, str]) -> None:
         self._own_directory: Final = directory
         self._inputs: set[str] = set()
         self._files, interpreter, scratch = self._lay_out(environment)
         variables = {
             **list_loader_variables(),
-            **dict.fromkeys(("HOME", "TMPDIR"), str(scratch)),
+            **{variable: str(scratch / name) for variable, name in OWN_DIRECTORIES.items()},
             "PATH": f"{os.path.dirname(interpreter.command[-1])}:/usr/local/bin:/usr/bin:/bin",
             "LANG": "C.UTF-8",
             "USER": "swarm",
@@ -78,11 +88,13 @@ class GuestProcess(ChildProcess):
         }
         super().__init__(partial(launch_own, variables, interpreter=interpreter), output=Output(None))
 
-    def _lay_out(self, environment: Path) -> tuple[PurePath, Interpreter, PurePath]:
+    def _lay_out(self, environment: Environment) -> tuple[PurePath, Interpreter, PurePath]:
         """Return the child's view of its directory, its interpreter, and its scratch directory."""
         scratch = self._own_directory / "scratch"
-        scratch.mkdir()
-        return self._own_directory, Interpreter((str(environment / "bin" / "python"),)), scratch
+        for name in OWN_DIRECTORIES.values():
+            (scratch / name).mkdir(parents=True)
+        path = None if environment.runtime is None else (str(environment.runtime),)
+        return self._own_directory, Interpreter((str(environment.path / "bin" / "python"),), path), scratch
 
     async def start(self) -> None:
         """Wait until the child is ready for its code, or raise ``ChildDied``."""
@@ -136,14 +148,18 @@ class SandboxedProcess(GuestProcess):
     max_frame_bytes = MAX_FRAME_BYTES
     max_processes = MAX_PROCESSES
 
-    def __init__(self, sandbox: Sandbox, directory: Path, environment: Path, variables: Mapping[str, str]) -> None:
+    def __init__(
+        self, sandbox: Sandbox, directory: Path, environment: Environment, variables: Mapping[str, str]
+    ) -> None:
         self._sandbox: Final = sandbox
         #: A descriptor of the sandbox's root directory.
         self._root: int | None = None
         super().__init__(directory, environment, variables)
 
-    def _lay_out(self, environment: Path) -> tuple[PurePath, Interpreter, PurePath]:
-        command = self._sandbox.build_command([(self._own_directory, FILES), (environment, ENVIRONMENT)])
+    def _lay_out(self, environment: Environment) -> tuple[PurePath, Interpreter, PurePath]:
+        runtime = list_runtime() if environment.runtime is None else list(environment.runtime.iterdir())
+        mounts = [(self._own_directory, FILES), (environment.path, ENVIRONMENT)]
+        command = self._sandbox.build_command(environment.python, runtime, mounts)
         return FILES, Interpreter((*command, str(ENVIRONMENT / "bin" / "python")), (str(RUNTIME),)), SCRATCH[0]
 
     async def start(self) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import importlib.util
 import os
 import shutil
 import subprocess
@@ -14,11 +13,10 @@ from typing import Final
 import attrs
 
 from swarm.errors import ConfigurationError
+from swarm.worker.code.pythons import BASE_PYTHON, Python, list_runtime
 
 __all__: list[str] = []
 
-#: The interpreter from which the worker's own environment was made.
-BASE_PYTHON: Final = os.path.realpath(sys._base_executable)  # type: ignore[attr-defined]
 #: The values of ``--grant`` that are not directories.
 NETWORK: Final = "network"
 GPU: Final = "gpu"
@@ -29,14 +27,18 @@ ENVIRONMENT: Final = PurePosixPath("/environment")
 RUNTIME: Final = PurePosixPath("/runtime")
 #: The only writable directories. They are in memory, because that is the one limit that needs no privileges.
 SCRATCH: Final = (PurePosixPath("/tmp"), PurePosixPath("/dev/shm"))  # noqa: S108 -- each sandbox has its own
+#: Below the scratch directory. A child can then tell its temporary files from those that were meant to stay.
+OWN_DIRECTORIES: Final = {"HOME": "swarm-home", "TMPDIR": "swarm-tmp"}
 RESERVED: Final = (FILES, ENVIRONMENT, RUNTIME, *SCRATCH, PurePosixPath("/proc"))
 
-#: All that ``swarm.functions.child`` imports.
-_RUNTIME_MODULES: Final = ("attr", "attrs", "msgspec", "orjson", "swarm", "typing_extensions")
 _SYSTEM_PATHS: Final = (
     *("/usr", "/bin", "/sbin", "/lib", "/lib32", "/lib64", "/nix/store", "/sys/devices/system/cpu"),
-    *("/etc/alternatives", "/etc/fonts", "/etc/ld.so.cache", "/etc/localtime"),
+    *("/etc/alternatives", "/etc/fonts", "/etc/ld.so.cache", "/etc/localtime", "/etc/mime.types"),
 )
+#: Below an interpreter's prefix, which may be the owner's home directory. The last ones are conda's.
+_PREFIX_PATHS: Final = ("lib", "lib64", "share/zoneinfo", "ssl/cacert.pem", "ssl/cert.pem")
+#: Without the network, only the sandbox's own names resolve.
+_HOSTS_FILE: Final = Path(__file__).with_name("hosts")
 _NETWORK_PATHS: Final = (
     *("/etc/hosts", "/etc/nsswitch.conf", "/etc/resolv.conf", "/etc/services"),
     *("/etc/ca-certificates", "/etc/pki/ca-trust", "/etc/pki/tls/certs", "/etc/ssl/cert.pem", "/etc/ssl/certs"),
@@ -71,7 +73,7 @@ class Sandbox:
             hint = f"install the package, for example with: sudo apt install bubblewrap\n{_WAIVER_HINT}"
             raise ConfigurationError("the sandbox for sent code needs bubblewrap", hint=hint)
         program = f"import sys; sys.path.append('{RUNTIME}'); import swarm.functions.child"
-        command = [*self.build_command(), BASE_PYTHON, "-I", "-S", "-c", program]
+        command = [*self.build_command(BASE_PYTHON, list_runtime()), BASE_PYTHON.executable, "-I", "-S", "-c", program]
         done = subprocess.run(
             command, env=list_loader_variables(), capture_output=True, timeout=_CHECK_TIMEOUT_S, check=False
         )
@@ -83,31 +85,45 @@ class Sandbox:
                 f"restrict; see docs/sent-code.md\n{_WAIVER_HINT}",
             )
 
-    def build_command(self, mounts: Sequence[tuple[Path, PurePosixPath]] = ()) -> list[str]:
-        """Return the arguments that precede a command. ``mounts`` are further read-only directories."""
+    def build_command(
+        self, python: Python, runtime: Sequence[Path], mounts: Sequence[tuple[Path, PurePosixPath]] = ()
+    ) -> list[str]:
+        """Return the arguments that precede a command.
+
+        Args:
+            python: The interpreter that it may run.
+            runtime: The modules that a child needs.
+            mounts: Further read-only directories.
+        """
         command = [str(shutil.which("bwrap")), *_ISOLATION]
         for directory in SCRATCH:
             command += ["--size", str(self.scratch_bytes), "--tmpfs", str(directory)]
-        for path in self._list_shared_paths():
+        for name in OWN_DIRECTORIES.values():
+            command += ["--dir", str(SCRATCH[0] / name)]
+        for path in self._list_shared_paths(python):
             command += ["--ro-bind-try", path, path]
             if self.data is not None and self.data.is_relative_to(real := os.path.realpath(path)):
                 hidden = os.path.join(path, self.data.relative_to(real))
                 command += ["--tmpfs", hidden, "--remount-ro", hidden]
-        for source, target in (*_list_runtime(), *mounts):
+        for source in runtime:
+            command += ["--ro-bind", str(source), str(RUNTIME / source.name)]
+        for source, target in mounts:
             command += ["--ro-bind", str(source), str(target)]
         if NETWORK in self.grants:
             command.append("--share-net")
+        else:
+            command += ["--ro-bind", str(_HOSTS_FILE), "/etc/hosts"]
         if GPU in self.grants:
             for device in Path("/dev").glob("nvidia*"):
                 command += ["--dev-bind", str(device), str(device)]
         return [*command, "--remount-ro", "/dev", "--remount-ro", "/", "--chdir", "/", "--"]
 
-    def _list_shared_paths(self) -> Iterator[str]:
+    def _list_shared_paths(self, python: Python) -> Iterator[str]:
         """Yield the paths that are the same inside and outside."""
         yield from _SYSTEM_PATHS
-        if not BASE_PYTHON.startswith("/usr/"):  # its prefix may be the owner's home directory
-            prefix = os.path.realpath(sys.base_prefix)
-            yield from (BASE_PYTHON, os.path.join(prefix, "lib"), os.path.join(prefix, sys.platlibdir))
+        if not python.executable.startswith("/usr/"):
+            yield python.executable
+            yield from (os.path.join(python.prefix, path) for path in _PREFIX_PATHS)
         for grant in self.grants:
             yield from {NETWORK: _NETWORK_PATHS, GPU: ("/sys",)}.get(grant, (grant,))
 
@@ -115,10 +131,3 @@ class Sandbox:
 def list_loader_variables() -> dict[str, str]:
     """Return the variables without which some interpreters do not start."""
     return {name: os.environ[name] for name in ("LD_LIBRARY_PATH",) if name in os.environ}
-
-
-def _list_runtime() -> Iterator[tuple[Path, PurePosixPath]]:
-    for spec in filter(None, map(importlib.util.find_spec, _RUNTIME_MODULES)):
-        file = Path(str(spec.origin))
-        source = file if spec.submodule_search_locations is None else file.parent
-        yield source, RUNTIME / source.name

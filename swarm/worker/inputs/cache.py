@@ -30,6 +30,7 @@ from swarm.content.manifest import ContentRef
 from swarm.errors import PeerError
 from swarm.executors.base import INPUT_UNAVAILABLE, TaskDeferred, TaskFailed
 from swarm.model import Cid
+from swarm.protocol.inputs import INPUT_TOO_LARGE
 from swarm.storage.blocks import measure_usable_space
 from swarm.storage.disk_full import is_out_of_space
 from swarm.worker.inputs.blocks import BlockFile, list_leaves
@@ -40,8 +41,7 @@ __all__: list[str] = []
 
 log = structlog.get_logger()
 
-#: The failure reasons for an input that does not fit on this worker, and for one that a function has changed.
-INPUT_TOO_LARGE: Final = "input_too_large"
+#: The failure reason for an input that a function has changed.
 INPUT_MODIFIED: Final = "input_modified"
 #: The delay for a task whose input does not fit beside those that are in use.
 BUSY_WAIT_S: Final = 2.0

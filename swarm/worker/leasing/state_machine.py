@@ -194,6 +194,11 @@ class StateMachine(LeaseTable):
         kinds = {name: version for name, version in self.hello.kinds.items() if name != kind}
         self.hello = msgspec.structs.replace(self.hello, kinds=kinds)
 
+    def withdraw_label(self, label: str) -> None:
+        """Stop advertising a label, from the next poll on."""
+        labels = tuple(name for name in self.hello.labels if name != label)
+        self.hello = msgspec.structs.replace(self.hello, labels=labels)
+
     def cancel(self, tasks: Iterable[TaskId]) -> list[Effect]:
         """Stop cancelled tasks. Reports that are already queued are still sent."""
         cancelled = set(tasks)

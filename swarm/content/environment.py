@@ -1,0 +1,64 @@
+"""What a worker reports about the environment in which sent code ran."""
+
+from __future__ import annotations
+
+import enum
+import sys
+import zlib
+from typing import Annotated, Final
+
+import msgspec
+from msgspec import Meta
+
+__all__: list[str] = []
+
+#: The versions of Python on which sent code can run.
+PYTHONS: Final = ("3.11", "3.12", "3.13", "3.14")
+OWN_PYTHON: Final = f"{sys.version_info.major}.{sys.version_info.minor}"
+#: A worker has such a label for each version that it has, or may download.
+PYTHON_LABEL_PREFIX: Final = "python:"
+#: The limits on one report. With an exception and some output, it must fit ``MAX_REPORT_BYTES``.
+MAX_OBSERVATIONS: Final = 500
+MAX_OBSERVED_BYTES: Final = 12_000
+MAX_NAME_CHARS: Final = 500
+#: A reported path is absolute, begins with one of these, or is relative to the code's directory.
+HOME: Final = "~"
+TEMPORARY: Final = "$TMPDIR"
+
+PythonVersion = Annotated[str, Meta(pattern=r"\A\d\.\d{1,2}\Z")]
+
+
+class Kind(enum.StrEnum):
+    """What an observation's name is."""
+
+    #: These were looked for and not found.
+    MODULE = "module"
+    METADATA = "metadata"
+    PATH = "path"
+    PROGRAM = "program"
+    #: A glob pattern for files that were listed. The caller may have more of them.
+    PATTERN = "pattern"
+    #: A group of entry points that was listed.
+    PLUGINS = "plugins"
+    #: An environment variable that was read, as ``stamp_variable`` describes it, or a prefix followed by ``*``.
+    VARIABLE = "variable"
+    #: A file that a call has left on the worker.
+    WRITTEN = "written"
+
+
+#: A kind and a name. Later releases may add kinds.
+Observation = tuple[Annotated[str, Meta(max_length=16)], Annotated[str, Meta(max_length=MAX_NAME_CHARS)]]
+
+
+class EnvironmentReport(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A process's version of Python, and what it has observed since its last report."""
+
+    python: PythonVersion
+    observations: Annotated[tuple[Observation, ...], Meta(max_length=MAX_OBSERVATIONS)] = ()
+    #: There were more observations than a report can hold.
+    is_partial: bool = False
+
+
+def stamp_variable(name: str, value: str | None) -> str:
+    """Return the name of an environment variable with a checksum of its value, if it is set."""
+    return f"{name}={'' if value is None else zlib.crc32(value.encode(errors='replace'))}"

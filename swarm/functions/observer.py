@@ -1,0 +1,243 @@
+"""The observation of what sent code looks for on a worker, and what it leaves there.
+
+Python's own functions are wrapped, so C libraries and subprocesses are not seen.
+"""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import glob
+import itertools
+import os
+import re
+import shutil
+import subprocess
+import sys
+import tempfile
+from collections.abc import Collection, Iterator
+from pathlib import Path
+from types import FrameType
+from typing import Any, Final
+
+from swarm.content.environment import (
+    HOME,
+    MAX_NAME_CHARS,
+    MAX_OBSERVATIONS,
+    MAX_OBSERVED_BYTES,
+    OWN_PYTHON,
+    TEMPORARY,
+    EnvironmentReport,
+    Kind,
+    stamp_variable,
+)
+from swarm.functions.wrappers import Wrapper, find_caller, get_package, iter_frames, replace_everywhere, watch_method
+
+__all__: list[str] = []
+
+#: Where libraries look for their settings and for details of the machine.
+_SYSTEM: Final = re.compile(r"/(\.|(bin|dev|etc|lib\d*|opt|proc|run|sbin|sys|usr|var)(/|$))")
+#: Beyond this, the missing files of a directory are reported as one pattern.
+_MAX_PER_DIRECTORY: Final = 5
+#: The limit on what a process remembers.
+_MAX_SEEN: Final = 10_000
+
+
+class Observer:
+    """The observer of this process. It is also the last entry of ``sys.meta_path``.
+
+    Args:
+        code: The directory with the program's own modules.
+    """
+
+    def __init__(self, code: Path) -> None:
+        self._code: Final = f"{code}/"
+        self._bundle: Final = f"{code.parent}/"
+        self._home: Final = os.path.expanduser("~")
+        self._scratch: Final = os.path.dirname(self._home)
+        self._seen: Final[set[tuple[Kind, str]]] = set()
+        self._new: list[tuple[Kind, str]] = []
+        self._modules: Final[collections.deque[tuple[Kind, str]]] = collections.deque(maxlen=MAX_OBSERVATIONS // 5)
+        self._counts: Final[collections.Counter[str]] = collections.Counter()
+        self._written: set[str] = set()
+        #: The paths in the scratch space that need no further report.
+        self._known: Final = {self._home, *glob.glob(f"{glob.escape(self._scratch)}/*")}
+        self._list_directory: Final = os.listdir
+
+    def install(self) -> None:
+        sys.meta_path.append(self)
+        wrappers = [Wrapper(one, self._note_missing) for one in (os.open, os.stat, os.lstat, os.chdir)]
+        wrappers += [Wrapper(one, self._note_missing, self._note_listing) for one in (os.listdir, os.scandir)]
+        wrappers += [
+            Wrapper(open, self._note_missing, self._note_open),
+            Wrapper(os.access, self._note_missing, self._note_access),
+            Wrapper(glob.iglob, self._note_missing, self._note_glob),
+            Wrapper(shutil.which, self._note_missing, self._note_which),
+        ]
+        replace_everywhere(wrappers)
+        watch_method(Path, "glob", lambda path, pattern, **_: self._note_glob(None, pattern, root_dir=path))
+        watch_method(Path, "rglob", lambda path, pattern, **_: self._note_glob(None, f"**/{pattern}", root_dir=path))
+        watch_method(subprocess.Popen, "__init__", self._note_command)
+        watch_method(type(os.environ), "__getitem__", self._note_variable)
+        watch_method(type(os.environ), "__iter__", self._note_all_variables)
+
+    def report(self, *, has_failed: bool, returned: Collection[bytes] = ()) -> EnvironmentReport:
+        """Return what has happened since the last successful call. The caller never sees an attempt that is retried.
+
+        Args:
+            has_failed: The call has failed, perhaps for a module that a library looked for during an earlier one.
+            returned: The files that the call returns.
+        """
+        self._known.update(map(os.fsdecode, returned))
+        for path in self._find_written():
+            self._add(Kind.WRITTEN, self._shorten(path))
+        candidates = self._new
+        if has_failed:
+            candidates = [*reversed(self._modules), *candidates]
+        else:
+            self._new = []
+        observations: list[tuple[str, str]] = []
+        size_bytes = 0
+        for kind, name in dict.fromkeys(candidates):
+            if kind is Kind.MODULE and sys.modules.get(name) is not None:  # a later finder has provided it
+                continue
+            text = name
+            if kind is Kind.VARIABLE and not name.endswith("*"):
+                text = stamp_variable(name, os.environ.get(name))
+            observations.append((kind, text[:MAX_NAME_CHARS].encode(errors="replace").decode()))
+            size_bytes += len(ascii(observations[-1][1])) + len(kind) + len('["",],')
+            if size_bytes > MAX_OBSERVED_BYTES or len(observations) == MAX_OBSERVATIONS:
+                return EnvironmentReport(OWN_PYTHON, tuple(observations), is_partial=True)
+        return EnvironmentReport(OWN_PYTHON, tuple(observations))
+
+    def find_spec(self, name: str, _path: object = None, _target: object = None) -> None:
+        if name.partition(".")[0] not in sys.stdlib_module_names:
+            self._add_package(Kind.MODULE, name)
+
+    def find_distributions(self, context: Any) -> tuple[()]:
+        """Note a search of ``importlib.metadata``. One for a name gets here only if it has found nothing."""
+        if context.name:
+            self._add_package(Kind.METADATA, context.name)
+        for frame in iter_frames():
+            if frame.f_code.co_name == "entry_points" and (group := frame.f_locals.get("params", {}).get("group")):
+                self._add_package(Kind.PLUGINS, group)
+        return ()
+
+    def _add_package(self, kind: Kind, name: str) -> None:
+        self._add(kind, name)
+        if (kind, name) not in self._modules:
+            self._modules.append((kind, name))
+
+    def _add(self, kind: Kind, name: str) -> None:
+        if (kind, name) in self._seen or len(self._new) > MAX_OBSERVATIONS:
+            return
+        if len(self._seen) == _MAX_SEEN:
+            self._seen.clear()
+            self._counts.clear()
+        self._seen.add((kind, name))
+        self._new.append((kind, name))
+
+    def _is_own(self, frame: FrameType | None) -> bool:
+        return frame is not None and frame.f_code.co_filename.startswith(self._code)
+
+    def _shorten(self, path: str) -> str:
+        """Return the form of an absolute path in a report."""
+        for directory, name in ((tempfile.tempdir or os.environ.get("TMPDIR"), TEMPORARY), (self._home, HOME)):
+            if directory and f"{path}/".startswith(f"{directory}/"):
+                return name + path.removeprefix(directory)
+        return os.path.relpath(path, self._code) if f"{path}/".startswith(self._bundle) else path
+
+    def _name_path(self, path: Any) -> str | None:
+        """Return the name under which a search for a path is reported, or None if it is a library's own business."""
+        frame = None if isinstance(path, int) else find_caller()
+        if frame is None:
+            return None
+        name = self._shorten(os.path.abspath(os.fsdecode(path)))
+        if self._is_own(frame):
+            return name
+        is_internal = get_package(frame) in ("importlib", "importlib_metadata", "inspect", "linecache", "swarm")
+        if is_internal or _SYSTEM.match(name) or name.startswith((f"{HOME}/.", TEMPORARY, sys.prefix, sys.base_prefix)):
+            return None
+        return name
+
+    def _note_missing(self, path: Any) -> None:
+        name = self._name_path(path)
+        if name is None or (Kind.PATH, name) in self._seen:
+            return
+        pattern = os.path.join(glob.escape(os.path.dirname(name)), f"*{os.path.splitext(name)[1]}")
+        self._counts[pattern] += 1
+        if self._counts[pattern] > _MAX_PER_DIRECTORY and "/" in name:
+            self._add(Kind.PATTERN, pattern)
+        else:
+            self._add(Kind.PATH, name)
+
+    def _note_access(self, is_allowed: bool, path: Any, *_args: Any, **_kwargs: Any) -> None:
+        if not is_allowed:
+            os.path.exists(path)
+
+    def _note_open(self, _file: object, file: Any = None, mode: str = "r", *_args: Any, **_kwargs: Any) -> None:
+        if "r" in mode or isinstance(file, int) or len(self._written) >= _MAX_PER_DIRECTORY:
+            return
+        path = os.fsdecode(file)
+        if not path.startswith((f"{tempfile.tempdir}/", "/dev/", "/proc/")) and self._is_own(find_caller()):
+            self._written.add(os.path.abspath(path))
+
+    def _note_listing(self, _entries: object, path: Any = None) -> None:
+        """Note a directory that exists here, but may have more files on the caller. Libraries list ``sys.path``."""
+        if not isinstance(path, int) and self._is_own(find_caller()):
+            self._note_glob(None, "*", root_dir=path)
+
+    def _note_glob(self, _paths: object, pathname: Any, *, root_dir: Any = None, **_kwargs: Any) -> None:
+        pattern = os.path.join(glob.escape(os.fsdecode(root_dir or "")), os.fsdecode(pathname))
+        name = self._name_path(pattern)
+        if name is None:
+            return
+        directory = os.path.dirname(re.split(r"[*?[]", name)[0])
+        is_shared = os.path.isabs(name) and not name.startswith(self._scratch) and os.path.isdir(directory)
+        if not is_shared and not name.startswith(f"{TEMPORARY}/{tempfile.gettempprefix()}"):
+            self._add(Kind.PATTERN, name)
+
+    def _note_which(self, found: object, cmd: Any, *_args: Any, **_kwargs: Any) -> None:
+        if found is None and self._is_own(find_caller()):
+            self._add(Kind.PROGRAM, os.fsdecode(cmd))
+
+    def _note_command(self, _process: object, args: Any, *_args: Any, shell: bool = False, **_kwargs: Any) -> None:
+        if not shell:
+            shutil.which(args[0] if isinstance(args, list | tuple) else args)
+
+    def _note_variable(self, _variables: object, key: str) -> None:
+        if (Kind.VARIABLE, key) in self._seen or not self._is_own(find_caller()):
+            return
+        if all(frame.f_code.co_name not in ("copy", "__iter__") for frame in itertools.islice(iter_frames(), 4)):
+            self._add(Kind.VARIABLE, os.fsdecode(key))
+
+    def _note_all_variables(self, _variables: object) -> None:
+        """Note the names and prefixes that some code may be selecting from all variables."""
+        frame = find_caller()
+        if frame is not None and self._is_own(frame):
+            for constant in frame.f_code.co_consts:
+                if isinstance(constant, str) and re.fullmatch(r"[A-Z][A-Z0-9_]{2,}", constant):
+                    self._add(Kind.VARIABLE, f"{constant}*" if constant.endswith("_") else constant)
+
+    def _find_written(self) -> Iterator[str]:
+        """Yield a few of the files that were left outside ``TMPDIR``. Libraries keep their caches in hidden ones."""
+        paths = list(filter(os.path.isfile, self._written - self._known))
+        self._written = set()
+        for directory in (self._scratch, self._home):
+            if self._counts[directory] >= _MAX_PER_DIRECTORY:
+                continue
+            with contextlib.suppress(OSError):
+                tops = {f"{directory}/{name}" for name in self._list_directory(directory) if not name.startswith(".")}
+                for top in sorted(tops - self._known)[:_MAX_PER_DIRECTORY]:
+                    if path := next((file for file in _walk(top) if file not in self._known), None):
+                        self._counts[directory] += 1
+                        self._known.add(top)
+                        paths.append(path)
+        yield from (path for path in sorted(paths) if not self._shorten(path).startswith(TEMPORARY))
+
+
+def _walk(top: str) -> Iterator[str]:
+    if os.path.isfile(top):
+        yield top
+    for directory, _, names in os.walk(top):
+        yield from (f"{directory}/{name}" for name in sorted(names))

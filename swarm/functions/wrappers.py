@@ -1,0 +1,127 @@
+"""Wrappers around Python's own functions, and the search for the code that has called them.
+
+An audit hook would slow down unrelated operations, such as ``id()``, and could not tell whether a file was found.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import os
+import pkgutil
+import sys
+from collections.abc import Callable, Collection, Iterator
+from types import FrameType
+from typing import Any, Final
+
+__all__: list[str] = []
+
+#: These modules act for their caller. Other standard modules have files of their own, as ``mimetypes`` does.
+_INTERMEDIARIES: Final = frozenset(
+    {"_collections_abc", "bz2", "codecs", "collections", "configparser", "dbm", "fileinput", "genericpath", "glob"}
+    | {"gzip", "lzma", "os", "pathlib", "posixpath", "shelve", "shutil", "subprocess", "tarfile", "zipfile"}
+)
+#: These functions of theirs expect paths to be missing, or are observed as a whole.
+_PROBES: Final = frozenset({"_select_from", "makedirs", "realpath", "resolve", "which"})
+_OWN_MODULES: Final = (__name__, "swarm.functions.observer")
+#: What a callback may raise for unusual arguments. That must not change what the function does.
+_UNUSUAL: Final = (LookupError, OSError, TypeError, ValueError)
+
+
+class Wrapper:
+    """A function that reports missing paths. Like a built-in one, it does not become a method in a class.
+
+    Args:
+        on_missing: Gets the path that was not found.
+        on_result: Gets the result, followed by the arguments.
+    """
+
+    def __init__(
+        self, function: Any, on_missing: Callable[[Any], None], on_result: Callable[..., None] | None = None
+    ) -> None:
+        self.function = function
+        self._on_missing = on_missing
+        self._on_result = on_result
+        functools.update_wrapper(self, function)
+
+    def __call__(self, *args: Any, **kwargs: Any) -> Any:
+        try:
+            result = self.function(*args, **kwargs)
+        except BaseException as exc:
+            if isinstance(exc, FileNotFoundError) and kwargs.get("dir_fd") is None:
+                _notify(self._on_missing, exc.filename)
+            _hide_frame(exc)
+            raise
+        if self._on_result is not None:
+            try:  # noqa: SIM105 -- a context manager would double the cost for each file
+                self._on_result(result, *args, **kwargs)
+            except _UNUSUAL:
+                pass
+        return result
+
+    def __reduce__(self) -> tuple[object, ...]:
+        module = self.function.__module__.replace("posix", "os").lstrip("_")
+        return pkgutil.resolve_name, (f"{module}:{self.function.__name__}",)
+
+
+def watch_method(owner: type, name: str, on_call: Callable[..., None]) -> None:
+    method = getattr(owner, name)
+
+    @functools.wraps(method)
+    def watched(*args: Any, **kwargs: Any) -> Any:
+        _notify(on_call, *args, **kwargs)
+        try:
+            return method(*args, **kwargs)
+        except BaseException as exc:
+            _hide_frame(exc)
+            raise
+
+    setattr(owner, name, watched)
+
+
+def _notify(callback: Callable[..., None], /, *args: Any, **kwargs: Any) -> None:
+    with contextlib.suppress(*_UNUSUAL):
+        callback(*args, **kwargs)
+
+
+def _hide_frame(error: BaseException) -> None:
+    """Remove a wrapper from an exception's traceback."""
+    if error.__traceback__ is not None:
+        error.__traceback__ = error.__traceback__.tb_next
+
+
+def replace_everywhere(wrappers: Collection[Wrapper]) -> None:
+    """Replace functions in all loaded modules, except in those that the import system uses."""
+    by_function = {id(wrapper.function): wrapper for wrapper in wrappers}
+    for module_name, module in list(sys.modules.items()):
+        if module_name in ("_io", "posix"):
+            continue
+        for name, value in list(getattr(module, "__dict__", {}).items()):
+            if id(value) in by_function:
+                setattr(module, name, by_function[id(value)])
+    for functions in (os.supports_dir_fd, os.supports_effective_ids, os.supports_fd, os.supports_follow_symlinks):
+        functions.update(wrapper for wrapper in wrappers if wrapper.function in functions)
+
+
+def iter_frames() -> Iterator[FrameType]:
+    """Yield the frames of the stack that are not the observer's, innermost first."""
+    frame: FrameType | None = sys._getframe()
+    while frame is not None:
+        if frame.f_globals.get("__name__") not in _OWN_MODULES:
+            yield frame
+        frame = frame.f_back
+
+
+def find_caller() -> FrameType | None:
+    """Return the frame on whose behalf a function runs, or None if nobody has asked for that."""
+    for frame in iter_frames():
+        package = get_package(frame)
+        if package not in _INTERMEDIARIES:
+            return frame
+        if frame.f_code.co_name in _PROBES or (package == "glob" and frame.f_code.co_name != "glob"):
+            return None
+    return None
+
+
+def get_package(frame: FrameType) -> str:
+    return str(frame.f_globals.get("__name__")).partition(".")[0]

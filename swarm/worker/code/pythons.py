@@ -1,0 +1,101 @@
+"""The interpreters that can run sent code, and the modules that a child needs in each."""
+
+from __future__ import annotations
+
+import functools
+import importlib.metadata
+import importlib.util
+import os
+import platform
+import shutil
+import subprocess
+import sys
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Final
+
+import msgspec
+import uv
+
+from swarm.content.environment import OWN_PYTHON, PYTHONS
+
+__all__: list[str] = []
+
+#: All that ``swarm.functions.child`` imports. Another version of Python needs its own build of the compiled ones.
+_PURE_MODULES: Final = ("attr", "attrs", "swarm", "typing_extensions")
+_COMPILED_MODULES: Final = ("msgspec", "orjson")
+_DESCRIBE: Final = """import json, os, platform, sys
+print(json.dumps([*map(os.path.realpath, (sys._base_executable, sys.base_prefix)), platform.python_version()]))"""
+_LIST_TIMEOUT_S: Final = 30.0
+
+
+class Python(msgspec.Struct, frozen=True, array_like=True):
+    """An interpreter outside of any virtual environment."""
+
+    executable: str
+    prefix: str
+    version: str
+
+
+class _Listed(msgspec.Struct, frozen=True):
+    """An interpreter that uv has found, or may download."""
+
+    implementation: str
+    variant: str
+    version: str
+
+
+#: The interpreter from which the worker's own environment was made.
+BASE_PYTHON: Final = Python(
+    os.path.realpath(sys._base_executable),  # type: ignore[attr-defined]
+    os.path.realpath(sys.base_prefix),
+    platform.python_version(),
+)
+
+
+def list_versions(variables: Mapping[str, str]) -> list[str]:
+    """Return the minor versions that are installed, or that the owner's settings let uv download."""
+    command = [uv.find_uv_bin(), "python", "list", "--output-format=json", "--no-cache"]
+    try:
+        done = subprocess.run(command, env=variables, cwd="/", capture_output=True, timeout=_LIST_TIMEOUT_S, check=True)
+        listed = msgspec.json.decode(done.stdout, type=list[_Listed])
+    except (subprocess.SubprocessError, msgspec.DecodeError):  # a build reports the error in uv's settings
+        return [OWN_PYTHON]
+    usable = (one for one in listed if one.implementation == "cpython" and one.variant == "default")
+    return sorted({OWN_PYTHON, *(one.version.rpartition(".")[0] for one in usable)}.intersection(PYTHONS))
+
+
+def build_search_command(version: str) -> list[str]:
+    """Return a command that finds or downloads an interpreter, and ends its output with a ``Python`` in JSON."""
+    options = ("--no-project", "--isolated", "--no-cache", "--quiet", "--color=never", f"--python=cpython@{version}")
+    return [uv.find_uv_bin(), "run", *options, "python", "-I", "-c", _DESCRIBE]
+
+
+def list_runtime() -> list[Path]:
+    """Return the worker's own copies of the modules that a child needs."""
+    return list(map(_locate, (*_PURE_MODULES, *_COMPILED_MODULES)))
+
+
+def list_compiled_requirements() -> list[str]:
+    return [f"{name}=={importlib.metadata.version(name)}" for name in _COMPILED_MODULES]
+
+
+def copy_pure_modules(directory: Path) -> None:
+    for source in map(_locate, _PURE_MODULES):
+        if source.is_dir():
+            shutil.copytree(source, directory / source.name, ignore=shutil.ignore_patterns("__pycache__", "crawler"))
+        else:
+            shutil.copy(source, directory)
+
+
+@functools.cache
+def stamp_runtime() -> str:
+    """Return a value that changes when the worker is upgraded."""
+    return str(max(path.stat().st_ctime_ns for path in (*_locate("swarm").rglob("*.py"), *list_runtime())))
+
+
+def _locate(module: str) -> Path:
+    spec = importlib.util.find_spec(module)
+    assert spec is not None  # noqa: S101 -- the worker depends on it
+    file = Path(str(spec.origin))
+    return file if spec.submodule_search_locations is None else file.parent
